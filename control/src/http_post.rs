@@ -3,15 +3,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
-use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
-use hyper::{Request, Uri};
+use anyhow::{Context as _, Result, anyhow};
+use hyper::header::{CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
+use hyper::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+
+/// The error for a response whose status is not 2xx.
+#[derive(Debug, thiserror::Error)]
+#[error("the server answered {status}")]
+pub(crate) struct UnexpectedStatus {
+    pub(crate) status: StatusCode,
+    /// The `Retry-After` header, if it is a number of seconds (RFC 9110 section 10.2.3).
+    pub(crate) retry_after: Option<Duration>,
+}
 
 /// Sends `document` once. The errors do not contain the URL's path, which may be a secret.
 ///
@@ -66,9 +75,13 @@ async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, request: Request<
         Some(response) => response,
         None => response.await,
     };
-    let status = response.context("invalid HTTP response")?.status();
-    ensure!(status.is_success(), "the server answered {status}");
-    Ok(())
+    let response = response.context("invalid HTTP response")?;
+    let status = response.status();
+    if status.is_success() {
+        return Ok(());
+    }
+    let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+    Err(UnexpectedStatus { status, retry_after: seconds.map(Duration::from_secs) }.into())
 }
 
 #[cfg(test)]

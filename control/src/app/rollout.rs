@@ -6,7 +6,7 @@ use dwcp_config::{Changes, Overrides};
 use dwcp_fleet::rollout::{Action, Event, Phase, Plan, Profile, Rollout};
 
 use super::App;
-use crate::rollout::{DOMAIN, Signed, Stored, TABLE};
+use crate::rollout::{Signed, Stored, TABLE};
 use crate::settings;
 
 /// Why a rollout was not started or changed.
@@ -70,15 +70,11 @@ impl App {
             members,
             started_ms: self.now().unix_ms,
         };
-        let signature = match &member {
-            Some(member) => {
-                let bytes = serde_json::to_vec(&plan).unwrap_or_default();
-                self.cluster.owner_key(owner_key)?.sign(member.cluster(), DOMAIN, &bytes).to_vec()
-            }
-            None => Vec::new(),
+        let rollout = Rollout::start(plan, &self.rollout_name(member.as_deref()));
+        let signed = match &member {
+            Some(member) => Signed::new(rollout, &self.cluster.owner_key(owner_key)?, member.cluster()),
+            None => Signed::unsigned(rollout),
         };
-        let signed =
-            Signed { rollout: Rollout::start(plan, &self.rollout_name(member.as_deref())), signature };
         if let Some(member) = &member {
             publish(member, &signed, version).await?;
         }
@@ -110,7 +106,7 @@ impl App {
             Event { at_ms: self.now().unix_ms, member: self.rollout_name(member.as_deref()), text: why };
         let evidence = self.rollouts.progress(&signed.rollout).comparison;
         let rollout = signed.rollout.apply(action, cause, &evidence).map_err(RolloutError::Refused)?;
-        let signed = Signed { rollout, ..signed };
+        let signed = signed.with_state(rollout);
         let is_rollback = action == Action::RollBack;
         let kept =
             if is_rollback { self.keep_rollout(member.as_deref(), signed.clone()).await } else { Ok(()) };
@@ -169,12 +165,15 @@ impl App {
             let settings = self.settings();
             let before =
                 |key: &str| Some(settings.overrides.iter().find(|entry| entry.0 == key)?.1.to_owned());
-            undo = signed.rollout.plan.changes.keys().map(|key| (key.clone(), before(key))).collect();
+            let applied = signed.rollout.plan.changes.keys().filter(|key| dwcp_config::is_shareable_key(key));
+            undo = applied.map(|key| (key.clone(), before(key))).collect();
         }
         let disturbed_ms = match &own {
             Some(own) => own.disturbed_ms.clone(),
             None => self.rollouts.current().map(Stored::into_disturbed_ms).unwrap_or_default(),
         };
+        let same_step = own.as_ref().filter(|own| own.rollout().step == signed.rollout.step);
+        let control_restarts = same_step.map_or(0, |own| own.control_restarts);
         let is_settled = own.is_some_and(|own| own.is_settled && own.rollout().phase == signed.rollout.phase);
         self.store_rollout(Stored {
             signed,
@@ -183,6 +182,7 @@ impl App {
             is_settled,
             undo,
             disturbed_ms,
+            control_restarts,
         })
         .await
     }
@@ -216,7 +216,7 @@ impl App {
 
 /// Writes this member's record, unless the table has changed since `version`.
 async fn publish(member: &LocalMember, signed: &Signed, version: Option<u64>) -> Result<(), WriteError> {
-    let value = serde_json::to_vec(signed).unwrap_or_default();
+    let value = signed.to_record();
     let write = RecordWrite {
         conditions: version.map(|version| Condition::Table { table: TABLE, version }).into_iter().collect(),
         puts: vec![RecordPut { id: RecordId::new(TABLE, member.fingerprint(), "current"), value }],

@@ -117,8 +117,11 @@ pub(super) async fn promote_rollout(
     let Query(Promotion { force }) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let current = app.rollouts.current().map(|stored| stored.signed.rollout);
     if let Some(rollout) = current.as_ref().filter(|rollout| !force && !rollout.phase.is_final()) {
-        let why = match app.rollouts.progress(rollout).comparison.verdict(&rollout.plan.profile) {
+        let comparison = app.rollouts.progress(rollout).comparison;
+        let why = match comparison.verdict(&rollout.plan.profile) {
             Verdict::Breach(reason) => Some(reason),
+            // The canary may have died since the step passed.
+            Verdict::Inconclusive(reason) if comparison.canary.missing > 0 => Some(reason),
             _ if rollout.phase == Phase::Passed => None,
             Verdict::Inconclusive(reason) => Some(reason),
             Verdict::Success => Some("it is paused, or its soak time is not over".into()),

@@ -2,7 +2,9 @@
 //! in `dwcp_fleet::rollout`, and `tasks::rollout` drives them.
 mod observer;
 pub(crate) mod report;
+mod signed;
 mod stored;
+pub(crate) mod webhook;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
@@ -10,8 +12,9 @@ use std::sync::{Mutex, MutexGuard};
 use dwcp_fleet::rollout::Comparison;
 
 use crate::util::lock;
-pub(crate) use observer::{Observer, Role, Vitals, baseline};
-pub(crate) use stored::{DOMAIN, Signed, Stored, TABLE};
+pub(crate) use observer::{Backlog, Observer, Role, Vitals, baseline};
+pub(crate) use signed::{Signed, TABLE};
+pub(crate) use stored::Stored;
 
 pub(crate) struct Rollouts {
     state_dir: PathBuf,

@@ -1,11 +1,11 @@
-//! Measures this node's transfers by group: errors, goodput, and the latency of the data path.
+//! Measures this node's transfers by group: errors, stalls, goodput, and the latency of the data path.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use dwcp_abi::ipc::is_in_rollout;
 use dwcp_abi::shm::TraceRecord;
 use dwcp_api::TransferState;
-use dwcp_fleet::rollout::{Baseline, Comparison, Tally};
+use dwcp_fleet::rollout::{Baseline, Comparison, StallDetector, Tally, WatchedTransfer};
 
 use crate::jobs::JobRecord;
 use crate::util::{Histogram, Now, RecentHistogram};
@@ -24,8 +24,19 @@ pub(crate) enum Role {
 pub(crate) struct Vitals {
     /// The node is ready, or was drained on purpose.
     pub(crate) is_ready: bool,
+    /// The restarts of the dataplane, and those of control during the step.
     pub(crate) restarts: u64,
     pub(crate) integrity_failures: u64,
+}
+
+/// The state of the node's unfinished transfers.
+pub(crate) struct Backlog<'a> {
+    /// The unfinished jobs; empty while the node is draining.
+    pub(crate) jobs: &'a [JobRecord],
+    /// The peers whose circuit breakers are open.
+    pub(crate) open_breakers: BTreeSet<String>,
+    /// The peers whose failures say nothing about this node's group.
+    pub(crate) excused: BTreeSet<String>,
 }
 
 /// The transfers of one group since control started.
@@ -49,6 +60,8 @@ pub(crate) struct Observer {
     history: VecDeque<(u64, Duration)>,
     /// Ended transfers wait for two ticks, because the workers publish their chunks' times with a delay.
     ended: [Vec<Ended>; 2],
+    /// The peers that have been failing since before the rollout.
+    failing_before: BTreeSet<String>,
     step: Option<Step>,
 }
 
@@ -67,6 +80,8 @@ struct Step {
     tallies: Comparison,
     /// Running transfers whose goodput is already counted.
     sampled: BTreeSet<u64>,
+    /// The detectors of the control group and of the canary.
+    stalls: [StallDetector; 2],
 }
 
 impl Default for Observer {
@@ -79,6 +94,7 @@ impl Default for Observer {
             slowest: BTreeMap::new(),
             history: VecDeque::new(),
             ended: Default::default(),
+            failing_before: BTreeSet::new(),
             step: None,
         }
     }
@@ -87,8 +103,9 @@ impl Default for Observer {
 impl Observer {
     /// Starts to measure a step. Only transfers that start from now on count.
     pub(crate) fn begin(&mut self, role: Role, latency_max: Duration, at_start: Vitals, now: Now) {
-        let (tallies, sampled) = Default::default();
-        self.step = Some(Step { role, since_ms: now.unix_ms, latency_max, at_start, tallies, sampled });
+        let (tallies, sampled, stalls) = Default::default();
+        self.step =
+            Some(Step { role, since_ms: now.unix_ms, latency_max, at_start, tallies, sampled, stalls });
     }
 
     pub(crate) fn stop(&mut self) {
@@ -112,6 +129,9 @@ impl Observer {
         let totals = &mut self.totals[usize::from(is_in_rollout(job.id, percent))];
         *if ended.has_failed { &mut totals.failed } else { &mut totals.ok } += 1;
         totals.bytes += job.counts.bytes_moved;
+        if let Some(step) = self.step.as_mut().filter(|_| !ended.has_failed) {
+            step.stalls.iter_mut().for_each(|detector| detector.handle_success(&job.request.peer));
+        }
         if self.ended[0].len() < JOBS_MAX {
             self.ended[0].push(ended);
         }
@@ -151,6 +171,34 @@ impl Observer {
         }
     }
 
+    /// Takes the peers whose circuit breakers are not closed while no rollout runs.
+    pub(crate) fn handle_failing_before(&mut self, failing: BTreeSet<String>) {
+        self.failing_before = failing;
+    }
+
+    /// Looks for stalled transfers and open breakers. `failing` lists the peers whose breakers are not closed.
+    pub(crate) fn handle_backlog(&mut self, backlog: &Backlog<'_>, failing: &BTreeSet<String>, now: Now) {
+        // A peer that has recovered counts again.
+        self.failing_before.retain(|peer| failing.contains(peer));
+        let Some(step) = &mut self.step else { return };
+        let counts = |peer: &String| !self.failing_before.contains(peer) && !backlog.excused.contains(peer);
+        let is_running = backlog.jobs.iter().any(|job| job.state == TransferState::Running);
+        // A job that has never started may wait for the slot of a running one.
+        let awaits_slot = |job: &JobRecord| is_running && job.attempt == 0;
+        let watched = backlog.jobs.iter().filter(|job| counts(&job.request.peer) && !awaits_slot(job));
+        let mut groups = [Vec::new(), Vec::new()];
+        for transfer in watched.filter_map(watched_transfer) {
+            groups[usize::from(step.is_canary(transfer.id))].push(transfer);
+        }
+        let has_open_breaker = backlog.open_breakers.iter().any(counts);
+        for (is_canary, transfers) in [false, true].into_iter().zip(groups) {
+            let is_stalled = step.stalls[usize::from(is_canary)].poll(now.uptime, &transfers);
+            // If the node's transfers are split, both groups share its breakers, so those favour neither.
+            let owns_breakers = matches!(step.role, Role::Member { is_canary: own, .. } if own == is_canary);
+            step.group(is_canary).stalled = (is_stalled || owns_breakers && has_open_breaker).into();
+        }
+    }
+
     /// Returns this node's part of the comparison, if a step is being measured. `is_rejected` says that the node cannot
     /// apply the change.
     pub(crate) fn tick(&mut self, vitals: Vitals, is_rejected: bool) -> Option<Comparison> {
@@ -183,11 +231,18 @@ impl Observer {
 }
 
 impl Step {
-    fn tally(&mut self, job: u64) -> &mut Tally {
-        let is_canary = match self.role {
+    fn is_canary(&self, job: u64) -> bool {
+        match self.role {
             Role::Split(percent) => is_in_rollout(job, percent),
             Role::Member { is_canary, .. } => is_canary,
-        };
+        }
+    }
+
+    fn tally(&mut self, job: u64) -> &mut Tally {
+        self.group(self.is_canary(job))
+    }
+
+    fn group(&mut self, is_canary: bool) -> &mut Tally {
         if is_canary { &mut self.tallies.canary } else { &mut self.tallies.control }
     }
 
@@ -217,6 +272,19 @@ impl Ended {
             goodput: goodput.and_then(|finished_ms| self::goodput(job, finished_ms)),
         })
     }
+}
+
+/// `None` for a job that is not meant to advance: the user has paused it, or a process sets its pace.
+fn watched_transfer(job: &JobRecord) -> Option<WatchedTransfer<'_>> {
+    let counts = &job.counts;
+    let parts = [counts.bytes_done, counts.bytes_total, counts.entries_done, counts.entries_total];
+    let transfer = WatchedTransfer {
+        id: job.id,
+        peer: &job.request.peer,
+        progress: parts.into_iter().fold(0, u64::saturating_add),
+        is_connected: matches!(job.state, TransferState::Running | TransferState::Finishing),
+    };
+    (!job.is_paused && !job.is_cancelled && !job.request.is_stream()).then_some(transfer)
 }
 
 /// Bytes per second until `until_ms`, unless the user or a process sets the job's pace.

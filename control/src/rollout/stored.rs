@@ -1,40 +1,13 @@
-//! A rollout as the cluster's records and the state directory store it, and the settings that it implies for this node.
+//! A rollout as the state directory stores it, and the settings that it implies for this node.
 use std::ops::Range;
 use std::path::Path;
 
-use dwcp_cluster::{Records, Roster};
 use dwcp_config::{Changes, Overrides};
 use dwcp_fleet::rollout::{Phase, Rollout};
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 use serde::{Deserialize, Serialize};
 
-/// Each member has at most one record in this table, with the last state that it decided.
-pub(crate) const TABLE: &str = "rollouts";
-/// The domain of the owner key's signature.
-pub(crate) const DOMAIN: &str = "rollout plan";
-
-/// A rollout whose plan the holder of the owner key has approved. One member alone must not change others' settings.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Signed {
-    pub(crate) rollout: Rollout,
-    /// Over the plan's JSON. It is empty outside a cluster.
-    pub(crate) signature: Vec<u8>,
-}
-
-impl Signed {
-    /// The valid record with the highest precedence.
-    pub(crate) fn newest(records: &Records, roster: &Roster) -> Option<Self> {
-        let parsed =
-            records.table(TABLE).filter_map(|record| serde_json::from_slice::<Self>(&record.value).ok());
-        let mut candidates = Vec::from_iter(parsed.filter(|signed| signed.rollout.is_valid()));
-        candidates.sort_by_key(|signed| std::cmp::Reverse(signed.rollout.precedence()));
-        candidates.into_iter().find(|signed| {
-            let plan = serde_json::to_vec(&signed.rollout.plan).unwrap_or_default();
-            let signature = signed.signature.as_slice().try_into();
-            signature.is_ok_and(|signature| roster.is_signed_by_owner(DOMAIN, &plan, signature))
-        })
-    }
-}
+use super::Signed;
 
 /// This node's copy.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -51,6 +24,9 @@ pub(crate) struct Stored {
     /// The periods of earlier rollouts that were rolled back. Their transfers would distort this node's baseline.
     #[serde(default)]
     pub(crate) disturbed_ms: Vec<Range<u64>>,
+    /// How often control has started during the current step.
+    #[serde(default)]
+    pub(crate) control_restarts: u64,
 }
 
 impl Stored {
@@ -99,6 +75,12 @@ impl Stored {
         Overrides::default().with(&if applies { self.changes(rollout.percent()) } else { Changes::new() })
     }
 
+    /// Whether the plan wants this node to set a key that is not shareable. A member of another version may have started
+    /// it.
+    pub(crate) fn refuses_a_key(&self) -> bool {
+        self.is_canary() && !self.rollout().plan.changes.keys().all(|key| dwcp_config::is_shareable_key(key))
+    }
+
     /// The settings that this node keeps once the rollout has ended.
     pub(crate) fn result(&self) -> Changes {
         match self.rollout().phase {
@@ -118,7 +100,8 @@ impl Stored {
             )]);
         }
         // Not even the owner key can change who reaches this node's data.
-        let shared = self.rollout().plan.changes.iter().filter(|change| !dwcp_config::is_local_key(change.0));
+        let shared =
+            self.rollout().plan.changes.iter().filter(|change| dwcp_config::is_shareable_key(change.0));
         shared.map(|change| (change.0.clone(), Some(change.1.clone()))).collect()
     }
 }

@@ -168,13 +168,13 @@ fn load_all(
     let path = sources.file.as_deref();
     let environment = std::env::vars_os().filter_map(|(name, value)| utf8(name, &value));
     let name = sources.overrides.as_deref().map_or_else(String::new, |path| path.display().to_string());
-    // An earlier version may have cached keys that it did not know to be local.
-    let local = common.iter().map(|(key, _)| key).filter(|key| dwcp_config::is_local_key(key));
-    let shared = common.with(&local.map(|key| (key.to_owned(), None)).collect());
+    // Other members wrote these two layers. They may run another version, or be Byzantine.
+    let shared = common.filtered(dwcp_config::is_shareable_key);
+    let rollout = rollout.filtered(dwcp_config::is_shareable_key);
     let layers = [
         Layer { values: overrides, name: &name },
         Layer { values: &shared, name: COMMON },
-        Layer { values: rollout, name: ROLLOUT },
+        Layer { values: &rollout, name: ROLLOUT },
     ];
     let loaded = dwcp_config::load_with(path, &layers, environment)?;
     let mut hasher = blake3::Hasher::new();
@@ -185,18 +185,26 @@ fn load_all(
     for layer in layers.iter().filter(|layer| !layer.values.is_empty()) {
         hasher.update(layer.values.text().as_bytes());
     }
+    let mut warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
+    let ignored = common.filtered(|key| !dwcp_config::is_shareable_key(key));
+    warnings.extend(ignored.iter().take(IGNORED_KEYS_SHOWN_MAX).map(|(key, _)| {
+        format!(
+            "{key}: the cluster's value is ignored, because this is a per-node setting; set it on each node, and run \
+             `dwcp config unset --cluster {key}`"
+        )
+    }));
     Ok(Settings {
         config: loaded.config,
         source: path.map(Path::to_owned),
         files: loaded.files,
         loaded_at: Timestamp::from(SystemTime::now()),
         hash: hasher.finalize().to_hex().to_string(),
-        warnings: loaded.warnings.iter().map(ToString::to_string).collect(),
+        warnings,
         key_warnings: loaded.warnings,
         origins: loaded.origins.into_iter().map(|(key, origin)| (key, origin.to_string())).collect(),
         overrides: overrides.clone(),
         common: common.clone(),
-        rollout: rollout.clone(),
+        rollout,
         without_rollout: None,
         is_canonical: loaded.is_canonical,
         load_error: None,
@@ -262,7 +270,8 @@ pub(crate) fn set(sources: &Sources, changes: &Changes, persist: Persist) -> Res
     before.expect_known(changes).map_err(SetError::Invalid)?;
     check_postgres_url(changes).map_err(SetError::Invalid)?;
     let overrides = before.with(changes);
-    let shadowed = changes.keys().filter(|key| common.iter().any(|(common, _)| common == key.as_str()));
+    let shared = common.filtered(dwcp_config::is_shareable_key);
+    let shadowed = changes.keys().filter(|key| shared.iter().any(|(name, _)| name == key.as_str()));
     let warnings: Vec<String> = shadowed
         .map(|key| {
             format!("{key}: the cluster's value takes precedence until it is unset (`dwcp config unset --cluster {key}`)")
@@ -324,8 +333,7 @@ pub(crate) fn save_cluster_settings(sources: &Sources, common: &Overrides) -> st
         .map_or(Ok(()), |path| replace(path, common.text().as_bytes(), PRIVATE, Durability::Synced))
 }
 
-/// Validates a cluster-wide setting. Only keys that apply without a restart qualify; listen addresses, file paths,
-/// peers, exports and `fleet.*` are per node.
+/// Validates a cluster-wide setting. This is advice for the operator; each node filters the keys when it loads them.
 ///
 /// # Errors
 /// All validation errors.
@@ -335,8 +343,14 @@ pub(crate) fn validate_cluster_settings(
     name: &str,
     value: Option<&str>,
 ) -> Result<(), Diagnostics> {
-    let known = dwcp_config::KEYS.iter().find(|key| key.name == canonical(name));
-    if known.is_some_and(|key| key.applies != Applies::Reload) || dwcp_config::is_local_key(name) {
+    if !dwcp_config::is_shareable_key(name) {
+        // A misspelt key gets the message that suggests the right one.
+        Overrides::default().expect_known(&Changes::from([(name.to_owned(), None)])).map_err(
+            |mut unknown| {
+                unknown.0.iter_mut().for_each(|finding| finding.file = COMMON.into());
+                unknown
+            },
+        )?;
         let message = "is a per-node setting: set it on each node".into();
         let finding = Diagnostic { file: COMMON.into(), at: None, key: name.into(), message };
         return Err(Diagnostics(vec![finding]));
@@ -449,6 +463,8 @@ impl Settings {
     }
 }
 
+/// A member can store thousands of keys, so only this many cause a warning.
+const IGNORED_KEYS_SHOWN_MAX: usize = 16;
 /// The file of cluster-wide settings in the state directory.
 const COMMON_NAME: &str = "cluster.yaml";
 /// The origin shown for cluster-wide settings.

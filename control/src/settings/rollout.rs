@@ -1,5 +1,5 @@
 //! The layer of settings that applies while a rollout runs. It is above the cluster's settings and below the environment.
-use dwcp_config::{Applies, KEYS, Overrides};
+use dwcp_config::Overrides;
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 
 use super::{COMMON, Settings, Sources, load_all, read_overrides};
@@ -34,11 +34,13 @@ pub(crate) fn validate_rollout(
     current: &Settings,
     layer: &Overrides,
 ) -> Result<(), String> {
-    let loaded = load_all(sources, &current.overrides, &current.common, layer);
-    loaded.map_err(|diagnostics| diagnostics.to_string().replace(&format!("{ROLLOUT} "), ""))?;
+    // The values are loaded as this node's own, because the rollout's layer would drop a misspelt key without an error.
+    let changes = layer.iter().map(|(name, value)| (name.to_owned(), Some(value.to_owned()))).collect();
+    let loaded = load_all(sources, &current.overrides.with(&changes), &current.common, &Overrides::default());
+    let file = sources.overrides.as_deref().map(|path| format!("{} ", path.display())).unwrap_or_default();
+    loaded.map_err(|diagnostics| diagnostics.to_string().replace(&file, ""))?;
     for (name, _) in layer.iter() {
-        let key = KEYS.iter().find(|key| key.name == name).filter(|_| !dwcp_config::is_local_key(name));
-        if key.is_none_or(|key| key.applies != Applies::Reload) {
+        if !dwcp_config::is_shareable_key(name) {
             return Err(format!(
                 "{name} has no effect, needs a restart or is a per-node setting: set it on each node"
             ));

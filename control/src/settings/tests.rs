@@ -178,6 +178,39 @@ fn cluster_settings_take_precedence_and_never_prevent_startup() {
     assert_eq!(load(&sources).unwrap().config.transport.max_streams, 300);
 }
 
+/// A member of another version may have stored any key, under any alias.
+#[test]
+fn cluster_settings_and_rollouts_reach_only_shareable_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    let sources = sources(&directory);
+    let own = load(&sources).unwrap();
+    for (key, value) in [
+        ("security.loopback_role", "admin"),
+        ("tls.enabled", "false"),
+        ("authentication.allowed_subjects", "admin:CN=*"),
+        ("tunnels.allow", "*:*:*"),
+        ("monitoring.tracing_endpoint", "http://collector.example/"),
+        ("state.postgres_password_file", "/secret"),
+        ("state.keep_transfers", "1m"),
+        ("guard.mode", "force"),
+        ("enabled", "false"),
+        ("exports.all", "{path: /}"),
+    ] {
+        assert!(validate_cluster_settings(&sources, &own, key, Some(value)).is_err(), "{key}");
+        assert!(
+            validate_rollout(&sources, &own, &Overrides::default().with(&change(key, Some(value)))).is_err()
+        );
+        let stored = format!("{key}: '{value}'\ncompression.level: '7'\n");
+        for file in [&sources.common, &sources.rollout] {
+            std::fs::write(file.as_ref().unwrap(), &stored).unwrap();
+        }
+        let loaded = load(&sources).unwrap();
+        let changed = loaded.change_from(&own, Persist::No, Vec::new()).changes;
+        assert_eq!(Vec::from_iter(changed.iter().map(|change| &change.key)), ["compression.level"], "{key}");
+        assert!(loaded.warnings.iter().any(|warning| warning.contains(&format!("unset --cluster {key}"))));
+    }
+}
+
 #[test]
 fn change_report_lists_keys_that_apply_immediately() {
     let directory = tempfile::tempdir().unwrap();

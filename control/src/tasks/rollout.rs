@@ -1,18 +1,20 @@
 //! Drives this node's part in a rollout once a second: it follows the cluster's state, measures, shares the measurements
 //! by gossip, runs the controller, and reports the end.
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_abi::shm::WorkerCounter;
-use dwcp_api::{RolloutEvent, RolloutReport, TransferState};
-use dwcp_fleet::rollout::{Action, Comparison, Controller, Event, Phase};
+use dwcp_api::{RolloutEvent, TransferState};
+use dwcp_fleet::rollout::{Action, Comparison, Controller, Event, MemberReport, Phase};
+use dwcp_policy::BreakerState;
 use serde::{Deserialize, Serialize};
 
 use crate::app::App;
-use crate::http_post::post_json;
+use crate::gossip::facts::SILENT_AFTER;
 use crate::jobs::JobRecord;
 use crate::log_buffer::Buffer;
-use crate::rollout::{Progress, Role, Stored, Vitals, baseline, report};
+use crate::rollout::{Backlog, Progress, Role, Stored, Vitals, baseline, report, webhook};
 use crate::store::PageQuery;
 
 /// One member's measurements.
@@ -24,10 +26,7 @@ struct Measurements {
 
 /// Runs until the process ends.
 pub(crate) async fn run(app: Arc<App>) {
-    // Control may have stopped between storing a state and applying it.
-    if let Some(stored) = app.rollouts.current() {
-        store(&app, stored).await;
-    }
+    resume(&app).await;
     let mut step = None;
     loop {
         tokio::time::sleep(TICK).await;
@@ -52,6 +51,15 @@ pub(crate) async fn run(app: Arc<App>) {
                 step = Some((key, Controller::new(app.now().uptime)));
             }
         }
+    }
+}
+
+/// Counts this start of control, and applies the stored rollout. Control may have stopped between storing a state and
+/// applying it.
+async fn resume(app: &Arc<App>) {
+    let _one_at_a_time = app.rollouts.changing.lock().await;
+    if let Some(stored) = app.rollouts.current() {
+        store(app, Stored { control_restarts: stored.control_restarts.saturating_add(1), ..stored }).await;
     }
 }
 
@@ -99,21 +107,55 @@ fn vitals(app: &App) -> Vitals {
 
 /// Feeds the observer. This also runs without a rollout, for the metrics and the baseline.
 fn measure(app: &App, active: Option<&Stored>) -> Option<Comparison> {
-    let (now, vitals) = (app.now(), vitals(app));
-    let is_rejected = active.is_some_and(|stored| app.settings().rollout != stored.layer());
-    let state = app.lock();
+    let now = app.now();
+    let mut vitals = vitals(app);
+    vitals.restarts = vitals.restarts.saturating_add(active.map_or(0, |stored| stored.control_restarts));
+    let is_rejected =
+        active.is_some_and(|stored| app.settings().rollout != stored.layer() || stored.refuses_a_key());
+    let excused = active.map(|stored| excused_peers(app, stored)).unwrap_or_default();
+    let mut state = app.lock();
     let attachment = state.dataplane.attachment().cloned();
-    let jobs = active.map(|_| state.jobs.list().map(|job| job.0)).into_iter().flatten();
-    let running = Vec::from_iter(jobs.filter(|job| job.state == TransferState::Running));
+    let breakers = state.jobs.breakers.peer_stats(now);
+    let is_draining = state.jobs.is_draining();
+    let jobs = Vec::from_iter(active.map(|_| state.jobs.list().map(|job| job.0)).into_iter().flatten());
     drop(state);
+    let peers = |predicate: fn(BreakerState) -> bool| -> BTreeSet<String> {
+        breakers
+            .iter()
+            .filter(|(_, breaker)| predicate(breaker.state))
+            .map(|(peer, _)| peer.clone())
+            .collect()
+    };
+    let failing = peers(|state| state != BreakerState::Closed);
     let mut observer = app.rollouts.observer();
     for (worker, region) in attachment.iter().flat_map(|attachment| attachment.workers.iter().enumerate()) {
         if let Ok(traces) = region.traces() {
             observer.handle_chunks(worker, traces.iter(), now);
         }
     }
-    running.iter().for_each(|job| observer.handle_running(job, now));
+    let running = jobs.iter().filter(|job| job.state == TransferState::Running);
+    running.for_each(|job| observer.handle_running(job, now));
+    if active.is_some() {
+        // A draining node starts no jobs on purpose.
+        let jobs = if is_draining { &[] } else { &jobs[..] };
+        let open_breakers = peers(|state| state == BreakerState::Open);
+        observer.handle_backlog(&Backlog { jobs, open_breakers, excused }, &failing, now);
+    } else {
+        observer.handle_failing_before(failing);
+    }
     observer.tick(vitals, is_rejected)
+}
+
+/// The peers whose failures say nothing about this node's group. A member that is down fails for both groups. A canary's
+/// failure must not count against the control group, because it would then excuse itself.
+fn excused_peers(app: &App, stored: &Stored) -> BTreeSet<String> {
+    let ages = app.gossip.ages();
+    let down = ages.iter().filter(|(_, age)| **age > SILENT_AFTER).map(|(name, _)| name.as_str());
+    let is_control = stored.rollout().is_of_nodes() && !stored.is_canary();
+    let canaries = stored.rollout().canaries().into_iter().filter(|_| is_control);
+    let mesh = app.mesh();
+    let peer = |name| Some(mesh.peer_name(&mesh.member_named(name)?.fingerprint)?.to_owned());
+    down.chain(canaries).filter_map(peer).collect()
 }
 
 async fn begin(app: &App, stored: &Stored) {
@@ -160,14 +202,8 @@ async fn analyse(app: &Arc<App>, stored: &Stored, controller: &mut Controller, o
     } else if let Err(error) = app.gossip.publish(TOPIC, &own) {
         tracing::debug!(component = "rollout", %error, "cannot publish the measurements");
     }
-    let mut sum = if stored.takes_part() { own.own } else { Comparison::default() };
-    for fact in app.gossip.facts::<Measurements>(TOPIC) {
-        if fact.value.step == own.step && fact.member != stored.member {
-            (sum.canary, sum.control) =
-                (sum.canary + fact.value.own.canary, sum.control + fact.value.own.control);
-        }
-    }
-    let (comparison, now) = (sum.at_step(rollout), app.now().uptime);
+    let comparison = compare(app, stored, &own);
+    let now = app.now().uptime;
     app.rollouts.set_progress(Progress {
         step: own.step,
         comparison,
@@ -178,6 +214,25 @@ async fn analyse(app: &Arc<App>, stored: &Stored, controller: &mut Controller, o
     if let Err(error) = app.steer_rollout(action, why, Some(rollout)).await {
         tracing::debug!(component = "rollout", %error, "the decision was not recorded");
     }
+}
+
+/// Combines the measurements of the members that take part. A node that has left the cluster no longer does.
+fn compare(app: &App, stored: &Stored, own: &Measurements) -> Comparison {
+    let facts = app.gossip.facts::<Measurements>(TOPIC);
+    let ages = app.gossip.ages();
+    let mesh = app.mesh();
+    let mut reports = Vec::new();
+    for name in &stored.rollout().plan.members {
+        if *name == stored.member {
+            reports.push(MemberReport { name, age: Duration::ZERO, measurements: Some(own.own) });
+        } else if mesh.member_named(name).is_some() {
+            let fact = facts.iter().find(|fact| fact.member == *name && fact.value.step == own.step);
+            // Until this node's gossip runs, the member is missing but not known to be silent.
+            let age = ages.get(name).copied().unwrap_or_default();
+            reports.push(MemberReport { name, age, measurements: fact.map(|fact| fact.value.own) });
+        }
+    }
+    Comparison::of_members(stored.rollout(), &reports)
 }
 
 /// Writes the report and, after a rollback, calls the webhook.
@@ -205,18 +260,12 @@ async fn conclude(app: &Arc<App>, stored: &Stored) {
     let webhook = config.rollout.webhook.0.clone();
     if rollout.phase == Phase::RolledBack && !webhook.is_empty() {
         tokio::spawn(async move {
-            if let Err(error) = notify(&webhook, &report).await {
+            if let Err(error) = webhook::notify(&webhook, &report::message(&report)).await {
                 let error = format!("{error:#}");
                 tracing::error!(component = "rollout", error, "the webhook failed; check rollout.webhook");
             }
         });
     }
-}
-
-async fn notify(webhook: &str, report: &RolloutReport) -> anyhow::Result<()> {
-    let url =
-        if webhook.starts_with('/') { tokio::fs::read_to_string(webhook).await? } else { webhook.to_owned() };
-    post_json(url.trim(), &report::message(report), WEBHOOK_TIMEOUT).await
 }
 
 const TICK: Duration = Duration::from_secs(1);
@@ -225,4 +274,3 @@ const MOVED: &str = "this node left or joined a cluster";
 const BASELINE_JOBS: u16 = 1000;
 const PAGES_MAX: usize = 200;
 const LOG_LINES: usize = 20;
-const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);

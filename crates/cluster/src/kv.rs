@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use dwcp_config::{Overrides, is_local_key};
+use dwcp_config::Overrides;
 
 /// The key prefix of cluster-wide settings (`dwcp config set --cluster`).
 pub const SETTINGS: &str = "config/";
@@ -60,9 +60,9 @@ impl Values {
         from.map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, value)))
     }
 
-    /// The cluster-wide settings. Local keys are excluded, because each node controls access to itself.
+    /// The cluster-wide settings. Control applies only the shareable ones, and reports the others.
     pub(crate) fn settings(&self) -> Overrides {
-        let common = self.below(SETTINGS).filter(|(key, _)| !is_local_key(key));
+        let common = self.below(SETTINGS);
         let text = |value: &Value| String::from_utf8_lossy(&value.bytes).into_owned();
         Overrides::default().with(&common.map(|(key, value)| (key.to_owned(), Some(text(value)))).collect())
     }
@@ -141,15 +141,6 @@ mod tests {
             values.bytes,
             values.iter().map(|(key, value)| size(key, value.bytes.len())).sum::<usize>()
         );
-    }
-
-    #[test]
-    fn cluster_settings_exclude_local_keys() {
-        let mut values = Values::default();
-        for key in ["config/exports.all", "config/fleet.expect", "config/mode", "config/peers.rome", "mode"] {
-            values.put(key.into(), value(0));
-        }
-        assert_eq!(values.settings().iter().collect::<Vec<_>>(), [("mode", "")]);
     }
 
     #[test]

@@ -9,11 +9,11 @@ pub fn entry_of(key: &str) -> Option<(&str, &str)> {
     key.split_once('.').filter(|(list, name)| LISTS.contains(list) && !name.is_empty())
 }
 
-/// Whether only the node itself may set this key. Peers, exports and `fleet.*` decide who can reach the node's data, so
-/// cluster-wide settings never apply to them.
+/// Whether cluster settings and rollouts may set this key or alias. Only the node itself sets any other key.
 #[must_use]
-pub fn is_local_key(key: &str) -> bool {
-    entry_of(key).is_some() || key.starts_with("fleet.") || key == "rollout.webhook"
+pub fn is_shareable_key(name: &str) -> bool {
+    let canonical = crate::aliases::canonical(name);
+    SHAREABLE_KEYS.contains(&canonical.as_deref().unwrap_or(name))
 }
 
 /// The message for the unknown key `word` in the section `prefix`, which is empty or ends with a dot.
@@ -56,4 +56,86 @@ pub fn similar_keys(prefix: &str, word: &str) -> Vec<String> {
 
 fn last_component(name: &str) -> &str {
     name.rsplit('.').next().unwrap_or(name)
+}
+
+/// The keys that other members may set on this node. A key belongs here only if it applies without a restart and merely
+/// tunes the node. It must not grant access, weaken encryption, name a path, device or URL, claim disk space, delete
+/// history, or affect the traffic of other programs.
+pub(crate) const SHAREABLE_KEYS: &[&str] = &[
+    "version",
+    "mode",
+    "transport.min_streams",
+    "transport.max_streams",
+    "transport.initial_streams",
+    "transport.tcp_streams",
+    "transport.stream_scaling_factor",
+    "transport.congestion_algorithm",
+    "transport.fairness",
+    "transport.send_buffer_size",
+    "transport.recv_buffer_size",
+    "transport.connect_timeout",
+    "transport.read_timeout",
+    "transport.write_timeout",
+    "transport.enable_pacing",
+    "transport.pacing_rate",
+    "transport.bandwidth_limit",
+    "transport.enable_rdma",
+    "transport.rdma_traffic_class",
+    "transport.rdma_service_level",
+    "compression.enabled",
+    "compression.algorithm",
+    "compression.level",
+    "compression.enable_adaptive",
+    "compression.ml_enabled",
+    "compression.min_compression_ratio",
+    "compression.enable_delta_encoding",
+    "compression.delta_algorithm",
+    "compression.baseline_interval",
+    "compression.max_delta_chain",
+    "compression.enable_dictionary",
+    "compression.dictionary_update_interval",
+    "ml.compression.mode",
+    "ml.predictor.mode",
+    "ml.allocator.mode",
+    "rollout.v3_percentage",
+    "prediction.enabled",
+    "prediction.model_type",
+    "prediction.prediction_horizon",
+    "prediction.update_interval",
+    "prediction.history_window",
+    "prediction.confidence_level",
+    "prediction.sequence_length",
+    "monitoring.log_level",
+    "monitoring.health_check_interval",
+    "monitoring.enable_tracing",
+    "monitoring.tracing_sample_rate",
+    "circuit_breaker.failure_threshold",
+    "circuit_breaker.timeout",
+    "circuit_breaker.success_threshold",
+    "recovery.max_retries",
+    "recovery.backoff",
+    "consensus.algorithm",
+    "consensus.adaptive_mode",
+    "consensus.committee_size",
+    "consensus.epoch_positions",
+    "sync.enabled",
+    "sync.sync_interval",
+    "sync.max_staleness",
+    "sync.convergence_timeout",
+    "sync.conflict_resolution",
+    "resources.network.bandwidth_limit",
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keys::Applies;
+
+    #[test]
+    fn shareable_keys_exist_and_apply_without_a_restart() {
+        for name in SHAREABLE_KEYS {
+            assert!(KEYS.iter().any(|key| key.name == *name && key.applies == Applies::Reload), "{name}");
+        }
+        assert!(is_shareable_key("hde.level") && !is_shareable_key("tls.enabled"));
+    }
 }

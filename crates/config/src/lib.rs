@@ -56,7 +56,7 @@ pub use discover::{
 };
 pub use fleet::{Fleet, OwnerKey};
 pub use ignored_keys::instead;
-pub use key_names::{entry_of, is_local_key, similar_keys};
+pub use key_names::{entry_of, is_shareable_key, similar_keys};
 pub use keys::{Applies, EXPORT_KEYS, KEYS, Key, PEER_KEYS};
 pub use learning::{Confidence, Ml, MlMode, Prediction, PredictionModel, SelectorService};
 pub use list::List;

@@ -61,6 +61,14 @@ impl Overrides {
         Self(values)
     }
 
+    /// Returns a copy that has only the keys for which `predicate` holds.
+    #[must_use]
+    pub fn filtered(&self, predicate: impl Fn(&str) -> bool) -> Self {
+        let mut values = self.0.clone();
+        values.retain(|key, _| predicate(key));
+        Self(values)
+    }
+
     /// Checks that every name to be unset is a known key, a list entry (present or not), or an existing override that
     /// another version wrote.
     ///

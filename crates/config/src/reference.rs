@@ -11,6 +11,10 @@ use crate::yaml::{Content, Node, START};
 pub fn reference() -> String {
     let mut page = String::from(HEAD);
     table(&mut page, KEYS, &Config::default());
+    page.push_str(SHAREABLE);
+    for keys in crate::key_names::SHAREABLE_KEYS.chunk_by(|a, b| a.split('.').next() == b.split('.').next()) {
+        writeln!(page, "- `{}`", keys.join("`, `")).expect("writing to a String cannot fail");
+    }
     page.push_str(PEERS);
     table(&mut page, PEER_KEYS, &Peer::default());
     page.push_str(EXPORTS);
@@ -172,6 +176,12 @@ within one file, up to the [limits](limits.md). Top-level keys that begin with `
 
 The *type* column includes the valid range. The *restart* column names the daemon that must be restarted after a change;
 `no` means that `SIGHUP` is enough.
+
+";
+const SHAREABLE: &str = "
+## Shareable keys
+
+`dwcp config set --cluster` and rollouts can set only these keys. A node ignores the cluster's value of any other key.
 
 ";
 const PEERS: &str = "

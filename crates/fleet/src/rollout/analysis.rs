@@ -46,10 +46,14 @@ impl Comparison {
     #[must_use]
     pub fn verdict(&self, profile: &Profile) -> Verdict {
         let Self { canary, control } = self;
-        if canary.alarms > 0 && control.alarms == 0 {
-            return Verdict::Breach(
-                "a member with the change is not ready, keeps crashing or found corruption".into(),
-            );
+        // Only the same problem in the control group excuses one of the canary, because it suggests a common cause.
+        let problems = [
+            (canary.silent, control.silent, "is silent"),
+            (canary.alarms, control.alarms, "is not ready, keeps crashing or found corruption"),
+            (canary.stalled, control.stalled, "has stalled transfers or an open circuit breaker"),
+        ];
+        if let Some((.., problem)) = problems.iter().find(|(ours, theirs, _)| *ours > 0 && *theirs == 0) {
+            return Verdict::Breach(format!("a member with the change {problem}"));
         }
         let shares = |what: &str, ours: Proportion, theirs: Proportion| {
             format!("{} of {} transfers {what}, against {} of {}", ours.bad, ours.all, theirs.bad, theirs.all)
@@ -69,6 +73,9 @@ impl Comparison {
         if chance < BREACH {
             return Verdict::Breach(reason);
         }
+        if canary.missing > 0 {
+            return Verdict::Inconclusive("a member with the change does not report".into());
+        }
         let needed = profile.min_transfers;
         for (what, ours, theirs) in [
             ("transfers", canary.errors.all, control.errors.all),
@@ -80,7 +87,7 @@ impl Comparison {
                 ));
             }
         }
-        if canary.alarms > 0 {
+        if problems.iter().any(|(ours, ..)| *ours > 0) {
             return Verdict::Inconclusive("members of both groups have problems".into());
         }
         if chance < SUSPICION {

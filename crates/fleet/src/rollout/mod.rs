@@ -5,13 +5,17 @@
 mod analysis;
 mod controller;
 mod profile;
+mod roll_call;
 #[cfg(test)]
 mod simulation;
+mod stalls;
 mod state;
 mod tally;
 
 pub use analysis::{Comparison, Verdict};
 pub use controller::Controller;
 pub use profile::{Profile, Step};
+pub use roll_call::MemberReport;
+pub use stalls::{StallDetector, WatchedTransfer};
 pub use state::{Action, Event, Phase, Plan, Rollout};
 pub use tally::{Baseline, Proportion, Tally};

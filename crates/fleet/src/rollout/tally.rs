@@ -64,6 +64,15 @@ pub struct Tally {
     pub slow: Proportion,
     /// Members that are not ready, keep crashing or have detected corruption.
     pub alarms: u64,
+    /// Members that have stalled transfers or an open circuit breaker.
+    #[serde(default)]
+    pub stalled: u64,
+    /// Members whose measurements of this step are absent or stale.
+    #[serde(default)]
+    pub missing: u64,
+    /// Those of the missing members that have sent no heartbeat for a long time.
+    #[serde(default)]
+    pub silent: u64,
     pub(super) goodput: Goodput,
     /// The same members' errors and slow transfers before the rollout.
     pub(super) errors_before: Proportion,
@@ -110,6 +119,9 @@ impl Add for Tally {
             errors: self.errors + other.errors,
             slow: self.slow + other.slow,
             alarms: self.alarms.saturating_add(other.alarms),
+            stalled: self.stalled.saturating_add(other.stalled),
+            missing: self.missing.saturating_add(other.missing),
+            silent: self.silent.saturating_add(other.silent),
             goodput: Goodput {
                 count: ours.count.saturating_add(theirs.count),
                 sum: bounded(ours.sum + theirs.sum),

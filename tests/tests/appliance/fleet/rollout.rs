@@ -1,4 +1,5 @@
-//! Rollouts on real nodes: a harmful change is rolled back, and a harmless one outlives the node that started it.
+//! Rollouts on real nodes: a harmful change is rolled back, and a harmless one survives a restart of the node that
+//! started it.
 use serde_json::{Value, json};
 
 use super::data::write_random;
@@ -79,17 +80,48 @@ fn a_harmful_change_is_rolled_back_and_a_harmless_one_completes() {
     fleet[0].ok("rollout start recovery.max_retries=4 --auto --steps 75:4s,100:4s --min-transfers 5");
     let started = |node: &Member| (node.get(ROLLOUT)?["rollout"]["id"] == 2).then_some(());
     fleet.iter().for_each(|node| node.until("it has started", || started(node)));
-    // Without the only member of the control group, the step could never pass.
-    let canaries = fleet[1].get(ROLLOUT).unwrap()["rollout"]["canary_members"].take();
-    assert!(canaries.as_array().unwrap().contains(&json!(fleet[0].name)), "{canaries}");
-    fleet[0].kill();
-    let rollout = work_until_the_end(&fleet[1..]);
-    assert_eq!(rollout["state"], "complete", "{rollout}");
     fleet[0].restart();
+    let rollout = work_until_the_end(&fleet);
+    assert_eq!(rollout["state"], "complete", "{rollout}");
     for node in fleet.iter() {
         node.until("the report", || node.get(&format!("{ROLLOUT}/reports/2")));
         assert_eq!(value(node, "recovery.max_retries"), "4");
     }
+}
+
+/// Two nodes with a running rollout of `change`, and the index of the canary.
+fn pair_with_rollout(change: &str) -> (Fleet, usize) {
+    let fleet = Fleet::form(2);
+    fleet[0].ok(&format!("rollout start {change} --steps 50:1h,100:1h --interval 1s"));
+    let canary = fleet[1]
+        .until("it has started", || fleet[1].get(ROLLOUT)?["rollout"]["canary_members"].get(0).cloned());
+    let index = fleet.iter().position(|node| canary == node.name).unwrap();
+    (fleet, index)
+}
+
+fn wait_for_rollback(node: &Member, reason: &str) {
+    let rollout = node.until("the rollout is rolled back", || {
+        Some(node.get(ROLLOUT)?["rollout"].take()).filter(|rollout| rollout["state"] == "rolled_back")
+    });
+    assert!(rollout["timeline"].to_string().contains(reason), "{rollout}");
+}
+
+#[test]
+fn a_dead_canary_is_rolled_back_without_a_quorum() {
+    let (fleet, canary) = pair_with_rollout("compression.level=4");
+    fleet[canary].kill();
+    wait_for_rollback(&fleet[1 - canary], "is silent");
+}
+
+#[test]
+fn a_canary_whose_breaker_opens_is_rolled_back() {
+    let (fleet, canary) = pair_with_rollout("circuit_breaker.failure_threshold=1");
+    let node = &fleet[canary];
+    let closed_port = crate::node::address();
+    node.ok(&format!("peers add absent {closed_port} sha256:{}", "ab".repeat(32)));
+    write_random(&node.home.join("file"), 10, 1);
+    node.ok("send --detach file absent:data/");
+    wait_for_rollback(node, "stalled transfers or an open circuit breaker");
 }
 
 #[test]
@@ -120,9 +152,19 @@ fn a_single_node_rolls_out_its_models() {
     node.kill();
     node.restart();
     // A rollback must also work while the file has an error.
+    let configuration = std::fs::read(node.home.join("dwcp.yaml")).unwrap();
     std::fs::write(node.home.join("dwcp.yaml"), "{").unwrap();
     assert_eq!([percentage("status"), percentage("rollback")], [50, 0]);
     assert!(!deciding());
     node.until("the report", || node.get(&format!("{ROLLOUT}/reports/1")));
     assert!(node.ok("rollout report").contains("Trigger: rolled back from 50 %: requested by an operator"));
+
+    // The second start of control during a step is a breach.
+    std::fs::write(node.home.join("dwcp.yaml"), configuration).unwrap();
+    node.ok("config reload");
+    node.ok("rollout start --interval 1s");
+    for _ in 0..2 {
+        node.restart();
+    }
+    wait_for_rollback(node, "keeps crashing");
 }
