@@ -217,8 +217,9 @@ fn node_that_cannot_reach_a_member_is_not_admitted() {
     let nodes = cluster(1);
     let typed = nodes[0].join_token()["peer"].clone();
     assert_eq!(nodes[0].request("DELETE", MEMBERS, &Value::Null).0, 200);
-    let (status, response) =
-        nodes[0].request("POST", "/api/v1/dwcp/cluster", &json!({ "address": "127.0.0.1:1" }));
+    // The node does not store a key that is passed to it, so it issues a `dwcp1-` token.
+    let entry = json!({ "address": "127.0.0.1:1", "owner_key": "x".repeat(32) });
+    let (status, response) = nodes[0].request("POST", "/api/v1/dwcp/cluster/roster", &entry);
     assert_eq!(status, 201, "{response}");
     let mut request = nodes[0].join_token();
     request["peer"] = typed;
@@ -239,7 +240,7 @@ fn member_that_lost_its_records_is_not_dialled_until_it_rejoins() {
     }
     nodes[2].start();
     wait_for("the member to be back", || {
-        let mut request = nodes[0].join_token();
+        let mut request = nodes[1].join_token();
         request["address"] = json!("127.0.0.1:1");
         let (status, response) = nodes[2].request("POST", MEMBERS, &request);
         assert!(!response["detail"].to_string().contains("cannot reach"), "{response}");
@@ -353,7 +354,8 @@ fn garbage_and_used_or_forged_tokens_are_rejected() {
     assert_eq!(status, 422, "{problem}");
     assert!(problem["detail"].as_str().unwrap_or_default().contains("used"), "{problem}");
     // A token with another fingerprint: the node rejects the member's certificate.
-    let text = token["token"].as_str().unwrap_or_default();
+    let token = nodes[1].join_token();
+    let (peer, text) = (&token["peer"], token["token"].as_str().unwrap_or_default());
     let forged = format!("{}{}", &text[..text.len() - 2], if text.ends_with("00") { "01" } else { "00" });
     let (status, problem) = other.request("POST", MEMBERS, &json!({ "peer": peer, "token": forged }));
     assert_eq!(status, 503, "{problem}");

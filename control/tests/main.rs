@@ -6,6 +6,7 @@ mod baselines;
 mod cluster;
 mod cluster_approval;
 mod cluster_keys;
+mod cluster_owner_key;
 mod config;
 mod config_warnings;
 mod every_endpoint;

@@ -16,6 +16,7 @@ pub(crate) enum Cluster {
     /// Print invitations, each of which admits one node
     ///
     /// Without options, a member that does not have the owner key prints a token that is valid only at that member.
+    /// If the cluster has an owner key, that token only readmits a member that has lost its records.
     Token(ClusterTokens),
     /// Join a cluster, or bring another node into this node's cluster
     ///
@@ -53,7 +54,7 @@ pub(crate) enum Cluster {
         #[arg(long)]
         force: bool,
     },
-    /// Remove another member; without the owner key, other members must approve
+    /// Remove another member; needs the owner key, or approvals if the cluster has no owner key
     Remove {
         /// Member name
         node: String,
@@ -163,7 +164,7 @@ pub(crate) struct ClusterLabel {
     /// New site; an empty one makes the member a site by itself
     #[arg(long, group = "change")]
     pub(crate) site: Option<String>,
-    /// New region
+    /// New region; also confirms a region that the member has stated itself
     #[arg(long, group = "change")]
     pub(crate) region: Option<String>,
     #[command(flatten)]

@@ -9,7 +9,7 @@ use dwcp_api::{
 };
 
 use super::cluster_members::show;
-use super::cluster_roster::{read_owner_key, warn_about_owner_key};
+use super::cluster_roster::{UNCONFIRMED_REGION, read_owner_key, warn_about_owner_key};
 use crate::arguments::{ClusterAttributeOptions, ClusterInit, ClusterJoin, ClusterTokens};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -52,8 +52,10 @@ pub(super) async fn token(
         owner_key: read_owner_key(&arguments.key)?,
     };
     let has_options = request != ClusterInvitationRequest::default();
-    if !has_options && !client.cluster_roster().await.is_ok_and(|roster| roster.owner_key_file.is_some()) {
-        return member_token(context, client).await;
+    // A daemon of version 0.1.0 has no roster.
+    let roster = client.cluster_roster().await.ok();
+    if !has_options && roster.as_ref().is_none_or(|roster| roster.owner_key_file.is_none()) {
+        return member_token(context, client, roster.as_ref()).await;
     }
     let created = client.create_cluster_invitations(&request).await?;
     let Some(first) = created.invitations.first() else { return Ok(()) };
@@ -69,14 +71,22 @@ pub(super) async fn token(
 }
 
 /// Prints a token of this member, which needs no owner key.
-async fn member_token(context: &Context, client: &Client) -> Result<(), CliError> {
+async fn member_token(
+    context: &Context,
+    client: &Client,
+    roster: Option<&ClusterRoster>,
+) -> Result<(), CliError> {
     let token = client.cluster_token().await?;
     if context.json {
         return output::json(&token);
     }
     output::result(&format!("{}\n", plain(&token.token)))?;
-    context
-        .note("this member has no owner key, so from four members on, the others must approve the new node");
+    context.note(if roster.is_some_and(|roster| roster.owner_key.is_some()) {
+        "this member does not have the owner key, so the token only readmits a member that has lost its records; for a \
+         new node, run the command on the member that has the key, or pass --owner-key FILE"
+    } else {
+        "the cluster has no owner key, so from four members on, the others must approve the new node"
+    });
     context.note("the token is valid for one node and one hour; on that node, run:");
     context.note(&format!("  dwcp cluster join --peer {} --token TOKEN", plain(&token.peer)));
     Ok(())
@@ -98,7 +108,15 @@ pub(super) async fn join(context: &Context, arguments: ClusterJoin) -> Result<Co
         (Some(token), peer, address) => {
             let region = Some(attributes.region).filter(|region| !region.is_empty());
             let peer = peer.unwrap_or_default();
-            client.join_cluster(&ClusterJoinRequest { peer, token, node_id, address, region }).await?
+            let states_region = region.is_some();
+            let members =
+                client.join_cluster(&ClusterJoinRequest { peer, token, node_id, address, region }).await?;
+            if states_region
+                && client.cluster_roster().await.is_ok_and(|roster| has_unconfirmed_region(&roster))
+            {
+                context.note(UNCONFIRMED_REGION);
+            }
+            members
         }
         (None, peer @ Some(_), address) if owner_key.is_some() => {
             client
@@ -130,6 +148,11 @@ pub(super) async fn join(context: &Context, arguments: ClusterJoin) -> Result<Co
         }
     };
     show(context, &members).map(|()| Code::Ok)
+}
+
+/// Whether this node's own region is unconfirmed.
+fn has_unconfirmed_region(roster: &ClusterRoster) -> bool {
+    roster.members.iter().any(|member| member.replica == roster.replica && member.region_unconfirmed)
 }
 
 /// Asks the operator to compare the fingerprint, because plain HTTP does not authenticate it.

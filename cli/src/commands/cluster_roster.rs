@@ -23,14 +23,16 @@ pub(super) fn status(context: &Context, roster: &ClusterRoster) -> Result<(), Cl
     let mut table = Table::new(&columns);
     for member in &roster.members {
         let labels: Vec<String> = member.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        let state = match (member.reached, member.supports_fleet) {
+        let state = match (member.reached, member.supports_fleet && !member.needs_upgrade) {
             (None, _) => "this node",
             (Some(false), _) => "not reached",
             (Some(true), true) => "reached",
             (Some(true), false) => "needs an upgrade",
         };
         let (labels, address) = (labels.join(","), member.data_address.as_deref().unwrap_or_default());
-        let cells = [member.name.as_str(), &member.site, &member.region, &labels, address, state];
+        let suffix = if member.region_unconfirmed { " (unconfirmed)" } else { "" };
+        let region = format!("{}{suffix}", member.region);
+        let cells = [member.name.as_str(), &member.site, &region, &labels, address, state];
         table.row(cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { plain(cell) }));
     }
     output::result(&table.render())?;
@@ -39,6 +41,15 @@ pub(super) fn status(context: &Context, roster: &ClusterRoster) -> Result<(), Cl
         (Some(key), None) => format!("owner key {}, not stored on this node", plain(key)),
         (None, _) => NO_OWNER_KEY.to_owned(),
     });
+    if roster.members.iter().any(|member| member.region_unconfirmed) {
+        context.note(UNCONFIRMED_REGION);
+    }
+    if roster.owner_key.is_some() && !roster.membership_restricted {
+        context.note(
+            "a member of version 0.2.0 can admit and remove members without the owner key until ten minutes after all \
+             members are upgraded",
+        );
+    }
     if !roster.deciding {
         context
             .note("this list may be out of date, because the cluster has not decided this node's last probe");
@@ -63,7 +74,8 @@ pub(super) async fn label(
     status(context, &client.change_cluster_member(&arguments.node, &change).await?)
 }
 
-/// Removes another member with the owner key if that is available, and otherwise by approval.
+/// Removes another member with the owner key if that is available. Otherwise it asks for a removal by approval,
+/// which only a cluster without an owner key grants.
 pub(super) async fn remove(
     client: &Client,
     node: &str,
@@ -163,6 +175,8 @@ pub(super) fn read_owner_key(option: &OwnerKeyOption) -> Result<Option<OwnerKeyS
     Ok(Some(OwnerKeySecret(text)))
 }
 
+pub(super) const UNCONFIRMED_REGION: &str = "a region that a node has stated itself matches no selector; to confirm \
+    it with the owner key, run `dwcp cluster label NAME --region REGION`";
 const NO_OWNER_KEY: &str = "the cluster has no owner key; create one with `dwcp cluster owner-key create`";
 const KEY_BYTES_MIN: usize = 32;
 const KEY_BYTES_MAX: usize = 4096;

@@ -22,6 +22,7 @@ use dwcp_consensus::{Committee, ProtocolKind, ReplicaId, Rotation};
 
 use super::audit::changed;
 use super::body::read_json;
+use super::invitations::{LIFETIME_DEFAULT_S, terms};
 use super::problem::ApiError;
 use super::status::json;
 use crate::app::App;
@@ -50,7 +51,8 @@ pub(super) async fn create(
 ) -> Result<Arc<LocalMember>, ApiError> {
     let settings = app.settings();
     let peers: Vec<&str> = settings.config.peers.iter().map(|peer| peer.address.as_str()).collect();
-    let about = app.node_info(node, &peers).await.map_err(failure)?;
+    // The founder has the owner key, so it signs its region below instead of stating it.
+    let about = app.node_info(ClusterNode { region: None, ..node }, &peers).await.map_err(failure)?;
     let consensus = &settings.config.consensus;
     let (protocol, rotation) = algorithm(app, consensus.algorithm.as_str())?;
     app.cluster.init(&about, consensus.listen, protocol, rotation).await.map_err(failure)?;
@@ -61,7 +63,8 @@ pub(super) async fn create(
             Some(key) => drop(local.set_owner_key(None, key.public()).await?),
             None => drop(app.cluster.create_owner_key(None).await?),
         }
-        if !attributes.site.is_empty() || !attributes.labels.is_empty() {
+        local.restrict_membership().await?;
+        if *attributes != Attributes::default() {
             let key = key.cloned().map_or_else(|| app.cluster.owner_key(None), Ok)?;
             local.set_attributes(&key, local.fingerprint(), attributes).await?;
         }
@@ -110,7 +113,8 @@ pub(super) async fn join(
     Ok(changed(json(StatusCode::CREATED, &members(&local)), format!("admitted by {}", permit.contact())))
 }
 
-/// Removes this node, or the named member, from the cluster.
+/// Removes this node, or the named member, from the cluster. If the cluster has an owner key, only a member that stores
+/// it can remove another.
 #[utoipa::path(delete, path = paths::CLUSTER_MEMBERS, tag = "cluster",
     params(ClusterLeaveQuery,
         ("Prefer" = Option<String>, Header, description = "`wait=SECONDS`: time to wait for a decision before returning an error")),
@@ -138,8 +142,22 @@ pub(super) async fn leave(
     let Some(member) = before.members.iter().find(|member| member.name == name) else {
         return Err(unknown_member(&name, before.members.iter().map(|member| member.name.as_str())));
     };
-    applied_position(await_decision(&local, &headers, local.remove(ReplicaId(member.replica))).await?)?;
+    let replica = ReplicaId(member.replica);
+    if let Some((key, listed)) =
+        stored_owner_key(&app, &local)?.zip(local.roster().by_replica(replica).cloned())
+    {
+        let removal = async { Ok(local.remove_as_owner(&key, &listed).await) };
+        await_decision(&local, &headers, removal).await?.map_err(|error| failure(error.into()))?;
+    } else {
+        applied_position(await_decision(&local, &headers, local.remove(replica)).await?)?;
+    }
     Ok(json(StatusCode::OK, &members(&local)))
+}
+
+/// The cluster's owner key, if this node stores it.
+fn stored_owner_key(app: &App, local: &LocalMember) -> Result<Option<OwnerKey>, ApiError> {
+    let file = local.roster().owner_key.and_then(|public| app.cluster.owner_key_file(&public));
+    file.map(|_| app.cluster.owner_key(None)).transpose().map_err(failure)
 }
 
 /// Discards this node's membership without consensus, even if the member is not running.
@@ -168,14 +186,22 @@ pub(super) async fn state(State(app): State<Arc<App>>) -> Result<Response, ApiEr
     Ok(json(StatusCode::OK, &app.gossip.state().unwrap_or_else(nothing)))
 }
 
-/// Creates a join token. It lets one node join through this member within one hour.
+/// Creates a join token. It lets one node join within one hour. If the cluster has an owner key, a member that stores
+/// the key returns an invitation, and the token of any other member only readmits a member that has lost its records.
 #[utoipa::path(post, path = paths::CLUSTER_TOKEN, tag = "cluster",
     responses((status = 201, body = ClusterToken), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn token(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let local = app.cluster.member().map_err(failure)?;
-    let token = app.cluster.issue_token(&local).map_err(failure)?.to_string();
+    let token = match stored_owner_key(&app, &local)? {
+        Some(key) => {
+            let terms = terms(&app, Attributes::default(), LIFETIME_DEFAULT_S);
+            local.invite(&key, &terms).map_err(failure)?.to_string()
+        }
+        None => app.cluster.issue_token(&local).map_err(failure)?.to_string(),
+    };
     let peer = local.address().unwrap_or_default();
-    let document = ClusterToken { schema: ClusterToken::SCHEMA, token, peer, expires_in_seconds: 3600 };
+    let document =
+        ClusterToken { schema: ClusterToken::SCHEMA, token, peer, expires_in_seconds: LIFETIME_DEFAULT_S };
     Ok(json(StatusCode::CREATED, &document))
 }
 
@@ -426,7 +452,8 @@ fn member(member: &dwcp_consensus::Member, view: &MemberStatus, roster: &Roster)
         replica: member.replica.0,
         name: text(|about| about.name.to_vec()),
         address: text(|about| about.address.to_vec()),
-        region: listed.map_or_else(|| text(|about| about.region.to_vec()), |listed| listed.region.clone()),
+        region: listed
+            .map_or_else(|| text(|about| about.region.to_vec()), |listed| listed.shown_region().to_owned()),
         identity: about.map(|about| dwcp_config::Identity(about.fingerprint).to_string()).unwrap_or_default(),
         votes: view
             .epoch_config

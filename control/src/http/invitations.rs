@@ -195,13 +195,13 @@ fn validate(attributes: ClusterAttributes) -> Result<Attributes, ApiError> {
     Ok(attributes)
 }
 
-fn terms(app: &App, attributes: Attributes, lifetime_s: u64) -> Terms {
+pub(super) fn terms(app: &App, attributes: Attributes, lifetime_s: u64) -> Terms {
     Terms { attributes, expires_at: app.now().unix_ms / 1000 + lifetime_s, node: None }
 }
 
 /// A cluster has at most 128 members.
 const COUNT_MAX: u16 = 127;
-const LIFETIME_DEFAULT_S: u64 = 3600;
+pub(super) const LIFETIME_DEFAULT_S: u64 = 3600;
 const LIFETIME_MAX_S: u64 = 30 * 24 * 3600;
 /// Shorter than the caller's `CONTACT_TIMEOUT`.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(4);

@@ -47,9 +47,11 @@ pub(super) async fn change_member(
     // The change replaces all attributes, so it must start from the latest ones.
     local.synchronize().await.map_err(|error| failure(error.into()))?;
     let member = find(&local, &name)?;
-    let mut attributes = member.attributes();
+    let mut attributes = match change.region {
+        Some(region) => member.attributes_with_region(region),
+        None => member.attributes(),
+    };
     attributes.site = change.site.unwrap_or(attributes.site);
-    attributes.region = change.region.unwrap_or(attributes.region);
     for (key, value) in change.labels {
         match value {
             Some(value) => attributes.labels.insert(key, value),
@@ -102,6 +104,12 @@ pub(super) async fn set_owner_key(
         }
         None => create_owner_key(&app, &local, &request).await?,
     };
+    // The key is in force even if this fails, and the task that announces this member retries it.
+    if pending.is_none()
+        && let Err(error) = local.restrict_membership().await
+    {
+        tracing::warn!(component = "acp", %error, "the membership is not restricted yet");
+    }
     let document = ClusterOwnerKey {
         schema: ClusterOwnerKey::SCHEMA,
         owner_key: owner_key_text(&public),
@@ -192,9 +200,11 @@ fn document(app: &App, local: &LocalMember) -> ClusterRoster {
         address: member.address.clone(),
         data_address: member.data_address.clone(),
         site: member.site.clone(),
-        region: member.region.clone(),
+        region: member.shown_region().to_owned(),
+        region_unconfirmed: member.is_region_unconfirmed,
         labels: member.labels.clone(),
         supports_fleet: member.supports_fleet,
+        needs_upgrade: !member.supports_restriction,
         reached: (member.replica != local.me).then(|| reached.contains(&member.replica)),
     };
     let file = roster.owner_key.and_then(|public| app.cluster.owner_key_file(&public));
@@ -205,6 +215,7 @@ fn document(app: &App, local: &LocalMember) -> ClusterRoster {
         deciding: local.view().is_deciding,
         owner_key: roster.owner_key.as_ref().map(owner_key_text),
         owner_key_file: file.map(|file| file.display().to_string()),
+        membership_restricted: roster.is_restricted,
         former_member_records: former_member_records(local).len() as u64,
         members: roster.members.iter().map(member).collect(),
     }

@@ -34,6 +34,9 @@ pub struct ClusterRoster {
     pub owner_key: Option<String>,
     /// The file in which this node stores the secret owner key; null if it does not have it.
     pub owner_key_file: Option<String>,
+    /// Whether every member's replica refuses admissions and removals that the owner key has not signed.
+    #[serde(default)]
+    pub membership_restricted: bool,
     /// The number of records that belong to former members.
     pub former_member_records: u64,
     /// Sorted by replica number.
@@ -57,10 +60,16 @@ pub struct ClusterRosterMember {
     pub site: String,
     /// Its region; may be empty.
     pub region: String,
+    /// Whether the member stated its region itself. Such a region matches no selector.
+    #[serde(default)]
+    pub region_unconfirmed: bool,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
     /// Whether it has announced a version newer than 0.1.0.
     pub supports_fleet: bool,
+    /// Whether it has not announced a version newer than 0.2.0.
+    #[serde(default)]
+    pub needs_upgrade: bool,
     /// Whether this node is connected to it; null for this node itself.
     pub reached: Option<bool>,
 }

@@ -41,6 +41,22 @@ impl Attributes {
         Ok(())
     }
 
+    /// Whether the owner key has set the region of a member that stated `stated` when it joined.
+    ///
+    /// The replicated attributes hold the stated region unless the owner key has set another. If the owner key sets the
+    /// same one, a label records that. Only the owner key writes labels, and version 0.2.0 stores them identically.
+    pub(crate) fn is_region_confirmed(&self, stated: &str) -> bool {
+        self.region.is_empty() || self.region != stated || self.labels.contains_key(REGION_LABEL)
+    }
+
+    /// Records that the owner key has set the region of a member that stated `stated`.
+    pub(crate) fn confirm_region(&mut self, stated: &str) {
+        self.labels.remove(REGION_LABEL);
+        if !self.is_region_confirmed(stated) {
+            self.labels.insert(REGION_LABEL.to_owned(), "confirmed".to_owned());
+        }
+    }
+
     /// Converts the wire form without validating it.
     pub(crate) fn from_wire(wire: &MemberAttributes<'_>) -> Self {
         let labels = String::from_utf8_lossy(wire.labels);
@@ -71,6 +87,8 @@ fn is_word(text: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
 }
 
+/// The label that confirms a region which the member has also stated itself.
+pub(crate) const REGION_LABEL: &str = "dwcp.region";
 const WORD_BYTES_MAX: usize = 64;
 const LABELS_MAX: usize = 16;
 /// Selectors use these keys for a member's other properties.

@@ -2,7 +2,7 @@
 //! listener passes incoming messages to the driver. Sending never blocks: a full queue drops the new message, and
 //! consensus retransmits it.
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_rustls::client::TlsStream;
 
-use crate::tls::{Tls, speaks_fleet};
+use crate::restriction::UPGRADE_TO_TAKE_PART;
+use crate::tls::{Tls, knows_restriction, speaks_fleet};
 
 /// All connections of a member.
 #[derive(Debug)]
@@ -27,6 +28,8 @@ pub struct ConnectionPool {
     /// Members by the fingerprint of their certificate.
     known: RwLock<BTreeMap<[u8; 32], ReplicaId>>,
     pub(crate) counters: Arc<Counters>,
+    /// Whether the membership is restricted. Version 0.2.0 would then compute another state, so it gets no messages.
+    is_restricted: Arc<AtomicBool>,
 }
 
 /// Counters of consensus messages.
@@ -56,7 +59,7 @@ struct Outgoing {
     address: String,
     queue: mpsc::Sender<Frame>,
     queued_bytes: Arc<AtomicUsize>,
-    /// `DOWN`, `UP`, `REFUSED` or `OUTDATED`.
+    /// `DOWN`, `UP`, `REFUSED`, `OUTDATED` or `UNRESTRICTED`.
     status: Arc<AtomicU8>,
     task: JoinHandle<()>,
     runtime: tokio::runtime::Handle,
@@ -69,6 +72,8 @@ const UP: u8 = 1;
 const REFUSED: u8 = 2;
 /// The connection is up, and the remote side runs version 0.1.0.
 const OUTDATED: u8 = 3;
+/// The connection is up, and the remote side runs version 0.2.0.
+const UNRESTRICTED: u8 = 4;
 
 impl Drop for Outgoing {
     /// Lets the task send its queued messages before it ends. A member that is being removed needs these last votes to
@@ -85,7 +90,24 @@ impl Drop for Outgoing {
 impl ConnectionPool {
     /// Creates an empty pool, whose connections run on `runtime`.
     pub fn new(tls: Tls, runtime: tokio::runtime::Handle) -> Self {
-        Self { tls, runtime, outgoing: Mutex::default(), known: RwLock::default(), counters: Arc::default() }
+        Self {
+            tls,
+            runtime,
+            outgoing: Mutex::default(),
+            known: RwLock::default(),
+            counters: Arc::default(),
+            is_restricted: Arc::default(),
+        }
+    }
+
+    /// Stops the exchange of messages with members of version 0.2.0 and older.
+    pub(crate) fn restrict(&self) {
+        self.is_restricted.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the remote side of an incoming connection is too old to take part.
+    pub(crate) fn excludes(&self, connection: &rustls::CommonState) -> bool {
+        self.is_restricted.load(Ordering::Relaxed) && !knows_restriction(connection)
     }
 
     /// Looks up a member by its certificate's fingerprint.
@@ -129,7 +151,12 @@ impl ConnectionPool {
 
     /// Members with an established connection.
     pub(crate) fn reached(&self) -> Vec<ReplicaId> {
-        self.with_status(&[UP, OUTDATED])
+        self.with_status(&[UP, OUTDATED, UNRESTRICTED])
+    }
+
+    /// Connected members that run version 0.2.0 or older.
+    pub(crate) fn unrestricted(&self) -> Vec<ReplicaId> {
+        self.with_status(&[OUTDATED, UNRESTRICTED])
     }
 
     /// Connected members that run version 0.1.0.
@@ -188,6 +215,7 @@ impl ConnectionPool {
             queued_bytes: Arc::clone(&queued_bytes),
             counters: Arc::clone(&self.counters),
             status: Arc::clone(&status),
+            is_restricted: Arc::clone(&self.is_restricted),
         };
         let runtime = self.runtime.clone();
         let task = runtime.spawn(dialler.run(inbox));
@@ -203,15 +231,15 @@ struct Dialler {
     queued_bytes: Arc<AtomicUsize>,
     counters: Arc<Counters>,
     status: Arc<AtomicU8>,
+    is_restricted: Arc<AtomicBool>,
 }
 
 impl Dialler {
     async fn run(self, mut inbox: mpsc::Receiver<Frame>) {
         let (mut pause, mut last_error) = (PAUSE_MIN, String::new());
         loop {
-            let (status, error) = match connect(&self.tls, self.fingerprint, &self.address).await {
-                Ok(stream) => {
-                    let status = if speaks_fleet(stream.get_ref().1) { UP } else { OUTDATED };
+            let (status, error) = match self.connect().await {
+                Ok((stream, status)) => {
                     if self.status.swap(status, Ordering::Relaxed) != REFUSED {
                         tracing::info!(component = "acp", address = self.address, "connected to member");
                         last_error.clear();
@@ -246,6 +274,23 @@ impl Dialler {
         }
     }
 
+    /// Connects, and returns the connection with its status.
+    async fn connect(&self) -> std::io::Result<(TlsStream<TcpStream>, u8)> {
+        let stream = connect(&self.tls, self.fingerprint, &self.address).await?;
+        let status = match stream.get_ref().1 {
+            connection if knows_restriction(connection) => UP,
+            connection if speaks_fleet(connection) => UNRESTRICTED,
+            _ => OUTDATED,
+        };
+        self.check_version(status)?;
+        Ok((stream, status))
+    }
+
+    fn check_version(&self, status: u8) -> std::io::Result<()> {
+        let is_excluded = status != UP && self.is_restricted.load(Ordering::Relaxed);
+        if is_excluded { Err(std::io::Error::other(UPGRADE_TO_TAKE_PART)) } else { Ok(()) }
+    }
+
     /// Sends queued frames. Returns `Ok` once the queue is closed and empty.
     async fn send_queued(
         &self,
@@ -275,6 +320,8 @@ impl Dialler {
     async fn write(&self, writer: &mut (impl AsyncWriteExt + Unpin), frame: &Frame) -> std::io::Result<()> {
         let Frame { kind, bytes } = frame;
         self.queued_bytes.fetch_sub(bytes.len(), Ordering::Relaxed);
+        // The membership may have been restricted since the handshake.
+        self.check_version(self.status.load(Ordering::Relaxed))?;
         // Version 0.1.0 would close the connection. The frame may have been queued before a downgrade.
         let is_call = matches!(kind, ClusterFrameKind::Call | ClusterFrameKind::Reply);
         if is_call && self.status.load(Ordering::Relaxed) == OUTDATED {

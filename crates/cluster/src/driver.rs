@@ -311,6 +311,9 @@ impl Driver {
             Output::Reached(reached) => self.view().reached(reached),
             Output::Persist { .. } | Output::Forget { .. } | Output::Ended(_) => {}
         }
+        if incarnation.state.is_restricted() {
+            self.connections.restrict();
+        }
         Ok(())
     }
 

@@ -43,7 +43,7 @@ pub struct Contact {
 /// The terms of a new invitation.
 #[derive(Debug, Clone, Default)]
 pub struct Terms {
-    /// The attributes that the node gets. If the region is empty, the node states its own.
+    /// The attributes that the node gets. If the region is empty, the node states an unconfirmed one.
     pub attributes: Attributes,
     /// The end of the validity, in seconds since 1970.
     pub expires_at: u64,
@@ -70,6 +70,12 @@ impl Invitation {
             to_vec(&SignedInvitation { terms, signature: owner.0.sign(&statement(&cluster, &terms)) })
         });
         Self { cluster, secret, signed, contacts }
+    }
+
+    /// Whether the invitation gives the node this region.
+    pub(crate) fn has_region(&self, region: &str) -> bool {
+        let signed = SignedInvitation::decode(&self.signed);
+        signed.is_ok_and(|signed| signed.terms.attributes.region == region.as_bytes())
     }
 
     /// Proves that the holder of this invitation wants to admit `node`.

@@ -36,7 +36,7 @@ pub struct NodeInfo {
 /// The permission with which a node joins.
 #[derive(Debug, Clone)]
 pub enum JoinPermit {
-    /// A token of one member. From four members on, the others must approve the node too.
+    /// A token of one member. In a cluster with an owner key, it only readmits a member that has lost its records.
     Token {
         /// The `host:port` of the member that issued it.
         peer: String,

@@ -36,6 +36,7 @@ mod probe_schedule;
 mod proposals;
 mod record_write;
 mod records;
+mod restriction;
 mod roster;
 mod signature;
 mod state_machine;
@@ -278,6 +279,11 @@ impl Cluster {
             return Err(ClusterError::Impossible(
                 "the data address must be at most 128 printable bytes".into(),
             ));
+        }
+        let mut about = about.clone();
+        // If the node also stated the region of its invitation, that region would count as its own statement.
+        if matches!(permit, JoinPermit::Invitation(invitation) if invitation.has_region(&about.region)) {
+            about.region.clear();
         }
         let candidate = self.candidate(&node, about.encoded(node.fingerprint())?)?;
         let listener = listener::bind(listen).await?;

@@ -194,6 +194,39 @@ async fn downgraded_member_gets_no_calls_and_blocks_records() {
     assert_eq!(first_other, ClusterFrameKind::State);
 }
 
+/// Version 0.2.0 would apply an admission or a removal that the others refuse.
+#[tokio::test]
+async fn restricted_cluster_exchanges_nothing_with_a_downgraded_member() {
+    let [paris, lyon] = pair().await;
+    for node in [&paris, &lyon] {
+        node.local().announce("").await.unwrap();
+    }
+    paris.roster(|roster| roster.unsupported().is_empty()).await;
+    paris.cluster.create_owner_key(None).await.unwrap();
+    paris.local().restrict_membership().await.unwrap();
+    assert!(paris.local().roster().is_restricted);
+    lyon.cluster.stop();
+    until(|| paris.local().reached().is_empty()).await;
+    let tls = Tls::new(&Identity::load_or_create(lyon.directory.path()).unwrap());
+    let previous = vec![dwcp_abi::wire::CLUSTER_ALPN_FLEET.to_vec()];
+
+    let mut config = rustls::ServerConfig::clone(tls.acceptor().unwrap().config());
+    config.alpn_protocols.clone_from(&previous);
+    let (stream, _) = member::listener::bind(lyon.listen).await.unwrap().accept().await.unwrap();
+    // The member closes the connection at once, possibly before this side has finished the handshake.
+    if let Ok(mut stream) = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(stream).await {
+        assert!(timeout(TIMEOUT, read_frame(&mut stream, usize::MAX)).await.unwrap().is_err());
+    }
+
+    let mut config = rustls::ClientConfig::clone(tls.connector(None).unwrap().config());
+    config.alpn_protocols = previous;
+    let stream = tokio::net::TcpStream::connect(paris.listen).await.unwrap();
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+    let mut stream = connector.connect("dwcp".try_into().unwrap(), stream).await.unwrap();
+    write_frame(&mut stream, ClusterFrameKind::Message, &[0]).await.unwrap();
+    assert!(timeout(TIMEOUT, read_frame(&mut stream, usize::MAX)).await.unwrap().is_err());
+}
+
 async fn until(condition: impl Fn() -> bool) {
     let poll = async {
         while !condition() {

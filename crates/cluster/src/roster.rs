@@ -5,12 +5,12 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::MemberInfo;
 use dwcp_consensus::{Member, ReplicaId};
 
-use crate::announcement;
-use crate::attributes::Attributes;
+use crate::attributes::{Attributes, REGION_LABEL};
 use crate::fleet_state::Profile;
 use crate::signature::Statement;
 use crate::state_machine::State;
 use crate::text::clean;
+use crate::{announcement, restriction};
 
 /// The members at one position of the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,6 +23,9 @@ pub struct Roster {
     pub members: Vec<RosterMember>,
     /// Whether the cluster has applied a signed action. Version 0.1.0 cannot take part afterwards.
     pub is_fleet_enabled: bool,
+    /// Whether the state machine refuses admissions and removals without the owner key. Version 0.2.0 cannot take part
+    /// afterwards.
+    pub is_restricted: bool,
     /// Whether a command of this process has been decided. Until then, the roster may be older than it was before a
     /// restart.
     pub is_caught_up: bool,
@@ -43,12 +46,18 @@ pub struct RosterMember {
     pub data_address: Option<String>,
     /// Its site; the default is its name.
     pub site: String,
-    /// Its region; may be empty.
+    /// The region that the owner key has given it; may be empty. Selectors match only this one.
     pub region: String,
+    /// The region that it stated when it joined; may be empty.
+    pub stated_region: String,
+    /// Whether `stated_region` is its only region.
+    pub is_region_unconfirmed: bool,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
     /// Whether it has announced that it understands records and calls.
     pub supports_fleet: bool,
+    /// Whether it has announced that it knows the rules of restricted membership.
+    pub supports_restriction: bool,
     /// The public key of its replica.
     pub signing_key: [u8; 32],
 }
@@ -60,8 +69,15 @@ impl Roster {
             owner_key: state.fleet.as_ref().and_then(|fleet| fleet.owner_key),
             members: state.members.values().filter_map(|member| RosterMember::of(state, member)).collect(),
             is_fleet_enabled: state.fleet.is_some(),
+            is_restricted: state.is_restricted(),
             is_caught_up,
         }
+    }
+
+    /// Whether the membership is not restricted yet, but can be.
+    pub fn is_ready_to_restrict(&self) -> bool {
+        let is_supported = self.members.iter().all(|member| member.supports_restriction);
+        self.owner_key.is_some() && !self.is_restricted && is_supported
     }
 
     /// The members that have not announced support for records. No record can be written while there are any.
@@ -113,7 +129,11 @@ impl RosterMember {
         };
         let supports_fleet = profile.is_some();
         let Profile { data_address, attributes, .. } = profile.unwrap_or_else(|| Profile::new(&about, ""));
-        let (name, Attributes { site, region, labels }) = (clean(about.name), attributes);
+        let name = clean(about.name);
+        let stated_region = clean(about.region);
+        let is_region_unconfirmed = !attributes.is_region_confirmed(&stated_region);
+        let Attributes { site, region, mut labels } = attributes;
+        labels.remove(REGION_LABEL);
         Some(Self {
             site: if site.is_empty() { name.clone() } else { site },
             name,
@@ -121,9 +141,12 @@ impl RosterMember {
             replica: member.replica,
             address: clean(about.address),
             data_address: Some(data_address).filter(|address| !address.is_empty()),
-            region,
+            region: if is_region_unconfirmed { String::new() } else { region },
+            stated_region,
+            is_region_unconfirmed,
             labels,
             supports_fleet,
+            supports_restriction: state.is_restricted() || restriction::has_announced(&state.values, member),
             signing_key: member.keys.0,
         })
     }
@@ -131,7 +154,24 @@ impl RosterMember {
     /// Its attributes, in the form that [`LocalMember::set_attributes`](crate::LocalMember::set_attributes) takes.
     pub fn attributes(&self) -> Attributes {
         let site = if self.site == self.name { String::new() } else { self.site.clone() };
-        Attributes { site, region: self.region.clone(), labels: self.labels.clone() }
+        let attributes =
+            Attributes { site, region: self.shown_region().to_owned(), labels: self.labels.clone() };
+        if self.is_region_unconfirmed { attributes } else { self.confirmed(attributes) }
+    }
+
+    /// Its attributes with a region that the owner key sets.
+    pub fn attributes_with_region(&self, region: String) -> Attributes {
+        self.confirmed(Attributes { region, ..self.attributes() })
+    }
+
+    /// Its region for display, whether or not the owner key has set it.
+    pub fn shown_region(&self) -> &str {
+        if self.is_region_unconfirmed { &self.stated_region } else { &self.region }
+    }
+
+    fn confirmed(&self, mut attributes: Attributes) -> Attributes {
+        attributes.confirm_region(&self.stated_region);
+        attributes
     }
 }
 
@@ -145,8 +185,11 @@ impl Default for RosterMember {
             data_address: None,
             site: String::new(),
             region: String::new(),
+            stated_region: String::new(),
+            is_region_unconfirmed: false,
             labels: BTreeMap::new(),
             supports_fleet: false,
+            supports_restriction: false,
             signing_key: [0; 32],
         }
     }

@@ -15,6 +15,8 @@ pub(crate) enum Purpose {
     /// A message that control defines.
     Application = 5,
     Membership = 6,
+    /// A member knows the rules of restricted membership.
+    Restriction = 7,
 }
 
 /// An unambiguous encoding of a purpose and a list of fields.

@@ -3,7 +3,9 @@
 //!
 //! Each command arrives in the batch of one member, which may be Byzantine. A cluster-wide change is therefore only a
 //! proposal until enough members submit the same command ([`proposals`](crate::proposals)). A member may remove itself
-//! without approval. The state that version 0.1.0 does not have is in [`fleet_state`](crate::fleet_state).
+//! without approval. An owner key adds the rules of [`restriction`](crate::restriction).
+//!
+//! The state that version 0.1.0 does not have is in [`fleet_state`](crate::fleet_state).
 use std::collections::BTreeMap;
 
 use dwcp_abi::codec::{CodecError, Encoded, Reader};
@@ -21,6 +23,7 @@ use crate::join::is_proven;
 use crate::kv::{Limits, SETTINGS, Value, Values};
 use crate::outcome::Outcome;
 use crate::proposals::{Proposals, Voters};
+use crate::restriction::REMOVAL_NEEDS_OWNER_KEY;
 
 /// The state after some position in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -126,6 +129,11 @@ impl State {
         }
     }
 
+    /// Whether only the owner key admits and removes members.
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.fleet.as_ref().is_some_and(|fleet| fleet.is_restricted)
+    }
+
     /// Applies a command.
     pub(crate) fn apply(&mut self, ordered: &OrderedCommand<'_>) -> Outcome {
         let Some(command) = read(ordered.command) else {
@@ -172,7 +180,7 @@ impl State {
                 .for_each(|number| self.values.remove(&announcement::key(ReplicaId(number))));
             (signer, self.fleet.insert(fleet))
         };
-        fleet.perform(signer, signed.action.0, &mut self.members, ordered.voters)
+        fleet.perform(signer, signed.action.0, &mut self.members, &mut self.values, ordered.voters)
     }
 
     /// Returns the change that a command would make, or its outcome if it changes nothing.
@@ -191,6 +199,10 @@ impl State {
             ReplicatedCommand::Admit(_) if self.fleet.is_some() => Err(Outcome::Rejected(UPGRADE_TO_JOIN)),
             ReplicatedCommand::Admit(candidate) => self.validate_candidate(candidate).map(Change::Seat),
             ReplicatedCommand::Enroll(enrollment) => self.validate_enrollment(enrollment, ordered.cluster),
+            // A member that leaves signs an action instead, because a Raft leader can forge this command's author.
+            ReplicatedCommand::Remove(_) if self.is_restricted() => {
+                Err(Outcome::Rejected(REMOVAL_NEEDS_OWNER_KEY))
+            }
             ReplicatedCommand::Remove(_) if self.members.len() == 1 => {
                 Err(Outcome::Rejected("the last member cannot be removed"))
             }
@@ -262,8 +274,8 @@ impl State {
     ) -> Result<Change<'a>, Outcome> {
         let fleet = self.fleet.as_ref().ok_or(Outcome::Rejected("unknown command"))?;
         let member = self.validate_candidate(&enrollment.candidate)?;
-        let admission = fleet.validate_enrollment(enrollment, &member, cluster).map_err(Outcome::Rejected)?;
-        Ok(Change::Enroll(member, Box::new(admission)))
+        let admission = fleet.validate_enrollment(enrollment, &member, &self.members, cluster);
+        Ok(Change::Enroll(member, Box::new(admission.map_err(Outcome::Rejected)?)))
     }
 
     /// An existing member that lost its keys keeps its replica ID and gets the new keys.

@@ -15,6 +15,9 @@ use crate::signature::SecretKey;
 use crate::state_machine::{OrderedCommand, State, UPGRADE_TO_JOIN};
 use crate::*;
 
+#[path = "restriction_tests.rs"]
+mod restriction_tests;
+
 const CLUSTER: [u8; 32] = [7; 32];
 const DONE: Outcome = Outcome::Done(POSITION);
 const POSITION: u64 = 9;
@@ -368,7 +371,7 @@ fn invitation_admits_one_node_with_its_attributes() {
         [const { Outcome::Admitted(ReplicaId(4)) }; 2]
     );
     let lyon = log.roster().members.pop().unwrap();
-    assert_eq!((&*lyon.site, &*lyon.region, &*lyon.labels["tier"]), ("lab", "eu", "edge"));
+    assert_eq!((&*lyon.site, lyon.shown_region(), &*lyon.labels["tier"]), ("lab", "eu", "edge"));
     assert_eq!(lyon.data_address.as_deref(), Some("new:9000"));
 
     assert_eq!(log.act(By::OwnerKey, &ClusterAction::Remove(node.fingerprint())), DONE);

@@ -2,7 +2,7 @@
 //! The user of the connection decides what that fingerprint is authorised to do.
 use std::sync::Arc;
 
-use dwcp_abi::wire::{CLUSTER_ALPN, CLUSTER_ALPN_FLEET};
+use dwcp_abi::wire::{CLUSTER_ALPN, CLUSTER_ALPN_FLEET, CLUSTER_ALPN_RESTRICTED};
 use dwcp_sys::cert_pinning::{Accept, PinnedVerifier};
 use dwcp_sys::identity::{Fingerprint, Identity};
 use rustls::crypto::CryptoProvider;
@@ -58,12 +58,17 @@ impl Tls {
 
 /// Whether the remote side of a connection is newer than version 0.1.0.
 pub(crate) fn speaks_fleet(connection: &rustls::ClientConnection) -> bool {
-    connection.alpn_protocol() == Some(CLUSTER_ALPN_FLEET)
+    matches!(connection.alpn_protocol(), Some(CLUSTER_ALPN_FLEET | CLUSTER_ALPN_RESTRICTED))
+}
+
+/// Whether the remote side of a connection is newer than version 0.2.0.
+pub(crate) fn knows_restriction(connection: &rustls::CommonState) -> bool {
+    connection.alpn_protocol() == Some(CLUSTER_ALPN_RESTRICTED)
 }
 
 /// The ALPN protocol IDs in order of preference.
 fn protocols() -> Vec<Vec<u8>> {
-    vec![CLUSTER_ALPN_FLEET.to_vec(), CLUSTER_ALPN.to_vec()]
+    vec![CLUSTER_ALPN_RESTRICTED.to_vec(), CLUSTER_ALPN_FLEET.to_vec(), CLUSTER_ALPN.to_vec()]
 }
 
 /// The expected fingerprint; `None` accepts any.

@@ -42,8 +42,9 @@ pub(super) fn show(programs: &Path, janitor: &mut Janitor) -> Result<()> {
 
 fn run_scenarios(nodes: &mut [Node], network: &Network, janitor: &mut Janitor) -> Result<()> {
     nodes[0].show(&["cluster", "init"])?;
+    let key = nodes[0].query(&["cluster", "status"])?.text("owner_key_file");
     for number in 1..nodes.len() {
-        join(&nodes[0], &nodes[number])?;
+        join(&nodes[0], &nodes[number], &key)?;
     }
     nodes[0].show(&["cluster", "list"])?;
     let mut workload = Workload { written: 0 };
@@ -61,7 +62,7 @@ fn run_scenarios(nodes: &mut [Node], network: &Network, janitor: &mut Janitor) -
     network.restore(&nodes[leader])?;
     workload.compare(nodes, &format!("{} is back", nodes[leader].name))?;
 
-    run_byzantine(nodes, &mut workload, janitor)?;
+    run_byzantine(nodes, &mut workload, &key, janitor)?;
 
     nodes[3].show(&["cluster", "algorithm", "bullshark"])?;
     workload.decide(nodes, 3, "the protocol has changed")?;
@@ -81,17 +82,21 @@ fn run_scenarios(nodes: &mut [Node], network: &Network, janitor: &mut Janitor) -
     nodes[0].show(&["debug", "consensus"])
 }
 
-/// Joins `node` to the cluster with a token from `member`.
-fn join(member: &Node, node: &Node) -> Result<()> {
-    let token = member.query(&["cluster", "token"])?;
-    let (peer, secret) = (token.text("peer"), token.text("token"));
-    println!("\n{}$ dwcp cluster join --peer {peer} --token TOKEN", node.name);
-    node.run(&["cluster", "join", "--peer", &peer, "--token", &secret])
+/// Joins `node` to the cluster with an invitation from `member`. `key` is the file with the owner key.
+fn join(member: &Node, node: &Node, key: &str) -> Result<()> {
+    let invitation = member.query(&["cluster", "token", "--owner-key", key])?.text("token");
+    println!("\n{}$ dwcp cluster join --token INVITATION", node.name);
+    node.run(&["cluster", "join", "--token", &invitation])
 }
 
 /// Replaces the leader with a Byzantine program that uses its keys. Afterwards the node is removed and rejoins with new
 /// keys, because the evidence against the old keys remains.
-fn run_byzantine(nodes: &mut [Node], workload: &mut Workload, janitor: &mut Janitor) -> Result<()> {
+fn run_byzantine(
+    nodes: &mut [Node],
+    workload: &mut Workload,
+    key: &str,
+    janitor: &mut Janitor,
+) -> Result<()> {
     let faulty = leader(&nodes[1])?;
     let other = (faulty + 1) % nodes.len();
     nodes[faulty].kill()?;
@@ -107,13 +112,11 @@ fn run_byzantine(nodes: &mut [Node], workload: &mut Workload, janitor: &mut Jani
     )?;
     nodes[other].show(&["cluster", "list"])?;
     nodes[faulty].kill()?;
-    // Members that saw the misbehaviour approve the removal automatically. If no other member saw it, a second member
-    // must approve it by hand, because a single member could itself be faulty.
-    let arguments = ["cluster", "remove", name];
-    nodes[other].show(&arguments).or_else(|_| nodes[(other + 1) % nodes.len()].show(&arguments))?;
+    // The node that stores the owner key may be the faulty one, so the operator passes the key's file.
+    nodes[other].show(&["cluster", "remove", name, "--owner-key", key])?;
     nodes[faulty].spawn(janitor)?;
     nodes[faulty].show(&["cluster", "leave", "--force"])?;
-    join(&nodes[other], &nodes[faulty])?;
+    join(&nodes[other], &nodes[faulty], key)?;
     workload.compare(nodes, &format!("{name} is back, with new keys"))
 }
 

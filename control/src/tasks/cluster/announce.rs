@@ -1,6 +1,7 @@
-//! Publishes this member's support for records and its data address, and again when that address changes.
+//! Publishes this member's data address and the features that it supports, and restricts the membership once every member
+//! supports that.
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dwcp_cluster::{LocalMember, WriteError};
 
@@ -9,11 +10,13 @@ use crate::app::App;
 /// Compares the roster with the configuration until the process exits.
 pub(crate) async fn run(app: Arc<App>) {
     let mut reported = None;
+    let mut ready_since = None;
     loop {
         let result = match app.cluster.member() {
             Ok(local) => announce(&app, &local).await,
             Err(_) => Ok(()),
         };
+        restrict_when_due(&app, &mut ready_since).await;
         // The health check already reports a missing quorum.
         let error = result
             .err()
@@ -33,4 +36,20 @@ async fn announce(app: &App, local: &LocalMember) -> Result<(), WriteError> {
     local.retract_outdated_announcements().await
 }
 
+/// `ready_since` is the time since which the cluster has been ready for the restriction.
+async fn restrict_when_due(app: &App, ready_since: &mut Option<Instant>) {
+    let Some(local) = app.cluster.member().ok().filter(|local| local.roster().is_ready_to_restrict()) else {
+        *ready_since = None;
+        return;
+    };
+    if ready_since.get_or_insert_with(Instant::now).elapsed() >= RESTRICTION_DELAY
+        && let Err(error) = local.restrict_membership().await
+    {
+        tracing::debug!(component = "acp", %error, "the membership is not restricted yet");
+    }
+}
+
+/// The restriction excludes version 0.2.0 permanently, so it waits until a failed upgrade of the last member would have
+/// been rolled back.
+const RESTRICTION_DELAY: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

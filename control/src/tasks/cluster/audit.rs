@@ -41,6 +41,9 @@ fn changes(before: &Roster, after: &Roster) -> Vec<String> {
     if let Some(key) = after.owner_key.filter(|_| after.owner_key != before.owner_key) {
         changes.push(format!("owner key: {}", owner_key_text(&key)));
     }
+    if after.is_restricted && !before.is_restricted {
+        changes.push("membership restricted: admissions and removals need the owner key".to_owned());
+    }
     for member in before.members.iter().filter(|member| after.by_fingerprint(&member.fingerprint).is_none()) {
         changes.push(format!("member removed: {} ({})", member.name, Identity(member.fingerprint)));
     }

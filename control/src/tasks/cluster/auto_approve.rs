@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::ReplicatedCommand;
-use dwcp_cluster::{Approver, LocalMember};
+use dwcp_cluster::{Approver, CommandResponse, LocalMember, Outcome};
 use tokio::task::JoinSet;
 
 use crate::app::App;
@@ -57,6 +57,10 @@ async fn approve(local: Arc<LocalMember>, command: Vec<u8>) {
         }
     };
     match local.submit(&command, None).await {
+        // The proposal stays open, so this repeats in every round.
+        Ok(CommandResponse::Outcome(Outcome::Rejected(why))) => {
+            tracing::debug!(component = "acp", what, why, "another member's proposal was not approved");
+        }
         Ok(_) => tracing::info!(component = "acp", what, "approved another member's proposal"),
         Err(error) => tracing::warn!(component = "acp", what, %error, "cannot submit approval"),
     }

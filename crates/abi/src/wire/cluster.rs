@@ -11,7 +11,7 @@
 //! address of the member that it contacts.
 //!
 //! Version 0.1.0 closes a connection on which it receives a frame kind above 4. Those kinds are therefore sent only if
-//! the handshake selected [`CLUSTER_ALPN_FLEET`].
+//! the handshake selected [`CLUSTER_ALPN_FLEET`] or a later ID.
 use super::cluster_fleet::{Credentials, LongBytes};
 use crate::codec::{CodecError, Encoded, Reader, codes, records};
 
@@ -65,6 +65,8 @@ pub const CLUSTER_REASON_BYTES_MAX: usize = 1024;
 pub const CLUSTER_ALPN: &[u8] = b"dwcp-cluster/1";
 /// The ALPN protocol ID of nodes that also understand calls, invitations and signed actions.
 pub const CLUSTER_ALPN_FLEET: &[u8] = b"dwcp-cluster/2";
+/// The ALPN protocol ID of nodes that also understand [`super::ClusterAction::RestrictMembership`].
+pub const CLUSTER_ALPN_RESTRICTED: &[u8] = b"dwcp-cluster/3";
 /// Longest name, region and address of a member.
 pub const CLUSTER_TEXT_BYTES_MAX: usize = 128;
 

@@ -160,6 +160,14 @@ records! {
         pub sequences: &'a [u8],
     }
 
+    /// The time of the request by which a member entered a cluster with restricted membership.
+    pub struct FleetJoinTime {
+        /// The member.
+        pub fingerprint: [u8; 32],
+        /// [`ReplicatedCandidate::requested_at`].
+        pub requested_at: u64,
+    }
+
     /// A used invitation in a snapshot.
     pub struct FleetInvitation {
         /// [`InvitationTerms::expires_at`].
@@ -200,8 +208,11 @@ messages! {
         SetOwnerKey([u8; 32]) = 2,
         /// Replaces a member's attributes. The owner key must sign it.
         SetAttributes(AttributeChange<'a>) = 3,
-        /// Removes the member with this fingerprint. The owner key must sign it.
+        /// Removes the member with this fingerprint. The owner key must sign it, or that member itself if the membership
+        /// is restricted.
         Remove([u8; 32]) = 4,
+        /// Makes every later admission and removal need the owner key. Version 0.2.0 rejects it. The byte is 0.
+        RestrictMembership(u8) = 5,
     }
 }
 
@@ -232,6 +243,10 @@ messages! {
         Table(FleetTable<'a>) = 3,
         /// An owned record.
         Record(FleetRecord<'a>) = 4,
+        /// The membership is restricted. Version 0.2.0 cannot read this record or the next. The byte is 0.
+        Restricted(u8) = 5,
+        /// The time of a member's join request. It follows that member's profile.
+        JoinTime(FleetJoinTime) = 6,
     }
 }
 

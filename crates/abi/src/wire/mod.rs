@@ -61,10 +61,10 @@ pub use changes::{
 pub use chmod::{InvalidModeChange, ModeChange, mode_changes};
 pub use chunk::{CHUNK_HEAD_BYTES, ChunkHead, Codec, PACK_HEAD_BYTES, PackHead};
 pub use cluster::{
-    CLUSTER_ALPN, CLUSTER_ALPN_FLEET, CLUSTER_FRAME_BYTES_MAX, CLUSTER_FRAME_HEADER_BYTES,
-    CLUSTER_REASON_BYTES_MAX, CLUSTER_TEXT_BYTES_MAX, ClusterAdmitted, ClusterCall, ClusterCallStatus,
-    ClusterEnroll, ClusterFrameKind, ClusterInvite, ClusterJoin, ClusterMembershipProof, ClusterReply,
-    MemberInfo, cluster_frame_header, read_cluster_frame_header,
+    CLUSTER_ALPN, CLUSTER_ALPN_FLEET, CLUSTER_ALPN_RESTRICTED, CLUSTER_FRAME_BYTES_MAX,
+    CLUSTER_FRAME_HEADER_BYTES, CLUSTER_REASON_BYTES_MAX, CLUSTER_TEXT_BYTES_MAX, ClusterAdmitted,
+    ClusterCall, ClusterCallStatus, ClusterEnroll, ClusterFrameKind, ClusterInvite, ClusterJoin,
+    ClusterMembershipProof, ClusterReply, MemberInfo, cluster_frame_header, read_cluster_frame_header,
 };
 pub use cluster_commands::{
     IdentifiedCommand, REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate,
@@ -73,9 +73,9 @@ pub use cluster_commands::{
 };
 pub use cluster_fleet::{
     Announcement, AttributeChange, ClusterAction, Credentials, Enrollment, FleetHead, FleetInvitation,
-    FleetProfile, FleetRecord, FleetSnapshotRecord, FleetTable, InvitationContact, InvitationTerms,
-    InvitationToken, LongBytes, MemberAttributes, RecordContent, RecordName, RecordOperation, RecordVersion,
-    SIGNER_OWNER_KEY, SignedAction, SignedInvitation, TableVersion,
+    FleetJoinTime, FleetProfile, FleetRecord, FleetSnapshotRecord, FleetTable, InvitationContact,
+    InvitationTerms, InvitationToken, LongBytes, MemberAttributes, RecordContent, RecordName,
+    RecordOperation, RecordVersion, SIGNER_OWNER_KEY, SignedAction, SignedInvitation, TableVersion,
 };
 pub use compare::{
     COMPARED_SEGMENTS_MAX, CompareReply, CompareRequest, SEGMENT_BYTES, SEGMENT_ENTRY_BYTES, SEGMENT_PAGES,

@@ -83,5 +83,10 @@ fn fleet_formats() {
     ] {
         pin!(text, SnapshotRecord: SnapshotRecord::Fleet(record));
     }
+    pin!(text, ClusterAction: ClusterAction::RestrictMembership(0));
+    pin!(text, FleetSnapshotRecord:
+        FleetSnapshotRecord::Restricted(0),
+        FleetSnapshotRecord::JoinTime(FleetJoinTime { fingerprint, requested_at: 6 }),
+    );
     assert_golden("cluster_fleet.txt", &text);
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{ClusterAction, Enrollment, LongBytes, MemberInfo, SIGNER_OWNER_KEY, SignedAction};
-use dwcp_consensus::{Member, ReplicaId};
+use dwcp_consensus::{Member, REPLICAS_MAX, ReplicaId};
 
 use crate::attributes::Attributes;
 use crate::kv::Values;
@@ -19,7 +19,7 @@ use crate::outcome::Outcome;
 use crate::proposals::{Approvals, Voters};
 use crate::signature::{Purpose, SecretKey, Statement};
 use crate::text::{clean, printable};
-use crate::{announcement, invitation};
+use crate::{announcement, invitation, restriction};
 use record_store::RecordStore;
 use used_set::UsedSet;
 
@@ -31,6 +31,8 @@ pub(crate) type Members = BTreeMap<ReplicaId, Member>;
 pub(crate) struct FleetState {
     pub(crate) owner_key: Option<[u8; 32]>,
     pub(crate) owner_sequences: Sequences,
+    /// Whether the rules of [`restriction`] apply. While this is false, the state is that of version 0.2.0.
+    pub(crate) is_restricted: bool,
     /// One profile for each member, by fingerprint.
     pub(crate) profiles: BTreeMap<[u8; 32], Profile>,
     /// By expiry time and key, so that the invitations that expire first are the first to count as used.
@@ -43,6 +45,8 @@ pub(crate) struct FleetState {
 pub(crate) struct Profile {
     /// Signatures cover this position, so the actions of an earlier membership cannot be replayed.
     pub(crate) admitted_at: u64,
+    /// The time of its join request; 0 if it joined before the membership was restricted.
+    requested_at: u64,
     pub(crate) data_address: String,
     pub(crate) attributes: Attributes,
     /// The owner key that this member has approved, until enough others have too.
@@ -144,6 +148,7 @@ impl FleetState {
         signer: Signer,
         action: &[u8],
         members: &mut Members,
+        values: &mut Values,
         voters: &Voters,
     ) -> Result<(), Outcome> {
         let action = ClusterAction::decode(action).map_err(|_| Outcome::Rejected("unknown action"))?;
@@ -167,18 +172,52 @@ impl FleetState {
                 attributes.validate().map_err(Outcome::Rejected)?;
                 self.profile(&change.fingerprint)?.attributes = attributes;
             }
-            (ClusterAction::Remove(fingerprint), Signer::OwnerKey) => {
-                let replica = find(members, &fingerprint).ok_or(NO_SUCH_MEMBER)?.replica;
-                if members.len() == 1 {
-                    return Err(Outcome::Rejected("the last member cannot be removed"));
-                }
-                members.remove(&replica);
-                self.profiles.remove(&fingerprint);
+            (ClusterAction::Remove(fingerprint), Signer::OwnerKey) => self.unseat(&fingerprint, members)?,
+            // The member leaves. Version 0.2.0 rejects this action, so it is valid only after the restriction.
+            (ClusterAction::Remove(fingerprint), Signer::Member(member))
+                if fingerprint == member && self.is_restricted =>
+            {
+                self.unseat(&fingerprint, members)?;
             }
             (ClusterAction::SetAttributes(_) | ClusterAction::Remove(_), Signer::Member(_)) => {
                 return Err(Outcome::Rejected("this change needs the owner key"));
             }
+            (ClusterAction::RestrictMembership(_), _) => self.restrict(members, values, voters)?,
         }
+        Ok(())
+    }
+
+    fn unseat(&mut self, fingerprint: &[u8; 32], members: &mut Members) -> Result<(), Outcome> {
+        let replica = find(members, fingerprint).ok_or(NO_SUCH_MEMBER)?.replica;
+        if members.len() == 1 {
+            return Err(Outcome::Rejected("the last member cannot be removed"));
+        }
+        members.remove(&replica);
+        self.profiles.remove(fingerprint);
+        Ok(())
+    }
+
+    /// Turns on the rules of [`restriction`]. A rejection changes nothing, exactly as in version 0.2.0, which does not
+    /// know the action.
+    fn restrict(&mut self, members: &Members, values: &mut Values, voters: &Voters) -> Result<(), Outcome> {
+        // Every member submits the action, so all but the first find it done.
+        if self.is_restricted {
+            return Ok(());
+        }
+        if self.owner_key.is_none() {
+            return Err(Outcome::Rejected("the cluster has no owner key"));
+        }
+        // A removed member executes commands until the epoch ends, and it may run version 0.2.0.
+        if !members.values().eq(&voters.members) {
+            return Err(Outcome::Rejected("the membership is changing; retry"));
+        }
+        if !members.values().all(|member| restriction::has_announced(values, member)) {
+            return Err(Outcome::Rejected("a member has not announced support for this command; upgrade it"));
+        }
+        for number in 0..REPLICAS_MAX as u16 {
+            values.remove(&restriction::announcement_key(ReplicaId(number)));
+        }
+        self.is_restricted = true;
         Ok(())
     }
 
@@ -225,15 +264,21 @@ impl FleetState {
         &self,
         enrollment: &Enrollment<'_>,
         member: &Member,
+        members: &Members,
         cluster: &[u8; 32],
     ) -> Result<Admission, &'static str> {
         let about = MemberInfo::decode(&member.about).map_err(|_| "the node's description is invalid")?;
         let data_address = announcement::verify(&enrollment.credentials.announcement, member);
         let mut profile = Profile::new(&about, data_address.ok_or("the node's announcement is invalid")?);
         let fingerprint = about.fingerprint;
+        if self.is_restricted {
+            profile.requested_at = enrollment.candidate.requested_at;
+        }
         // A member that lost its records keeps its attributes, unless an invitation replaces them.
         if enrollment.credentials.invitation.is_empty() {
-            if let Some(known) = self.profiles.get(&fingerprint) {
+            if self.is_restricted {
+                profile.attributes = self.validate_readmission(&about, profile.requested_at, members)?;
+            } else if let Some(known) = self.profiles.get(&fingerprint) {
                 profile.attributes = known.attributes.clone();
             }
             return Ok(Admission { fingerprint, profile, invitation: None });
@@ -248,7 +293,43 @@ impl FleetState {
             profile.attributes.region = stated.region;
         }
         profile.attributes.validate()?;
+        // A member without a site has its name as its site, so it could otherwise choose the site of others.
+        let is_site = |other: &Profile| other.attributes.site.as_bytes() == about.name;
+        if self.is_restricted && profile.attributes.site.is_empty() && self.profiles.values().any(is_site) {
+            return Err(
+                "a site has this name; choose another (--node-id NAME), or use an invitation with --site",
+            );
+        }
         Ok(Admission { fingerprint, profile, invitation: Some(invitation) })
+    }
+
+    /// Validates a join without an invitation while the membership is restricted. Returns the member's attributes.
+    fn validate_readmission(
+        &self,
+        about: &MemberInfo<'_>,
+        requested_at: u64,
+        members: &Members,
+    ) -> Result<Attributes, &'static str> {
+        let seated =
+            find(members, &about.fingerprint).and_then(|member| MemberInfo::decode(&member.about).ok());
+        let known_name = seated.map(|seated| clean(seated.name));
+        restriction::check_uninvited(about, known_name.as_deref())?;
+        let known = self.profiles.get(&about.fingerprint);
+        let (seated, known) = seated.zip(known).ok_or(restriction::ADMISSION_NEEDS_OWNER_KEY)?;
+        // Another member could replay an earlier request, and so restore keys that the node no longer has.
+        if requested_at < known.requested_at {
+            return Err(
+                "the request is older than the node's last one; check its clock, or use an invitation",
+            );
+        }
+        // The node may state another region now. That must neither confirm its region nor revoke a confirmation.
+        let mut attributes = known.attributes.clone();
+        if attributes.is_region_confirmed(&clean(seated.region)) {
+            attributes.confirm_region(&clean(about.region));
+        } else {
+            attributes.region = clean(about.region);
+        }
+        Ok(attributes)
     }
 
     pub(crate) fn admit(&mut self, admission: Admission, position: u64) {

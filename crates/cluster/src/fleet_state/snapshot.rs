@@ -1,8 +1,8 @@
 //! Converts the fleet state to and from snapshot records.
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::wire::{
-    FleetHead, FleetInvitation, FleetProfile, FleetRecord, FleetSnapshotRecord, FleetTable, LongBytes,
-    RecordContent, RecordName, SnapshotRecord, TableVersion,
+    FleetHead, FleetInvitation, FleetJoinTime, FleetProfile, FleetRecord, FleetSnapshotRecord, FleetTable,
+    LongBytes, RecordContent, RecordName, SnapshotRecord, TableVersion,
 };
 
 use super::{FleetState, Profile, Sequences};
@@ -17,6 +17,9 @@ impl FleetState {
         let mut write = |record: FleetSnapshotRecord<'_>| append(bytes, &SnapshotRecord::Fleet(record));
         let (owner_key, sequences) = (optional(self.owner_key.as_ref()), &packed(&self.owner_sequences));
         write(FleetSnapshotRecord::Head(FleetHead { owner_key, sequences }));
+        if self.is_restricted {
+            write(FleetSnapshotRecord::Restricted(0));
+        }
         for (fingerprint, profile) in &self.profiles {
             profile.attributes.with_wire(|attributes| {
                 write(FleetSnapshotRecord::Profile(FleetProfile {
@@ -28,6 +31,10 @@ impl FleetState {
                     sequences: &packed(&profile.sequences),
                 }));
             });
+            if profile.requested_at != 0 {
+                let time = FleetJoinTime { fingerprint: *fingerprint, requested_at: profile.requested_at };
+                write(FleetSnapshotRecord::JoinTime(time));
+            }
         }
         for (expires_at, key) in self.invitations.iter() {
             write(FleetSnapshotRecord::Invitation(FleetInvitation { expires_at, key }));
@@ -55,12 +62,19 @@ impl FleetState {
             FleetSnapshotRecord::Profile(stored) => {
                 let profile = Profile {
                     admitted_at: stored.admitted_at,
+                    requested_at: 0,
                     data_address: clean(stored.data_address),
                     attributes: Attributes::from_wire(&stored.attributes),
                     approved_key: stored.approved_key.try_into().ok(),
                     sequences: unpacked(stored.sequences),
                 };
                 self.profiles.insert(stored.fingerprint, profile);
+            }
+            FleetSnapshotRecord::Restricted(_) => self.is_restricted = true,
+            FleetSnapshotRecord::JoinTime(time) => {
+                let profile = self.profiles.get_mut(&time.fingerprint);
+                profile.ok_or(CodecError::Unknown { field: "member", value: 0 })?.requested_at =
+                    time.requested_at;
             }
             FleetSnapshotRecord::Invitation(used) => {
                 self.invitations.insert((used.expires_at, used.key));

@@ -9,7 +9,6 @@ use dwcp_abi::wire::{
 use tokio::time::Instant;
 
 use super::LocalMember;
-use crate::announcement;
 use crate::attributes::Attributes;
 use crate::encoding::to_vec;
 use crate::error::{SubmitError, WriteError};
@@ -23,6 +22,7 @@ use crate::records::Records;
 use crate::roster::RosterMember;
 use crate::signature::Statement;
 use crate::text::printable;
+use crate::{announcement, restriction};
 
 impl LocalMember {
     /// Writes records atomically, and returns a state that includes the write. Returns within 5 s.
@@ -62,14 +62,25 @@ impl LocalMember {
         self.key.sign(&Statement::application(&self.cluster, domain, bytes))
     }
 
-    /// Announces this member's support for records and its data address, unless the roster already shows both. Version
-    /// 0.1.0 applies these commands identically until the cluster has applied its first signed action.
+    /// Announces this member's data address and the features that it supports, unless the roster already shows them.
     pub async fn announce(&self, data_address: &str) -> Result<(), WriteError> {
         printable(data_address.as_bytes())
             .ok_or(WriteError::Rejected("the data address exceeds 128 bytes"))?;
         let _one_at_a_time = self.announcing.lock().await;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         self.await_quorum(deadline).await?;
+        // This comes first, so that a member whose data address is listed is also ready for the restriction.
+        if self.roster().by_replica(self.me).is_some_and(|own| !own.supports_restriction) {
+            let key = restriction::announcement_key(self.me);
+            let value = restriction::sign_announcement(&self.key);
+            let put = ReplicatedPut { key: key.as_bytes(), value: &value, expected: u64::MAX };
+            self.decide(to_vec(&ReplicatedCommand::Put(put)), deadline).await?;
+        }
+        self.announce_data_address(data_address, deadline).await
+    }
+
+    /// Version 0.1.0 applies these commands identically until the cluster has applied its first signed action.
+    async fn announce_data_address(&self, data_address: &str, deadline: Instant) -> Result<(), WriteError> {
         let roster = self.roster();
         let is_current = |own: &RosterMember| {
             own.supports_fleet && own.data_address.as_deref().unwrap_or("") == data_address
@@ -92,23 +103,40 @@ impl LocalMember {
         self.act(None, action, CHANGE_TIMEOUT).await.map(drop)
     }
 
-    /// Deletes the announcements of members that were downgraded to version 0.1.0. Otherwise the first signed action
-    /// would exclude them.
+    /// Deletes the announcements of members that were downgraded. Otherwise the first signed action would exclude those
+    /// of version 0.1.0, and the restriction of the membership those of version 0.2.0.
     pub async fn retract_outdated_announcements(&self) -> Result<(), WriteError> {
         let roster = self.roster();
-        for replica in self.connections.outdated() {
-            if !roster.is_fleet_enabled
-                && roster.by_replica(replica).is_some_and(|member| member.supports_fleet)
-            {
-                let command = to_vec(&ReplicatedCommand::Delete(announcement::key(replica).as_bytes()));
-                match self.decide(command, Instant::now() + CHANGE_TIMEOUT).await {
-                    // A rejection means that another member has deleted the value first.
-                    Ok(_) | Err(WriteError::Rejected(_)) => {}
-                    Err(error) => return Err(error),
-                }
+        let outdated = self.connections.outdated();
+        let unrestricted = self.connections.unrestricted();
+        for member in &roster.members {
+            let replica = member.replica;
+            if !roster.is_fleet_enabled && member.supports_fleet && outdated.contains(&replica) {
+                self.retract(&announcement::key(replica)).await?;
+            }
+            if !roster.is_restricted && member.supports_restriction && unrestricted.contains(&replica) {
+                self.retract(&restriction::announcement_key(replica)).await?;
             }
         }
         Ok(())
+    }
+
+    async fn retract(&self, key: &str) -> Result<(), WriteError> {
+        let command = to_vec(&ReplicatedCommand::Delete(key.as_bytes()));
+        match self.decide(command, Instant::now() + CHANGE_TIMEOUT).await {
+            // A rejection means that another member has deleted the value first.
+            Ok(_) | Err(WriteError::Rejected(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Makes the state machine refuse admissions and removals without the owner key, permanently. Does nothing if the
+    /// cluster has no owner key, or if a member runs version 0.2.0 or older.
+    pub async fn restrict_membership(&self) -> Result<(), WriteError> {
+        if !self.roster().is_ready_to_restrict() || !self.connections.unrestricted().is_empty() {
+            return Ok(());
+        }
+        self.act(None, to_vec(&ClusterAction::RestrictMembership(0)), CHANGE_TIMEOUT).await.map(drop)
     }
 
     /// Makes `public` the owner key if `current` is the present one. Otherwise adds this member's approval, and returns
@@ -154,15 +182,19 @@ impl LocalMember {
         let deadline = Instant::now() + timeout;
         self.await_quorum(deadline).await?;
         self.ensure_support()?;
+        self.decide(self.sign_action(owner, &action), deadline).await
+    }
+
+    /// Returns the command for an encoded action, signed with the owner key or this member's key.
+    pub(super) fn sign_action(&self, owner: Option<&OwnerKey>, action: &[u8]) -> Vec<u8> {
         let counters = *self.views.counters.borrow();
         let (key, signer, admitted_at, last) = match owner {
             Some(owner) => (&owner.0, SIGNER_OWNER_KEY, 0, counters.last_owner_sequence),
             None => (&self.key, self.fingerprint, counters.admitted_at, counters.last_sequence),
         };
         let sequence = self.next_sequence(last);
-        let unsigned =
-            UnsignedAction { cluster: &self.cluster, signer, admitted_at, sequence, action: &action };
-        self.decide(to_vec(&ReplicatedCommand::Signed(unsigned.sign(key))), deadline).await
+        let unsigned = UnsignedAction { cluster: &self.cluster, signer, admitted_at, sequence, action };
+        to_vec(&ReplicatedCommand::Signed(unsigned.sign(key)))
     }
 
     /// Returns a number above `last` and above every number that this process has used. The wall clock keeps it apart

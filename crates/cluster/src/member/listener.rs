@@ -19,6 +19,7 @@ use crate::connections::prepare;
 use crate::driver::Request;
 use crate::error::ClusterError;
 use crate::frame::{read_frame, write_last_frame};
+use crate::restriction::UPGRADE_TO_TAKE_PART;
 
 /// Listens for other members; `[::]` includes IPv4.
 pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, ClusterError> {
@@ -71,6 +72,13 @@ async fn serve_connection(
         match kind {
             // The member has since been removed or readmitted.
             _ if local.connections.member(&fingerprint) != Some(member) => break,
+            ClusterFrameKind::Join | ClusterFrameKind::Enroll | ClusterFrameKind::Identify
+                if body.len() <= JOIN_BYTES_MAX =>
+            {
+                return admit(&mut stream, local, &presented, kind, &body).await;
+            }
+            // The member was downgraded, so its state may differ and its votes must not count.
+            _ if local.connections.excludes(stream.get_ref().1) => break,
             ClusterFrameKind::Message => forward_to_driver(local, member, body).await,
             ClusterFrameKind::State => {
                 if let Some(permit) = local.quotas.try_acquire_gossip(member) {
@@ -79,11 +87,6 @@ async fn serve_connection(
             }
             ClusterFrameKind::Call => local.handle_call(member, &body),
             ClusterFrameKind::Reply => local.calls.handle_reply(member, &body),
-            ClusterFrameKind::Join | ClusterFrameKind::Enroll | ClusterFrameKind::Identify
-                if body.len() <= JOIN_BYTES_MAX =>
-            {
-                return admit(&mut stream, local, &presented, kind, &body).await;
-            }
             ClusterFrameKind::Join
             | ClusterFrameKind::Enroll
             | ClusterFrameKind::Admitted
@@ -153,6 +156,9 @@ async fn admit(
     kind: ClusterFrameKind,
     body: &[u8],
 ) -> std::io::Result<()> {
+    if local.connections.excludes(stream.get_ref().1) {
+        return write_last_frame(stream, ClusterFrameKind::Refused, UPGRADE_TO_TAKE_PART.as_bytes()).await;
+    }
     match process_join(local, certificate, kind, body).await {
         Ok(body) => write_last_frame(stream, ClusterFrameKind::Admitted, &body).await,
         Err(reason) => {

@@ -13,7 +13,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{ClusterFrameKind, ClusterJoin, IdentifiedCommand, MemberInfo, ReplicatedCommand};
+use dwcp_abi::wire::{
+    ClusterAction, ClusterFrameKind, ClusterJoin, IdentifiedCommand, MemberInfo, ReplicatedCommand,
+};
 use dwcp_config::Overrides;
 use dwcp_consensus::{Anchor, EpochConfig, Member, ReplicaId, TransactionId};
 use dwcp_sys::identity::Identity;
@@ -22,6 +24,7 @@ use tokio::task::JoinHandle;
 
 use crate::connections::ConnectionPool;
 use crate::driver::{Driver, Request};
+use crate::encoding::to_vec;
 use crate::error::{ClusterError, SubmitError};
 use crate::ingress_quota::{IngressQuotas, QUEUE_MAX};
 use crate::kv::Value;
@@ -34,7 +37,7 @@ use crate::signature::SecretKey;
 use crate::state_machine::{State, needs_approval};
 use crate::status::MemberStatus;
 use crate::tls::Tls;
-use crate::{command_id, gossip_inbox, join, store, views};
+use crate::{command_id, gossip_inbox, join, restriction, store, views};
 
 /// This node as a running cluster member.
 #[derive(Debug)]
@@ -240,6 +243,9 @@ impl LocalMember {
         command: &ReplicatedCommand<'_>,
         name: Option<[u8; 16]>,
     ) -> Result<CommandResponse, SubmitError> {
+        if let Err(why) = restriction::check_submission(command, &self.roster(), self.me) {
+            return Ok(CommandResponse::Outcome(Outcome::Rejected(why)));
+        }
         let bytes = encoded(command)?;
         let Some(name) = name.filter(|_| !needs_approval(command)) else {
             return self.request(bytes, None, None).await;
@@ -315,7 +321,14 @@ impl LocalMember {
 
     /// Proposes to remove a member. The removal takes effect when the next epoch begins.
     pub async fn remove(&self, replica: ReplicaId) -> Result<CommandResponse, SubmitError> {
-        let response = self.submit(&ReplicatedCommand::Remove(replica.0), None).await?;
+        let mut response = self.submit(&ReplicatedCommand::Remove(replica.0), None).await?;
+        // A cluster with restricted membership accepts only a signed leave. The rejection has brought the roster and the
+        // signing counters up to date, which they may not have been before.
+        let is_rejected = matches!(response, CommandResponse::Outcome(Outcome::Rejected(_)));
+        if is_rejected && replica == self.me && self.roster().is_restricted {
+            let action = to_vec(&ClusterAction::Remove(self.fingerprint));
+            response = self.request(self.sign_action(None, &action), None, None).await?;
+        }
         let is_refused =
             matches!(response, CommandResponse::Outcome(Outcome::Rejected(_) | Outcome::NeedsApproval(_)));
         let is_over =

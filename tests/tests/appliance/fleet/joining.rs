@@ -48,6 +48,7 @@ fn invitations_admit_nodes_once_and_the_owner_key_manages_them() {
     oslo.ok(&format!("cluster join --token {}", invitations[0]));
     wait_for_entry(oslo, "paris", &json!({"site": "paris", "region": "eu", "labels": {"tier": "core"}}));
     wait_for_entry(oslo, "lyon", &json!({"site": "rack", "region": "asia", "labels": {"tier": "edge"}}));
+    assert!(oslo.ok("cluster status").contains("asia (unconfirmed)"));
 
     // The key is taken offline.
     let (stored, offline) =
@@ -87,7 +88,7 @@ fn member_brings_in_a_node_that_expects_its_owner_key() {
     assert_fails(paris, &format!("{join} --fingerprint {}", identity(tokyo)), ", not sha256:");
     assert_eq!(lyon.get(ROSTER), None);
     paris.ok(&format!("{join} --fingerprint {}", identity(lyon)));
-    wait_for_entry(lyon, "node-5", &json!({"region": "us-west-2"}));
+    wait_for_entry(lyon, "node-5", &json!({"region": "us-west-2", "region_unconfirmed": false}));
 
     let manual = paris.run(&format!("cluster join --address {} --label tier=edge --yes", http[2]));
     assert!(manual.code == 5 && manual.stderr.contains("names another owner key"), "{manual:?}");

@@ -1,0 +1,82 @@
+//! Restricted membership: in a cluster with an owner key, only that key admits, removes and renames members.
+//!
+//! Version 0.2.0 lets f + 1 members do all three, so the state machine may apply these rules only after every member has
+//! announced that it knows them. The announcements are ordinary values, which every version applies identically. The
+//! action `RestrictMembership` then turns the rules on permanently. Until it has, each member that knows the rules
+//! neither submits nor approves a command that breaks them.
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::wire::{MemberInfo, ReplicatedCommand};
+use dwcp_consensus::{Member, ReplicaId};
+
+use crate::announcement;
+use crate::kv::Values;
+use crate::roster::Roster;
+use crate::signature::{Purpose, SecretKey, Statement};
+use crate::text::clean;
+
+pub(crate) const ADMISSION_NEEDS_OWNER_KEY: &str = "this cluster admits a new node only with its owner key; run `dwcp \
+    cluster token` on the member that has the key, or pass --owner-key FILE to that command";
+pub(crate) const REMOVAL_NEEDS_OWNER_KEY: &str = "removing another member needs the owner key; run the command on the \
+    member that has the key, or pass --owner-key FILE. `dwcp cluster owner-key create --replace` replaces a lost key";
+const RENAMING_NEEDS_OWNER_KEY: &str =
+    "a member gets another name only with an invitation; join under the previous name (--node-id NAME)";
+/// The reason why a node of version 0.2.0 or older can neither join nor take part.
+pub(crate) const UPGRADE_TO_TAKE_PART: &str =
+    "this cluster restricts its membership, which version 0.2.0 and older cannot do; upgrade the node";
+
+/// Checks the join of a node that has no invitation. `known_name` is its name if it is a member already. Such a node has
+/// lost its records, and gains nothing by joining again.
+pub(crate) fn check_uninvited(about: &MemberInfo<'_>, known_name: Option<&str>) -> Result<(), &'static str> {
+    match known_name {
+        None => Err(ADMISSION_NEEDS_OWNER_KEY),
+        Some(name) if name != clean(about.name) => Err(RENAMING_NEEDS_OWNER_KEY),
+        Some(_) => Ok(()),
+    }
+}
+
+/// Checks a command that the member `me` is about to submit or approve.
+pub(crate) fn check_submission(
+    command: &ReplicatedCommand<'_>,
+    roster: &Roster,
+    me: ReplicaId,
+) -> Result<(), &'static str> {
+    match command {
+        // Without an owner key, approvals are the only authority.
+        _ if roster.owner_key.is_none() => Ok(()),
+        ReplicatedCommand::Remove(replica) if *replica != me.0 => Err(REMOVAL_NEEDS_OWNER_KEY),
+        ReplicatedCommand::Enroll(enrollment) if enrollment.credentials.invitation.is_empty() => {
+            let about = MemberInfo::decode(enrollment.candidate.node.about);
+            let about = about.map_err(|_| "the node's description is invalid")?;
+            let known = roster.by_fingerprint(&about.fingerprint);
+            check_uninvited(&about, known.map(|member| member.name.as_str()))
+        }
+        // The state machine of every version checks the other commands in the same way.
+        ReplicatedCommand::Remove(_)
+        | ReplicatedCommand::Enroll(_)
+        | ReplicatedCommand::Admit(_)
+        | ReplicatedCommand::Noop(_)
+        | ReplicatedCommand::Put(_)
+        | ReplicatedCommand::Delete(_)
+        | ReplicatedCommand::Protocol(_)
+        | ReplicatedCommand::Identified(_)
+        | ReplicatedCommand::Signed(_) => Ok(()),
+    }
+}
+
+/// The key of the value in which a member announces that it knows these rules.
+pub(crate) fn announcement_key(replica: ReplicaId) -> String {
+    format!("{}/restriction", announcement::key(replica))
+}
+
+/// The value of an announcement. A replica key belongs to one membership, so the statement needs no fields.
+pub(crate) fn sign_announcement(key: &SecretKey) -> [u8; 64] {
+    key.sign(&Statement::new(Purpose::Restriction, &[]))
+}
+
+/// Whether `values` holds an announcement that the member has signed with its current key.
+pub(crate) fn has_announced(values: &Values, member: &Member) -> bool {
+    let value = values.get(&announcement_key(member.replica));
+    let signature = value.and_then(|value| <[u8; 64]>::try_from(value.bytes.as_slice()).ok());
+    let statement = Statement::new(Purpose::Restriction, &[]);
+    signature.is_some_and(|signature| statement.is_signed_by(&member.keys.0, &signature))
+}
