@@ -4,6 +4,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use super::dpkg::{Dpkg, InstallError};
 use super::procedure::Steps;
 use super::saved::Saved;
 use super::{health, package};
@@ -13,6 +14,7 @@ use crate::service::{self, CONTROL, DATAPLANE};
 
 pub(super) struct Host<'a> {
     pub(super) context: &'a Context,
+    pub(super) dpkg: &'a Dpkg,
     pub(super) previous: &'a Saved,
 }
 
@@ -21,12 +23,17 @@ impl Steps for Host<'_> {
         self.context.note(line);
     }
 
-    fn install(&mut self, package: &Path) -> Result<(), CliError> {
-        package::install(package)
+    fn install(&mut self, package: &Path) -> Result<(), InstallError> {
+        self.dpkg.install(package)
     }
 
     fn install_previous(&mut self) -> Result<(), CliError> {
-        package::install(&self.previous.package())
+        let result = self.dpkg.install(&self.previous.package());
+        result.map_err(|(InstallError::Unchanged(error) | InstallError::Incomplete(error))| error)
+    }
+
+    fn start_daemons(&mut self) -> Result<(), CliError> {
+        service::systemctl(&["start", "--no-block", CONTROL, DATAPLANE]).map(drop)
     }
 
     fn stop_control(&mut self) -> Result<(), CliError> {
@@ -53,7 +60,7 @@ impl Steps for Host<'_> {
     }
 
     async fn await_health(&mut self) -> Result<(), CliError> {
-        service::systemctl(&["start", "--no-block", CONTROL, DATAPLANE])?;
+        self.start_daemons()?;
         health::wait(self.context, &self.previous.record.unhealthy).await
     }
 

@@ -1,9 +1,12 @@
 //! `dwcp upgrade` and `dwcp rollback`: replace the installed package, and return to the previous one.
+mod dpkg;
 mod health;
 mod host;
 mod package;
 mod procedure;
 mod saved;
+
+use std::time::Duration;
 
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
@@ -12,24 +15,31 @@ use crate::arguments::Upgrade;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::{output, service};
+use dpkg::{Dpkg, Location};
 use host::Host;
 use saved::Store;
 
 pub(crate) async fn upgrade(context: &Context, arguments: &Upgrade) -> Result<Code, CliError> {
     let new = package::inspect(&arguments.package)?;
     service::require(context, WITHOUT_UNITS)?;
+    let (store, dpkg) = lock(context).await?;
     let from = package::installed_version()?;
     if package::is_older(&new.version, &from) {
         let message = format!("version {} is older than the installed {from}", new.version);
         return Err(CliError::usage(message).with_hint("`dwcp rollback` returns to the previous version"));
     }
-    let store = Store::lock(saved::DIRECTORY.as_ref())?;
     context.note(&format!("saving version {from} and its state in {}", saved::DIRECTORY));
     let previous = store.save(context, from.clone()).await?;
     ignore_signals()?;
-    let outcome = procedure::upgrade(&mut Host { context, previous: &previous }, &new.file).await;
+    let outcome =
+        procedure::upgrade(&mut Host { context, dpkg: &dpkg, previous: &previous }, &new.file).await;
     match outcome {
         procedure::Outcome::Upgraded => store.keep(previous)?,
+        procedure::Outcome::Unchanged(cause) => {
+            previous.remove()?;
+            let message = format!("nothing was installed, and version {from} still runs: {}", cause.message);
+            return Err(CliError::general(message).with_hint("correct that, and repeat the command"));
+        }
         procedure::Outcome::RolledBack(cause) => {
             previous.remove()?;
             let message = format!("the upgrade failed, and version {from} runs again: {}", cause.message);
@@ -48,20 +58,31 @@ pub(crate) async fn upgrade(context: &Context, arguments: &Upgrade) -> Result<Co
 
 pub(crate) async fn rollback(context: &Context) -> Result<Code, CliError> {
     service::require(context, WITHOUT_UNITS)?;
-    let store = Store::lock(saved::DIRECTORY.as_ref())?;
+    let (store, dpkg) = lock(context).await?;
     let previous = store.latest()?;
-    let (from, to) = (package::installed_version()?, previous.record.version.clone());
+    let from = package::installed_version()?;
+    let to = previous.record.version.clone();
     ignore_signals()?;
-    let result = procedure::roll_back(&mut Host { context, previous: &previous }).await;
+    let result = procedure::roll_back(&mut Host { context, dpkg: &dpkg, previous: &previous }).await;
     result.map_err(|error| error.with_hint(format!("{JOURNAL}; then repeat the command")))?;
     previous.remove()?;
     report(context, "rolled back", &from, &to)
 }
 
-/// Once the installation changes, the procedure must finish even if the terminal closes. A handler stays installed after
-/// its stream is dropped.
+/// Excludes a second upgrade, and then other package managers.
+async fn lock(context: &Context) -> Result<(Store, Dpkg), CliError> {
+    // A host without the package may have no dpkg either, and this call explains what to do there.
+    package::installed_version()?;
+    let store = Store::lock(saved::DIRECTORY.as_ref())?;
+    let on_wait = || context.note("waiting for another package manager to release dpkg's lock");
+    let dpkg = Dpkg::lock(Location::of_host(), context.timeout_or(LOCK_TIMEOUT), on_wait).await?;
+    Ok((store, dpkg))
+}
+
+/// Once the installation changes, the procedure must finish even if the terminal closes or a caller's timeout expires.
+/// A handler stays installed after its stream is dropped.
 fn ignore_signals() -> Result<(), CliError> {
-    for kind in [SignalKind::hangup(), SignalKind::interrupt()] {
+    for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit(), SignalKind::terminate()] {
         let stream = signal(kind);
         drop(stream.map_err(|error| CliError::general(format!("cannot handle signals: {error}")))?);
     }
@@ -77,6 +98,7 @@ fn report(context: &Context, action: &str, from: &str, to: &str) -> Result<Code,
     Ok(Code::Ok)
 }
 
+const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 const WITHOUT_UNITS: &str =
     "replace the programs by hand, as \"Upgrade and roll back\" in docs/guide/operations.md describes";
 const JOURNAL: &str = "see `journalctl -u dwcp-manager -u dwcp-dataplane`";

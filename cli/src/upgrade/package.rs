@@ -1,4 +1,4 @@
-//! Checks and installs Debian packages, and rebuilds the installed one from its files.
+//! Checks Debian packages, and rebuilds the installed one from its files.
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -56,11 +56,6 @@ pub(super) fn is_older(version: &str, than: &str) -> bool {
     run(Command::new("dpkg").args(["--compare-versions", "--", version, "lt", than])).is_ok()
 }
 
-/// Installs a package, and keeps a configuration file that was edited.
-pub(super) fn install(file: &Path) -> Result<(), CliError> {
-    run(Command::new("dpkg").args(["--force-confold,downgrade", "--install"]).arg(file)).map(drop)
-}
-
 /// Writes the installed version to `target` as a package, because its original file is usually gone.
 pub(super) fn repack(target: &Path) -> Result<(), CliError> {
     let directory = target.parent().unwrap_or(Path::new("/"));
@@ -92,14 +87,7 @@ pub(super) fn repack(target: &Path) -> Result<(), CliError> {
             |file: &&str| run(Command::new("md5sum").arg(file)).is_ok_and(|sum| sum.starts_with(shipped));
         let original =
             [path, SAMPLE].into_iter().find(is_shipped).and_then(|file| fs::read_to_string(file).ok());
-        write(
-            path,
-            original.as_deref().unwrap_or(
-                "# Every key has its default value.
-",
-            ),
-            0o640,
-        )?;
+        write(path, original.as_deref().unwrap_or("# Every key has its default value.\n"), 0o640)?;
     }
     write("DEBIAN/conffiles", &names, 0o644)?;
     run(Command::new("dpkg-deb").args(["--root-owner-group", "-Znone", "--build"]).arg(root).arg(target))
@@ -142,22 +130,21 @@ fn query(arguments: &[&str]) -> Result<String, CliError> {
     run(Command::new("dpkg-query").args(arguments))
 }
 
-const NAME: &str = "dwcp";
+pub(super) const NAME: &str = "dwcp";
 pub(super) const CONTROL: &str = "/usr/libexec/dwcp/dwcp-control";
-const PROGRAMS: [&str; 3] = ["/usr/bin/dwcp", CONTROL, "/usr/libexec/dwcp/dwcp-dataplane"];
+pub(super) const PROGRAMS: [&str; 3] = ["/usr/bin/dwcp", CONTROL, "/usr/libexec/dwcp/dwcp-dataplane"];
 /// A copy of the configuration file as it was shipped. Version 0.1.0 has none.
 const SAMPLE: &str = "/usr/share/dwcp/configs/dwcp.yaml";
 const SCRIPTS: [&str; 4] = ["preinst", "postinst", "prerm", "postrm"];
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn build(directory: &Path, name: &str, architecture: &str, programs: &[&str]) -> PathBuf {
+    /// Builds a package with these control fields and files.
+    pub(in crate::upgrade) fn build(directory: &Path, fields: &str, programs: &[&str]) -> PathBuf {
         let root = tempfile::tempdir_in(directory).unwrap();
-        let fields = format!(
-            "Package: {name}\nVersion: 2.0\nArchitecture: {architecture}\nMaintainer: a <a@localhost>\nDescription: a\n"
-        );
+        let fields = format!("{fields}\nMaintainer: a <a@localhost>\nDescription: a\n");
         for path in programs.iter().chain(&["/DEBIAN/control"]) {
             let path = root.path().join(&path[1..]);
             create_directory(path.parent().unwrap()).unwrap();
@@ -175,16 +162,23 @@ mod tests {
             return;
         };
         let (directory, host) = (tempfile::tempdir().unwrap(), host.trim());
+        let package = |name: &str, architecture: &str, programs: &[&str]| {
+            build(
+                directory.path(),
+                &format!("Package: {name}\nVersion: 2.0\nArchitecture: {architecture}"),
+                programs,
+            )
+        };
         let refusal = |file: &Path| inspect(file).unwrap_err().message;
         for (name, architecture, programs, expected) in [
             ("rsync", host, &PROGRAMS[..], "the package rsync, not dwcp"),
             (NAME, "vax", &PROGRAMS[..], "built for vax"),
             (NAME, host, &PROGRAMS[..2], "does not contain /usr/libexec/dwcp/dwcp-dataplane"),
         ] {
-            let message = refusal(&build(directory.path(), name, architecture, programs));
+            let message = refusal(&package(name, architecture, programs));
             assert!(message.contains(expected), "{message}");
         }
-        let file = build(directory.path(), NAME, host, &PROGRAMS);
+        let file = package(NAME, host, &PROGRAMS);
         assert_eq!(inspect(&file).unwrap().version, "2.0");
         let bytes = fs::read(&file).unwrap();
         for length in [0, 100, bytes.len() - 6000] {
@@ -192,6 +186,8 @@ mod tests {
             assert!(refusal(&file).contains("not a complete Debian package"), "{length}");
         }
         assert!(is_older("0.9", "0.10") && !is_older("0.10", "0.10"));
+        let development = "0.3.0~dev+git20260102030405.7.0123456789ab";
+        assert!(is_older("0.1.0", development) && is_older(development, "0.3.0"));
     }
 
     #[test]

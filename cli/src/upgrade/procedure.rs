@@ -1,13 +1,19 @@
 //! The order of the steps of an upgrade and of a rollback, and what follows if one fails.
+//!
+//! Neither procedure leaves control stopped. Only [`return_to_previous`] stops it, and [`roll_back`] starts it again
+//! however that function ends.
 use std::path::Path;
 
+use super::dpkg::InstallError;
 use crate::exit::CliError;
 
 /// The actions on the host. The previous package and a backup of its state are already saved.
 pub(super) trait Steps {
     fn note(&self, line: &str);
-    fn install(&mut self, package: &Path) -> Result<(), CliError>;
+    fn install(&mut self, package: &Path) -> Result<(), InstallError>;
     fn install_previous(&mut self) -> Result<(), CliError>;
+    /// Has systemd start each daemon that is not running, and does not wait.
+    fn start_daemons(&mut self) -> Result<(), CliError>;
     /// Stops control. The dataplane continues its transfers.
     fn stop_control(&mut self) -> Result<(), CliError>;
     /// Has the installed control convert the database to the previous version's schema.
@@ -23,6 +29,8 @@ pub(super) trait Steps {
 #[derive(Debug)]
 pub(super) enum Outcome {
     Upgraded,
+    /// dpkg installed nothing for this reason, and the node was not touched.
+    Unchanged(CliError),
     /// The new version failed for this reason, and the previous one runs again.
     RolledBack(CliError),
     /// Neither version is healthy.
@@ -34,11 +42,15 @@ pub(super) enum Outcome {
 
 pub(super) async fn upgrade(steps: &mut impl Steps, package: &Path) -> Outcome {
     steps.note("installing the new package");
-    let mut result = steps.install(package);
-    if result.is_ok() {
-        steps.note("waiting until the node is healthy");
-        result = steps.await_health().await;
-    }
+    let result = match steps.install(package) {
+        Ok(()) => {
+            steps.note("waiting until the node is healthy");
+            steps.await_health().await
+        }
+        // A rollback would stop a healthy control, and dpkg would probably refuse the previous package too.
+        Err(InstallError::Unchanged(cause)) => return Outcome::Unchanged(cause),
+        Err(InstallError::Incomplete(cause)) => Err(cause),
+    };
     let Err(cause) = result else { return Outcome::Upgraded };
     steps.note(&format!("{}\nrolling back", cause.message));
     match roll_back(steps).await {
@@ -47,8 +59,19 @@ pub(super) async fn upgrade(steps: &mut impl Steps, package: &Path) -> Outcome {
     }
 }
 
-/// The backup is the last resort, because it lacks the transfers that were accepted since the upgrade began.
 pub(super) async fn roll_back(steps: &mut impl Steps) -> Result<(), CliError> {
+    let Err(failure) = return_to_previous(steps).await else { return Ok(()) };
+    // The installed version may work although a step failed. If the database was converted, a newer control migrates it
+    // again.
+    let state = match steps.start_daemons() {
+        Ok(()) => "systemd was told to start the installed daemons".to_owned(),
+        Err(error) => format!("control may be stopped, because {}", error.message),
+    };
+    Err(CliError::new(failure.code, format!("{}; {state}", failure.message)))
+}
+
+/// The backup is the last resort, because it lacks the transfers that were accepted since the upgrade began.
+async fn return_to_previous(steps: &mut impl Steps) -> Result<(), CliError> {
     steps.stop_control()?;
     let downgraded = steps.downgrade_database();
     steps.note("installing the previous package");
@@ -91,8 +114,15 @@ mod tests {
     impl Steps for Script {
         fn note(&self, _: &str) {}
 
-        fn install(&mut self, _: &Path) -> Result<(), CliError> {
-            self.step("new")
+        fn install(&mut self, _: &Path) -> Result<(), InstallError> {
+            if self.failing.contains(&"refused") {
+                return self.step("refused").map_err(InstallError::Unchanged);
+            }
+            self.step("new").map_err(InstallError::Incomplete)
+        }
+
+        fn start_daemons(&mut self) -> Result<(), CliError> {
+            self.step("start")
         }
 
         fn install_previous(&mut self) -> Result<(), CliError> {
@@ -128,14 +158,29 @@ mod tests {
             ("health", "new health stop downgrade old health", "RolledBack"),
             ("new downgrade", "new stop downgrade old health", "RolledBack"),
             ("new downgrade health up", "new stop downgrade old health up stop restore health", "RolledBack"),
-            ("new downgrade health", "new stop downgrade old health up", "Stranded"),
-            ("health health", "new health stop downgrade old health", "Stranded"),
-            ("new old", "new stop downgrade old", "Stranded"),
+            ("refused", "refused", "Unchanged"),
+            ("new downgrade health", "new stop downgrade old health up start", "Stranded"),
+            ("health health", "new health stop downgrade old health start", "Stranded"),
+            ("new old", "new stop downgrade old start", "Stranded"),
         ] {
             let mut script = Script { failing: failing.split(' ').collect(), done: Vec::new() };
             let found = format!("{:?}", upgrade(&mut script, Path::new("new.deb")).await);
             assert_eq!(script.done.join(" "), expected, "{failing}");
             assert!(found.starts_with(outcome), "{failing}: {found}");
+        }
+    }
+
+    #[tokio::test]
+    async fn no_combination_of_failures_leaves_control_stopped() {
+        let steps = ["new", "old", "stop", "downgrade", "restore", "up", "health", "health", "health"];
+        for combination in 0..1_u32 << steps.len() {
+            let is_failing = |index: &usize| combination >> index & 1 == 1;
+            let failing: Vec<&str> = (0..steps.len()).filter(is_failing).map(|index| steps[index]).collect();
+            let mut script = Script { failing: failing.clone(), done: Vec::new() };
+            upgrade(&mut script, Path::new("new.deb")).await;
+            // Waiting for health starts the daemons too.
+            let last = script.done.iter().rfind(|step| ["stop", "start", "health"].contains(step));
+            assert_ne!(last, Some(&"stop"), "{failing:?}: {:?}", script.done);
         }
     }
 }
