@@ -38,6 +38,19 @@ impl Grants {
         capabilities
     }
 
+    /// How much the grants raise the unit's exposure in `systemd-analyze security`, in tenths. The amounts are those of
+    /// systemd 252.
+    pub(super) fn exposure_tenths(&self) -> u8 {
+        let has_device = self.paths.keys().any(|path| is_below(path, "/dev"));
+        let parts = [
+            (!self.capabilities().is_empty(), 2),
+            (self.opens_homes(), 2),
+            (self.owners || has_device, 3),
+            (self.owners, 2),
+        ];
+        parts.into_iter().filter_map(|(applies, tenths)| applies.then_some(tenths)).sum()
+    }
+
     pub(super) fn render(&self) -> String {
         let mut lines = vec![
             "# Written by `dwcp grant`, which overwrites any edit.".to_owned(),
@@ -61,9 +74,7 @@ impl Grants {
         if !capabilities.is_empty() {
             lines.push(format!("CapabilityBoundingSet={capabilities}"));
             lines.push(format!("AmbientCapabilities={capabilities}"));
-            let is_granted = |secret: &str| {
-                self.covering(secret).is_some() || self.paths.keys().any(|path| is_below(path, secret))
-            };
+            let is_granted = |secret: &str| self.covering(secret).is_some() || self.enters(secret);
             let hidden = SECRETS.iter().filter(|secret| !is_granted(secret));
             lines.extend(hidden.map(|secret| format!("InaccessiblePaths=-{secret}")));
         }
@@ -78,8 +89,7 @@ impl Grants {
 
     /// `ProtectHome=` hides all homes or none, so each one that is not granted is hidden separately.
     fn render_homes(&self, lines: &mut Vec<String>) {
-        let is_entered = |home: &str| self.paths.keys().any(|path| is_below(path, home));
-        if !HOMES.iter().any(|home| is_entered(home) || self.covering(home).is_some()) {
+        if !self.opens_homes() {
             return;
         }
         lines.push("ProtectHome=no".to_owned());
@@ -87,10 +97,19 @@ impl Grants {
             match self.covering(home) {
                 Some(true) => {}
                 Some(false) => lines.push(format!("ReadOnlyPaths=-{home}")),
-                None if is_entered(home) => lines.push(format!("TemporaryFileSystem={home}:ro")),
+                None if self.enters(home) => lines.push(format!("TemporaryFileSystem={home}:ro")),
                 None => lines.push(format!("InaccessiblePaths=-{home}")),
             }
         }
+    }
+
+    fn opens_homes(&self) -> bool {
+        HOMES.iter().any(|home| self.enters(home) || self.covering(home).is_some())
+    }
+
+    /// Whether a granted path is inside `directory`.
+    fn enters(&self, directory: &str) -> bool {
+        self.paths.keys().any(|path| is_below(path, directory))
     }
 
     /// If grants contain all of `directory`, whether one of them allows writing.
@@ -102,6 +121,11 @@ impl Grants {
 /// Whether `path` is `directory` or inside it.
 pub(super) fn is_below(path: &str, directory: &str) -> bool {
     Path::new(path).starts_with(directory)
+}
+
+/// Whether the unit hides `path` unless it is granted.
+pub(super) fn is_hidden_by_default(path: &str) -> bool {
+    HOMES.iter().chain(&PRIVATE).any(|directory| is_below(path, directory))
 }
 
 /// Quotes a path as one word without specifiers. The prefix `-` lets the unit start while the path is missing.
@@ -116,7 +140,9 @@ pub(super) const PRIVATE: [&str; 2] = ["/tmp", "/var/tmp"];
 const READ_ANY: &[&str] = &["CAP_DAC_READ_SEARCH"];
 const WRITE_ANY: &[&str] = &["CAP_DAC_OVERRIDE", "CAP_FOWNER"];
 const OWNERS: &[&str] = &["CAP_CHOWN", "CAP_FSETID", "CAP_MKNOD"];
-/// The capabilities apply to every visible file, so the usual credentials and root's sockets are hidden.
+/// The capabilities apply to every visible file, so the usual credentials and root's sockets are hidden. Each
+/// is covered by a mount, which the kernel removes if another namespace replaces the entry (mount_namespaces(7)).
+/// `passwd` replaces `/etc/shadow` in that way, so the guide promises nothing for these paths.
 const SECRETS: [&str; 11] = [
     "/etc/gshadow",
     "/etc/gshadow-",
@@ -174,6 +200,42 @@ mod tests {
         );
         assert!(!text.contains("Inaccessible") && !text.contains("Bind"), "{text}");
         assert!(!render(&[("/homework", "f")]).join("\n").contains("ProtectHome"));
+    }
+
+    /// Compares with systemd's own rating of the shipped unit, so that a change of the drop-in cannot make
+    /// `dwcp validate` fail.
+    #[test]
+    fn the_exposure_of_each_grant_is_accounted_for() {
+        let directory = tempfile::tempdir().unwrap();
+        let rating = |grants: &Grants| {
+            let unit = include_str!("../../../systemd/dwcp-dataplane.service");
+            let unit = unit.replace("@libexec@", "/bin").replace("@bin@", "/bin");
+            let file = directory.path().join("rated.service");
+            std::fs::write(&file, unit + &grants.render()).unwrap();
+            let mut analyze = std::process::Command::new("systemd-analyze");
+            let output = crate::service::run(analyze.args(["security", "--offline=true"]).arg(file)).ok()?;
+            let score = output.split_once("for rated.service: ")?.1.split(' ').next()?;
+            score.replace('.', "").parse::<u8>().ok()
+        };
+        let Some(plain) = rating(&Grants::default()) else {
+            println!("skipped: this system has no systemd-analyze that can rate a file");
+            return;
+        };
+        let everything = ["/home/ann", "/dev/sda", "/data"];
+        for (paths, owners) in [
+            (&["/data"][..], false),
+            (&["/home/ann"], false),
+            (&["/dev/sda"], false),
+            (&[], true),
+            (&everything, true),
+        ] {
+            let access = Access { write: owners, foreign: true };
+            let grants =
+                Grants { paths: paths.iter().map(|path| (path.to_string(), access)).collect(), owners };
+            let increase = rating(&grants).unwrap() - plain;
+            // systemd rounds the sum, not each part.
+            assert!(increase.abs_diff(grants.exposure_tenths()) <= 1, "{grants:?}: {increase}");
+        }
     }
 
     #[test]

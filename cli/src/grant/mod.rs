@@ -61,6 +61,11 @@ pub(crate) fn run(context: &Context, arguments: &Grant) -> Result<Code, CliError
     list(context, &grants)
 }
 
+/// How much the grants in a drop-in raise the dataplane's exposure in `systemd-analyze security`, in tenths.
+pub(crate) fn exposure_tenths(drop_in: &str) -> u8 {
+    Grants::parse(drop_in).map_or(0, |grants| grants.exposure_tenths())
+}
+
 /// The canonical form of a path whose last component may be missing.
 fn resolve(path: &Path) -> Result<String, CliError> {
     let absolute = std::path::absolute(path).map_err(file_error(path))?;
@@ -105,20 +110,37 @@ fn check(name: &str, write: bool, service_uid: u32) -> Result<Access, CliError> 
         }
         Err(error) => return Err(file_error(path)(error)),
     };
-    // systemd resolves the path at each start, so the owner of a directory above it could redirect it with a link.
-    let is_replaceable = |parent: &&Path| {
-        parent
-            .metadata()
-            .is_ok_and(|found| found.uid() != 0 || found.mode() & 0o022 != 0 && found.mode() & 0o1000 == 0)
-    };
-    if let Some(parent) = path.ancestors().skip(1).filter(is_replaceable).last().filter(|_| write) {
-        let hint = format!("run `dwcp grant --write {}` instead", quoted(&parent.to_string_lossy()));
+    // systemd mounts a path that is writable or otherwise hidden, and follows links when it does so at each start. A
+    // link could therefore put any directory of the host there. Any other grant only adds a capability.
+    let is_mounted = write || drop_in::is_hidden_by_default(name);
+    if is_mounted && let Some(entry) = replaceable_entry(path, service_uid) {
+        let parent = entry.parent().unwrap_or(entry);
+        let option = if write { "--write " } else { "" };
+        let hint = if drop_in::PRIVATE.iter().any(|private| parent == Path::new(private)) {
+            "move it to a directory that only root can write, such as /srv".to_owned()
+        } else {
+            format!("run `dwcp grant {option}{}` instead", quoted(&parent.to_string_lossy()))
+        };
         return refuse("a user other than root could replace it with a link", &hint);
     }
     let is_closed = |parent: &Path| {
         parent.metadata().is_ok_and(|found| found.uid() != service_uid && found.mode() & 0o001 == 0)
     };
     Ok(Access { write, foreign: owner != service_uid || path.ancestors().skip(1).any(is_closed) })
+}
+
+/// The first component of `path`, from the root down, that a user other than root could rename or remove.
+fn replaceable_entry(path: &Path, service_uid: u32) -> Option<&Path> {
+    let is_replaceable = |entry: &&Path| {
+        let Some(parent) = entry.parent().and_then(|parent| parent.metadata().ok()) else { return false };
+        let is_shared = parent.mode() & 0o022 != 0;
+        // In a sticky directory, only the owner of an entry can replace it. The service cannot, because it sees a
+        // mount point there.
+        let is_protected = parent.mode() & 0o1000 != 0
+            && !entry.metadata().is_ok_and(|found| ![0, service_uid].contains(&found.uid()));
+        parent.uid() != 0 || is_shared && !is_protected
+    };
+    path.ancestors().filter(is_replaceable).last()
 }
 
 fn create(path: &Path, user: &User) -> Result<(), CliError> {
@@ -193,27 +215,33 @@ fn list(context: &Context, grants: &Grants) -> Result<Code, CliError> {
     if !capabilities.is_empty() {
         context.note(&format!(
             "note: the dataplane has {}, so file permissions do not restrict what it reads. Peers still reach only \
-             exports, but a local user with the role operate can send any file that the service sees.",
+             exports, but a local user with the role operate can send any file that the service sees, which can \
+             include /etc/shadow.",
             capabilities.join(", ")
         ));
     }
     Ok(Code::Ok)
 }
 
-const DROP_IN: &str = "/etc/systemd/system/dwcp-dataplane.service.d/grants.conf";
+pub(crate) const DROP_IN: &str = "/etc/systemd/system/dwcp-dataplane.service.d/grants.conf";
 /// Neither these directories nor their parents can be made writable.
-const SYSTEM: [&str; 13] = [
+const SYSTEM: [&str; 18] = [
     "/bin",
     "/boot",
     "/dev",
+    "/efi",
     "/etc",
     "/lib",
+    "/lib64",
     "/proc",
+    "/root",
     "/run",
     "/sbin",
     "/sys",
     "/usr",
     "/var/backups/dwcp",
+    "/var/cache/apt",
+    "/var/lib/apt",
     "/var/lib/dpkg",
     "/var/spool/cron",
 ];
@@ -224,7 +252,7 @@ mod tests {
 
     #[test]
     fn system_directories_can_be_read_but_not_written() {
-        for name in ["/", "/etc", "/usr/bin", "/var", "/var/lib"] {
+        for name in ["/", "/etc", "/root", "/usr/bin", "/var", "/var/lib"] {
             assert_eq!(check(name, false, 999).unwrap(), Access { write: false, foreign: true }, "{name}");
             assert!(check(name, true, 999).unwrap_err().message.contains("control of this host"), "{name}");
         }
@@ -248,5 +276,28 @@ mod tests {
         assert!(resolve(&top.join("a\nExecStart=b")).unwrap_err().message.contains("cannot express"));
         fs::set_permissions(&top, fs::Permissions::from_mode(0o777)).unwrap();
         assert!(check(&name, true, 999).unwrap_err().message.contains("could replace it"));
+    }
+
+    #[test]
+    fn a_hidden_path_must_not_be_replaceable_even_for_reading() {
+        // The service does not see /tmp, as it does not see /home.
+        let directory = tempfile::tempdir_in("/tmp").unwrap();
+        let top = directory.path();
+        let data = top.join("data");
+        fs::create_dir(&data).unwrap();
+        let read = |path: &Path| check(path.to_str().unwrap(), false, 999);
+        if nix::unistd::geteuid().is_root() {
+            read(&data).unwrap();
+            fs::set_permissions(top, fs::Permissions::from_mode(0o775)).unwrap();
+            assert_eq!(
+                read(&data).unwrap_err().hint,
+                Some(format!("run `dwcp grant {}` instead", top.display()))
+            );
+            std::os::unix::fs::chown(top, Some(1234), None).unwrap();
+        }
+        // The sticky bit of /tmp does not stop the owner of an entry.
+        for path in [top, &data] {
+            assert!(read(path).unwrap_err().hint.unwrap().starts_with("move it"), "{path:?}");
+        }
     }
 }
