@@ -18,7 +18,17 @@ pub(crate) struct DataplaneView(Option<PathClient>);
 impl DataplaneView {
     /// Nothing is compared if the daemon was named by its address, or if its dataplane does not respond.
     pub(crate) fn open(context: &Context) -> Self {
-        Self(context.runtime_directory().and_then(|runtime| PathClient::connect(&runtime, TIMEOUT).ok()))
+        Self::at(context.runtime_directory().as_deref())
+    }
+
+    /// The view of the dataplane that has this runtime directory.
+    pub(crate) fn at(runtime: Option<&Path>) -> Self {
+        Self(runtime.and_then(|runtime| PathClient::connect(runtime, TIMEOUT).ok()))
+    }
+
+    /// Whether the dataplane's stat(2) of `path` succeeds; `None` if the dataplane does not respond.
+    pub(crate) fn stat(&mut self, path: &Path) -> Option<Result<(), Errno>> {
+        self.identify(path).map(|result| result.map(drop))
     }
 
     /// Refuses a transfer whose local paths lead to different files for the dataplane than for this command.
@@ -58,16 +68,22 @@ impl DataplaneView {
 
     /// Errors other than a missing path are left to the transfer, which reports them.
     fn differs(&mut self, path: &Path) -> bool {
-        let (Some(client), Ok(ours)) = (&mut self.0, path.metadata()) else { return false };
-        match client.stat(path) {
-            Ok(Ok(theirs)) => theirs != (ours.dev(), ours.ino()),
-            Ok(Err(errno)) => matches!(errno, Errno::ENOENT | Errno::ENOTDIR),
-            Err(_) => {
-                // A late response would be mistaken for the response to the next request.
-                self.0 = None;
-                false
-            }
+        let Ok(ours) = path.metadata() else { return false };
+        match self.identify(path) {
+            Some(Ok(theirs)) => theirs != (ours.dev(), ours.ino()),
+            Some(Err(errno)) => matches!(errno, Errno::ENOENT | Errno::ENOTDIR),
+            None => false,
         }
+    }
+
+    /// The device and inode number of `path` for the dataplane.
+    fn identify(&mut self, path: &Path) -> Option<Result<(u64, u64), Errno>> {
+        let response = self.0.as_mut()?.stat(path);
+        if response.is_err() {
+            // A late response would be mistaken for the response to the next request.
+            self.0 = None;
+        }
+        response.ok()
     }
 }
 

@@ -14,7 +14,7 @@ use super::{Check, shown};
 use crate::view::{DataplaneView, FIX};
 
 /// One check per export. Permissions are checked only if a dataplane is running.
-pub(super) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -> Vec<Check> {
+pub(crate) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -> Vec<Check> {
     let root = dataplane_pid.map(|pid| host.path(&format!("proc/{pid}/root")));
     let root = root.filter(|root| root.metadata().is_ok()).unwrap_or_else(|| host.path(""));
     let view = View { host, root, user: dataplane_pid.and_then(|pid| User::of(host, pid)) };
@@ -22,7 +22,7 @@ pub(super) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -
 }
 
 /// Fails the check of each export whose path leads to one directory for the dataplane and to another for this command.
-pub(super) fn compared(checks: Vec<Check>, config: &Config, view: &mut DataplaneView) -> Vec<Check> {
+pub(crate) fn compared(checks: Vec<Check>, config: &Config, view: &mut DataplaneView) -> Vec<Check> {
     let compare = |(check, export): (Check, &Export)| match view.compare_directory(&export.path) {
         Some(why) => Check::fail(check.id, why, FIX),
         None => check,

@@ -2,7 +2,7 @@
 //! nothing. Host information is read under a root directory, so that tests can supply a fake host.
 //! `dwcp validate` reuses the checks that are visible outside this module.
 mod disk_space;
-mod exports;
+pub(crate) mod exports;
 pub(crate) mod host;
 pub(crate) mod node;
 pub(crate) mod ports;

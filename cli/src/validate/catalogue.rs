@@ -44,7 +44,7 @@ pub(super) const CHECKS: [Check; 52] = [
     check("I4", "Configuration file", infrastructure::configuration),
     check("I5", "Keys and certificates", infrastructure::credentials),
     check("I6", "Versions match", infrastructure::versions),
-    check("I7", "Directories", infrastructure::directories),
+    check("I7", "Directories and exports", infrastructure::directories),
     check("H1", "Dataplane is running", health::dataplane),
     check("H2", "Control is running", health::control),
     check("H3", "State database is intact", health::store),

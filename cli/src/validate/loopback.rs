@@ -1,8 +1,8 @@
 //! The loopback test, in which the node pings itself and sends itself a file through its own peer port.
 //!
-//! For the duration of the test, the node lists its own certificate as a peer, and exports one private directory to
-//! that peer. Only the holder of the node's key can use either entry, so no other party gains access, even if a killed
-//! run leaves the entries behind. The next run removes them.
+//! For the duration of the test, the node lists its own certificate as a peer, unless it already does, and exports one
+//! private directory to that peer. Only the holder of the node's key can use either entry, so no other party gains
+//! access, even if a killed run leaves the entries behind. The next run removes them.
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
@@ -39,7 +39,7 @@ impl Loopback {
         let session = Session::open(system, client).await?;
         let results = async {
             session.add_peer().await?;
-            Ok(Self { echo: ping(client, NAME).await, transfer: session.transfer(bytes).await })
+            Ok(Self { echo: ping(client, &session.peer_name).await, transfer: session.transfer(bytes).await })
         };
         let results = results.await;
         session.clear().await?;
@@ -50,7 +50,7 @@ impl Loopback {
     pub(super) async fn echo(system: &System, client: &Client) -> Outcome {
         let session = Session::open(system, client).await?;
         let echo = match session.add_peer().await {
-            Ok(()) => ping(client, NAME).await,
+            Ok(()) => ping(client, &session.peer_name).await,
             Err(finding) => Err(finding),
         };
         session.clear().await?;
@@ -97,7 +97,10 @@ struct Session<'a> {
     path: PathBuf,
     /// The open and locked directory.
     directory: File,
-    peer: Value,
+    /// The name under which the node is its own peer.
+    peer_name: String,
+    /// The entry to add, or `None` if the operator's entry is used.
+    new_peer: Option<Value>,
 }
 
 impl<'a> Session<'a> {
@@ -123,14 +126,27 @@ impl<'a> Session<'a> {
         {
             return Err(skip(format!("another peer or export has the name {NAME}"), "rename that entry"));
         }
-        let peer = json!({"address": probes::local(config.peer_listen).to_string(), "identity": identity});
-        let session = Self { client, path, directory, peer };
+        // Nodes that share one list of peers also list themselves, and an identity can have only one entry.
+        let listed =
+            config.peers.iter().find(|peer| peer.name != NAME && peer.identity.to_string() == identity);
+        if let Some(peer) = listed.filter(|peer| peer.address.is_empty()) {
+            let reason = format!(
+                "the node cannot dial itself, because it is its own peer {} without an address",
+                peer.name
+            );
+            return Err(skip(reason, "give that peer an address, or remove it on this node"));
+        }
+        let peer_name = listed.map_or(NAME, |peer| &peer.name).to_owned();
+        let address = probes::local(config.peer_listen).to_string();
+        let new_peer = listed.is_none().then(|| json!({"address": address, "identity": identity}));
+        let session = Self { client, path, directory, peer_name, new_peer };
         session.clear().await?;
         Ok(session)
     }
 
     async fn add_peer(&self) -> Known<()> {
-        self.add(paths::PEER_PATTERN, &self.peer).await
+        let Some(entry) = &self.new_peer else { return Ok(()) };
+        self.add(paths::PEER_PATTERN, entry).await
     }
 
     /// Adds an entry, and waits until the dataplane has applied it.
@@ -152,7 +168,8 @@ impl<'a> Session<'a> {
         let seed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
         let data = sample(seed, bytes);
         self.write(SOURCE, &data).map_err(|error| unusable(&self.path, &error))?;
-        let export = json!({"path": self.path.to_string_lossy(), "access": "write", "peers": [NAME]});
+        let export =
+            json!({"path": self.path.to_string_lossy(), "access": "write", "peers": [self.peer_name]});
         self.add(paths::EXPORT_PATTERN, &export).await?;
         let transfer = self.send().await?;
         let fix = format!("dwcp transfers show {}", transfer.id);
@@ -178,7 +195,7 @@ impl<'a> Session<'a> {
         let text = |bytes: &[u8]| PathText::new(bytes).map_err(|error| unusable(&self.path, &error));
         let request = TransferRequest {
             direction: Direction::Send,
-            peer: NAME.to_owned(),
+            peer: self.peer_name.clone(),
             sources: vec![text(self.path.join(SOURCE).as_os_str().as_bytes())?],
             destination: text(format!("{NAME}/{COPY}").as_bytes())?,
             options: TransferOptions { streams: 1, priority: Priority::High, ..TransferOptions::default() },
@@ -209,16 +226,25 @@ impl<'a> Session<'a> {
         let has =
             |list: &str| config[list].as_array().into_iter().flatten().any(|entry| entry["name"] == NAME);
         if has("exports") {
-            let query = dwcp_api::TransferQuery { peer: Some(NAME.to_owned()), ..Default::default() };
-            let transfers = self.client.transfers(&query).await?.transfers;
-            for transfer in transfers.iter().filter(|transfer| !transfer.state.is_final()) {
-                // The request fails if the transfer has just ended.
-                drop(self.client.cancel_transfer(transfer.id).await);
-            }
+            // The list needs the database, and the entries must be removed even if that is down. Without its export, a
+            // transfer that was not cancelled fails.
+            drop(self.cancel_transfers().await);
             self.client.set_entry(paths::EXPORT_PATTERN, NAME, None).await?;
         }
         if has("peers") {
             self.client.set_entry(paths::PEER_PATTERN, NAME, None).await?;
+        }
+        Ok(())
+    }
+
+    /// Cancels only the test's own transfers, because the operator's entry for this node may have others.
+    async fn cancel_transfers(&self) -> Result<(), ClientError> {
+        let query = dwcp_api::TransferQuery { peer: Some(self.peer_name.clone()), ..Default::default() };
+        for transfer in self.client.transfers(&query).await?.transfers {
+            if !transfer.state.is_final() && transfer.destination.as_path().starts_with(NAME) {
+                // The request fails if the transfer has just ended.
+                drop(self.client.cancel_transfer(transfer.id).await);
+            }
         }
         Ok(())
     }

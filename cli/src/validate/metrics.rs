@@ -30,6 +30,18 @@ impl Metrics {
         self.samples.get(series).copied().ok_or_else(missing)
     }
 
+    /// The value of the first series of a family that has labels.
+    pub(super) fn first_value(&self, family: &str) -> Option<f64> {
+        let prefix = format!("{family}{{");
+        self.samples.iter().find_map(|(series, value)| series.starts_with(&prefix).then_some(*value))
+    }
+
+    /// The percentage of recent transfers that failed, without those whose request was wrong. Releases up to 0.2.0 do
+    /// not separate the two.
+    pub(super) fn fault_percent(&self) -> Known<f64> {
+        self.value("dwcp_fault_rate").or_else(|_| self.value("dwcp_error_rate"))
+    }
+
     /// The number of families whose names start with `prefix`.
     pub(super) fn count(&self, prefix: &str) -> usize {
         self.families.iter().filter(|name| name.starts_with(prefix)).count()

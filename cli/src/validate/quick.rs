@@ -39,7 +39,7 @@ pub(super) async fn run(system: Option<&System>, client: &Client) -> Vec<Validat
         }
         _ => Err(fail("the compression component, which stores the baselines, does not work", "dwcp status")),
     };
-    let errors = || match value("dwcp_error_rate")? {
+    let errors = || match metrics.as_ref()?.fault_percent()? {
         percent if percent < 5.0 => Ok(format!("{percent:.2} % of the transfers failed")),
         percent => {
             Err(fail(format!("{percent:.2} % of the transfers failed"), "dwcp transfers --state failed"))

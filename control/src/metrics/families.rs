@@ -84,6 +84,7 @@ families! {
     "dwcp_errors_total" Counter "Transfers in dwcp_requests_total that failed completely or partially.";
     "dwcp_request_errors_total" Counter "Transfers in dwcp_errors_total that failed only because a requested path is missing, not permitted or of an unsupported type.";
     "dwcp_error_rate" Gauge "Percentage of the transfers that ended in the last 5 minutes that failed.";
+    "dwcp_fault_rate" Gauge "The same as dwcp_error_rate, without the transfers in dwcp_request_errors_total.";
     "dwcp_errors_by_type_total" Counter "Errors by component and type.";
     "dwcp_throughput_bytes" Gauge "Uncompressed payload bytes per second in both directions over one minute; NaN while idle.";
     "dwcp_integrity_failures_total" Counter "Objects or chunks whose digest or checksum did not match.";

@@ -113,6 +113,7 @@ pub(super) fn transfers(page: &mut Page, state: &NodeState) {
     page.one("dwcp_errors_total", finished.failed);
     page.one("dwcp_request_errors_total", state.jobs.request_errors());
     page.one("dwcp_error_rate", state.dataplane.rates().error_percent());
+    page.one("dwcp_fault_rate", state.dataplane.rates().fault_percent());
     page.family("dwcp_errors_by_type_total");
     for (kind, count) in [
         ("job", finished.failed),

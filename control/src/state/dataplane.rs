@@ -95,10 +95,11 @@ impl Dataplane {
     }
 
     /// Updates the statistics and the rates.
-    pub(super) fn sample(&mut self, now: Now, finished: FinishedCounts) {
+    pub(super) fn sample(&mut self, now: Now, finished: FinishedCounts, request_errors: u64) {
         if let Some(stats) = self.read_stats() {
             self.stats = stats;
             self.rates.observe(now.uptime, &self.stats, finished);
+            self.rates.observe_faults(now.uptime, finished, request_errors);
         }
         let pid = self.attachment.as_ref().map(|attachment| attachment.attached.pid);
         self.rates.observe_cpu(now.uptime, process::cpu_ns(pid));

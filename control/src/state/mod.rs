@@ -100,7 +100,7 @@ impl NodeState {
         self.jobs.handle_tick(now);
         self.incoming.handle_tick();
         let finished = self.jobs.finished();
-        self.dataplane.sample(now, finished);
+        self.dataplane.sample(now, finished, self.jobs.request_errors());
         if self.dataplane.is_attached() {
             self.history.sampler.observe(self.dataplane.stats(), finished);
         }

@@ -145,6 +145,8 @@ pub(crate) struct Rates {
     cpu_ns: RateMeter,
     plain: Window,
     jobs: Window,
+    /// The same without the jobs that failed because of their request.
+    valid_jobs: Window,
 }
 
 #[derive(Debug, Clone)]
@@ -168,6 +170,7 @@ impl Default for Rates {
             cpu_ns: RateMeter::new(CPU_WINDOW),
             plain: Window::default(),
             jobs: Window::default(),
+            valid_jobs: Window::default(),
         }
     }
 }
@@ -189,6 +192,11 @@ impl Rates {
             (stats.sum(WorkerCounter::CompressBytesIn), stats.sum(WorkerCounter::CompressBytesOut));
         self.plain.observe(now, input, output);
         self.jobs.observe(now, finished.all, finished.failed);
+    }
+
+    /// Records the counts of finished jobs. `request_errors` of the failed ones were caused by their request.
+    pub(crate) fn observe_faults(&mut self, now: Duration, finished: FinishedCounts, request_errors: u64) {
+        self.valid_jobs.observe(now, finished.all - request_errors, finished.failed - request_errors);
     }
 
     /// Records the total CPU time of both processes.
@@ -219,12 +227,22 @@ impl Rates {
 
     /// Percentage of jobs that failed over five minutes; zero if none ended.
     pub(crate) fn error_percent(&self) -> f64 {
-        let (ended, failed) = self.jobs.growth().unwrap_or((0, 0));
-        if ended == 0 { 0.0 } else { 100.0 * failed as f64 / ended as f64 }
+        self.jobs.percent()
+    }
+
+    /// Like [`Self::error_percent`], without the jobs that failed because of their request.
+    pub(crate) fn fault_percent(&self) -> f64 {
+        self.valid_jobs.percent()
     }
 }
 
 impl Window {
+    /// The increase of the second counter as a percentage of the first one's; zero if that did not increase.
+    fn percent(&self) -> f64 {
+        let (whole, part) = self.growth().unwrap_or((0, 0));
+        if whole == 0 { 0.0 } else { 100.0 * part as f64 / whole as f64 }
+    }
+
     /// The increase of both counters within the window.
     fn growth(&self) -> Option<(u64, u64)> {
         let (&(_, first_a, first_b), &(_, last_a, last_b)) = (self.samples.front()?, self.samples.back()?);

@@ -65,7 +65,13 @@ pub(in crate::validate) fn metrics(facts: &Facts<'_>) -> Outcome {
     if facts.config.as_ref().is_ok_and(|config| !config.monitoring.prometheus_enabled) {
         return Err(fail("metrics are turned off", "set monitoring.prometheus_enabled, and restart control"));
     }
-    Ok(format!("it serves {} metric families", facts.metrics.as_ref()?.count("")))
+    let metrics = facts.metrics.as_ref()?;
+    // This command reads the metrics over the API's socket, but Prometheus uses the port.
+    if metrics.first_value("dwcp_metrics_listener_up") == Some(0.0) {
+        let fix = "free the port, or set monitoring.metrics_port to another port or to 0 and restart control";
+        return Err(fail("control cannot listen on monitoring.metrics_port", fix));
+    }
+    Ok(format!("it serves {} metric families", metrics.count("")))
 }
 
 pub(in crate::validate) fn restarts(facts: &Facts<'_>) -> Outcome {

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use super::each_daemon;
+use super::{each_daemon, exports};
 use crate::doctor::{self, Verdict, shown};
 use crate::validate::daemon::{Daemon, Process, Unit};
 use crate::validate::facts::Facts;
@@ -170,6 +170,10 @@ fn same_content(one: &Path, other: &Path) -> io::Result<bool> {
 }
 
 pub(in crate::validate) fn directories(facts: &Facts<'_>) -> Outcome {
+    all([own_directories(facts), exports::usable(facts)])
+}
+
+fn own_directories(facts: &Facts<'_>) -> Outcome {
     let (installation, uid) = (facts.installation.as_ref()?, facts.daemons[0].process.as_ref()?.uid);
     let others = installation.runtime_directory.iter().chain(&installation.logs_directory);
     all([state_directory(facts)?].into_iter().chain(others.map(|path| path.as_path())).map(|path| {

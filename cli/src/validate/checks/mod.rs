@@ -1,5 +1,6 @@
 //! The checks, with one file for each category.
 pub(super) mod components;
+mod exports;
 pub(super) mod flags;
 pub(super) mod health;
 pub(super) mod infrastructure;

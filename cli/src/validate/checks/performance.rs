@@ -69,7 +69,7 @@ pub(in crate::validate) fn p99(facts: &Facts<'_>) -> Outcome {
 }
 
 pub(in crate::validate) fn error_rate(facts: &Facts<'_>) -> Outcome {
-    let percent = facts.metrics.as_ref()?.value("dwcp_error_rate")?;
+    let percent = facts.metrics.as_ref()?.fault_percent()?;
     let evidence =
         format!("{percent:.2} % of the transfers failed in five minutes (limit: {ERROR_PERCENT_MAX} %)");
     if percent < ERROR_PERCENT_MAX {

@@ -2,10 +2,10 @@
 use std::path::Path;
 
 use super::each_daemon;
-use crate::units;
 use crate::validate::daemon::{CONTROL_UNIT, Daemon, View};
 use crate::validate::facts::Facts;
 use crate::validate::finding::{Known, Outcome, SUDO, fail, skip};
+use crate::{grant, units};
 
 pub(in crate::validate) fn user(facts: &Facts<'_>) -> Outcome {
     each_daemon(facts, |daemon| {
@@ -210,13 +210,19 @@ fn exposure(facts: &Facts<'_>, unit: &str) -> Outcome {
     let score = score.and_then(|(_, rest)| rest.split_whitespace().next()?.parse::<f64>().ok());
     let score =
         score.ok_or_else(|| skip(format!("systemd-analyze gave no score: {}", output.trim()), SUDO))?;
-    let limit = if unit == CONTROL_UNIT { 1.5 } else { 2.5 };
+    // An operator who runs `dwcp grant` has accepted the exposure that the grants add.
+    let grants = facts.system.host.text(grant::DROP_IN.trim_start_matches('/')).unwrap_or_default();
+    let limit_tenths = if unit == CONTROL_UNIT { 15 } else { 25 + grant::exposure_tenths(&grants) };
+    let limit = f64::from(limit_tenths) / 10.0;
     let evidence = format!("{unit} has an exposure of {score:.1} (limit: {limit})");
     if score <= limit {
-        Ok(evidence)
-    } else {
-        Err(fail(evidence, format!("systemd-analyze security {unit}")))
+        return Ok(evidence);
     }
+    let fix = format!(
+        "remove the overrides that `systemctl cat {unit}` shows, and use `dwcp grant` for access to files; \
+         `systemd-analyze security {unit}` rates each setting"
+    );
+    Err(fail(evidence, fix))
 }
 
 /// The fix for the packaged units, or else the option of `docker run` that has the same effect.

@@ -59,6 +59,12 @@ breaks! {
     I6 replaced_binary(packaged, "differs", |node| node.write(PROGRAM, "machine code 2"));
     I7 world_writable_directory(packaged, "world-writable", |node| node.chmod("var/log/dwcp", 0o777));
     I7 foreign_directory(packaged, "belongs to", |node| node.edit("proc/10/status", &format!("\t{0}\t{0}", node.uid()), "\t7\t7"));
+    I7 missing_export(container, "/srv/gone", |node| node.export("/srv/gone"));
+    I7 export_hidden_from_the_dataplane(packaged, "does not see it", |node| {
+        node.write("home/ann/file", "");
+        node.write("proc/11/root/srv/file", "");
+        node.export("/home/ann");
+    });
 
     H1 detached_dataplane(packaged, "not connected", |node| node.set(paths::STATUS, "/dataplane/connected", json!(false)));
     H1 starting_dataplane(packaged, "activating", |node| node.edit_output(DATAPLANE, "=active", "=activating"));
@@ -68,6 +74,9 @@ breaks! {
     H4 unhealthy_node(packaged, "unhealthy", |node| node.set(paths::HEALTH, "/status", json!("unhealthy")));
     H5 draining_node(packaged, "draining", |node| node.set(paths::READY, "", json!({"ready": false, "reasons": ["draining"]})));
     H6 no_metrics_route(packaged, "refused by", |node| node.refuse(paths::METRICS, 404));
+    H6 taken_metrics_port(packaged, "metrics_port", |node| {
+        node.control.state().metrics += "dwcp_metrics_listener_up{port=\"9090\"} 0\n";
+    });
     H7 restarted_unit(packaged, "restarted", |node| node.edit_output(DATAPLANE, "NRestarts=0", "NRestarts=1"));
     H7 restarted_control(container, "control was", |node| node.edit("proc/10/stat", "90000", "91000"));
     H7 restarted_dataplane(container, "dataplane was", |node| node.set(paths::STATUS, "/dataplane/restarts", json!(1)));
@@ -93,6 +102,7 @@ breaks! {
         node.control.state().health_delay = Targets::REQUIRED.p99;
     });
     P4 failed_transfers(packaged, "0.10 %", |node| node.edit_metrics("error_rate 0\n", "error_rate 0.1\n"));
+    P4 faults(packaged, "0.10 %", |node| node.control.state().metrics += "dwcp_fault_rate 0.1\n");
     P5 slow_health(packaged, "limit: 5.0 ms", |node| {
         node.targets.health_median = Targets::REQUIRED.health_median;
         node.control.state().health_delay = Targets::REQUIRED.health_median;
@@ -126,6 +136,7 @@ breaks! {
     S7 unbound_https(packaged, "does not listen", |node| node.set(INSTALLATION, "/https_address", json!(null)));
     S8 exposed_control(packaged, "1.6", |node| node.edit_output("systemd-analyze dwcp-manager.service", "1.1", "1.6"));
     S8 exposed_dataplane(packaged, "2.6", |node| node.edit_output("systemd-analyze dwcp-dataplane.service", "2.1", "2.6"));
+    S8 exposed_beyond_the_grants(packaged, "3.3 (limit: 3.2)", |node| node.grant_owners("3.3"));
     S8 no_seccomp(container, "seccomp", |node| node.edit("proc/11/status", "Seccomp:\t2", "Seccomp:\t0"));
 
     M1 no_scrape(packaged, "has not scraped", |node| {

@@ -121,7 +121,8 @@ impl State {
 
     /// Copies the source into the export that the destination names.
     fn transfer(&mut self, request: &Value) -> Value {
-        let export = self.document(paths::CONFIG)["config"]["exports"][0].clone();
+        let exports = self.document(paths::CONFIG)["config"]["exports"].as_array().unwrap();
+        let export = exports.last().unwrap().clone();
         let on_disk =
             |path: &Value| self.root.join(Path::new(path.as_str().unwrap()).strip_prefix("/").unwrap());
         let (export_name, name) = request["destination"].as_str().unwrap().split_once('/').unwrap();

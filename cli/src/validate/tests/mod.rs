@@ -50,6 +50,33 @@ async fn a_new_standalone_node_passes() {
 }
 
 #[tokio::test]
+async fn grants_and_mistyped_requests_are_not_faults_of_the_node() {
+    let node = Node::packaged();
+    node.grant_owners("2.8");
+    node.edit_metrics("dwcp_error_rate 0\n", "dwcp_error_rate 50\ndwcp_fault_rate 0\n");
+    assert_only_skips(&node, &[]).await;
+    assert!(!quick_lines(&node).await.contains('✗'));
+}
+
+#[tokio::test]
+async fn an_export_that_only_the_sandbox_hides_does_not_fail() {
+    let node = Node::sandboxed();
+    node.export("/home/ann");
+    // The stand-in has no dataplane that could be asked instead.
+    assert_only_skips(&node, &["I7"]).await;
+}
+
+#[tokio::test]
+async fn the_loopback_entries_are_removed_even_if_transfers_cannot_be_listed() {
+    let node = Node::packaged();
+    node.refuse(paths::TRANSFERS, 503);
+    node.validate().await;
+    let mut state = node.control.state();
+    let config = &state.document(paths::CONFIG)["config"];
+    assert_eq!([&config["peers"], &config["exports"]], [&json!([]); 2]);
+}
+
+#[tokio::test]
 async fn a_crash_counts_for_15_minutes() {
     let mut node = Node::packaged();
     node.edit_output(DATAPLANE, "NRestarts=0", "NRestarts=3");

@@ -174,9 +174,10 @@ impl Node {
     }
 
     pub(super) async fn validate(&self) -> NodeValidation {
-        crate::validate::results(
-            &Facts::gather(&self.system, &self.client(), self.expected, self.targets).await,
-        )
+        let client = self.client();
+        // The future is large, and a test that awaits several would otherwise overflow its thread's stack.
+        let gather = Box::pin(Facts::gather(&self.system, &client, self.expected, self.targets));
+        crate::validate::results(&gather.await)
     }
 
     pub(super) fn path(&self, relative: &str) -> PathBuf {
@@ -210,6 +211,16 @@ impl Node {
     pub(super) fn edit_output(&self, name: &str, old: &str, new: &str) {
         let output = replaced(&self.programs.0.borrow()[name], old, new);
         self.program(name, &output);
+    }
+
+    pub(super) fn export(&self, path: &str) {
+        self.set(paths::CONFIG, "/config/exports", json!([{"name": "data", "path": path, "access": "read"}]));
+    }
+
+    /// Imitates `dwcp grant --owners`, after which systemd rates the dataplane with `exposure`.
+    pub(super) fn grant_owners(&self, exposure: &str) {
+        self.write(&crate::grant::DROP_IN[1..], r#"# grants: {"paths":{},"owners":true}"#);
+        self.edit_output("systemd-analyze dwcp-dataplane.service", "2.1", exposure);
     }
 
     pub(super) fn uninstall(&self, name: &str) {
