@@ -117,7 +117,7 @@ fn parse_address(text: &str) -> Result<(String, bool), CliError> {
 
 /// Directories in which control creates its socket, in its own search order.
 pub(crate) const RUNTIME_DIRECTORIES: [&str; 2] = ["/run/dwcp", "/var/lib/dwcp/run"];
-const SOCKET_NAME: &str = "control.sock";
+pub(crate) const SOCKET_NAME: &str = "control.sock";
 const PEM_HEAD: &[u8] = b"-----BEGIN ";
 
 #[cfg(test)]

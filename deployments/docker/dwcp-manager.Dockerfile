@@ -1,13 +1,24 @@
 # A DWCP node: both daemons under `dwcp server`. It needs no root, no capabilities and no writable root file system.
 #
-#   docker build -t dwcp -f deployments/docker/dwcp-manager.Dockerfile .
+#   DOCKER_BUILDKIT=1 docker build -t dwcp -f deployments/docker/dwcp-manager.Dockerfile .
 #
-# With --build-arg PROGRAMS=prebuilt, the context is an unpacked release tarball and nothing is compiled.
+# With --build-arg PROGRAMS=prebuilt, the context is an unpacked release tarball and nothing is compiled. The builder
+# must skip unused stages, as BuildKit and buildah do.
 ARG BUILDER=rust:1-bookworm
-ARG BASE=debian:bookworm-slim
+ARG BASE=standard
 ARG PROGRAMS=compiled
 
+# Docker's legacy builder runs every stage. This one is first, so that such a build fails before it compiles.
+FROM scratch AS prebuilt
+COPY bin/ /bin/
+
+# Webhooks, trace collectors and PostgreSQL are verified against the system's certificate authorities.
+FROM debian:bookworm-slim AS standard
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*
+
 FROM ${BUILDER} AS builder
+# The commit that `dwcp --version` prints. The context has no .git.
+ARG DWCP_REVISION
 WORKDIR /source
 COPY . .
 RUN cargo build --locked --release --package dwcp-cli --package dwcp-control --package dwcp-dataplane \
@@ -15,9 +26,6 @@ RUN cargo build --locked --release --package dwcp-cli --package dwcp-control --p
 
 FROM scratch AS compiled
 COPY --from=builder /programs/ /bin/
-
-FROM scratch AS prebuilt
-COPY bin/ /bin/
 
 FROM ${PROGRAMS} AS programs
 # An empty directory, from which the last stage makes the volumes' mount points without running a command.
@@ -31,9 +39,11 @@ COPY --from=programs /bin/ /usr/local/bin/
 COPY --from=programs --chown=10001:10001 /empty /var/lib/dwcp
 COPY --from=programs --chown=10001:10001 /empty /srv/dwcp
 USER 10001:10001
+# `dwcp validate` and `dwcp report` write into the working directory, and the root may be read-only.
+WORKDIR /var/lib/dwcp
 VOLUME ["/var/lib/dwcp", "/srv/dwcp"]
 # Members, HTTP API, HTTPS API, peers, metrics.
 EXPOSE 6000 8080 8443 9000 9090
-HEALTHCHECK --interval=10s --start-period=30s CMD ["/usr/local/bin/dwcp", "wait", "ready", "--timeout", "3s"]
+HEALTHCHECK --interval=10s --start-period=30s CMD ["/usr/local/bin/dwcp", "wait", "started", "--timeout", "3s"]
 ENTRYPOINT ["/usr/local/bin/dwcp"]
 CMD ["server"]

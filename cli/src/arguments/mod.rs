@@ -214,7 +214,7 @@ pub(crate) enum Command {
     Events(Events),
     /// Print the log of the control daemon
     Logs(Events),
-    /// Wait until the node is ready, drained or stopped, for up to 30s or --timeout
+    /// Wait until the node is ready, started, drained or stopped, for up to 30s or --timeout
     Wait {
         /// State to wait for
         what: WaitFor,
@@ -314,6 +314,18 @@ pub(crate) struct Server {
     /// Validate the configuration and exit
     #[arg(long)]
     pub(crate) validate: bool,
+    /// Create or join a cluster in the background, like `dwcp cluster bootstrap` with these addresses
+    #[arg(
+        long,
+        value_name = "HOST:PORT,…",
+        value_delimiter = ',',
+        value_parser = address_parser(dwcp_config::CLUSTER_PORT),
+        requires = "owner_key"
+    )]
+    pub(crate) bootstrap: Vec<String>,
+    /// File with the cluster's owner key, for --bootstrap
+    #[arg(long, value_name = "FILE", requires = "bootstrap")]
+    pub(crate) owner_key: Option<PathBuf>,
 }
 
 /// The `--state-dir` option, shared by the commands that read the state directory.

@@ -238,6 +238,8 @@ impl Level {
 pub(crate) enum WaitFor {
     /// The node accepts transfers
     Ready,
+    /// Both daemons work, even if the node is disabled or draining
+    Started,
     /// No transfer is active, and none will start
     Drained,
     /// Neither daemon is running
@@ -248,6 +250,7 @@ impl WaitFor {
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Ready => "ready",
+            Self::Started => "started",
             Self::Drained => "drained",
             Self::Stopped => "stopped",
         }

@@ -57,7 +57,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Server(arguments) if arguments.validate => {
             config::validate(&context, server::node(&arguments).load(None))
         }
-        Command::Server(arguments) => server::run(&context, &arguments).await,
+        Command::Server(arguments) => cluster_bootstrap::serve(&context, &arguments).await,
         Command::Sync(arguments) => crate::sync::run(&context, &arguments).await,
         Command::Ls(arguments) => crate::sync::ls(&context, &arguments).await,
         Command::Check(arguments) => crate::sync::check(&context, &arguments).await,

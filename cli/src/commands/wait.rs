@@ -1,10 +1,12 @@
-//! `dwcp wait`: returns when the node is ready, drained or stopped. Units and scripts call it instead of sleeping.
+//! `dwcp wait`: returns when the node is ready, started, drained or stopped. Units and scripts call it instead of
+//! sleeping.
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
 use dwcp_api::client::ClientError;
+use dwcp_api::{ComponentState, HealthStatus};
 use dwcp_sys::fd_passing::peer_credentials;
 use serde_json::json;
 use tokio::time::Instant;
@@ -21,6 +23,7 @@ pub(super) async fn run(context: &Context, wanted: WaitFor) -> Result<Code, CliE
     loop {
         let obstacle = match wanted {
             WaitFor::Ready => not_ready(context).await?,
+            WaitFor::Started => not_started(context).await?,
             WaitFor::Drained => not_drained(context).await?,
             WaitFor::Stopped => not_stopped(context),
         };
@@ -48,6 +51,21 @@ async fn not_ready(context: &Context) -> Result<Option<String>, CliError> {
         Ok(ready) => Ok(Some(ready.reasons.join("; "))),
         Err(error) => transient(error).map(Some),
     }
+}
+
+/// A node that the operator has disabled or drained is never ready, although it has started correctly.
+async fn not_started(context: &Context) -> Result<Option<String>, CliError> {
+    let health = match context.client()?.health().await {
+        Ok(health) => health,
+        Err(error) => return transient(error).map(Some),
+    };
+    let has_transport =
+        matches!(health.components.transport, ComponentState::Healthy | ComponentState::Degraded);
+    if has_transport && health.status != HealthStatus::Unhealthy {
+        return Ok(None);
+    }
+    // Readiness names the obstacle. A node can also be ready although a component that transfers do not need has failed.
+    not_ready(context).await
 }
 
 async fn not_drained(context: &Context) -> Result<Option<String>, CliError> {

@@ -1,6 +1,7 @@
 //! `dwcp server`: runs both daemons in the foreground, for hosts without a service manager. [`supervisor`] makes the
-//! decisions, and this file owns the processes. It relays no data and sends no requests to the daemons. [`fd_store`]
-//! holds the dataplane's listening sockets across restarts.
+//! decisions, and this file owns the processes. It relays no data, and only [`bootstrap`] sends requests to control.
+//! [`fd_store`] holds the dataplane's listening sockets across restarts.
+mod bootstrap;
 mod child;
 mod fd_store;
 pub(crate) mod locate;
@@ -26,23 +27,36 @@ use tokio::time::Instant;
 use crate::arguments::Server;
 use crate::configuration;
 use crate::context::Context;
-use crate::endpoint::RUNTIME_DIRECTORIES;
+use crate::endpoint::{RUNTIME_DIRECTORIES, SOCKET_NAME};
 use crate::exit::{CliError, Code};
 use crate::output;
+pub(crate) use bootstrap::Bootstrap;
 pub(crate) use child::run_child;
 use fd_store::DataplaneStore;
 use supervisor::{Backoff, Daemon, Input, Output, Reason, Supervisor};
 
 /// Runs until SIGTERM or SIGINT.
-pub(crate) async fn run(context: &Context, arguments: &Server) -> Result<Code, CliError> {
+pub(crate) async fn run(
+    context: &Context,
+    arguments: &Server,
+    bootstrap: Option<Bootstrap>,
+) -> Result<Code, CliError> {
     log::start(context);
-    supervise(arguments).await.map_err(|failure| log::report(context, failure))
+    supervise(arguments, bootstrap).await.map_err(|failure| log::report(context, failure))
 }
 
-async fn supervise(arguments: &Server) -> Result<Code, CliError> {
+async fn supervise(arguments: &Server, bootstrap: Option<Bootstrap>) -> Result<Code, CliError> {
     // Handled from the start, because the default action ends the process.
     let hangup = signal(SignalKind::hangup()).map_err(no_signals)?;
-    Driver::new(arguments, pauses(&config(arguments)?))?.run(hangup).await
+    let config = config(arguments)?;
+    let directories = directories(arguments)?;
+    let driver = Driver::new(arguments, &directories, pauses(&config))?;
+    if let Some(bootstrap) = bootstrap {
+        // Control uses the socket in the runtime directory if `api.socket` is empty or unusable.
+        let sockets = vec![directories.runtime.join(SOCKET_NAME), config.api.socket];
+        tokio::spawn(bootstrap.keep_trying(sockets));
+    }
+    driver.run(hangup).await
 }
 
 fn no_signals(error: std::io::Error) -> CliError {
@@ -88,10 +102,9 @@ struct Process {
 }
 
 impl Driver {
-    fn new(arguments: &Server, pauses: Backoff) -> Result<Self, CliError> {
+    fn new(arguments: &Server, directories: &Directories, pauses: Backoff) -> Result<Self, CliError> {
         let ourselves = std::env::current_exe()
             .map_err(|error| CliError::general(format!("cannot find this program's path: {error}")))?;
-        let directories = directories(arguments)?;
         // Refuse to start if a dataplane already runs here: it would keep running, and our control would connect to it.
         if let Ok(None) = DirLock::acquire(&directories.runtime, PREVIOUS_EXIT_TIMEOUT) {
             return Err(taken(&directories.runtime));
@@ -99,7 +112,7 @@ impl Driver {
         log_runtime_directory(&directories.runtime);
         let process = |daemon: Daemon| -> Result<Process, CliError> {
             let program = locate::program(daemon.program(), &ourselves)?;
-            Ok(Process { command: command_line(program, arguments, &directories), child: None })
+            Ok(Process { command: command_line(program, arguments, directories), child: None })
         };
         Ok(Self {
             dataplane: process(Daemon::Dataplane)?,

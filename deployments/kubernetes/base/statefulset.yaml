@@ -41,7 +41,11 @@ spec:
       containers:
         - name: dwcp-v3
           image: dwcp:0.3.0-dev
-          args: [server]
+          # Not a postStart hook: the kubelet publishes the pod's address only after the hook, and joining needs it.
+          args:
+            - server
+            - --bootstrap=dwcp-0.dwcp:6000,dwcp-1.dwcp:6000,dwcp-2.dwcp:6000
+            - --owner-key=/etc/dwcp-owner/owner.key
           envFrom:
             - configMapRef: {name: dwcp-v3-config}
           env:
@@ -62,19 +66,9 @@ spec:
             - {name: https, containerPort: 8443}
             - {name: peers, containerPort: 9000}
             - {name: metrics, containerPort: 9090}
-          lifecycle:
-            postStart:
-              exec:
-                command:
-                  - /usr/local/bin/dwcp
-                  - cluster
-                  - bootstrap
-                  - --owner-key=/etc/dwcp-owner/owner.key
-                  - dwcp-0.dwcp:6000
-                  - dwcp-1.dwcp:6000
-                  - dwcp-2.dwcp:6000
+          # Not /ready: a restart does not help a node that is disabled by its configuration.
           startupProbe:
-            httpGet: {path: /ready, port: http}
+            httpGet: {path: /live, port: http}
             periodSeconds: 2
             failureThreshold: 60
           readinessProbe:

@@ -6,6 +6,7 @@ mod harness;
 mod joining;
 mod member;
 mod mesh;
+mod operations;
 mod orders;
 mod placement;
 mod promises;
