@@ -75,7 +75,7 @@ monitoring:
   # health_check_interval: 10s in production, 30s in staging, 1m in development
   enable_tracing: false # export OpenTelemetry traces of transfers
   tracing_sample_rate: 0.01
-  tracing_endpoint: http://localhost:4318/v1/traces
+  tracing_endpoint: http://localhost:4318/v1/traces # or the path of a file with the URL and headers
 
 security:
   enable_tls: true # disable only on trusted links

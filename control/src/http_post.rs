@@ -1,17 +1,60 @@
 //! Posts a JSON document to a URL from the configuration, such as a trace collector's or a webhook's. Redirects are not
-//! followed, and the body of the response is not read.
+//! followed, and the body of the response is not read. No error contains a password, a header or the URL's path, which
+//! may all be secrets.
+mod proxy;
+mod target;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
-use hyper::header::{CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
-use hyper::{Request, StatusCode, Uri};
+use hyper::header::{CONTENT_TYPE, HOST, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT};
+use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+
+use proxy::Proxy;
+use target::Target;
+
+/// Sends `document` once. `target` is a URL, which lines with headers may follow, or the absolute path of a file with
+/// that content.
+///
+/// # Errors
+/// The server is unreachable or untrusted, or does not answer with a status of 2xx within `timeout`.
+pub(crate) async fn post_json(target: &str, document: &serde_json::Value, timeout: Duration) -> Result<()> {
+    let posted = tokio::time::timeout(timeout, async {
+        let target = Target::load(target).await?;
+        let proxy = Proxy::select(&target.url, |name| std::env::var(name).ok())?;
+        post(target, proxy, document.to_string()).await
+    });
+    posted.await.map_err(|_| anyhow!("no response within {timeout:?}"))?
+}
+
+/// Like [`post_json`], but repeats the request while the server reports that it is temporarily unable to accept it.
+///
+/// # Errors
+/// The error of the last attempt.
+pub(crate) async fn post_json_with_retries(
+    target: &str,
+    document: &serde_json::Value,
+    timeout: Duration,
+) -> Result<()> {
+    for backoff in BACKOFF {
+        let Err(error) = post_json(target, document, timeout).await else { return Ok(()) };
+        // After any other failure the server may have processed the document, or would refuse it again.
+        let Some(refusal) =
+            error.downcast_ref::<UnexpectedStatus>().filter(|refusal| RETRYABLE.contains(&refusal.status))
+        else {
+            return Err(error);
+        };
+        tokio::time::sleep(refusal.retry_after.unwrap_or(backoff).min(PAUSE_MAX)).await;
+    }
+    post_json(target, document, timeout).await
+}
 
 /// The error for a response whose status is not 2xx.
 #[derive(Debug, thiserror::Error)]
@@ -22,35 +65,36 @@ pub(crate) struct UnexpectedStatus {
     pub(crate) retry_after: Option<Duration>,
 }
 
-/// Sends `document` once. The errors do not contain the URL's path, which may be a secret.
-///
-/// # Errors
-/// The server is unreachable or untrusted, or does not answer with a status of 2xx within `timeout`.
-pub(crate) async fn post_json(url: &str, document: &serde_json::Value, timeout: Duration) -> Result<()> {
-    let posted = tokio::time::timeout(timeout, post(url, document.to_string())).await;
-    posted.map_err(|_| anyhow!("no response within {timeout:?}"))?
-}
-
-async fn post(url: &str, body: String) -> Result<()> {
-    let uri: Uri = url.parse().context("invalid URL")?;
-    let is_tls = uri.scheme_str() == Some("https");
-    let authority = uri.authority().filter(|_| is_tls || uri.scheme_str() == Some("http"));
-    let authority = authority.context("the URL must start with http:// or https://")?;
-    let host = authority.host().trim_matches(['[', ']']);
-    let port = authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    let request = Request::post(format!("{}{query}", uri.path()))
-        .header(HOST, authority.as_str())
+async fn post(target: Target, proxy: Option<Proxy>, body: String) -> Result<()> {
+    let Target { url, headers } = target;
+    let mut request = Request::post(&url.path_and_query)
+        .header(HOST, &url.authority)
         .header(CONTENT_TYPE, "application/json")
         .header(USER_AGENT, concat!("dwcp/", env!("CARGO_PKG_VERSION")))
         .body(body)?;
-    let stream =
-        TcpStream::connect((host, port)).await.with_context(|| format!("cannot connect to {host}:{port}"))?;
-    if !is_tls {
+    request.headers_mut().extend(headers);
+    let host = &url.host;
+    let stream = match proxy {
+        None => {
+            let connected = TcpStream::connect((host.as_str(), url.port)).await;
+            connected.with_context(|| format!("cannot connect to {}", url.host_and_port()))?
+        }
+        // TLS runs from end to end, so the proxy only relays bytes.
+        Some(proxy) if url.is_tls => proxy.tunnel_to(&url).await?,
+        // The proxy forwards a plaintext request itself, and needs the whole URL for that (RFC 9112 section 3.2.2).
+        Some(proxy) => {
+            *request.uri_mut() = format!("http://{}{}", url.authority, url.path_and_query).parse()?;
+            request
+                .headers_mut()
+                .extend(proxy.credentials().map(|value| (PROXY_AUTHORIZATION, value.clone())));
+            proxy.connect().await?
+        }
+    };
+    if !url.is_tls {
         return exchange(stream, request).await;
     }
     let connector = tokio::task::spawn_blocking(connector).await??;
-    let stream = connector.connect(ServerName::try_from(host.to_owned())?, stream).await;
+    let stream = connector.connect(ServerName::try_from(host.clone())?, stream).await;
     exchange(stream.with_context(|| format!("TLS with {host} failed"))?, request).await
 }
 
@@ -76,47 +120,24 @@ async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, request: Request<
         None => response.await,
     };
     let response = response.context("invalid HTTP response")?;
-    let status = response.status();
-    if status.is_success() {
+    if response.status().is_success() {
         return Ok(());
     }
     let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-    Err(UnexpectedStatus { status, retry_after: seconds.map(Duration::from_secs) }.into())
+    Err(UnexpectedStatus { status: response.status(), retry_after: seconds.map(Duration::from_secs) }.into())
 }
+
+/// The statuses that OTLP/HTTP calls retryable (<https://opentelemetry.io/docs/specs/otlp/>).
+const RETRYABLE: [StatusCode; 4] = [
+    StatusCode::TOO_MANY_REQUESTS,
+    StatusCode::BAD_GATEWAY,
+    StatusCode::SERVICE_UNAVAILABLE,
+    StatusCode::GATEWAY_TIMEOUT,
+];
+/// The pause before each repetition, unless the server names one.
+const BACKOFF: [Duration; 4] =
+    [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(9), Duration::from_secs(27)];
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
-mod tests {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-
-    use super::*;
-
-    /// Posts to a server that sends `reply`, and returns the error, if any.
-    async fn error(scheme: &str, reply: &'static str) -> Option<String> {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("{scheme}://{}/secret", listener.local_addr().unwrap());
-        tokio::spawn(async move {
-            let mut stream = listener.accept().await.unwrap().0;
-            assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
-            stream.write_all(reply.as_bytes()).await.unwrap();
-            drop(stream.read_to_end(&mut Vec::new()).await);
-        });
-        let timeout = Duration::from_millis(if reply.is_empty() { 50 } else { 60_000 });
-        post_json(&url, &serde_json::json!({}), timeout).await.err().map(|error| format!("{error:#}"))
-    }
-
-    #[tokio::test]
-    async fn only_a_successful_status_is_success() {
-        assert_eq!(error("http", "HTTP/1.1 200 OK\r\ncontent-length: 999999999\r\n\r\n").await, None);
-        assert_eq!(error("http", "HTTP/1.0 204 No Content\r\n\r\n").await, None);
-        for (scheme, reply, expected) in [
-            ("http", "HTTP/1.1 302 Found\r\nlocation: /\r\n\r\n", "answered 302"),
-            ("http", "\x1b[2Jnonsense\r\n\r\n", "invalid HTTP response"),
-            ("http", "", "no response within"),
-            ("https", "HTTP/1.1 200 OK\r\n\r\n", "TLS with 127.0.0.1 failed"),
-            ("ftp", "-", "must start with http"),
-        ] {
-            let error = error(scheme, reply).await.unwrap();
-            assert!(error.contains(expected) && !error.contains("secret"), "{error}");
-        }
-    }
-}
+mod tests;

@@ -1,9 +1,9 @@
-//! Sends the queued spans to the collector. Spans that it does not accept are dropped.
+//! Sends the queued spans to the collector. Spans that it still refuses after the retries are dropped.
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::app::App;
-use crate::http_post::post_json;
+use crate::http_post::post_json_with_retries;
 
 /// Runs until the process ends.
 pub(crate) async fn run(app: Arc<App>) {
@@ -12,7 +12,7 @@ pub(crate) async fn run(app: Arc<App>) {
         tokio::time::sleep(INTERVAL).await;
         let Some(request) = app.traces.take_request(&app.node_id) else { continue };
         let endpoint = app.settings().config.tracing.endpoint.0.clone();
-        let result = post_json(&endpoint, &request, TIMEOUT).await;
+        let result = post_json_with_retries(&endpoint, &request, TIMEOUT).await;
         if let (Err(error), false) = (&result, is_failing) {
             let error = format!("{error:#}");
             tracing::warn!(

@@ -35,16 +35,13 @@ impl Value for Webhook {
     const MAY_BE_EMPTY: bool = true;
 
     fn kind() -> String {
-        "URL or path".into()
+        HttpUrl::kind()
     }
     fn parse(text: &str) -> Result<Self, String> {
-        if text.is_empty() || text.starts_with('/') {
-            return String::parse(text).map(Self);
+        if text.is_empty() {
+            return Ok(Self(String::new()));
         }
-        let url = HttpUrl::parse(text).map(|url| Self(url.0));
-        url.map_err(|_| {
-            "expected an http or https URL without a password, or the absolute path of a file".into()
-        })
+        HttpUrl::parse(text).map(|url| Self(url.0))
     }
     fn show(&self) -> String {
         self.0.clone()

@@ -42,20 +42,26 @@ impl Value for Fraction {
     }
 }
 
-/// An `http` or `https` URL without credentials.
+/// An `http` or `https` URL without credentials, or the absolute path of a file with a URL and headers. Secrets belong
+/// in such a file, because every reader of the configuration would see them here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpUrl(pub String);
 
 impl Value for HttpUrl {
     fn kind() -> String {
-        "URL".into()
+        "URL or path".into()
     }
     fn parse(text: &str) -> Result<Self, String> {
         let text = String::parse(text)?;
+        if text.starts_with('/') {
+            return Ok(Self(text));
+        }
         let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
         let authority = rest.and_then(|rest| rest.split(['/', '?']).next()).unwrap_or_default();
         if authority.is_empty() || authority.contains('@') || text.contains(' ') {
-            return Err("expected a URL without a password, such as http://collector:4318/v1/traces".into());
+            return Err(
+                "expected an http or https URL without a password, or the absolute path of a file".into()
+            );
         }
         Ok(Self(text))
     }
