@@ -1,16 +1,14 @@
 //! `dist`: builds the [tarball](crate::tarball) and a Debian package of the release build. `install` fills a staging
 //! root and dpkg-deb packs it. The maintainer scripts are in this file. Nothing is published.
 use std::{
-    collections::BTreeSet,
     fs,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use anyhow::{Context as _, Result};
 
-use crate::{Outcome, build, install, shell, tarball};
+use crate::{Outcome, build, install, linkage, package_version, shell, tarball};
 
 /// Entry point of the command.
 ///
@@ -35,7 +33,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 /// compressor.
 ///
 /// # Errors
-/// A program is missing, or a file cannot be written.
+/// A program is missing or needs more than a plain host has, or a file cannot be written.
 pub(crate) fn package(built: &Path, directory: &Path, compression: &str) -> Result<PathBuf> {
     let staged = directory.join("root");
     if staged.exists() {
@@ -45,7 +43,10 @@ pub(crate) fn package(built: &Path, directory: &Path, compression: &str) -> Resu
         fs::create_dir_all(&staged).and_then(|()| staged.canonicalize()).context("target/dist/root")?;
     install::stage(&root, built)?;
     strip(&root)?;
-    pack(&root, directory, &depends(&root)?, compression)
+    let glibc = linkage::check(&programs(&root))?;
+    remove_packages(directory)?;
+    // The units and the service's user need systemd.
+    pack(&root, directory, &format!("libc6 (>= {glibc}), libgcc-s1, systemd"), compression)
 }
 
 /// Strips the programs if `strip` is installed. The eBPF object keeps its debug information, which the kernel reads.
@@ -62,7 +63,7 @@ fn strip(root: &Path) -> Result<()> {
 fn pack(root: &Path, directory: &Path, depends: &str, compression: &str) -> Result<PathBuf> {
     let architecture =
         shell::run_quietly(shell::command("dpkg").arg("--print-architecture"))?.trim().to_owned();
-    let version = env!("CARGO_PKG_VERSION");
+    let version = package_version::of(env!("CARGO_PKG_VERSION"), &shell::root())?;
     let control = root.join("DEBIAN");
     fs::create_dir_all(&control).with_context(|| control.display().to_string())?;
     let fields = format!(
@@ -86,30 +87,16 @@ fn pack(root: &Path, directory: &Path, depends: &str, compression: &str) -> Resu
     Ok(package)
 }
 
-/// The packages that provide the programs' shared libraries.
-fn depends(root: &Path) -> Result<String> {
-    // Needed for the unit files and the service user.
-    let mut packages = BTreeSet::from(["systemd".to_owned()]);
-    for program in programs(root) {
-        let libraries = shell::run_quietly(shell::command("ldd").arg(program))?;
-        for path in
-            libraries.lines().filter_map(|line| line.split_whitespace().find(|word| word.starts_with('/')))
+/// Removes the packages of earlier builds, so that `*.deb` names only the new one.
+fn remove_packages(directory: &Path) -> Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(|name| name.starts_with("dwcp_") && name.ends_with(".deb"))
         {
-            packages.extend(owner(path));
+            fs::remove_file(entry.path()).with_context(|| entry.path().display().to_string())?;
         }
     }
-    Ok(packages.into_iter().collect::<Vec<_>>().join(", "))
-}
-
-/// The package that owns a library. dpkg knows a library only by its path in the package, which may be under `/usr`.
-fn owner(path: &str) -> Option<String> {
-    let merged = Path::new("/usr").join(path.trim_start_matches('/'));
-    let mut answers = [PathBuf::from(path), merged].into_iter().filter_map(|path| {
-        let output = Command::new("dpkg-query").arg("-S").arg(path).output().ok()?;
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
-    });
-    let answer = answers.next()?;
-    answer.split([':', ',']).next().map(str::to_owned)
+    Ok(())
 }
 
 fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
@@ -185,6 +172,8 @@ fi
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use super::*;
 
     #[test]

@@ -8,6 +8,8 @@ mod ebpf;
 mod fuzz;
 mod install;
 mod lab;
+mod linkage;
+mod package_version;
 mod processes;
 mod setup;
 mod shell;

@@ -6,12 +6,12 @@ use std::{
 
 use anyhow::{Context as _, Result};
 
-use crate::{install, shell};
+use crate::{install, linkage, shell};
 
 /// Packs the programs in `built` and returns the tarball's path in `directory`.
 ///
 /// # Errors
-/// A program is missing, or a file cannot be written.
+/// A program is missing or needs more than a plain host has, or a file cannot be written.
 pub(crate) fn pack(built: &Path, directory: &Path) -> Result<PathBuf> {
     stage(built, directory)?;
     let architecture = match std::env::consts::ARCH {
@@ -29,17 +29,19 @@ pub(crate) fn pack(built: &Path, directory: &Path) -> Result<PathBuf> {
 /// Writes the tarball's content below `directory`, and returns its top directory.
 ///
 /// # Errors
-/// A program is missing, or a file cannot be written.
+/// A program is missing or needs more than a plain host has, or a file cannot be written.
 pub(crate) fn stage(built: &Path, directory: &Path) -> Result<PathBuf> {
     let top = directory.join(TOP);
     if top.exists() {
         fs::remove_dir_all(&top).with_context(|| top.display().to_string())?;
     }
     install::stage_tarball(&top, built)?;
+    let names = ["dwcp", "dwcp-control", "dwcp-dataplane", "dwcp-train"];
+    let programs = names.into_iter().map(|name| top.join("bin").join(name));
+    let programs: Vec<PathBuf> = programs.filter(|path| path.is_file()).collect();
+    linkage::check(&programs)?;
     if shell::find("strip").is_some() {
-        let programs = ["dwcp", "dwcp-control", "dwcp-dataplane", "dwcp-train"];
-        let programs = programs.map(|name| top.join("bin").join(name));
-        shell::run_quietly(shell::command("strip").args(programs.iter().filter(|path| path.is_file())))?;
+        shell::run_quietly(shell::command("strip").args(programs))?;
     }
     Ok(top)
 }

@@ -36,8 +36,8 @@ impl Alone {
         let (slower, faster) = longest.map_or((0.0, 0.0), |term| (term.slower, term.faster));
         let common = Z_95 * (1.0 - INDEPENDENT.powi(2)).sqrt();
         let (overhead, spread) = if job.forwarders.is_empty() { DIRECT } else { FORWARDED };
-        let above = (quantile_of_last(&terms, 0.975) - median).hypot(common * slower).hypot(spread);
-        let below = (median - quantile_of_last(&terms, 0.025)).hypot(common * faster).hypot(spread);
+        let above = norm([quantile_of_last(&terms, 0.975) - median, common * slower, spread]);
+        let below = norm([median - quantile_of_last(&terms, 0.025), common * faster, spread]);
         let median_s = bound_s * overhead * median.exp();
         Self { low_s: median_s / below.exp(), median_s, high_s: median_s * above.exp(), bound_s, terms }
     }
@@ -47,6 +47,11 @@ impl Alone {
         let applies = |term: &&Term| term.is_common || term.constraint == Constraint::Link(downlink);
         self.terms.iter().filter(applies).map(|term| term.share).fold(0.0, f64::max)
     }
+}
+
+/// Combines independent deviations. `f64::hypot` would make the programs need glibc 2.35.
+fn norm(parts: impl IntoIterator<Item = f64>) -> f64 {
+    parts.into_iter().map(|part| part * part).sum::<f64>().sqrt()
 }
 
 /// The job's terms at the rates of `at_s` seconds from now.
@@ -62,8 +67,7 @@ fn terms(calendar: &Calendar, job: &Job, at_s: f64) -> Vec<Term> {
                     .iter()
                     .map(|&link| median[link] / total * (rates[link] / median[link]).ln().abs() / Z_95)
             };
-            let independent = parts().map(|part| part * part).sum::<f64>().sqrt();
-            (INDEPENDENT * independent).hypot((1.0 - INDEPENDENT.powi(2)).sqrt() * parts().sum::<f64>())
+            norm([INDEPENDENT * norm(parts()), (1.0 - INDEPENDENT.powi(2)).sqrt() * parts().sum::<f64>()])
         };
         Term { constraint, is_common, share: bytes / total, slower: deviation(low), faster: deviation(high) }
     };

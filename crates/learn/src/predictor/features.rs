@@ -122,7 +122,9 @@ impl Scale {
     /// Converts a rate to the LSTM's units. The conversion is monotonic, so it preserves quantiles.
     pub fn encode(&self, rate: f64) -> f32 {
         let deviation = log_ratio(rate, self.reference, self.offset) / self.volatility;
-        deviation.asinh().clamp(-ENCODED_MAX, ENCODED_MAX) as f32
+        // This is asinh. `f64::asinh` calls `hypot`, which would make the programs need glibc 2.35.
+        let magnitude = (deviation.abs() + (deviation * deviation + 1.0).sqrt()).ln();
+        magnitude.copysign(deviation).clamp(-ENCODED_MAX, ENCODED_MAX) as f32
     }
 
     /// The inverse of [`Scale::encode`].

@@ -82,7 +82,8 @@ impl Estimate {
 
     /// Adds an independent uncertainty to both sides.
     pub(super) fn widened(self, log: f64) -> Self {
-        Self { below: self.below.hypot(log), above: self.above.hypot(log), ..self }.scaled(1.0)
+        Self { below: combined_width(self.below, log), above: combined_width(self.above, log), ..self }
+            .scaled(1.0)
     }
 
     /// Moves the median by `share` of the way to `rate`, and widens the interval by half as much as the median moved.
@@ -104,4 +105,9 @@ impl Estimate {
     pub(super) fn is_valid(&self) -> bool {
         [self.median, self.offset, self.below, self.above].into_iter().all(is_amount) && self.offset > 0.0
     }
+}
+
+/// The width that results from two independent uncertainties. `f64::hypot` would make the programs need glibc 2.35.
+pub(super) fn combined_width(one: f64, other: f64) -> f64 {
+    (one * one + other * other).sqrt()
 }

@@ -1,7 +1,7 @@
 //! Extrapolates the last seconds of a rate. ETAs use it if the link is not the bottleneck or has too little history.
 use super::{
     conformal::relative_width,
-    forecast::{Estimate, Forecast},
+    forecast::{Estimate, Forecast, combined_width},
     statistics::is_amount,
 };
 
@@ -64,7 +64,7 @@ impl RecentRate {
         let spread = self.spread.max((self.fast - self.slow).abs()) / self.slow;
         let noise = self.noise / self.slow;
         let measured = SPREAD_WIDTH * spread + NOISE_WIDTH * noise + STARTUP_WIDTH / f64::from(self.samples);
-        let width = measured.hypot(HORIZON_WIDTH * (horizon_s / HORIZON_S).ln_1p().sqrt());
+        let width = combined_width(measured, HORIZON_WIDTH * (horizon_s / HORIZON_S).ln_1p().sqrt());
         let estimate = Estimate { median: self.slow, offset: f64::MIN_POSITIVE, below: width, above: width };
         Some(estimate.scaled(relative_width(confidence)).forecast())
     }
