@@ -63,4 +63,20 @@ mod tests {
             assert!(raw["panels"].is_array() && uids.insert(raw["uid"].to_string()), "{name}");
         }
     }
+
+    /// Without mappings, Grafana colours the lowest value green and the highest red, whatever they mean.
+    #[test]
+    fn every_state_timeline_chooses_its_colours() {
+        for name in NAMES {
+            let dashboard: Value = serde_json::from_str(&render(name, Form::Raw).unwrap()).unwrap();
+            let panels = dashboard["panels"].as_array().unwrap();
+            for panel in panels.iter().filter(|panel| panel["type"] == "state-timeline") {
+                let states = &panel["fieldConfig"]["defaults"]["mappings"][0]["options"];
+                assert!(states["1"]["color"].is_string(), "{name}: {}", panel["title"]);
+                if panel["title"] == "Health Check Status" {
+                    assert_eq!([&states["0"]["color"], &states["1"]["color"]], ["red", "green"]);
+                }
+            }
+        }
+    }
 }
