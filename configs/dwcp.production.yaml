@@ -1,5 +1,6 @@
 # Sample overlay for production nodes. It is applied on top of dwcp.yaml, if that file is in the same directory.
 # Select it with --config or DWCP_CONFIG, or copy it to /etc/dwcp/config.yaml.
+# It needs the three files of security.tls in /etc/dwcp/certs; until they exist, `dwcp validate` reports NO-GO.
 
 enabled: true
 environment: production
