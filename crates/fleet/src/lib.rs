@@ -1,5 +1,7 @@
 //! Decisions for the whole cluster: orders, forwarding plans, deadlines, placement and rollout. Sans-io.
 pub mod calendar;
+#[cfg(test)]
+mod golden_tests;
 pub mod order;
 pub mod placement;
 pub mod planner;

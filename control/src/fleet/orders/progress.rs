@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::order::{End, Ledger, OrderId, Progress};
+use dwcp_fleet::order::{END_DOMAIN, Ledger, OrderId, Progress, SignedEnd};
 
 use crate::app::App;
 
 /// Publishes this node's progress in an order.
-pub(crate) fn publish_progress(app: &App, local: &LocalMember, id: OrderId, mut progress: Progress) {
-    if let Some(end) = &progress.end {
-        progress.signature = local.sign(END_DOMAIN, &signed_bytes(id, end)).to_vec();
-    }
+pub(crate) fn publish_progress(app: &App, local: &LocalMember, id: OrderId, progress: Progress) {
+    let progress = progress.signed(id, |bytes| local.sign(END_DOMAIN, bytes));
     if let Err(error) = app.gossip.publish(&topic(id), &progress) {
         tracing::debug!(component = "fleet", order = id, %error, "cannot publish the progress of an order");
     }
@@ -41,29 +39,21 @@ pub(crate) fn with_unrecorded_ends(app: &App, recorded: &Ledger) -> Ledger {
         return ledger;
     };
     let roster = local.roster();
-    for (name, progress) in progress(app, ledger.id) {
-        let Some(end) = progress.end.filter(|_| !ledger.ends.contains_key(&name)) else { continue };
-        if let (Some(member), Ok(signature)) =
-            (roster.by_name(&name), <[u8; 64]>::try_from(progress.signature))
-            && roster.is_signed_by(
-                &member.fingerprint,
-                END_DOMAIN,
-                &signed_bytes(ledger.id, &end),
-                &signature,
-            )
-        {
-            ledger.add_end(&name, end);
+    for fact in app.gossip.facts::<SignedEnd>(&topic(ledger.id)) {
+        if ledger.ends.contains_key(&fact.member) {
+            continue;
+        }
+        let Some(member) = roster.by_name(&fact.member) else { continue };
+        let is_signed = |bytes: &[u8], signature: &[u8; 64]| {
+            roster.is_signed_by(&member.fingerprint, END_DOMAIN, bytes, signature)
+        };
+        if let Some(end) = fact.value.verify(ledger.id, is_signed) {
+            ledger.add_end(&fact.member, end);
         }
     }
     ledger
 }
 
-fn signed_bytes(id: OrderId, end: &End) -> Vec<u8> {
-    serde_json::to_vec(&(id, end)).unwrap_or_default()
-}
-
 fn topic(id: OrderId) -> String {
     format!("order/{id}")
 }
-
-const END_DOMAIN: &str = "order end";

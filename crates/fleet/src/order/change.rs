@@ -1,6 +1,7 @@
 //! Changes to an order's terms. The author writes them to its own record. The holder of the owner key writes them to the
 //! record of any member, with a signature.
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 use super::ledger::Membership;
 use super::record::{Intent, OrderId, Terms};
@@ -29,18 +30,30 @@ impl Change {
     /// Adds the signature that `sign` makes with the owner key.
     #[must_use]
     pub fn signed(self, id: OrderId, sign: impl FnOnce(&[u8]) -> [u8; 64]) -> Self {
-        Self { signature: sign(&self.signed_bytes(id)).to_vec(), ..self }
+        let signature = sign(&signed_bytes(id, self.revision, &self.terms));
+        Self { signature: signature.to_vec(), ..self }
     }
+}
 
-    pub(super) fn is_signed_by_owner(&self, id: OrderId, membership: &impl Membership) -> bool {
-        let signature = <&[u8; 64]>::try_from(self.signature.as_slice());
-        signature.is_ok_and(|signature| membership.is_signed_by_owner(&self.signed_bytes(id), signature))
+/// Whether the owner key has signed the [`Change`] that is the value of a record.
+///
+/// The signature is checked against the terms as they are stored. Parsing would drop the fields of a later version.
+pub(super) fn is_signed_by_owner(value: &[u8], id: OrderId, membership: &impl Membership) -> bool {
+    #[derive(Deserialize)]
+    struct Stored<'a> {
+        revision: u64,
+        #[serde(borrow)]
+        terms: &'a RawValue,
+        signature: Vec<u8>,
     }
+    let Ok(stored) = serde_json::from_slice::<Stored<'_>>(value) else { return false };
+    let Ok(signature) = <[u8; 64]>::try_from(stored.signature) else { return false };
+    membership.is_signed_by_owner(&signed_bytes(id, stored.revision, &stored.terms), &signature)
+}
 
-    /// The ID and the revision are signed too, so a signature cannot be replayed for another order or at a later time.
-    fn signed_bytes(&self, id: OrderId) -> Vec<u8> {
-        serde_json::to_vec(&(id, self.revision, self.terms)).unwrap_or_default()
-    }
+/// The ID and the revision are signed too, so a signature cannot be replayed for another order or at a later time.
+fn signed_bytes(id: OrderId, revision: u64, terms: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(&(id, revision, terms)).unwrap_or_default()
 }
 
 /// The key of a [`Change`] in the table of parts.

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::change::{Change, change_key, current};
+use super::change::{Change, change_key, current, is_signed_by_owner};
 use super::record::{End, Intent, Invalid, OnMiss, Order, OrderId, Outcome, Part, Role, Terms, part_key};
 use super::retention::RUNNING_PER_AUTHOR_MAX;
+use super::swarm_key::swarm_key;
 
 /// A valid order, with its current terms and the ends of its parts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,12 +85,7 @@ impl Ledger {
     /// The key by which the participants' dataplanes identify the order. It covers everything that the rights depend on,
     /// so participants that read different versions of a rewritten record exchange nothing.
     pub fn swarm_key(&self) -> [u8; 16] {
-        let Order { sources, from, receivers, into, dataset, delete, created_ms, .. } = &self.order;
-        let fields = (self.id, &self.author, created_ms, sources, from, receivers, into, dataset, delete);
-        let mut key = [0; 16];
-        let mut hasher = blake3::Hasher::new_derive_key("dwcp order key");
-        hasher.update(&serde_json::to_vec(&fields).unwrap_or_default()).finalize_xof().fill(&mut key);
-        key
+        swarm_key(self.id, &self.author, &self.order)
     }
 
     /// The sources whose parts have not ended.
@@ -222,15 +218,16 @@ fn read_ledger(
     if record.is_by_owner_key || known.is_some_and(|known| known.order != order) {
         return Err(Invalid::Rewritten);
     }
-    let is_authorized = |owner, change: &Change| owner == author || change.is_signed_by_owner(id, membership);
-    let changes = parse::<Change>(parts, &change_key(id)).filter(|entry| is_authorized(entry.0, &entry.1));
+    let is_authorized =
+        |change: &RawRecord<'_>| change.owner == author || is_signed_by_owner(change.value, id, membership);
+    let changes = parse::<Change>(parts, &change_key(id)).filter(|entry| is_authorized(entry.0));
     let known_change = known.map(|known| Change::new(known.revision, known.terms));
     let changes = changes.map(|entry| entry.1).chain(known_change);
     let Change { revision, terms, .. } = current(Change::new(0, order.terms), changes);
     let ends = known.map(|known| known.ends.clone()).unwrap_or_default();
     let (key, created_ms) = (record.key.to_owned(), order.created_ms);
     let mut ledger = Ledger { id, author: author.to_owned(), key, order, terms, revision, ends };
-    for (owner, part) in parse::<Part>(parts, &part_key(id)) {
+    for (&RawRecord { owner, .. }, part) in parse::<Part>(parts, &part_key(id)) {
         if owner == author || ledger.role(owner) == Some(Role::Source) {
             ledger.add_expired(&part.expired);
         }
@@ -245,11 +242,11 @@ fn read_ledger(
     Ok(ledger)
 }
 
-/// The owners and values of the records with this key. A malformed record counts as absent.
+/// The records with this key, and their parsed values. A malformed record counts as absent.
 fn parse<'a, T: serde::de::DeserializeOwned>(
     parts: &'a Parts<'a>,
     key: &str,
-) -> impl Iterator<Item = (&'a str, T)> + use<'a, T> {
+) -> impl Iterator<Item = (&'a RawRecord<'a>, T)> + use<'a, T> {
     let records = parts.get(key).into_iter().flatten();
-    records.filter_map(|record| Some((record.owner, serde_json::from_slice(record.value).ok()?)))
+    records.filter_map(|record| Some((*record, serde_json::from_slice(record.value).ok()?)))
 }

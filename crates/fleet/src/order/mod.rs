@@ -8,13 +8,14 @@ mod participant;
 mod progress;
 mod record;
 mod retention;
+mod swarm_key;
 #[cfg(test)]
 mod tests;
 
 pub use change::{Change, SIGNATURE_DOMAIN, change_key};
 pub use ledger::{Ledger, Ledgers, Membership, RawRecord, Rejected, State, read_ledgers};
 pub use participant::{Action, Observation, WAIT_MS_MAX, expired_receivers, next_action};
-pub use progress::{Phase, Progress};
+pub use progress::{END_DOMAIN, Phase, Progress, SignedEnd};
 pub use record::{
     Dataset, End, Intent, Invalid, Location, ORDERS, OnMiss, Order, OrderId, Outcome, PARTICIPANTS_MAX,
     PARTS, PATH_BYTES_MAX, Part, Priority, Purpose, Quoted, Role, Terms, part_key,

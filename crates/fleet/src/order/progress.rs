@@ -1,7 +1,11 @@
 //! The progress that each member gossips about its own parts. It is advice: no right and no recorded end depends on it.
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
-use super::record::End;
+use super::record::{End, OrderId};
+
+/// The domain in which a participant signs the end that it gossips.
+pub const END_DOMAIN: &str = "order end";
 
 /// The progress of one part. The names on the wire are short because every member receives them each second.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +38,40 @@ pub struct Progress {
     /// The time since the participant was last heard from. The reader fills it in.
     #[serde(skip)]
     pub age_ms: u64,
+}
+
+impl Progress {
+    /// Adds the signature that `sign` makes of the end, if the part has ended.
+    #[must_use]
+    pub fn signed(mut self, id: OrderId, sign: impl FnOnce(&[u8]) -> [u8; 64]) -> Self {
+        if let Some(end) = &self.end {
+            self.signature = sign(&signed_bytes(id, end)).to_vec();
+        }
+        self
+    }
+}
+
+/// The end in a gossiped [`Progress`], in the bytes that its participant signed. Parsing would drop the fields of a
+/// later version.
+#[derive(Debug, Deserialize)]
+pub struct SignedEnd {
+    #[serde(rename = "e")]
+    end: Box<RawValue>,
+    #[serde(rename = "g")]
+    signature: Vec<u8>,
+}
+
+impl SignedEnd {
+    /// Returns the end if `is_signed` accepts the signature of its bytes.
+    pub fn verify(self, id: OrderId, is_signed: impl FnOnce(&[u8], &[u8; 64]) -> bool) -> Option<End> {
+        let signature = <[u8; 64]>::try_from(self.signature).ok()?;
+        let end = serde_json::from_str(self.end.get()).ok()?;
+        is_signed(&signed_bytes(id, &self.end), &signature).then_some(end)
+    }
+}
+
+fn signed_bytes(id: OrderId, end: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(&(id, end)).unwrap_or_default()
 }
 
 /// What an unfinished part is doing.
