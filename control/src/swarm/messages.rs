@@ -6,7 +6,9 @@ use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::swarm::{self as ipc, Command, MESSAGE_BYTES_MAX};
 use dwcp_abi::wire::ErrorCode;
 
-use super::{Lease, LocalPath, OrderKey, Origin, Part, PartState, PartStatus, PartnerStatus, SwarmError};
+use super::{
+    Lease, LocalPath, OrderKey, Origin, Part, PartOptions, PartState, PartStatus, PartnerStatus, SwarmError,
+};
 use crate::util::clean;
 
 /// Encodes a command with its length prefix.
@@ -65,6 +67,10 @@ pub(super) fn lease(order: OrderKey, lease: &Lease) -> Result<Vec<u8>, SwarmErro
 pub(super) fn local_path(path: &LocalPath) -> ipc::LocalPath<'_> {
     let export = path.export.as_ref().map_or(&[][..], |export| export.as_os_str().as_bytes());
     ipc::LocalPath { export, path: &path.path, privileged: path.privileged, may_read: path.may_read }
+}
+
+pub(super) fn tree_query<'a>(token: u64, path: &'a LocalPath, options: &'a PartOptions) -> ipc::Scan<'a> {
+    ipc::Scan { token, path: local_path(path), options: options.tree, filters: &options.filters }
 }
 
 pub(super) fn milliseconds(duration: Duration) -> u32 {

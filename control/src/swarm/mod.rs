@@ -14,7 +14,7 @@ use dwcp_abi::wire::ErrorCode;
 use tokio::sync::{Notify, watch};
 
 use crate::util::lock;
-use messages::{local_path, milliseconds};
+use messages::{local_path, milliseconds, tree_query};
 use table::{Results, Table};
 pub(crate) use types::*;
 
@@ -66,8 +66,7 @@ impl Swarms {
 
     /// Measures a source tree.
     pub(crate) async fn scan(&self, source: &LocalPath, options: &PartOptions) -> Result<Scan, SwarmError> {
-        let (path, filters) = (local_path(source), &options.filters[..]);
-        let command = |token| Command::Scan(ipc::Scan { token, path, options: options.tree, filters });
+        let command = |token| Command::Scan(tree_query(token, source, options));
         self.query(TREE_TIMEOUT, command).await?.scan.ok_or_else(no_result)
     }
 
@@ -75,6 +74,17 @@ impl Swarms {
     pub(crate) async fn space(&self, destination: &LocalPath) -> Result<Space, SwarmError> {
         let command = |token| Command::Space(ipc::PathQuery { token, path: local_path(destination) });
         self.query(SHORT_TIMEOUT, command).await?.space.ok_or_else(no_result)
+    }
+
+    /// The absolute path of a destination, without symbolic links. The destination need not exist yet.
+    pub(crate) async fn locate(
+        &self,
+        destination: &LocalPath,
+        options: &PartOptions,
+    ) -> Result<String, SwarmError> {
+        let command = |token| Command::Locate(tree_query(token, destination, options));
+        let path = self.query(SHORT_TIMEOUT, command).await?.bytes.ok_or_else(no_result)?;
+        Ok(String::from_utf8_lossy(&path).into_owned())
     }
 
     /// Measures the goodput to or from a member for 1 to 10 s.

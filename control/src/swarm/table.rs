@@ -56,6 +56,7 @@ pub(super) struct Results {
     pub(super) space: Option<Space>,
     pub(super) probe: Option<Probe>,
     pub(super) copies: Vec<StoredCopy>,
+    pub(super) bytes: Option<Vec<u8>>,
 }
 
 impl Table {
@@ -194,6 +195,9 @@ impl Table {
                 results.scan =
                     Some(Scan { bytes, files, is_directory, coded_thousandths: scan.coded_thousandths });
             }),
+            Report::Bytes(found) => {
+                self.with_results(found.token, |results| results.bytes = Some(found.bytes.0.to_vec()));
+            }
             Report::Space(space) => self.with_results(space.token, |results| {
                 results.space = Some(Space { free_bytes: space.free_bytes, total_bytes: space.total_bytes });
             }),

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
-use dwcp_abi::ipc::IPC_VERSION;
-use dwcp_abi::ipc::swarm::{Command, Done, MESSAGE_BYTES_MAX, Report, SOCKET, StoredCopy};
+use dwcp_abi::ipc::swarm::{Bytes, Command, Done, MESSAGE_BYTES_MAX, Report, SOCKET, StoredCopy};
+use dwcp_abi::ipc::{IPC_VERSION, LongBytes};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_sys::fd_passing::peer_credentials;
 use nix::sys::epoll::EpollFlags;
@@ -91,6 +91,7 @@ impl Control {
             Report::Partner(partner) => partner.name.len(),
             Report::Part(part) => part.text.len(),
             Report::Done(done) => done.text.len(),
+            Report::Bytes(found) => found.bytes.0.len(),
             Report::Copy(copy) => copy.name.len() + copy.rule.len(),
             Report::Totals(_) | Report::Scanned(_) | Report::Space(_) | Report::Probed(_) => 0,
         };
@@ -103,6 +104,7 @@ impl Control {
         match result {
             Ok(Answer::Done) | Err(_) => {}
             Ok(Answer::Scanned(scanned)) => self.report(&Report::Scanned(*scanned)),
+            Ok(Answer::Bytes(bytes)) => self.report(&Report::Bytes(Bytes { token, bytes: LongBytes(bytes) })),
             Ok(Answer::Space(space)) => self.report(&Report::Space(*space)),
             Ok(Answer::Probed(probed)) => self.report(&Report::Probed(*probed)),
             Ok(Answer::Copies(copies)) => {

@@ -159,6 +159,7 @@ impl EventLoop {
                 parts.by_order.entry(lease.order).and_modify(|part| part.set_lease(&lease, cx.now));
             }
             Command::Scan(scan) => self.queries.scan(&scan, cx),
+            Command::Locate(query) => super::destination::locate(&self.queries, &query, cx),
             Command::Space(query) => self.queries.space(&query, cx),
             Command::RemoveCopy(query) => self.queries.remove_copy(&query, cx),
             Command::ListCopies(query) => self.queries.list_copies(&query, cx),

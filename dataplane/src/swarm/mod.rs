@@ -4,6 +4,7 @@
 mod audit;
 mod context;
 mod control;
+mod destination;
 mod dialler;
 mod downstream;
 mod event_loop;

@@ -14,6 +14,7 @@ use crate::runtime_config::Refusal;
 /// The result of a query.
 pub(super) enum Answer {
     Done,
+    Bytes(Vec<u8>),
     Scanned(Scanned),
     Space(Space),
     Probed(dwcp_abi::ipc::swarm::Probed),
@@ -77,7 +78,7 @@ impl Queries {
         std::mem::take(&mut self.is_abandoned).store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
-    fn start(
+    pub(super) fn start(
         &self,
         token: u64,
         cx: &Context,

@@ -150,6 +150,9 @@ impl View<'_> {
             return (OrderPartState::Paused, None);
         }
         let waiting = |reason: &str| (OrderPartState::Waiting, Some(reason.to_owned()));
+        if let Some(earlier) = self.progress.get(name).and_then(|progress| progress.waits_for) {
+            return waiting(&format!("order {earlier} writes to the same destination, and must end first"));
+        }
         match self.progress.get(name).map(|progress| progress.phase).unwrap_or_default() {
             Phase::Starting => (OrderPartState::Pending, None),
             Phase::Running => (OrderPartState::Running, None),

@@ -1,6 +1,7 @@
 //! The messages on the Unix socket [`SOCKET`], over which control declares this node's parts in orders and the swarm
 //! thread reports on them. Each message is a `u32` length, at most [`MESSAGE_BYTES_MAX`], and one [`Command`] or
 //! [`Report`]. Lists of names are as in [`super::strings`]. Parts keep running while control is disconnected.
+use super::LongBytes;
 use crate::codec::{codes, messages, records};
 use crate::wire::{ErrorCode, TreeOptions};
 
@@ -29,6 +30,8 @@ messages! {
         RemoveCopy(PathQuery<'a>) = 10,
         /// Asks for a [`Report::Copy`] of each copy in a pool.
         ListCopies(PathQuery<'a>) = 11,
+        /// Asks for a [`Report::Bytes`] with a destination's absolute path without symbolic links.
+        Locate(Scan<'a>) = 32,
     }
 }
 
@@ -51,6 +54,8 @@ messages! {
         Probed(Probed) = 7,
         /// A copy in a pool.
         Copy(StoredCopy<'a>) = 8,
+        /// The result of a query that has one byte string.
+        Bytes(Bytes<'a>) = 32,
     }
 }
 
@@ -149,11 +154,11 @@ records! {
         pub duration_ms: u32,
     }
 
-    /// A query about a source tree.
+    /// A query about a tree.
     pub struct Scan<'a> {
         /// Echoed in the reports.
         pub token: u64,
-        /// The source.
+        /// The source or the destination.
         pub path: LocalPath<'a>,
         /// How the tree is treated.
         pub options: TreeOptions,
@@ -276,6 +281,14 @@ records! {
         pub error: ErrorCode,
         /// The cause and the fix of an error.
         pub text: &'a [u8],
+    }
+
+    /// A result whose format depends on the query.
+    pub struct Bytes<'a> {
+        /// The query's token.
+        pub token: u64,
+        /// The result.
+        pub bytes: LongBytes<'a>,
     }
 
     /// The size of a source tree.

@@ -95,6 +95,7 @@ fn swarm_messages() {
         ipc::Command::Audit(ipc::Audit { token, order, peer, pieces: 1 }),
         ipc::Command::RemoveCopy(ipc::PathQuery { token, path }),
         ipc::Command::ListCopies(ipc::PathQuery { token, path }),
+        ipc::Command::Locate(ipc::Scan { token, path, options, filters }),
     ];
     let traffic =
         ipc::Traffic { sent_bytes: 1, received_bytes: 2, send_bytes_per_s: 3, receive_bytes_per_s: 4 };
@@ -138,6 +139,7 @@ fn swarm_messages() {
             is_directory: true,
             coded_thousandths: 4,
         }),
+        ipc::Report::Bytes(ipc::Bytes { token, bytes: dwcp_abi::ipc::LongBytes(b"/e/p") }),
         ipc::Report::Space(ipc::Space { token, free_bytes: 1, total_bytes: 2 }),
         ipc::Report::Probed(ipc::Probed { token, bytes_per_s: 1, rtt_us: 2 }),
         ipc::Report::Copy(ipc::StoredCopy {

@@ -8,6 +8,7 @@ mod participant;
 mod progress;
 mod record;
 mod retention;
+mod sequence;
 mod swarm_key;
 #[cfg(test)]
 mod tests;
@@ -21,3 +22,4 @@ pub use record::{
     PARTS, PATH_BYTES_MAX, Part, Priority, Purpose, Quoted, Role, Terms, part_key,
 };
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};
+pub use sequence::{Claim, Clearance, Footprint, Stage, clearance};

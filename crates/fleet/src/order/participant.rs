@@ -1,6 +1,7 @@
 //! Decides what a member does next about an order.
 use super::ledger::{Ledger, State};
 use super::record::{End, OnMiss, Outcome, Role};
+use super::sequence::Clearance;
 
 /// How long a receiver may be unreachable, or wait without receiving anything, before its part fails.
 pub const WAIT_MS_MAX: u64 = 24 * 3600 * 1000;
@@ -20,6 +21,8 @@ pub struct Observation {
     pub stalled_ms: u64,
     /// Whether the part waits for disk space.
     pub is_disk_full: bool,
+    /// Whether other orders to the same destination allow the part to write.
+    pub clearance: Clearance,
 }
 
 /// A participant's next action.
@@ -27,6 +30,8 @@ pub struct Observation {
 pub enum Action {
     /// Run the part.
     Run,
+    /// Do not run the part yet, because an earlier order may write to the same destination.
+    Wait,
     /// Keep the part and its partial files, but move no data.
     Pause,
     /// Keep serving pieces from the finished part.
@@ -64,6 +69,15 @@ pub fn next_action(ledger: &Ledger, name: &str, observation: &Observation) -> Ac
     let is_late = ledger.terms.deadline_ms.is_some_and(|deadline_ms| observation.now_ms > deadline_ms);
     if is_late && ledger.terms.on_miss == OnMiss::Cancel {
         return end(Outcome::Missed, "the deadline has passed");
+    }
+    match observation.clearance {
+        Clearance::Granted => {}
+        // A paused part waits too. It would otherwise examine files that the earlier order is about to replace.
+        Clearance::Undecided | Clearance::After(_) => return Action::Wait,
+        Clearance::Superseded(newer) => {
+            let error = format!("order {newer} is newer, and has already written to the same destination");
+            return end(Outcome::Failed, &error);
+        }
     }
     if state == State::Paused {
         return Action::Pause;

@@ -29,6 +29,9 @@ pub struct Progress {
     /// The share of the pieces that this participant or one of its partners has, in thousandths.
     #[serde(rename = "a")]
     pub available_permille: u16,
+    /// The earlier order for which a queued part waits.
+    #[serde(rename = "w", skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<OrderId>,
     /// The end of the part. It lets the other members see an end that cannot be recorded without a quorum.
     #[serde(rename = "e", skip_serializing_if = "Option::is_none")]
     pub end: Option<End>,
@@ -85,7 +88,7 @@ pub enum Phase {
     Running,
     /// It waits for disk space.
     DiskFull,
-    /// It has not started, because the node runs as many parts as it can.
+    /// It has not started, because the node runs as many parts as it can, or because of [`Progress::waits_for`].
     Queued,
     /// It has not started, because the node is draining or disabled.
     Held,

@@ -11,7 +11,7 @@ fn names(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-fn order() -> Order {
+pub(super) fn order() -> Order {
     Order {
         purpose: Purpose::Copy,
         sources: names("paris"),
@@ -281,6 +281,19 @@ fn waiting_ends_after_a_day_unless_the_order_is_paused() {
 }
 
 #[test]
+fn a_receiver_without_clearance_does_not_write() {
+    let mut ledger = ledger(&[]);
+    let action = |ledger: &Ledger, clearance| {
+        next_action(ledger, "lima", &Observation { clearance, ..Observation::default() })
+    };
+    assert_eq!(action(&ledger, Clearance::Undecided), Action::Wait);
+    let Action::End(end) = action(&ledger, Clearance::Superseded(7)) else { panic!("the part continues") };
+    assert!(end.outcome == Outcome::Failed && end.error.unwrap().contains("order 7"));
+    ledger.terms.intent = Intent::Pause;
+    assert_eq!(action(&ledger, Clearance::After(7)), Action::Wait);
+}
+
+#[test]
 fn a_missed_deadline_cancels_only_on_request() {
     let mut ledger = ledger(&[("lima", Outcome::Done)]);
     ledger.terms.deadline_ms = Some(100);
@@ -380,7 +393,7 @@ impl Member {
         match &self.action {
             Action::Run => self.pieces += u32::from(ledger.role(&self.name) == Some(Role::Receiver)),
             Action::End(end) => assert!(self.end.replace(end.clone()).is_none(), "a part ends once"),
-            Action::Pause | Action::Forward | Action::Stop => {}
+            Action::Wait | Action::Pause | Action::Forward | Action::Stop => {}
         }
     }
 }

@@ -1,5 +1,8 @@
 //! The set of parts, and the division of memory and sending opportunities among them.
 use std::collections::{BTreeMap, HashMap};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Weak;
 
 use dwcp_abi::ipc::swarm::{self as ipc, PARTS_MAX};
@@ -13,6 +16,8 @@ pub(super) struct Parts {
     pub(super) by_order: BTreeMap<[u8; 16], Part>,
     /// Threads that may still use the directory of an ended part.
     closing: HashMap<[u8; 16], Vec<Weak<()>>>,
+    /// The destination of each receiver in `by_order` or `closing`.
+    destinations: HashMap<[u8; 16], PathBuf>,
     /// The deletion of state that a previous process left, once it has started.
     sweep: Option<Weak<()>>,
     /// The virtual time of the part that sent last.
@@ -28,9 +33,24 @@ impl Parts {
                 return tracing::warn!("control declared more than {PARTS_MAX} parts");
             }
             users.extend(self.closing.remove(&order).into_iter().flatten().chain(self.sweep.clone()));
+            if declared.role == ipc::Role::Receiver {
+                let path = [declared.path.export, declared.path.path].join(&b'/');
+                let destination = PathBuf::from(OsStr::from_bytes(&path));
+                users.extend(self.closing_writers(&destination));
+                self.destinations.insert(order, destination);
+            }
             self.by_order.insert(order, Part::new(declared, users, cx));
         }
         self.by_order.entry(order).and_modify(|part| part.update(declared, cx));
+    }
+
+    /// The threads of ended parts that may still write or delete in `destination`. A cancelled order must not change
+    /// the files of the order that follows it.
+    fn closing_writers(&self, destination: &Path) -> Vec<Weak<()>> {
+        let overlaps = |other: &PathBuf| other.starts_with(destination) || destination.starts_with(other);
+        let closing =
+            self.closing.iter().filter(|entry| self.destinations.get(entry.0).is_some_and(overlaps));
+        closing.flat_map(|entry| entry.1).cloned().collect()
     }
 
     pub(super) fn retain(&mut self, orders: &[[u8; 16]], cx: &Context) {
@@ -41,6 +61,8 @@ impl Parts {
         for (order, part) in self.by_order.extract_if(.., |order, _| !orders.contains(order)) {
             self.closing.insert(order, part.close(false));
         }
+        self.destinations
+            .retain(|order, _| self.by_order.contains_key(order) || self.closing.contains_key(order));
     }
 
     /// Divides the memory for pieces. A part whose storage is stalled may hold more than its current share, which the

@@ -196,9 +196,11 @@ impl Member {
                 ),
                 Report::Totals(totals) => self.totals = totals,
                 Report::Done(done) => self.done = Some((done.error, text(done.text))),
-                Report::Scanned(_) | Report::Space(_) | Report::Probed(_) | Report::Copy(_) => {
-                    self.results.push(message.to_vec())
-                }
+                Report::Bytes(_)
+                | Report::Scanned(_)
+                | Report::Space(_)
+                | Report::Probed(_)
+                | Report::Copy(_) => self.results.push(message.to_vec()),
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Runs this node's parts of the cluster's orders for as long as it is a member. Three loops share the work, so that
 //! waiting for the quorum or for a scan never delays a revoked right or a withdrawal.
+mod claims;
 mod parts;
 mod recorder;
 mod run;

@@ -1,13 +1,15 @@
 //! Applies the order rules to this node's parts, declares the result to the dataplane, and publishes the progress.
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::order::{
-    Action, Intent, Ledger, Location, Observation, OrderId, Outcome, Phase, Priority, Progress, Role, State,
-    next_action,
+    Action, Claim, Clearance, Intent, Ledger, Location, Observation, OrderId, Outcome, Phase, Priority,
+    Progress, Role, State, clearance, next_action,
 };
 
+use super::claims::Claims;
 use super::run::Run;
 use crate::app::App;
 use crate::fleet::orders::{self, Access};
@@ -16,9 +18,12 @@ use crate::swarm::{self, Origin, PARTS_MAX, Part};
 
 /// This node's parts.
 pub(super) struct Parts<'a> {
-    app: &'a App,
+    app: &'a Arc<App>,
     /// The parts that are declared to the dataplane.
     runs: BTreeMap<OrderId, Run>,
+    claims: Claims,
+    /// Whether this update has passed a part that waits for an earlier order.
+    has_waiting_part: bool,
     /// Whether this update could not decide about a started part. Leaving it out would delete its partial files.
     is_undecided: bool,
     /// The orders for which this node publishes a fact, and when each fact was last needed.
@@ -31,6 +36,7 @@ pub(super) struct Parts<'a> {
 struct Round<'a> {
     mesh: &'a Mesh,
     name: &'a str,
+    claims: Vec<Claim>,
     now: Instant,
     now_ms: u64,
     /// Whether the node is draining or disabled. It then starts no part and forwards nothing.
@@ -40,8 +46,16 @@ struct Round<'a> {
 }
 
 impl<'a> Parts<'a> {
-    pub(super) fn new(app: &'a App) -> Self {
-        Self { app, runs: BTreeMap::new(), is_undecided: false, published: BTreeMap::new(), held_since: None }
+    pub(super) fn new(app: &'a Arc<App>) -> Self {
+        Self {
+            app,
+            runs: BTreeMap::new(),
+            claims: Claims::default(),
+            has_waiting_part: false,
+            is_undecided: false,
+            published: BTreeMap::new(),
+            held_since: None,
+        }
     }
 
     pub(super) fn update(&mut self, local: &LocalMember) {
@@ -51,11 +65,12 @@ impl<'a> Parts<'a> {
         self.held_since = is_held.then(|| self.held_since.unwrap_or(now));
         let (name, ledgers, own) = {
             let book = app.orders.lock();
-            (book.name.clone(), std::sync::Arc::clone(&book.ledgers), book.own.clone())
+            (book.name.clone(), Arc::clone(&book.ledgers), book.own.clone())
         };
         let round = Round {
             mesh: &mesh,
             name: &name,
+            claims: self.claims.update(app, &mesh, &ledgers),
             now,
             now_ms: app.now().unix_ms,
             is_held,
@@ -69,6 +84,7 @@ impl<'a> Parts<'a> {
         // The dataplane removes the partial files of a part that is left out, so started parts keep their slots.
         open.sort_by_key(|ledger| !own.started.contains(&ledger.id));
         let mut declared = Vec::new();
+        self.has_waiting_part = false;
         for ledger in open {
             let Some(role) = ledger.role(&name) else { continue };
             let is_started = own.started.contains(&ledger.id);
@@ -133,6 +149,7 @@ impl<'a> Parts<'a> {
             observation = run.observe(round.now, round.now_ms);
         }
         observation.denial = access.as_ref().err().cloned();
+        observation.clearance = clearance(&round.claims, id);
         let mut action = next_action(&ledger, round.name, &observation);
         let has_served =
             role == Role::Source && matches!(&action, Action::End(end) if end.outcome == Outcome::Done);
@@ -149,11 +166,20 @@ impl<'a> Parts<'a> {
         }
         let mut progress = run.as_ref().map(|run| run.progress(&ledger, round.now)).unwrap_or_default();
         progress.end = ledger.ends.get(round.name).cloned();
+        if action == Action::Wait {
+            // A part that has started is left out too. It must examine the files that the earlier order leaves.
+            app.orders.lock().own.started.remove(&id);
+            self.has_waiting_part = true;
+            let Clearance::After(earlier) = observation.clearance else { return Progress::default() };
+            return Progress { phase: Phase::Queued, waits_for: Some(earlier), ..Progress::default() };
+        }
         let (Action::Run | Action::Pause | Action::Forward, Ok(access)) = (action, access) else {
             app.orders.lock().own.started.remove(&id);
             return progress;
         };
-        if run.is_none() && (round.is_held || declared.len() >= PARTS_MAX) {
+        // Later orders must leave a slot for a waiting part, because their receivers elsewhere may wait for its order.
+        let slots = PARTS_MAX - usize::from(self.has_waiting_part);
+        if run.is_none() && (round.is_held || declared.len() >= slots) {
             return Progress { phase: if round.is_held { Phase::Held } else { Phase::Queued }, ..progress };
         }
         let mut run = run.unwrap_or_else(|| {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fleet::order::{End, Ledger, Observation, Outcome, Phase, Progress, Role, Terms};
+use dwcp_fleet::order::{Clearance, End, Ledger, Observation, Outcome, Phase, Progress, Role, Terms};
 
 use crate::swarm::{PartState, PartStatus};
 
@@ -75,7 +75,7 @@ impl Run {
         self.progress_at = now;
     }
 
-    /// The part's state for the order rules, without the author's right.
+    /// The part's state for the order rules, without the author's right and the clearance.
     pub(super) fn observe(&self, now: Instant, now_ms: u64) -> Observation {
         Observation {
             now_ms,
@@ -84,6 +84,7 @@ impl Run {
             is_running: true,
             stalled_ms: now.duration_since(self.progress_at).as_millis() as u64,
             is_disk_full: self.failure() == Some(ErrorCode::NoSpace),
+            clearance: Clearance::default(),
         }
     }
 
