@@ -24,6 +24,8 @@ pub(crate) enum Code {
     Partial = 6,
     /// Not permitted.
     Permission = 7,
+    /// An order, or a change of one, has no result and may still take effect.
+    InDoubt = 8,
     /// `sync`: some entries failed. This code and the next three are rsync's.
     SyncPartial = 23,
     /// `sync`: source files vanished during the transfer.
@@ -155,6 +157,7 @@ fn code_of_problem(problem: &Problem) -> Code {
     match problem.kind.as_str() {
         Problem::UNKNOWN_PEER => Code::Usage,
         Problem::REFUSED => Code::Refused,
+        Problem::IN_DOUBT => Code::InDoubt,
         Problem::PERMISSION => Code::Permission,
         _ => code_of_status(problem.status),
     }

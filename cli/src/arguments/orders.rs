@@ -161,6 +161,9 @@ pub(crate) struct OrdersList {
     /// Only orders in which this node is a source or a receiver
     #[arg(long)]
     pub(crate) local: bool,
+    /// Only orders that were submitted with this idempotency key
+    #[arg(long, value_name = "KEY", conflicts_with = "limit")]
+    pub(crate) key: Option<String>,
     /// Maximum number of orders [default: 50]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(OrderQuery::LIMIT_MAX)))]
     pub(crate) limit: Option<u16>,

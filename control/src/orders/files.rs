@@ -60,7 +60,7 @@ impl Files {
 
     pub(super) fn changes(&self, book: &Book) -> Changes {
         let Some(stored) = &self.journal else { return Changes::default() };
-        if book.ledgers.is_empty() && book.archive.is_empty() {
+        if book.ledgers.is_empty() && book.archive.is_empty() && stored.own == book.own {
             return Changes::default();
         }
         let is_needed = |ledger: &&Ledger| {

@@ -52,6 +52,27 @@ pub(crate) struct Own {
     pub(crate) ends: BTreeMap<OrderId, End>,
     /// The receivers that are unreachable, and the time in milliseconds since the Unix epoch at which that began.
     pub(crate) away_since_ms: BTreeMap<String, u64>,
+    /// The idempotency keys of orders whose writes have no result yet, and the time of each last write.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) in_doubt: BTreeMap<String, u64>,
+}
+
+impl Own {
+    /// Notes that the order with this key is being written. Returns whether an earlier write is in doubt.
+    pub(crate) fn mark_in_doubt(&mut self, key: &str, now_ms: u64) -> bool {
+        let was_in_doubt = self.is_in_doubt(key, now_ms);
+        self.in_doubt.insert(key.to_owned(), now_ms);
+        if self.in_doubt.len() > IN_DOUBT_MAX {
+            let oldest = self.in_doubt.iter().min_by_key(|entry| *entry.1).map(|entry| entry.0.clone());
+            self.in_doubt.retain(|key, _| Some(key) != oldest.as_ref());
+        }
+        was_in_doubt
+    }
+
+    /// Whether a write of the order with this key may still be applied.
+    pub(crate) fn is_in_doubt(&self, key: &str, now_ms: u64) -> bool {
+        self.in_doubt.get(key).is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) < IN_DOUBT_MS_MAX)
+    }
 }
 
 impl Orders {
@@ -137,6 +158,7 @@ impl Book {
         let name = &self.name;
         self.own.ends.retain(|id, end| ledgers.get(id).is_some_and(|it| it.ends.get(name) != Some(end)));
         self.own.started.retain(|id| ledgers.get(id).is_some_and(|ledger| !ledger.state().is_final()));
+        self.own.in_doubt.retain(|key, _| !ledgers.values().any(|it| it.author == *name && it.key == *key));
         self.ledgers = Arc::new(ledgers);
     }
 
@@ -147,6 +169,8 @@ impl Book {
 }
 
 const ARCHIVE_MAX: usize = 1000;
+const IN_DOUBT_MAX: usize = 256;
+const IN_DOUBT_MS_MAX: u64 = 24 * 3600 * 1000;
 
 #[cfg(test)]
 mod tests;

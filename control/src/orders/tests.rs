@@ -74,3 +74,19 @@ fn the_archive_keeps_the_newest_orders() {
     book.replace_ledgers(Ledgers::new());
     assert_eq!((book.archive.len(), book.archive.keys().next()), (ARCHIVE_MAX, Some(&6)));
 }
+
+#[tokio::test]
+async fn a_key_stays_in_doubt_across_a_restart_until_its_order_appears() {
+    let directory = tempfile::tempdir().unwrap();
+    let orders = opened(directory.path(), CLUSTER).await;
+    orders.lock().name = "paris".into();
+    assert!(!orders.lock().own.mark_in_doubt("2", 0));
+    orders.save().await;
+
+    let orders = opened(directory.path(), CLUSTER).await;
+    let mut book = orders.lock();
+    book.replace_ledgers([ledger(1, "lima")].into());
+    assert!(book.own.is_in_doubt("2", 1) && !book.own.is_in_doubt("2", IN_DOUBT_MS_MAX));
+    book.replace_ledgers([ledger(2, "lima")].into());
+    assert!(!book.own.is_in_doubt("2", 1));
+}

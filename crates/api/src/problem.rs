@@ -49,6 +49,8 @@ impl Problem {
     pub const UNKNOWN_WATCH: &str = "urn:dwcp:problem:unknown-watch";
     /// The deadline of an order cannot be promised.
     pub const DEADLINE: &str = "urn:dwcp:problem:deadline";
+    /// The cluster has not decided in time, and may still apply the request. This is not a refusal.
+    pub const IN_DOUBT: &str = "urn:dwcp:problem:in-doubt";
     /// This node has no report on that rollout or transfer.
     pub const UNKNOWN_REPORT: &str = "urn:dwcp:problem:unknown-report";
     /// `type`: no API key has this id.

@@ -1,8 +1,8 @@
-//! The reasons why an order, or a change of one, is refused.
+//! The reasons why an order, or a change of one, is refused or has no result.
 use dwcp_cluster::{ClusterError, WriteError};
 use dwcp_fleet::order::{Invalid, OrderId};
 
-/// Why a request about an order was refused. Each text names the cause and the fix.
+/// Why a request about an order did not succeed. Each text names the cause and the fix.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OrderError {
     /// This node is not a running member of a cluster.
@@ -26,6 +26,9 @@ pub(crate) enum OrderError {
     /// The quorum or a necessary participant is missing at present.
     #[error("{0}")]
     Unavailable(String),
+    /// The cluster has not decided in time, and may still apply the request. This is not a refusal.
+    #[error("{0}")]
+    InDoubt(String),
     /// The request contradicts a concurrent or earlier one.
     #[error("{0}")]
     Conflict(String),
@@ -49,7 +52,8 @@ impl From<WriteError> for OrderError {
             WriteError::Conflict => Self::Conflict(text),
             WriteError::Unsupported(_) => Self::Unsupported(text),
             WriteError::Rejected(_) => Self::Invalid(text),
-            WriteError::NoQuorum(_) | WriteError::InDoubt(_) => Self::Unavailable(text),
+            WriteError::NoQuorum(_) => Self::Unavailable(text),
+            WriteError::InDoubt(_) => Self::InDoubt(text),
         }
     }
 }

@@ -20,4 +20,4 @@ pub(crate) use progress::{progress, publish_progress, retract_progress, with_unr
 pub(crate) use records::{has_quorum, refresh, writable_member};
 pub(crate) use request::{on_miss, parse_deadline, priority, resolve};
 pub(crate) use status::{list, status};
-pub(crate) use submit::{Submission, Submitted, prepare, replayed, submit};
+pub(crate) use submit::{Submission, Submitted, prepare, replayed, submit, unless_in_doubt};

@@ -8,6 +8,7 @@ use dwcp_fleet::order::{
 };
 
 use super::progress::{progress, with_unrecorded_ends};
+use super::submit::RANDOM_KEY_PREFIX;
 use crate::app::App;
 use crate::fleet::deadlines;
 use crate::gossip::facts::SILENT_AFTER;
@@ -47,7 +48,7 @@ struct View<'a> {
 
 impl View<'_> {
     fn order(&self, stale_s: Option<u64>, outlook: OrderOutlook) -> dwcp_api::Order {
-        let Ledger { id, author, order, terms, .. } = self.ledger;
+        let Ledger { id, author, key, order, terms, .. } = self.ledger;
         let bytes_total = self.bytes_total();
         let parts =
             |names: &[String], role| names.iter().map(|name| self.part(name, role, bytes_total)).collect();
@@ -68,6 +69,7 @@ impl View<'_> {
             state,
             notice,
             author: author.clone(),
+            idempotency_key: Some(key.clone()).filter(|key| !key.starts_with(RANDOM_KEY_PREFIX)),
             path: place(&order.from),
             into: place(&order.into),
             dataset,

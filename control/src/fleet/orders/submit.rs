@@ -51,13 +51,23 @@ async fn record(
     loop {
         let Admission { quoted, write } = deadlines::admit(app, order).await?;
         let quoted = Order { terms: Terms { quote: quoted, ..order.terms }, ..order.clone() };
+        // Other submissions may have taken the last slots during the scan.
+        check_limit(app)?;
+        let was_in_doubt = mark_in_doubt(app, key).await;
         let result = commit(local, key, &quoted, write).await;
+        if !was_in_doubt && !matches!(result, Ok(_) | Err(WriteError::InDoubt(_))) {
+            app.orders.lock().own.in_doubt.remove(key);
+        }
         refresh(app, local).await;
         deadlines::refresh_outlooks(app).await;
         match result {
             Ok(id) if app.orders.ledger(id).is_some() => return Ok(Submitted { id, is_replay: false }),
-            // A concurrent submission took the last free slot.
-            Ok(_) => return Err(too_many_orders()),
+            // A concurrent submission took the last free slot. The record becomes valid if another order ends before
+            // this node has deleted it.
+            Ok(id) => {
+                let reason = Invalid::TooManyOrders;
+                return Err(OrderError::InDoubt(format!("order {id} is recorded but may not run: {reason}")));
+            }
             Err(WriteError::Conflict) => {
                 if let Some(submitted) = replayed(app, key, order)? {
                     return Ok(submitted);
@@ -70,6 +80,28 @@ async fn record(
         }
         attempts += 1;
     }
+}
+
+/// Stores a client's key before its order is written, so that a repeated request is not refused while that write may
+/// still be applied. Returns whether the key was in doubt already.
+async fn mark_in_doubt(app: &App, key: &str) -> bool {
+    if key.starts_with(RANDOM_KEY_PREFIX) {
+        return false;
+    }
+    let was_in_doubt = app.orders.lock().own.mark_in_doubt(key, app.now().unix_ms);
+    app.orders.save().await;
+    was_in_doubt
+}
+
+/// Replaces the refusal of a request if an earlier request with the same key may still create the order.
+pub(crate) fn unless_in_doubt(app: &App, key: Option<&str>, error: OrderError) -> OrderError {
+    let is_in_doubt = key.is_some_and(|key| app.orders.lock().own.is_in_doubt(key, app.now().unix_ms));
+    if !is_in_doubt || matches!(error, OrderError::InDoubt(_)) {
+        return error;
+    }
+    OrderError::InDoubt(format!(
+        "an earlier request with this idempotency key may still create the order. This one was refused: {error}"
+    ))
 }
 
 async fn commit(
@@ -104,11 +136,10 @@ pub(crate) fn replayed(app: &App, key: &str, order: &Order) -> Result<Option<Sub
 fn check_limit(app: &App) -> Result<(), OrderError> {
     let book = app.orders.lock();
     let running = book.ledgers.values().filter(|it| it.author == book.name && !it.state().is_final());
-    if running.count() >= RUNNING_PER_AUTHOR_MAX { Err(too_many_orders()) } else { Ok(()) }
-}
-
-fn too_many_orders() -> OrderError {
-    OrderError::Unavailable(format!("the order is refused: {}", Invalid::TooManyOrders))
+    if running.count() >= RUNNING_PER_AUTHOR_MAX {
+        return Err(OrderError::Unavailable(format!("the order is refused: {}", Invalid::TooManyOrders)));
+    }
+    Ok(())
 }
 
 /// A key that no client can choose, because of its first character.
@@ -116,7 +147,7 @@ fn random_key() -> Result<String, OrderError> {
     let mut bytes = [0; 16];
     let filled = ring::rand::SystemRandom::new().fill(&mut bytes);
     filled.map_err(|_| OrderError::Unavailable("the system's random number generator failed".into()))?;
-    Ok(format!("~{:032x}", u128::from_le_bytes(bytes)))
+    Ok(format!("{RANDOM_KEY_PREFIX}{:032x}", u128::from_le_bytes(bytes)))
 }
 
 /// Validates an order, asks all participants for rights and disk space, and fills in its size and time.
@@ -200,6 +231,7 @@ fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
     if full.is_empty() { Ok(order) } else { Err(OrderError::NoSpace(full)) }
 }
 
+pub(super) const RANDOM_KEY_PREFIX: char = '~';
 const ATTEMPTS_MAX: u32 = 5;
 
 #[cfg(test)]

@@ -35,8 +35,8 @@ pub(crate) async fn store(app: &Arc<App>, request: &StoreRequest) -> Result<Stri
     let rule = measure(app, &local, request, rule).await?;
     let id = list(app, &local, &rule).await?;
     let result = place_first_copies(app, &local, &id, &request.path, terms).await;
-    // After `Unavailable` the order may exist. The task deletes an entry that remains without one.
-    if result.as_ref().is_err_and(|error| !matches!(error, OrderError::Unavailable(_))) {
+    // An order in doubt may still appear. The task deletes an entry that remains without one.
+    if result.as_ref().is_err_and(|error| !matches!(error, OrderError::InDoubt(_))) {
         let deletes = vec![RecordId::new(DATASETS, local.fingerprint(), &id)];
         drop(local.write_records(RecordWrite { deletes, ..RecordWrite::default() }).await);
     }

@@ -28,7 +28,8 @@ use crate::http::transfers::idempotency_key;
 use crate::util::clean;
 
 /// Submits an order with this node as its author. The response follows the participants' checks, the scan of the source
-/// and the cluster's decision.
+/// and the cluster's decision. After the problem `urn:dwcp:problem:in-doubt`, the order may still be created: repeat the
+/// request with the same idempotency key.
 #[utoipa::path(post, path = paths::ORDERS, tag = "orders", operation_id = "create_order", request_body = OrderRequest,
     params(("idempotency-key" = Option<String>, Header, description = "1 to 64 letters, digits, `-`, `_`, `.`: a repeated request with the same key returns the original order \
      and creates no new one")),
@@ -42,22 +43,7 @@ pub(in crate::http) async fn create(
 ) -> Result<Response, ApiError> {
     let key = idempotency_key(&headers)?;
     let request: OrderRequest = read_json(&headers, body, "an order").await?;
-    // A repeated request gets its order even if the deadline has passed or the quorum has gone since.
-    let replay = match &key {
-        Some(key) => orders::replayed(
-            &app,
-            key,
-            &orders::resolve(&app, &OrderRequest { by: None, ..request.clone() })?,
-        )?,
-        None => None,
-    };
-    let Submitted { id, is_replay } = match replay {
-        Some(submitted) => submitted,
-        None => {
-            let order = orders::resolve(&app, &request)?;
-            orders::submit(&app, Submission { order, key }).await?
-        }
-    };
+    let Submitted { id, is_replay } = submit(&app, &request, key.as_deref()).await?;
     let mut response = json(StatusCode::CREATED, &find(&app, id)?);
     if let Ok(location) = HeaderValue::from_str(&paths::order(id)) {
         response.headers_mut().insert(header::LOCATION, location);
@@ -68,6 +54,28 @@ pub(in crate::http) async fn create(
     let OrderRequest { source, path, to, into, delete, .. } = request;
     let deletion = if delete { ", with deletion" } else { "" };
     Ok(changed(response, format!("order {id}: {source}:{path} to {to} into {into}{deletion}")))
+}
+
+async fn submit(app: &Arc<App>, request: &OrderRequest, key: Option<&str>) -> Result<Submitted, OrderError> {
+    // A repeated request gets its order even if the deadline has passed or the quorum has gone since.
+    let replay = || {
+        let Some(key) = key else { return Ok(None) };
+        let mut timeless = request.clone();
+        timeless.by = None;
+        orders::replayed(app, key, &orders::resolve(app, &timeless)?)
+    };
+    let attempt = async {
+        if let Some(submitted) = replay()? {
+            return Ok(submitted);
+        }
+        orders::submit(app, Submission { order: orders::resolve(app, request)?, key: key.map(str::to_owned) })
+            .await
+    };
+    attempt.await.or_else(|error| {
+        let error = orders::unless_in_doubt(app, key, error);
+        // An earlier write with this key may have been applied during the attempt.
+        replay().ok().flatten().ok_or(error)
+    })
 }
 
 /// Lists the cluster's orders, the unfinished ones first.
@@ -264,6 +272,9 @@ impl From<OrderError> for ApiError {
             OrderError::Conflict(_) => conflict(Problem::CONFLICT, "Conflict"),
             OrderError::Finished(_) => conflict(Problem::FINISHED, "Finished"),
             OrderError::Unavailable(_) => Self::refused(detail),
+            OrderError::InDoubt(_) => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, Problem::IN_DOUBT, "In doubt", detail)
+            }
             OrderError::Unknown(_) => unknown(detail),
         }
     }

@@ -15,7 +15,8 @@ impl Client {
     /// is created and the existing order is returned.
     ///
     /// # Errors
-    /// Any [`ClientError`]; after a timeout, a lost connection or status 503 the order may exist.
+    /// Any [`ClientError`]; after a timeout, a lost connection or [`crate::Problem::IN_DOUBT`], the order may
+    /// exist or still be created. Repeat the call with the same key.
     pub async fn create_order(
         &self,
         request: &OrderRequest,

@@ -116,6 +116,9 @@ pub struct Order {
     pub notice: Option<String>,
     /// The member at which the order was submitted, and whose rights it uses.
     pub author: String,
+    /// The idempotency key of the submission, if it had one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idempotency_key: Option<String>,
     /// The path at the source, or `@NAME` for a data set in a pool.
     pub path: String,
     /// The destination at each receiver, or `@NAME` for a data set in a pool.

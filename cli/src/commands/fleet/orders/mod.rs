@@ -1,5 +1,6 @@
 //! `dwcp orders`: list, show, follow, change, pause, resume, cancel and withdraw. `copy` and `replicate` are in `submit`.
 mod deadlines;
+mod doubt;
 mod following;
 mod submit;
 mod text;
@@ -11,6 +12,7 @@ use crate::arguments::{ChangeOrder, Orders, OrdersCommand, OrdersList, OwnedOrde
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::{output, units};
+pub(crate) use doubt::submission_error;
 pub(crate) use following::follow;
 pub(crate) use submit::{copy, replicate};
 
@@ -18,7 +20,7 @@ pub(crate) async fn run(context: &Context, arguments: Orders) -> Result<Code, Cl
     // Checked here because clap's check would also reject global options before a subcommand.
     if arguments.command.is_some() && arguments.list != OrdersList::default() {
         return Err(CliError::usage(
-            "--state, --member, --local and --limit are options of `list`: put them after it",
+            "--state, --member, --local, --key and --limit are options of `list`: put them after it",
         ));
     }
     let act = |action| OrderChange { action: Some(action), ..OrderChange::default() };
@@ -58,9 +60,12 @@ pub(crate) async fn run(context: &Context, arguments: Orders) -> Result<Code, Cl
 }
 
 async fn list(context: &Context, wanted: OrdersList) -> Result<Code, CliError> {
-    let OrdersList { state, member, local, limit } = wanted;
+    let OrdersList { state, member, local, key, limit } = wanted;
+    // The daemon does not filter by key, so the command searches all orders.
+    let limit = if key.is_some() { Some(OrderQuery::LIMIT_MAX) } else { limit };
     let query = OrderQuery { state, member, local: local.then_some(true), limit };
-    let list = context.client()?.orders(&query).await?;
+    let mut list = context.client()?.orders(&query).await?;
+    list.orders.retain(|order| key.is_none() || order.idempotency_key == key);
     if context.json {
         return output::json(&list).map(|()| Code::Ok);
     }
@@ -109,7 +114,10 @@ async fn change(
         })
     };
     let change = OrderChange { owner_key: order.owner_key.as_ref().map(read).transpose()?, ..change };
-    let changed = context.client_with_timeout(CHANGE_TIMEOUT)?.change_order(order.id, &change).await?;
+    let changed = context.client_with_timeout(CHANGE_TIMEOUT)?.change_order(order.id, &change).await;
+    let recovery =
+        format!("the change may still take effect: repeat it, or see `dwcp orders show {}`", order.id);
+    let changed = changed.map_err(|error| submission_error(error, &recovery))?;
     report(context, &changed, &format!("order {} {outcome}", order.id))
 }
 

@@ -3,14 +3,14 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use dwcp_api::OrderRequest;
-use dwcp_api::client::ClientError;
 
+use super::doubt::{random_key, refusal, submission_error};
 use super::following::follow;
 use super::{deadlines, text};
 use crate::arguments::{CopyOrder, OrderOptions, Replicate};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
-use crate::output::{self, plain};
+use crate::output;
 use crate::remote_path::Remote;
 
 pub(crate) async fn copy(context: &Context, arguments: &CopyOrder) -> Result<Code, CliError> {
@@ -63,7 +63,13 @@ async fn submit(context: &Context, request: &OrderRequest, options: &OrderOption
         let quote = client.quote_order(request).await.map_err(refusal)?;
         return deadlines::report_quote(context, &quote, request.best_effort);
     }
-    let order = client.create_order(request, options.idempotency_key.as_deref()).await.map_err(refusal)?;
+    let key = options.idempotency_key.clone().unwrap_or_else(random_key);
+    let recovery = format!(
+        "the order may still run. Repeat this command at this node with `--idempotency-key {key}`, which submits it \
+         at most once; `dwcp orders --key {key}` shows it once it is recorded"
+    );
+    let created = client.create_order(request, Some(&key)).await;
+    let order = created.map_err(|error| submission_error(error, &recovery))?;
     context.note(&text::accepted(&order));
     if !options.detach {
         return follow(context, order.id, options.following).await;
@@ -75,22 +81,6 @@ async fn submit(context: &Context, request: &OrderRequest, options: &OrderOption
         context.note(&format!("  follow it at any member: dwcp orders follow {}", order.id));
     }
     Ok(Code::Ok)
-}
-
-/// The message has the first member's refusal, and the hint gets those of the others.
-fn refusal(error: ClientError) -> CliError {
-    let hint = match &error {
-        ClientError::Refused(problem) => {
-            let others: Vec<String> = problem.errors.iter().skip(1).map(|refusal| plain(refusal)).collect();
-            Some(others.join("\n      ")).filter(|hint| !hint.is_empty())
-        }
-        ClientError::Timeout { .. } | ClientError::Lost(_) => {
-            Some("the order may have been accepted: see `dwcp orders`".to_owned())
-        }
-        _ => None,
-    };
-    let error = CliError::from(error);
-    CliError { hint: hint.or(error.hint.clone()), ..error }
 }
 
 /// The source scans the data before the daemon responds.

@@ -29,7 +29,13 @@ pub(crate) async fn store(context: &Context, arguments: &Store) -> Result<Code, 
         best_effort: arguments.best_effort,
         priority: arguments.priority,
     };
-    let dataset = context.client_with_timeout(SCAN_TIMEOUT)?.store(&request).await?;
+    let recovery = format!(
+        "the data may still be stored, so keep the source. Once there is a quorum, see `dwcp datasets show {0}`; if \
+         it stays unavailable, run `dwcp datasets remove {0}` and repeat this command",
+        request.name
+    );
+    let stored = context.client_with_timeout(SCAN_TIMEOUT)?.store(&request).await;
+    let dataset = stored.map_err(|error| orders::submission_error(error, &recovery))?;
     let (name, size) = (plain(&dataset.name), units::bytes(dataset.bytes));
     let order = dataset.order.map(|id| format!(" (order {id})")).unwrap_or_default();
     context.note(&format!("storing {name}: {size} to {}{order}", text::holders(&dataset)));
@@ -128,7 +134,10 @@ pub(crate) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
     let order = context
         .client_with_timeout(CHANGE_TIMEOUT)?
         .fetch_dataset(&source.to_string_lossy()[1..], &request)
-        .await?;
+        .await
+        .map_err(|error| {
+            orders::submission_error(error, "the fetch may still run: see `dwcp orders --local`")
+        })?;
     if job.detach {
         return print(context, &order, || format!("{}\n", order.id));
     }

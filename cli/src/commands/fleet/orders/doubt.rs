@@ -1,0 +1,61 @@
+//! Tells a refused submission from one that is in doubt, and may still take effect.
+use std::hash::{BuildHasher as _, RandomState};
+
+use dwcp_api::Problem;
+use dwcp_api::client::ClientError;
+
+use crate::exit::{CliError, Code};
+use crate::output::plain;
+
+/// The error for a submission that has not succeeded. `recovery` says how to resolve a doubt.
+pub(crate) fn submission_error(error: ClientError, recovery: &str) -> CliError {
+    if !is_in_doubt(&error) {
+        return refusal(error);
+    }
+    CliError { code: Code::InDoubt, ..CliError::from(error) }.with_hint(recovery)
+}
+
+/// The message has the first member's refusal, and the hint gets those of the others.
+pub(super) fn refusal(error: ClientError) -> CliError {
+    let others: Vec<String> = match &error {
+        ClientError::Refused(problem) => problem.errors.iter().skip(1).map(|other| plain(other)).collect(),
+        _ => Vec::new(),
+    };
+    let error = CliError::from(error);
+    if others.is_empty() { error } else { error.with_hint(others.join("\n      ")) }
+}
+
+/// An idempotency key for a submission without one. The standard library seeds each hasher randomly.
+pub(super) fn random_key() -> String {
+    format!("{:016x}", RandomState::new().hash_one(std::process::id()))
+}
+
+fn is_in_doubt(error: &ClientError) -> bool {
+    match error {
+        // The request may have reached the daemon.
+        ClientError::Timeout { .. } | ClientError::Lost(_) | ClientError::Status { status: 502..=504 } => {
+            true
+        }
+        ClientError::Refused(problem) if problem.kind == Problem::IN_DOUBT => true,
+        // The daemon reports a refusal with that type, and its own timeout without a type.
+        ClientError::Refused(problem) => problem.status == 503 && problem.kind != Problem::REFUSED,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_submission_that_cannot_take_effect_is_refused() {
+        let problem = |kind| ClientError::Refused(Box::new(Problem::new(kind, "", 503, "why")));
+        for error in
+            [problem(Problem::IN_DOUBT), problem("about:blank"), ClientError::Timeout { seconds: 1.0 }]
+        {
+            let error = submission_error(error, "repeat it");
+            assert_eq!((error.code, error.hint.as_deref()), (Code::InDoubt, Some("repeat it")));
+        }
+        assert_eq!(submission_error(problem(Problem::REFUSED), "repeat it").code, Code::Refused);
+    }
+}
