@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use dwcp_api::{OnMiss, OrderQuery, OrderState, Priority, Timestamp};
+use dwcp_api::{OnMiss, OrderQuery, OrderState, PathText, Priority, Timestamp};
 
 use super::transfers::{Following, priority_parser};
 
@@ -56,11 +56,19 @@ pub(crate) struct OrderOptions {
     /// After everything has arrived, delete entries of the transferred directories that the source does not have
     #[arg(long)]
     pub(crate) delete: bool,
+    /// A receiver deletes nothing, and fails, if --delete would delete more than N entries there
+    #[arg(long, value_name = "N", requires = "delete")]
+    pub(crate) max_delete: Option<u64>,
+    /// Keep replaced and deleted entries in DIR at each receiver, under their relative paths. A relative DIR starts at
+    /// the destination directory; DIR must be in the same export
+    #[arg(long, value_name = "DIR", value_parser = |text: &str| PathText::new(text))]
+    pub(crate) backup_dir: Option<PathText>,
     /// If this node has already submitted an order with this KEY, follow it instead of submitting another. Up to 64
     /// letters, digits, `-`, `_` or `.`
     #[arg(long, value_name = "KEY")]
     pub(crate) idempotency_key: Option<String>,
-    /// Print the quote, with the ETA and whether the deadline can be promised, but submit nothing
+    /// Print the quote, with the ETA, whether the deadline can be promised and what --delete would delete, but submit
+    /// nothing
     #[arg(long, conflicts_with_all = ["detach", "idempotency_key", "progress", "cancel_on_interrupt"])]
     pub(crate) dry_run: bool,
     /// Print the order's ID and exit; the order continues in the cluster

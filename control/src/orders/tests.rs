@@ -14,6 +14,7 @@ fn ledger(id: OrderId, receiver: &str) -> (OrderId, Arc<Ledger>) {
         into: Location::Export("data/".into()),
         dataset: None,
         delete: false,
+        safeguards: Default::default(),
         bytes: 1,
         entries: 1,
         coded_thousandths: 1000,

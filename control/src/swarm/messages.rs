@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::swarm::{self as ipc, Command, MESSAGE_BYTES_MAX};
-use dwcp_abi::wire::ErrorCode;
+use dwcp_abi::wire::{ErrorCode, FailedEntry};
+use dwcp_fleet::order::{Omission, Report};
 
 use super::{
     Lease, LocalPath, OrderKey, Origin, Part, PartOptions, PartState, PartStatus, PartnerStatus, SwarmError,
@@ -96,8 +97,26 @@ pub(super) fn part_status(report: &ipc::PartReport<'_>, partners: Vec<PartnerSta
         source_can_leave: report.source_can_leave,
         blocked_links: report.blocked_links,
         partners,
+        report: receiver_report(report),
         age: Duration::ZERO,
     }
+}
+
+fn receiver_report(part: &ipc::PartReport<'_>) -> Report {
+    let mut report = Report { deleted: Some(part.deleted), omitted: part.omitted, ..Report::default() };
+    for line in String::from_utf8_lossy(part.lines).lines() {
+        match FailedEntry::parse(line) {
+            Some(entry) if entry.is_omitted => {
+                report
+                    .omissions
+                    .push(Omission { path: entry.path.to_owned(), reason: entry.reason.to_owned() });
+            }
+            None if part.state == PartState::Complete => report.notes.push(line.to_owned()),
+            // The error of a failed part has its failures and notes.
+            Some(_) | None => {}
+        }
+    }
+    report
 }
 
 pub(super) fn partner_status(report: &ipc::PartnerReport<'_>) -> PartnerStatus {

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use dwcp_abi::ipc::LongBytes;
 use dwcp_abi::ipc::swarm::{self as ipc, Command};
 use dwcp_abi::wire::ErrorCode;
 use tokio::sync::{Notify, watch};
@@ -76,7 +77,8 @@ impl Swarms {
         self.query(SHORT_TIMEOUT, command).await?.space.ok_or_else(no_result)
     }
 
-    /// The absolute path of a destination, without symbolic links. The destination need not exist yet.
+    /// The absolute path of a destination, without symbolic links. The destination need not exist yet. The query fails
+    /// if the backup directory in `options` cannot be used.
     pub(crate) async fn locate(
         &self,
         destination: &LocalPath,
@@ -85,6 +87,37 @@ impl Swarms {
         let command = |token| Command::Locate(tree_query(token, destination, options));
         let path = self.query(SHORT_TIMEOUT, command).await?.bytes.ok_or_else(no_result)?;
         Ok(String::from_utf8_lossy(&path).into_owned())
+    }
+
+    /// One page of a source's listing, for a dry run.
+    pub(crate) async fn list(
+        &self,
+        source: &LocalPath,
+        options: &PartOptions,
+        position: ListingPosition,
+    ) -> Result<Vec<u8>, SwarmError> {
+        let ListingPosition { listing, offset } = position;
+        let command = |token| {
+            let tree = tree_query(token, source, options);
+            Command::List(ipc::ListingPage { tree, listing, offset, bytes: LongBytes(&[]) })
+        };
+        self.query(TREE_TIMEOUT, command).await?.bytes.ok_or_else(no_result)
+    }
+
+    /// Adds a page to a listing. After the last page, it returns the encoded changes that a receiver would make.
+    pub(crate) async fn dry_run(
+        &self,
+        destination: &LocalPath,
+        options: &PartOptions,
+        position: ListingPosition,
+        page: &[u8],
+    ) -> Result<Vec<u8>, SwarmError> {
+        let ListingPosition { listing, offset } = position;
+        let command = |token| {
+            let tree = tree_query(token, destination, options);
+            Command::DryRun(ipc::ListingPage { tree, listing, offset, bytes: LongBytes(page) })
+        };
+        self.query(TREE_TIMEOUT, command).await?.bytes.ok_or_else(no_result)
     }
 
     /// Measures the goodput to or from a member for 1 to 10 s.

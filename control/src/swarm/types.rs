@@ -107,6 +107,8 @@ pub(crate) struct PartStatus {
     /// The number of links on which the network limited sending.
     pub(crate) blocked_links: u16,
     pub(crate) partners: Vec<PartnerStatus>,
+    /// What a finished receiver has deleted and left out.
+    pub(crate) report: dwcp_fleet::order::Report,
     /// The time since the report. It grows while the dataplane is down.
     pub(crate) age: Duration,
 }
@@ -123,6 +125,13 @@ pub(crate) struct PartnerStatus {
     pub(crate) rtt_us: u32,
     /// The member has served a piece that failed verification.
     pub(crate) is_banned: bool,
+}
+
+/// A position in the listing of a dry run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ListingPosition {
+    pub(crate) listing: [u8; 16],
+    pub(crate) offset: u32,
 }
 
 /// The size of a source tree.
@@ -201,6 +210,7 @@ impl PartStatus {
             source_can_leave: false,
             blocked_links: 0,
             partners: Vec::new(),
+            report: Default::default(),
             age: Duration::ZERO,
         }
     }

@@ -108,12 +108,12 @@ pub use config::{
 pub use deadline::{DeadlineState, TransferDeadline};
 pub use dwcp_abi::wire::{FILTER_LIST_BYTES_MAX, FILTERS_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX};
 pub use fleet::deadlines::{
-    ExplainedParticipant, LinkCapacity, OrderEta, OrderExplanation, OrderOutlook, OrderQuote, PromiseState,
-    QuoteVerdict,
+    ExplainedParticipant, LinkCapacity, OrderDeletions, OrderEta, OrderExplanation, OrderOutlook, OrderQuote,
+    PromiseState, QuoteVerdict,
 };
 pub use fleet::orders::{
     OnMiss, Order, OrderAction, OrderChange, OrderList, OrderPart, OrderPartState, OrderPurpose, OrderQuery,
-    OrderRequest, OrderState,
+    OrderRequest, OrderState, SafeguardedOrderRequest,
 };
 pub use fleet::placement::{
     CopyMove, CopyState, CopyStats, Dataset, DatasetCopy, DatasetFetch, DatasetList, DatasetRemoval,

@@ -5,7 +5,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::order::{
-    Change, Ledger, Ledgers, Membership, Order, Part, Progress, RawRecord, SignedEnd, State, read_ledgers,
+    Change, Ledger, Ledgers, Membership, Order, Part, Progress, RawRecord, Report, SignedEnd, State,
+    read_ledgers,
 };
 use crate::placement::{CopyRecord, Entry, Rule};
 use crate::rollout::{Plan, Rollout};
@@ -118,6 +119,11 @@ fn signatures_cover_the_same_bytes() {
     let progress: Progress = serde_json::from_str(golden("progress.ended")).unwrap();
     let unsigned = Progress { signature: Vec::new(), ..progress.clone() };
     assert_eq!(unsigned.signed(ID, sign("signed.end")), progress);
+
+    let report = Report { deleted: Some(2), ..Report::default() };
+    let mut reporting = progress.clone();
+    reporting.end.as_mut().unwrap().report = report.clone();
+    assert_eq!(reporting.signed(ID, sign("signed.end")), Progress { report, ..progress });
 }
 
 #[test]

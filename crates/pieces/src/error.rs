@@ -63,6 +63,12 @@ impl Error {
         Self::system(error, "store or read the order's state", b"the state directory")
     }
 
+    pub(crate) fn empty_source() -> Self {
+        let text =
+            "the source has no files, so --delete would empty the destination; check that it is mounted";
+        Self::new(ErrorCode::Changed, text)
+    }
+
     pub(crate) fn removed() -> Self {
         Self::new(ErrorCode::Cancelled, "the order has ended at this node")
     }

@@ -11,6 +11,7 @@ mod delta_spool;
 mod error;
 mod filters;
 mod holder;
+mod listing;
 mod manifest;
 mod pool;
 mod receiver;
@@ -23,9 +24,10 @@ pub use dwcp_abi::wire::manifest::{
 };
 pub use error::Error;
 pub use holder::{Encoding, Holder, ManifestId, Status};
+pub use listing::LISTING_BYTES_MAX;
 pub use pool::{CopyInfo, Pool, RULE_BYTES_MAX, StoredCopy};
-pub use receiver::{Destination, Sink, SinkSpec, Summary};
-pub use source::{Deltas, Estimate, Origin, OriginSpec, Tree, estimate};
+pub use receiver::{Destination, DryRun, Sink, SinkSpec, Summary, dry_run};
+pub use source::{Deltas, Estimate, Origin, OriginSpec, Tree, estimate, list};
 
 /// Locks a mutex. A panic ends the process, so a poisoned lock can occur only in tests.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

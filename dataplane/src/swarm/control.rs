@@ -89,7 +89,7 @@ impl Control {
     pub(super) fn report(&mut self, report: &Report<'_>) {
         let variable_bytes = match report {
             Report::Partner(partner) => partner.name.len(),
-            Report::Part(part) => part.text.len(),
+            Report::Part(part) => part.text.len() + part.lines.len(),
             Report::Done(done) => done.text.len(),
             Report::Bytes(found) => found.bytes.0.len(),
             Report::Copy(copy) => copy.name.len() + copy.rule.len(),

@@ -160,6 +160,8 @@ impl EventLoop {
             }
             Command::Scan(scan) => self.queries.scan(&scan, cx),
             Command::Locate(query) => super::destination::locate(&self.queries, &query, cx),
+            Command::List(page) => super::dry_run::list(&self.queries, &page, cx),
+            Command::DryRun(page) => super::dry_run::compare(&self.queries, &page, cx),
             Command::Space(query) => self.queries.space(&query, cx),
             Command::RemoveCopy(query) => self.queries.remove_copy(&query, cx),
             Command::ListCopies(query) => self.queries.list_copies(&query, cx),

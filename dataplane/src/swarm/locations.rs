@@ -20,11 +20,11 @@ use crate::runtime_config::{Refusal, RuntimeConfig};
 /// An owned [`LocalPath`].
 #[derive(Debug, Clone)]
 pub(super) struct Location {
-    export: Vec<u8>,
-    path: Vec<u8>,
+    pub(super) export: Vec<u8>,
+    pub(super) path: Vec<u8>,
     pub(super) privileged: bool,
     pub(super) may_read: bool,
-    config: Arc<RuntimeConfig>,
+    pub(super) config: Arc<RuntimeConfig>,
 }
 
 impl Location {

@@ -7,6 +7,7 @@ mod control;
 mod destination;
 mod dialler;
 mod downstream;
+mod dry_run;
 mod event_loop;
 mod inbox;
 mod limits;

@@ -7,6 +7,7 @@ mod serving;
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
+use dwcp_abi::codec::SHORT_BYTES_MAX;
 use dwcp_abi::ipc::strings;
 use dwcp_abi::ipc::swarm::{self as ipc, PartReport, PartState, Report, Role};
 use dwcp_abi::wire::ErrorCode;
@@ -37,6 +38,8 @@ pub(super) struct Part {
     pub(super) serving: Serving,
     state: PartState,
     failure: Option<Refusal>,
+    /// The result of a receiver that has finished.
+    summary: Summary,
     is_paused: bool,
     /// Whether other members may get segments and pieces.
     serves: bool,
@@ -78,6 +81,7 @@ impl Part {
             serving: Serving::default(),
             state: PartState::Starting,
             failure: None,
+            summary: Summary::default(),
             is_paused: false,
             serves: false,
             is_busy: false,
@@ -341,6 +345,7 @@ impl Part {
     }
 
     fn handle_finished(&mut self, summary: &Summary) {
+        self.summary = summary.clone();
         if summary.failed == 0 {
             return self.set_state(PartState::Complete);
         }
@@ -399,6 +404,7 @@ impl Part {
         self.partners
             .report(|member| self.pulling.is_connected(member) || self.serving.is_connected(member), control);
         let (status, (error, text)) = (self.storage.status(), error_fields(self.failure.as_ref()));
+        let lines = self.summary.lines.join("\n");
         control.report(&Report::Part(PartReport {
             order: self.spec.order,
             attempt: self.attempt,
@@ -415,6 +421,9 @@ impl Part {
             pieces_available: self.core.pieces_available(),
             source_can_leave: self.core.source_can_leave(),
             blocked_links: self.serving.blocked_links,
+            deleted: self.summary.deleted,
+            omitted: self.summary.omitted,
+            lines: &lines.as_bytes()[..lines.floor_char_boundary(SHORT_BYTES_MAX)],
         }));
     }
 }

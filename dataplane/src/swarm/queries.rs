@@ -27,6 +27,7 @@ pub(super) struct Queries {
     running: Arc<()>,
     /// Set when the control that asked has disconnected. Its tokens mean nothing to the next one.
     is_abandoned: Arc<AtomicBool>,
+    pub(super) listings: Arc<super::dry_run::Listings>,
 }
 
 impl Queries {

@@ -15,6 +15,7 @@ use dwcp_pieces::{
 use dwcp_swarm::Member;
 
 use super::context::Context;
+use super::destination::backup_dir;
 use super::inbox::{Message, Swarms};
 use super::locations::{Location, verify_root};
 use super::pool::Pool;
@@ -138,6 +139,8 @@ impl Spec {
             if self.rule.is_some() { location.whole().root() } else { location.root() }.map_err(failed)?;
         let pinned = destination_root(b"the destination", &root).map_err(failed)?;
         verify_root(&directory, &pinned, self.options.has(TreeOptions::DELETE)).map_err(failed)?;
+        let backup_dir =
+            backup_dir(location, self.options, &self.filters, directory.join("backups")).map_err(failed)?;
         let destination = match self.rule {
             Some(rule) => {
                 Destination::Pool { pool: location.pool().map_err(failed)?, name: location.name(), rule }
@@ -153,6 +156,7 @@ impl Spec {
             filters: self.filters,
             may_read: location.may_read,
             privileged: location.privileged,
+            backup_dir,
             bytes_max: self.bytes_max,
             compression,
         })?)))

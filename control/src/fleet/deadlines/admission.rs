@@ -55,6 +55,7 @@ pub(crate) async fn dry_run(app: &Arc<App>, order: &Order) -> Result<OrderQuote,
         bytes_total: order.bytes,
         entries_total: order.entries,
         receivers: order.receivers.clone(),
+        deletions: orders::deletions(app, order).await?,
         deadline: order.terms.deadline_ms.map(Timestamp::from_unix_ms),
         verdict: quote.verdict.map(|verdict| match verdict {
             Verdict::Promised => QuoteVerdict::Promised,

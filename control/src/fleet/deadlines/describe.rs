@@ -82,6 +82,7 @@ mod tests {
             into: Location::Export("b".into()),
             dataset: None,
             delete: false,
+            safeguards: Default::default(),
             bytes: 1,
             entries: 1,
             coded_thousandths: 1000,

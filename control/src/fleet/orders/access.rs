@@ -1,7 +1,8 @@
 //! Checks the author's right to this node's part of an order, and finds the part's local paths. The same check runs at
 //! submission and for as long as the part does.
-use dwcp_abi::wire::TreeOptions;
-use dwcp_fleet::order::{Location, Order, OrderId, Role};
+use dwcp_abi::codec::Encoded as _;
+use dwcp_abi::wire::{Safeguards, TreeOptions};
+use dwcp_fleet::order::{Location, Order, OrderId, PATH_BYTES_MAX, Role};
 
 use crate::app::App;
 use crate::fleet::placement;
@@ -55,5 +56,17 @@ pub(crate) fn access(
 
 /// The options that the source and the receivers use.
 pub(crate) fn part_options(order: &Order) -> PartOptions {
-    PartOptions { tree: TreeOptions::NONE.with(TreeOptions::DELETE, order.delete), ..PartOptions::default() }
+    let tree = TreeOptions::NONE.with(TreeOptions::DELETE, order.delete);
+    if order.safeguards.is_empty() {
+        return PartOptions { tree, filters: Vec::new() };
+    }
+    let safeguards = Safeguards {
+        max_delete: order.safeguards.max_delete.unwrap_or(Safeguards::NONE.max_delete),
+        backup_dir: order.safeguards.backup_dir.as_deref().unwrap_or_default().as_bytes(),
+    };
+    let mut filters = vec![0; 2 * PATH_BYTES_MAX];
+    // A valid order's safeguards fit. The dataplane would refuse an empty record.
+    let length = safeguards.encode(&mut filters).unwrap_or(0);
+    filters.truncate(length);
+    PartOptions { tree: tree.with(TreeOptions::SAFEGUARDS, true), filters }
 }

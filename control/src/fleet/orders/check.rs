@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{access, part_options};
 use super::audit::audit;
 use crate::app::App;
-use crate::swarm::SwarmError;
+use crate::swarm::{LocalPath, SwarmError};
 use crate::util::clean;
 
 /// The name of the service. A request is an [`Order`] in JSON, and the caller is its author.
@@ -61,7 +61,7 @@ pub(super) async fn ask(app: Arc<App>, local: Arc<LocalMember>, name: String, or
 }
 
 /// Returns when the member's heartbeats stop. A scan may take minutes, but nothing should wait that long for a dead node.
-async fn silence(app: &App, name: &str) {
+pub(super) async fn silence(app: &App, name: &str) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         if app.gossip.ages().get(name).is_some_and(|age| *age >= SILENCE_MAX) {
@@ -75,28 +75,48 @@ pub(crate) async fn answer_check(app: &App, local: &LocalMember, from: ReplicaId
     serde_json::to_vec(&check(app, local, from, request).await).unwrap_or_default()
 }
 
-async fn check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Answer {
+/// This node's part in an order that has not been submitted, and to which its author has the right.
+pub(super) struct Admitted {
+    pub(super) order: Order,
+    pub(super) role: Role,
+    pub(super) path: LocalPath,
+    /// This node's name.
+    pub(super) node: String,
+}
+
+/// Parses the order that the member `from` asks about, and checks its rights. The error is the refusal.
+pub(super) fn admit(
+    app: &App,
+    local: &LocalMember,
+    from: ReplicaId,
+    request: &[u8],
+) -> Result<Admitted, Answer> {
     let (mesh, roster) = (app.mesh(), local.roster());
     let author = roster.by_replica(from).and_then(|member| mesh.member(&member.fingerprint));
     let (Some(author), Some(node)) = (author, mesh.local().map(|member| &member.name)) else {
-        return Answer::Unavailable("a participant has not yet learned that the author is a member".into());
+        return Err(Answer::Unavailable(
+            "a participant has not yet learned that the author is a member".into(),
+        ));
     };
-    let order = match Order::decode(request, &author.name) {
-        Ok(order) => order,
-        Err(invalid) => return Answer::Invalid(format!("{node}: {invalid}")),
-    };
-    let Some(role) = order.role(node) else { return Answer::Invalid(format!("{node} is not a participant")) };
-    let location = if role == Role::Source { &order.from } else { &order.into };
-    let path = match access(app, author, None, &order, role) {
-        Ok(access) => access.data,
-        Err(reason) => {
-            audit(app, None, &author.name, 403, &format!("refused: {reason}"));
-            return Answer::Denied(reason);
-        }
-    };
+    let order = Order::decode(request, &author.name)
+        .map_err(|invalid| Answer::Invalid(format!("{node}: {invalid}")))?;
+    let role = order.role(node).ok_or_else(|| Answer::Invalid(format!("{node} is not a participant")))?;
+    let access = access(app, author, None, &order, role).map_err(|reason| {
+        audit(app, None, &author.name, 403, &format!("refused: {reason}"));
+        Answer::Denied(reason)
+    })?;
     if !mesh.config.enabled || app.lock().jobs.is_draining() {
-        return Answer::Unavailable(format!("{node} is draining or disabled"));
+        return Err(Answer::Unavailable(format!("{node} is draining or disabled")));
     }
+    Ok(Admitted { order, role, path: access.data, node: node.clone() })
+}
+
+async fn check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Answer {
+    let Admitted { order, role, path, node } = match admit(app, local, from, request) {
+        Ok(admitted) => admitted,
+        Err(refusal) => return refusal,
+    };
+    let location = if role == Role::Source { &order.from } else { &order.into };
     let result = match role {
         Role::Source if *location == Location::Pool => Ok(Answer::Holds),
         Role::Source => app.swarms.scan(&path, &part_options(&order)).await.map(|scan| Answer::Scanned {
@@ -104,9 +124,7 @@ async fn check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) 
             files: scan.files,
             coded_thousandths: scan.coded_thousandths,
         }),
-        Role::Receiver => {
-            app.swarms.space(&path).await.map(|space| Answer::Accepts { free_bytes: space.free_bytes })
-        }
+        Role::Receiver => check_destination(app, &order, &path).await,
     };
     result.unwrap_or_else(|error: SwarmError| {
         let reason = format!("{node}:{}: {error}", location.path().unwrap_or("pool"));
@@ -118,7 +136,14 @@ async fn check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) 
     })
 }
 
+async fn check_destination(app: &App, order: &Order, path: &LocalPath) -> Result<Answer, SwarmError> {
+    if order.safeguards.backup_dir.is_some() {
+        app.swarms.locate(path, &part_options(order)).await?;
+    }
+    Ok(Answer::Accepts { free_bytes: app.swarms.space(path).await?.free_bytes })
+}
+
 /// Shorter than the HTTP timeout of a submission.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(9 * 60);
+pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(9 * 60);
 const SPACE_TIMEOUT: Duration = Duration::from_secs(10);
 const SILENCE_MAX: Duration = Duration::from_secs(10);

@@ -3,14 +3,18 @@
 use std::collections::BTreeMap;
 
 use dwcp_cluster::LocalMember;
-use dwcp_fleet::order::{END_DOMAIN, Ledger, OrderId, Progress, SignedEnd};
+use dwcp_fleet::order::{END_DOMAIN, Ledger, OrderId, Progress, Report, SignedEnd};
 
 use crate::app::App;
 
 /// Publishes this node's progress in an order.
 pub(crate) fn publish_progress(app: &App, local: &LocalMember, id: OrderId, progress: Progress) {
     let progress = progress.signed(id, |bytes| local.sign(END_DOMAIN, bytes));
-    if let Err(error) = app.gossip.publish(&topic(id), &progress) {
+    let publish = |progress: &Progress| app.gossip.publish(&topic(id), progress);
+    // If the fact is too large, the report arrives only with the record.
+    let published =
+        publish(&progress).or_else(|_| publish(&Progress { report: Report::default(), ..progress }));
+    if let Err(error) = published {
         tracing::debug!(component = "fleet", order = id, %error, "cannot publish the progress of an order");
     }
 }

@@ -1,15 +1,15 @@
 //! Converts an API request to an order: resolves the selector against the roster, and parses the deadline.
-use dwcp_api::OrderRequest;
+use dwcp_api::SafeguardedOrderRequest;
 use dwcp_cluster::{Roster, RosterMember};
 use dwcp_config::{LocalClock, MemberSelector};
-use dwcp_fleet::order::{Intent, Location, OnMiss, Order, Priority, Purpose, Quoted, Terms};
+use dwcp_fleet::order::{Intent, Location, OnMiss, Order, Priority, Purpose, Quoted, Safeguards, Terms};
 
 use super::error::OrderError;
 use crate::app::App;
 use crate::util::clean;
 
 /// The order that a request asks for. Its size and time are filled in when it is prepared.
-pub(crate) fn resolve(app: &App, request: &OrderRequest) -> Result<Order, OrderError> {
+pub(crate) fn resolve(app: &App, request: &SafeguardedOrderRequest) -> Result<Order, OrderError> {
     let selector =
         request.to.parse().map_err(|error: String| OrderError::Invalid(clean(error.as_bytes())))?;
     let deadline_ms = request.by.as_deref().map(|text| parse_deadline(app, text)).transpose()?;
@@ -23,6 +23,7 @@ pub(crate) fn resolve(app: &App, request: &OrderRequest) -> Result<Order, OrderE
         into: Location::Export(request.into.clone()),
         dataset: None,
         delete: request.delete,
+        safeguards: safeguards(&request.safeguards)?,
         bytes: 0,
         entries: 0,
         coded_thousandths: 1000,
@@ -36,6 +37,14 @@ pub(crate) fn resolve(app: &App, request: &OrderRequest) -> Result<Order, OrderE
             quote: Quoted::default(),
         },
     })
+}
+
+fn safeguards(requested: &dwcp_api::Safeguards) -> Result<Safeguards, OrderError> {
+    let backup_dir = requested.backup_dir.as_ref().map(|path| String::from_utf8(path.as_bytes().to_vec()));
+    let backup_dir = backup_dir
+        .transpose()
+        .map_err(|_| OrderError::Invalid("the --backup-dir of an order must be UTF-8".into()))?;
+    Ok(Safeguards { max_delete: requested.max_delete, backup_dir })
 }
 
 fn receivers(roster: &Roster, selector: &MemberSelector, source: &str) -> Result<Vec<String>, OrderError> {

@@ -2,9 +2,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dwcp_api::{OrderEta, OrderOutlook, OrderPart, OrderPartState, OrderPurpose, OrderState, Timestamp};
+use dwcp_api::{
+    OrderEta, OrderOutlook, OrderPart, OrderPartState, OrderPurpose, OrderState, PathText, Timestamp,
+    TransferFailure,
+};
 use dwcp_fleet::order::{
-    End, Ledger, Location, OnMiss, OrderId, Outcome, Phase, Priority, Progress, Purpose, Role, State,
+    End, Ledger, Location, Omission, OnMiss, OrderId, Outcome, Phase, Priority, Progress, Purpose, Role,
+    State,
 };
 
 use super::progress::{progress, with_unrecorded_ends};
@@ -74,6 +78,8 @@ impl View<'_> {
             into: place(&order.into),
             dataset,
             delete: order.delete,
+            max_delete: order.safeguards.max_delete,
+            backup_dir: order.safeguards.backup_dir.clone(),
             priority: match terms.priority {
                 Priority::High => dwcp_api::Priority::High,
                 Priority::Normal => dwcp_api::Priority::Normal,
@@ -115,6 +121,7 @@ impl View<'_> {
             (Role::Receiver, OrderPartState::Done) => bytes_total,
             (Role::Receiver, _) => end.map_or(reported.bytes_done, |end| end.bytes).min(bytes_total),
         };
+        let report = end.map(|end| end.report.clone()).unwrap_or_default();
         OrderPart {
             name: name.to_owned(),
             state,
@@ -129,6 +136,10 @@ impl View<'_> {
                 .filter(|_| matches!(state, OrderPartState::Pending | OrderPartState::Running)),
             ended_at: end.map(|end| Timestamp::from_unix_ms(end.at_ms)),
             is_recorded: end.is_some() && end == self.recorded.ends.get(name),
+            deleted: report.deleted,
+            left_out: report.omitted,
+            failures: report.omissions.into_iter().map(left_out).collect(),
+            notes: report.notes,
         }
     }
 
@@ -169,7 +180,11 @@ impl View<'_> {
         let is_lost = |part: &&OrderPart| part.state.is_final() && part.state != OrderPartState::Done;
         let cause = || reason(sources.iter().chain(receivers).filter(is_lost));
         match self.state {
-            State::Done => (OrderState::Done, None),
+            // A receiver that is done has an error only if entries were left out, which makes a transfer partial too.
+            State::Done => match reason(receivers.iter()) {
+                None => (OrderState::Done, None),
+                omissions => (OrderState::Partial, omissions),
+            },
             State::Partial => (OrderState::Partial, cause()),
             State::Failed => (OrderState::Failed, cause()),
             State::Cancelled => (OrderState::Cancelled, cause()),
@@ -213,6 +228,15 @@ fn ended(end: &End) -> (OrderPartState, Option<String>) {
         Outcome::Failed | Outcome::NoSpace | Outcome::Expired => OrderPartState::Failed,
     };
     (state, end.error.clone())
+}
+
+fn left_out(omission: Omission) -> TransferFailure {
+    let Omission { path, reason } = omission;
+    // A backslash may be an escape, so such a path is not exact and is reported only as text.
+    match PathText::new(path.as_str()).ok().filter(|_| !path.contains('\\')) {
+        Some(path) => TransferFailure { path: Some(path), error: reason, left_out: true },
+        None => TransferFailure { path: None, error: format!("{path}: {reason}"), left_out: true },
+    }
 }
 
 /// The first part's error, with the part's name.

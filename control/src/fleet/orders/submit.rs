@@ -8,6 +8,7 @@ use ring::rand::SecureRandom;
 use super::check::{Answer, ask};
 use super::error::OrderError;
 use super::records::{refresh, writable_member};
+use super::safeguards::{announcers, check_safeguards};
 use crate::app::App;
 use crate::fleet::deadlines::{self, Admission};
 
@@ -143,7 +144,7 @@ fn check_limit(app: &App) -> Result<(), OrderError> {
 }
 
 /// A key that no client can choose, because of its first character.
-fn random_key() -> Result<String, OrderError> {
+pub(super) fn random_key() -> Result<String, OrderError> {
     let mut bytes = [0; 16];
     let filled = ring::rand::SystemRandom::new().fill(&mut bytes);
     filled.map_err(|_| OrderError::Unavailable("the system's random number generator failed".into()))?;
@@ -165,6 +166,7 @@ pub(crate) async fn prepare(app: &Arc<App>, order: Order) -> Result<Order, Order
     let mut answers = calls.join_all().await;
     answers.sort_by_key(|answer| answer.0);
     let answers: Vec<Answer> = answers.into_iter().map(|answer| answer.1).collect();
+    check_safeguards(&shared, &answers, &announcers(app))?;
     evaluate(Order { created_ms: app.now().unix_ms, ..Order::clone(&shared) }, &answers)
 }
 
@@ -250,6 +252,7 @@ mod tests {
             into: Location::Export("data/".into()),
             dataset: None,
             delete: false,
+            safeguards: Default::default(),
             bytes: 0,
             entries: 0,
             coded_thousandths: 1000,
@@ -275,6 +278,17 @@ mod tests {
         let members = vec![member("paris", true), member("lima", false), member("oslo", false)];
         let error = check_support(&Roster { members, ..Roster::default() }).unwrap_err();
         assert!(error.to_string().ends_with("upgrade lima, oslo"), "{error}");
+    }
+
+    #[test]
+    fn safeguards_are_refused_unless_every_participant_is_known_to_support_them() {
+        let mut limited = order(Terms::default());
+        limited.safeguards.max_delete = Some(1);
+        let older = Answer::Invalid("lima: the record is not an order that this version understands".into());
+        let error = check_safeguards(&limited, &[SCANNED, older, down()], &[]).unwrap_err().to_string();
+        assert!(error.contains("--max-delete") && error.contains("upgrade lima; start oslo"), "{error}");
+        assert!(check_safeguards(&limited, &[SCANNED, FULL, down()], &["oslo".into()]).is_ok());
+        assert!(check_safeguards(&order(Terms::default()), &[SCANNED, FULL, down()], &[]).is_ok());
     }
 
     #[test]

@@ -88,6 +88,7 @@ pub(super) fn dataset_order(
             manifest: set.manifest.clone(),
         }),
         delete: false,
+        safeguards: Default::default(),
         bytes: set.rule.bytes,
         entries: set.rule.files,
         coded_thousandths: 1000,

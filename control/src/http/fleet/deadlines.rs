@@ -5,7 +5,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use dwcp_api::{OrderExplanation, OrderQuote, OrderRequest, Problem, paths};
+use dwcp_api::{OrderExplanation, OrderQuote, Problem, SafeguardedOrderRequest, paths};
 
 use super::orders::parse_id;
 use crate::app::App;
@@ -17,7 +17,7 @@ use crate::http::status::json;
 
 /// Quotes an order without submitting it. As for a submission, the participants check rights and disk space, and the
 /// source scans the data. Links without a recent measurement are probed, which takes about six seconds.
-#[utoipa::path(post, path = paths::ORDER_QUOTE, tag = "orders", operation_id = "quote_order", request_body = OrderRequest,
+#[utoipa::path(post, path = paths::ORDER_QUOTE, tag = "orders", operation_id = "quote_order", request_body = SafeguardedOrderRequest,
     responses((status = 200, body = OrderQuote), (status = 400, body = Problem), (status = 403, body = Problem),
         (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
         (status = 422, body = Problem), (status = 503, body = Problem)))]
@@ -26,7 +26,7 @@ pub(in crate::http) async fn quote(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    let request: OrderRequest = read_json(&headers, body, "an order").await?;
+    let request: SafeguardedOrderRequest = read_json(&headers, body, "an order").await?;
     let order = orders::prepare(&app, orders::resolve(&app, &request)?).await?;
     let response = json(StatusCode::OK, &deadlines::dry_run(&app, &order).await?);
     Ok(changed(response, format!("quote for {}:{} to {}", request.source, request.path, request.to)))

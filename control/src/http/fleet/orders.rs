@@ -11,8 +11,8 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use axum::response::sse::Event;
 use dwcp_api::{
-    EVENT_FINISHED, EVENT_PROGRESS, Order, OrderAction, OrderChange, OrderList, OrderQuery, OrderRequest,
-    Problem, Role, paths,
+    EVENT_FINISHED, EVENT_PROGRESS, Order, OrderAction, OrderChange, OrderList, OrderQuery, Problem, Role,
+    SafeguardedOrderRequest, paths,
 };
 use dwcp_fleet::order::{Intent, OrderId, Terms};
 use tokio::sync::mpsc;
@@ -30,7 +30,7 @@ use crate::util::clean;
 /// Submits an order with this node as its author. The response follows the participants' checks, the scan of the source
 /// and the cluster's decision. After the problem `urn:dwcp:problem:in-doubt`, the order may still be created: repeat the
 /// request with the same idempotency key.
-#[utoipa::path(post, path = paths::ORDERS, tag = "orders", operation_id = "create_order", request_body = OrderRequest,
+#[utoipa::path(post, path = paths::ORDERS, tag = "orders", operation_id = "create_order", request_body = SafeguardedOrderRequest,
     params(("idempotency-key" = Option<String>, Header, description = "1 to 64 letters, digits, `-`, `_`, `.`: a repeated request with the same key returns the original order \
      and creates no new one")),
     responses((status = 201, body = Order), (status = 400, body = Problem), (status = 403, body = Problem),
@@ -42,7 +42,7 @@ pub(in crate::http) async fn create(
     body: Body,
 ) -> Result<Response, ApiError> {
     let key = idempotency_key(&headers)?;
-    let request: OrderRequest = read_json(&headers, body, "an order").await?;
+    let request: SafeguardedOrderRequest = read_json(&headers, body, "an order").await?;
     let Submitted { id, is_replay } = submit(&app, &request, key.as_deref()).await?;
     let mut response = json(StatusCode::CREATED, &find(&app, id)?);
     if let Ok(location) = HeaderValue::from_str(&paths::order(id)) {
@@ -51,12 +51,16 @@ pub(in crate::http) async fn create(
     if is_replay {
         response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
     }
-    let OrderRequest { source, path, to, into, delete, .. } = request;
+    let SafeguardedOrderRequest { source, path, to, into, delete, .. } = request;
     let deletion = if delete { ", with deletion" } else { "" };
     Ok(changed(response, format!("order {id}: {source}:{path} to {to} into {into}{deletion}")))
 }
 
-async fn submit(app: &Arc<App>, request: &OrderRequest, key: Option<&str>) -> Result<Submitted, OrderError> {
+async fn submit(
+    app: &Arc<App>,
+    request: &SafeguardedOrderRequest,
+    key: Option<&str>,
+) -> Result<Submitted, OrderError> {
     // A repeated request gets its order even if the deadline has passed or the quorum has gone since.
     let replay = || {
         let Some(key) = key else { return Ok(None) };

@@ -30,8 +30,14 @@ messages! {
         RemoveCopy(PathQuery<'a>) = 10,
         /// Asks for a [`Report::Copy`] of each copy in a pool.
         ListCopies(PathQuery<'a>) = 11,
-        /// Asks for a [`Report::Bytes`] with a destination's absolute path without symbolic links.
+        /// Asks for a [`Report::Bytes`] with a destination's absolute path without symbolic links. The query fails if
+        /// the backup directory cannot be used.
         Locate(Scan<'a>) = 32,
+        /// Asks for a [`Report::Bytes`] with a page of a source's listing. Offset 0 scans the source.
+        List(ListingPage<'a>) = 33,
+        /// Adds a page to a listing at a receiver, and asks for a [`Report::Bytes`]. After the last page, that has the
+        /// [`crate::wire::JobChanges`] of a dry run.
+        DryRun(ListingPage<'a>) = 34,
     }
 }
 
@@ -166,6 +172,18 @@ records! {
         pub filters: &'a [u8],
     }
 
+    /// A range of the listing of a source, which a dry run compares with a destination.
+    pub struct ListingPage<'a> {
+        /// The source or the destination.
+        pub tree: Scan<'a>,
+        /// Identifies the listing.
+        pub listing: [u8; 16],
+        /// The position of the page in the listing.
+        pub offset: u32,
+        /// The page; empty in a request for it. The last page has fewer than [`LISTING_PAGE_BYTES`].
+        pub bytes: LongBytes<'a>,
+    }
+
     /// A query about a path.
     pub struct PathQuery<'a> {
         /// Echoed in the reports.
@@ -256,6 +274,12 @@ records! {
         pub source_can_leave: bool,
         /// The number of links on which the network limited sending since the previous report.
         pub blocked_links: u16,
+        /// The entries that a finished receiver has deleted.
+        pub deleted: u64,
+        /// The entries that the source has left out, according to a finished receiver.
+        pub omitted: u64,
+        /// The first omissions as [`crate::wire::FailedEntry`], and notes, one on each line.
+        pub lines: &'a [u8],
     }
 
     /// Counters since the dataplane started.
@@ -344,6 +368,8 @@ records! {
 
 /// Maximum length of a message.
 pub const MESSAGE_BYTES_MAX: usize = 128 * 1024;
+/// The length of every [`ListingPage`] but the last.
+pub const LISTING_PAGE_BYTES: usize = 96 * 1024;
 /// Maximum number of parts on a node.
 pub const PARTS_MAX: usize = 64;
 /// Maximum number of [`Report::Partner`]s for one part.

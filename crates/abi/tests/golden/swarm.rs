@@ -60,6 +60,8 @@ fn swarm_messages() {
     let (order, token, peer) = (ORDER, 0x2122_2324_2526_2728, &b"peer"[..]);
     let path = ipc::LocalPath { export: b"/e", path: b"p", privileged: false, may_read: true };
     let (options, filters, names) = (TreeOptions::DELETE, &b"\x02\x03\0*.o"[..], &b"\x01\0a\x02\0bc"[..]);
+    let tree = ipc::Scan { token, path, options, filters };
+    let page = ipc::ListingPage { tree, listing: order, offset: 1, bytes: dwcp_abi::ipc::LongBytes(b"page") };
     let commands = [
         ipc::Command::Version(0x0102),
         ipc::Command::Declare(ipc::Part {
@@ -95,7 +97,9 @@ fn swarm_messages() {
         ipc::Command::Audit(ipc::Audit { token, order, peer, pieces: 1 }),
         ipc::Command::RemoveCopy(ipc::PathQuery { token, path }),
         ipc::Command::ListCopies(ipc::PathQuery { token, path }),
-        ipc::Command::Locate(ipc::Scan { token, path, options, filters }),
+        ipc::Command::Locate(tree),
+        ipc::Command::List(page),
+        ipc::Command::DryRun(page),
     ];
     let traffic =
         ipc::Traffic { sent_bytes: 1, received_bytes: 2, send_bytes_per_s: 3, receive_bytes_per_s: 4 };
@@ -123,6 +127,9 @@ fn swarm_messages() {
             pieces_available: 11,
             source_can_leave: true,
             blocked_links: 12,
+            deleted: 13,
+            omitted: 14,
+            lines: b"note",
         }),
         ipc::Report::Totals(ipc::Totals {
             sent_bytes: 1,

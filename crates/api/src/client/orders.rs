@@ -6,7 +6,7 @@ use super::{Client, ClientError, check, from_json, to_json};
 use crate::paths::{self, percent_encode};
 use crate::{
     EVENT_FINISHED, EVENT_PROGRESS, Order, OrderChange, OrderExplanation, OrderList, OrderQuery, OrderQuote,
-    OrderRequest,
+    OrderRequest, SafeguardedOrderRequest, Safeguards,
 };
 
 impl Client {
@@ -22,6 +22,18 @@ impl Client {
         request: &OrderRequest,
         key: Option<&str>,
     ) -> Result<Order, ClientError> {
+        self.create_safeguarded_order(&request.clone().with_safeguards(Safeguards::default()), key).await
+    }
+
+    /// As [`Client::create_order`], with safeguards. A daemon of release 0.2.0 refuses a request that has any.
+    ///
+    /// # Errors
+    /// As [`Client::create_order`].
+    pub async fn create_safeguarded_order(
+        &self,
+        request: &SafeguardedOrderRequest,
+        key: Option<&str>,
+    ) -> Result<Order, ClientError> {
         let reply = self.exchange_under(key, Method::POST, paths::ORDERS, Some(to_json(request)?)).await?;
         check(reply.parse_with(&[StatusCode::CREATED])?)
     }
@@ -31,6 +43,17 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn quote_order(&self, request: &OrderRequest) -> Result<OrderQuote, ClientError> {
+        self.quote_safeguarded_order(&request.clone().with_safeguards(Safeguards::default())).await
+    }
+
+    /// As [`Client::quote_order`], with safeguards.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn quote_safeguarded_order(
+        &self,
+        request: &SafeguardedOrderRequest,
+    ) -> Result<OrderQuote, ClientError> {
         let reply = self.exchange(Method::POST, paths::ORDER_QUOTE, Some(to_json(request)?)).await?;
         check(reply.parse_with(&[StatusCode::OK])?)
     }

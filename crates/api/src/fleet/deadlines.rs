@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::schema::documents;
-use crate::{SchemaName, Timestamp};
+use crate::{PathText, SchemaName, Timestamp};
 
 documents!(OrderQuote = "dwcp.order-quote/1", OrderExplanation = "dwcp.order-explanation/1");
 
@@ -30,6 +30,24 @@ pub struct OrderQuote {
     pub eta: Option<OrderEta>,
     /// The link that limits the order, such as `downlink of lima`; null without an ETA.
     pub bottleneck: Option<String>,
+    /// What each receiver would delete, if the order deletes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deletions: Vec<OrderDeletions>,
+}
+
+/// The entries that one receiver of an order would delete.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct OrderDeletions {
+    /// The receiver's name.
+    pub member: String,
+    /// The number of entries; null if it is not known, for the reason in `notes`.
+    pub count: Option<u64>,
+    /// The first of them, relative to the destination.
+    pub paths: Vec<PathText>,
+    /// Whether `count` exceeds `max_delete`, so that the receiver would delete nothing and fail.
+    pub exceeds_max_delete: bool,
+    /// Warnings.
+    pub notes: Vec<String>,
 }
 
 /// Whether a deadline can be promised.

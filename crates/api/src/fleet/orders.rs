@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::schema::documents;
-use crate::{OrderEta, OrderOutlook, Priority, SchemaName, Timestamp};
+use crate::{OrderEta, OrderOutlook, Priority, Safeguards, SchemaName, Timestamp, TransferFailure};
 
 documents!(Order = "dwcp.order/1", OrderList = "dwcp.orders/1");
 
-/// Body of `POST /api/v1/dwcp/orders`.
+/// An order without safeguards. [`OrderRequest::with_safeguards`] adds them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OrderRequest {
@@ -38,6 +38,61 @@ pub struct OrderRequest {
     /// In the transferred directories, delete each receiver's entries that the source does not have.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub delete: bool,
+}
+
+/// Body of `POST /api/v1/dwcp/orders`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = OrderRequest)]
+#[non_exhaustive]
+pub struct SafeguardedOrderRequest {
+    /// Name of the member that has the data.
+    pub source: String,
+    /// A file or directory at the source: `EXPORT/subdir`, or an absolute path inside an export.
+    pub path: String,
+    /// The receivers: `all`, names separated by commas, or `key=value` terms that must all hold. The source is never a
+    /// receiver.
+    pub to: String,
+    /// The destination at each receiver, in the same form as `path`.
+    pub into: String,
+    /// The deadline: an RFC 3339 time, a time of day at this node, or a duration such as `90m`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+    /// Priority relative to other orders and transfers.
+    #[serde(default)]
+    pub priority: Priority,
+    /// Accept the order even if its deadline cannot be promised.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub best_effort: bool,
+    /// What happens when the deadline passes.
+    #[serde(default)]
+    pub on_miss: OnMiss,
+    /// In the transferred directories, delete each receiver's entries that the source does not have.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub delete: bool,
+    /// Limits on what the order may destroy at each receiver. Every participant needs a release after 0.2.0.
+    #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
+    pub safeguards: Safeguards,
+}
+
+impl OrderRequest {
+    /// Adds safeguards, for [`crate::client::Client::create_safeguarded_order`].
+    #[must_use]
+    pub fn with_safeguards(self, safeguards: Safeguards) -> SafeguardedOrderRequest {
+        let Self { source, path, to, into, by, priority, best_effort, on_miss, delete } = self;
+        SafeguardedOrderRequest {
+            source,
+            path,
+            to,
+            into,
+            by,
+            priority,
+            best_effort,
+            on_miss,
+            delete,
+            safeguards,
+        }
+    }
 }
 
 /// What happens to an order when its deadline passes.
@@ -127,6 +182,12 @@ pub struct Order {
     pub dataset: Option<String>,
     /// Whether receivers delete entries that the source does not have.
     pub delete: bool,
+    /// A receiver that would delete more entries than this deletes none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_delete: Option<u64>,
+    /// The directory in which receivers keep replaced and deleted entries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_dir: Option<String>,
     /// Priority relative to other orders and transfers.
     pub priority: Priority,
     /// When every receiver should have finished.
@@ -182,7 +243,7 @@ pub enum OrderState {
     Paused,
     /// Ended: every receiver has everything.
     Done,
-    /// Ended: only some receivers have finished.
+    /// Ended: only some receivers have finished, or entries were left out.
     Partial,
     /// Ended: no receiver has finished.
     Failed,
@@ -244,6 +305,22 @@ pub struct OrderPart {
     pub ended_at: Option<Timestamp>,
     /// Whether the end of the part is in the cluster's records. Without a quorum it is known only by gossip.
     pub is_recorded: bool,
+    /// The number of entries that a receiver has deleted. It is absent unless the order deletes and the part has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deleted: Option<u64>,
+    /// The number of entries that the source has left out, such as named pipes and files that vanished.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub left_out: u64,
+    /// The first of those entries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failures: Vec<TransferFailure>,
+    /// The first warnings of a receiver that is done.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// The state of a participant's part.
@@ -260,7 +337,7 @@ pub enum OrderPartState {
     Paused,
     /// The member has not been heard from for several seconds.
     Unreachable,
-    /// Ended: a receiver has everything, or a source is no longer needed.
+    /// Ended: a receiver has everything that was not left out, or a source is no longer needed.
     Done,
     /// Ended: the author does not have the right.
     Denied,

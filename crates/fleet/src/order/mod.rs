@@ -7,6 +7,7 @@ mod ledger;
 mod participant;
 mod progress;
 mod record;
+mod report;
 mod retention;
 mod sequence;
 mod swarm_key;
@@ -19,7 +20,8 @@ pub use participant::{Action, Observation, WAIT_MS_MAX, expired_receivers, next_
 pub use progress::{END_DOMAIN, Phase, Progress, SignedEnd};
 pub use record::{
     Dataset, End, Intent, Invalid, Location, ORDERS, OnMiss, Order, OrderId, Outcome, PARTICIPANTS_MAX,
-    PARTS, PATH_BYTES_MAX, Part, Priority, Purpose, Quoted, Role, Terms, part_key,
+    PARTS, PATH_BYTES_MAX, Part, Priority, Purpose, Quoted, Role, Safeguards, Terms, part_key,
 };
+pub use report::{Omission, Report};
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};
 pub use sequence::{Claim, Clearance, Footprint, Stage, clearance};

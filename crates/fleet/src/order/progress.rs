@@ -3,6 +3,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::record::{End, OrderId};
+use super::report::Report;
 
 /// The domain in which a participant signs the end that it gossips.
 pub const END_DOMAIN: &str = "order end";
@@ -38,6 +39,9 @@ pub struct Progress {
     /// The participant's signature of `end`.
     #[serde(rename = "g", skip_serializing_if = "Vec::is_empty")]
     pub signature: Vec<u8>,
+    /// The report of `end`. It travels outside the signed bytes, because release 0.2.0 would drop it from them.
+    #[serde(rename = "t", skip_serializing_if = "Report::is_empty")]
+    pub report: Report,
     /// The time since the participant was last heard from. The reader fills it in.
     #[serde(skip)]
     pub age_ms: u64,
@@ -47,8 +51,9 @@ impl Progress {
     /// Adds the signature that `sign` makes of the end, if the part has ended.
     #[must_use]
     pub fn signed(mut self, id: OrderId, sign: impl FnOnce(&[u8]) -> [u8; 64]) -> Self {
-        if let Some(end) = &self.end {
-            self.signature = sign(&signed_bytes(id, end)).to_vec();
+        if let Some(end) = &mut self.end {
+            self.report = std::mem::take(&mut end.report);
+            self.signature = sign(&signed_bytes(id, &*end)).to_vec();
         }
         self
     }
@@ -62,6 +67,8 @@ pub struct SignedEnd {
     end: Box<RawValue>,
     #[serde(rename = "g")]
     signature: Vec<u8>,
+    #[serde(rename = "t", default)]
+    report: Report,
 }
 
 impl SignedEnd {
@@ -69,7 +76,7 @@ impl SignedEnd {
     pub fn verify(self, id: OrderId, is_signed: impl FnOnce(&[u8], &[u8; 64]) -> bool) -> Option<End> {
         let signature = <[u8; 64]>::try_from(self.signature).ok()?;
         let end = serde_json::from_str(self.end.get()).ok()?;
-        is_signed(&signed_bytes(id, &self.end), &signature).then_some(end)
+        is_signed(&signed_bytes(id, &self.end), &signature).then_some(End { report: self.report, ..end })
     }
 }
 

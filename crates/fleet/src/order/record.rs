@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::report::Report;
 use crate::quote::Eta;
 
 /// The table of orders. The owner of a record is the order's author.
@@ -38,6 +39,9 @@ pub struct Order {
     pub dataset: Option<Dataset>,
     /// Whether receivers delete entries that the source does not have.
     pub delete: bool,
+    /// Limits on what the order may destroy. Release 0.2.0 ignores an order that has any.
+    #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
+    pub safeguards: Safeguards,
     /// The size of one copy at submission.
     pub bytes: u64,
     /// The number of files at submission.
@@ -48,6 +52,18 @@ pub struct Order {
     pub created_ms: u64,
     /// The terms at submission.
     pub terms: Terms,
+}
+
+/// Limits on what an order may destroy at each receiver, as in a transfer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Safeguards {
+    /// A receiver that would delete more entries than this deletes none, and fails.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_delete: Option<u64>,
+    /// The directory that keeps replaced and deleted entries. A relative path starts at the destination directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_dir: Option<String>,
 }
 
 /// The command that created an order.
@@ -192,9 +208,12 @@ pub struct End {
     /// The digest of the manifest in hexadecimal, for a complete copy of a data set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manifest: Option<String>,
-    /// The cause and the fix.
+    /// The cause and the fix. A part that is done has an error only if entries were left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// What a receiver has deleted and left out.
+    #[serde(default, skip_serializing_if = "Report::is_empty")]
+    pub report: Report,
 }
 
 /// How a part ended.
@@ -244,6 +263,15 @@ pub enum Invalid {
     /// A local path is relative, or is used at another node than the author's.
     #[error("a local path must be absolute, and is valid only at the member that submits the order")]
     Local,
+    /// A limit on deletions is set for an order that does not delete.
+    #[error("--max-delete needs --delete")]
+    MaxDelete,
+    /// The backup directory is malformed, or the destination is a pool.
+    #[error(
+        "--backup-dir must have 1 to {PATH_BYTES_MAX} bytes and no control character, must not start with `~`, and \
+         does not apply to a pool"
+    )]
+    BackupDir,
     /// The data set is missing or malformed.
     #[error("an order names a data set if and only if it uses a pool")]
     Dataset,
@@ -272,6 +300,19 @@ impl Order {
         }
         self.from.check(&self.sources, author)?;
         self.into.check(&self.receivers, author)?;
+        if self.safeguards.max_delete.is_some() && !self.delete {
+            return Err(Invalid::MaxDelete);
+        }
+        // A receiver has no home directory to put in place of a tilde.
+        let is_usable = |path: &str| is_text(path, PATH_BYTES_MAX) && !path.starts_with('~');
+        if self
+            .safeguards
+            .backup_dir
+            .as_ref()
+            .is_some_and(|path| !is_usable(path) || self.into == Location::Pool)
+        {
+            return Err(Invalid::BackupDir);
+        }
         let uses_pool = self.from == Location::Pool || self.into == Location::Pool;
         match &self.dataset {
             Some(dataset) if uses_pool && dataset.is_valid() => Ok(()),
@@ -297,6 +338,13 @@ impl Order {
     pub fn is_same_request(&self, other: &Self) -> bool {
         let Self { bytes, entries, coded_thousandths, created_ms, terms, .. } = *self;
         *self == Self { bytes, entries, coded_thousandths, created_ms, terms, ..other.clone() }
+    }
+}
+
+impl Safeguards {
+    /// Whether none is set.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
     }
 }
 
@@ -330,7 +378,15 @@ impl Dataset {
 impl End {
     /// A successful end, without its counters.
     pub fn done(at_ms: u64) -> Self {
-        Self { outcome: Outcome::Done, at_ms, bytes: 0, bytes_sent: 0, manifest: None, error: None }
+        Self {
+            outcome: Outcome::Done,
+            at_ms,
+            bytes: 0,
+            bytes_sent: 0,
+            manifest: None,
+            error: None,
+            report: Report::default(),
+        }
     }
 
     /// An unsuccessful end, without its counters.
@@ -342,7 +398,8 @@ impl End {
     #[must_use]
     pub fn sanitized(self) -> Self {
         let error = self.error.map(|error| printable(&error, ERROR_BYTES_MAX));
-        Self { error, manifest: self.manifest.filter(|digest| is_digest(digest)), ..self }
+        let manifest = self.manifest.filter(|digest| is_digest(digest));
+        Self { error, manifest, report: self.report.sanitized(), ..self }
     }
 }
 
@@ -352,7 +409,7 @@ pub fn part_key(id: OrderId) -> String {
 }
 
 /// At most `bytes_max` bytes of `text`, with spaces in place of control characters.
-fn printable(text: &str, bytes_max: usize) -> String {
+pub(super) fn printable(text: &str, bytes_max: usize) -> String {
     let mut result = String::new();
     for character in text.chars().map(|character| if character.is_control() { ' ' } else { character }) {
         if result.len() + character.len_utf8() > bytes_max {

@@ -75,6 +75,15 @@ impl Footprint {
         let is_directory = names_directory(destination);
         let name = arriving_name(order, author).filter(|_| is_directory).unwrap_or_default();
         self.push(&format!("{destination}/{name}"));
+        let Some(backup_dir) = &order.safeguards.backup_dir else { return };
+        if backup_dir.starts_with('/') {
+            return self.push(backup_dir);
+        }
+        self.push(&format!("{destination}/{backup_dir}"));
+        // If the destination is a file, a relative path starts at its parent.
+        if !is_directory {
+            self.push(&format!("{destination}/../{backup_dir}"));
+        }
     }
 
     /// Whether a subtree of one footprint contains a subtree of the other.
@@ -110,8 +119,8 @@ fn names_directory(path: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Location;
     use super::super::tests::order;
+    use super::super::{Location, Safeguards};
     use super::*;
 
     /// The footprint of `SOURCE DESTINATION`, submitted at `author`. The source is at paris.
@@ -143,6 +152,15 @@ mod tests {
             assert_eq!(footprint(two, "rome").overlaps(&footprint(one, "rome")), overlaps, "{two}, {one}");
         }
         assert!(!footprint("/srv/a /d/", "paris").overlaps(&footprint("/srv/b /d/", "paris")));
+    }
+
+    #[test]
+    fn the_backup_directory_is_part_of_the_footprint() {
+        let safeguards = Safeguards { max_delete: None, backup_dir: Some("../old".into()) };
+        let mut backing_up = Footprint::default();
+        backing_up.add(&Order { safeguards, ..order() }, "rome", "/d/live/");
+        assert!(backing_up.overlaps(&footprint("e/a/ /d/old/", "rome")));
+        assert!(!backing_up.overlaps(&footprint("e/a/ /d/other/", "rome")));
     }
 
     #[test]

@@ -20,6 +20,7 @@ pub(super) fn order() -> Order {
         into: Location::Export("data/".into()),
         dataset: None,
         delete: false,
+        safeguards: Default::default(),
         bytes: 1000,
         entries: 3,
         coded_thousandths: 1000,
@@ -104,7 +105,14 @@ impl Tables {
 fn malformed_orders_are_rejected() {
     let dataset = Some(Dataset { name: "scan".into(), id: 1, manifest: None });
     let export = |path: &str| Location::Export(path.into());
+    let backing_up = |path: &str| Safeguards { max_delete: None, backup_dir: Some(path.into()) };
     for (order, reason) in [
+        (
+            Order { safeguards: Safeguards { max_delete: Some(1), backup_dir: None }, ..order() },
+            Invalid::MaxDelete,
+        ),
+        (Order { safeguards: backing_up("~/old"), ..order() }, Invalid::BackupDir),
+        (Order { safeguards: backing_up(""), ..order() }, Invalid::BackupDir),
         (Order { receivers: Vec::new(), ..order() }, Invalid::Participants),
         (Order { receivers: (0..256).map(|n| n.to_string()).collect(), ..order() }, Invalid::Participants),
         (Order { receivers: names("lima paris"), ..order() }, Invalid::Names),

@@ -1,5 +1,6 @@
 //! A receiver of an order. It verifies segments and pieces from any partner, builds the tree, and serves what it holds.
 mod assembler;
+mod dry_run;
 mod examiner;
 mod existing;
 mod ledger;
@@ -11,9 +12,10 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 
 use dwcp_abi::wire::{EntryKind, ErrorCode, TreeOptions};
-use dwcp_fstree::{Escaped, FetchScope, Root};
+use dwcp_fstree::{BackupDir, Escaped, FetchScope, Root};
 use dwcp_hde::Choice;
 
+pub use dry_run::{DryRun, dry_run};
 pub use state::Summary;
 
 use self::assembler::{Assembler, Shared};
@@ -66,6 +68,8 @@ pub struct SinkSpec {
     pub may_read: bool,
     /// The author may set owners, set-ID bits and privileged attributes, and create devices.
     pub privileged: bool,
+    /// The backup directory that the safeguards name, as the caller has resolved it.
+    pub backup_dir: Option<BackupDir>,
     /// The limit on the total size of the files, such as a pool's reservation.
     pub bytes_max: u64,
     /// The codec for compressible pieces that this node serves.
@@ -116,9 +120,10 @@ impl Sink {
         };
         let reader =
             root.reader(state.tag).map_err(|errno| Error::system(errno, "open it", b"the destination"))?;
-        let rules = Rules { options, filters: &spec.filters, may_read, privileged };
+        let rules =
+            Rules { options, filters: &spec.filters, may_read, privileged, backup_dir: spec.backup_dir };
         let tree =
-            summary.is_none().then(|| TreeWriter::open(root, &rules, &state, &directory)).transpose()?;
+            summary.is_none().then(|| TreeWriter::open(root, rules, &state, &directory)).transpose()?;
         Ok(Self {
             shared: Shared { manifest, state, reader, ledger: Mutex::default(), may_read },
             spool: DeltaSpool::open(&directory)?,
@@ -300,9 +305,7 @@ impl Sink {
         }
         // The source's volume may have been unmounted between the order's submission and the start of its part.
         if self.deletes && head.files == 0 {
-            let text =
-                "the source has no files, so --delete would empty the destination; check that it is mounted";
-            return Err(Error::new(ErrorCode::Changed, text));
+            return Err(Error::empty_source());
         }
         if head.bytes.max(segment.end.bytes) > self.bytes_max {
             let text = format!(

@@ -24,6 +24,8 @@ pub struct Summary {
     pub deleted: u64,
     /// Entries that have failed here or at the source.
     pub failed: u64,
+    /// Entries that the source has left out, such as named pipes and files that vanished.
+    pub omitted: u64,
     /// The first failures and omissions, then notes.
     pub lines: Vec<String>,
 }
@@ -41,6 +43,8 @@ pub(super) struct State {
     /// One [`PieceMark`] per piece. It is never flushed: a lost mark only causes the piece to be requested again.
     marks: File,
     result: PathBuf,
+    /// The number of omitted entries, in decimal. Release 0.2.0 could not read a result that included it.
+    omitted: PathBuf,
 }
 
 impl State {
@@ -58,7 +62,14 @@ impl State {
             fs::metadata(&path).map(|found| (found.mtime(), found.mtime_nsec())).map_err(Error::state)?;
         let marks = open_state_file(&directory.join("marks"))?;
         let is_resumed = marks.metadata().map_err(Error::state)?.len() > 0;
-        Ok(Self { tag, started, is_resumed, marks, result: directory.join("result") })
+        Ok(Self {
+            tag,
+            started,
+            is_resumed,
+            marks,
+            result: directory.join("result"),
+            omitted: directory.join("omitted"),
+        })
     }
 
     /// The mark that an earlier process has left for a piece.
@@ -76,6 +87,10 @@ impl State {
 
     /// Stores the result, without the totals that the manifest has.
     pub(super) fn store_result(&self, summary: &Summary) -> Result<(), Error> {
+        if summary.omitted > 0 {
+            let count = summary.omitted.to_string();
+            replace(&self.omitted, count.as_bytes(), 0o600, Durability::Synced).map_err(Error::state)?;
+        }
         let (lines, mut bytes) = (summary.lines.join("\n"), Vec::new());
         let lines = &lines.as_bytes()[..lines.floor_char_boundary(SHORT_BYTES_MAX)];
         append_record(
@@ -90,6 +105,8 @@ impl State {
         let bytes = fs::read(&self.result).ok()?;
         let ReceiverResult { deleted, failed, lines } = ReceiverResult::decode(&bytes).ok()?;
         let lines = String::from_utf8_lossy(lines).lines().map(str::to_owned).collect();
-        Some(Summary { deleted, failed, lines, ..Summary::default() })
+        let omitted =
+            fs::read_to_string(&self.omitted).ok().and_then(|count| count.parse().ok()).unwrap_or(0);
+        Some(Summary { deleted, failed, omitted, lines, ..Summary::default() })
     }
 }

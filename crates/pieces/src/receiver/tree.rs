@@ -9,7 +9,8 @@ use dwcp_abi::wire::{
     ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryKind, ErrorCode, PACK_DIGEST_BYTES, PackWriter, TreeOptions,
 };
 use dwcp_fstree::{
-    DigestKind, Escaped, Failure, Opening, Options, Receiver, Root, TreeError, Unpacked, Zeros, next_data,
+    BackupDir, DigestKind, Escaped, Failure, Opening, Options, Receiver, Root, TreeError, Unpacked, Zeros,
+    next_data,
 };
 
 use super::state::{State, Summary};
@@ -22,6 +23,7 @@ pub(super) struct Rules<'a> {
     pub(super) filters: &'a [u8],
     pub(super) may_read: bool,
     pub(super) privileged: bool,
+    pub(super) backup_dir: Option<BackupDir>,
 }
 
 /// The tree that is being built.
@@ -33,6 +35,8 @@ pub(super) struct TreeWriter {
     pack: Vec<u8>,
     lines: Vec<String>,
     omitted: u64,
+    /// The lines of the first omitted entries. They are kept apart, so that they cannot displace failures.
+    omissions: Vec<String>,
 }
 
 /// The partial file of a large file.
@@ -52,21 +56,14 @@ pub(super) struct PartialFile {
 
 impl TreeWriter {
     /// Opens the destination. Records that exceed their memory limit spill to a file in `directory`.
-    pub(super) fn open(
-        root: Root,
-        rules: &Rules<'_>,
-        state: &State,
-        directory: &Path,
-    ) -> Result<Self, Error> {
+    pub(super) fn open(root: Root, rules: Rules<'_>, state: &State, directory: &Path) -> Result<Self, Error> {
         let (safeguards, filters) = parse_filters(rules.options, rules.filters)?;
         let forbidden = |text| Err(Error::new(ErrorCode::Forbidden, text));
-        if rules.options.has(TreeOptions::DRY_RUN)
-            || rules.options.has(TreeOptions::STREAM)
-            || !safeguards.backup_dir.is_empty()
-        {
-            return forbidden(
-                "an order cannot be a dry run or a stream, and cannot use --backup-dir; use `dwcp send`",
-            );
+        if rules.options.has(TreeOptions::DRY_RUN) || rules.options.has(TreeOptions::STREAM) {
+            return forbidden("an order cannot be a dry run or a stream; use `dwcp send`");
+        }
+        if !safeguards.backup_dir.is_empty() && rules.backup_dir.is_none() {
+            return forbidden("--backup-dir cannot be used at this destination");
         }
         // The author could test whether any name matches its patterns by checking whether the limit is exceeded.
         if !rules.may_read && safeguards.limit().is_some() && !filters.is_empty() {
@@ -88,12 +85,22 @@ impl TreeWriter {
         };
         let mut receiver =
             Receiver::open(root, state.tag, options)?.with_filters(filters).spilling_to(directory);
+        if let Some(backup_dir) = rules.backup_dir {
+            receiver = receiver.backing_up(backup_dir)?;
+        }
         if rules.privileged {
             receiver.allow_privileged_attributes();
         } else if wanted.needs_privilege() {
             receiver.note(UNPRIVILEGED);
         }
-        Ok(Self { receiver, open: VecDeque::new(), pack: Vec::new(), lines: Vec::new(), omitted: 0 })
+        Ok(Self {
+            receiver,
+            open: VecDeque::new(),
+            pack: Vec::new(),
+            lines: Vec::new(),
+            omitted: 0,
+            omissions: Vec::new(),
+        })
     }
 
     /// Stages an entry that is not a regular file.
@@ -200,9 +207,10 @@ impl TreeWriter {
         let totals = self.receiver.finish()?;
         let room = LINES_MAX.saturating_sub(self.lines.len());
         self.lines.extend(totals.failures.iter().take(room).map(Failure::line));
+        self.lines.append(&mut self.omissions);
         self.lines.extend(totals.changes.notes.as_str().lines().map(str::to_owned));
         let (deleted, failed) = (totals.changes.deleted, totals.failed - self.omitted);
-        Ok(Summary { deleted, failed, lines: self.lines, ..Summary::default() })
+        Ok(Summary { deleted, failed, omitted: self.omitted, lines: self.lines, ..Summary::default() })
     }
 
     /// Removes the temporary files.
@@ -230,7 +238,10 @@ impl TreeWriter {
     /// Records the failures of single entries. A lack of space stops the part, so that it can be retried.
     fn report(&mut self, failures: &[Failure]) -> Result<(), Error> {
         let room = LINES_MAX.saturating_sub(self.lines.len());
-        self.lines.extend(failures.iter().take(room).map(Failure::line));
+        self.lines.extend(failures.iter().filter(|failure| !failure.omitted).take(room).map(Failure::line));
+        let room = OMISSIONS_MAX.saturating_sub(self.omissions.len());
+        self.omissions
+            .extend(failures.iter().filter(|failure| failure.omitted).take(room).map(omission_line));
         let lack = failures.iter().find(|failure| failure.code == ErrorCode::NoSpace);
         lack.map_or(Ok(()), |lack| Err(Error::NoSpace(lack.text.clone())))
     }
@@ -262,11 +273,19 @@ impl PartialFile {
     }
 }
 
+/// The line of an omitted entry, without the scanner's advice, which names options that orders do not have.
+fn omission_line(failure: &Failure) -> String {
+    let mut line = failure.line();
+    line.truncate(line.rfind("; it is left out unless").unwrap_or(line.len()));
+    line
+}
+
 /// These packs never leave the process, so the cheapest digest suffices.
-const DIGEST: DigestKind = DigestKind::Crc32c;
+pub(super) const DIGEST: DigestKind = DigestKind::Crc32c;
 /// Each open file takes up to three descriptors.
 const OPEN_MAX: usize = 64;
 const LINES_MAX: usize = 100;
+const OMISSIONS_MAX: usize = 10;
 /// An escaped byte takes four characters, and the text of an entry is limited to 4,095 bytes.
 const NAME_SHOWN_MAX: usize = 900;
 const DIRECTORY_MEMORY_MAX: u32 = 16 << 20;

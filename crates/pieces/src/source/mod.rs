@@ -6,6 +6,7 @@ mod estimate;
 mod hasher;
 mod history;
 mod large_file;
+mod list;
 mod scan;
 mod signature;
 
@@ -23,6 +24,7 @@ use nix::errno::Errno;
 
 pub use estimate::{Estimate, estimate};
 pub use history::Deltas;
+pub use list::list;
 pub use scan::Tree;
 
 use self::builder::{Builder, End, head_segment};

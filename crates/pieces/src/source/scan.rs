@@ -12,6 +12,7 @@ use dwcp_fstree::{Failure, Limits, Scanner, Source};
 
 use crate::error::Error;
 use crate::filters::parse_filters;
+use crate::listing::PACK_BYTES;
 
 /// The source of an order.
 #[derive(Debug, Clone)]
@@ -192,5 +193,4 @@ impl Listing {
     }
 }
 
-const PACK_BYTES: usize = 256 << 10;
 const DIRECTORY_MEMORY_MAX: u32 = 16 << 20;

@@ -2,6 +2,7 @@
 mod changes;
 mod hostile;
 mod pools;
+mod reports;
 mod resuming;
 mod trees;
 mod versions;
@@ -105,6 +106,7 @@ impl World {
             filters: Vec::new(),
             may_read: true,
             privileged: false,
+            backup_dir: None,
             bytes_max: u64::MAX,
             compression: Choice::ZSTD_3,
         }

@@ -190,10 +190,10 @@ impl Member {
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             match Report::decode(message).unwrap() {
                 Report::Partner(partner) => self.banned.extend(partner.is_banned.then(|| text(partner.name))),
-                Report::Part(part) => drop(
-                    self.statuses
-                        .insert(part.order[0], PartReport { text: part.text.to_vec().leak(), ..part }),
-                ),
+                Report::Part(part) => drop(self.statuses.insert(
+                    part.order[0],
+                    PartReport { text: part.text.to_vec().leak(), lines: b"", ..part },
+                )),
                 Report::Totals(totals) => self.totals = totals,
                 Report::Done(done) => self.done = Some((done.error, text(done.text))),
                 Report::Bytes(_)

@@ -7,6 +7,7 @@ mod joining;
 mod member;
 mod mesh;
 mod operations;
+mod order_safety;
 mod orders;
 mod placement;
 mod promises;

@@ -222,11 +222,11 @@ fn forged_records_move_no_data() {
     assert_eq!(names(&data), [Path::new("honest")]);
 }
 
-fn slow_source(index: usize) -> Value {
+pub(super) fn slow_source(index: usize) -> Value {
     if index == 0 { json!({"transport": {"pacing_rate": "1Mbps"}}) } else { json!({}) }
 }
 
-fn lift_limit(source: &Member) {
+pub(super) fn lift_limit(source: &Member) {
     source.ok("config set transport.pacing_rate=0");
 }
 
@@ -248,7 +248,7 @@ fn order(member: &Member, id: u64) -> Option<Value> {
     member.get(&format!("{ORDERS}/{id}"))
 }
 
-fn part(member: &Member, id: u64, name: &str) -> Option<Value> {
+pub(super) fn part(member: &Member, id: u64, name: &str) -> Option<Value> {
     let order = order(member, id)?;
     let mut parts = order["sources"].as_array()?.iter().chain(order["receivers"].as_array()?);
     parts.find(|part| part["name"] == name).cloned()
@@ -258,12 +258,12 @@ fn wait_for_state(member: &Member, id: u64, state: &str) {
     member.until(&format!("order {id} is {state}"), || (order(member, id)?["state"] == state).then_some(()));
 }
 
-fn wait_for_part(member: &Member, id: u64, name: &str, state: &str) {
+pub(super) fn wait_for_part(member: &Member, id: u64, name: &str, state: &str) {
     member.until(&format!("{name} is {state}"), || (part(member, id, name)?["state"] == state).then_some(()));
 }
 
 /// Waits until a receiver has more than the small files of the tree.
-fn wait_for_data(member: &Member, id: u64, name: &str) {
+pub(super) fn wait_for_data(member: &Member, id: u64, name: &str) {
     let has_data = || (part(member, id, name)?["bytes_done"].as_u64()? > 200_000).then_some(());
     member.until(&format!("{name} has some data"), has_data);
 }

@@ -6,7 +6,7 @@ use dwcp_api::{Order, OrderPartState, OrderState, Problem};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-use super::text;
+use super::{entries, text};
 use crate::arguments::Following;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -74,7 +74,10 @@ pub(crate) async fn follow(context: &Context, id: u64, following: Following) -> 
 }
 
 fn print_outcome(context: &Context, order: &Order) -> Result<(), CliError> {
-    text::failures(order).for_each(|line| output::error(&format!("dwcp: {line}")));
+    entries::lines(order)
+        .into_iter()
+        .chain(text::failures(order))
+        .for_each(|line| output::error(&format!("dwcp: {line}")));
     if order.state == OrderState::Done {
         context.result(&format!("{}\n", text::outcome(order)))
     } else {
@@ -82,7 +85,7 @@ fn print_outcome(context: &Context, order: &Order) -> Result<(), CliError> {
     }
 }
 
-/// 6 if only some receivers have the data, and 7 if none has because the author lacks a right.
+/// 6 if only some receivers have the data or entries were left out, and 7 if none has because the author lacks a right.
 fn exit_code(order: &Order) -> Code {
     let is_denied =
         |parts: &[dwcp_api::OrderPart]| parts.iter().all(|part| part.state == OrderPartState::Denied);

@@ -1,6 +1,7 @@
 //! `dwcp orders`: list, show, follow, change, pause, resume, cancel and withdraw. `copy` and `replicate` are in `submit`.
 mod deadlines;
 mod doubt;
+mod entries;
 mod following;
 mod submit;
 mod text;
@@ -13,6 +14,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::{output, units};
 pub(crate) use doubt::submission_error;
+pub(crate) use entries::check_omissions;
 pub(crate) use following::follow;
 pub(crate) use submit::{copy, replicate};
 

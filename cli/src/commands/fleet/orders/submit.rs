@@ -2,11 +2,11 @@
 use std::ffi::OsStr;
 use std::time::Duration;
 
-use dwcp_api::OrderRequest;
+use dwcp_api::{OrderRequest, SafeguardedOrderRequest, Safeguards};
 
 use super::doubt::{random_key, refusal, submission_error};
 use super::following::follow;
-use super::{deadlines, text};
+use super::{deadlines, entries, text};
 use crate::arguments::{CopyOrder, OrderOptions, Replicate};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -43,7 +43,10 @@ impl Place {
     }
 }
 
-fn request(source: Place, to: String, into: String, options: &OrderOptions) -> OrderRequest {
+fn request(source: Place, to: String, into: String, options: &OrderOptions) -> SafeguardedOrderRequest {
+    let mut safeguards = Safeguards::default();
+    safeguards.max_delete = options.max_delete;
+    safeguards.backup_dir.clone_from(&options.backup_dir);
     OrderRequest {
         source: source.member,
         path: source.path,
@@ -55,20 +58,26 @@ fn request(source: Place, to: String, into: String, options: &OrderOptions) -> O
         on_miss: options.on_miss.unwrap_or_default(),
         delete: options.delete,
     }
+    .with_safeguards(safeguards)
 }
 
-async fn submit(context: &Context, request: &OrderRequest, options: &OrderOptions) -> Result<Code, CliError> {
+async fn submit(
+    context: &Context,
+    request: &SafeguardedOrderRequest,
+    options: &OrderOptions,
+) -> Result<Code, CliError> {
     let client = context.client_with_timeout(SUBMIT_TIMEOUT)?;
     if options.dry_run {
-        let quote = client.quote_order(request).await.map_err(refusal)?;
-        return deadlines::report_quote(context, &quote, request.best_effort);
+        let quote = client.quote_safeguarded_order(request).await.map_err(refusal)?;
+        let code = deadlines::report_quote(context, &quote, request.best_effort)?;
+        return entries::report_deletions(context, &quote.deletions, code);
     }
     let key = options.idempotency_key.clone().unwrap_or_else(random_key);
     let recovery = format!(
         "the order may still run. Repeat this command at this node with `--idempotency-key {key}`, which submits it \
          at most once; `dwcp orders --key {key}` shows it once it is recorded"
     );
-    let created = client.create_order(request, Some(&key)).await;
+    let created = client.create_safeguarded_order(request, Some(&key)).await;
     let order = created.map_err(|error| submission_error(error, &recovery))?;
     context.note(&text::accepted(&order));
     if !options.detach {

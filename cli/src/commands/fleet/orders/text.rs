@@ -1,7 +1,7 @@
 //! Orders as text. Names, paths and errors come from other members, so their control characters are escaped.
 use dwcp_api::{OnMiss, Order, OrderPart, OrderPartState, OrderState};
 
-use super::deadlines;
+use super::{deadlines, entries};
 use crate::output::plain;
 use crate::table::{Align, Table};
 use crate::{deadline, units};
@@ -42,19 +42,21 @@ pub(super) fn progress(order: &Order) -> String {
 /// One line about an order that has ended.
 pub(super) fn outcome(order: &Order) -> String {
     let (id, done) = (order.id, count(order, OrderPartState::Done));
+    let counts = entries::omissions(order).into_iter().chain(entries::deletions(order));
+    let counts: String = counts.map(|count| format!("; {count}")).collect();
     if order.state == OrderState::Done {
         let elapsed_ms =
             order.ended_at.map_or(0, |at| at.unix_ms().saturating_sub(order.created_at.unix_ms()));
         let elapsed = units::elapsed(elapsed_ms as f64 / 1000.0);
         return format!(
-            "order {id} done: {} to {} in {elapsed}{}",
+            "order {id} done: {} to {} in {elapsed}{}{counts}",
             units::bytes(order.bytes_total),
             receivers(order),
             deadlines::outcome(&order.outlook)
         );
     }
     format!(
-        "order {id} {}: {done} of {} done",
+        "order {id} {}: {done} of {} done{counts}",
         order.state.name(),
         units::count(order.receivers.len() as u64, "receiver", "receivers")
     )
@@ -63,6 +65,7 @@ pub(super) fn outcome(order: &Order) -> String {
 /// One line for each participant that ended without success, by its own report.
 pub(super) fn failures(order: &Order) -> impl Iterator<Item = String> {
     let parts = order.sources.iter().chain(&order.receivers).filter(|part| part.ended_at.is_some());
+    let parts = parts.filter(|part| part.state != OrderPartState::Done);
     parts.filter_map(|part| {
         Some(format!("{} {}: {}", plain(&part.name), part.state.name(), plain(part.error.as_ref()?)))
     })
@@ -101,7 +104,8 @@ pub(super) fn table(orders: &[Order]) -> String {
 pub(super) fn details(order: &Order) -> String {
     let time = deadline::local_time;
     let on_miss = if order.on_miss == OnMiss::Cancel { ", cancelled if missed" } else { "" };
-    let deletion = if order.delete { ", with deletion" } else { "" };
+    let mut deletion = if order.delete { ", with deletion" } else { "" }.to_owned();
+    deletion.extend(order.max_delete.map(|limit| format!(" of at most {limit}")));
     let lines = [
         ("Order", Some(order.id.to_string())),
         ("State", Some(order.state.name().to_owned())),
@@ -116,6 +120,7 @@ pub(super) fn details(order: &Order) -> String {
                 units::count(order.entries_total, "file", "files")
             )),
         ),
+        ("Backups", order.backup_dir.as_deref().map(plain)),
         ("Priority", Some(order.priority.name().to_owned())),
         ("Deadline", order.deadline.map(|at| format!("{}{on_miss}", time(at)))),
         ("Submitted", Some(format!("{} at {}", time(order.created_at), plain(&order.author)))),
@@ -123,7 +128,8 @@ pub(super) fn details(order: &Order) -> String {
         ("Warning", order.stale_s.map(staleness)),
     ];
     let lines = deadlines::labelled(lines.into_iter().chain(deadlines::lines(&order.outlook)));
-    format!("{lines}\n{}", parts_table(order))
+    let entries: String = entries::lines(order).iter().map(|line| format!("{line}\n")).collect();
+    format!("{lines}\n{}{entries}", parts_table(order))
 }
 
 fn parts_table(order: &Order) -> String {
@@ -149,6 +155,7 @@ fn parts_table(order: &Order) -> String {
             .as_deref()
             .map(plain)
             .into_iter()
+            .chain(part.deleted.map(|count| format!("deleted {}", units::count(count, "entry", "entries"))))
             .chain(is_unrecorded.then(|| "not recorded yet".to_owned()));
         table.row([
             plain(&part.name),

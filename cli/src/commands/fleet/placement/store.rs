@@ -45,6 +45,7 @@ pub(crate) async fn store(context: &Context, arguments: &Store) -> Result<Code, 
     }
     let (client, mut interrupts) = (context.client()?, Interrupts::new()?);
     let mut display = Display::new(context, arguments.progress);
+    let first_order = dataset.order;
     let ended = tokio::select! {
         ended = wait(&client, dataset, &mut display) => ended.map(Ok),
         code = interrupts.next() => Ok(Err(code)),
@@ -63,6 +64,9 @@ pub(crate) async fn store(context: &Context, arguments: &Store) -> Result<Code, 
         print(context, &dataset, || {
             format!("{name}: {size}, {} on {}\n", text::copies(&dataset), text::holders(&dataset))
         })?;
+    }
+    if let Some(id) = first_order {
+        orders::check_omissions(&client, id).await?;
     }
     if dataset.state == DatasetState::Healthy {
         return Ok(Code::Ok);

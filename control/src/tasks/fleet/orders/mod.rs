@@ -13,10 +13,11 @@ use dwcp_fleet::order::{ORDERS, PARTS};
 use tokio::task::JoinSet;
 
 use crate::app::App;
-use crate::fleet::orders::{self, CHECK_SERVICE};
+use crate::fleet::orders::{self, CHECK_SERVICE, DRY_RUN_SERVICE};
 use parts::Parts;
 
 pub(crate) async fn run(app: Arc<App>) {
+    orders::announce_safeguards(&app);
     let mut membership = app.cluster.watch_member();
     loop {
         membership.mark_unchanged();
@@ -25,7 +26,7 @@ pub(crate) async fn run(app: Arc<App>) {
                 app.orders.open(Some(local.roster().cluster)).await;
                 tokio::select! {
                     _ = membership.changed() => continue,
-                    _ = async { tokio::join!(drive(&app, &local), recorder::run(&app, &local), serve(&app, &local)) } => {}
+                    _ = async { tokio::join!(drive(&app, &local), recorder::run(&app, &local), serve(&app, &local, CHECK_SERVICE), serve(&app, &local, DRY_RUN_SERVICE)) } => {}
                 }
             }
             Err(_) if !app.cluster.has_records() => {
@@ -74,15 +75,22 @@ async fn drive(app: &Arc<App>, local: &LocalMember) {
     }
 }
 
-/// Answers the checks of authors. The cluster limits the number of unanswered calls of each member.
-async fn serve(app: &Arc<App>, local: &Arc<LocalMember>) {
-    let (mut calls, mut answers) = (local.serve(CHECK_SERVICE), JoinSet::new());
+/// Answers the checks or the dry runs of authors. The cluster limits the number of unanswered calls of each member.
+async fn serve(app: &Arc<App>, local: &Arc<LocalMember>, service: &'static str) {
+    let (mut calls, mut answers) = (local.serve(service), JoinSet::new());
     while let Some(mut call) = calls.recv().await {
         while answers.try_join_next().is_some() {}
         let (app, local) = (Arc::clone(app), Arc::clone(local));
         answers.spawn(async move {
+            let answering = async {
+                if service == CHECK_SERVICE {
+                    orders::answer_check(&app, &local, call.from, &call.request).await
+                } else {
+                    orders::answer_dry_run(&app, &local, call.from, &call.request).await
+                }
+            };
             let answer = tokio::select! {
-                answer = orders::answer_check(&app, &local, call.from, &call.request) => answer,
+                answer = answering => answer,
                 () = call.reply.closed() => return,
             };
             // The caller may have timed out at this moment.

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fleet::order::{Clearance, End, Ledger, Observation, Outcome, Phase, Progress, Role, Terms};
+use dwcp_fleet::order::{
+    Clearance, End, Ledger, Location, Observation, Outcome, Phase, Progress, Report, Role, Terms,
+};
 
 use crate::swarm::{PartState, PartStatus};
 
@@ -115,7 +117,17 @@ impl Run {
         let bytes = if self.role == Role::Source { status.total_bytes } else { status.verified_bytes };
         let root = status.root.filter(|_| end.outcome == Outcome::Done && ledger.order.dataset.is_some());
         let manifest = root.map(|root| blake3::Hash::from_bytes(root).to_hex().to_string());
-        End { bytes, bytes_sent: status.sent_bytes, manifest, ..end }
+        let report = self.report(ledger, status);
+        let error = end.error.or_else(|| report.describe_omissions());
+        End { bytes, bytes_sent: status.sent_bytes, manifest, error, report, ..end }.sanitized()
+    }
+
+    fn report(&self, ledger: &Ledger, status: &PartStatus) -> Report {
+        // A data set is what was stored. The order that stored it has reported its omissions.
+        if self.role == Role::Source || ledger.order.from == Location::Pool {
+            return Report::default();
+        }
+        Report { deleted: status.report.deleted.filter(|_| ledger.order.delete), ..status.report.clone() }
     }
 
     pub(super) fn progress(&self, ledger: &Ledger, now: Instant) -> Progress {
@@ -192,6 +204,7 @@ mod tests {
             source_can_leave: false,
             blocked_links: 0,
             partners: Vec::new(),
+            report: Report::default(),
             age: Duration::ZERO,
         })
     }

@@ -1,0 +1,160 @@
+//! Finds the entries that an order with `--delete` would remove. The author reads the source's listing page by page,
+//! and passes each page to the receivers, which compare the listing with their destinations.
+//!
+//! A request is a [`Cursor`] in JSON, a newline, the order in JSON, a newline, and the page if it goes to a receiver. An
+//! answer is the byte [`SUCCESS`] and the dataplane's result, or the byte [`FAILURE`] and a text.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dwcp_abi::codec::Encoded as _;
+use dwcp_abi::ipc::swarm::LISTING_PAGE_BYTES;
+use dwcp_abi::wire::{Change, JobChanges, changed_names};
+use dwcp_api::{OrderDeletions, PathText};
+use dwcp_cluster::{CallError, LocalMember};
+use dwcp_consensus::ReplicaId;
+use dwcp_fleet::order::{Order, Role};
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+use super::access::part_options;
+use super::check::{Admitted, Answer, SCAN_TIMEOUT, admit, silence};
+use super::error::OrderError;
+use super::submit::random_key;
+use crate::app::App;
+use crate::swarm::ListingPosition;
+use crate::util::clean;
+
+/// The name of the service. The caller is the order's author.
+pub(crate) const DRY_RUN_SERVICE: &str = "order dry run";
+
+/// The page that a request is about.
+#[derive(Serialize, Deserialize)]
+struct Cursor {
+    /// A random name for the dry run.
+    run: String,
+    offset: u32,
+}
+
+/// What each receiver of a prepared order would delete.
+pub(crate) async fn deletions(app: &Arc<App>, order: &Order) -> Result<Vec<OrderDeletions>, OrderError> {
+    let Some(source) = order.sources.first().filter(|_| order.delete) else { return Ok(Vec::new()) };
+    let local = app.cluster.member()?;
+    let mut cursor = Cursor { run: random_key()?, offset: 0 };
+    // Each receiver's latest answer. A receiver that has failed gets no more pages.
+    let mut answers: BTreeMap<String, Result<Vec<u8>, String>> =
+        order.receivers.iter().map(|name| (name.clone(), Ok(Vec::new()))).collect();
+    while answers.values().any(Result::is_ok) {
+        let page =
+            call(Arc::clone(app), Arc::clone(&local), source.clone(), request(&cursor, order, &[])).await;
+        let page = match page {
+            Ok(page) => page,
+            Err(reason) => {
+                answers.values_mut().for_each(|answer| *answer = Err(reason.clone()));
+                break;
+            }
+        };
+        let mut calls = JoinSet::new();
+        for name in answers.iter().filter(|entry| entry.1.is_ok()).map(|entry| entry.0.clone()) {
+            let call =
+                call(Arc::clone(app), Arc::clone(&local), name.clone(), request(&cursor, order, &page));
+            calls.spawn(async move { (name, call.await) });
+        }
+        answers.extend(calls.join_all().await);
+        // The receivers limit the length of a listing, so a source cannot prolong this loop without end.
+        if page.len() != LISTING_PAGE_BYTES {
+            break;
+        }
+        cursor.offset = cursor.offset.saturating_add(LISTING_PAGE_BYTES as u32);
+    }
+    Ok(answers.into_iter().map(|(name, answer)| describe(order, name, answer)).collect())
+}
+
+fn request(cursor: &Cursor, order: &Order, page: &[u8]) -> Vec<u8> {
+    let cursor = serde_json::to_vec(cursor).unwrap_or_default();
+    let order = serde_json::to_vec(order).unwrap_or_default();
+    [&cursor[..], &order[..], page].join(&b'\n')
+}
+
+async fn call(
+    app: Arc<App>,
+    local: Arc<LocalMember>,
+    name: String,
+    request: Vec<u8>,
+) -> Result<Vec<u8>, String> {
+    let replica = local.roster().by_name(&name).map(|member| member.replica);
+    let replica = replica.ok_or_else(|| format!("{name} is not a member"))?;
+    let reply = tokio::select! {
+        biased;
+        reply = local.call(replica, DRY_RUN_SERVICE, request, SCAN_TIMEOUT) => reply,
+        () = silence(&app, &name) => Err(CallError::Unreachable),
+    };
+    match reply.as_deref() {
+        Ok([SUCCESS, result @ ..]) => Ok(result.to_vec()),
+        Ok(reply) => Err(clean(reply.get(1..).unwrap_or_default())),
+        Err(CallError::NoService) => Err(format!("{name} needs a release after 0.2.0 for this")),
+        Err(error) => Err(format!("{name}: {error}")),
+    }
+}
+
+fn describe(order: &Order, member: String, answer: Result<Vec<u8>, String>) -> OrderDeletions {
+    let changes = answer.as_deref().map_err(Clone::clone).and_then(|bytes| {
+        JobChanges::decode(bytes).map_err(|_| "this version does not understand the answer".to_owned())
+    });
+    let changes = match changes {
+        Ok(changes) => changes,
+        Err(reason) => return OrderDeletions { member, notes: vec![reason], ..OrderDeletions::default() },
+    };
+    let names = changed_names(changes.names).map_while(Result::ok).filter(|it| it.change == Change::Deleted);
+    OrderDeletions {
+        member,
+        count: Some(changes.deleted),
+        paths: names.filter_map(|it| PathText::new(it.name).ok()).collect(),
+        exceeds_max_delete: order.safeguards.max_delete.is_some_and(|limit| changes.deleted > limit),
+        notes: String::from_utf8_lossy(changes.notes).lines().map(|note| clean(note.as_bytes())).collect(),
+    }
+}
+
+/// Answers the request of the member `from`.
+pub(crate) async fn answer_dry_run(
+    app: &App,
+    local: &LocalMember,
+    from: ReplicaId,
+    request: &[u8],
+) -> Vec<u8> {
+    match handle(app, local, from, request).await {
+        Ok(result) => [&[SUCCESS], &result[..]].concat(),
+        Err(reason) => [&[FAILURE], reason.as_bytes()].concat(),
+    }
+}
+
+async fn handle(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Result<Vec<u8>, String> {
+    let malformed = || "the request is malformed".to_owned();
+    let fields: Vec<&[u8]> = request.splitn(3, |byte| *byte == b'\n').collect();
+    let [cursor, order_json, page] = fields[..] else { return Err(malformed()) };
+    let cursor: Cursor = serde_json::from_slice(cursor).map_err(|_| malformed())?;
+    let Admitted { order, role, path, node } =
+        admit(app, local, from, order_json).map_err(|refusal| match refusal {
+            Answer::Denied(reason) | Answer::Invalid(reason) | Answer::Unavailable(reason) => reason,
+            Answer::Scanned { .. } | Answer::Holds | Answer::Accepts { .. } => malformed(),
+        })?;
+    if order.dataset.is_some() {
+        return Err(malformed());
+    }
+    // The rights were checked for this caller and this order, so no other request may reach the same listing.
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(format!("{from:?} {:?} ", cursor.run).as_bytes()).update(order_json);
+    let mut position = ListingPosition { listing: [0; 16], offset: cursor.offset };
+    hasher.finalize_xof().fill(&mut position.listing);
+    let options = part_options(&order);
+    let result = match role {
+        Role::Source => app.swarms.list(&path, &options, position).await,
+        Role::Receiver if path.may_read => app.swarms.dry_run(&path, &options, position, page).await,
+        Role::Receiver => {
+            return Err(format!("the export at {node} is write-only; listing needs --access read-write"));
+        }
+    };
+    result.map_err(|error| format!("{node}: {error}"))
+}
+
+const SUCCESS: u8 = 0;
+const FAILURE: u8 = 1;

@@ -1,0 +1,52 @@
+//! Refuses an order with safeguards unless every participant understands them. Release 0.2.0 would ignore the order,
+//! which would then never end.
+use dwcp_fleet::order::Order;
+
+use super::check::Answer;
+use super::error::OrderError;
+use crate::app::App;
+
+/// Tells the other members that this node understands safeguards. They still know it while this node is down.
+pub(crate) fn announce_safeguards(app: &App) {
+    if let Err(error) = app.gossip.publish(TOPIC, &true) {
+        tracing::warn!(component = "fleet", %error, "cannot announce the support for safeguards");
+    }
+}
+
+/// The members that have announced their support.
+pub(super) fn announcers(app: &App) -> Vec<String> {
+    app.gossip.facts::<bool>(TOPIC).into_iter().map(|fact| fact.member).collect()
+}
+
+/// Checks the answers of the order's sources and then its receivers.
+pub(super) fn check_safeguards(
+    order: &Order,
+    answers: &[Answer],
+    announcers: &[String],
+) -> Result<(), OrderError> {
+    let options = match (&order.safeguards.max_delete, &order.safeguards.backup_dir) {
+        (None, None) => return Ok(()),
+        (Some(_), None) => "--max-delete",
+        (None, Some(_)) => "--backup-dir",
+        (Some(_), Some(_)) => "--max-delete and --backup-dir",
+    };
+    let fixes = order.participants().zip(answers).filter_map(|(name, answer)| match answer {
+        Answer::Invalid(reason) if reason.ends_with(NOT_UNDERSTOOD) => Some(format!("upgrade {name}")),
+        Answer::Unavailable(_) if !announcers.iter().any(|announcer| announcer == name) => {
+            Some(format!("start {name}, whose version is not known"))
+        }
+        _ => None,
+    });
+    let fixes: Vec<String> = fixes.collect();
+    if fixes.is_empty() {
+        return Ok(());
+    }
+    let fixes = fixes.join("; ");
+    Err(OrderError::Unsupported(format!(
+        "with {options}, every participant needs a release after 0.2.0: {fixes}"
+    )))
+}
+
+const TOPIC: &str = "orders/safeguards";
+/// The answer of release 0.2.0 to an order with an unknown field.
+const NOT_UNDERSTOOD: &str = "the record is not an order that this version understands";

@@ -1,0 +1,70 @@
+//! What a receiver has deleted and left out. Every member stores these reports, so they are small.
+use serde::{Deserialize, Serialize};
+
+use super::record::printable;
+
+/// The details of a receiver's result.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// The number of entries that it has deleted, if the order deletes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deleted: Option<u64>,
+    /// The number of entries that the source has left out.
+    pub omitted: u64,
+    /// The first of those entries.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub omissions: Vec<Omission>,
+    /// The first warnings, such as about metadata that could not be applied.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+}
+
+/// An entry that was left out without an error, such as a named pipe or a file that vanished.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Omission {
+    /// Its path below the destination, with escapes.
+    pub path: String,
+    /// Why it was left out.
+    pub reason: String,
+}
+
+impl Report {
+    /// Whether there is nothing to report.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// One sentence about the omitted entries, if there are any.
+    pub fn describe_omissions(&self) -> Option<String> {
+        let count = match self.omitted {
+            0 => return None,
+            1 => "1 entry was".to_owned(),
+            omitted => format!("{omitted} entries were"),
+        };
+        let example = self.omissions.first().map(|first| format!(" ({}: {})", first.path, first.reason));
+        Some(format!("{count} left out{}", example.unwrap_or_default()))
+    }
+
+    /// Bounds the lists and the texts, and removes control characters.
+    pub(super) fn sanitized(self) -> Self {
+        let mut omissions = Vec::new();
+        let mut bytes = 0;
+        for omission in self.omissions.iter().take(OMISSIONS_MAX) {
+            let path = printable(&omission.path, TEXT_BYTES_MAX);
+            let reason = printable(&omission.reason, TEXT_BYTES_MAX);
+            bytes += path.len() + reason.len();
+            if bytes > OMISSIONS_BYTES_MAX {
+                break;
+            }
+            omissions.push(Omission { path, reason });
+        }
+        let notes = self.notes.iter().take(NOTES_MAX).map(|note| printable(note, TEXT_BYTES_MAX)).collect();
+        Self { omissions, notes, ..self }
+    }
+}
+
+const OMISSIONS_MAX: usize = 10;
+const OMISSIONS_BYTES_MAX: usize = 800;
+const NOTES_MAX: usize = 2;
+const TEXT_BYTES_MAX: usize = 300;
