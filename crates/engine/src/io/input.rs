@@ -57,8 +57,8 @@ pub enum Input<'a> {
     /// Dialling a peer failed. Established lanes are not affected.
     DialFailed { peer: PeerId, text: &'a str },
 
-    /// Whether a peer accepts [`dwcp_abi::wire::FLAG_URGENT`], according to the handshake. Precedes `LaneUp`.
-    PeerFeatures { peer: PeerId, accepts_urgent: bool },
+    /// The feature bits of a peer's handshake. Precedes `LaneUp`.
+    PeerFeatures { peer: PeerId, features: u64 },
     /// A lane is established. `instance` identifies the peer's incarnation; later ones have higher numbers. The side
     /// that accepted the lane sends nothing until it has received a frame.
     LaneUp { lane: LaneId, peer: PeerId, instance: u64, end: LaneEnd },

@@ -17,7 +17,7 @@ pub enum WorkerMessage {
     /// failed and frames may be lost. `has_left` means that the peer closed the most recently closed lane.
     Lanes { peer: PeerId, instance: u64, lanes: u16, lost: bool, has_left: bool },
     /// Repeats [`super::Input::PeerFeatures`] to the other workers.
-    PeerFeatures { peer: PeerId, accepts_urgent: bool },
+    PeerFeatures { peer: PeerId, features: u64 },
     /// Repeats a changed [`super::Input::Deltas`] to the other workers.
     Deltas { peer: PeerId, worthwhile: bool },
 

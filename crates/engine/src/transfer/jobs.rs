@@ -12,7 +12,9 @@
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::String;
+
 use alloc::vec::Vec;
+use dwcp_abi::wire::hello::FEATURE_URGENT;
 
 use super::peers::PeerTable;
 use crate::io::{AttemptId, JobKey, Owner, PeerId};
@@ -95,7 +97,7 @@ impl JobTable {
     pub(super) fn announces_urgency(&self, job: JobKey, peers: &PeerTable) -> bool {
         job.owner == Owner::Local
             && self.urgent.contains(&job)
-            && peers.get(job.peer).is_some_and(|peer| peer.accepts_urgent)
+            && peers.get(job.peer).is_some_and(|peer| peer.features & FEATURE_URGENT != 0)
     }
 
     /// Records that an attempt has ended and must not restart. `frame` is empty if there is nothing to retransmit.

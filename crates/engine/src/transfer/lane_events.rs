@@ -138,10 +138,10 @@ impl Engine {
         }
     }
 
-    /// Records whether a peer accepts the urgent flag. All workers are notified, because a job's home may have no lane.
-    pub(super) fn set_peer_features(&mut self, peer: PeerId, accepts_urgent: bool) {
-        self.cx.peers.get_or_insert(peer).accepts_urgent = accepts_urgent;
-        self.cx.outputs.broadcast(&WorkerMessage::PeerFeatures { peer, accepts_urgent });
+    /// Records a peer's feature bits. All workers are notified, because a job's home may have no lane.
+    pub(super) fn set_peer_features(&mut self, peer: PeerId, features: u64) {
+        self.cx.peers.get_or_insert(peer).features = features;
+        self.cx.outputs.broadcast(&WorkerMessage::PeerFeatures { peer, features });
     }
 
     /// Records whether deltas to a peer are worthwhile. A home worker without lanes cannot measure that, and it sends

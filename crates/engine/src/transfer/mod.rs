@@ -74,7 +74,7 @@ impl Engine {
                 receive.start_fetch(cx, job, attempt, spec, streams, options);
             }
             Input::Priority { job, is_urgent } => cx.jobs.set_urgent(job, is_urgent),
-            Input::PeerFeatures { peer, accepts_urgent } => self.set_peer_features(peer, accepts_urgent),
+            Input::PeerFeatures { peer, features } => self.set_peer_features(peer, features),
             Input::Cancel { job } if send.contains(job) => send.cancel(cx, job),
             Input::Cancel { job } => receive.cancel(cx, job),
             // `Again` signals that another attempt follows, so peers of every version keep their partial files.

@@ -17,8 +17,8 @@ impl Engine {
             WorkerMessage::Lanes { peer, instance, lanes, lost, has_left } => {
                 self.lanes_elsewhere(worker, LaneReport { peer, instance, lanes, lost, has_left });
             }
-            WorkerMessage::PeerFeatures { peer, accepts_urgent } => {
-                cx.peers.get_or_insert(peer).accepts_urgent = accepts_urgent;
+            WorkerMessage::PeerFeatures { peer, features } => {
+                cx.peers.get_or_insert(peer).features = features;
             }
             WorkerMessage::Deltas { peer, worthwhile } => cx.peers.get_or_insert(peer).deltas = worthwhile,
             WorkerMessage::Work { job, attempt, streams } => send.work_announced(cx, job, attempt, streams),

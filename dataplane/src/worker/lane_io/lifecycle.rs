@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::ErrorCode;
-use dwcp_abi::wire::hello::{FEATURE_DEFERRAL, FEATURE_URGENT};
+use dwcp_abi::wire::hello::FEATURE_DEFERRAL;
 use dwcp_engine::{Input, LaneId};
 
 use super::LaneIo;
@@ -53,7 +53,7 @@ impl LaneIo {
     /// Gives a new lane to the engine and starts receiving on it.
     pub(in crate::worker) fn start(&mut self, cx: &mut Context, policy: &mut CodecPolicy, info: &LaneInfo) {
         let LaneInfo { id, peer, features, .. } = *info;
-        cx.input(Input::PeerFeatures { peer, accepts_urgent: features & FEATURE_URGENT != 0 });
+        cx.input(Input::PeerFeatures { peer, features });
         // The engine needs the rate before it assigns the first tasks.
         if self.lanes.of_peer(peer).count() == 1 {
             report_configured_rate(cx, peer);

@@ -151,8 +151,8 @@ pub(super) struct Peer {
     pub(super) newest_acked_at: Time,
     /// Computing deltas for this peer is worthwhile.
     pub(super) deltas: bool,
-    /// Its latest handshake offered the urgent flag.
-    pub(super) accepts_urgent: bool,
+    /// The feature bits of its latest handshake.
+    pub(super) features: u64,
     /// When bytes were last exchanged with the peer.
     pub(super) alive: Time,
     /// The peer itself closed the most recently closed lane, so the network is not down.
