@@ -1,4 +1,6 @@
 //! The stored watches and their status. The routes add and remove them, and `tasks::watches` runs them.
+mod key_file;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -7,6 +9,7 @@ use tokio::sync::{MappedMutexGuard, MutexGuard, Notify};
 
 use crate::store::{Store, StoreError, StoredWatch};
 use crate::util::{lock, printable, unix_ms};
+pub(crate) use key_file::KeyFile;
 
 /// All watches.
 #[derive(Default)]

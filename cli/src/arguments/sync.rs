@@ -6,6 +6,7 @@ use dwcp_api::Priority;
 
 use super::transfers::priority_parser;
 use crate::rsync_options::{CHECK, RsyncOptions, SYNC};
+use crate::units::parse_duration;
 
 /// Arguments of `sync`.
 #[derive(Debug, Args)]
@@ -42,6 +43,9 @@ pub(crate) struct Sync {
     /// Keep sending each change of the local sources; with --detach, the node stores the watch
     #[arg(long)]
     pub(crate) watch: bool,
+    /// With --watch: the pause between full comparisons, such as 10m, or off [default: 1h]
+    #[arg(long, value_name = "DURATION", requires = "watch", value_parser = parse_rescan_interval)]
+    pub(crate) rescan_interval: Option<u32>,
     /// Print help
     #[arg(long, action = ArgAction::Help)]
     help: Option<bool>,
@@ -90,6 +94,17 @@ pub(crate) struct Check {
     pub(crate) second: OsString,
     #[command(flatten)]
     pub(crate) rsync: RsyncOptions<CHECK>,
+}
+
+/// Returns whole seconds, and 0 for `off`.
+fn parse_rescan_interval(text: &str) -> Result<u32, String> {
+    if text == "off" {
+        return Ok(0);
+    }
+    let interval =
+        parse_duration(text).map_err(|error| format!("{error}; `off` disables the comparisons"))?;
+    let seconds = u32::try_from(interval.as_secs()).unwrap_or(u32::MAX);
+    if seconds == 0 { Err("must be at least 1s, or `off`".to_owned()) } else { Ok(seconds) }
 }
 
 const SYNC_AFTER_HELP: &str = "\

@@ -60,6 +60,7 @@ pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, Cli
         request.options.skip_unchanged = false;
     }
     let result = if arguments.watch {
+        request.rescan_interval_seconds = arguments.rescan_interval;
         let log_file = settings.value(Field::LogFile).map(OsString::from);
         match watch::check(&request, &[("the destination", local_destination), ("--log-file", log_file)]) {
             Err(failure) => Err(failure),
@@ -116,6 +117,7 @@ async fn run_once(
         );
     }
     let mut ended = follow::run(route, &request, following).await?;
+    watch::check_destination(&ended.transfer)?;
     ended.report.iter_mut().for_each(|report| report.items.append(&mut deleted));
     printer.print_report(context, &mut ended)?;
     let (code, failures) = (outcome::exit_code(&ended), outcome::failure_lines(&ended.transfer));

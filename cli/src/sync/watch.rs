@@ -6,8 +6,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use dwcp_api::watcher::{BatchOutcome, Event, Watcher};
-use dwcp_api::{SafeguardedRequest, WatchState};
+use dwcp_api::watcher::{BatchOutcome, Event, Watcher, destination_change, new_key};
+use dwcp_api::{ChangeBatch, SafeguardedRequest, Transfer, TransferState, WatchState};
 use dwcp_sys::roots::{JobRoot, Role};
 
 use super::route::Route;
@@ -58,6 +58,15 @@ pub(super) async fn store(context: &Context, request: &SafeguardedRequest) -> Re
     Ok(Code::Ok)
 }
 
+/// Fails if the receiver has refused a watch's transfer because its destination has changed. [`run`] reports that.
+pub(super) fn check_destination(transfer: &Transfer) -> Result<(), CliError> {
+    let error = transfer.error.as_deref().filter(|_| transfer.state == TransferState::Failed);
+    match error.filter(|error| destination_change(error).is_some()) {
+        Some(error) => Err(CliError::general(error)),
+        None => Ok(()),
+    }
+}
+
 /// Runs `request`, and then a transfer for each batch of changes, until the command is interrupted.
 pub(super) async fn run(
     route: &Route,
@@ -66,7 +75,10 @@ pub(super) async fn run(
 ) -> Result<Code, CliError> {
     let (context, mut interrupts) = (route.context(), Interrupts::new()?);
     let mut watcher = start(&request).await.map_err(stopped)?;
-    let (mut has_started, mut is_suspended, mut is_announced) = (false, false, false);
+    let mut key = Some(new_key());
+    let mut has_started = false;
+    let mut is_announced = false;
+    let mut suspension = Suspension(None);
     loop {
         let event = tokio::select! {
             event = watcher.next() => event.map_err(stopped)?,
@@ -76,11 +88,28 @@ pub(super) async fn run(
         match event {
             Event::Pinned(_) => watcher.answer(BatchOutcome::Done).await.map_err(stopped)?,
             Event::Batch(batch) => {
-                if std::mem::take(&mut is_suspended) {
-                    context.note("dwcp: the watch resumes with a full comparison");
+                let mut unmarked = if has_started { request.for_batch(&batch) } else { request.clone() };
+                unmarked.rescan_interval_seconds = None;
+                let marked = key.map_or_else(|| unmarked.clone(), |key| unmarked.clone().in_watch(key));
+                let mut result = run_once(marked).await;
+                // A configured node of version 0.2.0 does not know the mark, and creates no transfer.
+                if result.as_ref().is_err_and(|failure| failure.message.contains("unknown field `watch`")) {
+                    key = None;
+                    result = run_once(unmarked).await;
                 }
-                let result =
-                    run_once(if has_started { request.for_batch(&batch) } else { request.clone() }).await;
+                if let Some(change) =
+                    result.as_ref().err().and_then(|failure| destination_change(&failure.message))
+                {
+                    // After a refused batch of paths, a full comparison may still rebuild the destination.
+                    if batch == ChangeBatch::EVERYTHING {
+                        suspension.begin(&format!("the destination {change}"));
+                    } else {
+                        context.note("dwcp: the destination has changed, so everything is compared");
+                    }
+                    watcher.answer_destination_changed().await.map_err(stopped)?;
+                    continue;
+                }
+                suspension.end(context);
                 let outcome = match result {
                     // The first transfer fails as it would without --watch, for example because of a wrong path.
                     Ok(Code::General) if !has_started => return result,
@@ -99,11 +128,25 @@ pub(super) async fn run(
             }
             Event::Waiting { .. } => {}
             Event::Suspended(reason) if !has_started => return Err(CliError::general(plain(&reason))),
-            Event::Suspended(reason) => {
-                is_suspended = true;
-                output::error(&format!("dwcp: the watch is suspended: {}", plain(&reason)));
-            }
+            Event::Suspended(reason) => suspension.begin(&reason),
             Event::Warning(warning) => output::error(&format!("dwcp: {}", plain(&warning))),
+        }
+    }
+}
+
+/// The reason why the watch sends nothing, if it is suspended.
+struct Suspension(Option<String>);
+
+impl Suspension {
+    fn begin(&mut self, reason: &str) {
+        if self.0.replace(reason.to_owned()).as_deref() != Some(reason) {
+            output::error(&format!("dwcp: the watch is suspended: {}", plain(reason)));
+        }
+    }
+
+    fn end(&mut self, context: &Context) {
+        if self.0.take().is_some() {
+            context.note("dwcp: the watch has resumed with a full comparison");
         }
     }
 }

@@ -18,7 +18,7 @@ use super::status::json;
 use super::transfers::{REQUEST_BYTES_MAX, check_send};
 use crate::app::App;
 use crate::store::StoredWatch;
-use crate::watches::{ActiveWatch, WATCHES_MAX, WatchTable};
+use crate::watches::{ActiveWatch, KeyFile, WATCHES_MAX, WatchTable};
 
 /// Lists the stored watches.
 #[utoipa::path(get, path = paths::WATCHES, tag = "transfers",
@@ -54,6 +54,9 @@ pub(super) async fn create(
         return Err(ApiError::refused(format!("the limit of {WATCHES_MAX} watches is reached; remove some")));
     }
     let id = table.keys().next_back().map_or(1, |last| last + 1);
+    // IDs are reused, and a crash or a restored backup may have left the file of another watch.
+    remove_key(&app, id)
+        .map_err(|error| ApiError::refused(format!("cannot remove an old watch's key: {error}")))?;
     let stored = StoredWatch { id, request, pins };
     app.store.write_watch(stored.clone()).await.map_err(not_stored)?;
     let watch = ActiveWatch::new(stored);
@@ -87,11 +90,18 @@ pub(super) async fn remove(
     };
     app.store.delete_watch(watch.id).await.map_err(not_stored)?;
     table.remove(&watch.id);
+    if let Err(error) = remove_key(&app, watch.id) {
+        tracing::warn!(component = "watches", watch = watch.id, %error, "the key of a removed watch remains");
+    }
     drop(table);
     watch.removed.notify_one();
     let detail = summary(&watch);
     tracing::info!(component = "watches", detail, "watch removed");
     Ok(changed(list(State(app)).await?, detail))
+}
+
+fn remove_key(app: &App, id: u64) -> std::io::Result<()> {
+    app.files.roots.as_ref().map_or(Ok(()), |roots| KeyFile::remove(&roots.state, id))
 }
 
 async fn table(app: &App) -> Result<MappedMutexGuard<'_, WatchTable>, ApiError> {

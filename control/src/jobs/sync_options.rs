@@ -2,12 +2,13 @@
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::wire::{
     self, INLINE_LISTS_BYTES_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX, ListRecord, ListedPath, SyncRule,
+    TreeOptions, WatchJob,
 };
 use dwcp_api::{PATH_BYTES_MAX, PathText, SyncOptions};
 
 use super::encode::join_paths;
 
-/// A [`wire::SyncOptions`] record; empty if the job has no such options.
+/// A [`wire::SyncOptions`] record, after a [`WatchJob`] if the job has one; empty if the job has no such options.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SyncRecord(pub(crate) Vec<u8>);
 
@@ -41,7 +42,12 @@ impl SyncRecord {
             options.lists = &lists;
         }
         let mut record = vec![0; SHORT_BYTES_MAX];
-        let length = options.encode(&mut record);
+        let mut start = 0;
+        if let Some(mark) = sync.watch {
+            let watch = WatchJob { key: mark.key, is_full: mark.is_full };
+            start = watch.encode(&mut record).map_err(|error| error.to_string())?;
+        }
+        let length = options.encode(&mut record[start..]).map(|length| start + length);
         record
             .truncate(length.map_err(|_| format!("--chmod and --link-dest exceed {SHORT_BYTES_MAX} bytes"))?);
         Ok((Self(record), is_attached.then_some(lists)))
@@ -49,7 +55,8 @@ impl SyncRecord {
 
     /// The digest of the attached lists, if there are any.
     pub(crate) fn attached_digest(&self) -> Option<[u8; 32]> {
-        let options = wire::SyncOptions::decode(&self.0).ok()?;
+        let (_, record) = WatchJob::split(TreeOptions::SYNC, &self.0).ok()?;
+        let options = wire::SyncOptions::decode(record).ok()?;
         (options.attached_bytes > 0).then_some(options.attached_digest)
     }
 }

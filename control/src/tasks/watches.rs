@@ -3,20 +3,20 @@
 //! restart of either daemon.
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use dwcp_api::watcher::{BatchOutcome, Event, Watcher};
+use dwcp_api::watcher::{BatchOutcome, Event, Watcher, destination_change};
 use dwcp_api::{ChangeBatch, Timestamp, TransferId, TransferState, WatchState};
 use dwcp_policy::{Admission, Refusal};
 
 use crate::app::App;
 use crate::jobs::{JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord, fits_the_ring};
+use crate::roots::Roots;
 use crate::store::StoredWatch;
 use crate::util::{lock, unix_ms};
-use crate::watches::ActiveWatch;
+use crate::watches::{ActiveWatch, KeyFile};
 
 /// Starts a task for each watch.
 pub(super) async fn run(app: Arc<App>) {
@@ -32,7 +32,9 @@ pub(super) async fn run(app: Arc<App>) {
         for (id, watch) in &table {
             if !started.get(id).is_some_and(|known| Arc::ptr_eq(known, watch)) {
                 let (app, watch) = (Arc::clone(&app), Arc::clone(watch));
-                tokio::spawn(WatchTask { app, watch, last_done: None, last_failed: None }.run());
+                tokio::spawn(
+                    WatchTask { app, watch, last_full: None, last_done: None, last_failed: None }.run(),
+                );
             }
         }
         started = table;
@@ -43,9 +45,18 @@ pub(super) async fn run(app: Arc<App>) {
 struct WatchTask {
     app: Arc<App>,
     watch: Arc<ActiveWatch>,
-    /// The history keeps only the last successful and the last failed batch of changes.
+    /// The history keeps only the last successful full comparison, successful batch of changes and failed transfer.
+    last_full: Option<u64>,
     last_done: Option<u64>,
     last_failed: Option<u64>,
+}
+
+/// How the transfer of a batch ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ended {
+    With(BatchOutcome),
+    /// The receiver does not have the watch's destination.
+    DestinationChanged,
 }
 
 impl WatchTask {
@@ -68,7 +79,7 @@ impl WatchTask {
     }
 
     async fn keep_running(&mut self) {
-        let Some(runtime) = self.app.files.roots.as_ref().map(|roots| roots.runtime.clone()) else { return };
+        let Some(roots) = self.app.files.roots.clone() else { return };
         // Cancelling the job of the previous control process would discard its partial files.
         let prefix = self.key_prefix();
         let jobs: Vec<_> = self.app.lock().jobs.list().map(|(record, _)| (record.id, record.key)).collect();
@@ -81,20 +92,28 @@ impl WatchTask {
             self.await_end(*job).await;
         }
         loop {
-            let Err(error) = self.follow_watcher(&runtime).await;
+            let Err(error) = self.follow_watcher(&roots).await;
             // The dataplane may start later than control, or be restarting.
             self.watch.suspend(&format!("{error:#}"));
             tokio::time::sleep(RECONNECT_PAUSE).await;
         }
     }
 
-    async fn follow_watcher(&mut self, runtime: &Path) -> anyhow::Result<Infallible> {
+    async fn follow_watcher(&mut self, roots: &Roots) -> anyhow::Result<Infallible> {
         let watch = Arc::clone(&self.watch);
         let pins = lock(&watch.pins).clone();
-        let mut watcher =
-            Watcher::in_dataplane(runtime, watch.id, &watch.request, &pins).await.context(NO_WATCHER)?;
+        let key_file = self.open_key_file(roots).await.context("cannot store the key of the watch")?;
+        let resumed = Watcher::resume_in_dataplane(
+            &roots.runtime,
+            watch.id,
+            &watch.request,
+            &pins,
+            key_file.checkpoint_s,
+        );
+        let mut watcher = resumed.await.context(NO_WATCHER)?;
         watch.update(|status| status.state = WatchState::Starting);
         let mut suspension = None;
+        let mut lacks_destination = false;
         loop {
             let event = match (watcher.next().await, suspension.take()) {
                 // A watcher that cannot start reports the reason and ends.
@@ -107,20 +126,44 @@ impl WatchTask {
                     watcher.answer(BatchOutcome::Done).await.context(NO_WATCHER)?;
                 }
                 Event::Batch(batch) => {
-                    let outcome = self.run_batch(&batch).await.unwrap_or_else(|error| {
+                    let ended = self.run_batch(&batch, key_file.key).await.unwrap_or_else(|error| {
                         watch.note_error(&format!("{error:#}"));
-                        BatchOutcome::Failed
+                        Ended::With(BatchOutcome::Failed)
                     });
                     watch.update(|status| status.transfer = None);
-                    watcher.answer(outcome).await.context(NO_WATCHER)?;
+                    // After a refused batch of paths, a full comparison may still rebuild the destination.
+                    lacks_destination =
+                        ended == Ended::DestinationChanged && batch == ChangeBatch::EVERYTHING;
+                    let answered = match ended {
+                        Ended::With(outcome) => watcher.answer(outcome).await,
+                        Ended::DestinationChanged => watcher.answer_destination_changed().await,
+                    };
+                    answered.context(NO_WATCHER)?;
                 }
-                Event::Waiting { has_retries } => watch.update(|status| {
-                    status.state = if has_retries { WatchState::Retrying } else { WatchState::Watching };
-                }),
+                Event::Waiting { has_retries } => {
+                    // An older checkpoint only makes the next watcher compare more files.
+                    if let Some(Err(error)) =
+                        watcher.checkpoint_s().map(|time| key_file.store_checkpoint(time))
+                    {
+                        tracing::debug!(component = "watches", watch = watch.id, %error, "a checkpoint is not stored");
+                    }
+                    let state = match (lacks_destination, has_retries) {
+                        (true, _) => WatchState::Suspended,
+                        (false, true) => WatchState::Retrying,
+                        (false, false) => WatchState::Watching,
+                    };
+                    watch.update(|status| status.state = state);
+                }
                 Event::Suspended(reason) => watch.suspend(suspension.insert(reason)),
                 Event::Warning(warning) => watch.note_error(&warning),
             }
         }
+    }
+
+    async fn open_key_file(&self, roots: &Roots) -> anyhow::Result<KeyFile> {
+        let state = roots.state.clone();
+        let id = self.watch.id;
+        Ok(tokio::task::spawn_blocking(move || KeyFile::open(&state, id)).await??)
     }
 
     async fn store_pins(&self, pins: Vec<u8>) -> anyhow::Result<()> {
@@ -135,8 +178,8 @@ impl WatchTask {
         Ok(())
     }
 
-    async fn run_batch(&mut self, batch: &ChangeBatch) -> anyhow::Result<BatchOutcome> {
-        let job = self.submit(batch).await?;
+    async fn run_batch(&mut self, batch: &ChangeBatch, key: u64) -> anyhow::Result<Ended> {
+        let job = self.submit(batch, key).await?;
         self.await_end(job).await;
         let record = self.app.store.one(job).await?.context("the transfer is missing from the history")?;
         let transfer = record.document(LiveStats::default(), unix_ms());
@@ -152,9 +195,8 @@ impl WatchTask {
             let error = transfer.error.as_deref().unwrap_or(transfer.state.name());
             self.watch.note_error(error);
         }
-        // A successful full comparison is rare enough to stay in the history.
         let previous = match outcome {
-            BatchOutcome::Done if *batch == ChangeBatch::EVERYTHING => None,
+            BatchOutcome::Done if *batch == ChangeBatch::EVERYTHING => self.last_full.replace(job),
             BatchOutcome::Done => self.last_done.replace(job),
             BatchOutcome::Partial | BatchOutcome::Failed => self.last_failed.replace(job),
         };
@@ -163,14 +205,16 @@ impl WatchTask {
         {
             tracing::debug!(component = "watches", job = previous, %error, "a batch stays in the history");
         }
-        Ok(outcome)
+        let is_refused = outcome == BatchOutcome::Failed
+            && transfer.error.as_deref().and_then(destination_change).is_some();
+        Ok(if is_refused { Ended::DestinationChanged } else { Ended::With(outcome) })
     }
 
     /// Creates the job of a batch.
-    async fn submit(&self, batch: &ChangeBatch) -> anyhow::Result<u64> {
+    async fn submit(&self, batch: &ChangeBatch, watch_key: u64) -> anyhow::Result<u64> {
         let Self { app, watch, .. } = self;
         let encode = |batch: &ChangeBatch| {
-            let request = watch.request.for_batch(batch);
+            let request = watch.request.for_batch(batch).in_watch(watch_key);
             let (sync, lists) = SyncRecord::encode(&request.sync).ok()?;
             Some((JobRequest { sync, ..request.into() }, lists)).filter(|(request, _)| fits_the_ring(request))
         };

@@ -165,7 +165,7 @@ pub use stats::{
     TransportReport,
 };
 pub use status::{CoreStatus, DataplaneStatus, Feature, FeatureState, Mode, PeersTotal, Status};
-pub use sync::{RuleAction, SyncFlag, SyncOptions, SyncRule};
+pub use sync::{RuleAction, SyncFlag, SyncOptions, SyncRule, WatchMark};
 pub use timestamp::{Timestamp, TimestampError};
 pub use transfer::{
     Change, ChangedName, Changes, Counts, EVENT_FINISHED, EVENT_PROGRESS, FAILURES_MAX, Transfer,

@@ -60,6 +60,9 @@ pub struct SafeguardedRequest {
     /// The expected size of the sources of a transfer with a `deadline`. The node uses it until it has scanned them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_bytes: Option<u64>,
+    /// For a watch: the seconds between periodic comparisons of everything. The default is 3600, and 0 disables them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rescan_interval_seconds: Option<u32>,
 }
 
 impl TransferRequest {
@@ -78,6 +81,7 @@ impl TransferRequest {
             sync: SyncOptions::default(),
             deadline,
             expected_bytes,
+            rescan_interval_seconds: None,
         }
     }
 }
@@ -131,6 +135,10 @@ impl SafeguardedRequest {
             (
                 sync.has(List) && !options.dry_run || sync.has(ListExports) && !sync.has(List),
                 "the flag list_exports needs list, and list needs options.dry_run",
+            ),
+            (
+                sync.watch.is_some() && (self.direction == Direction::Fetch || options.dry_run),
+                "sync.watch applies only to a send that is not a dry run",
             ),
             (
                 sync.user.is_some() && !options.owner || sync.group.is_some() && !options.group,

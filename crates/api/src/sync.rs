@@ -50,6 +50,21 @@ pub struct SyncOptions {
     /// the source are sent, under their relative names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<Vec<PathText>>,
+    /// Set if the transfer is a batch of a watch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub watch: Option<WatchMark>,
+}
+
+/// Marks a send as a batch of a watch. The receiver refuses it if the destination is not the one that earlier batches
+/// used. A peer of version 0.2.0 does not check that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct WatchMark {
+    /// A random number that all batches of the watch share.
+    pub key: u64,
+    /// The batch compares everything, so it may create the destination.
+    pub is_full: bool,
 }
 
 /// A filter rule.

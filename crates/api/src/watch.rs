@@ -6,6 +6,7 @@ use utoipa::ToSchema;
 use crate::schema::documents;
 use crate::{
     Direction, PathText, SafeguardedRequest, SchemaName, SyncFlag, Timestamp, TransferId, TransferOptions,
+    WatchMark,
 };
 
 documents!(Watch = "dwcp.watch/1", WatchList = "dwcp.watches/1");
@@ -127,6 +128,7 @@ impl SafeguardedRequest {
                 sync.has(SyncFlag::RemoveSourceFiles),
                 "cannot be combined with --remove-source-files, which would remove files that are still being written",
             ),
+            (sync.watch.is_some(), "chooses its own key; omit sync.watch"),
             (self.deadline.is_some(), "has no end, so it cannot have a deadline"),
         ];
         conflicts
@@ -139,6 +141,11 @@ impl SafeguardedRequest {
     #[must_use]
     pub fn for_batch(&self, batch: &ChangeBatch) -> Self {
         let mut request = self.clone();
+        // A write need not change a file's size or mtime, so a reported write is compared by content. Without a quick
+        // check, each periodic comparison would otherwise send every file again.
+        let has_quick_check = self.options.skip_unchanged && !self.sync.has(SyncFlag::NoTimes);
+        let needs_checksum = batch.kind == BatchKind::Paths || !has_quick_check;
+        request.options.checksum |= needs_checksum && !self.sync.has(SyncFlag::SizeOnly);
         // Whole seconds would hide a second change within the same second. A wider window describes the destination's
         // file system, so a full comparison keeps it.
         request.sync.modify_window = self.sync.modify_window.filter(|window| *window > 0);
@@ -162,6 +169,13 @@ impl SafeguardedRequest {
         flags.extend([missing, SyncFlag::NoImpliedLinks]);
         request
     }
+
+    /// Marks this transfer as a batch of the watch with this [key](crate::watcher::new_key).
+    #[must_use]
+    pub fn in_watch(mut self, key: u64) -> Self {
+        self.sync.watch = Some(WatchMark { key, is_full: self.sync.paths.is_empty() });
+        self
+    }
 }
 
 /// The directory to send in place of a source, and the paths to list for it. Each source lists every path that it could
@@ -183,7 +197,7 @@ mod tests {
 
     fn batch(kind: BatchKind, paths: &[&str]) -> Value {
         let request = json!({"direction": "send", "peer": "b", "sources": ["/x/", "/y/named"], "destination": "d",
-            "options": {"delete": true}, "safeguards": {"max_delete": 3}, "sync": {"modify_window": 0}});
+            "options": {"delete": true, "skip_unchanged": true}, "safeguards": {"max_delete": 3}, "sync": {"modify_window": 0}});
         let request: SafeguardedRequest = serde_json::from_value(request).unwrap();
         let paths = paths.iter().map(|path| path.as_bytes().to_vec()).collect();
         let request = request.for_batch(&ChangeBatch { kind, paths });
@@ -197,6 +211,13 @@ mod tests {
         assert_eq!(request["sources"], json!(["/x/", "/y/"]));
         let paths = json!([["f", "named/g", "named2"], ["named/g"]]);
         assert_eq!(request["sync"], json!({"flags": ["delete_missing", "no_implied_links"], "paths": paths}));
+    }
+
+    #[test]
+    fn only_reported_writes_are_compared_by_content() {
+        let kinds = [BatchKind::Paths, BatchKind::Attributes, BatchKind::Everything];
+        let checksums = kinds.map(|kind| batch(kind, &["f"])["options"]["checksum"] == true);
+        assert_eq!(checksums, [true, false, false]);
     }
 
     #[test]

@@ -1,14 +1,14 @@
 //! The client's side of the connection to a watcher ([`dwcp_abi::ipc::WatchEvent`]). Control and the command use it to
 //! run a watch; other programs store a watch with [`crate::client::Client::create_watch`].
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use dwcp_abi::codec::{CodecError, Encoded};
-pub use dwcp_abi::ipc::BatchOutcome;
 use dwcp_abi::ipc::{
-    LongBytes, PATHS_SOCKET, PathRequest, WATCH_MESSAGE_BYTES_MAX, WatchEvent, WatchStart, strings,
+    self, LongBytes, PATHS_SOCKET, PathRequest, WATCH_MESSAGE_BYTES_MAX, WatchEvent, WatchStart, strings,
 };
-use dwcp_abi::wire::{ListRecord, RuleAction, SyncRule};
+use dwcp_abi::wire::{DESTINATION_CHANGED, ListRecord, RuleAction, SyncRule};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
@@ -16,7 +16,27 @@ use crate::{ChangeBatch, Filter, SafeguardedRequest};
 
 /// A running watcher, which ends when this is dropped.
 #[derive(Debug)]
-pub struct Watcher(UnixStream);
+pub struct Watcher {
+    socket: UnixStream,
+    checkpoint_s: Option<i64>,
+}
+
+/// How a batch's transfer ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[repr(u8)]
+pub enum BatchOutcome {
+    /// Everything arrived.
+    Done = ipc::BatchOutcome::Done as u8,
+    /// Some entries failed.
+    Partial = ipc::BatchOutcome::Partial as u8,
+    /// The transfer failed as a whole, or did not start.
+    Failed = ipc::BatchOutcome::Failed as u8,
+}
+
+impl BatchOutcome {
+    /// All outcomes.
+    pub const ALL: &'static [Self] = &[Self::Done, Self::Partial, Self::Failed];
+}
 
 /// A message from a watcher.
 #[derive(Debug)]
@@ -47,19 +67,38 @@ impl Watcher {
         request: &SafeguardedRequest,
         pins: &[u8],
     ) -> io::Result<Self> {
+        Self::resume_in_dataplane(runtime, id, request, pins, None).await
+    }
+
+    /// Like [`Self::in_dataplane`], with the last [checkpoint](Self::checkpoint_s) of an earlier watcher.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub async fn resume_in_dataplane(
+        runtime: &Path,
+        id: u64,
+        request: &SafeguardedRequest,
+        pins: &[u8],
+        checkpoint_s: Option<i64>,
+    ) -> io::Result<Self> {
         let mut socket = UnixStream::connect(runtime.join(PATHS_SOCKET)).await?;
         socket.write_all(&framed(&PathRequest::Watch(id), 0)?).await?;
-        Self::start(socket, request, pins).await
+        Self::open(socket, request, pins, checkpoint_s).await
     }
 
     /// Starts the watcher at the other end of a socket. `pins` is empty for a new watch.
     ///
     /// # Errors
     /// The system's error.
-    pub async fn start(
+    pub async fn start(socket: UnixStream, request: &SafeguardedRequest, pins: &[u8]) -> io::Result<Self> {
+        Self::open(socket, request, pins, None).await
+    }
+
+    async fn open(
         mut socket: UnixStream,
         request: &SafeguardedRequest,
         pins: &[u8],
+        checkpoint_s: Option<i64>,
     ) -> io::Result<Self> {
         let mut sources = Vec::new();
         for source in &request.sources {
@@ -72,9 +111,18 @@ impl Watcher {
             sources: LongBytes(&sources),
             rules: LongBytes(&rules),
             pins: LongBytes(pins),
+            rescan_interval_s: request.rescan_interval_seconds.unwrap_or(RESCAN_INTERVAL_S),
+            checkpoint_s: checkpoint_s.unwrap_or(0),
         };
         socket.write_all(&framed(&start, sources.len() + rules.len() + pins.len())?).await?;
-        Ok(Self(socket))
+        Ok(Self { socket, checkpoint_s })
+    }
+
+    /// The time, in seconds since 1970, before which every change has arrived or was reported as failed. Each
+    /// [`Event::Waiting`] updates it.
+    #[must_use]
+    pub fn checkpoint_s(&self) -> Option<i64> {
+        self.checkpoint_s
     }
 
     /// Waits for the next message. The connection is unusable if this future is dropped.
@@ -82,12 +130,12 @@ impl Watcher {
     /// # Errors
     /// The system's error, or `InvalidData` for a malformed message.
     pub async fn next(&mut self) -> io::Result<Event> {
-        let length = self.0.read_u32_le().await? as usize;
+        let length = self.socket.read_u32_le().await? as usize;
         if length > WATCH_MESSAGE_BYTES_MAX {
             return Err(io::Error::new(ErrorKind::InvalidData, "the watcher's message is too long"));
         }
         let mut message = vec![0; length];
-        self.0.read_exact(&mut message).await?;
+        self.socket.read_exact(&mut message).await?;
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         Ok(match WatchEvent::decode(&message).map_err(invalid)? {
             WatchEvent::Pinned(pins) => Event::Pinned(pins.0.to_vec()),
@@ -96,7 +144,10 @@ impl Watcher {
                     strings(batch.paths.0).map(|path| path.map(<[u8]>::to_vec)).collect();
                 Event::Batch(ChangeBatch { kind: batch.kind, paths: paths.map_err(invalid)? })
             }
-            WatchEvent::Waiting(has_retries) => Event::Waiting { has_retries },
+            WatchEvent::Waiting(progress) => {
+                self.checkpoint_s = Some(progress.checkpoint_s);
+                Event::Waiting { has_retries: progress.has_retries }
+            }
             WatchEvent::Suspended(reason) => Event::Suspended(text(reason)),
             WatchEvent::Warning(warning) => Event::Warning(text(warning)),
         })
@@ -107,8 +158,29 @@ impl Watcher {
     /// # Errors
     /// The system's error.
     pub async fn answer(&mut self, outcome: BatchOutcome) -> io::Result<()> {
-        self.0.write_u8(outcome as u8).await
+        self.socket.write_u8(outcome as u8).await
     }
+
+    /// Answers a batch whose transfer failed because of a [`destination_change`].
+    ///
+    /// # Errors
+    /// The system's error.
+    pub async fn answer_destination_changed(&mut self) -> io::Result<()> {
+        self.socket.write_u8(ipc::BatchOutcome::DestinationChanged as u8).await
+    }
+}
+
+/// A random key for [`SafeguardedRequest::in_watch`].
+#[must_use]
+pub fn new_key() -> u64 {
+    // The standard library seeds its hashers from the system's random source.
+    RandomState::new().hash_one(())
+}
+
+/// The path and the reason, if a transfer's error says that the watch's destination is not the pinned one.
+#[must_use]
+pub fn destination_change(error: &str) -> Option<&str> {
+    error.strip_prefix(DESTINATION_CHANGED)
 }
 
 /// All filter rules of a request, in the order in which a job applies them.
@@ -128,7 +200,7 @@ fn rules(request: &SafeguardedRequest) -> io::Result<Vec<u8>> {
 
 /// Encodes a message whose strings have `payload_bytes` together.
 fn encoded<'a>(message: &impl Encoded<'a>, payload_bytes: usize) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; payload_bytes + 16];
+    let mut bytes = vec![0; payload_bytes + 32];
     let length = message.encode(&mut bytes).map_err(invalid)?;
     bytes.truncate(length);
     Ok(bytes)
@@ -142,3 +214,6 @@ fn framed<'a>(message: &impl Encoded<'a>, payload_bytes: usize) -> io::Result<Ve
 fn invalid(error: CodecError) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, error)
 }
+
+/// The default pause between periodic comparisons.
+const RESCAN_INTERVAL_S: u32 = 3600;

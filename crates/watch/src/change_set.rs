@@ -5,45 +5,56 @@ use std::ops::Range;
 /// What has happened to a path. A transfer sends the path's current state, so only the last change matters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// Only the attributes of a directory have changed.
+    /// Only the entry's attributes have changed.
     Attributes,
-    /// The entry is new or has changed.
+    /// The entry is new, or may have been written.
     Contents,
     /// The entry was deleted or moved away.
     Removed,
 }
 
-/// The paths, or everything if they would exceed the limit.
+/// The paths and their changes.
 #[derive(Debug)]
 pub(crate) struct ChangeSet {
     paths: BTreeMap<Vec<u8>, Change>,
     bytes: usize,
     bytes_max: usize,
-    is_everything: bool,
 }
+
+/// The paths have exceeded the limit, and the set has dropped all of them.
+#[derive(Debug)]
+pub(crate) struct Overflow;
 
 impl ChangeSet {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { paths: BTreeMap::new(), bytes: 0, bytes_max, is_everything: false }
+        Self { paths: BTreeMap::new(), bytes: 0, bytes_max }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        !self.is_everything && self.paths.is_empty()
+        self.paths.is_empty()
     }
 
-    pub(crate) fn is_everything(&self) -> bool {
-        self.is_everything
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.bytes >= self.bytes_max / 2
     }
 
     pub(crate) fn change_of(&self, path: &[u8]) -> Option<Change> {
         self.paths.get(path).copied()
     }
 
-    pub(crate) fn insert(&mut self, path: &[u8], change: Change) {
+    /// Whether the set has this path, one of its ancestors or one of its descendants.
+    pub(crate) fn overlaps(&self, path: &[u8]) -> bool {
+        if path.is_empty() {
+            return !self.is_empty();
+        }
+        let has_descendant = self.paths.range(below(path)).next().is_some();
+        has_descendant || ancestors(path).chain([path]).any(|listed| self.paths.contains_key(listed))
+    }
+
+    pub(crate) fn insert(&mut self, path: &[u8], change: Change) -> Result<(), Overflow> {
         let covers = |path: &[u8]| matches!(self.change_of(path), Some(Change::Contents | Change::Removed));
-        let mut ancestors = (0..path.len()).filter(|end| path[*end] == b'/').map(|end| &path[..end]);
-        if self.is_everything || ancestors.any(covers) || change == Change::Attributes && covers(path) {
-            return;
+        if ancestors(path).any(covers) || change == Change::Attributes && covers(path) {
+            return Ok(());
         }
         if change != Change::Attributes {
             for (descendant, _) in self.paths.extract_if(below(path), |_, _| true) {
@@ -54,17 +65,10 @@ impl ChangeSet {
             self.bytes += cost(path);
         }
         if self.bytes > self.bytes_max {
-            self.insert_everything();
+            *self = Self::new(self.bytes_max);
+            return Err(Overflow);
         }
-    }
-
-    pub(crate) fn insert_everything(&mut self) {
-        self.clear();
-        self.is_everything = true;
-    }
-
-    pub(crate) fn clear(&mut self) {
-        *self = Self::new(self.bytes_max);
+        Ok(())
     }
 
     /// Removes and returns the paths with these changes.
@@ -78,6 +82,10 @@ impl ChangeSet {
 /// The paths below a directory, in byte order. `0` follows `/` in ASCII.
 pub(crate) fn below(directory: &[u8]) -> Range<Vec<u8>> {
     [directory, b"/"].concat()..[directory, b"0"].concat()
+}
+
+fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    (0..path.len()).filter(|end| path[*end] == b'/').map(|end| &path[..end])
 }
 
 /// The approximate memory of an entry.

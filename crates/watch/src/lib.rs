@@ -3,7 +3,9 @@
 //!
 //! The command runs [`serve`] for a watch in the foreground. The dataplane runs it for a stored watch, because control
 //! may be unable to see the sources.
+mod case_twins;
 mod change_set;
+mod recheck;
 mod schedule;
 mod sources;
 #[cfg(test)]

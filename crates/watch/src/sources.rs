@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use dwcp_abi::ipc::{WatchStart, split_source, strings};
@@ -102,6 +103,12 @@ impl Sources {
         Ok(current)
     }
 
+    /// The only device that the transfers read for a source; `None` if they enter mount points.
+    pub(crate) fn only_device(&self, source: &Source) -> Option<u64> {
+        let status = self.one_file_system.then(|| source.locate(&source.name).symlink_metadata().ok());
+        status.flatten().map(|status| status.dev())
+    }
+
     /// Opens the sources of a watch that deletes. umount(2) fails while they are open, so it cannot succeed between the
     /// last check and the moment at which a batch's job pins its sources.
     pub(crate) fn hold(&self) -> Vec<File> {
@@ -118,6 +125,12 @@ impl Source {
     /// The local path of a path that is relative to the destination.
     pub(crate) fn locate(&self, path: &[u8]) -> PathBuf {
         self.base.join(OsStr::from_bytes(path))
+    }
+
+    /// Whether a path that is relative to the destination is this source or lies below it.
+    pub(crate) fn contains(&self, path: &[u8]) -> bool {
+        let rest = path.strip_prefix(&self.name[..]);
+        self.name.is_empty() || matches!(rest, Some([] | [b'/', ..]))
     }
 }
 

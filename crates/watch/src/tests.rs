@@ -1,15 +1,20 @@
 //! Tests of the tree and the sources against a real file system. The kernel queues an event before the system call
 //! returns, so nothing here waits.
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::{LongBytes, WatchStart};
 use dwcp_abi::wire::{ListRecord, RuleAction, SyncRule};
+use nix::unistd::{Uid, geteuid, setfsuid};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tempfile::TempDir;
 
 use crate::change_set::{Change, ChangeSet};
+use crate::recheck::{Recheck, Suspects};
+use crate::schedule::Schedule;
 use crate::sources::Sources;
 use crate::tree::{Stale, Tree};
 
@@ -26,7 +31,16 @@ fn sources(space: &TempDir, source: &str, pins: &[u8]) -> Sources {
     let rule = SyncRule { action: RuleAction::Exclude, is_negated: false, pattern: b"cache/" };
     let length = ListRecord::Rule(rule).encode(&mut rules).unwrap();
     let (sources, rules, pins) = (LongBytes(&list), LongBytes(&rules[..length]), LongBytes(pins));
-    Sources::new(&WatchStart { deletes: true, one_file_system: false, sources, rules, pins }).unwrap()
+    Sources::new(&WatchStart {
+        deletes: true,
+        one_file_system: false,
+        sources,
+        rules,
+        pins,
+        rescan_interval_s: 0,
+        checkpoint_s: 0,
+    })
+    .unwrap()
 }
 
 impl Fixture {
@@ -51,10 +65,18 @@ impl Fixture {
         fs::rename(self.at(from), self.at(to)).unwrap();
     }
 
+    fn exchange(&self, one: &str, other: &str) {
+        renameat_with(CWD, self.at(one), CWD, self.at(other), RenameFlags::EXCHANGE).unwrap();
+    }
+
+    fn chmod(&self, path: &str, mode: u32) {
+        fs::set_permissions(self.at(path), fs::Permissions::from_mode(mode)).unwrap();
+    }
+
     /// The changes since the last call, each marked `+`, `-` or, for attributes, `~`.
     fn changes(&mut self) -> Result<String, Stale> {
         let mut set = ChangeSet::new(usize::MAX);
-        while !self.tree.read(&self.sources, |path, change| set.insert(path, change))? {}
+        while !self.tree.read(&self.sources, |path, change| set.insert(path, change).unwrap())? {}
         let marked = [('+', Change::Contents), ('-', Change::Removed), ('~', Change::Attributes)].map(
             |(mark, change)| {
                 let paths = set.take(&[change]).into_iter();
@@ -95,6 +117,82 @@ fn a_directory_stays_watched_if_it_takes_a_name_whose_events_are_still_queued() 
     fixture.write("src/a/f");
     fixture.write("src/b/deep/f");
     assert_eq!(fixture.changes().unwrap(), "+a/f +b/deep/f");
+}
+
+#[test]
+fn exchanged_directories_and_files_stay_watched() {
+    let mut fixture = Fixture::new("src/");
+    fixture.exchange("outside", "src/a");
+    assert_eq!(fixture.changes().unwrap(), "+a");
+    fixture.write("src/a/inner/f");
+    fixture.write("outside/deep/f");
+    fixture.write("src/file");
+    assert_eq!(fixture.changes().unwrap(), "+a/inner/f +file");
+    for (directory, file) in [("file", "a"), ("a", "file")] {
+        fixture.exchange("src/a", "src/file");
+        assert_eq!(fixture.changes().unwrap(), "+a +file");
+        fixture.write(&format!("src/{directory}/inner/g"));
+        fixture.chmod(&format!("src/{file}"), 0o600);
+        assert_eq!(fixture.changes().unwrap(), format!("+{directory}/inner/g ~{file}"));
+    }
+}
+
+#[test]
+fn directories_are_watched_and_sent_once_they_are_readable() {
+    // This affects only the current thread, and removes root's right to ignore permissions.
+    if geteuid().is_root() {
+        setfsuid(Uid::from_raw(65534));
+    }
+    for mode in [0o644, 0o311, 0] {
+        let mut fixture = Fixture::new("src/");
+        fixture.rename("outside", "src/a/new");
+        fixture.chmod("src/a/new", mode);
+        assert_eq!(fixture.changes().unwrap(), "+a/new");
+        assert!(fixture.tree.take_warning().unwrap().contains("Permission denied"));
+        fixture.chmod("src/a/new", 0o755);
+        assert_eq!(fixture.changes().unwrap(), "+a/new");
+        fixture.write("src/a/new/inner/f");
+        assert_eq!(fixture.changes().unwrap(), "+a/new/inner/f");
+    }
+    // The new directory is hidden when its event is read, but no longer when that of its ancestor is.
+    let mut fixture = Fixture::new("src/");
+    fs::create_dir(fixture.at("src/a/deep/hidden")).unwrap();
+    fixture.chmod("src/a", 0);
+    assert_eq!(fixture.changes().unwrap(), "+a/deep/hidden ~a");
+    fixture.chmod("src/a", 0o755);
+    assert_eq!(fixture.changes().unwrap(), "+a");
+    fixture.write("src/a/deep/hidden/f");
+    assert_eq!(fixture.changes().unwrap(), "+a/deep/hidden/f");
+}
+
+#[test]
+fn a_recheck_finds_files_by_their_ctime() {
+    let fixture = Fixture::new("src");
+    ["src/a/deep/f", "src/cache/f", "src/g"].into_iter().for_each(|path| fixture.write(path));
+    let find = |suspects| {
+        let mut recheck = Recheck::new(&fixture.sources, suspects);
+        let mut found = Vec::new();
+        while recheck.step(&fixture.sources, |path| found.push(path.escape_ascii().to_string())).is_continue()
+        {
+        }
+        found.join(" ")
+    };
+    let now_s = fixture.at("src/g").metadata().unwrap().ctime();
+    assert_eq!(find(Suspects::ChangedSince(now_s)), "src/g src/a/deep/f");
+    assert_eq!(find(Suspects::ChangedOrMovedSince(now_s + 1000)), "");
+}
+
+#[test]
+fn a_batch_includes_the_names_that_differ_only_in_case() {
+    let fixture = Fixture::new("src/");
+    ["src/a/README", "src/a/readme.txt", "src/\u{c4}"].into_iter().for_each(|path| fixture.write(path));
+    let mut schedule = Schedule::new(true, 1 << 20, Duration::ZERO);
+    for path in ["a/readme", "\u{e4}", "CACHE"] {
+        schedule.handle_change(Duration::ZERO, path.as_bytes(), Change::Removed);
+    }
+    let batch = schedule.poll_batch(Duration::from_secs(1)).unwrap();
+    let twins = crate::case_twins::find(&fixture.sources, &batch, i64::MAX);
+    assert_eq!(twins, ["\u{c4}".as_bytes(), b"a/README"]);
 }
 
 #[test]

@@ -1,7 +1,10 @@
 //! One inotify watch for each directory that the transfers read. This module keeps the watches current and translates
 //! their events into changed paths. A new directory is watched before it is reported, so its transfer finds whatever
 //! was created before the watch existed.
-use std::collections::{BTreeMap, HashMap};
+//!
+//! An event says only which name to examine. The name may have changed again since then, and `RENAME_EXCHANGE` reports
+//! `MOVED_FROM` for a name that still exists.
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::io;
 use std::mem::MaybeUninit;
@@ -26,6 +29,9 @@ pub(crate) struct Tree {
     /// The sources and paths of each watch descriptor. A directory has several if sources overlap, or if it has moved
     /// and that event is still queued.
     places: HashMap<i32, Vec<(usize, Vec<u8>)>>,
+    /// For each source, the directories that could not be read or searched. Their subdirectories may lack watches, and
+    /// their files may not have been sent.
+    unreadable: Vec<BTreeSet<Vec<u8>>>,
     /// Describes a directory that cannot be watched.
     warning: Option<String>,
 }
@@ -41,6 +47,14 @@ enum Mounts {
     Skipped,
 }
 
+/// The effect of new permissions on a directory and those below it.
+#[derive(Debug, PartialEq, Eq)]
+enum Access {
+    /// A directory that was unreadable is readable now.
+    Regained,
+    NotRegained,
+}
+
 impl Tree {
     /// Watches all directories of the sources.
     ///
@@ -53,13 +67,24 @@ impl Tree {
                 errno => format!("cannot use inotify: {errno}"),
             })?;
         let descriptors = vec![BTreeMap::new(); sources.roots.len()];
-        let mut tree = Self { inotify, descriptors, places: HashMap::new(), warning: None };
+        let unreadable = vec![BTreeSet::new(); sources.roots.len()];
+        let mut tree = Self { inotify, descriptors, places: HashMap::new(), unreadable, warning: None };
+        tree.add_sources(sources)?;
+        Ok(tree)
+    }
+
+    /// Watches the directories that have no watch yet. No event is lost.
+    ///
+    /// # Errors
+    /// As [`Self::build`].
+    pub(crate) fn add_sources(&mut self, sources: &Sources) -> Result<(), String> {
         for (index, source) in sources.roots.iter().enumerate() {
+            self.unreadable[index].clear();
             if !sources.filters.exclude_directory(&source.name) {
-                tree.add(sources, index, &source.name)?;
+                self.add(sources, index, &source.name)?;
             }
         }
-        Ok(tree)
+        Ok(())
     }
 
     pub(crate) fn take_warning(&mut self) -> Option<String> {
@@ -104,7 +129,13 @@ impl Tree {
                         self.handle_entry(sources, source, &path, flags)?.map(|change| (path, change))
                     }
                     None if directory != sources.roots[source].name => None,
-                    None if flags.contains(ReadFlags::ATTRIB) => Some((directory, Change::Attributes)),
+                    None if flags.contains(ReadFlags::ATTRIB) => {
+                        // A batch of paths cannot list the source itself.
+                        if self.handle_permissions(sources, source, &directory) == Access::Regained {
+                            return Err(Stale);
+                        }
+                        Some((directory, Change::Attributes))
+                    }
                     None => return Err(Stale),
                 };
                 change.into_iter().for_each(|(path, change)| report(&path, change));
@@ -120,32 +151,58 @@ impl Tree {
         path: &[u8],
         flags: ReadFlags,
     ) -> Result<Option<Change>, Stale> {
-        let is_directory = flags.contains(ReadFlags::ISDIR);
-        if sources.filters.exclude(path, || is_directory) {
+        let was_directory = flags.contains(ReadFlags::ISDIR);
+        // Both names of an exchange get an event for each of the two entries, so the new entry has its own event.
+        if sources.filters.exclude(path, || was_directory) {
             return Ok(None);
         }
-        let is_removed = flags.intersects(ReadFlags::DELETE | ReadFlags::MOVED_FROM);
-        if is_directory {
-            let is_new = flags.intersects(ReadFlags::CREATE | ReadFlags::MOVED_TO);
-            // New permissions may allow watching a directory that was unreadable.
-            if !is_new && !is_removed && self.descriptors[source].contains_key(path) {
-                return Ok(Some(Change::Attributes));
-            }
-            self.remove(source, path);
+        let is_renamed = flags.intersects(NAME_EVENTS);
+        if !is_renamed && !was_directory {
+            let is_written = flags.intersects(ReadFlags::MODIFY | ReadFlags::CLOSE_WRITE);
+            return Ok(Some(if is_written { Change::Contents } else { Change::Attributes }));
+        }
+        if !is_renamed && self.handle_permissions(sources, source, path) == Access::NotRegained {
+            return Ok(Some(Change::Attributes));
+        }
+        self.remove(source, path);
+        let status = sources.roots[source].locate(path).symlink_metadata();
+        // If the entry cannot be examined, the walk records why.
+        let is_directory = status.as_ref().map_or(was_directory, fs::Metadata::is_dir);
+        if is_directory && !sources.filters.exclude(path, || true) {
             // A batch of paths would enter a mount point, so only a full comparison may send this directory.
-            if !is_removed && self.add(sources, source, path) != Ok(Mounts::None) {
+            if self.add(sources, source, path) != Ok(Mounts::None) {
                 return Err(Stale);
             }
         }
+        let is_removed = status.is_err() && flags.intersects(ReadFlags::DELETE | ReadFlags::MOVED_FROM);
         Ok(Some(if is_removed { Change::Removed } else { Change::Contents }))
+    }
+
+    /// Examines a directory whose attributes have changed.
+    fn handle_permissions(&mut self, sources: &Sources, index: usize, path: &[u8]) -> Access {
+        let source = &sources.roots[index];
+        let unreadable = &mut self.unreadable[index];
+        if check_readable(&source.locate(path)).is_err() {
+            unreadable.insert(path.to_vec());
+            return Access::NotRegained;
+        }
+        // A directory that this one has hidden is recorded under its own path.
+        let is_readable = |hidden: &Vec<u8>| check_readable(&source.locate(hidden)).is_ok();
+        let is_regained = if path.is_empty() {
+            unreadable.iter().any(is_readable)
+        } else {
+            unreadable.contains(path) || unreadable.range(below(path)).any(is_readable)
+        };
+        if is_regained { Access::Regained } else { Access::NotRegained }
     }
 
     /// Watches a directory and those below it. Each is watched before it is listed, so no subdirectory is missed.
     fn add(&mut self, sources: &Sources, index: usize, top: &[u8]) -> Result<Mounts, String> {
         let source = &sources.roots[index];
         let device = |path: &Path| path.symlink_metadata().ok().map(|found| found.dev());
-        let own_device = sources.one_file_system.then(|| device(&source.locate(&source.name))).flatten();
-        let (mut pending, mut mounts) = (vec![top.to_vec()], Mounts::None);
+        let own_device = sources.only_device(source);
+        let mut pending = vec![top.to_vec()];
+        let mut mounts = Mounts::None;
         while let Some(path) = pending.pop() {
             let local = source.locate(&path);
             if own_device.is_some_and(|own| device(&local).is_some_and(|found| found != own)) {
@@ -154,9 +211,9 @@ impl Tree {
             }
             let watched = inotify::add_watch(&self.inotify, &local, EVENTS).map_err(io::Error::from);
             let entries = watched.and_then(|descriptor| {
-                self.descriptors[index].insert(path.clone(), descriptor);
-                self.places.entry(descriptor).or_default().push((index, path.clone()));
-                fs::read_dir(&local)
+                self.register(index, &path, descriptor);
+                // Opening `.` also needs the permission to search the directory.
+                fs::read_dir(local.join("."))
             });
             let listed = entries.and_then(|entries| {
                 for entry in entries {
@@ -178,25 +235,47 @@ impl Tree {
                 _ if path == source.name => return Err(text),
                 // A queued event reports where the directory has gone.
                 Some(Errno::NOENT | Errno::NOTDIR) => {}
-                Some(Errno::ACCESS | Errno::PERM | Errno::NAMETOOLONG) => self.warning = Some(text),
+                Some(Errno::ACCESS | Errno::PERM | Errno::NAMETOOLONG) => {
+                    self.unreadable[index].insert(path);
+                    self.warning = Some(text);
+                }
                 _ => return Err(text),
             }
         }
         Ok(mounts)
     }
 
+    fn register(&mut self, source: usize, path: &[u8], descriptor: i32) {
+        let previous = self.descriptors[source].insert(path.to_vec(), descriptor);
+        if previous == Some(descriptor) {
+            return;
+        }
+        self.places.entry(descriptor).or_default().push((source, path.to_vec()));
+        if let Some(previous) = previous {
+            self.unregister(source, path, previous);
+        }
+    }
+
     /// Stops watching a directory and those below it.
     fn remove(&mut self, source: usize, top: &[u8]) {
+        let unreadable = &mut self.unreadable[source];
+        unreadable.remove(top);
+        unreadable.extract_if(below(top), |_| true).for_each(drop);
         let descriptors = &mut self.descriptors[source];
         let own = descriptors.remove_entry(top);
-        for (path, descriptor) in descriptors.extract_if(below(top), |_, _| true).chain(own) {
-            let Some(places) = self.places.get_mut(&descriptor) else { continue };
-            places.retain(|place| place.0 != source || place.1 != path);
-            if places.is_empty() {
-                self.places.remove(&descriptor);
-                // The kernel has already removed the watch of a deleted directory.
-                inotify::remove_watch(&self.inotify, descriptor).unwrap_or_default();
-            }
+        let removed: Vec<_> = descriptors.extract_if(below(top), |_, _| true).chain(own).collect();
+        for (path, descriptor) in removed {
+            self.unregister(source, &path, descriptor);
+        }
+    }
+
+    fn unregister(&mut self, source: usize, path: &[u8], descriptor: i32) {
+        let Some(places) = self.places.get_mut(&descriptor) else { return };
+        places.retain(|place| place.0 != source || place.1 != path);
+        if places.is_empty() {
+            self.places.remove(&descriptor);
+            // The kernel has already removed the watch of a deleted directory.
+            inotify::remove_watch(&self.inotify, descriptor).unwrap_or_default();
         }
     }
 }
@@ -205,6 +284,11 @@ impl AsFd for Tree {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.inotify.as_fd()
     }
+}
+
+/// Fails unless this process may read and search a directory.
+fn check_readable(directory: &Path) -> io::Result<()> {
+    fs::read_dir(directory.join(".")).map(drop)
 }
 
 fn watches_exhausted(watched: usize) -> String {
@@ -225,6 +309,9 @@ const EVENTS: WatchFlags = WatchFlags::MODIFY
     .union(WatchFlags::ONLYDIR)
     .union(WatchFlags::DONT_FOLLOW)
     .union(WatchFlags::EXCL_UNLINK);
+/// The events after which a name may refer to another entry, or to none.
+const NAME_EVENTS: ReadFlags =
+    ReadFlags::CREATE.union(ReadFlags::DELETE).union(ReadFlags::MOVED_FROM).union(ReadFlags::MOVED_TO);
 const EVENTS_PER_READ: usize = 4096;
 const INSTANCES_EXHAUSTED: &str = "the user's inotify instances or file descriptors are exhausted; raise the sysctl \
     fs.inotify.max_user_instances or the limit of open files";

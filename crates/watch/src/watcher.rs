@@ -4,14 +4,19 @@ use std::convert::Infallible;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dwcp_abi::codec::{Encoded as _, SHORT_BYTES_MAX};
-use dwcp_abi::ipc::{BatchOutcome, LongBytes, WATCH_MESSAGE_BYTES_MAX, WatchBatch, WatchEvent, WatchStart};
+use dwcp_abi::ipc::{
+    BatchKind, BatchOutcome, LongBytes, WATCH_MESSAGE_BYTES_MAX, WatchBatch, WatchEvent, WatchProgress,
+    WatchStart,
+};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::schedule::{Batch, Schedule};
+use crate::case_twins;
+use crate::recheck::{Recheck, Suspects};
+use crate::schedule::{Batch, Cause, Schedule};
 use crate::sources::Sources;
 use crate::tree::{Stale, Tree};
 
@@ -31,9 +36,24 @@ pub fn serve(mut client: UnixStream) -> io::Result<()> {
         Err(reason) => return send(&mut client, &WatchEvent::Suspended(shortened(&reason))),
     };
     // A transfer lists a path once for each source.
-    let schedule = Schedule::new(start.deletes, CHANGES_BYTES_MAX / sources.roots.len().max(1));
+    let bytes_max = CHANGES_BYTES_MAX / sources.roots.len().max(1);
+    let schedule =
+        Schedule::new(start.deletes, bytes_max, Duration::from_secs(start.rescan_interval_s.into()));
+    let is_new = start.checkpoint_s == 0;
+    let watcher = Watcher {
+        client,
+        sources,
+        schedule,
+        tree: None,
+        rebuild_cause: if is_new { Cause::UnknownDestination } else { Cause::MissedEvents },
+        is_drained: false,
+        checkpoint_s: if is_new { unix_s() } else { start.checkpoint_s },
+        compared_s: None,
+        recheck: None,
+        start: Instant::now(),
+    };
     drop(message);
-    let Err(error) = Watcher { client, sources, schedule, tree: None, start: Instant::now() }.run();
+    let Err(error) = watcher.run();
     match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => Ok(()),
         _ => Err(error),
@@ -46,6 +66,15 @@ struct Watcher {
     schedule: Schedule,
     /// `None` if changes may have been missed.
     tree: Option<Tree>,
+    /// The cause of the comparison that follows the next build of the tree.
+    rebuild_cause: Cause,
+    /// The last poll has left no event in the kernel's queue.
+    is_drained: bool,
+    /// Every change before this wall-clock time has been delivered.
+    checkpoint_s: i64,
+    /// The wall-clock time at which the last full comparison began.
+    compared_s: Option<i64>,
+    recheck: Option<Recheck>,
     start: Instant,
 }
 
@@ -57,13 +86,19 @@ struct Suspension {
 
 impl Watcher {
     fn run(mut self) -> io::Result<Infallible> {
-        let (mut reported, mut check_at) = (None, Duration::ZERO);
+        let mut reported = None;
+        let mut check_at = Duration::ZERO;
         loop {
             let due_at = self.schedule.poll_timeout().map_or(check_at, |due_at| due_at.min(check_at));
             if self.tree.is_some() && self.now() < due_at {
-                self.idle(due_at.saturating_sub(self.now()))?;
+                let is_busy = self.continue_recheck();
+                self.idle(if is_busy { Duration::ZERO } else { due_at.saturating_sub(self.now()) })?;
                 continue;
             }
+            // Slow work precedes the check of the sources, so that the batch follows the check immediately.
+            self.start_rescan_if_due();
+            let now = self.now();
+            self.add_case_twins(now);
             let held = self.sources.hold();
             if let Some(Suspension { reason, pause }) = self.prepare()? {
                 drop(held);
@@ -75,13 +110,75 @@ impl Watcher {
                 self.idle(pause)?;
                 continue;
             }
-            (reported, check_at) = (None, self.now() + CHECK_INTERVAL);
-            if let Some(batch) = self.schedule.poll_batch(self.now()) {
-                self.run_batch(batch, held)?;
+            reported = None;
+            check_at = self.now() + CHECK_INTERVAL;
+            match self.schedule.poll_batch(now) {
+                Some(batch) => self.run_batch(batch, held)?,
+                None => drop(held),
             }
             // A backlog of due batches must not keep the events from being read.
+            let drained_at = self.now();
             self.idle(Duration::ZERO)?;
+            self.advance_checkpoint(drained_at);
         }
+    }
+
+    /// The periodic comparison also watches the directories whose creation caused no event, as on NFS.
+    fn start_rescan_if_due(&mut self) {
+        if !self.schedule.poll_rescan(self.now()) {
+            return;
+        }
+        // After an error, the next build reports the reason.
+        self.tree.take_if(|tree| tree.add_sources(&self.sources).is_err());
+        self.schedule.require_comparison(self.now(), Cause::Periodic);
+    }
+
+    fn add_case_twins(&mut self, now: Duration) {
+        let Some(batch) = self.schedule.peek_batch(now) else { return };
+        batch.case_twins = case_twins::find(&self.sources, batch, self.checkpoint_s);
+    }
+
+    /// Spends a short time on the search for suspects. Returns whether it should continue immediately.
+    fn continue_recheck(&mut self) -> bool {
+        let stop_at = self.now() + RECHECK_SLICE;
+        while self.schedule.accepts_suspects() {
+            let Some(recheck) = &mut self.recheck else { break };
+            let now = self.start.elapsed();
+            if now >= stop_at {
+                return true;
+            }
+            if recheck.step(&self.sources, |path| self.schedule.handle_suspect(now, path)).is_break() {
+                self.recheck = None;
+                // The last suspects may have made a batch due.
+                return true;
+            }
+        }
+        false
+    }
+
+    /// `drained_at` is a time before the last poll for events.
+    fn advance_checkpoint(&mut self, drained_at: Duration) {
+        // Unread events may include an overflow, and an unfinished recheck may find older changes.
+        if self.tree.is_none() || !self.is_drained || self.recheck.is_some() {
+            return;
+        }
+        if let Some(delivered_at) = self.schedule.delivered_until(drained_at) {
+            self.checkpoint_s = unix_s() - (self.now() - delivered_at).as_secs().cast_signed();
+        }
+    }
+
+    /// Starts the search for the changes that a full comparison, which began at `began_s`, could not see.
+    fn start_recheck(&mut self, cause: Cause, began_s: i64) {
+        let suspects = match cause {
+            Cause::Fresh | Cause::Retry => return,
+            Cause::MissedEvents => Some(Suspects::ChangedOrMovedSince(self.checkpoint_s.min(began_s))),
+            // An unfinished recheck may reach further back.
+            Cause::Periodic | Cause::UnknownDestination if self.recheck.is_some() => return,
+            // The first comparison of a new watch is exactly the requested transfer.
+            Cause::Periodic | Cause::UnknownDestination => self.compared_s.map(Suspects::ChangedSince),
+        };
+        self.recheck = suspects.map(|suspects| Recheck::new(&self.sources, suspects));
+        self.compared_s = Some(began_s);
     }
 
     /// Checks the sources, and watches them again if necessary.
@@ -97,11 +194,17 @@ impl Watcher {
             Ok(None) => {}
         }
         if self.tree.is_none() {
+            let began = Instant::now();
             match Tree::build(&self.sources) {
                 Ok(tree) => self.tree = Some(tree),
-                Err(reason) => return Ok(Some(Suspension { reason, pause: REBUILD_PAUSE })),
+                Err(reason) => {
+                    let pause =
+                        (began.elapsed() * REBUILD_PAUSE_FACTOR).clamp(CHECK_INTERVAL, REBUILD_PAUSE_MAX);
+                    return Ok(Some(Suspension { reason, pause }));
+                }
             }
-            self.schedule.handle_rescan(self.now());
+            let cause = std::mem::replace(&mut self.rebuild_cause, Cause::MissedEvents);
+            self.schedule.require_comparison(self.now(), cause);
         }
         if let Some(warning) = self.tree.as_mut().and_then(Tree::take_warning) {
             send(&mut self.client, &WatchEvent::Warning(shortened(&warning)))?;
@@ -110,8 +213,9 @@ impl Watcher {
     }
 
     fn run_batch(&mut self, batch: Batch, mut held: Vec<std::fs::File>) -> io::Result<()> {
+        let began_s = unix_s();
         let mut paths = Vec::new();
-        for (path, _) in &batch.paths {
+        for path in batch.paths.iter().map(|(path, _)| path).chain(&batch.case_twins) {
             // A watched directory's path is shorter than `PATH_MAX`.
             paths.extend_from_slice(&(path.len() as u16).to_le_bytes());
             paths.extend_from_slice(path);
@@ -128,8 +232,15 @@ impl Watcher {
         }
         drop(held);
         let outcome = self.receive()?;
+        if batch.kind == BatchKind::Everything
+            && matches!(outcome, BatchOutcome::Done | BatchOutcome::Partial)
+        {
+            self.start_recheck(batch.cause, began_s);
+        }
         self.schedule.handle_outcome(self.now(), batch, outcome);
-        send(&mut self.client, &WatchEvent::Waiting(self.schedule.has_retries()))
+        let progress =
+            WatchProgress { has_retries: self.schedule.has_retries(), checkpoint_s: self.checkpoint_s };
+        send(&mut self.client, &WatchEvent::Waiting(progress))
     }
 
     /// Like [`Self::wait`], at a time when the client has nothing to answer.
@@ -152,13 +263,18 @@ impl Watcher {
         }
         let [has_answer, has_events] =
             [0, 1].map(|index| polled.get(index).is_some_and(|polled| polled.any() == Some(true)));
+        self.is_drained = !has_events;
         if let Some(tree) = self.tree.as_mut().filter(|_| has_events) {
             let (schedule, start) = (&mut self.schedule, self.start);
             match tree
                 .read(&self.sources, |path, change| schedule.handle_change(start.elapsed(), path, change))
             {
-                Ok(true) if !has_answer => std::thread::sleep(timeout.min(COALESCING_PAUSE)),
-                Ok(_) => {}
+                Ok(is_drained) => {
+                    self.is_drained = is_drained;
+                    if is_drained && !has_answer {
+                        std::thread::sleep(timeout.min(COALESCING_PAUSE));
+                    }
+                }
                 Err(Stale) => self.tree = None,
             }
         }
@@ -190,6 +306,10 @@ fn send(client: &mut UnixStream, event: &WatchEvent<'_>) -> io::Result<()> {
     client.write_all(&bytes[..4 + length])
 }
 
+fn unix_s() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_secs().cast_signed())
+}
+
 fn shortened(text: &str) -> &[u8] {
     &text.as_bytes()[..text.floor_char_boundary(SHORT_BYTES_MAX)]
 }
@@ -202,8 +322,12 @@ fn invalid(error: impl ToString) -> io::Error {
 const CHANGES_BYTES_MAX: usize = 12 << 20;
 /// No event reports a new mount, a lazy unmount or a renamed ancestor.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// An attempt to watch the sources reads all their directories.
-const REBUILD_PAUSE: Duration = Duration::from_secs(60);
+/// An attempt to watch the sources may read all their directories, so the pause after a failure is a multiple of the
+/// attempt's duration.
+const REBUILD_PAUSE_FACTOR: u32 = 100;
+const REBUILD_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// A recheck reads the events after this long, so that the kernel's queue does not overflow.
+const RECHECK_SLICE: Duration = Duration::from_millis(20);
 /// A job has pinned its sources after this time, so they may be unmounted while it waits for its peer.
 const HOLD_MAX: Duration = Duration::from_secs(10);
 /// The kernel merges identical events while they are queued, so a short pause saves a wake-up for each write(2).

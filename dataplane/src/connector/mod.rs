@@ -37,7 +37,7 @@ use dwcp_abi::wire::hello::{
     FEATURE_ARCHIVES, FEATURE_COMPARE, FEATURE_DEFERRAL, FEATURE_DICTIONARIES, FEATURE_HISTORY,
     FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SAFEGUARDS, FEATURE_SPARSE,
     FEATURE_SPECULATION, FEATURE_STREAM_RESUME, FEATURE_STRIPE_LANE, FEATURE_STRIPING, FEATURE_SWARM,
-    FEATURE_SYNC, FEATURE_TUNNEL, FEATURE_URGENT, VERSIONS, VersionRange,
+    FEATURE_SYNC, FEATURE_TUNNEL, FEATURE_URGENT, FEATURE_WATCH, VERSIONS, VersionRange,
 };
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -338,6 +338,7 @@ impl ConnectorConfig {
                 | FEATURE_REPEATS
                 | FEATURE_SAFEGUARDS
                 | FEATURE_SYNC
+                | FEATURE_WATCH
                 | FEATURE_ARCHIVES,
             chunk_length_max,
             limits,

@@ -16,6 +16,11 @@ pub(super) fn of_peer(state: &Path, tag: [u8; 8], deletes: bool) -> JobFiles {
     JobFiles::named(state, format!("{class}{:016x}", u64::from_be_bytes(tag)))
 }
 
+/// The files of a peer's watch, which has this tag.
+pub(super) fn of_watch(state: &Path, tag: &str) -> JobFiles {
+    JobFiles::named(state, format!("{WATCHING}{tag}"))
+}
+
 /// Syncs the job's pins after [`SYNC_DELAY`]. Most small jobs are over by then and cost no flush.
 pub(super) fn sync_soon(files: JobFiles) {
     static QUEUE: LazyLock<Sender<(Instant, JobFiles)>> = LazyLock::new(|| {
@@ -37,7 +42,9 @@ fn run(queue: &Receiver<(Instant, JobFiles)>) {
             tracing::warn!(%error, "the pins of a job cannot be synced");
         }
         if count % PRUNE_EVERY == 0 {
-            [DELETING, COPYING].into_iter().for_each(|class| prune(files.directory(), class, FILES_MAX));
+            [DELETING, COPYING, WATCHING]
+                .into_iter()
+                .for_each(|class| prune(files.directory(), class, FILES_MAX));
         }
     }
 }
@@ -65,6 +72,7 @@ fn prune(directory: &Path, class: &str, files_max: usize) {
 
 const DELETING: &str = "mirror-";
 const COPYING: &str = "copy-";
+const WATCHING: &str = "watch-";
 const SYNC_DELAY: Duration = Duration::from_millis(500);
 const QUEUE_MAX: usize = 4096;
 /// Attempts between two prunings.

@@ -19,6 +19,7 @@ mod stream_sink;
 mod sync_job;
 mod tree_receiver;
 mod tree_sender;
+mod watch_pin;
 
 pub use crate::runtime_config::Refusal;
 pub use crate::shared::{ArrivedPack, PackAdmission, ReceiveCommand, ScanCommand, TreeReply};

@@ -201,6 +201,6 @@ fn changed(root: &JobRoot, why: &str) -> Refusal {
     )
 }
 
-fn unverifiable(error: io::Error) -> Refusal {
+pub(super) fn unverifiable(error: io::Error) -> Refusal {
     (ErrorCode::Again, format!("the identity of the transfer's directories cannot be verified: {error}"))
 }

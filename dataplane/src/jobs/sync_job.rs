@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dwcp_abi::wire::{ErrorCode, REPORT_BYTES_MAX, SyncFlag, SyncOptions};
+use dwcp_abi::wire::{ErrorCode, REPORT_BYTES_MAX, SyncFlag, SyncOptions, WatchJob};
 use dwcp_engine::{JobKey, Owner};
 use dwcp_fstree::{SentFiles, SyncSpec};
 use dwcp_sys::roots::{Attachments, JobFiles};
@@ -21,6 +21,8 @@ pub struct SyncJob {
     pub spec: SyncSpec,
     /// The job has such options.
     pub is_enabled: bool,
+    /// Set if the job is a batch of a watch.
+    pub watch: Option<WatchJob>,
     /// The size and digest of the lists, if they are attached.
     pub attached: Option<(u32, [u8; 32])>,
     /// Set if this thread sends or receives the lists.
@@ -38,7 +40,7 @@ impl SyncJob {
         let spec = SyncSpec::parse(options).map_err(|text| (ErrorCode::Protocol, text))?;
         let attached =
             (options.attached_bytes > 0).then_some((options.attached_bytes, options.attached_digest));
-        Ok(Self { spec, is_enabled: true, attached, lists: None, report: None })
+        Ok(Self { spec, is_enabled: true, watch: None, attached, lists: None, report: None })
     }
 
     /// Whether the sender needs the report: to remove its files, or because it owns the job.

@@ -19,6 +19,7 @@ use super::baseline_access::BaselineAccess;
 use super::failure_log::FailureLog;
 use super::pins::release_destination;
 use super::sync_job::{ReportFile, SyncJob};
+use super::watch_pin::WatchPin;
 use super::{FAILURE_LINES_MAX, add_line};
 use crate::current_file::FileTracker;
 use crate::runtime_config::Refusal;
@@ -82,11 +83,11 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
         let watch = shared.stalls.watch_thread(job);
         let (Destination::Exported(path) | Destination::Local(path)) = &tree.destination;
         let log = FailureLog::new(&shared, job, path);
-        let (receiver, may_read, report, partial_tag, result) = match open(&shared, tree, &watch) {
-            Ok(Opened { receiver, may_read, report, partial_tag }) => {
-                (Some(receiver), may_read, report, partial_tag, Ok(()))
+        let (receiver, may_read, report, watch_pin, partial_tag, result) = match open(&shared, tree, &watch) {
+            Ok(Opened { receiver, may_read, report, watch_pin, partial_tag }) => {
+                (Some(receiver), may_read, report, watch_pin, partial_tag, Ok(()))
             }
-            Err(refusal) => (None, false, None, None, Err(refusal)),
+            Err(refusal) => (None, false, None, None, None, Err(refusal)),
         };
         let comparisons = Comparisons::new(&shared, job.peer);
         let mut thread = Store {
@@ -98,6 +99,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
             serial,
             receiver,
             partial_tag,
+            watch_pin,
             baseline_access: BaselineAccess::new(job, may_read),
             reports_changes,
             report,
@@ -127,6 +129,7 @@ struct Store {
     receiver: Option<Receiver>,
     /// It follows `receiver`, so that it is released only after the receiver's cleanup.
     partial_tag: Option<PartialTag>,
+    watch_pin: Option<WatchPin>,
     baseline_access: BaselineAccess,
     /// The final reply includes the changes.
     reports_changes: bool,
@@ -246,6 +249,7 @@ impl Store {
         if let Some(tracker) = self.current_file.as_mut().filter(|_| staged.is_ok()) {
             tracker.on_pack(&bytes);
         }
+        self.watch_pin.iter_mut().for_each(WatchPin::pin_if_created);
         // The worker reuses the buffer as soon as it gets the reply.
         drop(bytes);
         let reply = match staged {

@@ -1,4 +1,6 @@
 //! End-to-end tests of `dwcp sync --watch`, in the foreground and stored in a node.
+mod convergence;
+
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;

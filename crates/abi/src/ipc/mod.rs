@@ -37,8 +37,8 @@ pub use setup::{
 };
 pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 pub use watch::{
-    BatchKind, BatchOutcome, LongBytes, WATCH_MESSAGE_BYTES_MAX, WatchBatch, WatchEvent, WatchStart,
-    split_source,
+    BatchKind, BatchOutcome, LongBytes, WATCH_MESSAGE_BYTES_MAX, WatchBatch, WatchEvent, WatchProgress,
+    WatchStart, split_source,
 };
 
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.

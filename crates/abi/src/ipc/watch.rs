@@ -19,6 +19,18 @@ records! {
         pub rules: LongBytes<'a>,
         /// The last [`WatchEvent::Pinned`]; empty for a new watch.
         pub pins: LongBytes<'a>,
+        /// The pause between periodic comparisons; 0 = there are none.
+        pub rescan_interval_s: u32,
+        /// The last [`WatchProgress::checkpoint_s`]; 0 for a new watch.
+        pub checkpoint_s: i64,
+    }
+
+    /// The state of a watcher after a batch.
+    pub struct WatchProgress {
+        /// Failed changes wait for a retry.
+        pub has_retries: bool,
+        /// Every change before this time, in seconds since 1970, has arrived or was reported as failed.
+        pub checkpoint_s: i64,
     }
 
     /// Changes to send in one transfer.
@@ -37,8 +49,8 @@ messages! {
         Pinned(LongBytes<'a>) = 1,
         /// The client must run a transfer.
         Batch(WatchBatch<'a>) = 2,
-        /// The watcher waits for changes; true if failed changes also wait for a retry.
-        Waiting(bool) = 3,
+        /// The watcher waits for changes.
+        Waiting(WatchProgress) = 3,
         /// The watcher sends nothing for this reason. It resumes by itself with a full comparison.
         Suspended(&'a [u8]) = 4,
         /// Some changes will be missed for this reason.
@@ -51,9 +63,9 @@ codes! {
     pub enum BatchKind: u8 {
         /// A full comparison; there are no paths.
         Everything = 1,
-        /// The paths with everything below them. A path that the sources lack was removed.
+        /// The paths with everything below them, compared by content. A path that the sources lack was removed.
         Paths = 2,
-        /// Only the attributes of these directories.
+        /// Only the attributes of these entries.
         Attributes = 3,
     }
 
@@ -65,6 +77,8 @@ codes! {
         Partial = 2,
         /// The transfer failed as a whole, or did not start.
         Failed = 3,
+        /// The receiver refused it with [`crate::wire::DESTINATION_CHANGED`].
+        DestinationChanged = 4,
     }
 }
 

@@ -155,6 +155,9 @@ pub const FEATURE_STRIPE_LANE: u64 = 1 << 24;
 /// Feature bit: this end honours [`super::SyncOptions`] and exchanges [attachments](super::AttachmentMessage).
 pub const FEATURE_SYNC: u64 = 1 << 27;
 
+/// Feature bit: as a receiver, this end pins the destination of a [watch](super::WatchJob).
+pub const FEATURE_WATCH: u64 = 1 << 30;
+
 /// [`Refuse`] code: there is no common version.
 pub const REFUSE_VERSION: u16 = 1;
 

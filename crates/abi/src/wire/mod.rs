@@ -43,6 +43,7 @@ mod stream;
 pub mod swarm;
 mod sync;
 mod tunnel;
+mod watch;
 
 pub use ack::{Ack, RANGES_MAX, SequenceRange};
 pub use archive::{ARCHIVE_BYTES_MAX, ArchiveHead, TOKEN_BYTES_MAX};
@@ -131,6 +132,7 @@ pub use tunnel::{
     TUNNEL_INITIAL_WINDOW, TUNNEL_PAYLOAD_MAX, TUNNEL_TARGET_MAX, TUNNEL_TEXT_MAX, TunnelAck, TunnelFrame,
     TunnelHeader, TunnelKind, TunnelOpen, TunnelReset, tunnel_frame, write_tunnel_header,
 };
+pub use watch::{DESTINATION_CHANGED, WatchJob};
 
 /// Protocol versions that this build supports.
 pub const VERSIONS: core::ops::RangeInclusive<u16> = 1..=1;

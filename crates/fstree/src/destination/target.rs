@@ -70,6 +70,8 @@ pub(crate) struct Destination {
     inside: Option<Arc<Directory>>,
     /// This job has created the directory.
     is_created: bool,
+    /// The job does not create the directory again after it was removed.
+    pub(crate) is_irreplaceable: bool,
     /// The destination is a symlink. If the job consists of one symlink, the job replaces the destination instead of
     /// following it.
     is_replaceable_link: bool,
@@ -134,6 +136,7 @@ impl Destination {
             mode_before: inside.as_deref().and_then(closed_mode),
             inside,
             is_created: false,
+            is_irreplaceable: false,
             is_replaceable_link,
             parent: None,
             parent_mode_before: None,
@@ -237,7 +240,7 @@ impl Destination {
     /// Checks whether the destination was removed. If so, closes it and the directories below it, so that it is created
     /// again, and returns true.
     pub(crate) fn reset_if_removed(&mut self, directories: &mut Directories) -> bool {
-        let is_gone = self.inside.as_deref().is_some_and(is_removed);
+        let is_gone = !self.is_irreplaceable && self.inside.as_deref().is_some_and(is_removed);
         if is_gone {
             self.inside = None;
             directories.forget(b"");

@@ -138,7 +138,19 @@ impl JobFiles {
         self.directory.join(format!("{}.pins", self.stem))
     }
 
-    fn load(&self) -> io::Result<Option<Vec<Pin>>> {
+    /// Stores this pin durably, in place of all others.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn replace_pin(&self, pin: &Pin) -> io::Result<()> {
+        self.store(&[Some(pin.clone())], Storing::Synced, true)
+    }
+
+    /// The stored pins, if there are any.
+    ///
+    /// # Errors
+    /// The system's error, or `InvalidData` if the pins are damaged.
+    pub fn load(&self) -> io::Result<Option<Vec<Pin>>> {
         let path = self.pins();
         let bytes = match fs::read(&path) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {

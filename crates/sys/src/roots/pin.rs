@@ -72,6 +72,12 @@ impl Pin {
         Some(Self { name: root.name.clone(), location, depth: anchor.depth, directory, mounts })
     }
 
+    /// Whether the pin identifies the root itself, not an ancestor.
+    #[must_use]
+    pub fn is_of_directory(&self, root: &JobRoot) -> bool {
+        self.depth == root.components().len()
+    }
+
     /// Keeps only the mounts below the root whose relative mount point satisfies `is_kept`.
     pub fn retain_mounts(&mut self, is_kept: impl Fn(&Path) -> bool) {
         self.mounts.retain(|(point, _)| is_kept(point));

@@ -2,7 +2,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use BatchOutcome::{Done, Failed, Partial};
+use BatchOutcome::{DestinationChanged, Done, Failed, Partial};
 use Change::{Attributes, Contents, Removed};
 
 fn ms(count: u64) -> Duration {
@@ -28,7 +28,7 @@ fn run(schedule: &mut Schedule, now: &mut Duration, outcome: BatchOutcome) -> (u
 
 #[test]
 fn a_directory_replaces_its_descendants_but_not_its_siblings() {
-    let (mut schedule, mut now) = (Schedule::new(true, 1 << 20), ms(0));
+    let (mut schedule, mut now) = (Schedule::new(true, 1 << 20, Duration::ZERO), ms(0));
     let changes = [
         ("d/a", Contents),
         ("d.x", Contents),
@@ -49,7 +49,7 @@ fn a_directory_replaces_its_descendants_but_not_its_siblings() {
 
 #[test]
 fn a_file_that_is_written_continuously_is_sent_once_a_second() {
-    let (mut schedule, mut starts) = (Schedule::new(false, 1 << 20), Vec::new());
+    let (mut schedule, mut starts) = (Schedule::new(false, 1 << 20, Duration::ZERO), Vec::new());
     for now in (0..3500).step_by(50) {
         schedule.handle_change(ms(now), b"log", Contents);
         if let Some(batch) = schedule.poll_batch(ms(now)) {
@@ -62,15 +62,72 @@ fn a_file_that_is_written_continuously_is_sent_once_a_second() {
 
 #[test]
 fn too_many_paths_become_a_full_comparison() {
-    let (mut schedule, mut now) = (Schedule::new(false, 1000), ms(0));
+    let (mut schedule, mut now) = (Schedule::new(false, 1000, Duration::ZERO), ms(0));
     (0..20).for_each(|number| schedule.handle_change(now, &[b'a' + number], Contents));
     assert_eq!(run(&mut schedule, &mut now, Done).1, "Everything");
+    assert_eq!(run(&mut schedule, &mut now, Done).1, "Paths q r s t", "these came after the overflow");
+}
+
+#[test]
+fn a_full_comparison_does_not_replace_a_reported_write() {
+    let mut schedule = Schedule::new(false, 1 << 20, Duration::ZERO);
+    let mut now = ms(0);
+    schedule.handle_change(now, b"f", Contents);
+    schedule.require_comparison(now, Cause::MissedEvents);
+    assert_eq!(run(&mut schedule, &mut now, Done).1, "Everything");
+    assert_eq!(schedule.delivered_until(now), None);
+    assert_eq!(run(&mut schedule, &mut now, Done).1, "Paths f");
+    assert_eq!(schedule.delivered_until(now), Some(now));
+}
+
+#[test]
+fn no_paths_are_sent_to_a_changed_destination_until_everything_was_compared() {
+    let mut schedule = Schedule::new(false, 1 << 20, Duration::ZERO);
+    let mut now = ms(0);
+    schedule.handle_change(now, b"f", Contents);
+    assert_eq!(run(&mut schedule, &mut now, DestinationChanged).1, "Paths f");
+    schedule.handle_change(now, b"g", Contents);
+    let refusals: Vec<_> = (0..8).map(|_| run(&mut schedule, &mut now, DestinationChanged)).collect();
+    assert!(refusals.iter().all(|(_, names)| names == "Everything"), "{refusals:?}");
+    assert_eq!(refusals[7].0 - refusals[6].0, 30_000);
+    assert_eq!(schedule.delivered_until(now), None);
+    let sent = [(); 3].map(|()| run(&mut schedule, &mut now, Done).1);
+    assert_eq!(sent, ["Everything", "Paths f", "Paths g"]);
     assert_eq!(schedule.poll_timeout(), None);
 }
 
 #[test]
+fn new_permissions_end_the_backoff_of_the_paths_below_them() {
+    let mut schedule = Schedule::new(false, 1 << 20, Duration::ZERO);
+    let mut now = ms(0);
+    schedule.handle_change(now, b"d/f", Contents);
+    (0..5).for_each(|_| drop(run(&mut schedule, &mut now, Partial)));
+    let changed_at = now.as_millis();
+    schedule.handle_change(now, b"d", Attributes);
+    assert_eq!(run(&mut schedule, &mut now, Done).1, "Attributes d");
+    assert_eq!(run(&mut schedule, &mut now, Done), (changed_at + 1000, "Paths d/f".into()));
+}
+
+#[test]
+fn a_slow_periodic_comparison_lengthens_the_next_pause() {
+    let mut schedule = Schedule::new(false, 1 << 20, ms(60_000));
+    let mut now = ms(0);
+    for (cause, duration_ms, pause_ms) in
+        [(Cause::UnknownDestination, 900_000, 60_000), (Cause::Periodic, 30_000, 300_000)]
+    {
+        schedule.require_comparison(now, cause);
+        now = schedule.poll_timeout().unwrap();
+        let batch = schedule.poll_batch(now).unwrap();
+        now += ms(duration_ms);
+        schedule.handle_outcome(now, batch, Done);
+        now += ms(pause_ms);
+        assert_eq!([now - ms(1), now, now].map(|at| schedule.poll_rescan(at)), [false, true, false]);
+    }
+}
+
+#[test]
 fn a_failing_file_delays_neither_deletions_nor_later_changes() {
-    let (mut schedule, mut now) = (Schedule::new(true, 1 << 20), ms(0));
+    let (mut schedule, mut now) = (Schedule::new(true, 1 << 20, Duration::ZERO), ms(0));
     schedule.handle_change(now, b"bad", Contents);
     schedule.handle_change(now, b"old", Removed);
     assert_eq!(run(&mut schedule, &mut now, Partial), (200, "Paths bad old".into()));
@@ -85,7 +142,7 @@ fn a_failing_file_delays_neither_deletions_nor_later_changes() {
 
 #[test]
 fn a_failing_peer_gets_few_transfers_and_then_every_change() {
-    let (mut schedule, mut attempts) = (Schedule::new(false, 1 << 20), 0);
+    let (mut schedule, mut attempts) = (Schedule::new(false, 1 << 20, Duration::ZERO), 0);
     for second in 0..600 {
         schedule.handle_change(ms(second * 1000), second.to_string().as_bytes(), Contents);
         while let Some(batch) = schedule.poll_batch(ms(second * 1000)) {
@@ -105,7 +162,8 @@ fn a_failing_peer_gets_few_transfers_and_then_every_change() {
 #[test]
 fn deletions_wait_for_the_end_of_a_burst_up_to_a_limit() {
     for (burst_ms, expected) in [(10_000, 10_000..12_000), (400_000, 300_000..302_000)] {
-        let (mut schedule, mut deleted_at, mut sent_at) = (Schedule::new(true, 1 << 30), None, None);
+        let (mut schedule, mut deleted_at, mut sent_at) =
+            (Schedule::new(true, 1 << 30, Duration::ZERO), None, None);
         for now in (0..burst_ms + 2000).step_by(25) {
             if now < burst_ms {
                 schedule.handle_change(ms(now), format!("gone{}", now % 1000).as_bytes(), Removed);
@@ -131,7 +189,7 @@ fn every_change_is_covered_by_a_later_successful_batch() {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (state >> 33) % bound
         };
-        let (mut schedule, mut now) = (Schedule::new(seed % 2 == 0, 600), ms(0));
+        let (mut schedule, mut now) = (Schedule::new(seed % 2 == 0, 600, Duration::ZERO), ms(0));
         let mut stale: BTreeSet<(Vec<u8>, bool)> = BTreeSet::new();
         let mut in_flight: Option<(Batch, Vec<_>)> = None;
         for step in 0.. {
@@ -144,7 +202,11 @@ fn every_change_is_covered_by_a_later_successful_batch() {
                 schedule.handle_change(now, &path, change);
                 stale.insert((path, change == Attributes));
             } else if let Some((batch, covered)) = in_flight.take() {
-                let outcome = if is_busy { [Done, Partial, Failed][random(3) as usize] } else { Done };
+                let outcome = if is_busy {
+                    [Done, Partial, Failed, DestinationChanged][random(4) as usize]
+                } else {
+                    Done
+                };
                 stale.extend(covered.into_iter().filter(|_| outcome != Done));
                 schedule.handle_outcome(now, batch, outcome);
             } else if let Some(batch) = schedule.poll_batch(now) {

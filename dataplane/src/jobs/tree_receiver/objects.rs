@@ -194,6 +194,7 @@ mod tests {
             serial: 1,
             receiver: None,
             partial_tag: None,
+            watch_pin: None,
             baseline_access: BaselineAccess::new(job, true),
             report: None,
             reports_changes: false,

@@ -12,6 +12,7 @@ use crate::clock_guard::abandoned_before_by_wall_clock;
 use crate::jobs::backup_dir::BackupRequest;
 use crate::jobs::pins::{Attempt, destination_root};
 use crate::jobs::sync_job::{ReportFile, SyncJob};
+use crate::jobs::watch_pin::WatchPin;
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
 use crate::stalls::ThreadWatch;
@@ -22,6 +23,8 @@ pub(super) struct Opened {
     /// The peer may read the destination.
     pub(super) may_read: bool,
     pub(super) report: Option<ReportFile>,
+    /// Set if the job is a batch of a watch.
+    pub(super) watch_pin: Option<WatchPin>,
     /// Set on a temporary node. It must outlive the receiver.
     pub(super) partial_tag: Option<PartialTag>,
 }
@@ -45,7 +48,7 @@ pub(super) fn open(
         Destination::Local(destination) => (Root::Local { destination }, true, true),
     };
     watch.idle(|| tree.sync.exchange_lists(node.streams.state(), tree.job))?;
-    let SyncJob { spec, is_enabled, report: mailbox, .. } = tree.sync;
+    let SyncJob { spec, is_enabled, watch: watch_job, report: mailbox, .. } = tree.sync;
     let filters =
         Filters::for_side(Side::Receiver, &spec, &tree.rules).map_err(|text| (ErrorCode::Protocol, text))?;
     // A write-only peer could test whether any name matches its patterns by checking whether the limit is exceeded, and
@@ -59,7 +62,12 @@ pub(super) fn open(
     }
     let attempt = Attempt { job: tree.job, number: tree.attempt, deletes: tree.options.delete };
     let destination = destination_root(&name, &root)?;
-    let missing_mounts = attempt.verify_destination(node, &destination)?;
+    let mut watch_pin =
+        watch_job.map(|job| WatchPin::new(node, tree.job.peer, job, destination.clone(), may_read));
+    let missing_mounts = match &mut watch_pin {
+        Some(pin) => pin.verify()?,
+        None => attempt.verify_destination(node, &destination)?,
+    };
     let refused = !privileged && tree.options.needs_privilege();
     let options = if privileged { tree.options } else { tree.options.unprivileged() };
     let tag = node.job_tag(tree.job);
@@ -88,6 +96,10 @@ pub(super) fn open(
         && node.accepts_patches(tree.job.peer);
     let options = Options { placed_since, abandoned_before, write_only: !may_read, patches, ..options };
     let mut receiver = Receiver::open(root, name_tag, options).map_err(refusal)?;
+    if let Some(pin) = &watch_pin {
+        pin.confirm()?;
+        receiver.keep_destination();
+    }
     let (job, replaces_file, files) = (tree.job, receiver.replaces_file(), attempt.files(node));
     let request = |path| BackupRequest {
         job,
@@ -123,7 +135,7 @@ pub(super) fn open(
         receiver.count_changes(node.first_seen.changes_path(tag));
     }
     let receiver = receiver.with_scope(scope).with_filters(filters).spilling_to(node.streams.state());
-    Ok(Opened { receiver, may_read, report, partial_tag })
+    Ok(Opened { receiver, may_read, report, watch_pin, partial_tag })
 }
 
 /// Whether a local path is a symbolic link that was created at or after `since` (seconds and nanoseconds).

@@ -3,10 +3,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crossbeam_channel::{Sender, TrySendError, bounded};
-use dwcp_abi::codec::Encoded as _;
+use dwcp_abi::codec::{CodecError, Encoded as _};
 use dwcp_abi::wire::{
     ATTACHMENT_WINDOW_PARTS, AttachmentAck, AttachmentKind, AttachmentMessage, ErrorCode, SyncOptions,
-    TreeOptions,
+    TreeOptions, WatchJob,
 };
 use dwcp_engine::{Input, JobKey, Owner};
 use dwcp_fstree::Side;
@@ -104,15 +104,17 @@ impl AttachmentRoutes {
 }
 
 fn parse(tree: TreeOptions, filters: &[u8]) -> Result<(SyncJob, &[u8]), Refusal> {
-    let (options, rules) = SyncOptions::split(tree, filters).map_err(|error| {
+    let unreadable = |error: CodecError| {
         (
             ErrorCode::Protocol,
             format!("the job's options cannot be read: {error}; compare the versions of both nodes"),
         )
-    })?;
+    };
+    let (watch, filters) = WatchJob::split(tree, filters).map_err(unreadable)?;
+    let (options, rules) = SyncOptions::split(tree, filters).map_err(unreadable)?;
     match (tree.has(TreeOptions::SYNC), tree.has(TreeOptions::STREAM)) {
         (false, _) => Ok((SyncJob::default(), rules)),
-        (true, false) => Ok((SyncJob::parse(&options)?, rules)),
+        (true, false) => Ok((SyncJob { watch, ..SyncJob::parse(&options)? }, rules)),
         (true, true) => Err((ErrorCode::Protocol, "rsync's options do not apply to a stream".to_owned())),
     }
 }

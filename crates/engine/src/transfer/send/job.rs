@@ -11,8 +11,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{Counts, Outcome};
+use dwcp_abi::wire::hello::FEATURE_WATCH;
 use dwcp_abi::wire::{
-    ErrorCode, FetchRequest, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, TreeOptions,
+    ErrorCode, FetchRequest, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, TreeOptions, WatchJob,
 };
 
 use super::SendSide;
@@ -172,8 +173,13 @@ impl SendSide {
 
     pub(super) fn send_job_open(&mut self, cx: &mut Context, job: JobKey) {
         let Some(send) = self.jobs.get(&job) else { return };
-        let SendSpec { destination, filters } = send.spec.clone();
+        let SendSpec { destination, mut filters } = send.spec.clone();
         let (attempt, options) = (send.attempt, send.options);
+        // An older peer would refuse the record. It pins the destination for each job, as it always does.
+        let pins_watches = cx.peers.get(job.peer).is_some_and(|peer| peer.features & FEATURE_WATCH != 0);
+        if !pins_watches && let Some(record) = WatchJob::position(options, &filters) {
+            filters.drain(record);
+        }
         let baselines = cx.peers.deltas_are_worthwhile(job.peer);
         // An acknowledged chunk implies that the pack which announced it has arrived.
         let packs = (send.packs_filled - u64::from(send.packs_open)).max(send.counts.bytes_done.min(1));

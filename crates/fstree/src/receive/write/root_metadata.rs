@@ -11,6 +11,12 @@ use nix::sys::stat::fstat;
 use std::sync::Arc;
 
 impl Receiver {
+    /// Lets entries fail if the destination is removed during the job. A job that sends only some paths of a tree has
+    /// neither the other entries nor the metadata for a new destination.
+    pub fn keep_destination(&mut self) {
+        self.destination.is_irreplaceable = true;
+    }
+
     /// Handles the source directory's entry before anything is written into the destination, so that the destination is
     /// never more permissive than the source. Every pack starts with this entry, because packs can be reordered. Only
     /// one of the copies has the optional records.

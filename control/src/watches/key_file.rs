@@ -1,0 +1,65 @@
+//! The file `watches/ID` in the state directory, which holds what a stored watch must remember between restarts.
+//!
+//! Its content is the key under which the receiver has pinned the destination, in decimal. Its mtime is the watcher's
+//! checkpoint, so that the frequent updates of the checkpoint need no flush and cannot damage the key.
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use dwcp_api::watcher::new_key;
+
+/// The open file of one watch.
+pub(crate) struct KeyFile {
+    file: File,
+    pub(crate) key: u64,
+    /// `None` if the file is new, so that no watcher has run with this key.
+    pub(crate) checkpoint_s: Option<i64>,
+}
+
+impl KeyFile {
+    /// Reads the file, or creates it with a new key.
+    pub(crate) fn open(state: &Path, id: u64) -> io::Result<Self> {
+        let path = path(state, id);
+        let stored = match fs::read(&path) {
+            Ok(bytes) => str::from_utf8(&bytes).ok().and_then(|text| text.strip_suffix('\n')?.parse().ok()),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => return Err(error),
+        };
+        if let Some(key) = stored {
+            let file = File::open(&path)?;
+            let checkpoint_s = Some(file.metadata()?.mtime());
+            return Ok(Self { file, key, checkpoint_s });
+        }
+        // An incomplete file is from a crash in the following lines, so no job has used its key.
+        let directory = state.join(DIRECTORY);
+        fs::create_dir_all(&directory)?;
+        let key = new_key();
+        let mut file = File::create(&path)?;
+        file.write_all(format!("{key}\n").as_bytes())?;
+        file.sync_all()?;
+        File::open(directory)?.sync_all()?;
+        File::open(state)?.sync_all()?;
+        Ok(Self { file, key, checkpoint_s: None })
+    }
+
+    /// Removes the file, so that the next watch with this ID adopts the destination that it finds.
+    pub(crate) fn remove(state: &Path, id: u64) -> io::Result<()> {
+        match fs::remove_file(path(state, id)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    pub(crate) fn store_checkpoint(&self, checkpoint_s: i64) -> io::Result<()> {
+        let since_epoch = Duration::from_secs(checkpoint_s.try_into().unwrap_or(0));
+        self.file.set_modified(UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH))
+    }
+}
+
+fn path(state: &Path, id: u64) -> PathBuf {
+    state.join(DIRECTORY).join(id.to_string())
+}
+
+const DIRECTORY: &str = "watches";
