@@ -162,12 +162,12 @@ fn read_range(file: &OwnedFd, start: u64, length: u64, mut accept: impl FnMut(u6
 /// Whether a process may be able to change the file without updating its timestamps.
 fn may_have_writer(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
     let lease = lease::has_writer(file);
-    if lease == Ok(false) {
-        return false;
-    }
     let file_system = fstatfs(file).map_or(0, |found| found.filesystem_type().0 as u32);
-    if lease.is_ok() && !NETWORK_FILE_SYSTEMS.contains(&file_system) {
-        return true;
+    match lease {
+        Ok(false) if file_system != OVERLAYFS => return false,
+        Ok(true) if !NETWORK_FILE_SYSTEMS.contains(&file_system) => return true,
+        // The lease is missing or proves nothing, so the file's age decides.
+        Ok(_) | Err(_) => {}
     }
     // The timestamps of a device node say nothing about the device.
     let is_regular =
@@ -199,6 +199,8 @@ const BUFFER_BYTES: usize = 16 << 10;
 const DIRTY_FOR_S_MAX: i64 = 300;
 /// NFS, CIFS and SMB2 (include/uapi/linux/magic.h) refuse a lease if the server has granted no delegation.
 const NETWORK_FILE_SYSTEMS: [u32; 3] = [0x6969, 0xff53_4d42, 0xfe53_4d42];
+/// A mapping there holds only the underlying file open, so it does not prevent a lease.
+const OVERLAYFS: u32 = 0x794c_7630;
 /// tmpfs, ramfs and hugetlbfs.
 const MEMORY_FILE_SYSTEMS: [u32; 3] = [0x0102_1994, 0x8584_58f6, 0x9584_58f6];
 

@@ -145,3 +145,23 @@ fn a_small_file_is_never_packed_torn() {
         assert_eq!((torn.unwrap(), read()), (0, Some(false)), "{bytes} bytes");
     }
 }
+
+/// The kernel grants a lease there although a mapping can still change the file.
+#[test]
+fn a_recent_file_on_overlayfs_is_read_twice() {
+    use nix::mount::{MntFlags, MsFlags, mount, umount2};
+    if !nix::unistd::geteuid().is_root() {
+        return println!("skipped: only root can mount file systems");
+    }
+    let space = tempfile::tempdir().unwrap();
+    let [lower, upper, work, merged] =
+        ["lower", "upper", "work", "merged"].map(|name| space.path().join(name));
+    [&lower, &upper, &work, &merged].into_iter().for_each(|directory| fs::create_dir(directory).unwrap());
+    let options =
+        format!("lowerdir={},upperdir={},workdir={}", lower.display(), upper.display(), work.display());
+    mount(Some("overlay"), &merged, Some("overlay"), MsFlags::empty(), Some(options.as_str())).unwrap();
+    fs::write(merged.join("file"), [1; 2 * BUFFER_BYTES]).unwrap();
+    let file = OwnedFd::from(File::open(merged.join("file")).unwrap());
+    umount2(&merged, MntFlags::MNT_DETACH).unwrap();
+    assert!(needs_second_read(&file, &FileStamp::of_file(&file).unwrap()));
+}
