@@ -235,6 +235,9 @@ impl Volumes {
     pub(crate) fn flush(&mut self) -> Result<(), Errno> {
         for (index, volume) in self.known.iter_mut().enumerate().filter(|(_, volume)| volume.dirty) {
             volume.file_system.sync()?;
+            // `syncfs` succeeds on a file system that an error has made read-only, and before Linux 5.17 it ignores a
+            // failed journal commit (fs/sync.c, commit 5679897eb104). `fsync` reports both.
+            sync_directory(&volume.file_system.directory)?;
             self.dirty_directories.retain(|dirty| usize::from(dirty.volume.0) != index);
             volume.dirty = false;
         }
