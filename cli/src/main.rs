@@ -7,6 +7,7 @@ mod configuration;
 mod context;
 mod cores;
 mod deadline;
+mod deletion_limit;
 mod doctor;
 mod endpoint;
 mod exit;

@@ -16,7 +16,7 @@ use crate::remote_path::{Remote, local};
 use crate::rsync_options::{Resolved, deletion_pass};
 use crate::sync::{self, Ended, Origin, Printer};
 use crate::view::DataplaneView;
-use crate::{bwlimit, deadline, output, progress};
+use crate::{bwlimit, deadline, deletion_limit, output, progress};
 
 pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, CliError> {
     let mut request = send_request(arguments)?;
@@ -160,7 +160,7 @@ fn options(job: &Job) -> TransferOptions {
     TransferOptions { streams, priority: job.priority, bandwidth_limit, ..TransferOptions::default() }
 }
 
-async fn start(context: &Context, request: SafeguardedRequest, job: &Job) -> Result<Code, CliError> {
+async fn start(context: &Context, mut request: SafeguardedRequest, job: &Job) -> Result<Code, CliError> {
     let client = context.client()?;
     let (paths, safeguards) = request.clone().into_parts();
     DataplaneView::open(context).check(&paths, safeguards.backup_dir.as_ref().map(PathText::as_path))?;
@@ -177,6 +177,7 @@ async fn start(context: &Context, request: SafeguardedRequest, job: &Job) -> Res
         if !matches!(code, Code::Ok | Code::Partial) {
             return Ok(code);
         }
+        deletion_limit::deduct(context, &mut request, &client.transfer(id).await?);
     }
     let created = client.create_safeguarded_transfer(&request, job.idempotency_key.as_deref()).await;
     let transfer = created.map_err(uncertain)?;

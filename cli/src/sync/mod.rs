@@ -17,6 +17,7 @@ use dwcp_api::{Direction, ItemAction, SafeguardedRequest, SyncFlag, TransferOpti
 
 use crate::arguments::Sync;
 use crate::context::Context;
+use crate::deletion_limit;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::rsync_options::{Field, Settings, Switch, bandwidth_limit, deletion_pass};
@@ -98,7 +99,7 @@ async fn detach(context: &Context, request: &SafeguardedRequest) -> Result<Code,
 /// Runs a request to its end and prints the outcome.
 async fn run_once(
     route: &Route,
-    request: SafeguardedRequest,
+    mut request: SafeguardedRequest,
     settings: &Settings,
     printer: &Printer,
 ) -> Result<Code, CliError> {
@@ -108,7 +109,8 @@ async fn run_once(
     let mut deleted = Vec::new();
     if let Some(pass) = deletion_pass(settings, &request) {
         // The main transfer meets the same failures, and reports them.
-        let report = follow::run(route, &pass, Following::default()).await?.report;
+        let Ended { transfer, report } = follow::run(route, &pass, Following::default()).await?;
+        deletion_limit::deduct(context, &mut request, &transfer);
         deleted.extend(
             report
                 .into_iter()

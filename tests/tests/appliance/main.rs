@@ -4,6 +4,7 @@
 //! The binaries come from the target directory, so run `cargo build` first.
 mod classes;
 mod deadlines;
+mod deletion_limit;
 mod dual_stack;
 mod everyday;
 mod fleet;
