@@ -4,8 +4,7 @@ use std::ffi::CStr;
 use std::os::fd::AsFd;
 
 use nix::errno::Errno;
-use nix::sys::statfs::fstatfs;
-use rustix::fs::{XattrFlags, fgetxattr, flistxattr, fremovexattr, fsetxattr, ioctl_getflags};
+use rustix::fs::{XattrFlags, fgetxattr, flistxattr, fremovexattr, fsetxattr};
 
 /// Lists the NUL-terminated names of all attributes that this process may see (flistxattr(2)).
 ///
@@ -40,22 +39,6 @@ pub fn set(file: impl AsFd, name: &CStr, value: &[u8]) -> Result<(), Errno> {
 pub fn remove(file: impl AsFd, name: &CStr) -> Result<(), Errno> {
     fremovexattr(file, name).map_err(errno)
 }
-
-/// Whether a directory is case-insensitive, judging by its file system type and its inode flags (ioctl_iflags(2)).
-#[must_use]
-pub fn folds_case(directory: impl AsFd) -> bool {
-    if fstatfs(&directory).is_ok_and(|system| CASELESS.contains(&system.filesystem_type().0)) {
-        return true;
-    }
-    ioctl_getflags(directory).is_ok_and(|flags| flags.bits() & FS_CASEFOLD_FL != 0)
-}
-
-/// Magic numbers of vfat, exfat, both NTFS drivers, HFS+ and both SMB versions, from include/uapi/linux/magic.h and the
-/// file systems' sources.
-const CASELESS: [libc::__fsword_t; 7] =
-    [0x4d44, 0x2011_bab0, 0x5346_544e, 0x7366_746e, 0x482b, 0xff53_4d42, 0xfe53_4d42];
-/// include/uapi/linux/fs.h.
-const FS_CASEFOLD_FL: u32 = 0x4000_0000;
 
 /// The part of `buffer` that a call filled. With an empty buffer the call only returns a size, so the result is empty.
 fn filled(result: rustix::io::Result<usize>, buffer: &[u8]) -> Result<&[u8], Errno> {

@@ -4,7 +4,7 @@
 //! that this job wrote it. An older file may match by chance, so it is replaced.
 //!
 //! A second file records that a patch for a small file failed to apply, after which small files are sent in full. A
-//! third carries the change counts from one attempt to the next.
+//! third carries the change counts from one attempt to the next, and a fourth the deletions for `--max-delete`.
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -86,6 +86,7 @@ impl FirstSeen {
         if let Some(path) = self.path(tag) {
             drop_file(&path.with_extension(MISMATCH));
             drop_file(&path.with_extension(CHANGES));
+            drop_file(&path.with_extension(dwcp_fstree::DELETIONS_EXTENSION));
             drop_file(&path);
         }
     }

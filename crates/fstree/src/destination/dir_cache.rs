@@ -8,7 +8,6 @@ use crate::metadata::{mode, open_up};
 use crate::paths::beneath::{Links, open_directory, open_drop_box};
 use crate::volume_index::VolumeIndex;
 use dwcp_abi::wire::ErrorCode;
-use dwcp_sys::xattr::folds_case;
 use nix::errno::Errno;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstat, mkdirat};
 use nix::unistd::{UnlinkatFlags, geteuid};
@@ -119,13 +118,7 @@ impl Directories {
                 kept.and_then(|kept| kept.open(&path[..end])).ok_or(errno)
             });
             let opened = match opened {
-                // On a case-insensitive file system, the obstacle may be an entry of this job whose name differs only
-                // in case.
-                Err(Errno::ENOTDIR | Errno::ELOOP)
-                    if !self.volumes.folds(directory.volume)
-                        && !folds_case(&*directory)
-                        && may_remove(&path[..end]) =>
-                {
+                Err(Errno::ENOTDIR | Errno::ELOOP) if may_remove(&path[..end]) => {
                     unlink(&directory, name, UnlinkatFlags::NoRemoveDir)
                         .and_then(|()| open_child(&directory, name, if_missing, &mut self.volumes))
                 }

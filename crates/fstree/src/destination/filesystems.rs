@@ -5,7 +5,6 @@ use crate::metadata::refused::RefusedMetadata;
 use crate::storage::durable::SYNCFS_TYPES;
 use crate::storage::durable::{concurrently, sync_directory};
 use crate::volume_index::VolumeIndex;
-use dwcp_sys::xattr::folds_case;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, openat};
 use nix::sys::stat::{Mode, fstat};
@@ -46,8 +45,6 @@ struct Volume {
     dirty: bool,
     /// Whether files are created with `O_TMPFILE` and linked afterwards.
     tmpfile: bool,
-    /// Whether the file system is case-insensitive.
-    folds: bool,
     file_system: FileSystem,
     capabilities: Arc<Capabilities>,
 }
@@ -120,7 +117,6 @@ impl Volumes {
             durability,
             dirty: false,
             tmpfile: durability == Durability::Volatile,
-            folds: folds_case(directory),
             file_system: FileSystem::of(directory)?,
             capabilities: Arc::new(Capabilities::new(kind, self.is_dry_run)),
         });
@@ -152,17 +148,6 @@ impl Volumes {
 
     pub(crate) fn file_system(&self, index: VolumeIndex) -> Option<FileSystem> {
         self.get(index).map(|volume| volume.file_system.clone())
-    }
-
-    /// Whether the file system is case-insensitive.
-    pub(crate) fn folds(&self, index: VolumeIndex) -> bool {
-        self.get(index).is_some_and(|volume| volume.folds)
-    }
-
-    /// Treats all file systems as case-insensitive, because tests cannot mount one.
-    #[cfg(test)]
-    pub(crate) fn fold_all(&mut self) {
-        self.known.iter_mut().for_each(|volume| volume.folds = true);
     }
 
     /// Treats all file systems as persistent, because tests may run on tmpfs.

@@ -4,6 +4,7 @@ pub(crate) mod descriptors;
 pub(crate) mod dir_cache;
 pub(crate) mod files;
 pub(crate) mod filesystems;
+pub(crate) mod folding;
 pub(crate) mod kept_links;
 pub(crate) mod object_stores;
 pub(crate) mod orphans;

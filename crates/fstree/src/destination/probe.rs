@@ -1,17 +1,17 @@
 //! Finds out how a destination file system differs from a local one: the granularity of its timestamps, the owner of
-//! new files, and whether it allows random writes and `chmod`. No system call reports these, so each is tested on a
+//! new files, and whether it has holes, random writes and `chmod`. No system call reports these, so each is tested on a
 //! temporary file. A probe runs only when its result is needed, and its result is cached for one attempt of a job.
 use super::dir_cache::Directory;
 use super::files::{Access, create_exclusive, remove};
 use super::object_stores::is_object_store;
 use super::unnamed::LinkMethod;
-use crate::metadata::{is_refusal, mode};
+use crate::metadata::{ATIME, is_refusal, mode};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
 use crate::storage::durable::SYNCFS_TYPES;
 use dwcp_abi::wire::EntryHeader;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
-use nix::sys::stat::{FileStat, UtimensatFlags, fchmod, fstat, fstatat, futimens, utimensat};
+use nix::sys::stat::{FileStat, UtimensatFlags, fchmod, fstat, fstatat, futimens, major, utimensat};
 use nix::sys::statfs::{FsType, TMPFS_MAGIC};
 use nix::sys::time::TimeSpec;
 use nix::sys::uio::{pread, pwrite};
@@ -38,11 +38,13 @@ pub(crate) struct Writes {
     pub(crate) random: bool,
     /// Its mode is known to be changeable.
     pub(crate) chmod: bool,
+    /// The file system is on a disk and has no holes, so extending a file writes zeros. FAT and exFAT are like that.
+    pub(crate) fills_holes: bool,
 }
 
 impl Writes {
-    const POSIX: Self = Self { random: true, chmod: true };
-    const OBJECT_STORE: Self = Self { random: false, chmod: false };
+    const POSIX: Self = Self { random: true, chmod: true, fills_holes: false };
+    const OBJECT_STORE: Self = Self { random: false, chmod: false, fills_holes: false };
 }
 
 impl Capabilities {
@@ -100,17 +102,17 @@ impl Directory {
     }
 
     fn granularity_ns(&self) -> Option<i128> {
-        let (omit, time) = (TimeSpec::UTIME_OMIT, TimeSpec::new(PROBE_S, PROBE_NS));
+        let time = TimeSpec::new(PROBE_S, PROBE_NS);
         let unnamed = || {
             let flags = OFlag::O_TMPFILE | OFlag::O_WRONLY | OFlag::O_CLOEXEC;
             let file = openat(self, c".", flags, mode(0o600))?;
-            futimens(&file, &omit, &time)?;
+            futimens(&file, &ATIME, &time)?;
             fstat(&file)
         };
         // Closing the file first makes a network file system return the server's time instead of a cached one.
         let named = |file, name: &[u8]| {
             close(file)?;
-            match utimensat(self, name, &omit, &time, UtimensatFlags::NoFollowSymlink) {
+            match utimensat(self, name, &ATIME, &time, UtimensatFlags::NoFollowSymlink) {
                 Err(errno) if !is_refusal(errno) => Err(errno),
                 Ok(()) | Err(_) => fstatat(self, name, AtFlags::AT_SYMLINK_NOFOLLOW),
             }
@@ -146,19 +148,24 @@ fn probe_writes(file: OwnedFd) -> Result<Writes, Errno> {
     let chmod = !fchmod(&file, mode(0o700)).is_err_and(is_refusal);
     let random = || {
         ftruncate(&file, 8192)?;
+        let stat = fstat(&file)?;
+        // Network file systems may derive the block count from the size.
+        let fills_holes = major(stat.st_dev) != 0 && stat.st_blocks * 512 >= 8192;
         pwrite(&file, b"b", 4096)?;
         fdatasync(&file)?;
         pwrite(&file, b"a", 0)?;
         pread(&file, &mut [0], 4096)?;
         ftruncate(&file, 4097)?;
-        fdatasync(&file)
+        fdatasync(&file).map(|()| fills_holes)
     };
-    match random().and(close(file)) {
-        Ok(()) => Ok(Writes { random: true, chmod }),
+    let probed = random();
+    let closed = close(file);
+    match probed.and_then(|fills_holes| closed.map(|()| fills_holes)) {
+        Ok(fills_holes) => Ok(Writes { random: true, chmod, fills_holes }),
         Err(errno @ (Errno::ENOSPC | Errno::EDQUOT)) => Err(errno),
         Err(errno) => {
             tracing::info!(%errno, "the destination rejects random writes; large files are spooled");
-            Ok(Writes { random: false, chmod })
+            Ok(Writes { random: false, chmod, fills_holes: false })
         }
     }
 }

@@ -293,6 +293,13 @@ impl Destination {
         self.inside.is_some() || self.last_component().is_ok()
     }
 
+    /// The last existing directory on the destination's path, opened with `O_PATH`.
+    pub(crate) fn nearest_directory(&self) -> Option<OwnedFd> {
+        let components = self.components();
+        let open = |length| Cursor::new(self.export.as_ref()).ok()?.walk(&components[..length]).ok();
+        (0..=components.len()).rev().find_map(open)
+    }
+
     /// The directory and name of the block device that the destination is or links to.
     pub(crate) fn block_device(&self) -> Option<(OwnedFd, Vec<u8>)> {
         let (parent, leaf) =

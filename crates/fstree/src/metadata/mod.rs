@@ -1,5 +1,6 @@
 //! Converts file type, mode, owner and mtime between files and entry headers.
 pub(crate) mod capabilities;
+pub(crate) mod default_acl;
 pub(crate) mod dir_metadata;
 pub(crate) mod entry_extensions;
 pub(crate) mod owners;
@@ -239,12 +240,11 @@ impl Policy {
         let owner = self.owns() && !self.own(header, chown)?;
         let mode = header.kind != EntryKind::Symlink
             && was_refused(fchmodat(&directory, name, mode(wanted.mode), FchmodatFlags::NoFollowSymlink))?;
-        let omit = TimeSpec::UTIME_OMIT;
         let time = self.sets_time(header)
             && was_refused(utimensat(
                 &directory,
                 name,
-                &omit,
+                &ATIME,
                 &mtime(header),
                 UtimensatFlags::NoFollowSymlink,
             ))?;
@@ -313,6 +313,10 @@ pub(crate) fn header(kind: EntryKind, stat: &FileStat) -> EntryHeader {
     }
 }
 
+/// The atime that is set along with an mtime. With `UTIME_OMIT`, file systems that use libfuse 2, such as exfat-fuse,
+/// ignore the call and report success.
+pub(crate) const ATIME: TimeSpec = TimeSpec::UTIME_NOW;
+
 /// The mtime in a header.
 pub(crate) fn mtime(header: &EntryHeader) -> TimeSpec {
     TimeSpec::new(header.mtime_s, i64::from(header.mtime_ns))
@@ -337,10 +341,9 @@ pub(crate) fn change_mode(file: impl AsFd, bits: u32) -> Result<(), Errno> {
 }
 
 fn set_mtime(file: &OwnedFd, time: &TimeSpec) -> Result<(), Errno> {
-    let omit = TimeSpec::UTIME_OMIT;
-    match futimens(file, &omit, time) {
+    match futimens(file, &ATIME, time) {
         // A directory that was opened with O_PATH.
-        Err(Errno::EBADF) => utimensat(file, c".", &omit, time, UtimensatFlags::FollowSymlink),
+        Err(Errno::EBADF) => utimensat(file, c".", &ATIME, time, UtimensatFlags::FollowSymlink),
         other => other,
     }
 }

@@ -3,13 +3,15 @@
 mod entries;
 mod publishing;
 
-use super::compare::case_collision::CaseCollisions;
+use super::compare::name_collision::ClaimedDirectory;
 use super::compare::offer_reply::Offered;
 use super::compare::rename_detect::RenameDetector;
 use super::compare::resent::ResentFiles;
 use super::compare::shared_inodes::SharedInodes;
 use super::deletion::backups::Backups;
+use super::deletion::limit::PlannedDeletions;
 use super::deletion::seen_names::SeenNames;
+use super::deletion::spellings::Spellings;
 use super::fetch_scope::FetchScope;
 use super::preview::forecast::DirectoriesBefore;
 use super::preview::tally::Tally;
@@ -95,11 +97,12 @@ pub struct Receiver {
     /// Entries that replace non-empty directories when the job ends.
     pub(crate) waiting: DeferredRenames,
     pub(crate) backups: Backups,
+    pub(crate) planned: PlannedDeletions,
     /// Mount points below the destination that were mounted in an earlier attempt and are not mounted now.
     missing_mounts: Vec<Vec<u8>>,
     /// The header and records of the source directory, if its contents are sent.
     pub(crate) root_entry: Option<(EntryHeader, Vec<u8>)>,
-    case_collisions: CaseCollisions,
+    pub(crate) claimed_directory: ClaimedDirectory,
     /// Finds missing files under other names.
     renames: RenameDetector,
     /// The names that the peer may send.
@@ -154,6 +157,11 @@ impl Receiver {
             (options.owner, options.special_bits) = (false, false);
         }
         let marks_replacements = options.hard_links && (options.dry_run || options.delete);
+        // Counting hard links takes a second record for each file that is written.
+        let mut sent = SeenNames::new(options.names_max << u32::from(marks_replacements));
+        if options.dry_run {
+            sent.spellings = Spellings::for_dry_run();
+        }
         Ok(Self {
             destination,
             names: TemporaryNames::new(tag),
@@ -165,14 +173,14 @@ impl Receiver {
             dir_metadata_list: DirMetadata::new(options.dir_metadata_memory_max),
             waiting: DeferredRenames::default(),
             backups: Backups::default(),
+            planned: PlannedDeletions::default(),
             missing_mounts: Vec::new(),
             root_entry: None,
-            case_collisions: CaseCollisions::default(),
+            claimed_directory: ClaimedDirectory::default(),
             renames,
             scope: FetchScope::default(),
             filters: Filters::default(),
-            // Counting hard links takes a second record for each file that is written.
-            sent: SeenNames::new(options.names_max << u32::from(marks_replacements)),
+            sent,
             errors: 0,
             no_space: None,
             links: Links::new(LINKS_MEMORY_MAX),
@@ -316,6 +324,7 @@ impl Receiver {
             totals,
             waiting,
             backups,
+            planned,
             ..
         } = self;
         let (root, errors, changes) = (destination.opened(), *errors, &mut totals.changes);
@@ -330,6 +339,7 @@ impl Receiver {
             changes,
             waiting,
             backups,
+            planned,
         };
         match open.commit(self.policy, &self.attributes, &mut replacing) {
             Ok(size) => {
@@ -420,10 +430,23 @@ impl Receiver {
             totals,
             waiting,
             backups,
+            planned,
             ..
         } = self;
         let (root, errors, changes) = (destination.opened(), *errors, &mut totals.changes);
-        RenameContext { root, directories, sent, filters, names, options, errors, changes, waiting, backups }
+        RenameContext {
+            root,
+            directories,
+            sent,
+            filters,
+            names,
+            options,
+            errors,
+            changes,
+            waiting,
+            backups,
+            planned,
+        }
     }
 
     fn note_no_space(&mut self, failures: &[Failure]) {
@@ -445,6 +468,7 @@ impl Receiver {
             totals,
             waiting,
             backups,
+            planned,
             ..
         } = self;
         let (root, errors, changes) = (destination.opened(), *errors + before, &mut totals.changes);
@@ -459,6 +483,7 @@ impl Receiver {
             changes,
             waiting,
             backups,
+            planned,
         };
         let flushed = self.staged.publish(&mut replacing, failures);
         if flushed.is_ok() {
@@ -512,23 +537,6 @@ mod tests {
         let length = Entry { header, name, extra: b"", content: name }.encode(&mut bytes).unwrap();
         bytes.truncate(length);
         bytes
-    }
-
-    #[test]
-    fn names_that_differ_only_in_case_do_not_replace_each_other() {
-        let space = tempfile::tempdir().unwrap();
-        std::fs::create_dir(space.path().join("to")).unwrap();
-        let destination = space.path().join("to/").into_os_string().into_encoded_bytes();
-        let mut receiver = Receiver::open(Root::Local { destination }, [1; 8], Options::default()).unwrap();
-        let mut unpacked = Unpacked::default();
-        receiver.stage_entries(&file(b"first"), &mut unpacked).unwrap();
-        receiver.directories.volumes.fold_all();
-        receiver.stage_entries(&[file(b"Read.me"), file(b"READ.ME")].concat(), &mut unpacked).unwrap();
-        receiver.publish().unwrap();
-        let [failure] = &unpacked.failures[..] else { panic!("{:?}", unpacked.failures) };
-        assert!(failure.text.contains("READ.ME: ") && failure.text.contains("Read.me"), "{}", failure.text);
-        assert_eq!(std::fs::read(space.path().join("to/Read.me")).unwrap(), b"Read.me");
-        assert!(!space.path().join("to/READ.ME").exists());
     }
 
     /// An earlier attempt may have renamed the file and been killed before it flushed the directory.

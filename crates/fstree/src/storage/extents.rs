@@ -4,9 +4,10 @@ use dwcp_abi::wire::{CHUNK_BYTES, EntryExtension, extension_records};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::{FileStat, fstat};
-use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
+use nix::sys::statfs::{FsType, TMPFS_MAGIC, fstatfs};
 use nix::unistd::{Whence, lseek};
 use std::os::fd::{AsFd, OwnedFd};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A range of a file that holds data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,10 +22,24 @@ pub struct Extent {
 /// clipped at `size`. Everything else is a hole. A file system without `SEEK_DATA` yields a single range.
 #[must_use]
 pub fn holes(file: &OwnedFd, size: u64, chunk: u64) -> Extents<'_> {
-    let whole =
-        Some(Extent { offset: 0, length: size }).filter(|_| size > 0 && is_dense_in_memory(file, size));
+    let is_whole = size > 0 && (is_dense_in_memory(file, size) || may_report_false_holes(file));
+    let whole = is_whole.then_some(Extent { offset: 0, length: size });
     Extents { file, at: whole.map_or(0, |whole| whole.length), size, chunk: chunk.max(1), next: whole }
 }
+
+/// Whether `SEEK_DATA` may skip data of this file, so that its holes must be read. OpenZFS has done that for data that
+/// was not yet on disk (openzfs/zfs issues 15526 and 15933).
+#[must_use]
+pub fn may_report_false_holes(file: &OwnedFd) -> bool {
+    let Ok(system) = fstatfs(file) else { return false };
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs() as i64);
+    let is_recent = |stat: FileStat| now_s.saturating_sub(stat.st_ctime) < ZFS_DIRTY_FOR_S_MAX;
+    system.filesystem_type() == ZFS_SUPER_MAGIC && fstat(file).is_ok_and(is_recent)
+}
+
+pub(crate) const ZFS_SUPER_MAGIC: FsType = FsType(0x2fc1_2fc1);
+/// ZFS commits a transaction group every 5 s by default (`zfs_txg_timeout`), but a busy pool takes longer.
+const ZFS_DIRTY_FOR_S_MAX: i64 = 300;
 
 /// Whether a file is on tmpfs and has no holes. Seeking holes there is slow, because tmpfs checks every page (30 ms per
 /// GiB). The block count is conclusive only on tmpfs: other file systems also count preallocated space.
@@ -73,7 +88,7 @@ pub enum Zeros {
     Written,
     /// They are skipped. The range already reads as zeros, because the file is new or the range was punched out.
     Skipped,
-    /// They are written, and a hole must be cleared too, because the file has old data there.
+    /// They are written, and a hole must be cleared too, because the file has old data there or ends before it.
     Overwritten,
 }
 

@@ -2,10 +2,13 @@
 //! next attempt can resume after a crash of the process or the host. The receiver creates it, workers mark the chunks
 //! that they write, and a separate thread flushes ([`crate::Flusher`]). A map from an earlier attempt is trusted as far
 //! as its header allows; the object's digest is the final check.
+//!
+//! On a file system without holes, a map at the end would make the kernel fill the whole file with zeros first. There
+//! the map has a file of its own, and the partial file grows with its data.
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use dwcp_abi::disk::{CHUNK_WRITTEN, PARTIAL_HEADER_BYTES, PartialHeader, PartialLayout, written_runs};
@@ -13,7 +16,6 @@ use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, PIECE_BYTES};
 use nix::errno::Errno;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::stat::{SFlag, fstat, futimens};
-use nix::sys::time::TimeSpec;
 use nix::sys::uio::{pread, pwrite};
 use nix::unistd::{fdatasync, ftruncate};
 
@@ -23,6 +25,8 @@ use crate::metadata;
 #[derive(Debug)]
 pub struct Partial {
     file: Arc<OwnedFd>,
+    map_file: MapFile,
+    /// The offsets in `map_file`.
     layout: PartialLayout,
     /// The number of writes in progress, and the [`CLOSED`] bit.
     writers: AtomicU32,
@@ -44,6 +48,46 @@ pub struct Partial {
     /// flush.
     closing: Mutex<()>,
     quiet: Condvar,
+}
+
+/// The file that holds a map.
+#[derive(Debug)]
+pub(crate) enum MapFile {
+    /// The partial file, after its data.
+    Trailer,
+    /// A second file, until it is closed.
+    Separate(RwLock<Option<OwnedFd>>),
+}
+
+impl MapFile {
+    pub(crate) fn separate(file: OwnedFd) -> Self {
+        Self::Separate(RwLock::new(Some(file)))
+    }
+
+    fn layout(&self, size: u64) -> Option<PartialLayout> {
+        let layout = PartialLayout::of(size)?;
+        let start = match self {
+            Self::Trailer => 0,
+            Self::Separate(_) => layout.header_at,
+        };
+        Some(PartialLayout {
+            chunks: layout.chunks,
+            header_at: layout.header_at - start,
+            written_at: layout.written_at - start,
+            synced_at: layout.synced_at - start,
+            end: layout.end - start,
+        })
+    }
+
+    /// Calls `call` with the descriptor of the map of the partial file `data`.
+    fn with<T>(&self, data: &OwnedFd, call: impl FnOnce(&OwnedFd) -> Result<T, Errno>) -> Result<T, Errno> {
+        match self {
+            Self::Trailer => call(data),
+            Self::Separate(file) => {
+                call(file.read().unwrap_or_else(PoisonError::into_inner).as_ref().ok_or(Errno::EBADF)?)
+            }
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -82,21 +126,24 @@ const PIECE: u64 = PIECE_BYTES as u64;
 const _: () = assert!(CHUNK / PIECE == u8::BITS as u64, "a bit for each part of a chunk");
 
 impl Partial {
-    /// Sets a new file's size and writes an empty map. Returns `None` if an object of this size has no map.
+    /// Writes an empty map for a new file. Returns `None` if an object of this size has no map.
     ///
     /// # Errors
     /// Resizing or writing fails.
     pub(crate) fn create(
         file: &Arc<OwnedFd>,
+        map_file: MapFile,
         header: &EntryHeader,
         path: [u8; 32],
         boot: [u8; 16],
     ) -> Result<Option<Self>, Errno> {
-        let Some(layout) = PartialLayout::of(header.size) else { return Ok(None) };
+        let Some(layout) = map_file.layout(header.size) else { return Ok(None) };
         let length = i64::try_from(layout.end).map_err(|_| Errno::EFBIG)?;
-        ftruncate(file, length)?;
-        write_all(file, &expected(header, path, boot).to_bytes(), layout.header_at)?;
-        Ok(Some(Self::new(Arc::clone(file), layout, header.size)))
+        map_file.with(file, |map| {
+            ftruncate(map, length)?;
+            write_all(map, &expected(header, path, boot).to_bytes(), layout.header_at)
+        })?;
+        Ok(Some(Self::new(Arc::clone(file), map_file, layout, header.size)))
     }
 
     /// Resumes a file that an earlier attempt left. `boot` is the current boot ID.
@@ -105,11 +152,12 @@ impl Partial {
     /// The reason why it cannot be resumed.
     pub(crate) fn find(
         file: OwnedFd,
+        map_file: MapFile,
         header: &EntryHeader,
         path: [u8; 32],
         boot: [u8; 16],
     ) -> Result<Resumed, ResumeRejected> {
-        let layout = PartialLayout::of(header.size).ok_or(ResumeRejected::Unreadable)?;
+        let layout = map_file.layout(header.size).ok_or(ResumeRejected::Unreadable)?;
         let stat = fstat(&file).map_err(|_| ResumeRejected::Unreadable)?;
         let is_file = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFREG.bits();
         if !is_file || stat.st_nlink != 1 {
@@ -125,29 +173,32 @@ impl Partial {
         let map = if is_whole {
             // The file was complete and about to be renamed.
             vec![CHUNK_WRITTEN; layout.chunks as usize]
-        } else if u64::try_from(stat.st_size) == Ok(layout.end) {
-            known_chunks(&file, &layout, &expected)?
         } else {
-            return Err(ResumeRejected::Unreadable);
+            let known = map_file.with(&file, |map| Ok(known_chunks(map, &layout, &expected)));
+            known.map_err(|_| ResumeRejected::Unreadable)??
         };
-        renew(&file, &layout, &expected, &map).map_err(|errno| match errno {
-            Errno::ENOSPC | Errno::EDQUOT => {
-                if is_whole {
-                    mark_complete(&file, header);
+        map_file.with(&file, |holder| renew(holder, &layout, &expected, &map)).map_err(
+            |errno| match errno {
+                Errno::ENOSPC | Errno::EDQUOT => {
+                    if is_whole {
+                        mark_complete(&file, header);
+                    }
+                    ResumeRejected::NoSpace(errno)
                 }
-                ResumeRejected::NoSpace(errno)
-            }
-            _ => ResumeRejected::Unreadable,
-        })?;
+                _ => ResumeRejected::Unreadable,
+            },
+        )?;
         let held =
             written_runs(&map).map(|(first, end)| (first * CHUNK, (end * CHUNK).min(header.size))).collect();
-        let partial = Self { used: AtomicBool::new(true), ..Self::new(Arc::new(file), layout, header.size) };
+        let partial =
+            Self { used: AtomicBool::new(true), ..Self::new(Arc::new(file), map_file, layout, header.size) };
         Ok(Resumed { partial, held })
     }
 
-    fn new(file: Arc<OwnedFd>, layout: PartialLayout, size: u64) -> Self {
+    fn new(file: Arc<OwnedFd>, map_file: MapFile, layout: PartialLayout, size: u64) -> Self {
         Self {
             file,
+            map_file,
             layout,
             writers: AtomicU32::new(0),
             dirty: AtomicU64::new(CLEAN),
@@ -168,6 +219,26 @@ impl Partial {
         &self.file
     }
 
+    /// Whether the file grows with its data. Its holes must then be written too.
+    pub(crate) fn has_separate_map(&self) -> bool {
+        matches!(self.map_file, MapFile::Separate(_))
+    }
+
+    /// Closes a separate map before it is removed, because FUSE keeps an open file under another name.
+    pub(crate) fn close_separate_map(&self) {
+        if let MapFile::Separate(file) = &self.map_file {
+            file.write().unwrap_or_else(PoisonError::into_inner).take();
+        }
+    }
+
+    fn read_map(&self, bytes: &mut [u8], at: u64) -> Result<(), Errno> {
+        self.map_file.with(&self.file, |map| read_all(map, bytes, at))
+    }
+
+    fn write_map(&self, bytes: &[u8], at: u64) -> Result<(), Errno> {
+        self.map_file.with(&self.file, |map| write_all(map, bytes, at))
+    }
+
     /// Closes the map for this attempt. Returns whether the file has anything that another attempt can use.
     pub(crate) fn leave(&self) -> bool {
         self.used.load(Ordering::Relaxed)
@@ -183,8 +254,8 @@ impl Partial {
     /// Resets the map to the chunks that were durable before the failure.
     fn revert_to_synced(&self) -> Result<(), Errno> {
         let mut map = vec![0; self.layout.chunks as usize];
-        read_all(&self.file, &mut map, self.layout.synced_at)?;
-        write_all(&self.file, &map, self.layout.written_at)
+        self.read_map(&mut map, self.layout.synced_at)?;
+        self.write_map(&map, self.layout.written_at)
     }
 
     /// Starts a write, or returns false if the map is closed. [`Partial::end`] or [`Partial::mark`] ends the write.
@@ -270,8 +341,7 @@ impl Partial {
         let mut at = first;
         while at < first + count {
             let now = (first + count - at).min(MARKS_MAX);
-            if let Err(errno) =
-                write_all(&self.file, &ONES[..now as usize], self.layout.written_at + u64::from(at))
+            if let Err(errno) = self.write_map(&ONES[..now as usize], self.layout.written_at + u64::from(at))
             {
                 tracing::debug!(%errno, "cannot mark a written chunk in the resume map");
             }
@@ -306,14 +376,20 @@ impl Partial {
         }
         flushing.unsettled = false;
         let mut map = vec![0; end.saturating_sub(first) as usize];
-        let result = read_all(&self.file, &mut map, self.layout.written_at + first)
-            .and_then(|()| fdatasync(&self.file));
+        let result =
+            self.read_map(&mut map, self.layout.written_at + first).and_then(|()| fdatasync(&self.file));
         if let Err(errno) = result {
             // A later flush could succeed without reporting the lost data.
             flushing.over = true;
             return self.failure.store(errno as i32, Ordering::Relaxed);
         }
-        match write_all(&self.file, &map, self.layout.synced_at + first) {
+        match self.write_map(&map, self.layout.synced_at + first) {
+            // The next flush of the data does not cover a separate map.
+            Ok(()) if self.has_separate_map() => {
+                if let Err(errno) = self.map_file.with(&self.file, |map| fdatasync(map)) {
+                    tracing::debug!(%errno, "cannot flush the resume map");
+                }
+            }
             Ok(()) => flushing.unsettled = !map.is_empty(),
             // This can fail on a full disk, as can a mark. The object can be completed without its map.
             Err(errno) => tracing::debug!(%errno, "cannot mark synced chunks in the resume map"),
@@ -365,6 +441,9 @@ fn known_chunks(
     layout: &PartialLayout,
     expected: &PartialHeader,
 ) -> Result<Vec<u8>, ResumeRejected> {
+    if !fstat(file).is_ok_and(|stat| u64::try_from(stat.st_size) == Ok(layout.end)) {
+        return Err(ResumeRejected::Unreadable);
+    }
     let mut bytes = [0; PARTIAL_HEADER_BYTES];
     read_all(file, &mut bytes, layout.header_at).map_err(|_| ResumeRejected::Unreadable)?;
     let found = PartialHeader::from_bytes(&bytes).map_err(|_| ResumeRejected::Unreadable)?;
@@ -393,7 +472,7 @@ fn renew(file: &OwnedFd, layout: &PartialLayout, header: &PartialHeader, map: &[
 pub(crate) fn mark_complete(file: &OwnedFd, header: &EntryHeader) {
     let size = i64::try_from(header.size).map_err(|_| Errno::EFBIG);
     let result = size.and_then(|size| ftruncate(file, size));
-    let result = result.and_then(|()| futimens(file, &TimeSpec::UTIME_OMIT, &metadata::mtime(header)));
+    let result = result.and_then(|()| futimens(file, &metadata::ATIME, &metadata::mtime(header)));
     if let Err(errno) = result {
         tracing::debug!(%errno, "a complete file may have to be sent again");
     }
@@ -451,7 +530,7 @@ mod tests {
 
     fn find(file: &tempfile::NamedTempFile, boot: u8) -> Vec<(u64, u64)> {
         let file = file.reopen().unwrap().into();
-        Partial::find(file, &entry(7), [1; 32], [boot; 16])
+        Partial::find(file, MapFile::Trailer, &entry(7), [1; 32], [boot; 16])
             .map_err(|rejected| format!("{rejected:?}"))
             .unwrap()
             .held
@@ -465,7 +544,8 @@ mod tests {
     #[test]
     fn kill_keeps_marked_chunks_and_power_loss_keeps_synced_ones() {
         let (file, handle) = file();
-        let partial = Partial::create(&handle, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
+        let partial =
+            Partial::create(&handle, MapFile::Trailer, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
         write(&partial, 0);
         partial.flush();
         write(&partial, 2);
@@ -483,7 +563,8 @@ mod tests {
     #[test]
     fn delayed_marks_are_written_by_a_flush_and_at_the_end_of_the_attempt() {
         let (file, handle) = file();
-        let partial = Partial::create(&handle, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
+        let partial =
+            Partial::create(&handle, MapFile::Trailer, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
         let write = |chunk| {
             assert!(partial.begin());
             partial.mark_soon(chunk);
@@ -499,7 +580,8 @@ mod tests {
     #[test]
     fn chunks_of_a_failed_flush_are_not_resumed() {
         let (file, handle) = file();
-        let partial = Partial::create(&handle, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
+        let partial =
+            Partial::create(&handle, MapFile::Trailer, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
         write(&partial, 0);
         partial.flush();
         write(&partial, 2);
@@ -511,7 +593,8 @@ mod tests {
     #[test]
     fn a_chunk_is_complete_with_its_last_part() {
         let (_file, handle) = file();
-        let partial = Partial::create(&handle, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
+        let partial =
+            Partial::create(&handle, MapFile::Trailer, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
         assert!(!partial.completes(0, CHUNK / 2));
         assert!(!partial.completes(0, CHUNK / 2), "a duplicate piece");
         assert!(!partial.completes(CHUNK / 2, PIECE) && !partial.completes(CHUNK / 4 * 3, CHUNK / 4));
@@ -522,9 +605,11 @@ mod tests {
     #[test]
     fn file_with_another_path_or_mtime_is_not_resumed() {
         let (file, handle) = file();
-        drop(Partial::create(&handle, &entry(7), [1; 32], [1; 16]).unwrap());
+        drop(Partial::create(&handle, MapFile::Trailer, &entry(7), [1; 32], [1; 16]).unwrap());
         let find = |mtime, path| {
-            Partial::find(file.reopen().unwrap().into(), &entry(mtime), [path; 32], [1; 16]).map(|_| ()).err()
+            Partial::find(file.reopen().unwrap().into(), MapFile::Trailer, &entry(mtime), [path; 32], [1; 16])
+                .map(|_| ())
+                .err()
         };
         assert_eq!(find(8, 1), Some(ResumeRejected::Changed));
         assert_eq!(find(7, 2), Some(ResumeRejected::Unreadable));
@@ -534,7 +619,8 @@ mod tests {
     #[test]
     fn close_waits_for_writes_and_blocks_new_ones() {
         let (_file, handle) = file();
-        let partial = Partial::create(&handle, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
+        let partial =
+            Partial::create(&handle, MapFile::Trailer, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
         assert!(partial.begin());
         std::thread::scope(|scope| {
             let closing = scope.spawn(|| partial.close());

@@ -276,18 +276,17 @@ fn obstructing_directory_is_deleted_entirely_or_not_at_all() {
     assert_eq!(names(&to), before);
 }
 
-/// If two spellings refer to one file, they may be a single entry. They are reported and kept.
+/// Two spellings of one inode do not show that the file system ignores case.
 #[test]
-fn case_aliases_of_one_file_are_kept() {
+fn hard_links_that_differ_only_in_case_are_deleted() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fill(&from, &["a"]);
     fill(&to, &["Read.Me", "OTHER"]);
     fs::hard_link(to.join("Read.Me"), to.join("rEAD.mE")).unwrap();
     let report = send_with(DELETE, b"", from.join(""), &to);
-    assert_eq!(report.totals.failures.len(), 2, "{:?}", report.totals.failures);
-    assert!(report.totals.failures[0].text.contains("case-insensitive"));
-    assert_eq!((names(&to).len(), report.totals.changes.deleted), (3, 1));
+    assert_eq!(report.totals.failures, []);
+    assert_eq!(names(&to), ["a"]);
 }
 
 /// A tree as deep as names can be is deleted without running out of stack or descriptors.

@@ -52,6 +52,10 @@ pub(crate) fn scan(sources: Vec<Source>, limits: Limits) -> (Vec<Packed>, Vec<Ve
 
 /// All packs of a scanner.
 pub(crate) fn drain(mut scanner: Scanner) -> (Vec<Packed>, Vec<Vec<u8>>) {
+    drain_borrowed(&mut scanner)
+}
+
+fn drain_borrowed(scanner: &mut Scanner) -> (Vec<Packed>, Vec<Vec<u8>>) {
     let mut space = vec![0xee; 512 << 10];
     let mut packs = Vec::new();
     loop {
@@ -96,8 +100,13 @@ pub(crate) fn send_with(
 }
 
 /// Delivers all packs and objects of a scanner to a receiver.
-pub(crate) fn deliver(scanner: Scanner, mut receiver: Receiver) -> Report {
-    let (packs, dir_metadata_list) = drain(scanner);
+pub(crate) fn deliver(mut scanner: Scanner, receiver: Receiver) -> Report {
+    deliver_sending(&mut scanner, receiver)
+}
+
+/// As [`deliver`], but the caller keeps the scanner.
+pub(crate) fn deliver_sending(scanner: &mut Scanner, mut receiver: Receiver) -> Report {
+    let (packs, dir_metadata_list) = drain_borrowed(scanner);
     let mut failures = Vec::new();
     for (pack, filled) in &packs {
         let unpacked = receiver.unpack(pack).unwrap();

@@ -63,17 +63,16 @@ fn guessed_content_is_not_confirmed() {
     }
 }
 
-/// Two links to one file whose names differ in case look like a case-insensitive file system, so they are not deleted.
+/// Directories that are nested deeper than any entry can be are not deleted.
 #[test]
 fn undeletable_entries_are_counted_but_not_named() {
     let (_space, from, to) = pair();
-    fs::write(to.join("merger"), "another's").unwrap();
-    fs::hard_link(to.join("merger"), to.join("MERGER")).unwrap();
+    fs::create_dir_all(to.join("merger").join("d/".repeat(dwcp_abi::wire::COMPONENTS_MAX))).unwrap();
     let names_it = |report: &Report| {
         report.totals.failures.iter().any(|failure| failure.text.to_lowercase().contains("merger"))
     };
     let report = sent(TreeOptions::DELETE, &from, &to);
-    assert_eq!((report.totals.failed_at_end, names_it(&report)), (2, false), "{:?}", report.totals);
+    assert_eq!((report.totals.failed_at_end, names_it(&report)), (1, false), "{:?}", report.totals);
     assert!(
         names_it(&send_with(TreeOptions::DELETE, b"", from.join(""), &to)),
         "a peer that may read gets the name"

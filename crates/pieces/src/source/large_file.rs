@@ -4,7 +4,7 @@ use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::manifest::PieceContent;
 use dwcp_engine::FinalCheck;
-use dwcp_fstree::{DigestKind, FileStamp, OpenedVersion};
+use dwcp_fstree::{DigestKind, FileStamp, OpenedVersion, may_report_false_holes};
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
@@ -93,8 +93,8 @@ impl LargeFile {
 
 impl Reading {
     fn new(listed: &Listed, file: OwnedFd, stamp: FileStamp) -> Self {
-        let (version, is_sparse) =
-            (OpenedVersion::new(&file, stamp), data_bytes(&listed.entry()) < listed.header.size);
+        let version = OpenedVersion::new(&file, stamp);
+        let is_sparse = data_bytes(&listed.entry()) < listed.header.size && !may_report_false_holes(&file);
         Self { file: file.into(), version, is_sparse, whole: None, signer: None, matcher: None }
     }
 

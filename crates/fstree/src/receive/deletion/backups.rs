@@ -4,8 +4,10 @@
 //! An entry that is about to be replaced gets a hard link in that tree, or a copy if a link is impossible, so its final
 //! name never goes missing. The order on disk is: backup, [`Journal`] record, replacement. A job backs up each path at
 //! most once, so a repeated pack or a later attempt cannot overwrite the backup with the job's own version.
+//!
+//! A backup never takes the name of an entry that the job has received, or of another backup of the job. It gets the
+//! suffix once more instead. If the entry arrives later, it replaces the backup, which is then backed up itself.
 mod copy;
-mod journal;
 
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 use std::path::{Path, PathBuf};
@@ -18,8 +20,11 @@ use nix::fcntl::{AtFlags, renameat};
 use nix::sys::stat::{FileStat, fstatat};
 use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
 
+use super::journal::Journal;
+use super::spellings::Usage;
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
+use crate::destination::folding::{fold, ignores_case, is_exact};
 use crate::destination::target::{Destination, Root};
 use crate::error::{EntryError, TreeError, shortened};
 use crate::metadata::{kind_of, mode};
@@ -27,7 +32,6 @@ use crate::paths::beneath::{Links, open_directory, open_inside};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
 use crate::receive::receiver::Receiver;
 use crate::sync_spec::SyncSpec;
-use journal::Journal;
 
 /// The resolved backup directory of a job.
 #[derive(Debug)]
@@ -73,6 +77,7 @@ struct BackupTree {
     /// The path that `place` must have. `None` once that has been checked.
     expected_path: Option<PathBuf>,
     directories: Directories,
+    /// The paths that were backed up or had nothing to back up, and the [`Taken`] names.
     journal: Journal,
     temporary: Vec<u8>,
     /// Whether to skip the backup of an entry whose replacement is identical. False for a write-only peer, which must
@@ -84,6 +89,27 @@ struct BackupTree {
     broken: Option<String>,
 }
 
+/// What has taken a name, which is a path from the root of the backups.
+#[derive(Debug, Clone, Copy)]
+enum Taken {
+    Entry,
+    Backup,
+    /// A backup has the name in some spelling, in a directory that may fold names.
+    SimilarBackup,
+}
+
+impl Taken {
+    /// The journal record. It starts with a NUL, so it differs from all paths.
+    fn record(self, path: &[u8]) -> Vec<u8> {
+        match self {
+            // The file system may fold names. If it does not, a backup merely gets a longer name than it needs.
+            Self::Entry => [b"\0e", &fold(path)[..]].concat(),
+            Self::Backup => [b"\0b", path].concat(),
+            Self::SimilarBackup => [b"\0s", &fold(path)[..]].concat(),
+        }
+    }
+}
+
 impl Receiver {
     /// Keeps what the job replaces or deletes in this directory.
     ///
@@ -91,6 +117,12 @@ impl Receiver {
     /// [`TreeError::Destination`] if the directory or the journal cannot be used.
     pub fn backing_up(mut self, backups: BackupDir) -> Result<Self, TreeError> {
         let BackupDir { root, canonical, inside, journal } = backups;
+        if let Some(path) = &inside {
+            // The file system may list each of these directories in another spelling.
+            for end in (1..=path.len()).filter(|end| matches!(path.get(*end), None | Some(b'/'))) {
+                self.sent.spellings.insert(&path[..end], Usage::Protected);
+            }
+        }
         self.backups.inside = inside;
         self.start_backups(Some((root, canonical)), &journal)
     }
@@ -171,10 +203,28 @@ impl Backups {
 
     /// Whether a name in a directory is a backup beside its original that must not be deleted.
     pub(crate) fn is_kept_backup(&self, path: &[u8]) -> bool {
-        let original = self.beside.as_ref().and_then(|suffix| path.strip_suffix(&suffix[..]));
-        let is_of_this_job =
-            |original| self.tree.as_ref().is_some_and(|tree| tree.journal.contains(original));
-        original.is_some_and(|original| self.keeps_old || is_of_this_job(original))
+        let Some(original) = self.beside.as_ref().and_then(|suffix| path.strip_suffix(&suffix[..])) else {
+            return false;
+        };
+        let is_of_this_job = |tree: &BackupTree| {
+            tree.journal.contains(original) || tree.journal.contains(&Taken::Backup.record(path))
+        };
+        self.keeps_old || self.tree.as_ref().is_some_and(is_of_this_job)
+    }
+
+    /// Reserves the name of a received entry if a backup could get it.
+    pub(crate) fn note_received(&mut self, path: &[u8]) {
+        let Some(tree) = &mut self.tree else { return };
+        let name = match (&self.beside, &self.inside) {
+            (Some(suffix), _) => Some(path).filter(|path| fold(path).ends_with(&fold(suffix))),
+            (None, Some(inside)) => path.strip_prefix(&inside[..]).and_then(|rest| rest.strip_prefix(b"/")),
+            (None, None) => None,
+        };
+        if let Some(record) = name.map(|name| Taken::Entry.record(name))
+            && !tree.journal.contains(&record)
+        {
+            tree.journal.insert(&record);
+        }
     }
 
     /// Whether a path below the destination is the backup directory or lies in it.
@@ -257,7 +307,9 @@ impl Backups {
         if self.beside.is_some() {
             tree.journal.insert(old.path);
         }
-        if renameat(old.directory, old.leaf, &*to, &[old.leaf, &tree.suffix].concat()[..]).is_ok() {
+        let suffix = tree.free_suffix(&to, old.path);
+        if renameat(old.directory, old.leaf, &*to, &[old.leaf, &suffix].concat()[..]).is_ok() {
+            tree.note_backup(&to, old.path, &suffix);
             return Ok(());
         }
         tree.duplicate(old, stat)?;
@@ -266,15 +318,49 @@ impl Backups {
 }
 
 impl BackupTree {
+    /// The suffix that gives the backup of `path` a name that is not [`Taken`].
+    fn free_suffix(&self, to: &Directory, path: &[u8]) -> Vec<u8> {
+        let is_taken = |suffix: &[u8]| {
+            let name = [path, suffix].concat();
+            let is = |taken: Taken| self.journal.contains(&taken.record(&name));
+            is(Taken::Entry)
+                || is(Taken::Backup)
+                || is(Taken::SimilarBackup) && ignores_case(to.as_fd()) != Ok(false)
+        };
+        let mut suffix = self.suffix.clone();
+        while is_taken(&suffix) {
+            suffix.extend_from_slice(self.further_suffix());
+        }
+        suffix
+    }
+
+    /// A suffix that folds to nothing, such as none or a dot, would not lead to another name if it were repeated.
+    fn further_suffix(&self) -> &[u8] {
+        if fold(&self.suffix).is_empty() { b"~" } else { &self.suffix }
+    }
+
+    /// Reserves the name of a backup if another backup could get it.
+    fn note_backup(&mut self, to: &Directory, path: &[u8], suffix: &[u8]) {
+        // A backup directory on another file system may fold two names that the destination tells apart.
+        if self.place.is_some() && !is_exact(to) {
+            self.journal.insert(&Taken::SimilarBackup.record(&[path, suffix].concat()));
+        }
+        // Otherwise only a repeated suffix lets the backups of two paths meet.
+        if suffix != self.suffix || path.ends_with(self.further_suffix()) {
+            self.journal.insert(&Taken::Backup.record(&[path, suffix].concat()));
+        }
+    }
+
     /// Gives an entry a second name, or a copy, in the backup tree. That atomically replaces an older backup.
     fn duplicate(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), EntryError> {
         let to = self.directory(old, b"", split(old.path).0)?;
+        let suffix = self.free_suffix(&to, old.path);
         let temporary = &self.temporary[..];
         remove(&to, temporary);
         // A link fails across mounts, on FAT and SMB, and for another user's file (fs.protected_hardlinks).
         let made = linkat(old.directory, old.leaf, &*to, temporary, AtFlags::empty())
             .or_else(|_| copy::copy(old, stat, &to, temporary));
-        let leaf = &[old.leaf, &self.suffix].concat()[..];
+        let leaf = &[old.leaf, &suffix].concat()[..];
         let rename = || renameat(&*to, temporary, &*to, leaf);
         let named = made.and_then(|()| match rename() {
             Err(Errno::EISDIR) => unlinkat(&*to, leaf, UnlinkatFlags::RemoveDir).and_then(|()| rename()),
@@ -282,7 +368,9 @@ impl BackupTree {
         });
         // rename(2) leaves both names if they are links to one file.
         remove(&to, temporary);
-        named.map_err(|errno| old.not_backed_up(errno))
+        named.map_err(|errno| old.not_backed_up(errno))?;
+        self.note_backup(&to, old.path, &suffix);
+        Ok(())
     }
 
     /// Opens the directory of the backup tree that corresponds to the destination's directory `path`. `relative` is the
@@ -336,7 +424,7 @@ impl BackupTree {
                         &root,
                         part,
                         MkdirPolicy::Create(mode(0o700)),
-                        |_| true,
+                        |file| !self.journal.contains(&Taken::SimilarBackup.record(file)),
                     );
                     let made = made.map_err(|entry_error| failed(entry_error.code, &entry_error.text))?;
                     copy::adopt_directory(&made, original(depth));

@@ -4,10 +4,13 @@
 //! outside it can be deleted. Unexpired temporary files of other jobs, excluded names and other file systems are kept,
 //! along with the directories that contain them.
 use super::backups::{Backups, Existing};
+use super::limit::PlannedDeletions;
 use super::seen_names::SeenNames;
+use super::spellings::Usage;
 use crate::changes::Changes;
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::unlink;
+use crate::destination::folding::is_exact;
 use crate::destination::orphans::Orphans;
 use crate::error::{EntryError, Failures};
 use crate::filters::Filters;
@@ -15,13 +18,12 @@ use crate::metadata::{mode, open_up};
 use crate::paths::beneath::{Links, open_directory};
 use crate::paths::temp_name::{TemporaryNames, is_temporary, split};
 use dwcp_abi::wire::{COMPONENTS_MAX, ErrorCode};
-use dwcp_sys::xattr::folds_case;
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag};
 use nix::sys::stat::{FchmodatFlags, FileStat, Mode, SFlag, fchmodat, fstat, fstatat};
 use nix::unistd::{AccessFlags, UnlinkatFlags, faccessat, unlinkat};
-use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 
 /// Whether entries are deleted or only counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +50,7 @@ pub(crate) struct Deleter<'a> {
     /// A backstop for entries that appeared after the count, or that the count could not see.
     pub(crate) max_delete: Option<u64>,
     pub(crate) backups: &'a mut Backups,
+    pub(crate) planned: &'a mut PlannedDeletions,
     pub(crate) changes: &'a mut Changes,
     pub(crate) failures: &'a mut Failures,
 }
@@ -125,11 +128,7 @@ impl Deleter<'_> {
                 is_empty &= if is_orphan {
                     self.unlink(&directory, name, path, UnlinkatFlags::NoRemoveDir).is_ok()
                 } else {
-                    // A case-insensitive file system may also drop trailing dots from names.
-                    let with_dots = |dots| [&path[..], &b"........"[..dots]].concat();
-                    let is_shortened =
-                        || folds_case(&directory) && (1..=8).any(|dots| self.sent.contains(&with_dots(dots)));
-                    let stays = is_temporary || self.only_empty || self.sent.contains(path) || is_shortened();
+                    let stays = is_temporary || self.only_empty || self.sent.contains(path);
                     !stays && self.remove(&directory, name, device, path, depth)
                 };
                 path.truncate(length);
@@ -170,12 +169,11 @@ impl Deleter<'_> {
         {
             return false;
         }
-        let removed = match is_directory {
-            true => self.remove_directory(&parent, name, &stat, device, path, depth),
-            false if has_case_alias(&parent, name, &stat) => {
-                Err(EntryError::new(ErrorCode::Io, path, FOLDED))
-            }
-            false => self
+        let removed = match self.is_sent_in_other_spelling(parent.as_fd(), path) {
+            Ok(true) => Ok(false),
+            Err(entry_error) => Err(entry_error),
+            Ok(false) if is_directory => self.remove_directory(&parent, name, &stat, device, path, depth),
+            Ok(false) => self
                 .before_delete(Existing { directory: parent.as_fd(), leaf: name, path }, &stat)
                 .and_then(|()| self.unlink(&parent, name, path, UnlinkatFlags::NoRemoveDir))
                 .map(|()| true),
@@ -184,6 +182,7 @@ impl Deleter<'_> {
             Ok(is_gone) => {
                 if is_gone {
                     self.changes.note_deleted(path, is_directory);
+                    self.planned.insert(path);
                 }
                 is_gone
             }
@@ -191,6 +190,22 @@ impl Deleter<'_> {
                 self.fail(entry_error, path);
                 false
             }
+        }
+    }
+
+    /// A file system that folds names lists an entry in the spelling that created it, which the source may have
+    /// changed.
+    fn is_sent_in_other_spelling(&self, parent: BorrowedFd<'_>, path: &[u8]) -> Result<bool, EntryError> {
+        let spellings = &self.sent.spellings;
+        if !spellings.has_candidate(path) || is_exact(parent) {
+            return Ok(false);
+        }
+        match spellings.find_alias(parent, path, Usage::Protected) {
+            Ok(None) if spellings.may_miss_alias(parent) => {
+                Err(EntryError::new(ErrorCode::Io, path, FORGOTTEN))
+            }
+            Ok(alias) => Ok(alias.is_some()),
+            Err(errno) => Err(EntryError::system(errno, "compare its name with a similar one", path)),
         }
     }
 
@@ -233,15 +248,14 @@ impl Deleter<'_> {
                 ),
             ));
         }
-        if has_case_alias(&parent, name, stat) {
-            return Err(EntryError::new(ErrorCode::Io, path, FOLDED));
-        }
         let failed = |errno, path: &[u8]| EntryError::system(errno, "delete it", path);
         if self.backups.protects(path) {
             return Ok(false);
         }
         self.before_delete(Existing { directory: parent.as_fd(), leaf: name, path }, stat)?;
-        if self.delete_mode == DeleteMode::Delete {
+        // An ancestor of the backup directory stays, because deleting its other entries may create that directory.
+        let holds_backups = self.backups.leads_through(path);
+        if self.delete_mode == DeleteMode::Delete && !holds_backups {
             // A bind mount can have the same device as its parent. rmdir(2) reports it with EBUSY before it checks for
             // entries.
             match unlinkat(&parent, name, UnlinkatFlags::RemoveDir) {
@@ -258,7 +272,7 @@ impl Deleter<'_> {
             opened => opened.map_err(|errno| failed(errno, path))?,
         };
         let is_empty = self.inside(&directory, device, path, depth + 1);
-        if !is_empty.map_err(|errno| failed(errno, path))? {
+        if !is_empty.map_err(|errno| failed(errno, path))? || holds_backups {
             return Ok(false);
         }
         if self.backups.are_beside_originals() && self.delete_mode == DeleteMode::Delete {
@@ -307,31 +321,13 @@ impl Deleter<'_> {
     }
 }
 
-/// Whether the name with its case inverted refers to the same file. The file system is then assumed to be
-/// case-insensitive, so the name may have been sent in another spelling.
-fn has_case_alias(parent: impl AsFd, name: &[u8], stat: &FileStat) -> bool {
-    if !name.is_ascii() && folds_case(&parent) {
-        // Case folding of non-ASCII letters varies between file systems.
-        return true;
-    }
-    let inverted: Vec<u8> =
-        (name.iter())
-            .map(|byte| {
-                if byte.is_ascii_uppercase() { byte.to_ascii_lowercase() } else { byte.to_ascii_uppercase() }
-            })
-            .collect();
-    inverted != name
-        && fstatat(parent, &inverted[..], AtFlags::AT_SYMLINK_NOFOLLOW)
-            .is_ok_and(|other| (other.st_dev, other.st_ino) == (stat.st_dev, stat.st_ino))
-}
-
 /// The name of a directory in error messages.
 fn shown(path: &[u8]) -> &[u8] {
     if path.is_empty() { b"destination" } else { path }
 }
 
-const FOLDED: &str =
-    "not deleted: this file system is case-insensitive, and the name may have been sent in another spelling";
+const FORGOTTEN: &str = "not deleted: this file system is case-insensitive, and the transfer has too many names to \
+    track their spellings; send its subdirectories separately";
 const MOUNTED: &str = "another file system is mounted here: it is not deleted";
 const UNNAMED: &str = "an entry that the source does not have cannot be deleted; its name is hidden because the \
     export is write-only";

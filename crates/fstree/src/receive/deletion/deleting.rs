@@ -7,7 +7,7 @@ use super::delete::{DeleteMode, Deleter};
 use crate::changes::Changes;
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::orphans::Orphans;
-use crate::error::{EntryError, Failures, TreeError};
+use crate::error::{EntryError, Failure, Failures, TreeError};
 use crate::paths::temp_name::split;
 use crate::receive::finalize::Pass;
 use crate::receive::receiver::Receiver;
@@ -30,25 +30,34 @@ impl Receiver {
         if !self.sent.close() {
             failures.push(EntryError::new(ErrorCode::Io, b"destination", TOO_MANY_NAMES).of(b"", None));
         }
+        if let Err(error) = self.planned.begin() {
+            failures.push(unrecorded(&error));
+        }
         if failures.count == before {
             let replaced = self.replacing().check_deferred(failures);
             if failures.count == before {
                 self.check_limit(replaced, failures);
             }
         }
+        self.planned.end();
         self.errors += failures.count - before;
         Ok(is_tried)
     }
 
     /// Fails if the number of deletions exceeds `--max-delete`. This includes `replaced`, the number of entries in
-    /// directories that files replace.
+    /// directories that files replace, and the deletions of earlier attempts.
     fn check_limit(&mut self, replaced: u64, failures: &mut Failures) {
         let Some(limit) = self.options.max_delete else { return };
-        let mut planned = self.totals.changes.clone();
+        let mut changes = self.totals.changes.clone();
         // The real deletion reports what it cannot delete.
-        self.delete_all(Some(DeleteMode::DryRun), &mut planned, &mut Failures::default());
-        let count = planned.deleted + replaced;
+        self.delete_all(Some(DeleteMode::DryRun), &mut changes, &mut Failures::default());
+        // The counts lack the deletions of a killed attempt, and a job may have no journal, so the larger number
+        // applies.
+        let count = self.planned.count().max(changes.deleted + replaced);
         if count <= limit {
+            if let Err(error) = self.planned.commit() {
+                failures.push(unrecorded(&error));
+            }
             return;
         }
         self.sync.report.summary.is_over_max_delete = true;
@@ -61,7 +70,7 @@ impl Receiver {
         failures.push(EntryError::new(ErrorCode::Forbidden, b"destination", &text).of(b"", None));
         if self.options.dry_run {
             // The user needs the names to decide.
-            self.totals.changes = planned;
+            self.totals.changes = changes;
         }
     }
 
@@ -105,6 +114,7 @@ impl Receiver {
             filters,
             names,
             backups,
+            planned,
             sync,
             ..
         } = self;
@@ -118,6 +128,7 @@ impl Receiver {
             only_empty: delete_mode.is_none(),
             max_delete: options.max_delete,
             backups,
+            planned,
             changes,
             failures,
         };
@@ -156,6 +167,12 @@ fn delete_in(deleter: &mut Deleter<'_>, directories: &mut Directories, directory
     if deleter.delete_mode == DeleteMode::Delete {
         directories.volumes.mark(directory);
     }
+}
+
+fn unrecorded(error: &std::io::Error) -> Failure {
+    let text =
+        format!("cannot record the deletions for --max-delete in the receiver's state directory: {error}");
+    EntryError::new(ErrorCode::Io, b"destination", &text).of(b"", None)
 }
 
 const TOO_MANY_NAMES: &str =

@@ -2,4 +2,7 @@
 pub(crate) mod backups;
 pub(crate) mod delete;
 pub(crate) mod deleting;
+mod journal;
+pub(crate) mod limit;
 pub(crate) mod seen_names;
+pub(crate) mod spellings;

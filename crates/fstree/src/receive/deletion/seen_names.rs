@@ -5,6 +5,7 @@
 //! should be deleted. The receiver records the names, instead of having the sender list them again, for three reasons:
 //! nothing extra is sent, several sources can fill one directory, and the set reflects what was really sent even if the
 //! source has changed since.
+use super::spellings::Spellings;
 use dwcp_abi::wire::EntryKind;
 use std::hash::{BuildHasher, RandomState};
 
@@ -50,13 +51,23 @@ pub(crate) struct SeenNames {
     is_full: bool,
     /// The destination directory itself was sent.
     pub(crate) root: bool,
+    /// The names in directories that may fold them.
+    pub(crate) spellings: Spellings,
 }
 
 impl SeenNames {
     /// Holds at most `names_max` names.
     pub(crate) fn new(names_max: usize) -> Self {
         let (hasher, hashes) = (RandomState::new(), Vec::new());
-        Self { hasher, hashes, sorted: 0, names_max, is_full: false, root: false }
+        Self {
+            hasher,
+            hashes,
+            sorted: 0,
+            names_max,
+            is_full: false,
+            root: false,
+            spellings: Spellings::default(),
+        }
     }
 
     /// Adds a name, which may be a duplicate.

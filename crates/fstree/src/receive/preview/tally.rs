@@ -7,6 +7,7 @@ use crate::error::Failure;
 use crate::metadata::capabilities::Capability;
 use crate::metadata::kind_of;
 use crate::receive::compare::shared_inodes::INODES_MAX;
+use crate::receive::deletion::limit::DELETIONS_EXTENSION;
 use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::receiver::Receiver;
 use crate::receive::write::large_files::Opening;
@@ -78,12 +79,16 @@ impl Receiver {
     }
 
     /// Makes a real run count created, replaced and updated entries, as a dry run always does. It starts from the
-    /// counts that the previous attempt saved in `file`, and saves the new counts there when it is dropped.
+    /// counts that the previous attempt saved in `file`, and saves the new counts there when it is dropped. With
+    /// `--max-delete`, it also uses the file of the same name with [`DELETIONS_EXTENSION`].
     pub fn count_changes(&mut self, file: Option<PathBuf>) {
         if self.options.dry_run {
             return;
         }
         self.tally.is_enabled = true;
+        if self.options.max_delete.is_some() {
+            self.planned.file = file.as_ref().map(|file| file.with_extension(DELETIONS_EXTENSION));
+        }
         if self.options.write_only {
             // Every attempt counts all entries, so there is nothing to carry over.
             return self.note(ALL_NEW);

@@ -5,8 +5,7 @@ use dwcp_abi::wire::{
 };
 
 use super::{Receiver, Unpacked, error, stop};
-use crate::destination::dir_cache::{Directory, MkdirPolicy};
-use crate::destination::filesystems::Volumes;
+use crate::destination::dir_cache::MkdirPolicy;
 use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, Failure, TreeError};
 use crate::metadata::mode;
@@ -155,6 +154,9 @@ impl Receiver {
         if !self.writes_to_device(entry, sole) {
             self.destination.admit(entry.header.kind, sole)?;
         }
+        if let Err(entry_error) = self.claim_name(entry, sole) {
+            return Ok(Err(entry_error));
+        }
         let entry = &if self.policy.owns() {
             Entry { header: self.owner_ids.header(entry), ..*entry }
         } else {
@@ -197,10 +199,7 @@ impl Receiver {
             return self.handle_root_entry(entry).map(Ok);
         }
         let target = self.destination.target(&mut self.directories, entry.name, sole)?;
-        let (directories, spellings) = (&mut self.directories, &mut self.case_collisions);
-        let mut check_case_collision = |volumes: &Volumes, directory: &Directory| {
-            if volumes.folds(directory.volume) { spellings.take(entry.name) } else { Ok(()) }
-        };
+        let directories = &mut self.directories;
         let (sent, backups) = (&mut self.sent, &mut self.backups);
         // An entry must not replace the destination itself.
         let may_remove = |path: &[u8]| {
@@ -212,10 +211,9 @@ impl Receiver {
         let result = match entry.header.kind {
             EntryKind::Directory => {
                 let made = MkdirPolicy::Create(self.policy.directory_mode(&entry.header));
-                let opened = directories.open_replacing(&target.root, target.path, made, may_remove);
-                opened
-                    .and_then(|directory| check_case_collision(&directories.volumes, &directory))
-                    .map(|()| EntryOutcome::Stored(0))
+                directories
+                    .open_replacing(&target.root, target.path, made, may_remove)
+                    .map(|_| EntryOutcome::Stored(0))
             }
             EntryKind::DirectoryFinal => {
                 // Do not store records that will not be applied.
@@ -237,7 +235,6 @@ impl Receiver {
                 let (parent, leaf) = split(target.path);
                 let made = MkdirPolicy::Create(mode(0o700));
                 directories.open_replacing(&target.root, parent, made, may_remove).and_then(|parent| {
-                    check_case_collision(&directories.volumes, &parent)?;
                     if self.resent.take_if(|resent| resent.is_resent(&parent, leaf, entry)).is_some() {
                         self.totals.changes.notes.add(RESENT);
                     }

@@ -1,5 +1,8 @@
 //! `--inplace`: writes into an existing file or block device. This is the one exception to atomic replacement: an
 //! interrupted job leaves a mixture of the old and the new content, and the next attempt writes all of it again.
+//!
+//! Until a file is complete, it ends with [`INCOMPLETE`] after its new content. Neither its size nor its new mtime can
+//! then make a later job skip it.
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -8,7 +11,8 @@ use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, SyncFlag};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{Mode, fstat};
-use nix::unistd::ftruncate;
+use nix::sys::uio::{pread, pwrite};
+use nix::unistd::{fdatasync, ftruncate};
 
 use crate::destination::files::write_all;
 use crate::destination::target::IsOnlyEntry;
@@ -83,7 +87,9 @@ impl Receiver {
         }
         let is_device = self.writes_to_device(entry, sole);
         let existing = existing.filter(|existing| {
+            // If another entry has kept or written this inode, this entry needs a separate file.
             is_regular(&existing.stat)
+                && !self.shared_inodes.is_claimed_by_other(&existing.stat, entry)
                 && find_unchanged(
                     &self.options,
                     &mut self.shared_inodes,
@@ -93,6 +99,9 @@ impl Receiver {
                 )
                 .is_none()
         });
+        if let Some(existing) = existing {
+            self.shared_inodes.claim_to_overwrite(&existing.stat, entry, self.policy, &self.attributes);
+        }
         if self.options.dry_run {
             return is_device.then_some(Ok(EntryOutcome::Stored(0)));
         }
@@ -101,8 +110,9 @@ impl Receiver {
         }
         let file = match is_device {
             true => self.open_device(entry),
-            false => open_file(existing?, header.size)
-                .map_err(|errno| EntryError::system(errno, WRITE, entry.name)),
+            false => {
+                open_file(existing?, &header).map_err(|errno| EntryError::system(errno, WRITE, entry.name))
+            }
         };
         Some(file.and_then(|file| {
             let (path, extra) = (entry.name.to_vec(), entry.extra.to_vec());
@@ -140,6 +150,13 @@ impl Receiver {
 
     /// Sets the metadata of a file whose content is complete, and makes it durable.
     fn complete(&mut self, open: &InPlaceFile) -> Result<(), Errno> {
+        if !open.is_device {
+            if open.header.kind == EntryKind::Object {
+                // A large file is written in any order, so its mark must outlast all writes on the disk.
+                sync_shared(&open.file)?;
+            }
+            ftruncate(&open.file, open.header.size as i64)?;
+        }
         // The new time must not reach the disk before the content, or a crash would leave a file that looks unchanged.
         sync_shared(&open.file)?;
         if !open.is_device {
@@ -166,8 +183,19 @@ impl Receiver {
     }
 }
 
-/// Opens a regular file for writing and gives it its new size.
-fn open_file(existing: &Existing, size: u64) -> Result<OwnedFd, Errno> {
+/// Whether an interrupted job has left a regular file partly overwritten.
+pub(super) fn is_incomplete(existing: &Existing) -> bool {
+    let mut tail = [0; INCOMPLETE.len()];
+    let offset = existing.stat.st_size - INCOMPLETE.len() as i64;
+    offset >= 0
+        && open_leaf(&*existing.parent, existing.leaf())
+            .and_then(|file| pread(&file, &mut tail, offset))
+            .is_ok()
+        && tail == *INCOMPLETE
+}
+
+/// Opens a regular file for writing and marks it as incomplete.
+fn open_file(existing: &Existing, header: &EntryHeader) -> Result<OwnedFd, Errno> {
     let (parent, leaf) = (&*existing.parent, existing.leaf());
     let open = || openat(parent, leaf, FLAGS, Mode::empty());
     let file = match open() {
@@ -186,9 +214,19 @@ fn open_file(existing: &Existing, size: u64) -> Result<OwnedFd, Errno> {
         // A privileged process would keep the set-ID bits while it writes a peer's content.
         change_mode(&file, now.st_mode & 0o1777)?;
     }
-    ftruncate(&file, i64::try_from(size).map_err(|_| Errno::EFBIG)?)?;
+    let size = i64::try_from(header.size).map_err(|_| Errno::EFBIG)?;
+    ftruncate(&file, size.checked_add(INCOMPLETE.len() as i64).ok_or(Errno::EFBIG)?)?;
+    match pwrite(&file, INCOMPLETE, size) {
+        // Users write in place because the disk is full. The wrong size then remains as the only mark.
+        Ok(_) | Err(Errno::ENOSPC | Errno::EDQUOT) => {}
+        Err(errno) => return Err(errno),
+    }
+    if header.kind == EntryKind::Object {
+        fdatasync(&file)?;
+    }
     Ok(file)
 }
 
+const INCOMPLETE: &[u8; 32] = b"\nDWCP: this file is incomplete.\n";
 const FLAGS: OFlag = OFlag::O_RDWR.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
 const WRITE: &str = "write it in place";

@@ -3,6 +3,7 @@
 mod in_place;
 mod itemize;
 mod link_dest;
+mod moving;
 mod requested;
 
 use std::collections::HashSet;
@@ -23,12 +24,13 @@ use crate::destination::target::{IsOnlyEntry, Root};
 use crate::error::{EntryError, TreeError};
 use crate::metadata::capabilities::Capability;
 use crate::metadata::kind_of;
-use crate::report::{Report, identity};
+use crate::report::Report;
+use crate::same_file::Backings;
 use crate::sync_spec::SyncSpec;
-use in_place::InPlaceFiles;
+use in_place::{InPlaceFiles, is_incomplete};
 use itemize::{is_file, item, item_kind};
 use link_dest::LinkDest;
-use requested::Overrides;
+use requested::{DefaultAclCache, Overrides};
 
 /// The state of a receiver that has such options.
 #[derive(Debug, Default)]
@@ -38,6 +40,8 @@ pub(crate) struct SyncState {
     pub(crate) is_enabled: bool,
     overrides: Overrides,
     link_dest: LinkDest,
+    backings: Backings,
+    default_acl: DefaultAclCache,
     pub(crate) in_place: InPlaceFiles,
     pub(crate) report: Report,
     /// Listed paths that the source does not have, and that are to be deleted.
@@ -107,6 +111,9 @@ impl Receiver {
         entry: &Entry<'_>,
         reason: SkipReason,
     ) -> Result<EntryOutcome, EntryError> {
+        if reason != SkipReason::Missing {
+            self.protect_name(entry.name);
+        }
         let kind = match reason {
             SkipReason::Unselected => return Ok(EntryOutcome::Skipped),
             SkipReason::Missing => return self.delete_later(entry.name),
@@ -164,27 +171,26 @@ impl Receiver {
             }
             return Ok(Ok(self.keep(entry)));
         }
-        if let Some(existing) = existing.as_ref().filter(|_| self.sync.spec.has(SyncFlag::RemoveSourceFiles))
-        {
-            self.sync.report.push(&ReportRecord::Found(identity(&existing.stat)));
-        }
+        let must_replace = self.sync.spec.has(SyncFlag::RemoveSourceFiles)
+            && existing.as_ref().is_some_and(|existing| self.report_existing(entry, existing));
         let entry = &Entry { header: self.requested_header(entry, existing.as_ref()), ..*entry };
         let basis = self.find_basis(entry);
-        if let Some(basis) = basis.as_ref().filter(|basis| basis.is_identical)
+        if let Some(basis) = basis.as_ref().filter(|basis| basis.is_identical && !must_replace)
             && self.link_to_basis(entry, sole, basis, existing.as_ref())?
         {
             return Ok(Ok(self.keep(entry)));
         }
         let comparison = self.compare_for_report(entry, existing.as_ref(), basis.as_ref());
         let kept_node = existing.as_ref().filter(|_| comparison.has_node);
-        let result =
-            if kept_node.is_some_and(|node| comparison.is_unchanged() || self.update_node(entry, node)) {
-                Ok(EntryOutcome::Skipped)
-            } else if let Some(written) = self.write_in_place(entry, sole, existing.as_ref()) {
-                written
-            } else {
-                self.process(entry, sole)?
-            };
+        let result = if must_replace {
+            self.replace(entry, sole)?
+        } else if kept_node.is_some_and(|node| comparison.is_unchanged() || self.update_node(entry, node)) {
+            Ok(EntryOutcome::Skipped)
+        } else if let Some(written) = self.write_in_place(entry, sole, existing.as_ref()) {
+            written
+        } else {
+            self.process(entry, sole)?
+        };
         Ok(result.inspect(|outcome| self.report_change(entry, &comparison, outcome)))
     }
 
@@ -225,14 +231,20 @@ impl Receiver {
             self.report_skipped(entry, kind);
             return true;
         }
-        let Some(Existing { stat, .. }) = existing else { return false };
+        let Some(existing) = existing else { return false };
+        let stat = &existing.stat;
         let (theirs, ours) =
             ((entry.header.mtime_s, entry.header.mtime_ns.into()), (stat.st_mtime, stat.st_mtime_nsec));
         match (kind, kind_of(stat)) {
             (ItemKind::Directory, Some(Type::Directory)) => false,
             _ if spec.has(SyncFlag::IgnoreExisting) => true,
             (ItemKind::File, Some(Type::File)) => {
-                spec.has(SyncFlag::Update) && ours > theirs && !spec.is_same_time(ours, theirs)
+                let is_newer =
+                    spec.has(SyncFlag::Update) && ours > theirs && !spec.is_same_time(ours, theirs);
+                // The time proves nothing if it stems from an interrupted write, or from a write to another name.
+                is_newer
+                    && !is_incomplete(existing)
+                    && !self.shared_inodes.is_overwritten_by_other(stat, entry)
             }
             _ => false,
         }

@@ -3,8 +3,9 @@ use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemKind, SyncFlag};
 use nix::sys::stat::FileStat;
 
 use super::itemize::{is_file, item_kind, kind_of_stat};
+use crate::metadata::default_acl;
 use crate::metadata::owners::OwnerIds;
-use crate::paths::temp_name::Escaped;
+use crate::paths::temp_name::{Escaped, split};
 use crate::receive::preview::forecast::Existing;
 use crate::receive::receiver::Receiver;
 use crate::sync_spec::SyncSpec;
@@ -33,15 +34,23 @@ impl Overrides {
     }
 }
 
+/// The directory of the previous new entry, and the permissions that its default ACL allows if it has one.
+#[derive(Debug, Default)]
+pub(super) struct DefaultAclCache(Option<(Vec<u8>, Option<u32>)>);
+
 impl Receiver {
-    pub(super) fn requested_header(&self, entry: &Entry<'_>, existing: Option<&Existing>) -> EntryHeader {
-        let (spec, kind, mut header) = (&self.sync.spec, item_kind(entry), entry.header);
+    pub(super) fn requested_header(&mut self, entry: &Entry<'_>, existing: Option<&Existing>) -> EntryHeader {
+        let kind = item_kind(entry);
+        let mut header = entry.header;
         header.uid = self.sync.overrides.user.unwrap_or(header.uid);
         header.gid = self.sync.overrides.group.unwrap_or(header.gid);
         let existing = existing.filter(|existing| !existing.is_new && kind_of_stat(&existing.stat) == kind);
         let existing = existing.map(|existing| &existing.stat);
         if kind != ItemKind::Symlink {
             header.mode = self.requested_mode(header.mode, kind, existing);
+            if existing.is_none() && self.sync.spec.has(SyncFlag::NoPerms) {
+                header.mode &= self.permissions_of_new(entry.name);
+            }
         }
         // The ordinary quick check needs equal times.
         let is_same_size = |stat: &&FileStat| u64::try_from(stat.st_size) == Ok(header.size);
@@ -49,12 +58,32 @@ impl Receiver {
             && is_file(entry)
             && header.kind != EntryKind::Patched
             && self.options.skip_unchanged
-            && spec
+            && self
+                .sync
+                .spec
                 .is_same_time((header.mtime_s, header.mtime_ns.into()), (stat.st_mtime, stat.st_mtime_nsec))
         {
             (header.mtime_s, header.mtime_ns) = (stat.st_mtime, stat.st_mtime_nsec as u32);
         }
         header
+    }
+
+    /// The permissions that a new entry may get without `--perms`. A default ACL replaces the umask (acl(5)).
+    fn permissions_of_new(&mut self, path: &[u8]) -> u32 {
+        let parent = split(path).0;
+        let allowed = match &self.sync.default_acl.0 {
+            Some((known, allowed)) if known == parent => *allowed,
+            Some(_) | None => {
+                // A new directory inherits the default ACL, so the nearest existing ancestor has the right one.
+                let allowed = match self.open_existing(parent) {
+                    Some(directory) => default_acl::permissions(&*directory),
+                    None => self.destination.nearest_directory().and_then(default_acl::permissions),
+                };
+                self.sync.default_acl.0 = Some((parent.to_vec(), allowed));
+                allowed
+            }
+        };
+        allowed.unwrap_or(0o777 & !self.policy.umask())
     }
 
     fn requested_mode(&self, sent: u32, kind: ItemKind, existing: Option<&FileStat>) -> u32 {
@@ -64,7 +93,7 @@ impl Receiver {
         if !spec.has(SyncFlag::NoPerms) {
             return mode;
         }
-        let Some(now) = existing.map(|stat| stat.st_mode & 0o7777) else { return mode & 0o777 & !umask };
+        let Some(now) = existing.map(|stat| stat.st_mode & 0o7777) else { return mode };
         match (spec.has(SyncFlag::Executability) && kind == ItemKind::File, mode & 0o111, now & 0o111) {
             (true, 0, _) => now & !0o111,
             // Each class that may read the file may then execute it.

@@ -15,7 +15,8 @@ use crate::paths::temp_name::{Escaped, NameBuffer, TemporaryNames, object_key};
 use crate::storage::durable::{concurrently, sync_shared};
 use crate::storage::extents::{Zeros, clear_outside};
 use crate::storage::free_space::{self, FreeSpaceCheck};
-use crate::storage::resume_map::{self, Partial, ResumeRejected, Resumed};
+use crate::storage::resume_map::{self, MapFile, Partial, ResumeRejected, Resumed};
+use dwcp_abi::disk::PartialLayout;
 use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
@@ -153,6 +154,14 @@ impl Temporary {
             Self::Numbered(number) => names.object(number, space),
         }
     }
+
+    /// The name of a separate resume map. It looks like another object's, so it is cleaned up in the same way.
+    fn map_name<'a>(self, names: &TemporaryNames, space: &'a mut NameBuffer) -> Option<&'a [u8]> {
+        match self {
+            Self::Keyed(key) => Some(names.keyed(!key, space)),
+            Self::Numbered(_) => None,
+        }
+    }
 }
 
 impl Objects {
@@ -205,8 +214,13 @@ impl Objects {
         let mut space = NameBuffer::new();
         let name = temporary.name(names, &mut space);
         let is_mapped = keyed && !self.caller_verifies;
+        let mut map_space = NameBuffer::new();
+        let has_separate_map =
+            is_mapped && PartialLayout::of(header.size).is_some() && holder.writes().fills_holes;
+        let map_name = temporary.map_name(names, &mut map_space).filter(|_| has_separate_map);
+        let file_names = FileNames { data: name, map: map_name };
         let resumed =
-            if is_mapped { find(holder, name, &header, path, hash, &mut self.changed)? } else { None };
+            if is_mapped { find(holder, file_names, &header, path, hash, &mut self.changed)? } else { None };
         // If the old file holds no chunks, a new one costs nothing and has no stale data.
         let resumed = resumed.filter(|found| !found.held.is_empty());
         let zeros = Zeros::of(header.size, extra);
@@ -229,8 +243,11 @@ impl Objects {
             None if self.caller_verifies => {
                 OpenPartial { zeros, ..open_unmapped(holder, name, mode, header.size)? }
             }
-            None => OpenPartial { zeros, ..make(holder, name, mode, &header, hash)? },
+            None => OpenPartial { zeros, ..make(holder, file_names, mode, &header, hash)? },
         };
+        if open_partial.partial.as_deref().is_some_and(Partial::has_separate_map) {
+            open_partial.zeros = Zeros::Overwritten;
+        }
         open_partial.is_persistent = keeps;
         open_partial.old_version =
             if wants_baseline { regular_file(&*directory, leaf).map(Arc::new) } else { None };
@@ -338,13 +355,21 @@ impl Objects {
     }
 }
 
+/// The temporary names of one object.
+#[derive(Debug, Clone, Copy)]
+struct FileNames<'a> {
+    data: &'a [u8],
+    /// Present if the resume map needs a file of its own.
+    map: Option<&'a [u8]>,
+}
+
 /// Opens the partial file of an earlier attempt if its source is unchanged.
 ///
 /// # Errors
 /// The file could be resumed, but its disk has no space for the map.
 fn find(
     directory: &Directory,
-    name: &[u8],
+    names: FileNames<'_>,
     header: &EntryHeader,
     path: &[u8],
     hash: [u8; 32],
@@ -352,11 +377,16 @@ fn find(
 ) -> Result<Option<Resumed>, Errno> {
     // `O_NONBLOCK`, in case the name is a FIFO.
     let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
-    let Ok(file) = openat(directory, name, flags, Mode::empty()) else { return Ok(None) };
+    let Ok(file) = openat(directory, names.data, flags, Mode::empty()) else { return Ok(None) };
+    // Without a separate map, the file may have a trailer from an older release, or be complete.
+    let separate = names.map.and_then(|name| openat(directory, name, flags, Mode::empty()).ok());
+    let separate =
+        separate.filter(|map| fstat(map).is_ok_and(|stat| is_regular(&stat) && stat.st_nlink == 1));
+    let map_file = separate.map_or(MapFile::Trailer, MapFile::separate);
     // If another user owns the file, that user could change it after it has been verified.
     let is_own = fstat(&file).is_ok_and(|stat| directory.is_own(&stat));
     let found = if is_own {
-        Partial::find(file, header, hash, resume_map::boot())
+        Partial::find(file, map_file, header, hash, resume_map::boot())
     } else {
         Err(ResumeRejected::Unreadable)
     };
@@ -379,17 +409,24 @@ fn find(
     }
 }
 
-/// Creates a file of the object's size, with a resume map if possible.
+/// Creates a partial file, with a resume map if possible.
 fn make(
     directory: &Directory,
-    name: &[u8],
+    names: FileNames<'_>,
     mode: Mode,
     header: &EntryHeader,
     hash: [u8; 32],
 ) -> Result<OpenPartial, Errno> {
+    let name = names.data;
+    // An old map must be gone before the new file exists, or it would describe data that the file lacks.
+    let map_file = names.map.map_or(Ok(MapFile::Trailer), |map_name| {
+        create_exclusive(directory, map_name, mode, Access::ReadWrite).map(MapFile::separate)
+    });
     let file = create_exclusive(directory, name, mode, Access::ReadWrite)?;
     let file = Arc::new(file);
-    let partial = match Partial::create(&file, header, hash, resume_map::boot()) {
+    let partial = match map_file
+        .and_then(|map_file| Partial::create(&file, map_file, header, hash, resume_map::boot()))
+    {
         Ok(partial) => partial,
         Err(errno) => {
             tracing::debug!(%errno, "cannot create the resume map of a partial file");
@@ -397,6 +434,7 @@ fn make(
         }
     };
     if partial.is_none() {
+        names.map.into_iter().for_each(|map_name| remove(directory, map_name));
         let size = i64::try_from(header.size).map_err(|_| Errno::EFBIG);
         size.and_then(|size| ftruncate(&file, size)).inspect_err(|_| remove(directory, name))?;
     }
@@ -463,6 +501,7 @@ impl OpenObject {
             (None, _) => {}
         }
         renamed?;
+        self.remove_separate_map(replacing.names);
         replacing.directories.volumes.refused.add(unset, &self.path);
         replacing.directories.volumes.mark_directory(&self.directory);
         Ok(size)
@@ -524,6 +563,17 @@ impl OpenObject {
     pub(crate) fn discard(&self, names: &TemporaryNames) {
         let holder = self.spool.as_ref().unwrap_or(&self.directory);
         remove(holder, self.temporary.name(names, &mut NameBuffer::new()));
+        self.remove_separate_map(names);
+    }
+
+    fn remove_separate_map(&self, names: &TemporaryNames) {
+        let mut space = NameBuffer::new();
+        if let Some(partial) = self.open_partial.partial.as_ref().filter(|partial| partial.has_separate_map())
+            && let Some(name) = self.temporary.map_name(names, &mut space)
+        {
+            partial.close_separate_map();
+            remove(self.spool.as_ref().unwrap_or(&self.directory), name);
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use crate::paths::regular::is_same;
 use crate::paths::temp_name::{TemporaryNames, split};
 use crate::receive::deletion::backups::{Backups, Existing};
 use crate::receive::deletion::delete::{DeleteMode, Deleter};
+use crate::receive::deletion::limit::PlannedDeletions;
 use crate::receive::deletion::seen_names::{SeenAs, SeenNames};
 use dwcp_abi::wire::ErrorCode;
 use nix::dir::Type;
@@ -40,6 +41,7 @@ pub(crate) struct RenameContext<'a> {
     /// Entries whose rename is deferred to the end of the job.
     pub(crate) waiting: &'a mut DeferredRenames,
     pub(crate) backups: &'a mut Backups,
+    pub(crate) planned: &'a mut PlannedDeletions,
 }
 
 impl RenameContext<'_> {
@@ -199,6 +201,7 @@ impl RenameContext<'_> {
             only_empty: removable == Removable::Empty,
             max_delete: self.options.max_delete,
             backups: self.backups,
+            planned: self.planned,
             changes: self.changes,
             failures: &mut failures,
         };

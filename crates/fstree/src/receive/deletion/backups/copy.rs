@@ -16,7 +16,7 @@ use nix::unistd::{Gid, Uid, fchown, fchownat, symlinkat};
 
 use super::Existing;
 use crate::destination::dir_cache::Directory;
-use crate::metadata::{kind_of, mode};
+use crate::metadata::{ATIME, kind_of, mode};
 use crate::storage::extents::holes;
 
 /// Copies `old` to the unused name `name` in `to`. Owner, mode, time and extended attributes follow as far as the
@@ -39,7 +39,7 @@ pub(super) fn copy(old: Existing<'_>, stat: &FileStat, to: &Directory, name: &[u
         tolerate(fchownat(to, name, Some(owner), Some(group), AtFlags::AT_SYMLINK_NOFOLLOW));
     }
     let modified = TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec);
-    tolerate(utimensat(to, name, &TimeSpec::UTIME_OMIT, &modified, UtimensatFlags::NoFollowSymlink));
+    tolerate(utimensat(to, name, &ATIME, &modified, UtimensatFlags::NoFollowSymlink));
     Ok(())
 }
 

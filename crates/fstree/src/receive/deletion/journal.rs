@@ -1,5 +1,5 @@
-//! The journal of a job's backups: an append-only file of 16-byte path hashes that is kept across attempts. It lists
-//! the paths that were backed up and those that had nothing to back up.
+//! A set of paths that a job keeps across its attempts, as an append-only file of 16-byte hashes. Backups and
+//! `--max-delete` have one each.
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -34,6 +34,10 @@ impl Journal {
 
     pub(super) fn contains(&self, path: &[u8]) -> bool {
         self.paths.contains(&hash(path))
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.paths.len()
     }
 
     /// Adds a path; [`Journal::write`] stores it.

@@ -1,0 +1,118 @@
+//! Helpers for tests of rsync's options, and for real FUSE file systems.
+use crate::support::{deliver_sending, is_root, receiver_with, source};
+use dwcp_abi::wire::{SyncFlag, SyncOptions, TreeOptions};
+use dwcp_fstree::{Filters, Limits, Options, Receiver, Scanner, SyncSpec};
+use nix::mount::{MntFlags, umount2};
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+use tempfile::TempDir;
+
+pub(crate) const QUICK_CHECK: TreeOptions = TreeOptions::SKIP_UNCHANGED;
+pub(crate) const MIRROR: TreeOptions = QUICK_CHECK.with(TreeOptions::DELETE, true);
+
+/// A temporary directory and the file systems that are mounted in it. Paths are relative to it.
+pub(crate) struct Space {
+    directory: TempDir,
+    mounts: Vec<PathBuf>,
+}
+
+impl Space {
+    pub(crate) fn new() -> Self {
+        Self { directory: tempfile::tempdir().unwrap(), mounts: Vec::new() }
+    }
+
+    /// A space with an exFAT disk at `usb`, which is mounted through FUSE.
+    pub(crate) fn with_exfat() -> Option<Self> {
+        // A loop device that is detached while it is in use goes away with its mount.
+        let script = "truncate -s 32M image; mkfs.exfat image; device=$(losetup --find --show image)
+            trap 'losetup --detach $device' EXIT; mount.exfat-fuse $device usb";
+        Self::new().mount("usb", script)
+    }
+
+    /// Runs a script that mounts a file system at `point`. Returns `None` if this process is not root.
+    pub(crate) fn mount(mut self, point: &str, script: &str) -> Option<Self> {
+        if !is_root() {
+            println!("skipped: only root can mount file systems");
+            return None;
+        }
+        fs::create_dir_all(self.path(point)).unwrap();
+        self.run(script);
+        self.mounts.push(self.path(point));
+        Some(self)
+    }
+
+    #[track_caller]
+    pub(crate) fn run(&self, script: &str) {
+        let output = Command::new("sh").args(["-ec", script]).current_dir(&self.directory).output().unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+    }
+
+    pub(crate) fn path(&self, path: &str) -> PathBuf {
+        self.directory.path().join(path)
+    }
+
+    /// Writes a file. All such files have the same mtime.
+    pub(crate) fn put(&self, path: &str, content: &str) {
+        let path = self.path(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, content).unwrap();
+        let time = SystemTime::UNIX_EPOCH + Duration::from_secs(MTIME_S as u64);
+        File::open(&path)
+            .unwrap()
+            .set_times(fs::FileTimes::new().set_accessed(time).set_modified(time))
+            .unwrap();
+    }
+
+    #[track_caller]
+    pub(crate) fn read(&self, path: &str) -> String {
+        fs::read_to_string(self.path(path)).unwrap()
+    }
+
+    /// The receiver of a new job.
+    pub(crate) fn receiver(&self, to: &str, tree: TreeOptions, flags: &[SyncFlag]) -> Receiver {
+        let mut receiver = receiver_with(self.path(to), Options::of(tree)).unwrap();
+        let spec = spec(flags);
+        if spec.has(SyncFlag::Backup) {
+            let journal = self.path("journal");
+            File::create(&journal).unwrap();
+            receiver = receiver.with_backup_suffix(&spec, false, &journal).unwrap();
+        }
+        receiver.with_sync(spec, Vec::new(), Some(File::create(self.path("report")).unwrap())).unwrap()
+    }
+
+    /// Runs a job on the contents of `from`, and returns the messages of its failures.
+    pub(crate) fn sync(&self, from: &str, to: &str, tree: TreeOptions, flags: &[SyncFlag]) -> Vec<String> {
+        let scanner = Scanner::new(source(self.path(from).join("")), Filters::default(), Limits::default());
+        let mut scanner = scanner.with_options(tree).with_sync(&spec(flags)).unwrap();
+        let report = deliver_sending(&mut scanner, self.receiver(to, tree, flags));
+        let failures = report.failures.into_iter().chain(report.totals.failures).map(|failure| failure.text);
+        let sent = scanner.take_sent_files();
+        let removal = sent.and_then(|sent| sent.remove(&fs::read(self.path("report")).unwrap()).err());
+        failures.chain(removal).collect()
+    }
+}
+
+impl Drop for Space {
+    fn drop(&mut self) {
+        self.mounts.iter().rev().for_each(|point| umount2(point, MntFlags::MNT_DETACH).unwrap());
+    }
+}
+
+fn spec(flags: &[SyncFlag]) -> SyncSpec {
+    let flags = flags.iter().copied().collect();
+    SyncSpec::parse(&SyncOptions { flags, suffix: b"~", ..SyncOptions::NONE }).unwrap()
+}
+
+#[track_caller]
+pub(crate) fn assert_clean(failures: Vec<String>) {
+    assert!(failures.is_empty(), "{failures:?}");
+}
+
+#[track_caller]
+pub(crate) fn assert_fails(failures: Vec<String>, words: &str) {
+    assert!(failures.iter().any(|failure| failure.contains(words)), "{failures:?}");
+}
+
+pub(crate) const MTIME_S: i64 = 1_580_644_800;
