@@ -7,8 +7,8 @@ use std::time::Instant;
 use dwcp_api::{CopyStats, PlacementCounts};
 use dwcp_cluster::Roster;
 use dwcp_fleet::order::{Ledgers, OrderId};
-use dwcp_fleet::placement::{Holder, Names, Rule, View};
-use tokio::sync::Notify;
+use dwcp_fleet::placement::{Damage, Holder, Names, Rule, Verifier, View};
+use tokio::sync::{Notify, watch};
 
 use crate::swarm::{OrderKey, Part};
 use crate::util::lock;
@@ -19,6 +19,8 @@ pub(crate) struct Pools {
     state: Mutex<PoolsState>,
     /// Makes the task list the pool now.
     pub(crate) wake: Notify,
+    /// Fires when the verifier gets a request or a result.
+    pub(crate) verifier_changed: watch::Sender<()>,
 }
 
 /// The state behind the lock.
@@ -31,6 +33,14 @@ pub(crate) struct PoolsState {
     pub(crate) listing: Option<Arc<Listing>>,
     /// Why the pool's directory cannot be listed.
     pub(crate) pool_error: Option<String>,
+    /// The damage that this process has found in its copies, by the ID of the data set.
+    pub(crate) damage: BTreeMap<String, FoundDamage>,
+    /// The requests to verify this node's copies.
+    pub(crate) verifier: Verifier,
+    /// This node's requests to witnesses.
+    pub(crate) inquiries: BTreeMap<Subject, Inquiry>,
+    /// The latest time that a majority of the members' clocks had reached when they were last read.
+    pub(crate) agreed_ms: u64,
     pub(crate) read_backs: BTreeMap<OrderKey, ReadBack>,
     /// The receivers, by order, that have made no progress for too long.
     pub(crate) stalled: BTreeSet<(OrderId, String)>,
@@ -66,6 +76,30 @@ pub(crate) struct DiskCopy {
     pub(crate) rule: Rule,
     /// The digest of its manifest; `None` if it is incomplete.
     pub(crate) manifest: Option<String>,
+    /// When it was last verified in full, in milliseconds since the Unix epoch.
+    pub(crate) verified_ms: u64,
+}
+
+/// Damage in one of this node's copies.
+pub(crate) struct FoundDamage {
+    pub(crate) damage: Damage,
+    /// When it was last seen. A verification that started earlier may have passed the damaged piece already.
+    pub(crate) seen_at: Instant,
+}
+
+/// The reason for which this node needs witnesses.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Subject {
+    /// It deletes its copy of the data set with this ID.
+    Deletion(String),
+    Leave,
+}
+
+/// The requests for one subject, which are repeated until every witness has a result.
+pub(crate) struct Inquiry {
+    pub(crate) nonce: u64,
+    /// When all witnesses last answered.
+    pub(crate) answered_at: Instant,
 }
 
 /// A stored copy that is opened to another holder, or to check that holder's copy against.

@@ -154,7 +154,7 @@ pub(crate) enum Command {
     Orders(Orders),
     /// Store a file or directory as a data set, with copies in the pools of other members
     Store(Store),
-    /// List, show and remove the cluster's data sets, and list the pools that hold them
+    /// List, show, verify and remove the cluster's data sets, and list their pools
     Datasets {
         #[command(subcommand)]
         command: Option<Datasets>,

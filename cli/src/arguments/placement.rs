@@ -63,6 +63,11 @@ pub(crate) enum Datasets {
         /// Name of the data set
         name: String,
     },
+    /// Have every holder read its whole copy and check it; damaged copies are then repaired
+    Verify {
+        /// Names of the data sets [default: all]
+        names: Vec<String>,
+    },
     /// Remove a data set and delete all its copies
     Remove {
         /// Name of the data set

@@ -28,7 +28,11 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Cli
         }
         Cluster::Evacuate(arguments) => return super::fleet::placement::evacuate(context, &arguments).await,
         Cluster::Leave { force } => {
-            let before = if force { client.forget_cluster().await? } else { client.leave_cluster().await? };
+            let before = if force {
+                client.forget_cluster().await?
+            } else {
+                super::fleet::placement::leave(context, &client).await?
+            };
             left(context, &before)?;
         }
         Cluster::Remove { node, key } => {

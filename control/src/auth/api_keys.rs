@@ -87,7 +87,9 @@ pub(crate) fn required(method: &axum::http::Method, path: &str) -> Role {
     let is_operational = path.starts_with(paths::TRANSFERS)
         || path.starts_with(paths::ORDERS)
         || path.starts_with(paths::WATCHES)
-        || path.strip_prefix(paths::DATASETS).is_some_and(|rest| rest.is_empty() || rest.ends_with("/fetch"))
+        || path
+            .strip_prefix(paths::DATASETS)
+            .is_some_and(|rest| rest.is_empty() || rest.ends_with("/fetch") || rest.ends_with("/verify"))
         || (method == axum::http::Method::POST && path.starts_with(paths::PEERS))
         || [paths::BREAKER_RESET, paths::DRAIN].contains(&path);
     if is_operational { Role::Operate } else { Role::Admin }

@@ -134,7 +134,7 @@ pub(super) async fn leave(
     let own = before.members.iter().find(|member| member.replica == local.me.0);
     let named = query.node.filter(|name| own.is_none_or(|own| own.name != *name));
     let Some(name) = named else {
-        crate::fleet::placement::prepare_leave(&app, &local).await?;
+        super::fleet::placement::prepare_leave(&app, &local).await?;
         app.cluster.leave(client_timeout(&headers)).await.map_err(failure)?;
         app.apply_cluster_settings(Default::default());
         return Ok(json(StatusCode::OK, &before));

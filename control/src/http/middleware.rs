@@ -116,6 +116,7 @@ fn is_excluded_from_latency(route: &str) -> bool {
         paths::CLUSTER_OWNER_KEY,
         paths::DATASET_FETCH_PATTERN,
         paths::DATASET_REMOVE_PATTERN,
+        paths::DATASET_VERIFY_PATTERN,
         paths::EVACUATION_PATTERN,
         paths::REBALANCE,
         paths::CLUSTER_VALUE_PATTERN,

@@ -257,6 +257,7 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(fleet::placement::show))
         .routes(routes!(fleet::placement::fetch))
         .routes(routes!(fleet::placement::remove))
+        .routes(routes!(fleet::placement::verify))
         .routes(routes!(fleet::placement::pools))
         .routes(routes!(fleet::placement::rescan))
         .routes(routes!(fleet::placement::evacuate, fleet::placement::cancel_evacuation))

@@ -12,7 +12,7 @@ use dwcp_config::Changes;
 use serde_json::{Map, Value};
 
 use super::audit;
-use super::authn::Caller;
+use super::authn::{AuthMethod, Caller};
 use super::body::read_json;
 use super::problem::ApiError;
 use super::status::json;
@@ -60,7 +60,12 @@ pub(super) async fn set_export(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    change(app, &caller, format!("exports.{name}"), Some(read(&headers, body).await?)).await
+    let entry = read(&headers, body).await?;
+    // Any other caller is refused below, and must learn nothing about the directory.
+    if caller.auth_method == AuthMethod::Local {
+        super::fleet::placement::check_export(&app, &entry).await?;
+    }
+    change(app, &caller, format!("exports.{name}"), Some(entry)).await
 }
 
 /// Removes an export that was added by `PUT`. Succeeds if it does not exist. Local callers only.

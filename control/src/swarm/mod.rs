@@ -2,6 +2,7 @@
 //! this node runs, read their statuses, and make queries that need the dataplane's view of files or peers.
 mod connection;
 mod messages;
+mod pool;
 mod table;
 mod types;
 
@@ -16,6 +17,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::util::lock;
 use messages::{local_path, milliseconds, tree_query};
+pub(crate) use pool::{VerifyResult, VerifyStep};
 use table::{Results, Table};
 pub(crate) use types::*;
 

@@ -9,6 +9,7 @@ use dwcp_abi::wire::ErrorCode;
 use tokio::sync::oneshot;
 
 use super::messages::{self, encode};
+use super::pool::{VerifyResult, damage};
 use super::{
     Lease, OrderKey, PARTS_MAX, Part, PartState, PartStatus, PartnerStatus, Probe, Scan, Space, StoredCopy,
     SwarmError, Totals,
@@ -27,6 +28,8 @@ pub(super) struct Table {
     partners: Vec<PartnerStatus>,
     queries: HashMap<u64, Query>,
     last_token: u64,
+    /// The damage that parts have reported, by the copy's name.
+    pub(super) damage: BTreeMap<String, dwcp_fleet::placement::Damage>,
     pub(super) totals: Totals,
 }
 
@@ -57,6 +60,7 @@ pub(super) struct Results {
     pub(super) probe: Option<Probe>,
     pub(super) copies: Vec<StoredCopy>,
     pub(super) bytes: Option<Vec<u8>>,
+    pub(super) verified: Option<VerifyResult>,
 }
 
 impl Table {
@@ -204,6 +208,17 @@ impl Table {
             Report::Probed(probe) => self.with_results(probe.token, |results| {
                 results.probe = Some(Probe { bytes_per_s: probe.bytes_per_s, rtt_us: probe.rtt_us });
             }),
+            Report::Verified(step) => {
+                self.with_results(step.token, |results| results.verified = Some(VerifyResult::Intact(step)));
+            }
+            Report::Damaged(found) if found.token != 0 => self.with_results(found.token, |results| {
+                results.verified = Some(VerifyResult::Damaged(damage(&found)));
+            }),
+            Report::Damaged(found) => {
+                if self.damage.len() < COPIES_MAX {
+                    self.damage.insert(clean(found.name), damage(&found));
+                }
+            }
             Report::Copy(copy) => self.with_results(copy.token, |results| {
                 let (name, rule, root) = (clean(copy.name), copy.rule.to_vec(), messages::root(copy.root));
                 if results.copies.len() < COPIES_MAX {
@@ -211,6 +226,7 @@ impl Table {
                         name,
                         rule,
                         root,
+                        verified_ms: copy.verified_ms,
                         bytes: copy.bytes,
                         files: copy.files,
                     });

@@ -172,6 +172,8 @@ pub(crate) struct StoredCopy {
     pub(crate) rule: Vec<u8>,
     /// `None` if the copy is incomplete.
     pub(crate) root: Option<ManifestRoot>,
+    /// When it was last verified in full, in milliseconds since the Unix epoch.
+    pub(crate) verified_ms: u64,
     pub(crate) bytes: u64,
     pub(crate) files: u64,
 }

@@ -116,9 +116,10 @@ pub use fleet::orders::{
     OrderRequest, OrderState, SafeguardedOrderRequest,
 };
 pub use fleet::placement::{
-    CopyMove, CopyState, CopyStats, Dataset, DatasetCopy, DatasetFetch, DatasetList, DatasetRemoval,
-    DatasetState, PlacementCounts, PoolChange, PoolList, PoolRescan, PoolState, PoolStatus, Rebalance,
-    RebalanceRequest, RebalanceStrategy, Spread, StoreRequest,
+    CopyMove, CopyState, CopyStats, CopyVerification, CopyVerificationState, Dataset, DatasetCopy,
+    DatasetFetch, DatasetList, DatasetRemoval, DatasetState, DatasetVerification, DatasetVerifyRequest,
+    PlacementCounts, PoolChange, PoolList, PoolRescan, PoolState, PoolStatus, Rebalance, RebalanceRequest,
+    RebalanceStrategy, Spread, StoreRequest,
 };
 pub use fleet::view::{FleetMember, FleetMemberState, FleetView, MemberTraffic};
 pub use health::{

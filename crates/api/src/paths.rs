@@ -163,6 +163,8 @@ pub const DATASET_PATTERN: &str = "/api/v1/dwcp/datasets/{name}";
 pub const DATASET_FETCH_PATTERN: &str = "/api/v1/dwcp/datasets/{name}/fetch";
 /// Route pattern that removes a data set (POST).
 pub const DATASET_REMOVE_PATTERN: &str = "/api/v1/dwcp/datasets/{name}/remove";
+/// Route pattern that has every holder verify its copy of a data set (POST).
+pub const DATASET_VERIFY_PATTERN: &str = "/api/v1/dwcp/datasets/{name}/verify";
 /// The [`crate::PoolList`] document.
 pub const POOLS: &str = "/api/v1/dwcp/pools";
 /// Lists the data sets in the pools again (POST).

@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use crate::schedule::Schedule;
+use crate::units::Rate;
 use crate::value::{Value, parse_hex};
 
 /// `fleet.*`
@@ -17,6 +18,9 @@ pub struct Fleet {
     pub expect: Option<OwnerKey>,
     pub forward: bool,
     pub repair_after: Duration,
+    /// Zero = never.
+    pub scrub_interval: Duration,
+    pub scrub_rate: Rate,
 }
 
 impl Default for Fleet {
@@ -28,6 +32,8 @@ impl Default for Fleet {
             expect: None,
             forward: true,
             repair_after: Duration::from_secs(30 * 60),
+            scrub_interval: Duration::from_secs(30 * 86_400),
+            scrub_rate: Rate { bits_per_s: 200_000_000 },
         }
     }
 }

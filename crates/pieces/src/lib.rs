@@ -25,7 +25,7 @@ pub use dwcp_abi::wire::manifest::{
 pub use error::Error;
 pub use holder::{Encoding, Holder, ManifestId, Status};
 pub use listing::LISTING_BYTES_MAX;
-pub use pool::{CopyInfo, Pool, RULE_BYTES_MAX, StoredCopy};
+pub use pool::{CopyInfo, Damage, Fault, Pool, RULE_BYTES_MAX, StoredCopy};
 pub use receiver::{Destination, DryRun, Sink, SinkSpec, Summary, dry_run};
 pub use source::{Deltas, Estimate, Origin, OriginSpec, Tree, estimate, list};
 

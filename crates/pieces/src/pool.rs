@@ -1,30 +1,36 @@
 //! Stored copies of data sets. Each has its own directory in a pool:
 //!
 //! ```text
+//! .dwcp-owner     the fingerprint of the only node that may use the pool
 //! NAME/rule       written first; it marks the directory as a copy
 //! NAME/data/      the tree
-//! NAME/manifest   written last; it marks the copy as complete
+//! NAME/manifest   written last; it marks the copy as complete, and its mtime is the time of the last verification
 //! ```
 //! Every name is opened relative to an open directory without following symlinks, so nothing outside is touched.
+mod owner;
+mod stored_copy;
+
 use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Write as _};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use dwcp_abi::disk::RULE_MAGIC;
 use dwcp_abi::wire::{ErrorCode, check_name};
-use dwcp_fstree::{ExportDirectory, Root, TreeReader};
+use dwcp_fstree::{ExportDirectory, Root};
 use dwcp_hde::Choice;
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, renameat};
-use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, mkdirat};
+use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, futimens, mkdirat};
+use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, fsync, unlinkat};
 
 use crate::error::Error;
-use crate::holder::{Encoding, Holder, ManifestId, Status};
-use crate::manifest::{Extent, Manifest, Piece};
-use crate::{block, content};
+use crate::holder::ManifestId;
+use crate::manifest::Manifest;
+pub use stored_copy::{Damage, Fault, StoredCopy};
 
 /// The limit on a copy's rule.
 pub const RULE_BYTES_MAX: usize = 16 << 10;
@@ -42,6 +48,8 @@ pub struct CopyInfo {
     pub rule: Vec<u8>,
     /// The root of its manifest, or `None` if the copy is incomplete.
     pub root: Option<[u8; 32]>,
+    /// When it was last verified in full, in milliseconds since the Unix epoch, or 0 if it is incomplete.
+    pub verified_ms: u64,
     /// The total size of its files, or 0 if it is incomplete.
     pub bytes: u64,
     /// The number of its files, or 0 if it is incomplete.
@@ -81,22 +89,25 @@ impl Pool {
     ///
     /// # Errors
     /// The copy is missing or incomplete, or its manifest is damaged or has another root.
-    pub fn open(&self, name: &str, root: [u8; 32], compression: Choice) -> Result<StoredCopy, Error> {
-        let missing = || {
-            Error::new(ErrorCode::NotFound, format!("{name:?}: the pool has no complete copy of this name"))
-        };
-        let directory = self.directory(name)?.ok_or_else(missing)?;
-        let manifest =
-            Manifest::load(open_file(&directory, MANIFEST).map_err(|_| missing())?, ManifestId::Root(root));
-        if !manifest.tail().is_complete {
-            let text = format!(
-                "{name:?}: the copy's manifest is damaged or belongs to another data set; remove the copy"
-            );
-            return Err(Error::new(ErrorCode::Integrity, text));
+    pub fn open(&self, name: &str, root: [u8; 32], compression: Choice) -> Result<StoredCopy, Fault> {
+        let (directory, file) = self.open_manifest(name)?;
+        if Manifest::read_head(&file).is_some_and(|head| head.root != root) {
+            let text = format!("{name:?}: the copy belongs to another data set; remove the copy");
+            return Err(Error::new(ErrorCode::Integrity, text).into());
         }
-        let reader =
-            data_root(directory).reader([0; 8]).map_err(|errno| failure(errno, "open the copy", name))?;
-        Ok(StoredCopy { manifest, reader, compression })
+        let manifest_file = file.try_clone().map_err(|error| failure(error, "open the copy", name))?;
+        let manifest = Manifest::load(file, ManifestId::Root(root));
+        StoredCopy::new(directory, manifest, manifest_file, compression)
+    }
+
+    /// Records that the whole copy has just been verified.
+    ///
+    /// # Errors
+    /// The copy is missing or incomplete, or the pool is read-only.
+    pub fn mark_verified(&self, name: &str) -> Result<(), Error> {
+        let (_, manifest) = self.open_manifest(name)?;
+        futimens(&manifest, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_NOW)
+            .map_err(|errno| failure(errno, "record the verification of the copy", name))
     }
 
     /// Removes a copy, if it exists. The manifest is removed first, so an interrupted removal leaves an incomplete copy.
@@ -150,6 +161,16 @@ impl Pool {
                 .map_err(failed)?;
         }
         Ok(IncomingCopy { pool: self.clone(), name: name.to_owned(), directory, root })
+    }
+
+    /// Opens the directory and the manifest of a complete copy.
+    fn open_manifest(&self, name: &str) -> Result<(OwnedFd, File), Error> {
+        let missing = || {
+            Error::new(ErrorCode::NotFound, format!("{name:?}: the pool has no complete copy of this name"))
+        };
+        let directory = self.directory(name)?.ok_or_else(missing)?;
+        let manifest = open_file(&directory, MANIFEST).map_err(|_| missing())?;
+        Ok((directory, manifest))
     }
 
     /// Opens the directory of a copy. Returns `None` if nothing has the name.
@@ -213,66 +234,30 @@ impl IncomingCopy {
     }
 }
 
-/// A complete copy, which serves the pieces of its original manifest.
-#[derive(Debug)]
-pub struct StoredCopy {
-    manifest: Manifest,
-    reader: TreeReader,
-    compression: Choice,
-}
-
-impl StoredCopy {
-    /// Reads a piece from the disk, bypassing the page cache, and returns whether it is intact.
-    ///
-    /// # Errors
-    /// [`Error::Unavailable`] if the manifest has no such piece.
-    pub fn verify(&self, piece: u32) -> Result<bool, Error> {
-        let segment = self.manifest.segment_of(piece)?;
-        let is_usable = |file: &OwnedFd, extent: &Extent<'_>| {
-            content::has_size(file, &extent.entry.header) && content::drop_cached(file, extent).is_ok()
-        };
-        Ok(self.read(&segment.piece(piece), is_usable).is_some())
-    }
-
-    fn read(&self, piece: &Piece<'_>, is_usable: impl Fn(&OwnedFd, &Extent<'_>) -> bool) -> Option<Vec<u8>> {
-        let mut reader = self.reader.clone();
-        let open = |extent: &Extent<'_>| {
-            reader.open(extent.entry.name, 0).ok().filter(|file| is_usable(file, extent))
-        };
-        content::read(piece, open)
-            .filter(|plain| self.manifest.head().is_ok_and(|head| head.matches(piece, plain)))
-    }
-}
-
-impl Holder for StoredCopy {
-    fn status(&self) -> Status {
-        self.manifest.status()
-    }
-
-    fn check(&self, piece: u32, block: &[u8]) -> Result<(), Error> {
-        block::check(&self.manifest, piece, block)
-    }
-
-    fn segment(&self, number: u32) -> Result<Vec<u8>, Error> {
-        self.manifest.segment_bytes(number)
-    }
-
-    fn block(&self, piece: u32, _encoding: Encoding) -> Result<Vec<u8>, Error> {
-        let segment = self.manifest.segment_of(piece)?;
-        let plain = self.read(&segment.piece(piece), |_, _| true).ok_or(Error::Unavailable)?;
-        Ok(block::plain(&plain, self.compression))
-    }
-}
-
 fn data_root(directory: OwnedFd) -> Root {
     Root::Export { directory: directory.into(), destination: b"data/".to_vec() }
 }
 
 fn describe(name: &str, directory: &OwnedFd) -> Option<CopyInfo> {
     let rule = read_rule(directory)?;
-    let head = open_file(directory, MANIFEST).ok().as_ref().and_then(Manifest::read_head);
+    let manifest = open_file(directory, MANIFEST).ok();
+    let head = manifest.as_ref().and_then(Manifest::read_head);
+    let verified_ms = manifest.as_ref().map_or(0, verified_ms);
     let (bytes, files) = head.as_ref().map_or((0, 0), |head| (head.bytes, head.files));
-    Some(CopyInfo { name: name.to_owned(), rule, root: head.map(|head| head.root), bytes, files })
+    Some(CopyInfo {
+        name: name.to_owned(),
+        rule,
+        root: head.map(|head| head.root),
+        verified_ms,
+        bytes,
+        files,
+    })
+}
+
+/// A receiver writes the manifest after it has verified every piece, and [`Pool::mark_verified`] touches it.
+fn verified_ms(manifest: &File) -> u64 {
+    let modified = manifest.metadata().and_then(|metadata| metadata.modified()).unwrap_or(UNIX_EPOCH);
+    modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
 fn read_rule(directory: &OwnedFd) -> Option<Vec<u8>> {
@@ -293,7 +278,7 @@ fn is_unused(directory: &OwnedFd) -> bool {
     })
 }
 
-fn open_file(directory: &OwnedFd, name: &str) -> Result<File, Errno> {
+fn open_file(directory: impl AsFd, name: &str) -> Result<File, Errno> {
     openat(directory, name, OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC, Mode::empty())
         .map(File::from)
 }

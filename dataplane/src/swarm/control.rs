@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
+use dwcp_abi::ipc::pool::Damaged;
 use dwcp_abi::ipc::swarm::{Bytes, Command, Done, MESSAGE_BYTES_MAX, Report, SOCKET, StoredCopy};
 use dwcp_abi::ipc::{IPC_VERSION, LongBytes};
 use dwcp_abi::wire::ErrorCode;
+use dwcp_pieces::Damage;
 use dwcp_sys::fd_passing::peer_credentials;
 use nix::sys::epoll::EpollFlags;
 
@@ -93,11 +95,24 @@ impl Control {
             Report::Done(done) => done.text.len(),
             Report::Bytes(found) => found.bytes.0.len(),
             Report::Copy(copy) => copy.name.len() + copy.rule.len(),
+            Report::Damaged(damaged) => damaged.name.len() + damaged.text.len(),
+            Report::Verified(_) => 0,
             Report::Totals(_) | Report::Scanned(_) | Report::Space(_) | Report::Probed(_) => 0,
         };
         if let Some(stream) = &mut self.stream {
             stream.send(report, FIELDS_BYTES_MAX + variable_bytes);
         }
+    }
+
+    /// `token` is 0 if a part has found the damage.
+    pub(super) fn report_damage(&mut self, token: u64, name: &str, damage: &Damage) {
+        let text = &damage.text.as_bytes()[..damage.text.floor_char_boundary(TEXT_BYTES_MAX)];
+        self.report(&Report::Damaged(Damaged {
+            token,
+            name: name.as_bytes(),
+            verified_ms: damage.verified_ms,
+            text,
+        }));
     }
 
     pub(super) fn answer(&mut self, token: u64, result: &Result<Answer, Refusal>) {
@@ -107,6 +122,8 @@ impl Control {
             Ok(Answer::Bytes(bytes)) => self.report(&Report::Bytes(Bytes { token, bytes: LongBytes(bytes) })),
             Ok(Answer::Space(space)) => self.report(&Report::Space(*space)),
             Ok(Answer::Probed(probed)) => self.report(&Report::Probed(*probed)),
+            Ok(Answer::Verified(verified)) => self.report(&Report::Verified(*verified)),
+            Ok(Answer::Damaged { name, damage }) => self.report_damage(token, name, damage),
             Ok(Answer::Copies(copies)) => {
                 for copy in copies.iter().filter(|copy| copy.rule.len() <= SHORT_BYTES_MAX) {
                     let (name, rule, root) =
@@ -116,6 +133,7 @@ impl Control {
                         name,
                         rule,
                         root,
+                        verified_ms: copy.verified_ms,
                         bytes: copy.bytes,
                         files: copy.files,
                     }));

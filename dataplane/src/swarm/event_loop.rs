@@ -165,6 +165,9 @@ impl EventLoop {
             Command::Space(query) => self.queries.space(&query, cx),
             Command::RemoveCopy(query) => self.queries.remove_copy(&query, cx),
             Command::ListCopies(query) => self.queries.list_copies(&query, cx),
+            Command::CheckPool(query) => self.queries.check_pool(&query, cx),
+            Command::VerifyCopy(query) => self.queries.verify_copy(&query, cx),
+            Command::MarkVerified(query) => self.queries.mark_verified(&query, cx),
             Command::Probe(ipc::Probe { token, .. }) | Command::Audit(ipc::Audit { token, .. })
                 if self.probes.len() + self.audits.len() >= 2 * QUERIES_MAX =>
             {

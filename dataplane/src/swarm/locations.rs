@@ -14,6 +14,7 @@ use dwcp_sys::roots::{JobFiles, JobRoot, MountTable, Pinned};
 use nix::errno::Errno;
 use nix::sys::statvfs::{Statvfs, statvfs};
 
+use crate::identity::Fingerprint;
 use crate::jobs::pins::pin;
 use crate::runtime_config::{Refusal, RuntimeConfig};
 
@@ -66,7 +67,25 @@ impl Location {
         })
     }
 
-    pub(super) fn pool(&self) -> Result<dwcp_pieces::Pool, Refusal> {
+    /// Opens the pool for its owner `node`, and claims it if it has no owner.
+    pub(super) fn pool(&self, node: &Fingerprint) -> Result<dwcp_pieces::Pool, Refusal> {
+        let pool = self.unclaimed_pool()?;
+        pool.claim(node).map_err(|error| refusal_of(&error))?;
+        Ok(pool)
+    }
+
+    /// Like [`Self::pool`], to list or serve copies. A pool without an owner stays readable if it cannot be claimed,
+    /// because its file system is full or read-only.
+    pub(super) fn readable_pool(&self, node: &Fingerprint) -> Result<dwcp_pieces::Pool, Refusal> {
+        self.pool(node).or_else(|_| self.check_pool(node).and_then(|()| self.unclaimed_pool()))
+    }
+
+    /// Fails if the directory is the pool of another node than `node`.
+    pub(super) fn check_pool(&self, node: &Fingerprint) -> Result<(), Refusal> {
+        self.unclaimed_pool()?.is_owned_by(node).map(drop).map_err(|error| refusal_of(&error))
+    }
+
+    fn unclaimed_pool(&self) -> Result<dwcp_pieces::Pool, Refusal> {
         let outside = || (ErrorCode::Forbidden, "a stored copy must be inside a pool".to_owned());
         Ok(dwcp_pieces::Pool::new(Arc::new(self.directory()?.ok_or_else(outside)?)))
     }

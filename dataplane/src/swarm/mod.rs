@@ -21,6 +21,7 @@ mod queries;
 mod storage;
 mod stream;
 mod upstream;
+mod verify;
 
 use std::io;
 use std::path::Path;

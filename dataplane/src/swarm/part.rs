@@ -282,7 +282,11 @@ impl Part {
             {
                 self.fail(refusal_of(&error))
             }
-            Completion::Loaded { serial, result } => self.serving.handle_loaded(serial, result),
+            Completion::Loaded { serial, result } => {
+                // A read-back ends as soon as a piece fails, so the damage cannot wait for the periodic report.
+                self.is_report_due |= result.is_err() && self.spec.role == Role::Holder;
+                self.serving.handle_loaded(serial, result);
+            }
             Completion::Flushed(Ok(())) => {}
             Completion::Finished(Ok(summary)) => self.handle_finished(&summary),
             Completion::Stepped(Err(error))
@@ -401,6 +405,9 @@ impl Part {
 
     pub(super) fn report(&mut self, control: &mut Control) {
         self.is_report_due = false;
+        if let Some(damage) = self.storage.take_damage() {
+            control.report_damage(0, &self.spec.location.name(), &damage);
+        }
         self.partners
             .report(|member| self.pulling.is_connected(member) || self.serving.is_connected(member), control);
         let (status, (error, text)) = (self.storage.status(), error_fields(self.failure.as_ref()));

@@ -2,13 +2,15 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use dwcp_abi::ipc::pool::{Verified, Verify};
 use dwcp_abi::ipc::swarm::{PathQuery, QUERIES_MAX, Scan, Scanned, Space};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_pieces::{CopyInfo, Tree};
+use dwcp_pieces::{CopyInfo, Damage, Fault, Tree};
 
 use super::context::Context;
 use super::inbox::Message;
 use super::locations::{Location, refusal_of};
+use super::verify::VerifyStep;
 use crate::runtime_config::Refusal;
 
 /// The result of a query.
@@ -19,6 +21,8 @@ pub(super) enum Answer {
     Space(Space),
     Probed(dwcp_abi::ipc::swarm::Probed),
     Copies(Vec<CopyInfo>),
+    Verified(Verified),
+    Damaged { name: String, damage: Damage },
 }
 
 #[derive(Default)]
@@ -55,21 +59,49 @@ impl Queries {
         });
     }
 
-    pub(super) fn remove_copy(&self, query: &PathQuery<'_>, cx: &Context) {
+    pub(super) fn check_pool(&self, query: &PathQuery<'_>, cx: &Context) {
         let location = Location::new(&query.path, &cx.config);
-        self.start(query.token, cx, move || {
-            location
-                .pool()?
-                .remove(&location.name())
-                .map(|()| Answer::Done)
-                .map_err(|error| refusal_of(&error))
-        });
+        let node = cx.identity.fingerprint();
+        self.start(query.token, cx, move || location.check_pool(&node).map(|()| Answer::Done));
     }
 
     pub(super) fn list_copies(&self, query: &PathQuery<'_>, cx: &Context) {
         let location = Location::new(&query.path, &cx.config);
+        let node = cx.identity.fingerprint();
         self.start(query.token, cx, move || {
-            location.pool()?.list().map(Answer::Copies).map_err(|error| refusal_of(&error))
+            location.readable_pool(&node)?.list().map(Answer::Copies).map_err(|error| refusal_of(&error))
+        });
+    }
+
+    pub(super) fn remove_copy(&self, query: &PathQuery<'_>, cx: &Context) {
+        self.start_in_pool(query, cx, |pool, name| pool.remove(&name).map(|()| Answer::Done));
+    }
+
+    pub(super) fn mark_verified(&self, query: &PathQuery<'_>, cx: &Context) {
+        self.start_in_pool(query, cx, |pool, name| pool.mark_verified(&name).map(|()| Answer::Done));
+    }
+
+    pub(super) fn verify_copy(&self, query: &Verify<'_>, cx: &Context) {
+        let step = VerifyStep::new(query);
+        let copy = PathQuery { token: query.token, path: query.path };
+        self.start_in_pool(&copy, cx, move |pool, name| match step.run(pool, &name) {
+            Ok(verified) => Ok(Answer::Verified(verified)),
+            Err(Fault::Damaged(damage)) => Ok(Answer::Damaged { name, damage }),
+            Err(Fault::Failed(error)) => Err(error),
+        });
+    }
+
+    /// `action` gets this node's pool and the name of the copy.
+    fn start_in_pool(
+        &self,
+        query: &PathQuery<'_>,
+        cx: &Context,
+        action: impl FnOnce(&dwcp_pieces::Pool, String) -> Result<Answer, dwcp_pieces::Error> + Send + 'static,
+    ) {
+        let location = Location::new(&query.path, &cx.config);
+        let node = cx.identity.fingerprint();
+        self.start(query.token, cx, move || {
+            action(&location.pool(&node)?, location.name()).map_err(|error| refusal_of(&error))
         });
     }
 

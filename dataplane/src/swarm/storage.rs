@@ -9,8 +9,8 @@ use dwcp_abi::wire::swarm::Item;
 use dwcp_abi::wire::{BlockCodec, TreeOptions};
 use dwcp_hde::Choice;
 use dwcp_pieces::{
-    Deltas, Destination, Encoding, Error, Holder, ManifestId, Origin, OriginSpec, Sink, SinkSpec, Status,
-    StoredCopy, Summary, Tree,
+    Damage, Deltas, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin, OriginSpec, Sink,
+    SinkSpec, Status, StoredCopy, Summary, Tree,
 };
 use dwcp_swarm::Member;
 
@@ -79,6 +79,8 @@ pub(super) struct Spec {
     trust_anchor: [u8; 32],
     rule: Option<Vec<u8>>,
     bytes_max: u64,
+    /// This node, which must own the pool of a stored copy.
+    node: Fingerprint,
 }
 
 struct Shared {
@@ -86,6 +88,8 @@ struct Shared {
     inbox: Swarms,
     directory: PathBuf,
     opened: OnceLock<Opened>,
+    /// The damage that kept a stored copy from being opened.
+    damage: OnceLock<Damage>,
     disposal: OnceLock<Disposal>,
     /// It is dropped last, and so shows when the directory may be opened again.
     in_use: Arc<()>,
@@ -111,6 +115,7 @@ impl Spec {
             trust_anchor: part.trust_anchor,
             rule: part.is_stored.then(|| part.rule.to_vec()),
             bytes_max: part.bytes_max,
+            node: cx.identity.fingerprint(),
         }
     }
 
@@ -142,9 +147,11 @@ impl Spec {
         let backup_dir =
             backup_dir(location, self.options, &self.filters, directory.join("backups")).map_err(failed)?;
         let destination = match self.rule {
-            Some(rule) => {
-                Destination::Pool { pool: location.pool().map_err(failed)?, name: location.name(), rule }
-            }
+            Some(rule) => Destination::Pool {
+                pool: location.pool(&self.node).map_err(failed)?,
+                name: location.name(),
+                rule,
+            },
             None => Destination::Path(root),
         };
         Ok(Opened::Sink(Box::new(Sink::open(SinkSpec {
@@ -162,9 +169,13 @@ impl Spec {
         })?)))
     }
 
-    fn copy(self, compression: Choice) -> Result<Opened, Error> {
-        let pool = self.location.pool().map_err(failed)?;
-        Ok(Opened::Copy(Box::new(pool.open(&self.location.name(), self.trust_anchor, compression)?)))
+    fn copy(self, compression: Choice, found: &OnceLock<Damage>) -> Result<Opened, Error> {
+        let pool = self.location.readable_pool(&self.node).map_err(failed)?;
+        let opened = pool.open(&self.location.name(), self.trust_anchor, compression);
+        if let Err(Fault::Damaged(damage)) = &opened {
+            found.get_or_init(|| damage.clone());
+        }
+        Ok(Opened::Copy(Box::new(opened?)))
     }
 }
 
@@ -172,9 +183,16 @@ impl Storage {
     /// Creates the storage without touching the disk.
     pub(super) fn new(spec: &Spec, cx: &mut Context) -> Self {
         let directory = orders_directory(&cx.state_directory).join(directory_name(&spec.order));
-        let (opened, disposal, in_use) = Default::default();
-        let shared =
-            Shared { serial: cx.next_serial(), inbox: cx.inbox.clone(), directory, opened, disposal, in_use };
+        let (opened, damage, disposal, in_use) = Default::default();
+        let shared = Shared {
+            serial: cx.next_serial(),
+            inbox: cx.inbox.clone(),
+            directory,
+            opened,
+            damage,
+            disposal,
+            in_use,
+        };
         Self {
             shared: Arc::new(shared),
             manifest: Pool::new(1),
@@ -201,6 +219,15 @@ impl Storage {
         }
     }
 
+    /// The damage that has recently kept this part from opening or serving a stored copy. Does not block.
+    pub(super) fn take_damage(&self) -> Option<Damage> {
+        match self.shared.opened.get() {
+            Some(Opened::Copy(copy)) => copy.take_damage(),
+            Some(Opened::Origin(_) | Opened::Sink(_)) => None,
+            None => self.shared.damage.get().cloned(),
+        }
+    }
+
     /// The encoding in which a receiver should request a piece. Does not block.
     pub(super) fn encoding(&self, piece: u32) -> Encoding {
         self.shared.sink().map_or(Encoding::Plain, |sink| sink.encoding(piece))
@@ -218,7 +245,7 @@ impl Storage {
             let opened = match spec.role {
                 Role::Source => spec.origin(identity, directory, compression, deltas),
                 Role::Receiver => spec.sink(directory, compression),
-                Role::Holder => spec.copy(compression),
+                Role::Holder => spec.copy(compression, &shared.damage),
             };
             Completion::Stepped(
                 opened.map(|opened| shared.opened.get_or_init(|| opened)).map(|_| shared.step(Vec::new())),

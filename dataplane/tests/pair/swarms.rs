@@ -5,6 +5,7 @@ pub(crate) mod member;
 use std::fs;
 use std::time::{Duration, Instant};
 
+use dwcp_abi::ipc::pool::Verify;
 use dwcp_abi::ipc::swarm::{
     Audit, Command, Lease, PARTS_MAX, PartState, PathQuery, Probe, Report, Role, Scan,
 };
@@ -195,7 +196,8 @@ fn a_stored_copy_is_served_verified_and_removed() {
     tree(&a.node.export().join("tree"), &[1, 1 << 20]);
     a.declare(TO_B);
     b.declare(Declaration { path: "set", is_stored: true, ..receiver(&["a"]) });
-    let root = Some(b.complete(1).root);
+    let manifest_root = b.complete(1).root;
+    let root = Some(manifest_root);
     let stored = Declaration { order: 2, path: "set", is_stored: true, root, ..receiver(&["b"]) };
     b.send(&Command::Retain(&[]));
     b.declare(Declaration { role: Role::Holder, participants: &["c"], ..stored });
@@ -206,9 +208,23 @@ fn a_stored_copy_is_served_verified_and_removed() {
 
     let audit = Command::Audit(Audit { token, order: [2; 16], peer: b"c", pieces: 1000 });
     assert_eq!(b.query(&audit), Ok(vec![]));
+    let verify = Command::VerifyCopy(Verify {
+        token,
+        path: local_path(&pool, "set"),
+        rule: b"rule",
+        root: manifest_root,
+        first_piece: 0,
+        duration_ms: 60_000,
+        bytes_per_s: 4 << 20,
+    });
+    let started = Instant::now();
+    assert!(matches!(c.query(&verify).unwrap()[..], [Report::Verified(step)] if step.is_complete));
+    assert!(started.elapsed() >= Duration::from_millis(250), "the rate limit is ignored");
+    assert_eq!(b.query(&verify).unwrap_err().0, ErrorCode::Changed, "only its owner uses a pool");
     fs::write(pool.join("set/data/tree/1-1048576"), bytes(1 << 20, 99)).unwrap();
     assert_eq!(b.query(&audit).unwrap_err().0, ErrorCode::Integrity);
     assert_eq!(a.query(&audit).unwrap_err().0, ErrorCode::NotFound);
+    assert!(matches!(c.query(&verify).unwrap()[..], [Report::Damaged(found)] if found.name == b"set"));
 
     let list = Command::ListCopies(PathQuery { token, path: local_path(&pool, "") });
     let listed = c.query(&list).unwrap();

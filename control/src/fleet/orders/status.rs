@@ -35,8 +35,10 @@ fn describe(app: &App, recorded: &Ledger, ages: &BTreeMap<String, Duration>) -> 
     let ledger = with_unrecorded_ends(app, recorded);
     let stale_s = app.orders.lock().stale_s();
     let (progress, etas) = (&progress(app, ledger.id), &deadlines::receiver_etas(app, ledger.id));
-    View { state: ledger.state(), ledger: &ledger, recorded, progress, ages, etas }
-        .order(stale_s, deadlines::outlook(app, &ledger))
+    let order = View { state: ledger.state(), ledger: &ledger, recorded, progress, ages, etas }
+        .order(stale_s, deadlines::outlook(app, &ledger));
+    let obstacle = crate::fleet::placement::fetch_obstacle(app, &ledger);
+    dwcp_api::Order { notice: obstacle.map(|obstacle| obstacle.text).or(order.notice), ..order }
 }
 
 /// Everything that is known about one order.

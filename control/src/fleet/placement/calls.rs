@@ -6,19 +6,23 @@ use std::time::Duration;
 use dwcp_cluster::LocalMember;
 use dwcp_consensus::ReplicaId;
 use dwcp_fleet::order::{Order, Role};
-use dwcp_fleet::placement::{COPIES, DATASETS, POOLS};
+use dwcp_fleet::placement::{COPIES, DATASETS, POOLS, Verification};
+use ring::rand::{SystemRandom, generate};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::access::{no_pool, pool_access};
 use super::pool::{admitted, free_bytes, own_pool};
 use super::view::view;
-use super::{moves, read_back};
+use super::{moves, read_back, verify};
 use crate::app::App;
 use crate::fleet::orders::audit;
 use crate::util::clean;
 
 /// The name of the service. Requests and answers are JSON.
 pub(crate) const SERVICE: &str = "placement";
+/// The answer to an unknown request. Release 0.2.0 sends exactly this text.
+pub(super) const NOT_UNDERSTOOD: &str = "a member does not understand the request; upgrade it";
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -29,6 +33,9 @@ pub(super) enum Request {
     OpenReadBack {
         set: String,
         nonce: u64,
+        /// Whether the caller asks its witnesses to verify their copies. Release 0.2.0 does not send this field.
+        #[serde(default)]
+        asks_witnesses: bool,
     },
     CloseReadBack {
         nonce: u64,
@@ -38,6 +45,20 @@ pub(super) enum Request {
     Evacuate,
     CancelEvacuation,
     Rescan,
+    /// Asks for a `Verification` of the whole copy of each of these data sets, given by ID.
+    Verify {
+        sets: Vec<String>,
+        nonce: u64,
+    },
+    /// Asks for the wall-clock time, in milliseconds since the Unix epoch.
+    Clock,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+enum Reply {
+    Number(u64),
+    Verifications(Vec<Verification>),
 }
 
 /// A request, with the versions of the caller's tables. The callee waits until it has seen the same records.
@@ -53,12 +74,21 @@ struct Envelope<T> {
 /// # Errors
 /// The member refused or did not answer. The text names the member.
 pub(super) async fn call(local: &LocalMember, member: &str, request: Request) -> Result<u64, String> {
+    call_for(local, member, request).await
+}
+
+/// Like [`call`], for a request whose result is a `T`.
+pub(super) async fn call_for<T: DeserializeOwned>(
+    local: &LocalMember,
+    member: &str,
+    request: Request,
+) -> Result<T, String> {
     let replica = local.roster().by_name(member).map(|member| member.replica);
     let replica = replica.ok_or_else(|| format!("{member} is not a member"))?;
     let timeout = if matches!(request, Request::Rescan) { RESCAN_TIMEOUT } else { TIMEOUT };
     let reply = local.call(replica, SERVICE, seal(local, request), timeout).await;
     let reply = reply.map_err(|error| format!("{member} did not answer: {error}"))?;
-    let result: Option<Result<u64, String>> = open(local, &reply).await;
+    let result: Option<Result<T, String>> = open(local, &reply).await;
     let result =
         result.ok_or_else(|| format!("{member} sent an answer that this version does not understand"))?;
     result.map_err(|reason| clean(reason.as_bytes()))
@@ -68,7 +98,7 @@ pub(super) async fn call(local: &LocalMember, member: &str, request: Request) ->
 pub(crate) async fn answer(app: &Arc<App>, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Vec<u8> {
     let result = match open(local, request).await {
         Some(request) => dispatch(app, local, from, request).await,
-        None => Err("a member does not understand the request; upgrade it".to_owned()),
+        None => Err(NOT_UNDERSTOOD.to_owned()),
     };
     seal(local, result)
 }
@@ -78,7 +108,7 @@ async fn dispatch(
     local: &LocalMember,
     from: ReplicaId,
     request: Request,
-) -> Result<u64, String> {
+) -> Result<Reply, String> {
     let (mesh, roster) = (app.mesh(), local.roster());
     let (Some(caller), Some(node)) = (roster.by_replica(from), roster.by_replica(local.me)) else {
         return Err("a member has not yet learned of the caller; retry".into());
@@ -100,9 +130,19 @@ async fn dispatch(
         }
     };
     let result = match request {
-        Request::Admit(order) => return admit(app, local, name, &order).await.map(|()| 0),
-        Request::OpenReadBack { set, nonce } => {
-            read_back::serve(app, local, caller, &set, nonce).await.map(|()| 0)
+        Request::Admit(order) => return admit(app, local, name, &order).await.map(|()| Reply::Number(0)),
+        Request::Verify { sets, nonce } => {
+            return Ok(Reply::Verifications(verify::serve(app, local, name, &sets, nonce).await));
+        }
+        Request::Clock => Ok(app.now().unix_ms),
+        Request::OpenReadBack { set, nonce, asks_witnesses } => {
+            let opened = async {
+                if !asks_witnesses {
+                    verify::verify_for_outdated_holder(app, local, name, &set).await?;
+                }
+                read_back::serve(app, local, caller, &set, nonce).await
+            };
+            opened.await.map(|()| 0)
         }
         Request::CloseReadBack { nonce } => {
             read_back::close(app, read_back::key(&caller.fingerprint, nonce));
@@ -125,7 +165,7 @@ async fn dispatch(
             moves::list_again(app, local).await
         }
     };
-    result.map_err(|reason| format!("{node}: {reason}"))
+    result.map(Reply::Number).map_err(|reason| format!("{node}: {reason}"))
 }
 
 /// Applies the checks of the order, and those that apply only to new copies.
@@ -148,6 +188,12 @@ async fn admit(app: &App, local: &LocalMember, author: &str, order: &Order) -> R
     Ok(())
 }
 
+/// A number that identifies a series of requests. It has 53 bits, so that every JSON client can represent it.
+pub(super) fn random_nonce() -> u64 {
+    let random = generate(&SystemRandom::new()).expect("getrandom(2) does not fail");
+    u64::from_le_bytes(random.expose()) >> 11
+}
+
 fn versions(records: &dwcp_cluster::Records) -> [u64; 3] {
     [DATASETS, COPIES, POOLS].map(|table| records.table_version(table))
 }
@@ -156,7 +202,7 @@ fn seal(local: &LocalMember, body: impl Serialize) -> Vec<u8> {
     serde_json::to_vec(&Envelope { versions: versions(&local.records()), body }).unwrap_or_default()
 }
 
-async fn open<T: serde::de::DeserializeOwned>(local: &LocalMember, bytes: &[u8]) -> Option<T> {
+async fn open<T: DeserializeOwned>(local: &LocalMember, bytes: &[u8]) -> Option<T> {
     let Envelope { versions: wanted, body } = serde_json::from_slice(bytes).ok()?;
     let mut records = local.watch_records();
     let has_seen = |records: &Arc<_>| versions(records).iter().zip(wanted).all(|pair| *pair.0 >= pair.1);

@@ -3,44 +3,69 @@ use std::sync::Arc;
 
 use dwcp_api::DatasetFetch;
 use dwcp_cluster::{LocalMember, RecordId, RecordPut, RecordWrite};
-use dwcp_fleet::order::{Dataset, Location, Order, OrderId, Purpose, Terms};
-use dwcp_fleet::placement::{COPIES_MAX, DATASETS, DataSet, Entry, hex};
+use dwcp_fleet::order::{Dataset, Ledger, Location, Order, OrderId, Purpose, Terms};
+use dwcp_fleet::placement::{COPIES_MAX, DATASETS, DataSet, Entry, Node, Obstacle, View, hex};
 
 use super::pool::own_pool;
-use super::view::view;
+use super::view::{set_of, view};
 use crate::app::App;
 use crate::fleet::orders::{self, OrderError, Submission};
+use crate::util::clean;
 
-/// Submits an order that fetches a data set from all reachable holders to this node.
+/// Submits an order that fetches a data set from all its holders to this node.
 pub(crate) async fn fetch(
     app: &Arc<App>,
     set: &DataSet,
     request: &DatasetFetch,
 ) -> Result<OrderId, OrderError> {
     let local = orders::writable_member(app).await?;
-    let (view, node, name) = (view(app, &local), app.orders.lock().name.clone(), &set.rule.name);
+    let view = view(app, &local);
+    let node = app.orders.lock().name.clone();
     view.check_fetch(set, [node.as_str()]).map_err(|denial| OrderError::Denied(vec![denial.to_string()]))?;
-    let holders = view.sources(set);
-    let others = holders.iter().filter(|holder| **holder != node).take(COPIES_MAX.into());
-    let sources: Vec<String> = others.map(|holder| (*holder).to_owned()).collect();
-    if sources.is_empty() {
-        let mesh = app.mesh();
-        return Err(match own_pool(&mesh).filter(|_| !holders.is_empty()) {
-            Some(pool) => OrderError::Conflict(format!(
-                "this node holds the only reachable copy of {name}; read it from {}",
-                pool.path.join(set.rule.directory()).join("data").display()
-            )),
-            None => OrderError::Unavailable(format!(
-                "no reachable member has a copy of {name}; see `dwcp datasets show {name}`"
-            )),
-        });
+    let holders = view.fetch_sources(set, &node);
+    // The sources are sorted, so none is reachable if the first is not.
+    if !holders.first().is_some_and(|holder| view.nodes.get(*holder).is_some_and(Node::is_reachable)) {
+        return Err(no_source(app, &view, set, &node));
     }
+    let sources = holders.into_iter().take(2 * usize::from(COPIES_MAX)).map(str::to_owned).collect();
     let terms = Terms { priority: orders::priority(request.priority), ..Terms::default() };
     let order = Order {
         into: Location::Local(request.into.clone()),
         ..dataset_order(set, Purpose::Fetch, sources, vec![node], terms)
     };
     Ok(orders::submit(app, Submission { order, key: None }).await?.id)
+}
+
+/// The error for a fetch when no other holder is reachable.
+fn no_source(app: &App, view: &View, set: &DataSet, node: &str) -> OrderError {
+    let name = &set.rule.name;
+    let mesh = app.mesh();
+    if let Some(pool) = own_pool(&mesh).filter(|_| view.sources(set).contains(&node)) {
+        return OrderError::Conflict(format!(
+            "this node holds the only reachable copy of {name}; read it from {}",
+            pool.path.join(set.rule.directory()).join("data").display()
+        ));
+    }
+    let holders: Vec<&str> = set.copies.iter().map(|copy| copy.holder.as_str()).collect();
+    let obstacle = view.fetch_obstacle(set, node, &holders).filter(|_| !holders.is_empty());
+    let reason =
+        obstacle.map(|obstacle| format!(" ({})", clean(obstacle.text.as_bytes()))).unwrap_or_default();
+    OrderError::Unavailable(format!(
+        "no reachable member has a copy of {name}{reason}; see `dwcp datasets show {name}`"
+    ))
+}
+
+/// What keeps an unfinished fetch from completing; `None` if nothing does, or if the order is not such a fetch.
+pub(crate) fn fetch_obstacle(app: &App, ledger: &Ledger) -> Option<Obstacle> {
+    if ledger.order.purpose != Purpose::Fetch || ledger.state().is_final() {
+        return None;
+    }
+    let local = app.cluster.member().ok()?;
+    let view = view(app, &local);
+    let set = set_of(&view.catalog, &ledger.order)?;
+    let sources: Vec<&str> = ledger.active_sources().collect();
+    let obstacle = view.fetch_obstacle(set, &ledger.author, &sources)?;
+    Some(Obstacle { text: clean(obstacle.text.as_bytes()), ..obstacle })
 }
 
 /// Marks a data set as removed, as its author or with the owner key. Its holders then delete their copies.

@@ -2,20 +2,30 @@
 //! `crate::pools`, and `tasks::fleet::placement` maintains this node's copies. All data moves as orders.
 mod access;
 mod calls;
+mod clocks;
+mod damage;
 mod datasets;
+mod leave;
 mod moves;
 mod pool;
 mod read_back;
 mod status;
 mod store;
+mod verify;
 mod view;
+mod witnesses;
 
 pub(crate) use access::pool_access;
 pub(crate) use calls::{SERVICE, answer};
-pub(crate) use datasets::{fetch, own_entry, put, remove};
-pub(crate) use moves::{Evacuation, evacuate, prepare_leave, rebalance, rescan};
-pub(crate) use pool::{copy_path, list_pool, own_pool};
+pub(crate) use clocks::read_clocks;
+pub(crate) use damage::{note_damage, note_damage_of_parts};
+pub(crate) use datasets::{fetch, fetch_obstacle, own_entry, put, remove};
+pub(crate) use leave::{Readiness, prepare_leave};
+pub(crate) use moves::{Evacuation, evacuate, rebalance, rescan};
+pub(crate) use pool::{check_new_pool, copy_path, list_pool, own_pool};
 pub(crate) use read_back::read_back;
 pub(crate) use status::{dataset, datasets, pools};
 pub(crate) use store::{pass_on, store};
+pub(crate) use verify::verify_dataset;
 pub(crate) use view::{publish_pool, set_of, view};
+pub(crate) use witnesses::are_witnesses_intact;

@@ -1,13 +1,12 @@
-//! Operations on whole pools: rebalance, evacuation, rescan and the check before this node leaves. A member changes only its
-//! own records, so one function asks it and another acts there.
+//! Operations on whole pools: rebalance, evacuation and rescan. A member changes only its own records, so one function
+//! asks it and another acts there.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dwcp_api::{CopyMove, PoolChange, PoolRescan, Rebalance, RebalanceRequest, RebalanceStrategy};
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordWrite, WriteError};
 use dwcp_fleet::placement::{
-    COPIES, CopyRecord, DATASETS, EVACUATE_KEY, Entry, LEAVING_KEY, Move, POOLS, Strategy, View,
-    plan_rebalance,
+    COPIES, CopyRecord, DATASETS, EVACUATE_KEY, Entry, Move, POOLS, Strategy, View, plan_rebalance,
 };
 use tokio::task::JoinSet;
 
@@ -199,42 +198,6 @@ pub(super) async fn list_again(app: &App, local: &LocalMember) -> Result<u64, St
     }
     app.pools.wake.notify_one();
     Ok(added)
-}
-
-/// Checks that this node takes no last copy with it if it leaves the cluster. It then marks itself as leaving, so that no
-/// other holder deletes a copy in reliance on it.
-pub(crate) async fn prepare_leave(app: &App, local: &LocalMember) -> Result<(), OrderError> {
-    let roster = local.roster();
-    let Some(name) = roster.by_replica(local.me).map(|member| &member.name) else { return Ok(()) };
-    for _ in 0..ATTEMPTS_MAX {
-        let (records, view) = (local.records(), view(app, local));
-        let has_copies = app.pools.lock().listing.as_ref().is_some_and(|listing| !listing.copies.is_empty());
-        if !has_copies && (view.catalog.sets.is_empty() || own_pool(&app.mesh()).is_none()) {
-            return Ok(());
-        }
-        let last: Vec<&str> = view.last_copies(name).map(|set| set.rule.name.as_str()).collect();
-        if let Some(first) = last.first() {
-            let more = if last.len() > 1 {
-                format!(" and {} other data sets", last.len() - 1)
-            } else {
-                String::new()
-            };
-            return Err(OrderError::Conflict(format!(
-                "this node holds the last usable copy of {first}{more}; run `dwcp cluster evacuate {name}` first"
-            )));
-        }
-        let conditions =
-            [COPIES, POOLS].map(|table| Condition::Table { table, version: records.table_version(table) });
-        let puts = vec![put(POOLS, local.fingerprint(), LEAVING_KEY, &app.now().unix_ms)];
-        match local
-            .write_records(RecordWrite { conditions: conditions.into(), puts, deletes: Vec::new() })
-            .await
-        {
-            Err(WriteError::Conflict) => {}
-            result => return Ok(result.map(drop)?),
-        }
-    }
-    Err(WriteError::Conflict.into())
 }
 
 /// The records in one write.

@@ -2,6 +2,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use dwcp_abi::wire::ErrorCode;
 use dwcp_config::Export;
 use dwcp_fleet::placement::{LocalPool, Names, Rule, hex};
 
@@ -13,6 +14,18 @@ use crate::swarm::{LocalPath, SwarmError};
 /// The export that is this node's pool.
 pub(crate) fn own_pool(mesh: &Mesh) -> Option<&Export> {
     mesh.config.exports.iter().find(|export| export.pool.is_some())
+}
+
+/// Refuses a directory that is another node's pool, before it is configured as this node's.
+///
+/// # Errors
+/// The text names the other node and the fix.
+pub(crate) async fn check_new_pool(app: &App, directory: &Path) -> Result<(), String> {
+    match app.swarms.check_pool(directory).await {
+        Err(error) if error.code == ErrorCode::Changed => Err(format!("{}: {error}", directory.display())),
+        // The directory may not be mounted yet. The dataplane checks its owner again before each use.
+        Ok(()) | Err(_) => Ok(()),
+    }
 }
 
 /// The members that may store in this node's pool, and may ask it to move its copies.
@@ -49,12 +62,15 @@ pub(crate) fn copy_path(pool: &Path, rule: &Rule) -> LocalPath {
 /// Lists the pool. A directory whose name does not match its rule is not a copy, and is never touched.
 ///
 /// # Errors
-/// The dataplane is not running or cannot read the directory.
+/// The dataplane is not running or cannot read the directory. With [`ErrorCode::Changed`], another node owns it.
 pub(crate) async fn list_pool(app: &App, directory: &Path) -> Result<Arc<Listing>, SwarmError> {
     let found = app.swarms.list_copies(directory).await?;
     let copies = found.into_iter().filter_map(|copy| {
         let rule = Rule::from_bytes(&copy.rule).filter(|rule| rule.directory() == copy.name)?;
-        Some((rule.id(), DiskCopy { rule, manifest: copy.root.as_ref().map(hex) }))
+        Some((
+            rule.id(),
+            DiskCopy { rule, manifest: copy.root.as_ref().map(hex), verified_ms: copy.verified_ms },
+        ))
     });
     let copies = copies.collect();
     Ok(Arc::new(Listing { free_bytes: free_bytes(app, directory).await?, copies }))

@@ -4,9 +4,8 @@ use std::time::{Duration, Instant};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_cluster::{LocalMember, RosterMember};
 use dwcp_fleet::placement::{DataSet, Outcome};
-use ring::rand::{SystemRandom, generate};
 
-use super::calls::{Request, call};
+use super::calls::{Request, call, random_nonce};
 use super::pool::{copy_path, own_pool};
 use super::view::view;
 use crate::app::App;
@@ -21,8 +20,7 @@ pub(crate) async fn read_back(
     holder: &str,
     pieces: u32,
 ) -> Outcome {
-    let Ok(random) = generate(&SystemRandom::new()) else { return Outcome::Postponed };
-    let nonce = u64::from_le_bytes(random.expose());
+    let nonce = random_nonce();
     let (key, name) = (key(&local.fingerprint(), nonce), &set.rule.name);
     let Some(part) = local.roster().by_name(holder).and_then(|member| part(app, set, key, member)) else {
         return Outcome::Refused(Vec::new());
@@ -33,13 +31,16 @@ pub(crate) async fn read_back(
         tracing::warn!(component = "itp", dataset = name, error, "cannot open this node's copy");
         return Outcome::Postponed;
     }
-    let result = match call(local, holder, Request::OpenReadBack { set: set.id.clone(), nonce }).await {
-        Ok(_) => match tokio::time::timeout(LIFETIME, app.swarms.verify_copy(key, &peer, pieces)).await {
-            Ok(result) => result.map_err(|error| (error.code, error.text)),
-            Err(_) => Err((ErrorCode::Timeout, "the pieces did not arrive in time".to_owned())),
-        },
-        Err(error) => Err((ErrorCode::Busy, error)),
-    };
+    let result =
+        match call(local, holder, Request::OpenReadBack { set: set.id.clone(), nonce, asks_witnesses: true })
+            .await
+        {
+            Ok(_) => match tokio::time::timeout(LIFETIME, app.swarms.verify_copy(key, &peer, pieces)).await {
+                Ok(result) => result.map_err(|error| (error.code, error.text)),
+                Err(_) => Err((ErrorCode::Timeout, "the pieces did not arrive in time".to_owned())),
+            },
+            Err(error) => Err((ErrorCode::Busy, error)),
+        };
     close(app, key);
     // The other part expires if this call fails.
     drop(call(local, holder, Request::CloseReadBack { nonce }).await);

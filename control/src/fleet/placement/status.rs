@@ -8,12 +8,13 @@ use dwcp_fleet::placement::{DataSet, RecordedCopy, Rule, SILENT_MS, Spread, View
 use super::view::{set_of, view};
 use crate::app::App;
 use crate::fleet::orders;
+use crate::util::clean;
 
 /// The current data sets, those that lack copies first. The list is empty outside a cluster.
 pub(crate) fn datasets(app: &App) -> DatasetList {
     let view = app.cluster.member().map(|local| view(app, &local)).unwrap_or_default();
     let mut sets: Vec<&DataSet> =
-        view.catalog.sets.values().filter(|set| !set.has_ended(view.unix_ms)).collect();
+        view.catalog.sets.values().filter(|set| !set.has_ended(view.agreed_ms)).collect();
     sets.sort_by_cached_key(|set| (view.missing(set, SILENT_MS) == 0, set.rule.name.clone()));
     let omitted = sets.len().saturating_sub(LISTED_MAX) as u64;
     let datasets = sets.into_iter().take(LISTED_MAX).map(|set| dataset(app, &view, set)).collect();
@@ -23,14 +24,18 @@ pub(crate) fn datasets(app: &App) -> DatasetList {
 pub(crate) fn dataset(app: &App, view: &View, set: &DataSet) -> Dataset {
     let Rule { name, holders, readers, copies, spread, bytes, files, created_ms, expires_ms, .. } =
         set.rule.clone();
-    let recorded = set.copies.iter().map(|copy| DatasetCopy {
-        member: copy.holder.clone(),
-        state: copy_state(view, set, copy),
-        order: None,
-        bytes_done: bytes,
+    let recorded = set.copies.iter().map(|copy| {
+        let repair = view.incoming(set).find(|transfer| transfer.target.as_ref() == Some(&copy.holder));
+        DatasetCopy {
+            member: copy.holder.clone(),
+            state: copy_state(view, set, copy),
+            order: repair.map(|transfer| transfer.order),
+            bytes_done: bytes,
+            damage: copy.record.damage.as_ref().map(|damage| clean(damage.text.as_bytes())),
+        }
     });
     let incoming = view.incoming(set).filter_map(|transfer| {
-        let member = transfer.target.clone()?;
+        let member = transfer.target.clone().filter(|target| set.copy_at(target).is_none())?;
         let bytes_done =
             orders::progress(app, transfer.order).get(&member).map_or(0, |progress| progress.bytes_done);
         Some(DatasetCopy {
@@ -38,6 +43,7 @@ pub(crate) fn dataset(app: &App, view: &View, set: &DataSet) -> Dataset {
             state: CopyState::Incoming,
             order: Some(transfer.order),
             bytes_done: bytes_done.min(bytes),
+            damage: None,
         })
     });
     let ledgers = app.orders.ledgers();
@@ -123,6 +129,7 @@ pub(crate) fn pools(app: &App) -> Vec<PoolStatus> {
             copies_moving: held().filter(|entry| is_moving(&view, entry.1)).count() as u64,
             copies_blocked: held().filter(|entry| is_evacuating && !view.can_replace(entry.0, member)).count()
                 as u64,
+            error: node.pool_error.clone(),
         }
     });
     pools.collect()

@@ -11,6 +11,7 @@ use dwcp_fleet::placement::{
 };
 
 use super::calls::{Request, call};
+use super::clocks::read_clocks;
 use super::datasets::{dataset_order, put};
 use super::view::view;
 use crate::app::App;
@@ -29,6 +30,11 @@ pub(crate) async fn store(app: &Arc<App>, request: &StoreRequest) -> Result<Stri
     let terms = Terms { priority, deadline_ms, best_effort: request.best_effort, ..Terms::default() };
     let local = orders::writable_member(app).await?;
     check_name_is_free(&view(app, &local), &rule.name)?;
+    if let Some(expires_ms) = &mut rule.expires_ms {
+        // If this node's clock is behind, the other members would end the lifetime early.
+        let median_ms = read_clocks(&local).await.median_ms().unwrap_or(0);
+        *expires_ms = expires_ms.saturating_add(median_ms.saturating_sub(app.now().unix_ms));
+    }
     if request.holders.is_none() {
         rule.holders = current_pools(&view(app, &local))?;
     }
@@ -145,7 +151,7 @@ fn check_within(mesh: &Mesh, grant: &Grant, flag: &str, selector: &MemberSelecto
 }
 
 fn check_name_is_free(view: &View, name: &str) -> Result<(), OrderError> {
-    match view.catalog.named(name, view.unix_ms) {
+    match view.catalog.named(name, view.agreed_ms) {
         None => Ok(()),
         Some(_) => Err(OrderError::Conflict(format!(
             "a data set called {name} exists, and cannot be changed; choose another name, or `dwcp datasets remove {name}`"
@@ -256,7 +262,11 @@ fn too_few_pools(
              DIRECTORY --pool SIZE --members {name}`"
         ),
         None if open < wanted => {
-            format!("{open} of {pools} pools take new copies; see `dwcp datasets pools`")
+            let error = |member: &String| {
+                Some(format!(" ({member}: {})", view.nodes.get(member)?.pool_error.as_ref()?))
+            };
+            let error = set.eligible.iter().find_map(error).unwrap_or_default();
+            format!("{open} of {pools} pools take new copies{error}; see `dwcp datasets pools`")
         }
         None if admitting < wanted => {
             format!(

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::pool::{admitted, own_pool};
 use crate::app::App;
 use crate::pools::CachedView;
+use crate::util::clean;
 
 /// What a member announces about its pool. It is advice: the member checks each new copy itself.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -24,6 +25,10 @@ struct PoolFact {
     /// The replica numbers of the members that may store in it. Names could exceed the size of a fact.
     admits: Vec<u16>,
     is_closed: bool,
+    /// Whether it can verify a whole copy. Release 0.2.0 does not send this field.
+    can_verify: bool,
+    /// Why it cannot use the pool's directory.
+    error: Option<String>,
 }
 
 /// The current view. Its catalog and orders are always up to date; the rest may be half a second old.
@@ -44,7 +49,8 @@ pub(crate) fn view(app: &App, local: &LocalMember) -> Arc<View> {
     let catalog = catalog.unwrap_or_else(|| Arc::new(read_catalog(&records, &roster)));
     let unix_ms = app.now().unix_ms;
     let (nodes, transfers) = (nodes(app, &roster), transfers(app, &catalog, &ledgers, unix_ms));
-    let view = Arc::new(View { catalog, nodes, transfers, unix_ms });
+    let agreed_ms = app.pools.lock().agreed_ms.min(unix_ms);
+    let view = Arc::new(View { catalog, nodes, transfers, agreed_ms });
     let cached = CachedView {
         view: Arc::clone(&view),
         versions,
@@ -69,15 +75,16 @@ pub(crate) fn publish_pool(app: &App, local: &LocalMember) {
     let (admitted, roster) = (admitted(&mesh), local.roster());
     let admits = roster.members.iter().filter(|member| admitted.contains(&member.name));
     let is_draining = !mesh.config.enabled || app.lock().jobs.is_draining();
-    let free_bytes = {
-        let state = app.pools.lock();
-        state.listing.as_ref().filter(|_| state.pool_error.is_none()).map(|listing| listing.free_bytes)
-    };
+    let error = app.pools.lock().pool_error.clone();
+    let listing = app.pools.lock().listing.clone();
+    let free_bytes = listing.filter(|_| error.is_none()).map(|listing| listing.free_bytes);
     let fact = PoolFact {
         bytes: pool.pool.map_or(0, |size| size.0),
         free_bytes: free_bytes.unwrap_or(0),
         admits: admits.map(|member| member.replica.0).collect(),
         is_closed: is_draining || free_bytes.is_none(),
+        can_verify: true,
+        error: error.map(|error| error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()),
     };
     if let Err(error) = app.gossip.publish(TOPIC, &fact) {
         tracing::debug!(component = "itp", %error, "cannot announce the pool");
@@ -131,6 +138,8 @@ fn nodes(app: &App, roster: &Roster) -> BTreeMap<String, Node> {
             is_draining: fact.is_closed,
             silent_ms: ages.get(&member.name).map_or(0, |age| age.as_millis() as u64),
             booked: booked.get(&member.site).copied().unwrap_or(0.0),
+            is_outdated: fact.bytes > 0 && !fact.can_verify,
+            pool_error: fact.error.map(|error| clean(error.as_bytes())),
         };
         (member.name.clone(), node)
     });
@@ -166,5 +175,6 @@ fn transfers(app: &App, catalog: &Catalog, ledgers: &Ledgers, unix_ms: u64) -> V
 }
 
 const TOPIC: &str = "pool";
+const ERROR_BYTES_MAX: usize = 400;
 const AGE_MAX: Duration = Duration::from_millis(500);
 const RECORDING_MS: u64 = 30_000;

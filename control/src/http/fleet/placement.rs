@@ -6,9 +6,10 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{
-    Dataset, DatasetFetch, DatasetList, DatasetRemoval, Order, PoolList, PoolRescan, Problem, Rebalance,
-    RebalanceRequest, StoreRequest, paths,
+    Dataset, DatasetFetch, DatasetList, DatasetRemoval, DatasetVerification, DatasetVerifyRequest, Order,
+    PoolList, PoolRescan, Problem, Rebalance, RebalanceRequest, StoreRequest, paths,
 };
+use dwcp_cluster::LocalMember;
 use dwcp_fleet::placement::{DataSet, View};
 
 use crate::app::App;
@@ -97,6 +98,24 @@ pub(in crate::http) async fn remove(
     Ok(changed(json(StatusCode::OK, &placement::dataset(&app, &view, &set)), format!("data set {}", set.id)))
 }
 
+/// Has every holder verify its whole copy of a data set. The response follows within seconds. While a copy is
+/// `running`, repeat the request with the response's ID.
+#[utoipa::path(post, path = paths::DATASET_VERIFY_PATTERN, tag = "placement", operation_id = "verify_dataset",
+    request_body = DatasetVerifyRequest, params(("name" = String, Path, description = "Name or ID of the data set")),
+    responses((status = 200, body = DatasetVerification), (status = 400, body = Problem), (status = 404, body = Problem),
+        (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
+        (status = 503, body = Problem)))]
+pub(in crate::http) async fn verify(
+    State(app): State<Arc<App>>,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let request: DatasetVerifyRequest = read_json(&headers, body, "a request to verify").await?;
+    let (_, set) = find(&app, &name)?;
+    Ok(json(StatusCode::OK, &placement::verify_dataset(&app, &set, request.id).await?))
+}
+
 /// Lists the members' pools.
 #[utoipa::path(get, path = paths::POOLS, tag = "placement", operation_id = "list_pools", responses((status = 200, body = PoolList)))]
 pub(in crate::http) async fn pools(State(app): State<Arc<App>>) -> Response {
@@ -152,13 +171,34 @@ pub(in crate::http) async fn rebalance(
     Ok(changed(json(StatusCode::OK, &plan), detail))
 }
 
+/// Succeeds once this node can leave the cluster without taking the last intact copy of a data set with it.
+pub(in crate::http) async fn prepare_leave(app: &App, local: &Arc<LocalMember>) -> Result<(), ApiError> {
+    let placement::Readiness::Verifying(copies) = placement::prepare_leave(app, local).await? else {
+        return Ok(());
+    };
+    let detail = format!(
+        "other holders are verifying their copies ({copies} to go); repeat the request within a minute"
+    );
+    Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, Problem::VERIFYING, "Verifying", detail))
+}
+
+/// Refuses an entry of `exports`, given in JSON, whose pool belongs to another node.
+pub(in crate::http) async fn check_export(app: &App, entry: &str) -> Result<(), ApiError> {
+    let entry: serde_json::Value = serde_json::from_str(entry).unwrap_or_default();
+    let is_pool = !entry["pool"].is_null() && entry["pool"] != 0;
+    let Some(path) = entry["path"].as_str().filter(|path| is_pool && path.starts_with('/')) else {
+        return Ok(());
+    };
+    Ok(placement::check_new_pool(app, path.as_ref()).await.map_err(OrderError::Conflict)?)
+}
+
 fn find(app: &App, name: &str) -> Result<(Arc<View>, DataSet), ApiError> {
     let view = app.cluster.member().map(|local| placement::view(app, &local)).unwrap_or_default();
-    if let Some(set) = view.catalog.named(name, view.unix_ms).cloned() {
+    if let Some(set) = view.catalog.named(name, view.agreed_ms).cloned() {
         return Ok((view, set));
     }
     let name: String = clean(name.as_bytes()).chars().take(64).collect();
-    let current = view.catalog.sets.values().filter(|set| !set.has_ended(view.unix_ms));
+    let current = view.catalog.sets.values().filter(|set| !set.has_ended(view.agreed_ms));
     let nearest = dwcp_config::nearest(&name, current.map(|set| set.rule.name.as_str()));
     let detail = format!("no data set is called '{name}' (`dwcp datasets` lists them)");
     Err(ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_DATASET, "Unknown data set", detail)

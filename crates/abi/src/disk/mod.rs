@@ -12,7 +12,7 @@ pub use encrypted::{
 };
 pub use orders::{
     HISTORY_MAGIC, HISTORY_SLOT_BYTES, HISTORY_TABLE_AT, HistoryHeader, HistorySlot, MANIFEST_MAGIC,
-    PieceMark, RULE_MAGIC, ReceiverResult,
+    POOL_OWNER_FILE, PieceMark, RULE_MAGIC, ReceiverResult,
 };
 pub use partial::{
     CHUNK_WRITTEN, PARTIAL_CHUNKS_MAX, PARTIAL_CHUNKS_MIN, PARTIAL_HEADER_BYTES, PARTIAL_VERSION,

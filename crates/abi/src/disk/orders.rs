@@ -8,6 +8,9 @@ pub const MANIFEST_MAGIC: [u8; 8] = *b"DWCPMAN1";
 /// The first bytes of a stored copy's rule file. The rule follows.
 pub const RULE_MAGIC: [u8; 8] = *b"DWCPRUL1";
 
+/// The file in a pool's directory that holds its owner's fingerprint, as one line of text.
+pub const POOL_OWNER_FILE: &str = ".dwcp-owner";
+
 /// [`HistoryHeader::magic`].
 pub const HISTORY_MAGIC: [u8; 8] = *b"DWCPHIS1";
 

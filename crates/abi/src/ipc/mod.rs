@@ -9,6 +9,7 @@ mod compression;
 mod event;
 mod incoming;
 mod paths;
+pub mod pool;
 mod setup;
 mod stream;
 pub mod swarm;

@@ -30,6 +30,12 @@ messages! {
         RemoveCopy(PathQuery<'a>) = 10,
         /// Asks for a [`Report::Copy`] of each copy in a pool.
         ListCopies(PathQuery<'a>) = 11,
+        /// Fails with [`ErrorCode::Changed`] if a directory is another node's pool. It does not claim the directory.
+        CheckPool(PathQuery<'a>) = 16,
+        /// Asks for a [`Report::Verified`] or a [`Report::Damaged`].
+        VerifyCopy(super::pool::Verify<'a>) = 17,
+        /// Records that a whole copy has just been verified.
+        MarkVerified(PathQuery<'a>) = 18,
         /// Asks for a [`Report::Bytes`] with a destination's absolute path without symbolic links. The query fails if
         /// the backup directory cannot be used.
         Locate(Scan<'a>) = 32,
@@ -60,6 +66,10 @@ messages! {
         Probed(Probed) = 7,
         /// A copy in a pool.
         Copy(StoredCopy<'a>) = 8,
+        /// The part of a copy that a verification has found intact.
+        Verified(super::pool::Verified) = 16,
+        /// Damage that a verification or a part has found in a copy.
+        Damaged(super::pool::Damaged<'a>) = 17,
         /// The result of a query that has one byte string.
         Bytes(Bytes<'a>) = 32,
     }
@@ -359,6 +369,8 @@ records! {
         pub rule: &'a [u8],
         /// The root of its manifest; zero if the copy is incomplete.
         pub root: [u8; 32],
+        /// When it was last verified in full, in milliseconds since the Unix epoch.
+        pub verified_ms: u64,
         /// The size of its content.
         pub bytes: u64,
         /// The number of files.

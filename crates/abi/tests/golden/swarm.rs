@@ -1,5 +1,5 @@
 //! The frames of swarm lanes, and the messages on the swarm socket.
-use dwcp_abi::ipc::swarm as ipc;
+use dwcp_abi::ipc::{pool, swarm as ipc};
 use dwcp_abi::wire::swarm::*;
 use dwcp_abi::wire::{ErrorCode, TreeOptions, hello};
 
@@ -100,6 +100,17 @@ fn swarm_messages() {
         ipc::Command::Locate(tree),
         ipc::Command::List(page),
         ipc::Command::DryRun(page),
+        ipc::Command::CheckPool(ipc::PathQuery { token, path }),
+        ipc::Command::VerifyCopy(pool::Verify {
+            token,
+            path,
+            rule: b"rule",
+            root: [0x41; 32],
+            first_piece: 1,
+            duration_ms: 2,
+            bytes_per_s: 3,
+        }),
+        ipc::Command::MarkVerified(ipc::PathQuery { token, path }),
     ];
     let traffic =
         ipc::Traffic { sent_bytes: 1, received_bytes: 2, send_bytes_per_s: 3, receive_bytes_per_s: 4 };
@@ -154,9 +165,12 @@ fn swarm_messages() {
             name: b"n",
             rule: b"rule",
             root: [0x41; 32],
+            verified_ms: 3,
             bytes: 1,
             files: 2,
         }),
+        ipc::Report::Verified(pool::Verified { token, next_piece: 1, is_complete: true, bytes: 2 }),
+        ipc::Report::Damaged(pool::Damaged { token, name: b"n", verified_ms: 1, text: b"why" }),
     ];
     assert_golden("swarm_messages.txt", &lines!(commands).chain(lines!(reports)).collect::<String>());
 }

@@ -4,8 +4,8 @@ use hyper::{Method, StatusCode};
 use super::{Client, ClientError, check, to_json};
 use crate::paths::{self, percent_encode};
 use crate::{
-    Dataset, DatasetFetch, DatasetList, DatasetRemoval, Document, Order, PoolList, PoolRescan, Rebalance,
-    RebalanceRequest, StoreRequest,
+    Dataset, DatasetFetch, DatasetList, DatasetRemoval, DatasetVerification, DatasetVerifyRequest, Document,
+    Order, PoolList, PoolRescan, Rebalance, RebalanceRequest, StoreRequest,
 };
 
 impl Client {
@@ -48,6 +48,19 @@ impl Client {
     /// Any [`ClientError`].
     pub async fn remove_dataset(&self, name: &str, request: &DatasetRemoval) -> Result<Dataset, ClientError> {
         self.post_json(&named(paths::DATASET_REMOVE_PATTERN, name), request, StatusCode::OK).await
+    }
+
+    /// `POST /api/v1/dwcp/datasets/{name}/verify`: has every holder read its whole copy. It returns after a few
+    /// seconds; while a copy is `running`, repeat the request with the response's ID.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn verify_dataset(
+        &self,
+        name: &str,
+        request: &DatasetVerifyRequest,
+    ) -> Result<DatasetVerification, ClientError> {
+        self.post_json(&named(paths::DATASET_VERIFY_PATTERN, name), request, StatusCode::OK).await
     }
 
     /// `GET /api/v1/dwcp/pools`.

@@ -5,15 +5,22 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::schema::documents;
-use crate::{Priority, SchemaName, Timestamp};
+use crate::{Priority, Problem, SchemaName, Timestamp};
 
 documents!(
     Dataset = "dwcp.dataset/1",
     DatasetList = "dwcp.datasets/1",
+    DatasetVerification = "dwcp.dataset-verification/1",
     PoolList = "dwcp.pools/1",
     PoolRescan = "dwcp.pool-rescan/1",
     Rebalance = "dwcp.rebalance/1"
 );
+
+impl Problem {
+    /// A member cannot leave yet, because other holders are still verifying their copies. Repeat the request within a
+    /// minute to continue.
+    pub const VERIFYING: &'static str = "urn:dwcp:problem:verifying";
+}
 
 /// Body of `POST /api/v1/dwcp/datasets`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -144,7 +151,7 @@ pub enum DatasetState {
     Healthy,
     /// Copies are missing, but it can be fetched.
     Degraded,
-    /// No reachable member has a copy.
+    /// No reachable member has an intact copy.
     Unavailable,
 }
 
@@ -155,10 +162,13 @@ pub struct DatasetCopy {
     pub member: String,
     /// Its state.
     pub state: CopyState,
-    /// The order that transfers an incoming copy.
+    /// The order that transfers an incoming copy, or repairs a damaged one.
     pub order: Option<u64>,
     /// The verified bytes that the member has.
     pub bytes_done: u64,
+    /// The damage that its holder has found. The state is then `suspect` or `unreachable`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
 }
 
 /// The state of a copy.
@@ -173,10 +183,61 @@ pub enum CopyState {
     Moving,
     /// Its holder sends no heartbeats.
     Unreachable,
-    /// It has failed another holder's read-back, or has another manifest.
+    /// It is damaged, has failed another holder's read-back, or has another manifest.
     Suspect,
     /// The rule no longer selects its holder.
     Misplaced,
+}
+
+/// Body of `POST /api/v1/dwcp/datasets/{name}/verify`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DatasetVerifyRequest {
+    /// The `id` of an earlier response, to follow that verification. By default a new one starts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<u64>,
+}
+
+/// Response of `POST /api/v1/dwcp/datasets/{name}/verify`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatasetVerification {
+    /// `dwcp.dataset-verification/1`.
+    pub schema: SchemaName,
+    /// Identifies the verification in the next request. The holders forget a result after 10 minutes.
+    pub id: u64,
+    /// The name of the data set.
+    pub name: String,
+    /// The size of one copy.
+    pub bytes: u64,
+    /// The result at each holder.
+    pub copies: Vec<CopyVerification>,
+}
+
+/// One holder's verification of its copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CopyVerification {
+    /// The holder.
+    pub member: String,
+    /// The result so far.
+    pub state: CopyVerificationState,
+    /// The bytes that a running verification has read.
+    pub bytes_done: u64,
+    /// The damage, or the reason why the copy was not verified.
+    pub detail: Option<String>,
+}
+
+/// The result of a holder's verification.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum CopyVerificationState {
+    /// The holder has not finished.
+    Running,
+    /// The whole copy matches its manifest.
+    Intact,
+    /// The copy differs from its manifest.
+    Damaged,
+    /// The holder is unreachable, refuses, or cannot read its pool.
+    Unverified,
 }
 
 /// Response of `GET /api/v1/dwcp/pools`.
@@ -209,6 +270,9 @@ pub struct PoolStatus {
     pub copies_moving: u64,
     /// The copies that an evacuation cannot move, because no other pool qualifies.
     pub copies_blocked: u64,
+    /// Why the member cannot use the pool's directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// Whether a pool takes new copies.
@@ -311,7 +375,7 @@ pub struct PoolChange {
 pub struct CopyStats {
     /// The data sets in the cluster.
     pub datasets: u64,
-    /// The data sets of which no reachable member has a copy.
+    /// The data sets of which no reachable member has an intact copy.
     pub datasets_unavailable: u64,
     /// The copies that rules ask for but no reachable member has, other than first copies in transfer.
     pub copies_missing: u64,

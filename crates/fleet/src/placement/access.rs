@@ -69,7 +69,7 @@ impl View {
     ) -> Result<(), Denial> {
         let member = transfer.target.as_deref().unwrap_or_default();
         let requester = set.requester(&transfer.author);
-        require(!set.has_ended(self.unix_ms), || Denial::Ended)?;
+        require(!set.has_ended(self.agreed_ms), || Denial::Ended)?;
         require(set.eligible.contains(member), || Denial::NotEligible(member.to_owned()))?;
         require(pool.admits.contains(requester), || Denial::NotAdmitted(requester.to_owned()))?;
         if transfer.sources.is_empty() {
@@ -78,7 +78,8 @@ impl View {
             require(transfer.sources == [transfer.author.as_str()], || Denial::NotHolder)?;
             require(manifest.is_some() && manifest == set.manifest.as_deref(), || Denial::Manifest)?;
         }
-        if pool.stored.contains_key(&set.id) {
+        let is_stored = pool.stored.contains_key(&set.id);
+        if is_stored && !set.is_damaged_at(member) {
             // A running order may have just completed this copy.
             return require(transfer.order != u64::MAX, || Denial::Duplicate);
         }
@@ -95,7 +96,9 @@ impl View {
             let other = other.filter(|other| pool.admits.contains(other.requester(&earlier.author)));
             used = used.saturating_add(other.map_or(0, |other| other.rule.bytes));
         }
-        let (room, needed) = (pool.bytes.saturating_sub(used), set.rule.bytes);
+        let room = pool.bytes.saturating_sub(used);
+        // A damaged copy is repaired in the space that it already has.
+        let needed = if is_stored { 0 } else { set.rule.bytes };
         require(room >= needed, || Denial::Full { room, needed })
     }
 
@@ -110,7 +113,7 @@ impl View {
         author: &str,
         targets: &[String],
     ) -> Result<(), Denial> {
-        require(!set.has_ended(self.unix_ms), || Denial::Ended)?;
+        require(!set.has_ended(self.agreed_ms), || Denial::Ended)?;
         require(author == member, || Denial::NotHolder)?;
         let outsider = targets.iter().find(|target| !set.eligible.contains(*target));
         outsider.map_or(Ok(()), |target| Err(Denial::NotEligible(target.clone())))
@@ -125,7 +128,7 @@ impl View {
         set: &DataSet,
         members: impl IntoIterator<Item = &'a str>,
     ) -> Result<(), Denial> {
-        require(!set.has_ended(self.unix_ms), || Denial::Ended)?;
+        require(!set.has_ended(self.agreed_ms), || Denial::Ended)?;
         let outsider = members.into_iter().find(|member| !set.is_reader(member));
         outsider.map_or(Ok(()), |member| Err(Denial::NotReader(member.to_owned())))
     }

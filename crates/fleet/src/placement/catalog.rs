@@ -132,9 +132,9 @@ impl Catalog {
         self.sets.get(self.by_serial.get(&serial)?)
     }
 
-    /// The data set that has this name or ID at the time `unix_ms`. If two have the same name, the older one has it.
-    pub fn named(&self, name: &str, unix_ms: u64) -> Option<&DataSet> {
-        let current = || self.sets.values().filter(|set| !set.has_ended(unix_ms));
+    /// The data set that has this name or ID at the time `agreed_ms`. If two have the same name, the older one has it.
+    pub fn named(&self, name: &str, agreed_ms: u64) -> Option<&DataSet> {
+        let current = || self.sets.values().filter(|set| !set.has_ended(agreed_ms));
         let by_name = current().filter(|set| set.rule.name == name).min_by_key(|set| set.serial);
         current().find(|set| set.id == name).or(by_name)
     }
@@ -180,9 +180,9 @@ impl Catalog {
 }
 
 impl DataSet {
-    /// Whether the data set was removed or has expired.
-    pub fn has_ended(&self, unix_ms: u64) -> bool {
-        self.is_removed || self.rule.expires_ms.is_some_and(|expires_ms| unix_ms >= expires_ms)
+    /// Whether the data set was removed, or has expired at the time [`super::View::agreed_ms`].
+    pub fn has_ended(&self, agreed_ms: u64) -> bool {
+        self.is_removed || self.rule.expires_ms.is_some_and(|expires_ms| agreed_ms >= expires_ms)
     }
 
     /// The copy that a member has recorded.
@@ -190,9 +190,19 @@ impl DataSet {
         self.copies.iter().find(|copy| copy.holder == member)
     }
 
-    /// Whether a copy has this data set's content, according to its holder.
+    /// Whether a copy has this data set's whole content, according to its holder.
     pub fn is_genuine(&self, copy: &RecordedCopy) -> bool {
-        self.manifest.as_ref() == Some(&copy.record.manifest)
+        self.manifest.as_ref() == Some(&copy.record.manifest) && copy.record.damage.is_none()
+    }
+
+    /// Whether a member has reported its own copy as damaged.
+    pub fn is_damaged_at(&self, member: &str) -> bool {
+        self.copy_at(member).is_some_and(|copy| copy.record.damage.is_some())
+    }
+
+    /// Whether a copy can supply pieces. A damaged copy still has most of them.
+    pub fn has_pieces(&self, copy: &RecordedCopy) -> bool {
+        self.is_genuine(copy) || copy.record.damage.is_some()
     }
 
     /// Whether a member may fetch the data set.

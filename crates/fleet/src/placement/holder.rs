@@ -1,12 +1,23 @@
-//! Decides what a member does with the copies in its own pool: record, check, replace, move and delete them.
+//! Decides what a member does with the copies in its own pool: record, check, repair, move and delete them.
 use std::collections::BTreeMap;
 
 use super::catalog::{DataSet, Names, RecordedCopy};
-use super::record::CopyRecord;
+use super::record::{CopyRecord, Damage};
 use super::view::{SILENT_MS, View};
 
-/// The copies in a pool by the ID of their data set, each with the digest of its manifest if it is complete.
-pub type Disk = BTreeMap<String, Option<String>>;
+/// The copies in a pool, by the ID of their data set.
+pub type Disk = BTreeMap<String, OnDisk>;
+
+/// What a holder knows about one copy in its pool.
+#[derive(Debug, Clone, Default)]
+pub struct OnDisk {
+    /// The digest of its manifest; `None` if it is incomplete.
+    pub manifest: Option<String>,
+    /// The time of its last complete verification.
+    pub verified_ms: u64,
+    /// The damage that the holder has found last since it started. A repair may have outdated it.
+    pub damage: Option<Damage>,
+}
 
 /// One member's decisions about its copies. It holds only what may be lost in a restart.
 #[derive(Debug)]
@@ -35,10 +46,11 @@ pub enum Action {
         /// The expected version.
         version: u64,
     },
-    /// Delete this member's record, because the copy is not on disk.
+    /// Delete this member's record, because the copy is not on disk, or has been repaired and needs a new record.
     Withdraw,
-    /// Delete this member's record if the witnesses' records and the table of pools are unchanged. Only if that
-    /// succeeds, remove the copy from disk.
+    /// Have each witness verify its whole copy. If all are intact, delete this member's record, on condition that the
+    /// witnesses' records and the table of pools are unchanged. Only if that succeeds, remove the copy from disk.
+    /// While a witness is still reading, the outcome is [`Outcome::Postponed`].
     Delete {
         /// The copies that satisfy the rule without this one; empty if the data set has ended.
         witnesses: Vec<Witness>,
@@ -97,6 +109,30 @@ struct Memory {
     checks: BTreeMap<String, Check>,
     /// The targets that have refused or failed, and until when they are avoided.
     avoided: BTreeMap<String, u64>,
+    /// The recent repairs of other holders' damaged copies.
+    repairs: BTreeMap<String, Repairs>,
+}
+
+/// A failing disk damages its copy again and again, so repairs in place back off exponentially.
+#[derive(Debug, Clone, Copy, Default)]
+struct Repairs {
+    count: u32,
+    next_at_ms: u64,
+}
+
+impl Memory {
+    /// The members that get no copy and no repair at present.
+    fn excluded(&self, now_ms: u64) -> Names {
+        let backing_off =
+            self.repairs.iter().filter(|entry| now_ms < entry.1.next_at_ms).map(|entry| entry.0);
+        self.avoided.keys().chain(backing_off).cloned().collect()
+    }
+
+    fn note_repair(&mut self, target: &str, now_ms: u64) {
+        let repairs = self.repairs.entry(target.to_owned()).or_default();
+        repairs.next_at_ms = now_ms + (REPAIR_BACKOFF_MS << repairs.count);
+        repairs.count = (repairs.count + 1).min(REPAIR_DOUBLINGS_MAX);
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -144,6 +180,7 @@ impl Holder {
                 continue;
             }
             memory.avoided.retain(|_, until_ms| *until_ms > now_ms);
+            memory.repairs.retain(|_, repairs| now_ms < repairs.next_at_ms + REPAIR_MEMORY_MS);
             memory
                 .checks
                 .retain(|holder, check| set.copy_at(holder).is_some_and(|copy| copy.serial == check.serial));
@@ -155,8 +192,11 @@ impl Holder {
                 steps.push(Step { set: set.id.clone(), action });
             }
         }
-        // Routine checks must not delay repairs.
-        steps.sort_by_key(|step| matches!(step.action, Action::ReadBack { pieces: AUDIT_PIECES, .. }));
+        // Routine checks must not delay repairs, and neither must deletions, which may wait hours for a witness.
+        steps.sort_by_key(|step| {
+            let is_audit = matches!(step.action, Action::ReadBack { pieces: AUDIT_PIECES, .. });
+            (is_audit, matches!(step.action, Action::Delete { .. }))
+        });
         let audits = steps
             .iter()
             .position(|step| matches!(step.action, Action::ReadBack { pieces: AUDIT_PIECES, .. }));
@@ -212,19 +252,33 @@ struct Context<'a> {
 }
 
 impl Context<'_> {
-    fn decide(&self, on_disk: Option<&Option<String>>, memory: &mut Memory) -> Option<Action> {
+    fn decide(&self, on_disk: Option<&OnDisk>, memory: &mut Memory) -> Option<Action> {
         let own = self.set.copy_at(self.name);
-        let Some(manifest) = on_disk else { return own.map(|_| Action::Withdraw) };
-        if self.set.has_ended(self.view.unix_ms) {
+        let Some(on_disk) = on_disk else { return own.map(|_| Action::Withdraw) };
+        if self.set.has_ended(self.view.agreed_ms) {
             return Some(self.delete(&[]));
         }
-        let Some(manifest) = manifest else { return own.map(|_| Action::Withdraw) };
-        let mut record = CopyRecord { manifest: manifest.clone(), ..CopyRecord::default() };
+        let Some(manifest) = &on_disk.manifest else { return own.map(|_| Action::Withdraw) };
+        // The record carries the damage across restarts.
+        let recorded = own.and_then(|own| own.record.damage.as_ref());
+        let mut reports = on_disk.damage.iter().chain(recorded);
+        let damage = reports.find(|damage| damage.verified_ms == on_disk.verified_ms).cloned();
+        if recorded.is_some() && damage.is_none() {
+            // The copy was repaired. The other holders remember a failed read-back for as long as its record exists.
+            return Some(Action::Withdraw);
+        }
+        let is_damaged = damage.is_some();
+        let manifest = if is_damaged { String::new() } else { manifest.clone() };
+        let mut record = CopyRecord { manifest, damage, ..CopyRecord::default() };
         let Some(own) = own else { return Some(Action::Record { record, version: 0 }) };
         record.distrusts = self.distrusts(own, memory);
-        record.move_to = own.record.move_to.clone().filter(|target| self.is_move_alive(target, memory));
+        record.move_to =
+            own.record.move_to.clone().filter(|target| !is_damaged && self.is_move_alive(target, memory));
         if record != own.record {
             return Some(Action::Record { record, version: own.version });
+        }
+        if is_damaged {
+            return self.salvage(memory).or_else(|| self.release(own, memory));
         }
         if !self.set.is_genuine(own) {
             return None;
@@ -247,7 +301,9 @@ impl Context<'_> {
             }
             Some(_) | None => own.record.distrusts.contains(*holder),
         };
-        self.set.copies.iter().map(|copy| &copy.holder).filter(has_failed).cloned().collect()
+        // A copy that its holder reports as damaged does not count anyway, and must count again after its repair.
+        let undamaged = self.set.copies.iter().filter(|copy| copy.record.damage.is_none());
+        undamaged.map(|copy| &copy.holder).filter(has_failed).cloned().collect()
     }
 
     /// The copies that this member has no reason to doubt, and whose holders were heard within `limit_ms`.
@@ -284,9 +340,17 @@ impl Context<'_> {
         if self.now_ms < since_ms + SETTLE_MS + turn * TURN_MS || !self.may_transfer {
             return None;
         }
-        let targets = view.choose(set, name, &holders, &memory.avoided.keys().cloned().collect());
         let is_repair =
             view.sufficient(set, present().chain(incoming())).len() < usize::from(set.rule.copies);
+        let mut excluded = memory.excluded(self.now_ms);
+        if !is_repair {
+            // The new copy must be the witness for the one that is evacuated.
+            excluded.extend(view.outdated());
+        }
+        let targets = view.choose(set, name, &holders, &excluded);
+        for target in targets.iter().filter(|target| set.is_damaged_at(target)) {
+            memory.note_repair(target, self.now_ms);
+        }
         (!targets.is_empty()).then_some(Action::Transfer {
             targets,
             is_repair,
@@ -294,12 +358,37 @@ impl Context<'_> {
         })
     }
 
+    /// Repairs another damaged copy from this damaged one, if no intact copy is reachable. That succeeds unless both
+    /// lack the same piece.
+    fn salvage(&self, memory: &mut Memory) -> Option<Action> {
+        let Self { view, set, name, .. } = *self;
+        if !view.sources(set).is_empty() || view.incoming(set).next().is_some() {
+            memory.short_since_ms = None;
+            return None;
+        }
+        let since_ms = *memory.short_since_ms.get_or_insert(self.now_ms);
+        let turn = set.copies.iter().position(|copy| copy.holder == name)? as u64;
+        if self.now_ms < since_ms + SETTLE_MS + turn * TURN_MS || !self.may_transfer {
+            return None;
+        }
+        let excluded = memory.excluded(self.now_ms);
+        let mut holders = set.copies.iter().map(|copy| &copy.holder);
+        let target =
+            holders.find(|holder| !excluded.contains(*holder) && view.can_repair(set, name, holder))?;
+        memory.note_repair(target, self.now_ms);
+        Some(Action::Transfer { targets: vec![target.clone()], is_repair: true, is_retry: true })
+    }
+
     /// Whether the move of a rebalance can still lead to the deletion of this copy.
     fn is_move_alive(&self, target: &str, memory: &Memory) -> bool {
         let set = self.set;
+        if !self.view.can_witness_move(set, self.name, target) {
+            return false;
+        }
         if set.copy_at(target).is_some() {
             // If the new copy turned out to be needed in addition, this one stays.
-            return set.copies.len() > usize::from(set.rule.copies) && set.distrust_of(target) == 0;
+            let genuine = set.copies.iter().filter(|copy| set.is_genuine(copy));
+            return genuine.count() > usize::from(set.rule.copies) && set.distrust_of(target) == 0;
         }
         // Gossip about the target may be older than the plan, so only the target's own refusal ends a move.
         self.is_receiving(target) || set.eligible.contains(target) && !memory.avoided.contains_key(target)
@@ -318,23 +407,33 @@ impl Context<'_> {
     /// Deletes this copy if other copies satisfy the rule, after reading back from each of them.
     fn release(&self, own: &RecordedCopy, memory: &Memory) -> Option<Action> {
         let Self { view, set, name, .. } = *self;
-        let is_reliable =
-            |copy: &&RecordedCopy| view.is_staying(&copy.holder) && set.distrust_of(&copy.holder) == 0;
+        let is_reliable = |copy: &&RecordedCopy| {
+            view.is_staying(&copy.holder)
+                && !view.is_outdated(&copy.holder)
+                && set.distrust_of(&copy.holder) == 0
+        };
         let mut copies: Vec<&RecordedCopy> = self.trusted(own, SILENT_MS).filter(is_reliable).collect();
         // Copies that a rebalance has replaced come last. The sort is stable, so otherwise older copies are preferred.
         copies.sort_by_key(|copy| copy.record.move_to.as_ref().map(|target| set.copy_at(target).is_some()));
         let retained = view.sufficient(set, copies.iter().map(|copy| copy.holder.as_str()));
         let is_read = view.transfers.iter().any(|transfer| {
-            let has_arrived = transfer.target.as_ref().is_some_and(|target| set.copy_at(target).is_some());
             transfer.set == set.id
                 && !transfer.is_stalled
-                && !has_arrived
+                && !transfer.has_arrived(set)
                 && transfer.sources.iter().any(|source| source == name)
         });
-        if retained.len() < usize::from(set.rule.copies) || retained.contains(&name) || is_read {
+        if retained.len() < usize::from(set.rule.copies)
+            || retained.contains(&name)
+            || is_read
+            || self.is_receiving(name)
+        {
             return None;
         }
         copies.retain(|copy| retained.contains(&copy.holder.as_str()));
+        if own.record.damage.is_some() {
+            // A read-back needs this copy's manifest, which may be the damaged part.
+            return Some(self.delete(&copies));
+        }
         let is_proven = |copy: &RecordedCopy| {
             memory.checks.get(&copy.holder).is_some_and(|check| {
                 check.result == Checked::Passed { pieces: PROOF_PIECES }
@@ -379,7 +478,8 @@ fn read_back(copy: &RecordedCopy, pieces: u32) -> Action {
     Action::ReadBack { holder: copy.holder.clone(), serial: copy.serial, pieces }
 }
 
-/// The pieces that are read from each witness before a deletion.
+/// The pieces that are read from each witness before a deletion. They show that the witness has the data at all, which
+/// its own verification cannot prove to another member.
 const PROOF_PIECES: u32 = 16;
 /// How long such a read-back is valid.
 const PROOF_MS: u64 = 10 * 60_000;
@@ -391,6 +491,12 @@ const PATIENCE_MS_MIN: u64 = 60_000;
 const RETRY_MS: u64 = 3_000;
 /// How long a target is avoided for a data set after a failure.
 const AVOID_MS: u64 = 60_000;
+/// The shortest time between two repairs of the same copy.
+const REPAIR_BACKOFF_MS: u64 = 15_000;
+/// The longest time is about an hour.
+const REPAIR_DOUBLINGS_MAX: u32 = 8;
+/// The time without a repair after which the backoff starts again from its minimum.
+const REPAIR_MEMORY_MS: u64 = 3_600_000;
 /// The wait before the first holder repairs. It covers the delay between records, orders and gossip.
 const SETTLE_MS: u64 = 2_000;
 /// The additional wait of each further holder.

@@ -36,7 +36,7 @@ pub struct Move {
 /// are being transferred stay as they are. Moves that have not begun are planned again.
 pub fn plan_rebalance(view: &View, requester: &str, strategy: Strategy) -> Vec<Move> {
     let is_settled = |set: &&DataSet| {
-        !set.has_ended(view.unix_ms)
+        !set.has_ended(view.agreed_ms)
             && set.copies.len() == usize::from(set.rule.copies)
             && view.missing(set, SILENT_MS) == 0
             && view.incoming(set).next().is_none()
@@ -192,6 +192,7 @@ impl<'a> Plan<'a> {
             set.copies.iter().map(|copy| &copy.holder).chain(holders).filter(|name| *name != from);
         self.pools[to].room >= set.rule.bytes
             && self.view.is_allowed(set, from, to)
+            && self.view.can_witness_move(set, from, to)
             && others.all(|name| domain(name) != domain(to))
     }
 

@@ -69,11 +69,12 @@ pub struct Entry {
     pub removed_ms: Option<u64>,
 }
 
-/// A holder's statement that it has a complete, verified copy.
+/// A holder's statement that it has a complete copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CopyRecord {
-    /// The digest of the copy's manifest in hexadecimal.
+    /// The digest of the copy's manifest in hexadecimal. It is empty if the copy is damaged, so that members of
+    /// release 0.2.0, which ignore `damage`, do not count the copy either.
     pub manifest: String,
     /// The member to which a rebalance moves this copy.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -81,6 +82,20 @@ pub struct CopyRecord {
     /// The other holders whose copies failed this holder's read-back.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub distrusts: BTreeSet<String>,
+    /// The damage that the holder has found in its own copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damage: Option<Damage>,
+}
+
+/// A difference between a copy and its manifest.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Damage {
+    /// Names the files that are affected.
+    pub text: String,
+    /// The time of the copy's last complete verification, as its pool stored it when the damage was found. A repair or
+    /// a verification that passes changes that time, and so ends the damage.
+    pub verified_ms: u64,
 }
 
 impl Rule {

@@ -1,4 +1,6 @@
 //! Tests of single placement decisions. crates/fleetsim runs the holders together, with faults.
+mod damage;
+
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
@@ -29,6 +31,10 @@ fn rule(name: &str, copies: u8) -> Rule {
 
 fn manifest() -> String {
     hex(&[7; 32])
+}
+
+fn intact() -> OnDisk {
+    OnDisk { manifest: Some(manifest()), ..OnDisk::default() }
 }
 
 impl Cluster {
@@ -94,7 +100,7 @@ impl Cluster {
 /// Runs a holder for a minute while the view stays the same, and returns its actions up to the first that is not a
 /// read-back. `read_back` gives the outcome for each other holder.
 fn actions(name: &str, view: &View, read_back: impl Fn(&str) -> Outcome) -> Vec<Action> {
-    let disk: Disk = view.catalog.sets.keys().map(|id| (id.clone(), Some(manifest()))).collect();
+    let disk: Disk = view.catalog.sets.keys().map(|id| (id.clone(), intact())).collect();
     let (mut holder, mut actions) = (Holder::new(name, 60_000), Vec::new());
     for now_ms in (0..60_000).step_by(1000) {
         for step in holder.poll(view, &disk, now_ms) {
@@ -165,15 +171,15 @@ fn only_the_author_removes_a_data_set_and_an_unlisted_copy_stays() {
     cluster.entry(0, &rule, Some(1));
     assert!(deletes("c", &cluster.view()));
 
-    let disk = Disk::from([(rule.id(), Some(manifest()))]);
+    let disk = Disk::from([(rule.id(), intact())]);
     assert_eq!(Holder::new("c", 0).poll(&Cluster::default().view(), &disk, 0), []);
 }
 
 #[test]
 fn a_data_set_expires_with_its_lifetime() {
     let view = Cluster::default().with(&Rule { expires_ms: Some(10), ..rule("x", 1) }, &[2]).view();
-    assert!(!deletes("c", &View { unix_ms: 9, ..view.clone() }));
-    assert!(deletes("c", &View { unix_ms: 10, ..view.clone() }));
+    assert!(!deletes("c", &View { agreed_ms: 9, ..view.clone() }));
+    assert!(deletes("c", &View { agreed_ms: 10, ..view.clone() }));
     assert!(view.catalog.named("x", 9).is_some() && view.catalog.named("x", 10).is_none());
 }
 
@@ -291,7 +297,7 @@ fn mutated_records_never_panic_or_change_a_rule() {
         }
         let view = cluster.view();
         assert!(view.catalog.sets.values().all(|set| set.rule == rule), "seed {seed}");
-        Holder::new("d", 0).poll(&view, &[(rule.id(), Some(manifest()))].into(), 0);
+        Holder::new("d", 0).poll(&view, &[(rule.id(), intact())].into(), 0);
         plan_rebalance(&view, "a", Strategy::LeastLoaded);
     }
 }

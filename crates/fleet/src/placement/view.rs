@@ -18,8 +18,9 @@ pub struct View {
     pub nodes: BTreeMap<String, Node>,
     /// The copies and fetches in progress, by order.
     pub transfers: Vec<Transfer>,
-    /// The wall-clock time, in milliseconds since the Unix epoch.
-    pub unix_ms: u64,
+    /// A time that this member's clock and those of a majority have reached, in milliseconds since the Unix epoch.
+    /// Expiry uses no other time. It advances only when a data set is due; see [`super::Clocks`].
+    pub agreed_ms: u64,
 }
 
 /// A member and its pool.
@@ -41,6 +42,10 @@ pub struct Node {
     pub silent_ms: u64,
     /// The share of its downlink that is booked for the next hour.
     pub booked: f64,
+    /// Whether it runs release 0.2.0, which cannot verify a whole copy and so cannot be a witness.
+    pub is_outdated: bool,
+    /// Why it cannot use its pool's directory.
+    pub pool_error: Option<String>,
 }
 
 /// One receiver of an order that transfers a data set.
@@ -58,6 +63,14 @@ pub struct Transfer {
     pub target: Option<String>,
     /// Whether it has made no progress for so long that it must not be waited for.
     pub is_stalled: bool,
+}
+
+impl Transfer {
+    /// Whether the target has recorded the copy. A damaged record precedes a repair, but follows a first copy.
+    pub fn has_arrived(&self, set: &DataSet) -> bool {
+        let Some(copy) = self.target.as_ref().and_then(|target| set.copy_at(target)) else { return false };
+        copy.record.damage.is_none() || self.sources.is_empty()
+    }
 }
 
 impl Node {
@@ -107,15 +120,14 @@ impl View {
         self.incoming(set).any(|transfer| transfer.sources.is_empty() && !transfer.is_stalled)
     }
 
-    /// The transfers that create copies of a data set.
+    /// The transfers that create or repair copies of a data set.
     pub fn incoming<'a>(&'a self, set: &'a DataSet) -> impl Iterator<Item = &'a Transfer> {
-        let is_new = |target: &str| set.copy_at(target).is_none();
-        self.transfers
-            .iter()
-            .filter(move |transfer| transfer.set == set.id && transfer.target.as_deref().is_some_and(is_new))
+        self.transfers.iter().filter(move |transfer| {
+            transfer.set == set.id && transfer.target.is_some() && !transfer.has_arrived(set)
+        })
     }
 
-    /// The reachable holders from which a data set can be fetched, most trusted first.
+    /// The reachable holders that report an intact copy, most trusted first.
     pub fn sources<'a>(&self, set: &'a DataSet) -> Vec<&'a str> {
         let usable =
             set.copies.iter().filter(|copy| set.is_genuine(copy) && self.is_heard(&copy.holder, SILENT_MS));
@@ -124,23 +136,33 @@ impl View {
         holders
     }
 
+    /// The current data sets of which a member has a copy, intact or damaged.
+    pub fn held_by<'a>(&'a self, member: &'a str) -> impl Iterator<Item = &'a DataSet> {
+        let current = self.catalog.sets.values().filter(|set| !set.has_ended(self.agreed_ms));
+        current.filter(move |set| set.copy_at(member).is_some_and(|copy| set.has_pieces(copy)))
+    }
+
+    /// The holders that may still have a usable copy after `member` has left the cluster.
+    pub fn remaining_holders<'a>(&self, set: &'a DataSet, member: &str) -> Vec<&'a str> {
+        let mut holders = self.sources(set);
+        holders.retain(|holder| {
+            *holder != member && !self.catalog.leaving.contains(*holder) && set.distrust_of(holder) == 0
+        });
+        holders
+    }
+
     /// The data sets that would have no usable copy without this member.
     pub fn last_copies<'a>(&'a self, member: &'a str) -> impl Iterator<Item = &'a DataSet> {
-        let current = self.catalog.sets.values().filter(|set| !set.has_ended(self.unix_ms));
-        current.filter(move |set| {
-            let remains = |holder: &&str| {
-                *holder != member && !self.catalog.leaving.contains(*holder) && set.distrust_of(holder) == 0
-            };
-            set.copy_at(member).is_some_and(|copy| set.is_genuine(copy))
-                && !self.sources(set).iter().any(remains)
-        })
+        self.held_by(member).filter(move |set| self.remaining_holders(set, member).is_empty())
     }
 
     /// The least loaded members that complete the rule in addition to `holders`. The result is shorter than needed if
     /// too few members qualify. `mover` is the member that will submit the order.
     pub fn choose(&self, set: &DataSet, mover: &str, holders: &[&str], excluded: &Names) -> Vec<String> {
-        let candidates =
-            self.nodes.keys().filter(|name| !excluded.contains(*name) && self.can_take(set, mover, name));
+        let candidates = self.nodes.keys().filter(|name| {
+            !excluded.contains(*name)
+                && (self.can_take(set, mover, name) || self.can_repair(set, mover, name))
+        });
         // Large data sets fill small pools quickly, so the load is compared as it would be afterwards.
         let load = |name: &str| {
             let node = &self.nodes[name];
@@ -150,6 +172,8 @@ impl View {
         let tie = |name: &str| *blake3::hash(format!("{}{name}", set.id).as_bytes()).as_bytes();
         let mut candidates: Vec<_> = candidates.map(|name| (load(name), tie(name), name.as_str())).collect();
         candidates.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
+        // A damaged copy needs only its damaged pieces, so it comes first. The sort is stable.
+        candidates.sort_by_key(|candidate| !set.is_damaged_at(candidate.2));
         let all = holders.iter().copied().chain(candidates.into_iter().map(|candidate| candidate.2));
         self.sufficient(set, all)
             .into_iter()
@@ -160,12 +184,25 @@ impl View {
 
     /// Whether other pools can satisfy the rule, so that `member` can give up its copy.
     pub fn can_replace(&self, set: &DataSet, member: &str) -> bool {
+        if set.has_ended(self.agreed_ms) {
+            return true;
+        }
+        let sources = self.sources(set);
+        if sources.is_empty() {
+            // Every reachable copy is damaged, so no new one can be completed.
+            return false;
+        }
+        // Release 0.2.0 accepts any witness for its own deletions.
+        let unfit = if self.is_outdated(member) { Names::new() } else { self.outdated() };
         let is_reliable =
             |holder: &&str| *holder != member && self.is_staying(holder) && set.distrust_of(holder) == 0;
         let incoming = self.incoming(set).filter_map(|transfer| transfer.target.as_deref());
-        let holders = self.sufficient(set, self.sources(set).into_iter().chain(incoming).filter(is_reliable));
-        let possible = holders.len() + self.choose(set, member, &holders, &Names::new()).len();
-        set.has_ended(self.unix_ms) || possible == usize::from(set.rule.copies)
+        let mut reliable: Vec<&str> = sources.into_iter().chain(incoming).filter(is_reliable).collect();
+        reliable.sort_by_key(|holder| unfit.contains(*holder));
+        let holders = self.sufficient(set, reliable.into_iter());
+        let possible = holders.len() + self.choose(set, member, &holders, &unfit).len();
+        // An outdated holder counts towards the rule, so no copy is made to take its place as a witness.
+        possible == usize::from(set.rule.copies) && holders.iter().all(|holder| !unfit.contains(*holder))
     }
 
     /// Whether a member would accept a new copy from `mover`.
@@ -173,12 +210,36 @@ impl View {
         self.is_allowed(set, mover, member) && self.room(member) >= set.rule.bytes
     }
 
+    /// Whether a member has a damaged copy, and would let `mover` repair it.
+    pub(super) fn can_repair(&self, set: &DataSet, mover: &str, member: &str) -> bool {
+        member != mover && set.is_damaged_at(member) && self.is_open_to(set, mover, member)
+    }
+
+    /// Whether the holders that would remain after a move can all verify their copies.
+    pub(super) fn can_witness_move(&self, set: &DataSet, from: &str, to: &str) -> bool {
+        let others = set.copies.iter().map(|copy| copy.holder.as_str()).filter(|holder| *holder != from);
+        others.chain([to]).all(|member| !self.is_outdated(member))
+    }
+
+    /// Whether a member runs a release that cannot verify a whole copy.
+    pub fn is_outdated(&self, member: &str) -> bool {
+        self.nodes.get(member).is_some_and(|node| node.is_outdated)
+    }
+
+    /// The members for which [`Self::is_outdated`] holds.
+    pub(super) fn outdated(&self) -> Names {
+        self.nodes.keys().filter(|member| self.is_outdated(member)).cloned().collect()
+    }
+
     /// Like [`Self::can_take`], without the check for room.
     pub(super) fn is_allowed(&self, set: &DataSet, mover: &str, member: &str) -> bool {
+        set.copy_at(member).is_none() && self.is_open_to(set, mover, member)
+    }
+
+    fn is_open_to(&self, set: &DataSet, mover: &str, member: &str) -> bool {
         set.eligible.contains(member)
             && self.is_accepting(member)
             && self.nodes[member].admits.contains(set.requester(mover))
-            && set.copy_at(member).is_none()
             && self.incoming(set).all(|transfer| transfer.target.as_deref() != Some(member))
     }
 

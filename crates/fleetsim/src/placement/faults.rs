@@ -56,6 +56,8 @@ impl Run {
             23..50 => world.pools.delete(member, EVACUATE_KEY),
             50..60 => self.deceive(&id, member),
             60..66 => self.begin_leave(member),
+            // The scrub reaches this copy.
+            66..80 => drop(world.members[member].verify(&id)),
             _ => {}
         }
         self.finish_leave();
@@ -64,13 +66,13 @@ impl Run {
     /// Deletes or damages a copy, unless that could exceed what the rule protects against.
     fn destroy_copy(&mut self, id: &str) {
         let world = &mut self.world;
-        let is_first = world.destroyed_ms.keys().all(|destroyed| destroyed.1 != id);
+        let is_first = !world.destroyed.contains(id);
         let mut holders = world.intact(id);
         if world.rules[id].copies < 3 || holders.len() < 3 || !is_first {
             return;
         }
         let Some(holder) = world.take_random(&mut holders) else { return };
-        world.destroyed_ms.insert((holder, id.to_owned()), world.now_ms);
+        world.destroyed.insert(id.to_owned());
         if world.random.random_bool(0.5) {
             world.members[holder].disk.remove(id);
         } else {
@@ -82,7 +84,11 @@ impl Run {
     fn deceive(&mut self, id: &str, victim: usize) {
         let (world, name) = (&mut self.world, BYZANTINE.to_string());
         let distrusts = Names::from([victim.to_string()]);
-        world.copies.put(BYZANTINE, id, &CopyRecord { manifest: manifest(), move_to: None, distrusts });
+        world.copies.put(
+            BYZANTINE,
+            id,
+            &CopyRecord { manifest: manifest(), distrusts, ..CopyRecord::default() },
+        );
         let rule = world.rules[id].clone();
         let view = world.current_view();
         let set = &view.catalog.sets[id];
@@ -140,6 +146,12 @@ impl Run {
             world.pools.delete(member, EVACUATE_KEY);
         }
         let ids: Vec<String> = world.rules.keys().cloned().collect();
+        // The scrub reaches every copy in the end.
+        for member in &mut world.members {
+            for id in &ids {
+                member.verify(id);
+            }
+        }
         let is_repaired = |world: &World, id: &str| world.satisfies(id, &world.intact(id));
         for _ in 0..20 {
             if !ids.iter().all(|id| is_repaired(&world, id)) {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use dwcp_fleet::placement::{
-    Action, Catalog, CopyRecord, Disk, Entry, Holder, LocalPool, Names, Node, Outcome, Rule, Spread, Step,
-    Strategy, Tables, Transfer, View, Witness, hex, plan_rebalance,
+    Action, Catalog, CopyRecord, Damage, Disk, Entry, Holder, LocalPool, Names, Node, OnDisk, Outcome, Rule,
+    Spread, Step, Strategy, Tables, Transfer, View, Witness, hex, plan_rebalance,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -27,8 +27,8 @@ pub(super) struct World {
     pub(super) has_quorum: bool,
     /// The probability that a write is applied although its author sees a failure.
     pub(super) in_doubt: f64,
-    /// When a fault last destroyed each member's copy of a data set.
-    pub(super) destroyed_ms: BTreeMap<(usize, String), u64>,
+    /// The data sets of which a fault has destroyed a copy.
+    pub(super) destroyed: BTreeSet<String>,
     pub(super) safety: Safety,
     pub(super) bytes_moved: u64,
     orders: Vec<Order>,
@@ -48,6 +48,10 @@ pub(super) struct Member {
     pub(super) pool_bytes: u64,
     /// Whether each copy is intact, by the ID of its data set.
     pub(super) disk: BTreeMap<String, bool>,
+    /// When each copy was last written, which outdates the damage that was found before.
+    verified_ms: BTreeMap<String, u64>,
+    /// The damage that it has found since it started.
+    found: BTreeMap<String, Damage>,
     pub(super) down_since_ms: Option<u64>,
     pub(super) has_left: bool,
     pub(super) holder: Holder,
@@ -88,6 +92,8 @@ impl World {
             region: if number / 2 % 3 == 2 { "us" } else { "eu" },
             pool_bytes: random.random_range(TB..TB * 3 / 2),
             disk: BTreeMap::new(),
+            verified_ms: BTreeMap::new(),
+            found: BTreeMap::new(),
             down_since_ms: None,
             has_left: false,
             holder: Holder::new(&number.to_string(), REPAIR_AFTER_MS),
@@ -104,7 +110,7 @@ impl World {
             pools: Table::default(),
             has_quorum: true,
             in_doubt: 0.0,
-            destroyed_ms: BTreeMap::new(),
+            destroyed: BTreeSet::new(),
             safety: Safety::default(),
             bytes_moved: 0,
             orders: Vec::new(),
@@ -127,7 +133,7 @@ impl World {
         self.views.push_front(view);
         self.views.truncate(LAG_MAX + 1);
         for member in self.members.iter_mut().filter(|member| member.is_up()) {
-            let disk: Disk = member.disk.keys().map(|id| (id.clone(), Some(manifest()))).collect();
+            let disk: Disk = member.disk.keys().map(|id| (id.clone(), member.on_disk(id))).collect();
             for step in member.holder.poll(&self.views[member.lag], &disk, self.now_ms) {
                 let due_ms = self.now_ms + TICK_MS * self.random.random_range(1..=2);
                 member.running.push(Running { step, due_ms, is_committed: false });
@@ -171,7 +177,7 @@ impl World {
             self.last_change_ms = self.now_ms;
         }
         let catalog = Arc::clone(&self.catalog);
-        View { catalog, nodes, transfers: self.transfers(), unix_ms: self.now_ms }
+        View { catalog, nodes, transfers: self.transfers(), agreed_ms: self.now_ms }
     }
 
     /// Creates a data set whose copies exist already.
@@ -231,6 +237,7 @@ impl World {
         member.down_since_ms.get_or_insert(self.now_ms);
         member.holder = Holder::new(&member.name, REPAIR_AFTER_MS);
         member.running.clear();
+        member.found.clear();
     }
 
     pub(super) fn fill(&self, member: usize) -> f64 {
@@ -346,12 +353,14 @@ impl World {
                 (number(sources.first().unwrap_or(author)), number(target.as_deref().unwrap_or(author)));
             // A finished order is listed until its copy is recorded.
             if order.remaining_bytes == 0 {
-                if self.copies.version_of(to, set) == 0 && self.now_ms < order.progress_ms + 30_000 {
+                if !order.transfer.has_arrived(&view.catalog.sets[set])
+                    && self.now_ms < order.progress_ms + 30_000
+                {
                     self.orders.push(order);
                 }
                 continue;
             }
-            let has_data = sources.is_empty() || self.members[from].disk.get(set) == Some(&true);
+            let has_data = sources.is_empty() || self.members[from].verify(set);
             let is_stalled = self.now_ms >= order.progress_ms + STALL_MS;
             if !has_data || is_stalled || !self.is_permitted(&view, &order.transfer) {
                 self.members[from].holder.handle_failed_copy(set, &to.to_string(), self.now_ms);
@@ -366,6 +375,7 @@ impl World {
             }
             if order.remaining_bytes == 0 && self.members[to].pool_bytes > 0 {
                 self.members[to].disk.insert(set.clone(), true);
+                self.members[to].verified_ms.insert(set.clone(), self.now_ms);
                 self.safety.overfilled_pools += u64::from(self.fill(to) > 1.0);
             }
             self.orders.push(order);
@@ -406,6 +416,9 @@ impl World {
             Action::Delete { witnesses, pools_version }
                 if self.is_unchanged(set, witnesses, *pools_version) =>
             {
+                if !witnesses.iter().all(|witness| self.is_verified(number(&witness.holder), set)) {
+                    return Some(Outcome::Postponed);
+                }
                 self.copies.delete(member, set);
                 self.check_deletion(set);
                 running.is_committed = true;
@@ -437,33 +450,51 @@ impl World {
                 .all(|witness| self.copies.version_of(number(&witness.holder), id) == witness.version)
     }
 
-    fn read_back(&self, member: usize, id: &str, from: usize) -> Outcome {
+    /// A Byzantine member has no pool, and reports every copy as intact.
+    fn is_verified(&mut self, witness: usize, id: &str) -> bool {
+        let witness = &mut self.members[witness];
+        witness.is_up() && (witness.pool_bytes == 0 || witness.verify(id))
+    }
+
+    /// A read-back is a sample, so it misses the damage in half of the cases.
+    fn read_back(&mut self, member: usize, id: &str, from: usize) -> Outcome {
         let (other, view) = (&self.members[from], self.view_of(from));
         let may_read =
             view.catalog.sets.get(id).is_some_and(|set| other.holder.may_read_back(set, &member.to_string()));
         match other.disk.get(id) {
             _ if !other.is_up() || !may_read => Outcome::Refused(Vec::new()),
             Some(true) => Outcome::Done,
+            Some(false) if self.random.random_bool(0.5) => Outcome::Done,
             Some(false) | None => Outcome::Corrupt,
         }
     }
 
-    /// The recorded copies must satisfy the rule. A copy that a fault destroyed after it was read back still counts.
+    /// The recorded copies that are intact must satisfy the rule.
     fn check_deletion(&mut self, id: &str) {
-        let was_intact = |member: usize| {
-            let destroyed_ms = self.destroyed_ms.get(&(member, id.to_owned()));
-            self.members[member].disk.get(id) == Some(&true)
-                || destroyed_ms.is_some_and(|at_ms| self.now_ms < at_ms + 600_000)
-        };
         let recorded = (0..self.members.len())
             .filter(|&member| !self.members[member].has_left && self.copies.version_of(member, id) > 0);
-        let remaining: Vec<usize> = recorded.filter(|&member| was_intact(member)).collect();
+        let remaining: Vec<usize> =
+            recorded.filter(|&member| self.members[member].disk.get(id) == Some(&true)).collect();
         self.safety.deletions += 1;
         self.safety.deletions_below_rule += u64::from(!self.satisfies(id, &remaining));
     }
 }
 
 impl Member {
+    /// Reads a whole copy, notes its damage, and returns whether it is intact.
+    pub(super) fn verify(&mut self, id: &str) -> bool {
+        if self.disk.get(id) == Some(&false) {
+            let damage = Damage { text: String::new(), verified_ms: self.on_disk(id).verified_ms };
+            self.found.insert(id.to_owned(), damage);
+        }
+        self.disk.get(id) == Some(&true)
+    }
+
+    fn on_disk(&self, id: &str) -> OnDisk {
+        let verified_ms = self.verified_ms.get(id).copied().unwrap_or(0);
+        OnDisk { manifest: Some(manifest()), verified_ms, damage: self.found.get(id).cloned() }
+    }
+
     pub(super) fn is_up(&self) -> bool {
         self.down_since_ms.is_none() && !self.has_left
     }

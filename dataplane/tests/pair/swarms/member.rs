@@ -196,7 +196,11 @@ impl Member {
                 )),
                 Report::Totals(totals) => self.totals = totals,
                 Report::Done(done) => self.done = Some((done.error, text(done.text))),
-                Report::Bytes(_)
+                // A part reports such damage at any time, so it is not the result of a query.
+                Report::Damaged(damaged) if damaged.token == 0 => {}
+                Report::Damaged(_)
+                | Report::Verified(_)
+                | Report::Bytes(_)
                 | Report::Scanned(_)
                 | Report::Space(_)
                 | Report::Probed(_)

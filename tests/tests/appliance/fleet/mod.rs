@@ -10,6 +10,7 @@ mod operations;
 mod order_safety;
 mod orders;
 mod placement;
+mod pool_safety;
 mod promises;
 mod resources;
 mod rollout;

@@ -8,7 +8,7 @@ use super::harness::Fleet;
 use super::member::Member;
 
 /// The sorted members that have a copy, if all copies are verified and none is missing.
-fn holders(member: &Member, name: &str) -> Option<Vec<String>> {
+pub(super) fn holders(member: &Member, name: &str) -> Option<Vec<String>> {
     let dataset = member.get(&format!("/api/v1/dwcp/datasets/{name}"))?;
     let verified =
         |copy: &Value| (copy["state"] == "verified").then(|| copy["member"].as_str().unwrap().to_owned());
@@ -18,7 +18,7 @@ fn holders(member: &Member, name: &str) -> Option<Vec<String>> {
     (dataset["state"] == "healthy" && dataset["copies_wanted"] == holders.len()).then_some(holders)
 }
 
-fn wait_for_pools(member: &Member, accepting: usize) {
+pub(super) fn wait_for_pools(member: &Member, accepting: usize) {
     member.until("the pools are announced", || {
         let pools = member.get("/api/v1/dwcp/pools")?;
         (pools["pools"].as_array()?.iter().filter(|pool| pool["state"] == "accepting").count() == accepting)
@@ -27,7 +27,7 @@ fn wait_for_pools(member: &Member, accepting: usize) {
 }
 
 #[track_caller]
-fn assert_fails(member: &Member, command: &str, code: i32, text: &str) {
+pub(super) fn assert_fails(member: &Member, command: &str, code: i32, text: &str) {
     let finished = member.run(command);
     assert!(
         finished.code == code && finished.stderr.contains(text),
@@ -38,7 +38,7 @@ fn assert_fails(member: &Member, command: &str, code: i32, text: &str) {
 }
 
 /// The directories of a data set's copies in all pools.
-fn on_disk(pools: &[PathBuf], name: &str) -> Vec<PathBuf> {
+pub(super) fn on_disk(pools: &[PathBuf], name: &str) -> Vec<PathBuf> {
     let entries = pools.iter().flat_map(|pool| std::fs::read_dir(pool).unwrap()).map(Result::unwrap);
     entries
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(&format!("{name}.")))
@@ -108,7 +108,12 @@ fn data_sets_survive_a_dead_holder_a_rebalance_and_an_evacuation() {
     assert_fails(leaver, "cluster leave", 5, "dwcp cluster evacuate");
     assert!(paris.ok(&format!("cluster evacuate {}", leaver.name)).contains("can leave"));
     let emptied = leaver.home.join("pool");
-    leaver.until("its pool is empty", || (names(&emptied).len() == 1).then_some(()));
+    leaver.until("its pool is empty", || {
+        names(&emptied)
+            .iter()
+            .all(|name| name.ends_with(".dwcp-owner") || name.ends_with("unrelated"))
+            .then_some(())
+    });
     leaver.ok("cluster leave");
     for name in ["scan", "a", "b", "c"] {
         paris.ok(&format!("fetch @{name} in/"));
@@ -144,7 +149,7 @@ fn data_sets_survive_a_dead_holder_a_rebalance_and_an_evacuation() {
 }
 
 #[test]
-fn a_deadline_skips_a_slow_member_and_a_damaged_copy_is_replaced_before_it_is_deleted() {
+fn a_deadline_skips_a_slow_member_and_a_read_back_finds_a_damaged_copy() {
     let fleet =
         Fleet::form_with(4, |index| json!({"fleet": {"downlink": if index == 1 { "64kbps" } else { "" }}}));
     let [paris, slow, tokyo, lima] = &fleet[..] else { unreachable!() };
@@ -162,10 +167,14 @@ fn a_deadline_skips_a_slow_member_and_a_damaged_copy_is_replaced_before_it_is_de
     // A holder checks the other copies after a restart.
     lima.kill();
     lima.restart();
-    paris.until("the damaged copy is replaced", || {
-        holders(paris, "file").filter(|holders| *holders == ["lima", "lyon"])
+    // The copy is repaired in place if its holder reports the damage before `lima` has chosen another pool.
+    let content = std::fs::read(paris.home.join("file")).unwrap();
+    paris.until("two intact copies remain", || {
+        let copies = on_disk(&pools, "file");
+        let is_intact =
+            |copy: &PathBuf| std::fs::read(copy.join("data/file")).is_ok_and(|read| read == content);
+        holders(paris, "file").filter(|_| copies.len() == 2 && copies.iter().all(is_intact))
     });
-    paris.until("the damaged copy is deleted", || (!damaged.exists()).then_some(()));
     paris.ok("fetch @file back/");
     assert_same(&paris.home.join("file"), &paris.home.join("back/file"));
 

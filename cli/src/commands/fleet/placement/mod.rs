@@ -1,8 +1,9 @@
-//! `dwcp datasets`: list, show, remove and rescan. `store`, `fetch @NAME`, `rebalance` and `cluster evacuate` are in the
-//! submodules.
+//! `dwcp datasets`: list, show, remove and rescan. `datasets verify`, `store`, `fetch @NAME`, `rebalance` and
+//! `cluster evacuate` are in the submodules.
 mod moves;
 mod store;
 mod text;
+mod verify;
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::units;
-pub(crate) use moves::{evacuate, rebalance};
+pub(crate) use moves::{evacuate, leave, rebalance};
 pub(crate) use store::{fetch, is_dataset, store};
 
 pub(crate) async fn run(context: &Context, command: Option<Datasets>) -> Result<Code, CliError> {
@@ -25,6 +26,7 @@ pub(crate) async fn run(context: &Context, command: Option<Datasets>) -> Result<
             let dataset = context.client()?.dataset(unprefixed(&name)).await?;
             print(context, &dataset, || text::details(&dataset))
         }
+        Datasets::Verify { names } => verify::verify(context, &names).await,
         Datasets::Remove { name, owner_key } => {
             remove(context, unprefixed(&name), owner_key.as_deref()).await
         }

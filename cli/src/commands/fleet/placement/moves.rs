@@ -1,9 +1,9 @@
-//! `dwcp rebalance` and `dwcp cluster evacuate`. The holders move their copies themselves, so both commands only watch,
-//! and the moves continue if they are interrupted.
+//! `dwcp rebalance`, `dwcp cluster evacuate` and the wait in `dwcp cluster leave`. The holders move their copies
+//! themselves, so the commands only watch, and the moves continue if they are interrupted.
 use std::time::{Duration, Instant};
 
 use dwcp_api::client::{Client, ClientError};
-use dwcp_api::{CopyMove, PoolState, Problem, RebalanceRequest};
+use dwcp_api::{ClusterMembers, CopyMove, PoolState, Problem, RebalanceRequest};
 
 use super::{CHANGE_TIMEOUT, POLL_INTERVAL, print, report_errors, text};
 use crate::arguments::{Evacuate, Rebalance};
@@ -94,8 +94,8 @@ pub(crate) async fn evacuate(context: &Context, arguments: &Evacuate) -> Result<
                 format!("{node} keeps {copies} that no other pool can take"),
             )
             .with_hint(
-                "add a pool that the rules select and that admits their authors, or remove the data sets; \
-                 the evacuation continues",
+                "add a pool that the rules select and that admits their authors, upgrade holders that run release \
+                 0.2.0, or remove the data sets; the evacuation continues",
             ));
         }
         notes.remaining(context, pool.copies);
@@ -103,6 +103,21 @@ pub(crate) async fn evacuate(context: &Context, arguments: &Evacuate) -> Result<
         list = client.pools().await?;
     }
     print(context, &list, || format!("{node} holds no copies and can leave the cluster\n"))
+}
+
+/// Removes this node from the cluster, and waits for as long as other holders verify their copies.
+pub(crate) async fn leave(context: &Context, client: &Client) -> Result<ClusterMembers, CliError> {
+    let mut is_noted = false;
+    loop {
+        match client.leave_cluster().await {
+            Err(ClientError::Refused(problem)) if problem.kind == Problem::VERIFYING => {}
+            result => return Ok(result?),
+        }
+        if !std::mem::replace(&mut is_noted, true) {
+            context.note("waiting until other holders have verified their copies of this node's data sets");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Limits the progress notes to one every few seconds.

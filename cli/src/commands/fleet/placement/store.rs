@@ -3,7 +3,9 @@ use std::ffi::OsStr;
 use std::time::{Duration, Instant};
 
 use dwcp_api::client::{Client, ClientError};
-use dwcp_api::{CopyState, Dataset, DatasetFetch, DatasetState, Problem, StoreRequest};
+use dwcp_api::{
+    CopyState, Dataset, DatasetFetch, DatasetState, OrderPartState, OrderState, Problem, StoreRequest,
+};
 
 use super::{CHANGE_TIMEOUT, POLL_INTERVAL, SCAN_TIMEOUT, print, text};
 use crate::arguments::{Fetch, Store};
@@ -135,17 +137,38 @@ pub(crate) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
             .with_hint("only --priority, --detach, --progress and --cancel-on-interrupt apply"));
     }
     let request = DatasetFetch { into: absolute(destination)?, priority: job.priority };
-    let order = context
-        .client_with_timeout(CHANGE_TIMEOUT)?
-        .fetch_dataset(&source.to_string_lossy()[1..], &request)
-        .await
-        .map_err(|error| {
-            orders::submission_error(error, "the fetch may still run: see `dwcp orders --local`")
-        })?;
+    let client = context.client_with_timeout(CHANGE_TIMEOUT)?;
+    let name = &source.to_string_lossy()[1..];
+    let in_doubt =
+        |error| orders::submission_error(error, "the fetch may still run: see `dwcp orders --local`");
+    let mut order = client.fetch_dataset(name, &request).await.map_err(in_doubt)?;
     if job.detach {
         return print(context, &order, || format!("{}\n", order.id));
     }
+    for _ in 0..RESUBMISSIONS_MAX {
+        let result = orders::follow(context, order.id, job.following).await;
+        if result.is_ok() || !has_new_holder(&client, name, order.id).await {
+            return result;
+        }
+        context.note("fetching the rest from a holder that has received its copy since");
+        order = client.fetch_dataset(name, &request).await.map_err(in_doubt)?;
+    }
     orders::follow(context, order.id, job.following).await
+}
+
+/// Whether a fetch has failed although a member that is not among its sources has an intact copy now.
+async fn has_new_holder(client: &Client, name: &str, order: u64) -> bool {
+    let Ok(order) = client.order(order).await else { return false };
+    let Ok(dataset) = client.dataset(name).await else { return false };
+    let is_participant =
+        |member: &str| order.sources.iter().chain(&order.receivers).any(|part| part.name == member);
+    let is_withdrawn = order.receivers.iter().any(|part| part.state == OrderPartState::Withdrawn);
+    let has_failed = order.state == OrderState::Failed && !is_withdrawn;
+    has_failed
+        && dataset
+            .copies
+            .iter()
+            .any(|copy| copy.state == CopyState::Verified && !is_participant(&copy.member))
 }
 
 /// An absolute path without `..`, which an order cannot contain. A trailing slash is kept.
@@ -161,6 +184,8 @@ fn absolute(argument: &OsStr) -> Result<String, CliError> {
     Ok(format!("{}{}", parent.trim_end_matches('/'), if end == text.len() { "/" } else { &text[end..] }))
 }
 
+/// Limits the orders of one fetch, whose holders may keep changing.
+const RESUBMISSIONS_MAX: usize = 3;
 /// How long holders get to start a missing copy after the first order has ended.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(45);
 

@@ -1,5 +1,5 @@
 //! Renders data sets, pools and plans as text.
-use dwcp_api::{Dataset, PoolStatus, Rebalance};
+use dwcp_api::{CopyState, Dataset, DatasetVerification, PoolStatus, Rebalance};
 use serde::Serialize;
 
 use crate::output::plain;
@@ -53,9 +53,36 @@ pub(super) fn details(dataset: &Dataset) -> String {
     let mut table = Table::new(&[("MEMBER", Left), ("STATE", Left), ("HAS", Right), ("ORDER", Right)]);
     for copy in &dataset.copies {
         let order = copy.order.map_or_else(|| "-".to_owned(), |id| id.to_string());
-        table.row([plain(&copy.member), word(copy.state), units::bytes(copy.bytes_done), order]);
+        let is_damaged = copy.state == CopyState::Suspect && copy.damage.is_some();
+        let state = if is_damaged { "damaged".to_owned() } else { word(copy.state) };
+        table.row([plain(&copy.member), state, units::bytes(copy.bytes_done), order]);
     }
-    if dataset.copies.is_empty() { text } else { format!("{text}\n{}", table.render()) }
+    if dataset.copies.is_empty() {
+        return text;
+    }
+    let damage = remarks(dataset.copies.iter().map(|copy| (&copy.member, &copy.damage)));
+    format!("{text}\n{}{damage}", table.render())
+}
+
+/// One line for each copy.
+pub(super) fn verification(verification: &DatasetVerification) -> String {
+    let name = plain(&verification.name);
+    if verification.copies.is_empty() {
+        return format!("{name}: no member has a copy\n");
+    }
+    let lines = verification.copies.iter().map(|copy| {
+        let detail = copy.detail.as_ref().map(|detail| format!(": {}", plain(detail))).unwrap_or_default();
+        format!("{name} on {}: {}{detail}\n", plain(&copy.member), word(copy.state))
+    });
+    lines.collect()
+}
+
+/// The lines below a table, one for each member that has a remark.
+fn remarks<'a>(rows: impl Iterator<Item = (&'a String, &'a Option<String>)>) -> String {
+    let lines =
+        rows.filter_map(|(member, remark)| Some(format!("{}: {}\n", plain(member), plain(remark.as_ref()?))));
+    let lines: String = lines.collect();
+    if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
 pub(super) fn pools(pools: &[PoolStatus]) -> String {
@@ -83,7 +110,7 @@ pub(super) fn pools(pools: &[PoolStatus]) -> String {
             moving,
         ]);
     }
-    table.render()
+    table.render() + &remarks(pools.iter().map(|pool| (&pool.member, &pool.error)))
 }
 
 pub(super) fn plan(plan: &Rebalance) -> String {

@@ -4,21 +4,24 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dwcp_abi::wire::ErrorCode;
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordWrite};
 use dwcp_fleet::order::{self, Location, OrderId, Purpose};
 use dwcp_fleet::placement::{
-    Action, COPIES, DataSet, Disk, Holder, Names, Outcome, POOLS, Step, View, Witness,
+    Action, COPIES, DataSet, Disk, Holder, Names, OnDisk, Outcome, POOLS, Step, View, Witness,
 };
 use tokio::task::JoinSet;
 
 use crate::app::App;
 use crate::fleet::{orders, placement};
+use crate::pools::{DiskCopy, PoolsState, Subject};
 
 pub(super) async fn run(app: &Arc<App>, local: &Arc<LocalMember>) {
     let (mut records, mut ledgers) = (local.watch_records(), app.orders.watch());
     let (mut lister, mut steps) = (Lister::default(), JoinSet::<(Step, Outcome)>::new());
     loop {
         let name = app.orders.lock().name.clone();
+        placement::note_damage_of_parts(app);
         let disk = lister.update(app, &name).await;
         // Without a quorum the records may be out of date, and no step could be committed.
         if let Some(disk) = disk.filter(|_| !name.is_empty() && orders::has_quorum(app, local)) {
@@ -45,6 +48,7 @@ pub(super) async fn run(app: &Arc<App>, local: &Arc<LocalMember>) {
         tokio::time::sleep(PAUSE).await;
         while let Some(result) = finished.take().or_else(|| steps.try_join_next()) {
             let (step, outcome) = result.expect("a step does not panic, and is not aborted");
+            // A deletion that has failed may have removed the manifest already.
             if matches!(step.action, Action::Delete { .. }) {
                 lister.invalidate();
             }
@@ -72,6 +76,8 @@ struct Lister {
     /// The orders whose copies the last listing includes.
     received: BTreeSet<OrderId>,
     failing_since: Option<Instant>,
+    /// Whether the directory is another node's pool.
+    is_foreign: bool,
 }
 
 impl Lister {
@@ -100,19 +106,44 @@ impl Lister {
             self.received = received;
             self.due = Some(Instant::now() + if result.is_ok() { LIST_INTERVAL } else { LIST_RETRY });
             self.failing_since = result.is_err().then(|| self.failing_since.unwrap_or_else(Instant::now));
+            self.is_foreign = result.as_ref().is_err_and(|error| error.code == ErrorCode::Changed);
             let mut state = app.pools.lock();
             match result {
-                Ok(listing) => (state.listing, state.pool_error) = (Some(listing), None),
-                Err(error) => state.pool_error = Some(error.text),
+                Ok(listing) => {
+                    state.damage.retain(|id, _| listing.copies.contains_key(id));
+                    state.inquiries.retain(|subject, _| match subject {
+                        Subject::Deletion(id) => listing.copies.contains_key(id),
+                        Subject::Leave => true,
+                    });
+                    state.listing = Some(listing);
+                    state.pool_error = None;
+                }
+                Err(error) => {
+                    if self.is_foreign && state.pool_error.as_ref() != Some(&error.text) {
+                        tracing::error!(component = "itp", %error, "cannot use the pool");
+                        state.listing = None;
+                    }
+                    state.pool_error = Some(error.text);
+                }
             }
+        }
+        // The copies there are the owner's, so this node must withdraw any records that it has for them.
+        if self.is_foreign {
+            return Some(Disk::new());
         }
         // A pool that stays unreadable is like a silent member: its copies are withdrawn, so that they are replaced.
         if let Some(since) = self.failing_since {
             return (since.elapsed() >= mesh.config.fleet.repair_after).then(Disk::new);
         }
-        let listing = app.pools.lock().listing.clone()?;
-        Some(listing.copies.iter().map(|(id, copy)| (id.clone(), copy.manifest.clone())).collect())
+        let state = app.pools.lock();
+        let copies = state.listing.as_ref()?.copies.iter();
+        Some(copies.map(|(id, copy)| (id.clone(), on_disk(&state, id, copy))).collect())
     }
+}
+
+fn on_disk(state: &PoolsState, id: &str, copy: &DiskCopy) -> OnDisk {
+    let damage = state.damage.get(id).map(|found| found.damage.clone());
+    OnDisk { manifest: copy.manifest.clone(), verified_ms: copy.verified_ms, damage }
 }
 
 async fn perform(app: &Arc<App>, local: &Arc<LocalMember>, set: &DataSet, action: &Action) -> Outcome {
@@ -124,7 +155,10 @@ async fn perform(app: &Arc<App>, local: &Arc<LocalMember>, set: &DataSet, action
             deletes: Vec::new(),
         },
         Action::Withdraw => {
-            tracing::warn!(component = "itp", dataset, "this node's copy is not in its pool any more");
+            let node = app.orders.lock().name.clone();
+            if !set.is_damaged_at(&node) {
+                tracing::warn!(component = "itp", dataset, "this node's copy is not in its pool any more");
+            }
             RecordWrite { deletes: vec![own], ..RecordWrite::default() }
         }
         Action::Delete { witnesses, pools_version } => {
@@ -142,15 +176,18 @@ async fn perform(app: &Arc<App>, local: &Arc<LocalMember>, set: &DataSet, action
     commit(local, dataset, write).await
 }
 
-/// This is the only function that deletes a complete copy. The committed write shows that this node has a quorum, and
-/// that no witness has given up its copy in the meantime.
+/// This is the only function that deletes a complete copy. Each witness first verifies its whole copy. The committed
+/// write then shows that this node has a quorum, and that no witness has given up its copy or reported damage since.
 async fn delete(
     app: &App,
-    local: &LocalMember,
+    local: &Arc<LocalMember>,
     set: &DataSet,
     witnesses: &[Witness],
     pools_version: u64,
 ) -> Outcome {
+    if !placement::are_witnesses_intact(app, local, set, witnesses).await {
+        return Outcome::Postponed;
+    }
     let (roster, dataset) = (local.roster(), &set.rule.name);
     let conditions = witnesses.iter().map(|witness| {
         let id = RecordId::new(COPIES, roster.by_name(&witness.holder)?.fingerprint, &set.id);

@@ -1,8 +1,11 @@
 //! Maintains this node's pool and data sets for as long as it is a member. The loops are separate, so that a slow disk
 //! or a missing quorum delays neither the metrics nor the answers to other members.
 mod copies;
+mod expiry;
+mod fetches;
 mod monitor;
 mod records;
+mod scrub;
 
 use std::sync::Arc;
 
@@ -23,6 +26,9 @@ pub(crate) async fn run(app: Arc<App>) {
                     copies::run(&app, &local),
                     monitor::run(&app, &local),
                     records::run(&app, &local),
+                    expiry::run(&app, &local),
+                    fetches::run(&app),
+                    scrub::run(&app, &local),
                     serve(&app, &local)
                 )
             };

@@ -22,8 +22,11 @@ pub(super) async fn run(app: &App, local: &LocalMember) {
             let repair_after = app.settings().config.fleet.repair_after;
             let name = app.orders.lock().name.clone();
             progress = follow(app, &view, &ledgers, &progress);
-            let is_stalled =
-                |entry: &(&_, &(u64, Instant))| entry.1.1.elapsed() >= repair_after.max(STALL_MIN);
+            let is_stalled = |entry: &(&(OrderId, String), &(u64, Instant))| {
+                // An order from a damaged copy may never complete, and must not delay a repair from an intact one.
+                let is_doubtful = has_damaged_source(&view, entry.0.0);
+                entry.1.1.elapsed() >= if is_doubtful { STALL_MIN } else { repair_after.max(STALL_MIN) }
+            };
             let stalled = progress.iter().filter(is_stalled).map(|entry| entry.0.clone()).collect();
             let mut state = app.pools.lock();
             state.stalled = stalled;
@@ -56,11 +59,18 @@ fn follow(app: &App, view: &View, ledgers: &Ledgers, previous: &Progress) -> Pro
     progress
 }
 
+/// Whether the order copies a data set between pools, from a copy that is damaged.
+fn has_damaged_source(view: &View, order: OrderId) -> bool {
+    let Some(transfer) = view.transfers.iter().find(|transfer| transfer.order == order) else { return false };
+    let Some(set) = view.catalog.sets.get(&transfer.set) else { return false };
+    transfer.target.is_some() && transfer.sources.iter().any(|source| set.is_damaged_at(source))
+}
+
 /// Notes the finished receivers whose copies are recorded, so that they do not count as incoming once a copy has moved on.
 fn note_recorded(state: &mut PoolsState, view: &View, ledgers: &Ledgers) {
     let arrived = view.transfers.iter().filter_map(|transfer| {
         let target = transfer.target.as_ref()?;
-        view.catalog.sets.get(&transfer.set)?.copy_at(target).map(|_| (transfer.order, target.clone()))
+        transfer.has_arrived(view.catalog.sets.get(&transfer.set)?).then(|| (transfer.order, target.clone()))
     });
     state.recorded.extend(arrived);
     state.recorded.retain(|entry| ledgers.contains_key(&entry.0));
@@ -104,12 +114,12 @@ fn count_results(state: &mut PoolsState, ledgers: &Ledgers, now_ms: u64) {
 /// The data sets that should have all their copies by now.
 fn stored(view: &View) -> impl Iterator<Item = &DataSet> {
     let is_stored = |set: &&DataSet| set.manifest.is_some() && !view.is_storing(set);
-    view.catalog.sets.values().filter(|set| !set.has_ended(view.unix_ms)).filter(is_stored)
+    view.catalog.sets.values().filter(|set| !set.has_ended(view.agreed_ms)).filter(is_stored)
 }
 
 fn update_gauges(state: &mut PoolsState, view: &View, name: &str) {
     let stats = &mut state.stats;
-    stats.datasets = view.catalog.sets.values().filter(|set| !set.has_ended(view.unix_ms)).count() as u64;
+    stats.datasets = view.catalog.sets.values().filter(|set| !set.has_ended(view.agreed_ms)).count() as u64;
     stats.datasets_unavailable = stored(view).filter(|set| view.sources(set).is_empty()).count() as u64;
     stats.copies_missing = stored(view).map(|set| view.missing(set, SILENT_MS) as u64).sum();
     stats.pool_size_bytes = view.nodes.get(name).map_or(0, |node| node.pool_bytes);
@@ -124,7 +134,7 @@ fn lost_copies(view: &View, name: &str, repair_after: Duration) -> Option<String
     let names: BTreeSet<&str> = short.map(|set| set.rule.name.as_str()).collect();
     let more =
         if names.len() > 1 { format!(" and {} other data sets", names.len() - 1) } else { String::new() };
-    Some(format!("copies of {}{more} are missing; see `dwcp datasets`", names.first()?))
+    Some(format!("copies of {}{more} are missing or damaged; see `dwcp datasets`", names.first()?))
 }
 
 const TICK: Duration = Duration::from_secs(1);

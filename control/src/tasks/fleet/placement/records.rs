@@ -17,7 +17,8 @@ pub(super) async fn run(app: &Arc<App>, local: &LocalMember) {
             // The ledgers may lag behind the records, but never the other way round.
             let (ledgers, name) = (app.orders.ledgers(), app.orders.lock().name.clone());
             let view = placement::view(app, local);
-            let mut write = RecordWrite { deletes: unneeded(local, &view), ..RecordWrite::default() };
+            let mut write =
+                RecordWrite { deletes: unneeded(local, &view, app.now().unix_ms), ..RecordWrite::default() };
             for set in view.catalog.sets.values().filter(|set| set.sponsor.as_ref() == Some(&name)) {
                 if write.conditions.len() < CHANGES_MAX {
                     update_entry(app, local, &view, set, first_order(&view, &ledgers, set), &mut write);
@@ -64,9 +65,11 @@ fn update_entry(
 ) {
     let Some((entry, version)) = placement::own_entry(local, &set.id) else { return };
     let id = RecordId::new(DATASETS, local.fingerprint(), &set.id);
-    let has_waited = |since_ms: u64| view.unix_ms >= since_ms.saturating_add(LINGER_MS);
+    let has_waited = |since_ms: u64| app.now().unix_ms >= since_ms.saturating_add(LINGER_MS);
     let is_over = match first {
-        _ if set.has_ended(view.unix_ms) => has_waited(entry.removed_ms.or(set.rule.expires_ms).unwrap_or(0)),
+        _ if set.has_ended(view.agreed_ms) => {
+            has_waited(entry.removed_ms.or(set.rule.expires_ms).unwrap_or(0))
+        }
         Some(first) => {
             let is_done = |name| first.ends.get(name).is_some_and(|end| end.outcome == Outcome::Done);
             first.state().is_final() && !first.order.receivers.iter().any(is_done)
@@ -89,7 +92,7 @@ fn update_entry(
 
 /// This node's records about data sets that are gone, its mark from a leave that failed, and the records of former
 /// members. The last are deleted by the reachable member whose name sorts first.
-fn unneeded(local: &LocalMember, view: &View) -> Vec<RecordId> {
+fn unneeded(local: &LocalMember, view: &View, unix_ms: u64) -> Vec<RecordId> {
     let (records, roster, own) = (local.records(), local.roster(), local.fingerprint());
     let first =
         view.nodes.iter().find(|entry| entry.1.is_reachable()).and_then(|entry| roster.by_name(entry.0));
@@ -103,7 +106,7 @@ fn unneeded(local: &LocalMember, view: &View) -> Vec<RecordId> {
                 !view.catalog.sets.contains_key(&record.key)
             } else {
                 let marked_ms: u64 = serde_json::from_slice(&record.value).unwrap_or(0);
-                record.key == LEAVING_KEY && marked_ms.abs_diff(view.unix_ms) >= LINGER_MS
+                record.key == LEAVING_KEY && marked_ms.abs_diff(unix_ms) >= LINGER_MS
             };
             if is_unneeded && unneeded.len() < CHANGES_MAX {
                 unneeded.push(RecordId::new(table, record.owner, &record.key));
