@@ -12,7 +12,9 @@ pub(crate) fn submission_error(error: ClientError, recovery: &str) -> CliError {
     if !is_in_doubt(&error) {
         return refusal(error);
     }
-    CliError { code: Code::InDoubt, ..CliError::from(error) }.with_hint(recovery)
+    let error = CliError::from(error).with_hint(recovery);
+    // Scripts rely on the codes of a timeout and of a lost connection, and neither code claims a refusal.
+    if error.code == Code::Refused { CliError { code: Code::InDoubt, ..error } } else { error }
 }
 
 /// The message has the first member's refusal, and the hint gets those of the others.
@@ -50,11 +52,13 @@ mod tests {
     #[test]
     fn only_a_submission_that_cannot_take_effect_is_refused() {
         let problem = |kind| ClientError::Refused(Box::new(Problem::new(kind, "", 503, "why")));
-        for error in
-            [problem(Problem::IN_DOUBT), problem("about:blank"), ClientError::Timeout { seconds: 1.0 }]
-        {
+        for (error, code) in [
+            (problem(Problem::IN_DOUBT), Code::InDoubt),
+            (problem("about:blank"), Code::InDoubt),
+            (ClientError::Timeout { seconds: 1.0 }, Code::Timeout),
+        ] {
             let error = submission_error(error, "repeat it");
-            assert_eq!((error.code, error.hint.as_deref()), (Code::InDoubt, Some("repeat it")));
+            assert_eq!((error.code, error.hint.as_deref()), (code, Some("repeat it")));
         }
         assert_eq!(submission_error(problem(Problem::REFUSED), "repeat it").code, Code::Refused);
     }
