@@ -52,6 +52,8 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     validation::reaches_go();
     step("reload");
     reloads();
+    step("restart a disabled node");
+    restarts_while_disabled();
     step("kill control");
     survives(CONTROL, DATAPLANE);
     step("kill the dataplane");
@@ -66,7 +68,7 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     restarts_after_repeated_failures();
     step("upgrade in mid-transfer");
     let far = upgrade_in_mid_transfer(package);
-    step("upgrade to another dataplane");
+    step("another dataplane");
     upgrade::in_mid_transfer(package);
     step("grant");
     grant::backup_and_restore();
@@ -161,6 +163,19 @@ fn reloads() {
     run("systemctl", &["reload", "dwcp.service"]);
     assert_eq!(DAEMONS.map(main_pid), pids);
     assert_eq!(show("dwcp.service", "ActiveState"), "active");
+}
+
+/// Disabling a node in its file and restarting it is the quickest way to stop its transfers.
+fn restarts_while_disabled() {
+    for setting in ["enabled: false\n", ""] {
+        fs::write("/etc/dwcp/config.yaml", format!("{CONFIGURATION}{setting}")).unwrap();
+        run("systemctl", &["restart", "dwcp.service"]);
+        run("systemctl", &["reload", "dwcp.service"]);
+    }
+    assert_ready();
+    until("the rate is in the kernel again", || {
+        system::pins(PINS) > 0 || !Path::new("/usr/libexec/dwcp/dwcp-ebpf.o").exists()
+    });
 }
 
 /// Kills one daemon, and checks that it restarts and the other is not affected.
