@@ -27,6 +27,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # `test --all` builds the last release from the history.
+          fetch-depth: 0
       # This is the oldest supported Rust. Without the pin, a new lint could fail an unrelated change.
       - name: Select the toolchain
         run: |

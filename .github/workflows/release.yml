@@ -19,6 +19,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # `test --all` builds the last release from the history.
+          fetch-depth: 0
       - name: Select the toolchain
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"

@@ -30,7 +30,11 @@ fn current_binaries() -> PathBuf {
 
 /// The directory of a release's binaries, if the environment variable is set. A relative path starts at the repository.
 fn binaries_in(variable: &str) -> Option<PathBuf> {
-    let directory = repository().join(std::env::var_os(variable)?);
+    let Some(directory) = std::env::var_os(variable) else {
+        println!("skipped: it needs the programs of a release; set {variable} to their directory");
+        return None;
+    };
+    let directory = repository().join(directory);
     assert!(directory.join("dwcp").exists(), "{variable}: {} does not contain dwcp", directory.display());
     Some(directory)
 }

@@ -77,6 +77,8 @@ impl Group {
                 "attr",
                 "xfsprogs",
                 "acl",
+                // The recorded state of a release is a compressed file system image.
+                "xz-utils",
                 "exfat-fuse",
                 "exfatprogs",
                 "mergerfs",

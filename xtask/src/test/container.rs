@@ -43,7 +43,7 @@ pub(super) fn image() -> Result<Tally> {
     for pod in 0..2 {
         lab.start(pod)?;
     }
-    // A pod runs the hook at every start, so it must be repeatable.
+    // A pod bootstraps at every start, so it must be repeatable.
     for pod in [0, 1, 0] {
         let key = "--owner-key=/etc/dwcp/owner.key";
         lab.dwcp(

@@ -5,6 +5,7 @@ mod api_conformance;
 mod container;
 mod demo;
 mod dependencies;
+mod last_release;
 mod package;
 mod parallel;
 mod priority;
@@ -66,7 +67,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 type Steps = fn(&mut Session);
 
 /// The options of `test`. docs/testing.md describes them.
-const OPTIONS: [(&str, Steps); 12] = [
+const OPTIONS: [(&str, Steps); 13] = [
     ("--quick", |session| suite(session, Scope::Quick)),
     ("--full", |session| suite(session, Scope::Full)),
     ("--all", all),
@@ -81,6 +82,7 @@ const OPTIONS: [(&str, Steps); 12] = [
     ("--image", |session| with_binaries(session, |session| session.step(IMAGE_STEP, container::image))),
     ("--package", |session| with_binaries(session, package_alone)),
     ("--machine", |session| with_binaries(session, machine)),
+    ("--mixed", |session| with_binaries(session, |session| session.step(MIXED_STEP, last_release::mixed))),
     ("--links", |session| session.step(LINKS_STEP, vm::long_links)),
 ];
 
@@ -162,6 +164,7 @@ fn set_up_and_build(session: &mut Session, scope: Scope) {
 /// Every check that the project has.
 fn all(session: &mut Session) {
     suite(session, Scope::All);
+    session.step(MIXED_STEP, last_release::mixed);
     machine(session);
     session.step(LINKS_STEP, vm::long_links);
     session.step(TRAINER_TESTS_STEP, trainer::tests);
@@ -243,6 +246,7 @@ fn filtered_tests(filter: &str) -> Result<Tally> {
 
 const PACKAGE_STEP: &str = "the package under systemd";
 const MACHINE_STEP: &str = "eBPF programs and RDMA in the virtual machine";
+const MIXED_STEP: &str = "nodes of the last release beside this build";
 const IMAGE_STEP: &str = "container image";
 const LINKS_STEP: &str = "long links in virtual time";
 const TRAINER_LINTS_STEP: &str = "lints of the trainer";

@@ -8,6 +8,8 @@ const EXPECTED: &[&str] = &[
     "this kernel has no fq",
     "this machine has no RDMA ports",
     "it wants a system of its own",
+    // `test --all` builds the last release and runs these tests.
+    "it needs the programs of a release",
     // The kernel of a CI machine cannot be changed.
     "this kernel has no XFS",
     // The virtual machine has D-Bus only if its host has it installed.
