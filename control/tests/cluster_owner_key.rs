@@ -7,7 +7,8 @@ use crate::support::wait_for;
 const ROSTER: &str = "/api/v1/dwcp/cluster/roster";
 
 #[track_caller]
-fn assert_refused((status, problem): (u16, Value), reason: &str) {
+fn assert_refused(response: (u16, Value), reason: &str) {
+    let (status, problem) = response;
     assert!(status == 422 && problem["detail"].to_string().contains(reason), "{status} {problem}");
 }
 

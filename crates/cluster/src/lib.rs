@@ -44,6 +44,7 @@ mod state_machine;
 mod state_machine_tests;
 mod status;
 mod store;
+mod submission;
 mod text;
 mod timeouts;
 mod tls;

@@ -4,13 +4,11 @@
 //! announced that it knows them. The announcements are ordinary values, which every version applies identically. The
 //! action `RestrictMembership` then turns the rules on permanently. Until it has, each member that knows the rules
 //! neither submits nor approves a command that breaks them.
-use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{MemberInfo, ReplicatedCommand};
+use dwcp_abi::wire::MemberInfo;
 use dwcp_consensus::{Member, ReplicaId};
 
 use crate::announcement;
 use crate::kv::Values;
-use crate::roster::Roster;
 use crate::signature::{Purpose, SecretKey, Statement};
 use crate::text::clean;
 
@@ -31,35 +29,6 @@ pub(crate) fn check_uninvited(about: &MemberInfo<'_>, known_name: Option<&str>) 
         None => Err(ADMISSION_NEEDS_OWNER_KEY),
         Some(name) if name != clean(about.name) => Err(RENAMING_NEEDS_OWNER_KEY),
         Some(_) => Ok(()),
-    }
-}
-
-/// Checks a command that the member `me` is about to submit or approve.
-pub(crate) fn check_submission(
-    command: &ReplicatedCommand<'_>,
-    roster: &Roster,
-    me: ReplicaId,
-) -> Result<(), &'static str> {
-    match command {
-        // Without an owner key, approvals are the only authority.
-        _ if roster.owner_key.is_none() => Ok(()),
-        ReplicatedCommand::Remove(replica) if *replica != me.0 => Err(REMOVAL_NEEDS_OWNER_KEY),
-        ReplicatedCommand::Enroll(enrollment) if enrollment.credentials.invitation.is_empty() => {
-            let about = MemberInfo::decode(enrollment.candidate.node.about);
-            let about = about.map_err(|_| "the node's description is invalid")?;
-            let known = roster.by_fingerprint(&about.fingerprint);
-            check_uninvited(&about, known.map(|member| member.name.as_str()))
-        }
-        // The state machine of every version checks the other commands in the same way.
-        ReplicatedCommand::Remove(_)
-        | ReplicatedCommand::Enroll(_)
-        | ReplicatedCommand::Admit(_)
-        | ReplicatedCommand::Noop(_)
-        | ReplicatedCommand::Put(_)
-        | ReplicatedCommand::Delete(_)
-        | ReplicatedCommand::Protocol(_)
-        | ReplicatedCommand::Identified(_)
-        | ReplicatedCommand::Signed(_) => Ok(()),
     }
 }
 

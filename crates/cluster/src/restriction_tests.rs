@@ -84,7 +84,7 @@ fn the_state_is_that_of_the_previous_version_until_every_member_has_announced() 
     let uninvited = Node::new("new", "").enrollment(None, |_| {});
     for command in [&uninvited, &to_vec(&ReplicatedCommand::Remove(1))] {
         let command = ReplicatedCommand::decode(command).unwrap();
-        assert!(restriction::check_submission(&command, &log.roster(), ReplicaId(0)).is_err());
+        assert!(crate::submission::check(&command, &log.roster(), ReplicaId(0)).is_err());
     }
     assert_eq!(log.apply(2, &uninvited), Outcome::Admitted(ReplicaId(3)));
     let snapshot = log.state.snapshot();

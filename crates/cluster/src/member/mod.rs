@@ -37,7 +37,7 @@ use crate::signature::SecretKey;
 use crate::state_machine::{State, needs_approval};
 use crate::status::MemberStatus;
 use crate::tls::Tls;
-use crate::{command_id, gossip_inbox, join, restriction, store, views};
+use crate::{command_id, gossip_inbox, join, store, submission, views};
 
 /// This node as a running cluster member.
 #[derive(Debug)]
@@ -243,7 +243,7 @@ impl LocalMember {
         command: &ReplicatedCommand<'_>,
         name: Option<[u8; 16]>,
     ) -> Result<CommandResponse, SubmitError> {
-        if let Err(why) = restriction::check_submission(command, &self.roster(), self.me) {
+        if let Err(why) = submission::check(command, &self.roster(), self.me) {
             return Ok(CommandResponse::Outcome(Outcome::Rejected(why)));
         }
         let bytes = encoded(command)?;
