@@ -49,7 +49,13 @@ pub(crate) fn view(app: &App, local: &LocalMember) -> Arc<View> {
     let catalog = catalog.unwrap_or_else(|| Arc::new(read_catalog(&records, &roster)));
     let unix_ms = app.now().unix_ms;
     let (nodes, transfers) = (nodes(app, &roster), transfers(app, &catalog, &ledgers, unix_ms));
-    let agreed_ms = app.pools.lock().agreed_ms.min(unix_ms);
+    let agreed_ms = {
+        // If clocks that were ahead have been corrected, their time must be forgotten. Otherwise it would later confirm
+        // a forward step of this clock alone.
+        let mut state = app.pools.lock();
+        state.agreed_ms = state.agreed_ms.min(unix_ms);
+        state.agreed_ms
+    };
     let view = Arc::new(View { catalog, nodes, transfers, agreed_ms });
     let cached = CachedView {
         view: Arc::clone(&view),
