@@ -150,3 +150,24 @@ fn a_member_chooses_neither_the_region_nor_the_site_that_selectors_match() {
     let invitation = log.invitation(&Terms::default());
     assert_rejected(log.apply(0, &Node::new("rack", "").enrollment(Some(&invitation), |_| {})), "a site has");
 }
+
+#[test]
+fn an_invitation_without_attributes_keeps_those_of_a_member_once_the_membership_is_restricted() {
+    let labels = [("tier".into(), "edge".into())].into();
+    let own = Attributes { site: "rack".into(), region: "asia".into(), labels };
+    let lab = Attributes { site: "lab".into(), ..Attributes::default() };
+    for (mut log, invited, expected) in [
+        (Log::restricted(2, ProtocolKind::Pbft), Attributes::default(), ("rack", "asia", 1)),
+        (Log::restricted(2, ProtocolKind::Pbft), lab, ("lab", "", 0)),
+        // Version 0.2.0 replaces them.
+        (Log::owned(2, ProtocolKind::Pbft), Attributes::default(), ("node-1", "", 0)),
+    ] {
+        log.relabel(log.nodes[1].fingerprint(), &own);
+        log.rejoin(1, "node-1", "us");
+        let invitation = log.invitation(&Terms { attributes: invited, ..Terms::default() });
+        let request = log.nodes[1].enrollment(Some(&invitation), |_| {});
+        assert_eq!(log.apply(0, &request), Outcome::Admitted(ReplicaId(1)));
+        let member = log.roster().members.remove(1);
+        assert_eq!((&*member.site, &*member.region, member.labels.len()), expected);
+    }
+}

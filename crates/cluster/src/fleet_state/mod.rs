@@ -101,6 +101,18 @@ impl Profile {
         let attributes = Attributes { region: clean(about.region), ..Attributes::default() };
         Self { data_address: data_address.to_owned(), attributes, ..Self::default() }
     }
+
+    /// The attributes of a member that described itself as `seated`, and joins again as `about`.
+    fn attributes_after_rejoin(&self, seated: &MemberInfo<'_>, about: &MemberInfo<'_>) -> Attributes {
+        // The node may state another region now. That must neither confirm its region nor revoke a confirmation.
+        let mut attributes = self.attributes.clone();
+        if attributes.is_region_confirmed(&clean(seated.region)) {
+            attributes.confirm_region(&clean(about.region));
+        } else {
+            attributes.region = clean(about.region);
+        }
+        attributes
+    }
 }
 
 impl FleetState {
@@ -292,10 +304,21 @@ impl FleetState {
         if profile.attributes.region.is_empty() {
             profile.attributes.region = stated.region;
         }
+        let known = self.profiles.get(&fingerprint).zip(seated(members, &fingerprint));
+        // An invitation without attributes takes the place of a token, so a known member keeps its own. Version 0.2.0
+        // replaces them, so the rule applies only after the restriction.
+        let is_plain = Attributes::from_wire(&terms.attributes) == Attributes::default();
+        let kept = known.filter(|_| self.is_restricted && is_plain);
+        if let Some((known, seated)) = &kept {
+            profile.attributes = known.attributes_after_rejoin(seated, &about);
+        }
         profile.attributes.validate()?;
+        // A member that keeps its name and its attributes stays in its site.
+        let may_change_site = kept.is_none_or(|(_, seated)| seated.name != about.name);
         // A member without a site has its name as its site, so it could otherwise choose the site of others.
         let is_site = |other: &Profile| other.attributes.site.as_bytes() == about.name;
-        if self.is_restricted && profile.attributes.site.is_empty() && self.profiles.values().any(is_site) {
+        let takes_site = profile.attributes.site.is_empty() && self.profiles.values().any(is_site);
+        if self.is_restricted && may_change_site && takes_site {
             return Err(
                 "a site has this name; choose another (--node-id NAME), or use an invitation with --site",
             );
@@ -310,8 +333,7 @@ impl FleetState {
         requested_at: u64,
         members: &Members,
     ) -> Result<Attributes, &'static str> {
-        let seated =
-            find(members, &about.fingerprint).and_then(|member| MemberInfo::decode(&member.about).ok());
+        let seated = seated(members, &about.fingerprint);
         let known_name = seated.map(|seated| clean(seated.name));
         restriction::check_uninvited(about, known_name.as_deref())?;
         let known = self.profiles.get(&about.fingerprint);
@@ -322,14 +344,7 @@ impl FleetState {
                 "the request is older than the node's last one; check its clock, or use an invitation",
             );
         }
-        // The node may state another region now. That must neither confirm its region nor revoke a confirmation.
-        let mut attributes = known.attributes.clone();
-        if attributes.is_region_confirmed(&clean(seated.region)) {
-            attributes.confirm_region(&clean(about.region));
-        } else {
-            attributes.region = clean(about.region);
-        }
-        Ok(attributes)
+        Ok(known.attributes_after_rejoin(&seated, about))
     }
 
     pub(crate) fn admit(&mut self, admission: Admission, position: u64) {
@@ -346,6 +361,11 @@ impl FleetState {
             self.profiles.remove(&about.fingerprint);
         }
     }
+}
+
+/// The description with which a current member has joined.
+fn seated<'a>(members: &'a Members, fingerprint: &[u8; 32]) -> Option<MemberInfo<'a>> {
+    MemberInfo::decode(&find(members, fingerprint)?.about).ok()
 }
 
 fn find<'a>(members: &'a Members, fingerprint: &[u8; 32]) -> Option<&'a Member> {
