@@ -407,6 +407,11 @@ impl Context<'_> {
     /// Deletes this copy if other copies satisfy the rule, after reading back from each of them.
     fn release(&self, own: &RecordedCopy, memory: &Memory) -> Option<Action> {
         let Self { view, set, name, .. } = *self;
+        // A copy in an unknown region does not count, but that alone does not make it surplus.
+        let is_moving = own.record.move_to.is_some() || !view.is_staying(name);
+        if view.domain(set.rule.spread, name).is_none() && !is_moving && own.record.damage.is_none() {
+            return None;
+        }
         let is_reliable = |copy: &&RecordedCopy| {
             view.is_staying(&copy.holder)
                 && !view.is_outdated(&copy.holder)

@@ -193,6 +193,7 @@ impl<'a> Plan<'a> {
         self.pools[to].room >= set.rule.bytes
             && self.view.is_allowed(set, from, to)
             && self.view.can_witness_move(set, from, to)
+            && domain(to).is_some()
             && others.all(|name| domain(name) != domain(to))
     }
 

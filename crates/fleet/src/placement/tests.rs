@@ -157,6 +157,25 @@ fn a_witness_must_satisfy_the_rule_and_stay() {
 }
 
 #[test]
+fn a_copy_in_an_unconfirmed_region_neither_counts_nor_is_deleted() {
+    let rule = Rule { spread: Spread::Region, ..rule("x", 2) };
+    let unconfirmed = |cluster: &Cluster| {
+        let mut view = cluster.view();
+        view.nodes.get_mut("b").unwrap().region.clear();
+        view
+    };
+    let view = unconfirmed(&Cluster::default().with(&rule, &[0, 1]));
+    let set = &view.catalog.sets[&rule.id()];
+    assert_eq!(view.missing(set, SILENT_MS), 1);
+    assert_eq!(view.choose(set, "a", &["a"], &Names::new()), ["d"]);
+
+    let mut repaired = Cluster::default().with(&rule, &[0, 1, 3]);
+    assert!(["a", "b", "d"].iter().all(|name| !deletes(name, &unconfirmed(&repaired))));
+    repaired.records.push((POOLS, 1, EVACUATE_KEY.into(), Vec::new()));
+    assert!(deletes("b", &unconfirmed(&repaired)));
+}
+
+#[test]
 fn only_the_author_removes_a_data_set_and_an_unlisted_copy_stays() {
     let rule = rule("x", 1);
     let mut cluster = Cluster::default().with(&rule, &[2]);

@@ -258,17 +258,21 @@ impl View {
         holders: impl Iterator<Item = &'a str>,
     ) -> Vec<&'a str> {
         let mut domains = BTreeSet::new();
+        // A single copy shares its domain with no other, so its region may be unknown.
+        let spread = if set.rule.copies == 1 { Spread::Node } else { set.rule.spread };
         let eligible = holders.filter(|name| set.eligible.contains(*name));
-        let distinct = eligible
-            .filter(|name| self.domain(set.rule.spread, name).is_some_and(|domain| domains.insert(domain)));
+        let distinct =
+            eligible.filter(|name| self.domain(spread, name).is_some_and(|domain| domains.insert(domain)));
         distinct.take(usize::from(set.rule.copies)).collect()
     }
 
+    /// A member's failure domain. A member without a confirmed region has none, because it may be in any region.
     pub(super) fn domain(&self, spread: Spread, member: &str) -> Option<&str> {
         let (name, node) = self.nodes.get_key_value(member)?;
         Some(match spread {
             Spread::Node => name,
             Spread::Site => &node.site,
+            Spread::Region if node.region.is_empty() => return None,
             Spread::Region => &node.region,
         })
     }
