@@ -1,11 +1,14 @@
 //! Starts rollouts and records their transitions: in the cluster's records, or only locally outside a cluster.
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dwcp_cluster::{ClusterError, Condition, LocalMember, RecordId, RecordPut, RecordWrite, WriteError};
 use dwcp_config::{Changes, Overrides};
 use dwcp_fleet::rollout::{Action, Event, Phase, Plan, Profile, Rollout};
 
 use super::App;
+use crate::gossip::facts::SILENT_AFTER;
 use crate::rollout::{Signed, Stored, TABLE};
 use crate::settings;
 
@@ -63,6 +66,7 @@ impl App {
             let text = "a rollout of settings needs a cluster of at least two members; use `dwcp config set`";
             return Err(RolloutError::Refused(text.into()));
         }
+        check_heartbeats(&members, &self.gossip.ages())?;
         let plan = Plan {
             id: last.map_or(1, |last| last.plan.id.saturating_add(1)),
             profile,
@@ -174,6 +178,11 @@ impl App {
         };
         let same_step = own.as_ref().filter(|own| own.rollout().step == signed.rollout.step);
         let control_restarts = same_step.map_or(0, |own| own.control_restarts);
+        let failing_before = match &own {
+            Some(own) => own.failing_before.clone(),
+            // The rollout is new to this node, so its change cannot have caused these failures.
+            None => self.rollouts.observer().failing(),
+        };
         let is_settled = own.is_some_and(|own| own.is_settled && own.rollout().phase == signed.rollout.phase);
         self.store_rollout(Stored {
             signed,
@@ -183,6 +192,7 @@ impl App {
             undo,
             disturbed_ms,
             control_restarts,
+            failing_before,
         })
         .await
     }
@@ -214,6 +224,19 @@ impl App {
     }
 }
 
+/// Refuses a start while members are silent, because the analysis would attribute their silence to the change.
+fn check_heartbeats(members: &[String], ages: &BTreeMap<String, Duration>) -> Result<(), RolloutError> {
+    let is_silent = |name: &&str| ages.get(*name).is_some_and(|age| *age > SILENT_AFTER);
+    let silent = Vec::from_iter(members.iter().map(String::as_str).filter(is_silent));
+    if silent.is_empty() {
+        return Ok(());
+    }
+    Err(RolloutError::Refused(format!(
+        "a rollout needs every member, but these send no heartbeat: {}; start them, or remove them from the cluster",
+        silent.join(", ")
+    )))
+}
+
 /// Writes this member's record, unless the table has changed since `version`.
 async fn publish(member: &LocalMember, signed: &Signed, version: Option<u64>) -> Result<(), WriteError> {
     let value = signed.to_record();
@@ -223,4 +246,21 @@ async fn publish(member: &LocalMember, signed: &Signed, version: Option<u64>) ->
         ..RecordWrite::default()
     };
     member.write_records(write).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_is_refused_with_the_names_of_the_silent_members() {
+        let members = ["lima", "lyon", "oslo", "rome"].map(String::from);
+        let ages = |seconds| {
+            let others = [("lyon", seconds), ("oslo", 1), ("rome", seconds), ("removed", 60)];
+            BTreeMap::from(others.map(|(name, seconds)| (name.to_owned(), Duration::from_secs(seconds))))
+        };
+        check_heartbeats(&members, &ages(1)).unwrap();
+        let error = check_heartbeats(&members, &ages(6)).unwrap_err().to_string();
+        assert!(error.contains("no heartbeat: lyon, rome;"), "{error}");
+    }
 }

@@ -40,6 +40,8 @@ pub(super) struct ActiveJob {
     pub(super) refused_by: Option<FullSide>,
     /// The current backoff if the last attempt found the receiver's disk full, otherwise zero.
     pub(super) no_space_backoff: Duration,
+    /// The last attempt was postponed because the root of an export has changed.
+    pub(super) is_root_changed: bool,
     /// The uptime at which the job first started. It is negative if a previous control process started the job, and
     /// `None` if unknown.
     pub(super) started_uptime_ms: Option<i64>,
@@ -95,6 +97,7 @@ impl ActiveJob {
             reached: 0,
             refused_by: None,
             no_space_backoff: Duration::ZERO,
+            is_root_changed: false,
             started_uptime_ms: None,
             held_since: None,
             held_by: String::new(),

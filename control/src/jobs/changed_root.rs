@@ -24,6 +24,7 @@ impl Jobs {
                 "transfer is waiting for its original file system"
             );
         }
+        job.is_root_changed = true;
         job.pause_until(now.uptime.saturating_add(waited.clamp(PAUSE_MIN, PAUSE_MAX)), reason);
         self.store(id, AfterCommit::Forget);
     }

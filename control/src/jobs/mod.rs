@@ -29,6 +29,7 @@ mod retry;
 mod slots;
 mod sync_options;
 mod timestamps;
+mod waits;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

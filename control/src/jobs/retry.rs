@@ -78,6 +78,7 @@ impl Jobs {
         let Some(job) = self.active.get_mut(&id) else { return };
         let attempt = job.record.attempt;
         job.no_space_backoff = Duration::ZERO;
+        job.is_root_changed = false;
         job.exempt_if_progressed();
         if self.is_temporary && attempt.saturating_sub(job.exempt_attempts) >= TEMPORARY_ATTEMPTS_MAX {
             return self.end(id, TransferState::Failed, Some(reason.to_owned()), now);

@@ -33,6 +33,8 @@ pub(crate) struct Vitals {
 pub(crate) struct Backlog<'a> {
     /// The unfinished jobs; empty while the node is draining.
     pub(crate) jobs: &'a [JobRecord],
+    /// The jobs that wait for a reason that is not a fault of this node.
+    pub(crate) postponed: BTreeSet<u64>,
     /// The peers whose circuit breakers are open.
     pub(crate) open_breakers: BTreeSet<String>,
     /// The peers whose failures say nothing about this node's group.
@@ -60,8 +62,10 @@ pub(crate) struct Observer {
     history: VecDeque<(u64, Duration)>,
     /// Ended transfers wait for two ticks, because the workers publish their chunks' times with a delay.
     ended: [Vec<Ended>; 2],
-    /// The peers that have been failing since before the rollout.
-    failing_before: BTreeSet<String>,
+    /// The peers whose circuit breakers were not closed at the last tick.
+    failing: BTreeSet<String>,
+    /// The peers that have worked since the last call of [`Self::take_recovered`].
+    recovered: BTreeSet<String>,
     step: Option<Step>,
 }
 
@@ -94,7 +98,8 @@ impl Default for Observer {
             slowest: BTreeMap::new(),
             history: VecDeque::new(),
             ended: Default::default(),
-            failing_before: BTreeSet::new(),
+            failing: BTreeSet::new(),
+            recovered: BTreeSet::new(),
             step: None,
         }
     }
@@ -129,6 +134,9 @@ impl Observer {
         let totals = &mut self.totals[usize::from(is_in_rollout(job.id, percent))];
         *if ended.has_failed { &mut totals.failed } else { &mut totals.ok } += 1;
         totals.bytes += job.counts.bytes_moved;
+        if !ended.has_failed {
+            self.recovered.insert(job.request.peer.clone());
+        }
         if let Some(step) = self.step.as_mut().filter(|_| !ended.has_failed) {
             step.stalls.iter_mut().for_each(|detector| detector.handle_success(&job.request.peer));
         }
@@ -171,21 +179,29 @@ impl Observer {
         }
     }
 
-    /// Takes the peers whose circuit breakers are not closed while no rollout runs.
-    pub(crate) fn handle_failing_before(&mut self, failing: BTreeSet<String>) {
-        self.failing_before = failing;
+    /// Takes the peers whose circuit breakers are not closed.
+    pub(crate) fn handle_failing(&mut self, failing: BTreeSet<String>) {
+        // Every breaker is closed when control starts, so only the transition to closed shows a recovery.
+        self.recovered.extend(self.failing.difference(&failing).cloned());
+        self.failing = failing;
     }
 
-    /// Looks for stalled transfers and open breakers. `failing` lists the peers whose breakers are not closed.
-    pub(crate) fn handle_backlog(&mut self, backlog: &Backlog<'_>, failing: &BTreeSet<String>, now: Now) {
-        // A peer that has recovered counts again.
-        self.failing_before.retain(|peer| failing.contains(peer));
+    /// The peers whose circuit breakers are not closed.
+    pub(crate) fn failing(&self) -> BTreeSet<String> {
+        self.failing.clone()
+    }
+
+    /// The peers whose breaker has closed, or with which a transfer has succeeded, since the last call.
+    pub(crate) fn take_recovered(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.recovered)
+    }
+
+    /// Looks for stalled transfers and open breakers.
+    pub(crate) fn handle_backlog(&mut self, backlog: &Backlog<'_>, now: Now) {
         let Some(step) = &mut self.step else { return };
-        let counts = |peer: &String| !self.failing_before.contains(peer) && !backlog.excused.contains(peer);
-        let is_running = backlog.jobs.iter().any(|job| job.state == TransferState::Running);
-        // A job that has never started may wait for the slot of a running one.
-        let awaits_slot = |job: &JobRecord| is_running && job.attempt == 0;
-        let watched = backlog.jobs.iter().filter(|job| counts(&job.request.peer) && !awaits_slot(job));
+        let counts = |peer: &String| !backlog.excused.contains(peer);
+        let is_watched = |job: &&JobRecord| counts(&job.request.peer) && !backlog.postponed.contains(&job.id);
+        let watched = backlog.jobs.iter().filter(is_watched);
         let mut groups = [Vec::new(), Vec::new()];
         for transfer in watched.filter_map(watched_transfer) {
             groups[usize::from(step.is_canary(transfer.id))].push(transfer);
@@ -345,6 +361,18 @@ mod tests {
         observer.ended[1].extend([ended(1, 1000), ended(2, 1000), ended(3, 999)]);
         let canary = observer.tick(WELL, false).unwrap().canary;
         assert_eq!((canary.errors.all, canary.slow.all, canary.slow.bad), (2, 2, 1));
+    }
+
+    #[test]
+    fn a_breaker_that_is_closed_after_a_restart_is_no_recovery() {
+        let paris = BTreeSet::from(["paris".to_owned()]);
+        let mut observer = Observer::default();
+        observer.handle_failing(BTreeSet::new());
+        observer.handle_failing(paris.clone());
+        assert_eq!(observer.take_recovered(), BTreeSet::new());
+        assert_eq!(observer.failing(), paris);
+        observer.handle_failing(BTreeSet::new());
+        assert_eq!(observer.take_recovered(), paris);
     }
 
     #[test]

@@ -1,4 +1,5 @@
 //! A rollout as the state directory stores it, and the settings that it implies for this node.
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
@@ -27,6 +28,9 @@ pub(crate) struct Stored {
     /// How often control has started during the current step.
     #[serde(default)]
     pub(crate) control_restarts: u64,
+    /// The peers that have been failing since before the rollout.
+    #[serde(default)]
+    pub(crate) failing_before: BTreeSet<String>,
 }
 
 impl Stored {
@@ -110,3 +114,25 @@ const FILE: &str = "rollout.json";
 /// The time that a rollback is given to reach every member.
 const ROLLBACK_DELAY_MS: u64 = 10_000;
 const PERIODS_MAX: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use dwcp_fleet::rollout::{Plan, Profile};
+
+    use super::*;
+
+    #[test]
+    fn the_failing_peers_are_stored_and_a_file_without_them_is_read() {
+        let profile = Profile::named("v3").unwrap();
+        let plan = Plan { id: 1, profile, changes: Default::default(), members: vec![], started_ms: 5 };
+        let signed = Signed::unsigned(Rollout::start(plan, "oslo"));
+        let released =
+            serde_json::json!({"signed": signed, "member": "oslo", "is_settled": false, "undo": {}});
+        let mut stored: Stored = serde_json::from_str(&released.to_string()).unwrap();
+        assert!(stored.failing_before.is_empty());
+        stored.failing_before.insert("paris".into());
+        let directory = tempfile::tempdir().unwrap();
+        stored.write(directory.path()).unwrap();
+        assert_eq!(Stored::read(directory.path()).unwrap().failing_before, stored.failing_before);
+    }
+}

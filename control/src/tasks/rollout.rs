@@ -33,6 +33,7 @@ pub(crate) async fn run(app: Arc<App>) {
         follow(&app).await;
         let active = app.rollouts.current().filter(|stored| !stored.rollout().phase.is_final());
         let own = measure(&app, active.as_ref());
+        store_recoveries(&app).await;
         let Some(stored) = active else {
             if step.take().is_some() {
                 app.rollouts.observer().stop();
@@ -89,6 +90,18 @@ async fn follow(app: &Arc<App>) {
     }
 }
 
+/// Removes the peers that work again from those that were failing before the rollout, so that their next failure counts.
+async fn store_recoveries(app: &Arc<App>) {
+    let _one_at_a_time = app.rollouts.changing.lock().await;
+    let recovered = app.rollouts.observer().take_recovered();
+    let Some(mut stored) = app.rollouts.current() else { return };
+    if stored.rollout().phase.is_final() || stored.failing_before.is_disjoint(&recovered) {
+        return;
+    }
+    stored.failing_before.retain(|peer| !recovered.contains(peer));
+    store(app, stored).await;
+}
+
 async fn store(app: &Arc<App>, stored: Stored) {
     if let Err(error) = app.store_rollout(stored).await {
         tracing::error!(component = "rollout", %error, "cannot store the rollout");
@@ -118,6 +131,7 @@ fn measure(app: &App, active: Option<&Stored>) -> Option<Comparison> {
     let breakers = state.jobs.breakers.peer_stats(now);
     let is_draining = state.jobs.is_draining();
     let jobs = Vec::from_iter(active.map(|_| state.jobs.list().map(|job| job.0)).into_iter().flatten());
+    let postponed = active.map(|_| state.jobs.postponed(now)).unwrap_or_default();
     drop(state);
     let peers = |predicate: fn(BreakerState) -> bool| -> BTreeSet<String> {
         breakers
@@ -135,19 +149,19 @@ fn measure(app: &App, active: Option<&Stored>) -> Option<Comparison> {
     }
     let running = jobs.iter().filter(|job| job.state == TransferState::Running);
     running.for_each(|job| observer.handle_running(job, now));
+    observer.handle_failing(failing);
     if active.is_some() {
         // A draining node starts no jobs on purpose.
         let jobs = if is_draining { &[] } else { &jobs[..] };
         let open_breakers = peers(|state| state == BreakerState::Open);
-        observer.handle_backlog(&Backlog { jobs, open_breakers, excused }, &failing, now);
-    } else {
-        observer.handle_failing_before(failing);
+        observer.handle_backlog(&Backlog { jobs, postponed, open_breakers, excused }, now);
     }
     observer.tick(vitals, is_rejected)
 }
 
 /// The peers whose failures say nothing about this node's group. A member that is down fails for both groups. A canary's
-/// failure must not count against the control group, because it would then excuse itself.
+/// failure must not count against the control group, because it would then excuse itself. A failure that began before
+/// the rollout has another cause than the change.
 fn excused_peers(app: &App, stored: &Stored) -> BTreeSet<String> {
     let ages = app.gossip.ages();
     let down = ages.iter().filter(|(_, age)| **age > SILENT_AFTER).map(|(name, _)| name.as_str());
@@ -155,7 +169,7 @@ fn excused_peers(app: &App, stored: &Stored) -> BTreeSet<String> {
     let canaries = stored.rollout().canaries().into_iter().filter(|_| is_control);
     let mesh = app.mesh();
     let peer = |name| Some(mesh.peer_name(&mesh.member_named(name)?.fingerprint)?.to_owned());
-    down.chain(canaries).filter_map(peer).collect()
+    down.chain(canaries).filter_map(peer).chain(stored.failing_before.iter().cloned()).collect()
 }
 
 async fn begin(app: &App, stored: &Stored) {

@@ -9,6 +9,7 @@ mod progress;
 mod reconcile;
 mod retry;
 mod slots;
+mod waits;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -32,7 +32,14 @@ impl Comparison {
             group.missing = group.missing.saturating_add(is_missing.into());
             group.silent = group.silent.saturating_add((report.age > SILENT_AFTER).into());
         }
-        sum.at_step(rollout)
+        let silent = reports.iter().filter(|report| report.age > SILENT_AFTER).count();
+        let mut comparison = sum.at_step(rollout);
+        // Silence in the control group excuses a silent canary. That is right only if this node may be the one that is
+        // cut off; otherwise one dead member would hide the death of every canary.
+        if silent * 2 <= reports.len() {
+            comparison.control.silent = 0;
+        }
+        comparison
     }
 }
 
@@ -44,7 +51,7 @@ const SILENT_AFTER: Duration = Duration::from_secs(15);
 #[cfg(test)]
 mod tests {
     use super::super::state::tests::rollout;
-    use super::super::{Profile, Proportion, Tally};
+    use super::super::{Profile, Proportion, Tally, Verdict};
     use super::*;
 
     /// The verdict on four members that have each measured enough healthy transfers. `change` gets the reports of the
@@ -80,10 +87,28 @@ mod tests {
             (verdict(|canary, control| (canary.age, control.measurements) = (long, troubled)), silent),
             (verdict(|canary, _| canary.age = short), missing),
             (verdict(|canary, _| canary.measurements = None), missing),
-            // This node may be the one that is cut off.
-            (verdict(|canary, control| (canary.age, control.age) = (long, long)), missing),
+            (verdict(|canary, control| (canary.age, control.age) = (long, long)), silent),
         ] {
             assert!(found.starts_with(expected), "{found}");
+        }
+    }
+
+    #[test]
+    fn a_silent_canary_is_excused_only_if_most_members_of_both_groups_together_are_silent() {
+        // The five members have one canary at the first step, and three at the second.
+        for (step, silent_canaries, silent_others, is_breach) in
+            [(0, 1, 1, true), (0, 1, 2, false), (1, 3, 0, true)]
+        {
+            let rollout = Rollout { step, ..rollout(Profile::named("v3").unwrap(), 5) };
+            let canaries = rollout.canaries();
+            let names = rollout.plan.members.iter().map(String::as_str);
+            let others = names.clone().filter(|name| !canaries.contains(name)).take(silent_others);
+            let silent = Vec::from_iter(canaries[..silent_canaries].iter().copied().chain(others));
+            let age = |name| if silent.contains(&name) { 2 * SILENT_AFTER } else { Duration::ZERO };
+            let reports =
+                Vec::from_iter(names.map(|name| MemberReport { name, age: age(name), measurements: None }));
+            let verdict = Comparison::of_members(&rollout, &reports).verdict(&rollout.plan.profile);
+            assert_eq!(matches!(verdict, Verdict::Breach(_)), is_breach, "{silent:?}: {verdict:?}");
         }
     }
 

@@ -70,7 +70,8 @@ pub struct Tally {
     /// Members whose measurements of this step are absent or stale.
     #[serde(default)]
     pub missing: u64,
-    /// Those of the missing members that have sent no heartbeat for a long time.
+    /// Those of the missing members that have sent no heartbeat for a long time. The control group's count is zero
+    /// unless most members are silent.
     #[serde(default)]
     pub silent: u64,
     pub(super) goodput: Goodput,
