@@ -178,6 +178,10 @@ async fn replay(app: &App, key: &str, request: &JobRequest) -> Result<Option<Res
     first.options.bandwidth_limit.clone_from(&request.options.bandwidth_limit);
     // A relative deadline resolves to a different time in each request, so it is not compared either.
     first.deadline = request.deadline;
+    // `--delete-before` lowers `max_delete` by the deletions of its first transfer, which differ between runs.
+    if first.safeguards.max_delete.is_some() && request.safeguards.max_delete.is_some() {
+        first.safeguards.max_delete = request.safeguards.max_delete;
+    }
     if first != *request {
         return Err(conflict("this Idempotency-Key was used for another transfer: use a new one"));
     }

@@ -16,3 +16,12 @@ fn the_main_transfer_gets_only_the_rest_of_the_limit() {
         pair.must(&format!("touch b/incoming/m/old1; {}; test -L b/incoming/m/docs", mirror(3)));
     }
 }
+
+#[test]
+fn a_repeated_command_finds_its_transfer_although_the_rest_of_the_limit_differs() {
+    let pair = Pair::start();
+    pair.must("mkdir -p src b/incoming/m; touch src/new b/incoming/m/old");
+    let send = "dwcp send -r --delete-before --idempotency-key nightly src/ b:incoming/m/";
+    pair.must(&format!("{send} --max-delete=10; test ! -e b/incoming/m/old; {send} --max-delete=10"));
+    pair.fails(send, "used for another transfer");
+}
