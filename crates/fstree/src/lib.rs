@@ -24,6 +24,7 @@ mod volume_index;
 mod warnings;
 
 pub use changes::Changes;
+pub use destination::folding::fold;
 pub use destination::target::Root;
 pub use digest::DigestKind;
 pub use error::{Failure, TreeError};

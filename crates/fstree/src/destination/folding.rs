@@ -30,7 +30,8 @@ pub(crate) fn is_exact(directory: impl AsFd) -> bool {
 }
 
 /// A form of a name that is equal for all names that any known file system treats as one.
-pub(crate) fn fold(name: &[u8]) -> Vec<u8> {
+#[must_use]
+pub fn fold(name: &[u8]) -> Vec<u8> {
     let mut folded = match str::from_utf8(name) {
         Ok(text) if text.is_ascii() => name.to_ascii_lowercase(),
         Ok(text) => fold_unicode(text.chars()),

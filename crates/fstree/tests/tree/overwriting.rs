@@ -1,7 +1,7 @@
 //! Backups, `--inplace` and `--max-delete` lose nothing if names or inodes are shared, or if a job is interrupted.
 use crate::support::{deliver, header, inline, names, object, pack, receiver_with, source};
-use crate::sync_support::{MIRROR, QUICK_CHECK, Space, assert_clean};
-use dwcp_abi::wire::{EntryHeader, EntryKind, SyncFlag, TreeOptions};
+use crate::sync_support::{MIRROR, QUICK_CHECK, Space, assert_clean, assert_fails};
+use dwcp_abi::wire::{EntryHeader, EntryKind, SkipReason, SyncFlag, TreeOptions};
 use dwcp_fstree::{BackupDir, Filters, Limits, Options, Receiver, Root, Scanner, Totals};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -77,6 +77,20 @@ fn backups_whose_names_differ_only_in_case_both_survive_on_exfat() {
 }
 
 #[test]
+fn a_missing_path_is_not_deleted_below_an_alias_of_a_sent_directory_on_exfat() {
+    let Some(space) = Space::with_exfat() else { return };
+    space.put("usb/Docs/a", "old");
+    space.put("usb/other/a", "old");
+    let missing = EntryHeader { mode: SkipReason::Missing as u32, ..EntryHeader::bare(EntryKind::Failed) };
+    let entries = [inline(b"Docs/a", b"newer"), (missing, b"docs/a", b""), (missing, b"other/a", b"")];
+    let mut receiver = space.receiver("usb", MIRROR, &[SyncFlag::DeleteMissing]);
+    assert_eq!(receiver.unpack(&pack(&entries)).unwrap().failures, []);
+    receiver.finish().unwrap();
+    assert_eq!(space.read("usb/Docs/a"), "newer");
+    assert!(!space.path("usb/other/a").exists());
+}
+
+#[test]
 fn the_parent_of_a_new_backup_directory_stays() {
     let space = Space::new();
     space.put("from/stays", "stays");
@@ -115,6 +129,44 @@ fn a_file_that_was_interrupted_in_place_is_never_skipped() {
         drop(interrupted);
         assert_clean(space.sync("from", "to", QUICK_CHECK, &[SyncFlag::Inplace, flag]));
         assert!(space.read("to/archive") == content, "{flag:?}");
+    }
+}
+
+#[test]
+fn inplace_changes_nothing_if_the_disk_has_no_space_for_the_marker() {
+    let Some(space) = Space::new().mount("to", "mount -t tmpfs -o size=64k tmpfs to") else { return };
+    let flags = [SyncFlag::Inplace, SyncFlag::Update];
+    // The marker fits only partly after the first size, and not at all after the second.
+    for size in [4090, 8192] {
+        let old = "o".repeat(4000);
+        let new = "n".repeat(size);
+        space.put("to/file", &old);
+        space.put("from/file", &new);
+        space.run("touch -d 2021-01-01 from/file; ! cat /dev/zero > to/filler");
+        assert_fails(space.sync("from", "to", QUICK_CHECK, &flags), "space");
+        assert!(space.read("to/file") == old, "{size}");
+        space.run("rm to/filler");
+        assert_clean(space.sync("from", "to", QUICK_CHECK, &flags));
+        assert!(space.read("to/file") == new, "{size}");
+    }
+}
+
+#[test]
+fn inplace_never_writes_into_a_link_to_the_source() {
+    for flags in [&[SyncFlag::Inplace][..], &[SyncFlag::Inplace, SyncFlag::NoTimes]] {
+        let space = Space::new();
+        let large = "large".repeat(200_000);
+        space.put("from/large", &large);
+        space.put("from/small", "small");
+        space.run("cp -al from to");
+        let without_quick_check = QUICK_CHECK.without(TreeOptions::SKIP_UNCHANGED);
+        assert_clean(space.sync("from", "to", without_quick_check, flags));
+        for (name, content) in [("large", &large[..]), ("small", "small")] {
+            for path in [format!("from/{name}"), format!("to/{name}")] {
+                assert!(space.read(&path) == content, "{path}");
+                assert_eq!(fs::metadata(space.path(&path)).unwrap().nlink(), 1, "{path}");
+            }
+        }
     }
 }
 

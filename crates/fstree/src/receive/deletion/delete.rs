@@ -193,6 +193,14 @@ impl Deleter<'_> {
         }
     }
 
+    /// Whether the job may have sent `path` in another spelling. If that is unknown, this reports a failure.
+    pub(crate) fn may_have_sent_alias(&mut self, parent: &Directory, path: &[u8]) -> bool {
+        self.is_sent_in_other_spelling(parent.as_fd(), path).unwrap_or_else(|entry_error| {
+            self.fail(entry_error, path);
+            true
+        })
+    }
+
     /// A file system that folds names lists an entry in the spelling that created it, which the source may have
     /// changed.
     fn is_sent_in_other_spelling(&self, parent: BorrowedFd<'_>, path: &[u8]) -> Result<bool, EntryError> {

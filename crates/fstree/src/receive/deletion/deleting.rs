@@ -148,6 +148,17 @@ impl Receiver {
         }
         dir_metadata_list.rewind(start);
         for path in sync.missing.iter().filter(|_| delete_mode.is_some()) {
+            // If the job has sent `Docs`, the destination's `docs/a` may be the source's `Docs/a`.
+            let mut ancestors = (0..path.len()).filter(|end| path[*end] == b'/').map(|end| &path[..end]);
+            let is_below_alias = ancestors.any(|ancestor| {
+                deleter.sent.spellings.has_candidate(ancestor)
+                    && directories
+                        .open(root, split(ancestor).0, MkdirPolicy::Refuse)
+                        .is_ok_and(|parent| deleter.may_have_sent_alias(&parent, ancestor))
+            });
+            if is_below_alias {
+                continue;
+            }
             // If the parent is missing, so is the entry.
             if let Ok(parent) = directories.open(root, split(path).0, MkdirPolicy::Refuse) {
                 deleter.entry(&parent, path);

@@ -10,14 +10,15 @@ use std::sync::Arc;
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, SyncFlag};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
-use nix::sys::stat::{Mode, fstat};
+use nix::sys::stat::{FileStat, Mode, fstat, futimens};
+use nix::sys::time::TimeSpec;
 use nix::sys::uio::{pread, pwrite};
 use nix::unistd::{fdatasync, ftruncate};
 
 use crate::destination::files::write_all;
 use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, TreeError};
-use crate::metadata::change_mode;
+use crate::metadata::{change_mode, is_unchanged};
 use crate::paths::regular::{is_regular, is_same, open_leaf};
 use crate::receive::compare::quick_check::find_unchanged;
 use crate::receive::preview::forecast::Existing;
@@ -65,6 +66,13 @@ impl Receiver {
             && sole == IsOnlyEntry::Yes
             && matches!(entry.header.kind, EntryKind::InlineFile | EntryKind::Object)
             && self.destination.block_device().is_some()
+    }
+
+    /// Whether `--inplace` may write into an existing file. A file with the size and mtime in the sender's `header` may
+    /// be the source itself, through a hard link or another mount, so the entry is written to a new file instead.
+    pub(super) fn may_overwrite(&self, existing: &Existing, header: &EntryHeader) -> bool {
+        self.sync.spec.has(SyncFlag::Inplace)
+            && !is_unchanged(&existing.stat, &existing.parent.as_stored(header, &existing.stat))
     }
 
     /// Writes or opens a file in place. Returns `None` if the entry takes the ordinary path, because there is nothing
@@ -210,21 +218,44 @@ fn open_file(existing: &Existing, header: &EntryHeader) -> Result<OwnedFd, Errno
     if !is_same(&now, &existing.stat) {
         return Err(Errno::ESTALE);
     }
+    let size = i64::try_from(header.size).map_err(|_| Errno::EFBIG)?;
+    let marked_size = size.checked_add(INCOMPLETE.len() as i64).ok_or(Errno::EFBIG)?;
+    // A retry reuses the marker of the interrupted attempt, so that it needs no further space.
+    if now.st_size != marked_size || !is_incomplete(existing) {
+        append_marker(&file, &now, size.max(now.st_size))?;
+    }
+    if now.st_size > size {
+        // The file shrinks. Its last marker stays until there is one after the new content.
+        write_marker(&file, size)?;
+        ftruncate(&file, marked_size)?;
+    }
     if now.st_mode & 0o6000 != 0 {
         // A privileged process would keep the set-ID bits while it writes a peer's content.
         change_mode(&file, now.st_mode & 0o1777)?;
-    }
-    let size = i64::try_from(header.size).map_err(|_| Errno::EFBIG)?;
-    ftruncate(&file, size.checked_add(INCOMPLETE.len() as i64).ok_or(Errno::EFBIG)?)?;
-    match pwrite(&file, INCOMPLETE, size) {
-        // Users write in place because the disk is full. The wrong size then remains as the only mark.
-        Ok(_) | Err(Errno::ENOSPC | Errno::EDQUOT) => {}
-        Err(errno) => return Err(errno),
     }
     if header.kind == EntryKind::Object {
         fdatasync(&file)?;
     }
     Ok(file)
+}
+
+/// Writes the marker at or beyond the end of a file. If that fails, as on a full disk, the file keeps its old content.
+fn append_marker(file: &OwnedFd, old: &FileStat, offset: i64) -> Result<(), Errno> {
+    let Err(errno) = write_marker(file, offset) else { return Ok(()) };
+    // Even a failed write can extend the file and set its mtime, which would make `--update` skip it.
+    let truncated = ftruncate(file, old.st_size);
+    let atime = TimeSpec::new(old.st_atime, old.st_atime_nsec);
+    let mtime = TimeSpec::new(old.st_mtime, old.st_mtime_nsec);
+    if let Err(errno) = truncated.and_then(|()| futimens(file, &atime, &mtime)) {
+        tracing::warn!(%errno, "cannot restore the size and mtime of a file after a failed write in place");
+    }
+    Err(errno)
+}
+
+fn write_marker(file: &OwnedFd, offset: i64) -> Result<(), Errno> {
+    // A short write means that the marker's second block could not be allocated.
+    let length = pwrite(file, INCOMPLETE, offset)?;
+    if length == INCOMPLETE.len() { Ok(()) } else { Err(Errno::ENOSPC) }
 }
 
 const INCOMPLETE: &[u8; 32] = b"\nDWCP: this file is incomplete.\n";

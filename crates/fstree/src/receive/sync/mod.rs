@@ -173,6 +173,7 @@ impl Receiver {
         }
         let must_replace = self.sync.spec.has(SyncFlag::RemoveSourceFiles)
             && existing.as_ref().is_some_and(|existing| self.report_existing(entry, existing));
+        let overwritable = existing.as_ref().filter(|existing| self.may_overwrite(existing, &entry.header));
         let entry = &Entry { header: self.requested_header(entry, existing.as_ref()), ..*entry };
         let basis = self.find_basis(entry);
         if let Some(basis) = basis.as_ref().filter(|basis| basis.is_identical && !must_replace)
@@ -186,7 +187,7 @@ impl Receiver {
             self.replace(entry, sole)?
         } else if kept_node.is_some_and(|node| comparison.is_unchanged() || self.update_node(entry, node)) {
             Ok(EntryOutcome::Skipped)
-        } else if let Some(written) = self.write_in_place(entry, sole, existing.as_ref()) {
+        } else if let Some(written) = self.write_in_place(entry, sole, overwritable) {
             written
         } else {
             self.process(entry, sole)?
