@@ -126,12 +126,6 @@ impl Source {
     pub(crate) fn locate(&self, path: &[u8]) -> PathBuf {
         self.base.join(OsStr::from_bytes(path))
     }
-
-    /// Whether a path that is relative to the destination is this source or lies below it.
-    pub(crate) fn contains(&self, path: &[u8]) -> bool {
-        let rest = path.strip_prefix(&self.name[..]);
-        self.name.is_empty() || matches!(rest, Some([] | [b'/', ..]))
-    }
 }
 
 /// Appends a name to a relative path, which may be empty.

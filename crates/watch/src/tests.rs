@@ -9,9 +9,10 @@ use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::{LongBytes, WatchStart};
 use dwcp_abi::wire::{ListRecord, RuleAction, SyncRule};
 use nix::unistd::{Uid, geteuid, setfsuid};
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{CWD, RenameFlags, inotify, renameat_with};
 use tempfile::TempDir;
 
+use crate::case_twins::{LARGE_DIRECTORY_ENTRIES, TwinFinder};
 use crate::change_set::{Change, ChangeSet};
 use crate::recheck::{Recheck, Suspects};
 use crate::schedule::Schedule;
@@ -186,13 +187,60 @@ fn a_recheck_finds_files_by_their_ctime() {
 fn a_batch_includes_the_names_that_differ_only_in_case() {
     let fixture = Fixture::new("src/");
     ["src/a/README", "src/a/readme.txt", "src/\u{c4}"].into_iter().for_each(|path| fixture.write(path));
+    fixture.write("src/notes.");
+    let paths = ["a/readme", "a\u{308}", "CACHE", "notes"];
+    assert_eq!(twins(&mut TwinFinder::default(), &fixture, &paths), ["notes.", "\u{c4}", "a/README"]);
+}
+
+#[test]
+fn a_batch_includes_the_twins_that_differ_in_an_ancestor() {
+    let fixture = Fixture::new("src");
+    for directory in ["src/A/DEEP", "src/CACHE"] {
+        fs::create_dir_all(fixture.at(directory)).unwrap();
+    }
+    for path in ["src/A/DEEP/f", "src/A/DEEP/other", "src/a/Deep", "src/cache/f"] {
+        fixture.write(path);
+    }
+    let found = twins(&mut TwinFinder::default(), &fixture, &["src/a/deep/f", "src/CACHE/f"]);
+    assert_eq!(found, ["src/a/Deep", "src/A/DEEP/f"]);
+}
+
+#[test]
+fn a_large_directory_is_read_again_only_if_it_has_changed_or_lacks_a_name() {
+    let fixture = Fixture::new("src/");
+    (0..LARGE_DIRECTORY_ENTRIES).for_each(|number| fixture.write(&format!("src/a/f{number}")));
+    ["src/a/README", "src/a/readme"].into_iter().for_each(|path| fixture.write(path));
+    let mut finder = TwinFinder::default();
+    assert_eq!(twins(&mut finder, &fixture, &["a/readme"]), ["a/README"]);
+
+    let observer = inotify::init(inotify::CreateFlags::NONBLOCK).unwrap();
+    inotify::add_watch(&observer, fixture.at("src/a"), inotify::WatchFlags::OPEN).unwrap();
+    let was_read = || rustix::io::read(&observer, &mut [0_u8; 1024]).is_ok();
+    assert_eq!(twins(&mut finder, &fixture, &["a/f1", "a/readme"]), ["a/README"]);
+    assert!(!was_read());
+    assert_eq!(twins(&mut finder, &fixture, &["a/F2"]), ["a/f2"]);
+    assert!(was_read());
+
+    let ctime =
+        || fixture.at("src/a").metadata().map(|status| (status.ctime(), status.ctime_nsec())).unwrap();
+    let old_ctime = ctime();
+    fixture.write("src/a/F1");
+    // The kernel's clock for timestamps may not have ticked yet.
+    while ctime() == old_ctime {
+        fixture.chmod("src/a", 0o755);
+    }
+    assert_eq!(twins(&mut finder, &fixture, &["a/f1"]), ["a/F1"]);
+}
+
+/// The twins of a batch, at a time when all directories are old.
+fn twins(finder: &mut TwinFinder, fixture: &Fixture, paths: &[&str]) -> Vec<String> {
     let mut schedule = Schedule::new(true, 1 << 20, Duration::ZERO);
-    for path in ["a/readme", "\u{e4}", "CACHE"] {
-        schedule.handle_change(Duration::ZERO, path.as_bytes(), Change::Removed);
+    for path in paths {
+        schedule.handle_change(Duration::ZERO, path.as_bytes(), Change::Contents);
     }
     let batch = schedule.poll_batch(Duration::from_secs(1)).unwrap();
-    let twins = crate::case_twins::find(&fixture.sources, &batch, i64::MAX);
-    assert_eq!(twins, ["\u{c4}".as_bytes(), b"a/README"]);
+    let found = finder.find(&fixture.sources, &batch, i64::MAX);
+    found.into_iter().map(|path| String::from_utf8(path).unwrap()).collect()
 }
 
 #[test]

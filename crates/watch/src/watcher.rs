@@ -14,7 +14,7 @@ use dwcp_abi::ipc::{
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::case_twins;
+use crate::case_twins::TwinFinder;
 use crate::recheck::{Recheck, Suspects};
 use crate::schedule::{Batch, Cause, Schedule};
 use crate::sources::Sources;
@@ -50,6 +50,7 @@ pub fn serve(mut client: UnixStream) -> io::Result<()> {
         checkpoint_s: if is_new { unix_s() } else { start.checkpoint_s },
         compared_s: None,
         recheck: None,
+        twins: TwinFinder::default(),
         start: Instant::now(),
     };
     drop(message);
@@ -75,6 +76,7 @@ struct Watcher {
     /// The wall-clock time at which the last full comparison began.
     compared_s: Option<i64>,
     recheck: Option<Recheck>,
+    twins: TwinFinder,
     start: Instant,
 }
 
@@ -135,7 +137,7 @@ impl Watcher {
 
     fn add_case_twins(&mut self, now: Duration) {
         let Some(batch) = self.schedule.peek_batch(now) else { return };
-        batch.case_twins = case_twins::find(&self.sources, batch, self.checkpoint_s);
+        batch.case_twins = self.twins.find(&self.sources, batch, unix_s());
     }
 
     /// Spends a short time on the search for suspects. Returns whether it should continue immediately.
