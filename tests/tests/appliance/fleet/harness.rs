@@ -4,7 +4,7 @@ use std::ops::Deref;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::member::Member;
+use super::member::{Host, Member};
 
 /// The names of the nodes, by index.
 const NAMES: [&str; 8] = ["paris", "lyon", "tokyo", "lima", "oslo", "cairo", "quito", "perth"];
@@ -24,23 +24,37 @@ impl Fleet {
 
     /// Like [`Self::form`], with the settings of [`Self::start`].
     pub(super) fn form_with(count: usize, settings: impl Fn(usize) -> Value) -> Self {
-        let fleet = Self::start(count, settings);
-        fleet[0].ok("cluster init");
-        for joiner in &fleet[1..] {
-            fleet.join(joiner, "", "");
-        }
-        fleet.wait_for_members(count);
-        fleet
+        Self::start(count, settings).into_cluster()
+    }
+
+    /// Like [`Self::form_with`], with one node on each of `hosts`.
+    pub(super) fn form_on(hosts: Vec<Host>, settings: impl Fn(usize) -> Value) -> Self {
+        Self::start_on(hosts, settings).into_cluster()
     }
 
     /// Starts `count` nodes that are not in a cluster yet. `settings` returns each node's additional configuration,
     /// such as `json!({"transport": {"pacing_rate": "8Mbps"}})`.
     pub(super) fn start(count: usize, settings: impl Fn(usize) -> Value) -> Self {
+        Self::start_on((0..count).map(|_| Host::default()).collect(), settings)
+    }
+
+    fn start_on(hosts: Vec<Host>, settings: impl Fn(usize) -> Value) -> Self {
         let directory = TempDir::new().unwrap();
-        let start = |index: usize| Member::start(NAMES[index], directory.path(), &settings(index));
-        let members: Vec<Member> = (0..count).map(start).collect();
+        let mut members = Vec::new();
+        for (index, host) in hosts.into_iter().enumerate() {
+            members.push(Member::start_on(host, NAMES[index], directory.path(), &settings(index)));
+        }
         members.iter().for_each(Member::wait_until_ready);
         Self { members, _directory: directory }
+    }
+
+    fn into_cluster(self) -> Self {
+        self[0].ok("cluster init");
+        for joiner in &self[1..] {
+            self.join(joiner, "", "");
+        }
+        self.wait_for_members(self.len());
+        self
     }
 
     /// Joins `joiner` with a token from the first node. The flags are appended to `cluster token` and `cluster join`.

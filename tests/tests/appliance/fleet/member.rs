@@ -1,13 +1,15 @@
 //! One node of a test fleet under `dwcp server`: its files, its processes, commands and HTTP requests.
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use dwcp_wan::Namespace;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -24,8 +26,18 @@ pub(super) struct Member {
     pub(super) name: &'static str,
     /// Holds `dwcp.yaml`, `log`, `state`, `run` and the exported directories.
     pub(super) home: PathBuf,
+    host: Host,
     supervisor: Mutex<Option<Child>>,
     commands: AtomicUsize,
+}
+
+/// Where a node runs. The default is this build on the test's own loopback interface.
+#[derive(Default)]
+pub(super) struct Host {
+    /// The directory of other programs to run, such as a release's.
+    pub(super) binaries: Option<PathBuf>,
+    /// The network namespace of the daemons. Commands reach them through their Unix socket.
+    pub(super) network: Option<Namespace>,
 }
 
 /// A `dwcp` command in progress. It is killed on drop.
@@ -49,6 +61,11 @@ pub(super) struct Finished {
 impl Member {
     /// Starts a node in a new subdirectory of `directory`, and does not wait for it.
     pub(super) fn start(name: &'static str, directory: &Path, settings: &Value) -> Self {
+        Self::start_on(Host::default(), name, directory, settings)
+    }
+
+    /// Like [`Self::start`], on another host.
+    pub(super) fn start_on(host: Host, name: &'static str, directory: &Path, settings: &Value) -> Self {
         let home = directory.join(name);
         fs::create_dir(&home).unwrap();
         let mut configuration = json!({
@@ -63,8 +80,8 @@ impl Member {
         merge(&mut configuration, settings);
         // JSON is a subset of YAML.
         fs::write(home.join("dwcp.yaml"), format!("{configuration:#}\n")).unwrap();
-        let member = Self { name, home, supervisor: Mutex::new(None), commands: AtomicUsize::new(0) };
-        member.launch();
+        let member = Self { name, home, host, supervisor: Mutex::new(None), commands: AtomicUsize::new(0) };
+        member.launch(&[]);
         member
     }
 
@@ -91,8 +108,13 @@ impl Member {
 
     /// Kills the node if it runs, starts it with the same state and ports, and waits until it is ready.
     pub(super) fn restart(&self) {
+        self.restart_with(&[]);
+    }
+
+    /// Like [`Self::restart`], with additional environment variables for the node's processes.
+    pub(super) fn restart_with(&self, environment: &[(&str, OsString)]) {
         self.kill();
-        self.launch();
+        self.launch(environment);
         self.wait_until_ready();
     }
 
@@ -103,12 +125,16 @@ impl Member {
 
     /// The process ID of `dwcp-control` or `dwcp-dataplane`.
     pub(super) fn pid(&self, program: &str) -> u32 {
-        let supervisor = self.supervisor.lock().unwrap().as_ref().expect("the node runs").id();
+        let supervisor = self.supervisor_pid();
         let is_wanted = |pid: &u32| {
             let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
             name.trim_end() == program && is_running(*pid)
         };
         self.until(&format!("{program} runs"), || children(supervisor).into_iter().find(is_wanted))
+    }
+
+    pub(super) fn supervisor_pid(&self) -> u32 {
+        self.supervisor.lock().unwrap().as_ref().expect("the node runs").id()
     }
 
     /// Creates the directory `home/name`, and exports it with `dwcp exports add` and the given flags.
@@ -147,7 +173,7 @@ impl Member {
     pub(super) fn spawn(&self, words: &str) -> Running<'_> {
         let number = self.commands.fetch_add(1, Ordering::Relaxed);
         let [stdout, stderr] = ["out", "err"].map(|kind| self.home.join(format!("command-{number}.{kind}")));
-        let mut command = dwcp();
+        let mut command = self.dwcp();
         command.arg("--socket").arg(self.socket()).args(words.split_whitespace()).stdin(Stdio::null());
         // The node's directory is the user's home too, so that commands store nothing outside the test.
         command.current_dir(&self.home).env("HOME", &self.home).env_remove("XDG_CONFIG_HOME");
@@ -217,9 +243,19 @@ impl Member {
         self.home.join("run/control.sock")
     }
 
-    fn launch(&self) {
+    fn dwcp(&self) -> Command {
+        let built = dwcp();
+        let Some(binaries) = &self.host.binaries else { return built };
+        let mut command = Command::new(binaries.join("dwcp"));
+        for (removed, _) in built.get_envs() {
+            command.env_remove(removed);
+        }
+        command
+    }
+
+    fn launch(&self, environment: &[(&str, OsString)]) {
         let log = File::options().create(true).append(true).open(self.home.join("log")).unwrap();
-        let mut command = dwcp();
+        let mut command = self.dwcp();
         command.args(["server", "--config"]).arg(self.home.join("dwcp.yaml"));
         command
             .arg("--state-dir")
@@ -227,7 +263,12 @@ impl Member {
             .arg("--runtime-dir")
             .arg(self.home.join("run"));
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        *self.supervisor.lock().unwrap() = Some(command.spawn().unwrap());
+        command.envs(environment.iter().cloned());
+        let supervisor = match &self.host.network {
+            Some(network) => network.run(|| command.spawn()),
+            None => command.spawn(),
+        };
+        *self.supervisor.lock().unwrap() = Some(supervisor.unwrap());
     }
 }
 

@@ -1,6 +1,7 @@
-//! Tests of a fleet: several real nodes on loopback that form a cluster. They do not need root.
+//! Tests of a fleet: several real nodes on loopback that form a cluster. Only [`campaign`] needs root.
 //!
 //! [`harness`], [`member`] and [`data`] are the support code, and each other module tests one feature.
+mod campaign;
 mod data;
 mod harness;
 mod joining;

@@ -1,0 +1,153 @@
+//! The campaign's five members, each in its own network namespace on a bridge, and the outages that can hit them.
+use std::cell::RefCell;
+use std::fs;
+use std::io;
+use std::ops::Deref;
+use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::path::{Path, PathBuf};
+
+use dwcp_wan::Namespace;
+use nix::sys::signal::Signal;
+use serde_json::json;
+
+use super::oracle::{INBOX, POOL};
+use super::plan::Outage;
+use crate::fleet::harness::Fleet;
+use crate::fleet::member::{Host, Member};
+
+pub(super) const SITES: usize = 5;
+/// The export, and directory, from which a site sends the trees of orders.
+pub(super) const OUTBOX: &str = "outbox";
+
+pub(super) struct Sites {
+    fleet: Fleet,
+    /// Has the bridge `main`, and the bridge `cut` for the sites that a partition separates from it.
+    switch: Namespace,
+    faketime: PathBuf,
+    /// The supervisors that were started with libfaketime.
+    preloaded_pids: RefCell<Vec<u32>>,
+}
+
+impl Sites {
+    /// Forms the cluster. The error is the reason why this machine cannot run the campaign.
+    pub(super) fn start(binaries: Option<&Path>) -> Result<Self, String> {
+        let faketime = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+        let faketime = PathBuf::from(faketime);
+        if !faketime.exists() {
+            return Err("libfaketime is not installed".to_owned());
+        }
+        let switch =
+            Namespace::new().map_err(|error| format!("cannot create a network namespace: {error}"))?;
+        for bridge in ["main", "cut"] {
+            switch.ip(&format!("link add name {bridge} up type bridge")).unwrap();
+        }
+        let host = |site| Host {
+            binaries: binaries.map(Path::to_owned),
+            network: Some(attach(&switch, site).unwrap()),
+        };
+        let settings = |site| {
+            json!({
+                "peer": {"listen": format!("{}:9000", address(site))},
+                "consensus": {"listen": format!("{}:6000", address(site))},
+                // At this rate, a large order is still running when the outage starts.
+                "transport": {"pacing_rate": "16Mbps"},
+                "fleet": {"repair_after": "2s"},
+                "ebpf": {"enabled": false},
+            })
+        };
+        let fleet = Fleet::form_on((0..SITES).map(host).collect(), settings);
+        for member in fleet.iter() {
+            // One data set changes the fill of such a pool by enough that a rebalance moves copies.
+            member.export(POOL, "--pool 16MB --members all");
+            member.export(OUTBOX, "--members all");
+            let inbox = member.export(INBOX, "--access read-write --members all");
+            fs::create_dir(inbox.join("live")).unwrap();
+        }
+        Ok(Self { fleet, switch, faketime, preloaded_pids: RefCell::default() })
+    }
+
+    pub(super) fn start_outage(&self, outage: Outage, victim: usize) {
+        let member = &self.fleet[victim];
+        match outage {
+            Outage::Crash => member.kill(),
+            Outage::Kill(program) => member.signal(program, Signal::SIGKILL),
+            Outage::Isolation => self.connect(victim, "cut"),
+            Outage::Split => {
+                [victim, (victim + 1) % SITES].iter().for_each(|&site| self.connect(site, "cut"))
+            }
+            // The library slows every reading of the clock, so a node gets it only when its clock is stepped.
+            Outage::ClockStep(offset) => {
+                let clock_file = set_clock(member, offset);
+                member.restart_with(&[
+                    ("LD_PRELOAD", self.faketime.clone().into()),
+                    ("FAKETIME_TIMESTAMP_FILE", clock_file.into()),
+                    ("FAKETIME_CACHE_DURATION", "1".into()),
+                    // A real step changes neither the monotonic clock nor the times of existing files.
+                    ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
+                    ("NO_FAKE_STAT", "1".into()),
+                ]);
+                self.preloaded_pids.borrow_mut().push(member.supervisor_pid());
+            }
+        }
+    }
+
+    pub(super) fn end_outage(&self, outage: Outage, victim: usize) {
+        let member = &self.fleet[victim];
+        match outage {
+            Outage::Crash => member.restart(),
+            Outage::Kill(_) => member.wait_until_ready(),
+            Outage::Isolation | Outage::Split => (0..SITES).for_each(|site| self.connect(site, "main")),
+            // The node keeps running, as it does when NTP corrects its clock.
+            Outage::ClockStep(_) => drop(set_clock(member, "+0")),
+        }
+    }
+
+    fn connect(&self, site: usize, bridge: &str) {
+        self.switch.ip(&format!("link set dev site{site} master {bridge}")).unwrap();
+    }
+}
+
+impl Drop for Sites {
+    /// libfaketime removes its shared memory only if the process exits normally, but the nodes are killed.
+    fn drop(&mut self) {
+        self.fleet.iter().for_each(Member::kill);
+        for pid in self.preloaded_pids.take() {
+            // Some versions of the library create no such files.
+            drop(fs::remove_file(format!("/dev/shm/faketime_shm_{pid}")));
+            drop(fs::remove_file(format!("/dev/shm/sem.faketime_sem_{pid}")));
+        }
+    }
+}
+
+impl Deref for Sites {
+    type Target = [Member];
+
+    fn deref(&self) -> &[Member] {
+        &self.fleet
+    }
+}
+
+/// Creates a site's namespace, with a link to the bridge `main`.
+fn attach(switch: &Namespace, site: usize) -> io::Result<Namespace> {
+    let network = Namespace::new()?;
+    let network_path = format!("/proc/{}/fd/{}", std::process::id(), network.as_fd().as_raw_fd());
+    switch.ip(&format!("link add name site{site} type veth peer name wire netns {network_path}"))?;
+    switch.ip(&format!("link set dev site{site} master main up"))?;
+    network.ip(&format!("address add {}/24 dev wire", address(site)))?;
+    network.ip("link set dev wire up")?;
+    Ok(network)
+}
+
+fn address(site: usize) -> String {
+    format!("10.79.1.{}", site + 1)
+}
+
+/// Writes the file from which libfaketime takes the node's offset, and returns its path.
+fn set_clock(member: &Member, offset: &str) -> PathBuf {
+    let clock_file = member.home.join("clock");
+    // The library must never read an empty file.
+    let temporary = member.home.join("clock.new");
+    fs::write(&temporary, format!("{offset}\n")).unwrap();
+    fs::rename(temporary, &clock_file).unwrap();
+    clock_file
+}
