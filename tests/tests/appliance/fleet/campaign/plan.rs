@@ -46,7 +46,7 @@ pub(super) enum Outage {
     Isolation,
     /// The victim and one other site are cut off from the other three, so that neither side has a quorum.
     Split,
-    /// The victim's wall clock is off by this much, in the syntax of libfaketime, and is stepped back afterwards.
+    /// The victim's wall clock is off by this much, in the syntax of libfaketime, until the outage ends.
     ClockStep(&'static str),
 }
 

@@ -97,6 +97,9 @@ impl Sites {
             Outage::Crash => member.restart(),
             Outage::Kill(_) => member.wait_until_ready(),
             Outage::Isolation | Outage::Split => (0..SITES).for_each(|site| self.connect(site, "main")),
+            // A node's gossip timestamps never decrease while control runs. After its clock was ahead, the others
+            // therefore refuse its gossip until control restarts, even if the clock has been corrected.
+            Outage::ClockStep(offset) if offset.starts_with('+') => member.restart(),
             // The node keeps running, as it does when NTP corrects its clock.
             Outage::ClockStep(_) => drop(set_clock(member, "+0")),
         }
