@@ -122,6 +122,11 @@ impl Source {
         Path::new(OsStr::from_bytes(&self.root.path))
     }
 
+    /// The device and inode number of the directory that has the source's path now.
+    pub(crate) fn identity(&self) -> Option<(u64, u64)> {
+        self.path().symlink_metadata().ok().map(|status| (status.dev(), status.ino()))
+    }
+
     /// The local path of a path that is relative to the destination.
     pub(crate) fn locate(&self, path: &[u8]) -> PathBuf {
         self.base.join(OsStr::from_bytes(path))

@@ -273,6 +273,14 @@ fn an_overflow_or_a_moved_source_makes_the_tree_stale() {
 }
 
 #[test]
+fn an_event_that_is_read_while_the_source_is_absent_makes_the_tree_stale() {
+    let mut fixture = Fixture::new("src/a/");
+    fs::create_dir(fixture.at("src/a/new")).unwrap();
+    fixture.rename("src", "aside");
+    assert_eq!(fixture.changes(), Err(Stale));
+}
+
+#[test]
 fn a_removed_or_replaced_source_is_refused_until_the_original_is_back() {
     let mut fixture = Fixture::new("src/");
     let pins = fixture.sources.check().unwrap().unwrap();

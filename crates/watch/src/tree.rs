@@ -18,7 +18,7 @@ use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 
 use crate::change_set::{Change, below};
-use crate::sources::{Sources, join};
+use crate::sources::{Source, Sources, join};
 
 /// The watched directories. Their paths are relative to the destination.
 #[derive(Debug)]
@@ -32,6 +32,8 @@ pub(crate) struct Tree {
     /// For each source, the directories that could not be read or searched. Their subdirectories may lack watches, and
     /// their files may not have been sent.
     unreadable: Vec<BTreeSet<Vec<u8>>>,
+    /// For each source, the device and inode number of the watched directory.
+    identities: Vec<Option<(u64, u64)>>,
     /// Describes a directory that cannot be watched.
     warning: Option<String>,
 }
@@ -68,7 +70,9 @@ impl Tree {
             })?;
         let descriptors = vec![BTreeMap::new(); sources.roots.len()];
         let unreadable = vec![BTreeSet::new(); sources.roots.len()];
-        let mut tree = Self { inotify, descriptors, places: HashMap::new(), unreadable, warning: None };
+        let identities = sources.roots.iter().map(Source::identity).collect();
+        let mut tree =
+            Self { inotify, descriptors, places: HashMap::new(), unreadable, identities, warning: None };
         tree.add_sources(sources)?;
         Ok(tree)
     }
@@ -85,6 +89,12 @@ impl Tree {
             }
         }
         Ok(())
+    }
+
+    /// Whether each source's path still leads to the watched directory. Events continue after a lazy unmount or the
+    /// rename of an ancestor, but their entries then seem to be missing. The source may be back before its pin is checked.
+    pub(crate) fn is_in_place(&self, sources: &Sources) -> bool {
+        sources.roots.iter().map(Source::identity).eq(self.identities.iter().copied())
     }
 
     pub(crate) fn take_warning(&mut self) -> Option<String> {
@@ -116,6 +126,11 @@ impl Tree {
                 break false;
             }
         };
+        // Only these events lead to a lookup by path.
+        let has_lookups = events.iter().any(|(_, flags, _)| flags.intersects(NAME_EVENTS | ReadFlags::ISDIR));
+        if has_lookups && !self.is_in_place(sources) {
+            return Err(Stale);
+        }
         for (descriptor, flags, name) in events {
             if flags.intersects(ReadFlags::QUEUE_OVERFLOW | ReadFlags::UNMOUNT) {
                 return Err(Stale);
@@ -141,7 +156,7 @@ impl Tree {
                 change.into_iter().for_each(|(path, change)| report(&path, change));
             }
         }
-        Ok(is_drained)
+        if has_lookups && !self.is_in_place(sources) { Err(Stale) } else { Ok(is_drained) }
     }
 
     fn handle_entry(

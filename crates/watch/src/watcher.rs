@@ -94,6 +94,9 @@ impl Watcher {
             let due_at = self.schedule.poll_timeout().map_or(check_at, |due_at| due_at.min(check_at));
             if self.tree.is_some() && self.now() < due_at {
                 let is_busy = self.continue_recheck();
+                if is_busy {
+                    self.drop_displaced_tree();
+                }
                 self.idle(if is_busy { Duration::ZERO } else { due_at.saturating_sub(self.now()) })?;
                 continue;
             }
@@ -118,11 +121,17 @@ impl Watcher {
                 Some(batch) => self.run_batch(batch, held)?,
                 None => drop(held),
             }
+            self.drop_displaced_tree();
             // A backlog of due batches must not keep the events from being read.
             let drained_at = self.now();
             self.idle(Duration::ZERO)?;
             self.advance_checkpoint(drained_at);
         }
+    }
+
+    /// Must follow all work that finds entries by their paths, because that work is void if a source was absent.
+    fn drop_displaced_tree(&mut self) {
+        self.tree.take_if(|tree| !tree.is_in_place(&self.sources));
     }
 
     /// The periodic comparison also watches the directories whose creation caused no event, as on NFS.
@@ -140,22 +149,22 @@ impl Watcher {
         batch.case_twins = self.twins.find(&self.sources, batch, unix_s());
     }
 
-    /// Spends a short time on the search for suspects. Returns whether it should continue immediately.
+    /// Spends a short time on the search for suspects. Returns whether it has done any work.
     fn continue_recheck(&mut self) -> bool {
         let stop_at = self.now() + RECHECK_SLICE;
+        let mut has_worked = false;
         while self.schedule.accepts_suspects() {
             let Some(recheck) = &mut self.recheck else { break };
             let now = self.start.elapsed();
             if now >= stop_at {
-                return true;
+                break;
             }
+            has_worked = true;
             if recheck.step(&self.sources, |path| self.schedule.handle_suspect(now, path)).is_break() {
                 self.recheck = None;
-                // The last suspects may have made a batch due.
-                return true;
             }
         }
-        false
+        has_worked
     }
 
     /// `drained_at` is a time before the last poll for events.
