@@ -269,10 +269,11 @@ fn write_configuration(
     path
 }
 
-/// The `dwcp` binary in the target directory.
+/// The `dwcp` binary in the target directory, or in `DWCP_CAMPAIGN_BINARIES` if that is set.
 pub(crate) fn dwcp() -> Command {
     let test = std::env::current_exe().unwrap();
-    let program = test.ancestors().nth(2).unwrap().join("dwcp");
+    let other = std::env::var_os("DWCP_CAMPAIGN_BINARIES").map(PathBuf::from);
+    let program = other.as_deref().or(test.ancestors().nth(2)).unwrap().join("dwcp");
     assert!(program.exists(), "{} is missing: run `cargo build` first", program.display());
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DWCP_")) {

@@ -1,4 +1,5 @@
 //! End-to-end tests of `dwcp sync --watch`, in the foreground and stored in a node.
+mod campaign;
 mod convergence;
 
 use std::fs;
