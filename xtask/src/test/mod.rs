@@ -67,7 +67,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 type Steps = fn(&mut Session);
 
 /// The options of `test`. docs/testing.md describes them.
-const OPTIONS: [(&str, Steps); 13] = [
+const OPTIONS: [(&str, Steps); 14] = [
     ("--quick", |session| suite(session, Scope::Quick)),
     ("--full", |session| suite(session, Scope::Full)),
     ("--all", all),
@@ -82,6 +82,7 @@ const OPTIONS: [(&str, Steps); 13] = [
     ("--image", |session| with_binaries(session, |session| session.step(IMAGE_STEP, container::image))),
     ("--package", |session| with_binaries(session, package_alone)),
     ("--machine", |session| with_binaries(session, machine)),
+    ("--campaigns", |session| with_binaries(session, campaigns)),
     ("--mixed", |session| with_binaries(session, |session| session.step(MIXED_STEP, last_release::mixed))),
     ("--links", |session| session.step(LINKS_STEP, vm::long_links)),
 ];
@@ -164,6 +165,7 @@ fn set_up_and_build(session: &mut Session, scope: Scope) {
 /// Every check that the project has.
 fn all(session: &mut Session) {
     suite(session, Scope::All);
+    campaigns(session);
     session.step(MIXED_STEP, last_release::mixed);
     machine(session);
     session.step(LINKS_STEP, vm::long_links);
@@ -198,6 +200,17 @@ fn demos(session: &mut Session) {
 fn interface(session: &mut Session) {
     session.step("HTTP interface against its description", api_conformance::described);
     session.step("TLS versions and cipher suites", api_conformance::tls);
+}
+
+fn campaigns(session: &mut Session) {
+    let run = |filter, rounds| {
+        let mut cargo = build::workspace("test");
+        cargo.args(["--test", "appliance", "--", filter, "--show-output"]);
+        // A campaign prints nothing until it ends, so the watchdog for silent tests would kill a long one.
+        checked(cargo.env("DWCP_CAMPAIGN_ROUNDS", rounds))
+    };
+    session.step("the watch campaign", || run("watch::campaign", "100"));
+    session.step("the fleet campaign", || run("fleet::campaign", "30"));
 }
 
 fn package_alone(session: &mut Session) {

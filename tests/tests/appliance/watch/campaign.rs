@@ -5,7 +5,7 @@
 //!
 //! | Variable | Meaning |
 //! |---|---|
-//! | `DWCP_CAMPAIGN_SEED` | The seed; the default is `DWCP_SEED_BASE`, or 1 |
+//! | `DWCP_CAMPAIGN_SEED` | The seed; the default is 1 |
 //! | `DWCP_CAMPAIGN_ROUNDS` | The number of rounds |
 //! | `DWCP_CAMPAIGN_BINARIES` | A directory with other binaries to test, such as a release |
 //! | `DWCP_CAMPAIGN_OMIT` | The starts of edits to skip, such as `overwrite,map`, so that one fault does not hide others |
@@ -16,6 +16,7 @@ mod edits;
 mod oracle;
 
 use std::io::{BufRead as _, BufReader};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
@@ -31,17 +32,38 @@ fn mirrors_converge_under_random_changes_and_faults() {
     if env::var_os(IS_CONFINED).is_none() {
         return run_confined();
     }
-    let seed = number("DWCP_CAMPAIGN_SEED").or_else(|| number("DWCP_SEED_BASE")).unwrap_or(1);
+    let seed = number("DWCP_CAMPAIGN_SEED").unwrap_or(1);
     let rounds = number("DWCP_CAMPAIGN_ROUNDS").unwrap_or(ROUNDS);
     let mut replay = Replay { seed, round: 0 };
     let mut campaign = Campaign::start(seed);
     campaign.await_convergence();
-    for round in 1..=rounds {
-        replay.round = round;
+    let mut driver_crashes = 0;
+    while replay.round < rounds {
+        replay.round += 1;
         let began = Instant::now();
-        campaign.run_round();
-        campaign.await_convergence();
-        println!("round {round}, {:.1?}: {}", began.elapsed(), campaign.editor.take_journal());
+        let outcome = catch_unwind(AssertUnwindSafe(|| {
+            campaign.run_round();
+            campaign.await_convergence();
+        }));
+        match outcome {
+            Ok(()) => println!(
+                "round {}, {:.1?}: {}",
+                replay.round,
+                began.elapsed(),
+                campaign.editor.take_journal()
+            ),
+            // exfat-fuse crashes about once in 200 rounds. The mirror is then unreadable, so the round proves nothing,
+            // and is replaced by one on new disks. Every other failure ends the campaign.
+            Err(_) if campaign.has_lost_a_driver() && driver_crashes <= rounds / ROUNDS_PER_CRASH_MIN => {
+                println!("round {}: exfat-fuse has crashed; continuing on new disks", replay.round);
+                driver_crashes += 1;
+                replay.round -= 1;
+                drop(campaign);
+                campaign = Campaign::start(seed.wrapping_add(driver_crashes << 32));
+                campaign.await_convergence();
+            }
+            Err(failure) => resume_unwind(failure),
+        }
     }
 }
 
@@ -231,6 +253,7 @@ impl Campaign {
         for Mirror { file_system, disk } in &self.mirrors {
             let mirror = disk.store().join(MIRROR);
             while let Some(difference) = oracle::difference(&expected, &mirror, *file_system) {
+                assert!(!disk.has_lost_its_driver(), "the driver of {} has crashed", file_system.name());
                 let strays = disk.names_on_bare_mount_point();
                 assert!(
                     Instant::now() < deadline,
@@ -246,6 +269,10 @@ impl Campaign {
         }
     }
 
+    fn has_lost_a_driver(&self) -> bool {
+        self.mirrors.iter().any(|mirror| mirror.disk.has_lost_its_driver())
+    }
+
     /// What the watches say, for the reader of a failure.
     fn report(&self) -> String {
         let log = self.pair.a.log();
@@ -259,6 +286,8 @@ const IS_CONFINED: &str = "DWCP_CAMPAIGN_IS_CONFINED";
 const PROGRAMS: [&str; 7] =
     ["unshare", "setpriv", "losetup", "mkfs.ext4", "mkfs.exfat", "mount.exfat-fuse", "python3"];
 const ROUNDS: u64 = 12;
+/// More frequent crashes of exfat-fuse fail the campaign, because DWCP might be provoking them.
+const ROUNDS_PER_CRASH_MIN: u64 = 25;
 /// The name of the mirror on each disk.
 const MIRROR: &str = "mirror";
 /// This is long enough for a batch, or for a watcher's check of its sources.

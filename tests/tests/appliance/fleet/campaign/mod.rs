@@ -6,7 +6,7 @@
 //!
 //! | Variable | Meaning | Default |
 //! |---|---|---|
-//! | `DWCP_CAMPAIGN_SEED` | The seed of the first round. Each further round takes the next one. | `DWCP_SEED_BASE`, or 1 |
+//! | `DWCP_CAMPAIGN_SEED` | The seed of the first round. Each further round takes the next one. | 1 |
 //! | `DWCP_CAMPAIGN_ROUNDS` | The number of rounds | 2 |
 //! | `DWCP_CAMPAIGN_BINARIES` | The absolute path of a directory with other programs to test | This build |
 mod oracle;
@@ -24,7 +24,7 @@ use sites::Sites;
 
 #[test]
 fn data_sets_and_orders_survive_random_faults() {
-    let first_seed = number_in("DWCP_CAMPAIGN_SEED").or_else(|| number_in("DWCP_SEED_BASE")).unwrap_or(1);
+    let first_seed = number_in("DWCP_CAMPAIGN_SEED").unwrap_or(1);
     let rounds = number_in("DWCP_CAMPAIGN_ROUNDS").unwrap_or(2);
     let binaries = std::env::var_os("DWCP_CAMPAIGN_BINARIES").map(PathBuf::from);
     let sites = match Sites::start(binaries.as_deref()) {

@@ -66,6 +66,11 @@ impl Disk {
         &self.store
     }
 
+    /// Whether the process behind a FUSE mount has exited.
+    pub(super) fn has_lost_its_driver(&self) -> bool {
+        fs::read_dir(&self.store).is_err_and(|error| error.kind() == std::io::ErrorKind::NotConnected)
+    }
+
     pub(super) fn attach(&self) {
         mount(Some(&self.store), &self.point, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
     }
