@@ -122,6 +122,11 @@ impl Relay {
         Self { address, passed, bytes, is_slow }
     }
 
+    /// The number of connections that were accepted since all were cut.
+    fn connections(&self) -> usize {
+        self.passed.lock().unwrap().len() / 2
+    }
+
     /// Cuts every `step`th established connection.
     fn cut(&self, step: usize) {
         let mut passed = self.passed.lock().unwrap();

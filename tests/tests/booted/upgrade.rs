@@ -101,6 +101,10 @@ fn assert_success(output: &Output) {
 fn refusing_package() -> String {
     let root = Path::new("/run/refusing");
     write_program(&root.join("DEBIAN/preinst"), "#!/bin/sh\nexit 1\n");
+    // `dwcp upgrade` itself refuses a package that lacks a program, and dpkg would not be called.
+    for program in ["usr/bin/dwcp", "usr/libexec/dwcp/dwcp-control", "usr/libexec/dwcp/dwcp-dataplane"] {
+        write_program(&root.join(program), "#!/bin/sh\nexit 1\n");
+    }
     build_package(root)
 }
 

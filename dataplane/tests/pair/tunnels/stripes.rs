@@ -61,10 +61,17 @@ fn uploads_and_downloads_get_stripe_lanes_and_survive_their_loss() {
         let (of_writer, of_reader) = (Arc::clone(&shared), Arc::clone(&shared));
         let written = thread::spawn(move || write_blocks(writer, &of_writer.0, &of_writer.1));
         let read = thread::spawn(move || read_blocks(reader, &of_reader.0));
-        let is_striped = |lost_min: u64| move |observed: &ObservedEvent| matches!(observed, ObservedEvent::TunnelPeer { lanes: 4.., lanes_lost, .. } if *lanes_lost >= lost_min);
-        fixture.near.receive("stripe lanes", is_striped(0));
+        let is_striped =
+            |observed: &ObservedEvent| matches!(observed, ObservedEvent::TunnelPeer { lanes: 4.., .. });
+        fixture.near.receive("stripe lanes", is_striped);
+        let dialled = fixture.relay.connections();
         fixture.relay.cut(2);
-        fixture.near.receive("new stripe lanes", is_striped(2));
+        // A stripe lane that has received nothing yet does not count as lost, so the relay counts the replacements.
+        let relay = &fixture.relay;
+        fixture.near.receive("new stripe lanes", |observed| {
+            let has_lost = matches!(observed, ObservedEvent::TunnelPeer { lanes_lost: 1.., .. });
+            has_lost && is_striped(observed) && relay.connections() >= dialled + 2
+        });
         shared.1.store(true, Ordering::Relaxed);
         assert_eq!(read.join().unwrap(), written.join().unwrap());
     }
