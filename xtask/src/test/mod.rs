@@ -67,12 +67,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 type Steps = fn(&mut Session);
 
 /// The options of `test`. docs/testing.md describes them.
-const OPTIONS: [(&str, Steps); 14] = [
+const OPTIONS: [(&str, Steps); 15] = [
     ("--quick", |session| suite(session, Scope::Quick)),
     ("--full", |session| suite(session, Scope::Full)),
     ("--all", all),
     ("--lints", |session| session.step("lints", static_checks::lints)),
     ("--checks", checks),
+    ("--loom", |session| session.step(LOOM_STEP, static_checks::loom)),
     ("--trainer", |session| {
         session.step(TRAINER_LINTS_STEP, trainer::lints);
         session.step(TRAINER_TESTS_STEP, trainer::tests);
@@ -127,7 +128,7 @@ fn suite(session: &mut Session, scope: Scope) {
         let package =
             (scope >= Scope::Full).then(|| threads.spawn(|| package::test(&suites, System::fastest())));
         session.step("tests", || {
-            let variables = if scope == Scope::All { Vec::new() } else { seeds::fifth() };
+            let variables = if scope == Scope::All { Vec::new() } else { seeds::tenth() };
             Runner::from_environment(variables)?.run(Queues::new(suites.clone()), &mut std::io::stdout())
         });
         if let Some(package) = package {
@@ -165,6 +166,7 @@ fn set_up_and_build(session: &mut Session, scope: Scope) {
 /// Every check that the project has.
 fn all(session: &mut Session) {
     suite(session, Scope::All);
+    session.step(LOOM_STEP, static_checks::loom);
     campaigns(session);
     session.step(MIXED_STEP, last_release::mixed);
     machine(session);
@@ -177,11 +179,10 @@ fn all(session: &mut Session) {
     session.step("security advisories of dependencies", dependencies::advisories);
 }
 
-/// The steps that do not depend on real time.
+/// Clippy on all three workspaces.
 fn checks(session: &mut Session) {
     session.step("lints", static_checks::lints);
     session.step("lints of the fuzz targets", || fuzz::check().map(|()| Tally::passed()));
-    session.step("memory-order models", static_checks::loom);
     session.step(TRAINER_LINTS_STEP, trainer::lints);
 }
 
@@ -260,6 +261,7 @@ fn filtered_tests(filter: &str) -> Result<Tally> {
 const PACKAGE_STEP: &str = "the package under systemd";
 const MACHINE_STEP: &str = "eBPF programs and RDMA in the virtual machine";
 const MIXED_STEP: &str = "nodes of the last release beside this build";
+const LOOM_STEP: &str = "memory-order models";
 const IMAGE_STEP: &str = "container image";
 const LINKS_STEP: &str = "long links in virtual time";
 const TRAINER_LINTS_STEP: &str = "lints of the trainer";

@@ -8,28 +8,29 @@ use super::{
 };
 use crate::{Outcome, build, lab, shell, vm};
 
-/// Runs the subset for `test --full`. The remaining tests of eBPF pinning run on the host's kernel.
+/// Runs the subset for `test --full`: pacing with `fq`, and one tree over RDMA. The host's kernel has neither.
 pub(super) fn essential(suites: &[Suite]) -> Result<Tally> {
-    let transfers = ["rdma::rdma_carries_a_tree", "rdma::rdma_falls_back"];
-    run(suites, &["departure", "guard", "pinning::filters"], &transfers)
+    let transfer = "rdma::rdma_carries_a_tree_sealed";
+    run(suites, &[(EBPF_SUITE, &["departure"]), ("dataplane/pair", &[transfer])])
 }
 
 /// All eBPF and RDMA tests.
 pub(super) fn all(suites: &[Suite]) -> Result<Tally> {
-    run(suites, &["departure", "guard", "pinning"], &["rdma::"])
+    let ebpf_tests = ["departure", "guard", "pinning"];
+    run(suites, &[(EBPF_SUITE, &ebpf_tests), ("crates/sys/rdma", &[]), ("dataplane/pair", &["rdma::"])])
 }
 
-/// Runs the tests that match the filters in the virtual machine.
-fn run(suites: &[Suite], ebpf_tests: &[&str], transfers: &[&str]) -> Result<Tally> {
+const EBPF_SUITE: &str = "dataplane/bpf";
+
+/// Runs each suite's tests that match its filters in the virtual machine.
+fn run(suites: &[Suite], selections: &[(&str, &[&str])]) -> Result<Tally> {
     let mut total = Tally::default();
-    let mut selections = vec![("crates/sys/rdma", [].as_slice()), ("dataplane/pair", transfers)];
-    if shell::target().join("bpf/dwcp-ebpf").is_file() {
-        selections.insert(0, ("dataplane/bpf", ebpf_tests));
-    } else {
-        total.add(Tally::skipped("the eBPF programs are not built"));
-    }
     let mut commands = Vec::new();
-    for (name, filters) in selections {
+    for &(name, filters) in selections {
+        if name == EBPF_SUITE && !shell::target().join("bpf/dwcp-ebpf").is_file() {
+            total.add(Tally::skipped("the eBPF programs are not built"));
+            continue;
+        }
         let program = suites::program(suites, name)?;
         require_tests(&program, filters)?;
         // The tests run one at a time, because the machine is emulated and some tests take network interfaces down.
