@@ -10,7 +10,7 @@ pub(crate) fn bytes(length: usize, seed: u64) -> Vec<u8> {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        out.extend(state.to_le_bytes());
+        out.extend_from_slice(&state.to_le_bytes());
     }
     out.truncate(length);
     out

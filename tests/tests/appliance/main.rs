@@ -62,17 +62,25 @@ struct Fixture {
     command: Child,
 }
 
+/// Content that does not repeat. The loop is plain because iterator adapters are slow without optimisation.
+fn pattern(size: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(size + 4);
+    let mut word = 0_u32;
+    while bytes.len() < size {
+        bytes.extend_from_slice(&word.to_le_bytes());
+        word = word.wrapping_add(0x9e37_79b9);
+    }
+    bytes.truncate(size);
+    bytes
+}
+
 impl Fixture {
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
         let source = directory.path().join("source");
         fs::create_dir(&source).unwrap();
         for (index, size) in FILES.into_iter().enumerate() {
-            let bytes: Vec<u8> = (0..size as u32)
-                .flat_map(|word| word.wrapping_mul(0x9e37_79b9).to_le_bytes())
-                .take(size)
-                .collect();
-            fs::write(source.join(format!("{index}")), bytes).unwrap();
+            fs::write(source.join(format!("{index}")), pattern(size)).unwrap();
         }
         let listen = address();
         let proxy = ThrottleProxy::new(&listen, FORWARDED_BYTES);

@@ -106,8 +106,7 @@ fn port(address: &str) -> &str {
 /// Creates files of several sizes.
 fn fill(directory: &Path) {
     for (index, size) in [0, 17, 4000, 300_000, 5_000_000].into_iter().enumerate() {
-        let words = (0..size as u32).flat_map(|word| word.wrapping_mul(0x9e37_79b9).to_le_bytes());
-        fs::write(directory.join(format!("{index}.bin")), words.take(size).collect::<Vec<u8>>()).unwrap();
+        fs::write(directory.join(format!("{index}.bin")), crate::pattern(size)).unwrap();
     }
 }
 

@@ -46,8 +46,7 @@ impl Fixture {
     }
 
     fn data(&self, size: usize) -> Vec<u8> {
-        let data: Vec<u8> =
-            (0..size as u32 / 4 + 1).flat_map(|word| word.wrapping_mul(0x9e37_79b9).to_le_bytes()).collect();
+        let data = crate::pattern((size / 4 + 1) * 4);
         fs::write(self.directory.path().join("data"), &data).unwrap();
         data
     }

@@ -78,7 +78,7 @@ const OPTIONS: [(&str, Steps); 15] = [
         session.step(TRAINER_LINTS_STEP, trainer::lints);
         session.step(TRAINER_TESTS_STEP, trainer::tests);
     }),
-    ("--demo", |session| with_binaries(session, demos)),
+    ("--demo", |session| with_binaries(session, |session| demos(session, Scope::All))),
     ("--interface", |session| with_binaries(session, interface)),
     ("--image", |session| with_binaries(session, |session| session.step(IMAGE_STEP, container::image))),
     ("--package", |session| with_binaries(session, package_alone)),
@@ -107,7 +107,7 @@ fn suite(session: &mut Session, scope: Scope) {
         // These steps need only the programs and mostly wait, so the compiler works beside them.
         let built = threads.spawn(suites::build);
         if scope >= Scope::Full {
-            demos(session);
+            demos(session, scope);
             interface(session);
             session.step(IMAGE_STEP, container::image);
         }
@@ -191,11 +191,14 @@ fn with_binaries(session: &mut Session, steps: Steps) {
     steps(session);
 }
 
-fn demos(session: &mut Session) {
+fn demos(session: &mut Session, scope: Scope) {
     session.step("the demo", demo::whole);
     session.step("the demo, interrupted", demo::interrupted);
-    session.step("the demo of a cluster", demo::cluster);
-    session.step("the demo of a fleet", demo::fleet);
+    // The tests in `appliance` run the same commands on real clusters.
+    if scope == Scope::All {
+        session.step("the demo of a cluster", demo::cluster);
+        session.step("the demo of a fleet", demo::fleet);
+    }
 }
 
 fn interface(session: &mut Session) {
