@@ -5,7 +5,7 @@
 //!   jobs to their clients.
 //! - [`connector`]: establishes lanes. Its [`listeners`] survive a restart.
 //! - [`tunnel`]: one thread for all tunnelled connections.
-//! - [`swarm`]: one thread for the lanes of all orders.
+//! - [`swarm`]: one thread that decides which pieces of orders the workers send and request.
 //! - [`ipc`]: the connection to control.
 //! - [`bpf`]: the eBPF programs.
 //! - [`recv_mode`]: selects the receive mode.

@@ -2,6 +2,8 @@
 //! inbox. Nothing here is accessed per chunk; a worker reads the file table once per file.
 mod first_seen;
 mod job_messages;
+mod piece_buffers;
+mod piece_lane;
 mod receive_trees;
 mod stream_resume;
 mod tunnel_channel;
@@ -18,7 +20,7 @@ use dwcp_abi::wire::hello::{
     FEATURE_COMPARE, FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_SPARSE, FEATURE_SPECULATION,
     FEATURE_STREAM_RESUME,
 };
-use dwcp_engine::{JobKey, Owner, PeerId, WorkerMessage};
+use dwcp_engine::{JobKey, LaneId, Owner, PeerId, WorkerMessage};
 use dwcp_hde::VersionRules;
 use dwcp_sys::proactor::Waker;
 
@@ -42,6 +44,8 @@ use dwcp_fstree::Flusher;
 
 pub use first_seen::FirstSeen;
 pub use job_messages::{ArrivedPack, ReceiveCommand, ScanCommand, TreeReply};
+pub use piece_buffers::{PieceBuffer, PieceBuffers};
+pub use piece_lane::{PartShare, PieceCommand, PieceEvent, PieceLaneCounters, PieceLaneUp};
 pub use receive_trees::{PackAdmission, ReceiveTrees};
 pub(crate) use stream_resume::Attempt;
 pub use stream_resume::ResumableStreams;
@@ -57,6 +61,8 @@ pub struct SharedState {
     pub files: FileTable,
     /// Filled packs by number.
     pub packs: PackTable,
+    /// Buffers for the pieces of orders.
+    pub piece_buffers: PieceBuffers,
     /// When each job was first seen.
     pub first_seen: FirstSeen,
     /// The clock used to expire abandoned data.
@@ -131,6 +137,8 @@ pub enum Inbox {
     Tree { serial: u64, reply: TreeReply },
     /// A new lane for this worker.
     Lane(Box<LaneReady>),
+    /// The swarm thread's command for the lane that has this ID and these counters.
+    Pieces { lane: LaneId, counters: Arc<PieceLaneCounters>, command: PieceCommand },
     /// A peer cannot be reached.
     DialFailed { peer: PeerName, text: Arc<str> },
     /// A peer has not responded yet. Forwarded to control.
@@ -166,6 +174,7 @@ impl SharedState {
             own,
             files: FileTable::default(),
             packs: PackTable::default(),
+            piece_buffers: PieceBuffers::default(),
             first_seen,
             clock: SteadyClock::default(),
             sender_cache: Arc::new(sender_cache),

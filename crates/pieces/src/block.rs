@@ -1,7 +1,11 @@
 //! Encoded pieces: building them for partners, and verifying those from partners against the manifest.
+use std::borrow::Cow;
+
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::manifest::{PieceEncoding, WITHDRAWAL_DOMAIN, Withdrawal};
+use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference};
 use dwcp_hde::Choice;
+use dwcp_sys::checksum::crc32c;
 use dwcp_sys::identity::Identity;
 
 use crate::codec::{self, append_block, append_record};
@@ -11,7 +15,7 @@ use crate::manifest::{Head, Manifest, Piece, sign};
 /// A block that is proven to come from the source.
 pub(crate) enum Verified<'a> {
     /// The piece's content.
-    Plain(Vec<u8>),
+    Plain(Cow<'a, [u8]>),
     /// The `hde` block that the manifest lists as the piece's delta.
     Delta(&'a [u8]),
     /// The content of the files that remain, and the source's statement about the others.
@@ -27,9 +31,45 @@ pub(crate) struct Withdrawn {
     signature: [u8; 64],
 }
 
-/// Encodes a piece without a delta.
+/// The length of the uncompressed block of a piece.
+#[must_use]
+pub const fn block_bytes(piece_bytes: u32) -> usize {
+    CONTENT_START + piece_bytes as usize
+}
+
+/// The content of a block that is neither compressed, a delta nor a withdrawal. The sender may replace such a block with
+/// [`BLOCK_PREFIX`] and any `hde` block of that content.
+#[must_use]
+pub fn uncompressed_content(block: &[u8]) -> Option<&[u8]> {
+    let (header, content) = block.strip_prefix(&BLOCK_PREFIX)?.split_first_chunk()?;
+    let header = BlockHeader::from_bytes(header).ok()?;
+    (header.codec == BlockCodec::Raw && header.plain_length as usize == content.len()).then_some(content)
+}
+
+/// Sizes `block` for a piece, and returns the place of its content. That place is not cleared.
+pub(crate) fn content_of<'a>(block: &'a mut Vec<u8>, piece: &Piece<'_>) -> &'a mut [u8] {
+    block.resize(block_bytes(piece.length), 0);
+    &mut block[CONTENT_START..]
+}
+
+/// Completes a block whose content was written to [`content_of`].
+pub(crate) fn finish_uncompressed(block: &mut [u8]) {
+    let (head, content) = block.split_at_mut(CONTENT_START);
+    let header = BlockHeader {
+        codec: BlockCodec::Raw,
+        level: 0,
+        names: BlockReference::Nothing,
+        plain_length: content.len() as u32,
+        coded_length: content.len() as u32,
+        plain_crc: crc32c(content),
+    };
+    head[..BLOCK_PREFIX.len()].copy_from_slice(&BLOCK_PREFIX);
+    head[BLOCK_PREFIX.len()..].copy_from_slice(&header.to_bytes());
+}
+
+/// Encodes a piece as a worker does that has chosen this codec.
 pub(crate) fn plain(content: &[u8], compression: Choice) -> Vec<u8> {
-    let mut block = vec![PieceEncoding::Plain as u8];
+    let mut block = BLOCK_PREFIX.to_vec();
     append_block(&mut block, content, codec::worthwhile(content, compression));
     block
 }
@@ -42,7 +82,12 @@ pub(crate) fn verify<'a>(head: &Head, piece: &Piece<'_>, block: &'a [u8]) -> Res
     let decode = |block| codec::decode(block, piece.length).ok_or_else(malformed);
     match PieceEncoding::read(&mut reader).map_err(|_| malformed())? {
         PieceEncoding::Plain => {
-            let content = decode(reader.rest())?;
+            // The digest covers the content, so an uncompressed piece needs neither a copy nor its checksum.
+            let content =
+                match uncompressed_content(block).filter(|content| content.len() == piece.length as usize) {
+                    Some(content) => Cow::Borrowed(content),
+                    None => Cow::Owned(decode(reader.rest())?),
+                };
             head.matches(piece, &content).then_some(Verified::Plain(content))
         }
         PieceEncoding::Delta => {
@@ -122,3 +167,7 @@ impl Withdrawn {
         append_record(out, &record, self.files.len());
     }
 }
+
+/// The start of a block that holds the whole content of its piece.
+pub const BLOCK_PREFIX: [u8; 1] = [PieceEncoding::Plain as u8];
+const CONTENT_START: usize = BLOCK_PREFIX.len() + BLOCK_HEADER_BYTES;

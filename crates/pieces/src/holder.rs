@@ -14,11 +14,21 @@ pub trait Holder: Send + Sync {
     /// [`Error::Unavailable`] if this node does not have it.
     fn segment(&self, number: u32) -> Result<Vec<u8>, Error>;
 
-    /// Returns an encoded piece that has been verified against the manifest.
+    /// Replaces the bytes in `block` with an encoded piece that has been verified against the manifest. Content that
+    /// is read from files is not compressed, because only the sender knows the path.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if this node does not hold the piece, or if its files have changed here.
-    fn block(&self, piece: u32, encoding: Encoding) -> Result<Vec<u8>, Error>;
+    fn read_block(&self, piece: u32, encoding: Encoding, block: &mut Vec<u8>) -> Result<(), Error>;
+
+    /// As [`Self::read_block`], into a new buffer.
+    ///
+    /// # Errors
+    /// As [`Self::read_block`].
+    fn block(&self, piece: u32, encoding: Encoding) -> Result<Vec<u8>, Error> {
+        let mut block = Vec::new();
+        self.read_block(piece, encoding, &mut block).map(|()| block)
+    }
 
     /// Checks that another node's block holds the whole content of a piece, without storing it.
     ///

@@ -19,7 +19,6 @@ use std::time::UNIX_EPOCH;
 use dwcp_abi::disk::RULE_MAGIC;
 use dwcp_abi::wire::{ErrorCode, check_name};
 use dwcp_fstree::{ExportDirectory, Root};
-use dwcp_hde::Choice;
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, renameat};
@@ -89,7 +88,7 @@ impl Pool {
     ///
     /// # Errors
     /// The copy is missing or incomplete, or its manifest is damaged or has another root.
-    pub fn open(&self, name: &str, root: [u8; 32], compression: Choice) -> Result<StoredCopy, Fault> {
+    pub fn open(&self, name: &str, root: [u8; 32]) -> Result<StoredCopy, Fault> {
         let (directory, file) = self.open_manifest(name)?;
         if Manifest::read_head(&file).is_some_and(|head| head.root != root) {
             let text = format!("{name:?}: the copy belongs to another data set; remove the copy");
@@ -97,7 +96,7 @@ impl Pool {
         }
         let manifest_file = file.try_clone().map_err(|error| failure(error, "open the copy", name))?;
         let manifest = Manifest::load(file, ManifestId::Root(root));
-        StoredCopy::new(directory, manifest, manifest_file, compression)
+        StoredCopy::new(directory, manifest, manifest_file)
     }
 
     /// Records that the whole copy has just been verified.

@@ -1,6 +1,8 @@
 //! A receiver's requests for manifest segments and pieces. Each piece is requested on one link at a time.
 use std::collections::BTreeSet;
 
+use dwcp_abi::wire::swarm::LINK_LANES_MAX;
+
 use crate::bitmap::{Bitmap, mask_below, words_of};
 use crate::link::Link;
 use crate::picker::{latest_request, rarest};
@@ -68,7 +70,11 @@ impl Download {
                 None => self.segments = None,
             },
             Input::Participants(ref others) => {
-                self.depth_min = ((PARTNERS_MAX + 1) / others.len().max(1)) as u32
+                self.depth_min = match others.len() {
+                    // No other member could serve a request sooner, so a long queue does no harm.
+                    0 | 1 => 2 * LINK_LANES_MAX as u32,
+                    others => ((PARTNERS_MAX + 1) / others) as u32,
+                };
             }
             Input::Window(window) => self.window = window,
             Input::Notice { from, notice } => self.handle_notice(local, from, notice),

@@ -352,7 +352,7 @@ impl EventLoop {
         let (expected, token, purpose) = (dial.peer.fingerprint, dial.token, dial.purpose);
         let rdma = &self.config.rdma;
         let mut params = self.params(purpose.features());
-        if purpose == Purpose::Jobs && rdma.offers(&dial.peer.name, Instant::now()) {
+        if purpose.is_for_workers() && rdma.offers(&dial.peer.name, Instant::now()) {
             params.features |= FEATURE_RDMA;
         }
         let handshake =

@@ -390,7 +390,7 @@ impl Handshake {
     fn handle_hello(&mut self, hello: Hello, known: Admission<'_>) -> Result<(), HandshakeError> {
         self.check_alpn()?;
         let peer = self.peer(known.peer_config)?;
-        if Purpose::of(hello.features) == Purpose::Jobs && self.pairing.offers(&peer.name) {
+        if Purpose::of(hello.features).is_for_workers() && self.pairing.offers(&peer.name) {
             self.params.features |= FEATURE_RDMA;
         }
         let (ours, theirs) = (self.params.versions, hello.versions);

@@ -147,7 +147,7 @@ pub enum Purpose {
     Tunnels,
     /// The data of bulk connections in tunnels.
     Stripes,
-    /// Pieces of orders.
+    /// Pieces of orders, for a worker.
     Swarm,
 }
 
@@ -162,6 +162,14 @@ impl Purpose {
             Self::Tunnels => FEATURE_TUNNEL | FEATURE_HISTORY | FEATURE_STRIPING,
             Self::Stripes => Self::Tunnels.features() | FEATURE_STRIPE_LANE,
             Self::Swarm => FEATURE_SWARM,
+        }
+    }
+
+    /// Whether a worker runs the lane. Only workers can use a queue pair.
+    const fn is_for_workers(self) -> bool {
+        match self {
+            Self::Jobs | Self::Swarm => true,
+            Self::Tunnels | Self::Stripes => false,
         }
     }
 

@@ -118,6 +118,7 @@ impl Running {
                 proactor: Options { paths: running.recv_mode.paths(), ..proactor(attach) },
                 buffer_bytes: attach.buffer_bytes / u64::from(count),
                 lanes_max: (capped(LANES_MAX, attach.lanes_max) / count).max(LANES_OF_WORKER_MIN),
+                swarms: running.swarms.clone(),
             };
             let (up, thread) = start(
                 config,
@@ -218,24 +219,8 @@ struct Sink {
     new_address: Arc<EventFd>,
 }
 
-impl LaneSink for Sink {
-    fn dialling(&mut self, remote: SocketAddr) {
-        if self.node.add_peer_address(remote.ip()) {
-            // This fails only if the counter is full, and then the reader wakes up anyway.
-            let _ = self.new_address.write(1);
-        }
-    }
-
-    fn lane_ready(&mut self, lane: LaneReady) {
-        self.dialling(lane.remote);
-        match lane.purpose {
-            Purpose::Jobs => {}
-            Purpose::Tunnels | Purpose::Stripes => {
-                return self.tunnels.post(TunnelMessage::Lane(Box::new(lane)));
-            }
-            Purpose::Swarm => return self.swarms.add_lane(lane),
-        }
-        let worker = self.round_robin.take(&lane.peer, self.node.worker_count());
+impl Sink {
+    fn count_job_lane(&self, lane: &LaneReady) {
         let mut pool = self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let was_failing = pool.is_failing(&lane.peer);
         match lane.direction {
@@ -247,6 +232,28 @@ impl LaneSink for Sink {
         if is_back {
             tracing::info!(peer = %lane.peer, "the peer is reachable again");
         }
+    }
+}
+
+impl LaneSink for Sink {
+    fn dialling(&mut self, remote: SocketAddr) {
+        if self.node.add_peer_address(remote.ip()) {
+            // This fails only if the counter is full, and then the reader wakes up anyway.
+            let _ = self.new_address.write(1);
+        }
+    }
+
+    fn lane_ready(&mut self, lane: LaneReady) {
+        self.dialling(lane.remote);
+        match lane.purpose {
+            Purpose::Jobs => self.count_job_lane(&lane),
+            // The swarm thread counts and dials the lanes of its links.
+            Purpose::Swarm => {}
+            Purpose::Tunnels | Purpose::Stripes => {
+                return self.tunnels.post(TunnelMessage::Lane(Box::new(lane)));
+            }
+        }
+        let worker = self.round_robin.take(&lane.peer, self.node.worker_count());
         self.node.post(worker, Inbox::Lane(Box::new(lane)));
     }
 

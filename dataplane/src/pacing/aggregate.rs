@@ -33,7 +33,7 @@ pub struct Measurement {
     pub receiver_us: u64,
     /// The part of `busy_us` that was limited by the send buffer.
     pub buffer_us: u64,
-    /// Whether all pending data is held back by per-job rate limits.
+    /// Whether all pending data is held back by the rate limits of single jobs or parts.
     pub job_limited: bool,
 }
 
@@ -59,6 +59,15 @@ pub(super) struct SampleTotals {
 
 impl SampleTotals {
     pub(super) fn add(&mut self, measured: &Measurement) {
+        self.add_counters(measured);
+        self.samples += 1;
+        self.samples_busy += u32::from(measured.busy > 0);
+        self.busy += u32::from(measured.busy);
+        self.starved.add(&measured.starved);
+    }
+
+    /// Adds the bytes and times of a measurement, but not the state of its lanes.
+    pub(super) fn add_counters(&mut self, measured: &Measurement) {
         self.delivered_bytes += measured.delivered_bytes;
         self.sent_bytes += measured.sent_bytes;
         self.resent_bytes += measured.resent_bytes;
@@ -75,10 +84,6 @@ impl SampleTotals {
         self.receiver_us += measured.receiver_us;
         self.buffer_us += measured.buffer_us;
         self.job_limited |= measured.job_limited;
-        self.samples += 1;
-        self.samples_busy += u32::from(measured.busy > 0);
-        self.busy += u32::from(measured.busy);
-        self.starved.add(&measured.starved);
     }
 
     /// The mean RTT of the busy lanes in nanoseconds; 0 if none was busy.

@@ -5,14 +5,15 @@ use dwcp_abi::ipc::{PathDecision, PathStats};
 use dwcp_engine::{Congestion, PathMode, Reason};
 
 use super::bottleneck::{self, Evidence};
+use super::flow::FlowId;
 
 /// The settings that a worker applies to its lanes on a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PacingDecision {
-    /// Rates of TCP lanes.
-    pub(super) tcp_rates: Rates,
-    /// Rates of RDMA lanes, which follow only the configured limit.
-    pub(super) rdma_rates: Rates,
+    /// The rates of the path's flows.
+    pub(super) flows: Vec<FlowRates>,
+    /// The controller's rate, divided equally among the busy lanes. It applies to the stripe lanes of tunnels.
+    pub stripe_bytes_per_s: Option<u64>,
     /// The target number of lanes; `None` means as configured.
     pub lanes: Option<u16>,
     /// The congestion control algorithm for the path.
@@ -34,15 +35,29 @@ pub struct PacingDecision {
 }
 
 impl PacingDecision {
-    /// The rates of RDMA lanes if `is_pair`, otherwise of TCP lanes.
+    /// The rates of a flow. One that was not reported is not paced.
     #[must_use]
-    pub fn rates(&self, is_pair: bool) -> Rates {
-        if is_pair { self.rdma_rates } else { self.tcp_rates }
+    pub fn flow(&self, id: FlowId) -> FlowRates {
+        self.flows.iter().copied().find(|flow| flow.id == id).unwrap_or_default()
     }
 }
 
+/// A flow's share of a path.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct FlowRates {
+    pub(super) id: FlowId,
+    /// Rates of TCP lanes.
+    pub tcp: Rates,
+    /// Rates of RDMA lanes, which do not follow the rate controller.
+    pub rdma: Rates,
+    /// The rate of all its lanes, if a limit or another flow keeps it below the path's.
+    pub bytes_per_s: Option<u64>,
+    /// Whether that rate is set by the part's own cap.
+    pub is_capped: bool,
+}
+
 /// Per-lane pacing rates in bytes per second; `None` means unpaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Rates {
     /// For a lane that recently had data to send.
     pub(super) sharing: Option<u64>,

@@ -1,42 +1,44 @@
-//! Divides a configured rate limit max-min fairly among the lanes that have data to send, and computes the initial rate
-//! of an idle lane. These are pure functions.
+//! Divides a rate by weighted max-min fairness (Bertsekas and Gallager, "Data Networks", 6.5.2), and computes the
+//! initial rate of an idle lane. These are pure functions.
 use dwcp_engine::BURST_BYTES_PER_S;
 
-/// The demand of one peer's lanes on a shared limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A demand on a shared rate.
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Claim {
-    /// Lanes with something to send.
-    pub(super) lanes: u64,
-    /// The most that they can or may send in total, in bytes per second; `None` means unlimited.
-    pub(super) most: Option<u64>,
+    /// It is positive.
+    pub(super) weight: f64,
+    /// The most that the claim can or may use, in bytes per second. It may be infinite.
+    pub(super) most: f64,
 }
 
-impl Claim {
-    /// The most that each lane can use.
-    fn each(&self) -> u64 {
-        self.most.map_or(u64::MAX, |most| most / self.lanes.max(1))
-    }
-}
-
-/// The per-lane rate at which all lanes together send `total` bytes per second.
-pub(super) fn each_lane(total: u64, claims: impl Iterator<Item = Claim> + Clone) -> u64 {
-    let mut level = 0;
+/// The rate per unit of weight at which the claims together use `total`. It is infinite if they need less.
+pub(super) fn level(total: f64, claims: impl Iterator<Item = Claim> + Clone) -> f64 {
+    let mut level = 0.0;
     // Water-filling: the level only rises, and each step but the last satisfies at least one claim.
-    loop {
-        let (mut left, mut lanes) = (total, 0);
+    while total.is_finite() {
+        let mut left = total;
+        let mut weights = 0.0;
         for claim in claims.clone() {
-            if claim.each() <= level {
-                left = left.saturating_sub(claim.each() * claim.lanes);
+            if claim.most <= level * claim.weight {
+                left -= claim.most;
             } else {
-                lanes += claim.lanes;
+                weights += claim.weight;
             }
         }
-        let next = left.checked_div(lanes).unwrap_or(total).max(1);
-        if next <= level || lanes == 0 {
-            return next.max(level);
+        if weights == 0.0 {
+            break;
         }
-        level = next;
+        if left / weights <= level {
+            return level;
+        }
+        level = left / weights;
     }
+    f64::INFINITY
+}
+
+/// The part of `total` that a claim of this weight gets beside `others`, if it takes all that it can.
+pub(super) fn share(total: f64, weight: f64, others: impl Iterator<Item = Claim> + Clone) -> f64 {
+    weight * level(total, others.chain([Claim { weight, most: f64::INFINITY }]))
 }
 
 /// The initial rate of an idle lane in bytes per second, while `sending` of the `established` lanes are busy. The
@@ -52,20 +54,17 @@ pub(super) fn first_rate(total: u64, sending: u64, established: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn each(total: u64, claims: &[(u64, Option<u64>)]) -> u64 {
-        each_lane(total, claims.iter().map(|&(lanes, most)| Claim { lanes, most }))
-    }
-
     #[test]
-    fn lanes_share_the_limit_max_min_fairly() {
-        assert_eq!(each(1_000, &[(4, None)]), 250);
-        assert_eq!(each(1_000, &[(4, None), (0, None)]), 250, "an idle peer gets nothing");
-        assert_eq!(each(1_000, &[(4, None), (6, None)]), 100);
-        assert_eq!(each(1_000, &[(4, Some(200)), (6, None)]), 133, "800 for six");
-        assert_eq!(each(1_000, &[(1, Some(10)), (1, Some(400)), (2, None)]), 330);
-        assert_eq!(each(1_000, &[(1, Some(10)), (1, Some(20))]), 1_000, "the limit is not reached");
-        assert_eq!(each(1_000, &[]), 1_000);
-        assert_eq!(each(3, &[(8, None)]), 1, "no lane gets zero");
+    fn a_rate_is_divided_by_weight_and_nothing_is_wasted() {
+        let of = |weight, others: &[(f64, f64)]| {
+            share(1000.0, weight, others.iter().map(|&(weight, most)| Claim { weight, most }))
+        };
+        assert_eq!(of(4.0, &[]), 1000.0);
+        assert_eq!(of(4.0, &[(16.0, 0.0)]), 1000.0, "an idle claim gets nothing");
+        assert_eq!(of(4.0, &[(16.0, f64::INFINITY)]), 200.0);
+        assert_eq!(of(1.0, &[(16.0, 200.0)]), 800.0);
+        assert_eq!(of(2.0, &[(1.0, 10.0), (1.0, 400.0)]), 660.0);
+        assert_eq!(level(1000.0, [Claim { weight: 1.0, most: 10.0 }].into_iter()), f64::INFINITY);
     }
 
     /// A twentieth of 8 Mbit/s would hold a lane up for 2.7 s after 128 KiB.

@@ -1,10 +1,12 @@
 //! Pacing state of the network paths to all peers. Workers report their measurements about once per RTT, never per
-//! chunk, and get back pacing rates and a lane count. The engine's [`RateController`] does the rate control; this
-//! module divides the configured rate limits among lanes.
+//! chunk, and get back pacing rates and a lane count. The engine's [`RateController`] does the rate control, and
+//! `division` divides its rate and the configured limits among jobs and orders.
 mod aggregate;
 mod bottleneck;
 mod decision;
+mod division;
 mod fair_share;
+mod flow;
 mod starvation;
 mod stripes;
 
@@ -22,8 +24,10 @@ pub use aggregate::Measurement;
 use aggregate::{PeakRate, ReportTotals, SampleTotals};
 use bottleneck::Evidence;
 use decision::ReportedRate;
-pub use decision::{PacingDecision, PathChange, PathStatus, Rates};
-use fair_share::{Claim, each_lane, first_rate};
+pub use decision::{FlowRates, PacingDecision, PathChange, PathStatus, Rates};
+use division::Division;
+use flow::Flows;
+pub use flow::{FlowId, FlowMeasurement};
 pub use starvation::Starvation;
 
 /// Paths by peer.
@@ -68,10 +72,9 @@ struct Path {
     rtt_min_ns: u64,
     limits: PathLimits,
     lanes: HashMap<u16, Lanes>,
+    flows: Flows,
     /// The tunnels' rate in bytes per second, and when it was reported.
     tunnels: Option<(u64, Instant)>,
-    /// The same for swarm lanes.
-    swarm: Option<(u64, Instant)>,
     stripes: stripes::Pending,
     reported: (PathMode, Option<u16>, Reason, Congestion),
     reported_rate: ReportedRate,
@@ -92,14 +95,6 @@ struct Lanes {
     seen: Instant,
 }
 
-/// A peer's share of the configured limits.
-#[derive(Debug, Clone, Copy)]
-struct Share {
-    rates: Rates,
-    /// The sum over its lanes, in bytes per second.
-    all: Option<u64>,
-}
-
 impl Paths {
     /// Sets how a path competes with cross traffic.
     pub fn set_fairness(&mut self, peer: PeerId, fairness: Fairness) {
@@ -108,12 +103,13 @@ impl Paths {
         }
     }
 
-    /// Records a worker's measurement and returns the resulting decision.
+    /// Records a worker's measurement of all its lanes to a peer, and of each flow. Returns the resulting decision.
     pub fn report(
         &mut self,
         peer: PeerId,
         worker: u16,
         measured: &Measurement,
+        flows: &[FlowMeasurement],
         limits: &PathLimits,
         now: Instant,
     ) -> PacingDecision {
@@ -122,7 +118,14 @@ impl Paths {
         path.lanes.insert(worker, Lanes { busy, spare_thousandths, sharing, established, seen: now });
         path.limits = *limits;
         path.control.configure(limits.config);
-        path.sample.add(&path.stripes.add_to(measured, now));
+        path.flows.record(worker, flows, now);
+        let with_stripes = path.stripes.add_to(measured, now);
+        if with_stripes.busy == 0 && path.flows.has_busy_part(now) {
+            // A link may have fewer lanes than there are workers. A worker without one must not hide its backlog.
+            path.sample.add_counters(&with_stripes);
+        } else {
+            path.sample.add(&with_stripes);
+        }
         path.control.set_initial_rtt(measured.rtt_min_ns);
         if measured.rtt_min_ns > 0 {
             path.rtt_min_ns = measured.rtt_min_ns;
@@ -132,12 +135,13 @@ impl Paths {
         if span + span / 8 >= path.control.interval_ns() {
             path.step(peer, span, now);
         }
-        let share = self.share(peer, now);
+        let Division { flows, configured_bytes_per_s } = self.divide(peer, now);
         let path = self.paths.entry(peer).or_insert_with(|| Path::new(now));
         PacingDecision {
-            status: path.status(share.all, now),
+            flows,
+            status: path.status(configured_bytes_per_s, now),
             change: path.change.take(),
-            ..path.decision(&share)
+            ..path.decision()
         }
     }
 
@@ -162,81 +166,11 @@ impl Paths {
             .map(|rate| rate.max(1))
             .min()
     }
-
-    /// Records the rate of the swarm lanes to a peer, in bytes per second. Returns the limits for all swarm lanes and
-    /// for those to the peer. Swarm lanes get what tunnels leave, or half of that while jobs are sending too.
-    pub fn report_swarm(
-        &mut self,
-        peer: PeerId,
-        bytes_per_s: u64,
-        limits: &PathLimits,
-        now: Instant,
-    ) -> (Option<u64>, Option<u64>) {
-        self.paths.entry(peer).or_insert_with(|| Path::new(now)).swarm = Some((bytes_per_s, now));
-        let share = |rate: u64, of_peer: Option<PeerId>| {
-            let mut paths = self.paths.iter().filter(|(id, _)| of_peer.is_none_or(|peer| **id == peer));
-            let bulk = bulk_share(rate, paths.clone().map(|(_, path)| path.tunnels_use(now)).sum());
-            if paths.any(|(_, path)| path.claim(now).lanes > 0) { bulk / 2 } else { bulk }.max(1)
-        };
-        (limits.total.map(|rate| share(rate, None)), limits.peer.map(|rate| share(rate, Some(peer))))
-    }
-
-    /// Computes a peer's share of the configured limits.
-    fn share(&self, peer: PeerId, now: Instant) -> Share {
-        let none = Share { rates: Rates { sharing: None, idle: None }, all: None };
-        let Some(path) = self.paths.get(&peer).filter(|path| path.limits.has_rate_limit()) else {
-            return none;
-        };
-        let tunnels = self.paths.values().map(|path| path.tunnels_use(now)).sum();
-        let swarm = self.paths.values().map(|path| recent(path.swarm, now)).sum();
-        let total = path.limits.total.map(|rate| job_share(rate, tunnels, swarm));
-        let own =
-            path.limits.peer.map(|rate| job_share(rate, path.tunnels_use(now), recent(path.swarm, now)));
-        let claims = self.paths.values().map(|path| path.claim(now));
-        let lanes = path.claim(now).lanes;
-        let sending = claims.clone().map(|claim| claim.lanes).sum();
-        let all_lanes = self.paths.values().map(|path| path.established(now)).sum();
-        let least = |rates: [Option<u64>; 3]| rates.into_iter().flatten().min().map(|rate| rate.max(1));
-        let sharing = least([
-            total.map(|rate| each_lane(rate, claims)),
-            own.map(|rate| rate / lanes.max(1)),
-            path.limits.lane,
-        ]);
-        // On a long path the kernel sends no large bursts, so an idle lane starts at its equal share of the total.
-        let is_long = path.rtt_min_ns >= LONG_RTT_NS;
-        let first = |rate, sending, established| {
-            let competing = if is_long { established } else { sending };
-            first_rate(rate, competing, established)
-        };
-        let idle = least([
-            total.map(|rate| first(rate, sending, all_lanes)),
-            own.map(|rate| first(rate, lanes, path.established(now))),
-            path.limits.lane,
-        ]);
-        let all = sharing.map(|each| each.saturating_mul(lanes)).filter(|&all| all > 0);
-        Share { rates: Rates { sharing, idle }, all }
-    }
 }
 
 /// The part of `rate` that tunnels leave to bulk.
 fn bulk_share(rate: u64, tunnels: u64) -> u64 {
     rate.saturating_sub(tunnels).max(rate / BULK_MIN_DIVISOR)
-}
-
-/// The part of `rate` that tunnels and swarm lanes leave to jobs.
-fn job_share(rate: u64, tunnels: u64, swarm: u64) -> u64 {
-    let bulk = bulk_share(rate, tunnels);
-    bulk - swarm.min(bulk / 2)
-}
-
-/// A reported rate, or 0 if the report is stale.
-fn recent(report: Option<(u64, Instant)>, now: Instant) -> u64 {
-    report.filter(|&(_, seen)| now.saturating_duration_since(seen) < STALE).map_or(0, |(rate, _)| rate)
-}
-
-/// Lanes that start or stop between measurements exceed their share by about 3% (measured over loopback).
-fn with_margin(rate: u64) -> u64 {
-    (rate - rate / 32).max(1)
 }
 
 /// Bulk always gets at least a tenth, however much tunnels have to send.
@@ -264,8 +198,8 @@ impl Path {
             rtt_min_ns: 0,
             limits: PathLimits::default(),
             lanes: HashMap::new(),
+            flows: Flows::default(),
             tunnels: None,
-            swarm: None,
             stripes: stripes::Pending::default(),
             reported,
             reported_rate: ReportedRate::new(now),
@@ -287,23 +221,23 @@ impl Path {
         self.lanes(now).map(|lanes| u64::from(lanes.established)).sum()
     }
 
-    /// The path's demand on a shared limit.
-    fn claim(&self, now: Instant) -> Claim {
-        let caps = [self.limits.peer, self.control.decision().rate_bytes_per_s];
-        let lanes = self.lanes(now).map(|lanes| u64::from(lanes.sharing)).sum();
-        Claim { lanes, most: caps.into_iter().flatten().min() }
+    /// The number of lanes that recently had data to send.
+    fn sharing(&self, now: Instant) -> u64 {
+        self.lanes(now).map(|lanes| u64::from(lanes.sharing)).sum()
     }
 
     /// Whether the limit for each lane is the lowest configured limit.
     fn is_limited_per_lane(&self, now: Instant) -> bool {
-        let all = self.limits.lane.map(|lane| lane.saturating_mul(self.claim(now).lanes));
+        let all = self.limits.lane.map(|lane| lane.saturating_mul(self.sharing(now)));
         all.is_some_and(|all| {
             [self.limits.total, self.limits.peer].into_iter().flatten().all(|rate| all < rate)
         })
     }
 
     fn tunnels_use(&self, now: Instant) -> u64 {
-        recent(self.tunnels, now)
+        self.tunnels
+            .filter(|&(_, seen)| now.saturating_duration_since(seen) < STALE)
+            .map_or(0, |(rate, _)| rate)
     }
 
     fn step(&mut self, peer: PeerId, interval_ns: u64, now: Instant) {
@@ -440,25 +374,20 @@ impl Path {
         })
     }
 
-    fn decision(&self, share: &Share) -> PacingDecision {
+    /// The decision for the path as a whole, without the rates of its flows.
+    fn decision(&self) -> PacingDecision {
         let RateDecision { rate_bytes_per_s, lanes, congestion, .. } = self.control.decision();
-        let busy = self.lanes.values().map(|lanes| u64::from(lanes.busy)).sum::<u64>().max(1);
-        // The rate that window-limited lanes cannot use goes to the other lanes, which get at most twice their equal
-        // share.
-        let spare: u64 = self.lanes.values().map(|lanes| u64::from(lanes.spare_thousandths)).sum();
-        let used = 1000 * busy - spare.min(500 * busy);
-        let paced = rate_bytes_per_s.map(|rate| (rate.saturating_mul(1000) / used).max(1));
-        let Rates { sharing, idle } = share.rates;
-        let (sharing, idle) = (sharing.map(with_margin), idle.map(with_margin));
-        let least = |allowed: Option<u64>| paced.into_iter().chain(allowed).min();
+        let busy = self.lanes.values().map(|lanes| lanes.busy).sum();
+        let spare = self.lanes.values().map(|lanes| lanes.spare_thousandths).sum();
+        let paced = rate_bytes_per_s.map(|rate| ((rate as f64 / lanes_in_use(busy, spare)) as u64).max(1));
         let peak = rate_bytes_per_s.or(self.backlogged_peak.max());
         let bdp = |rate: u64| u128::from(rate) * u128::from(self.rtt_min_ns) / 1_000_000_000;
         // Before any rate is measured, assume one piece per lane.
         let first = u128::from(lanes.unwrap_or(0)) * u128::from(PIECE_BYTES);
         let window = peak.map_or(first, bdp);
         PacingDecision {
-            tcp_rates: Rates { sharing: least(sharing), idle: least(idle) },
-            rdma_rates: Rates { sharing, idle },
+            flows: Vec::new(),
+            stripe_bytes_per_s: paced,
             lanes,
             congestion,
             is_long: self.rtt_min_ns >= LONG_RTT_NS,
@@ -470,6 +399,13 @@ impl Path {
             change: None,
         }
     }
+}
+
+/// The number by which a rate is divided among `busy` lanes. The rate that window-limited lanes cannot use goes to the
+/// other lanes, which get at most twice their equal share.
+fn lanes_in_use(busy: u16, spare_thousandths: u32) -> f64 {
+    let busy = f64::from(busy.max(1));
+    busy - (f64::from(spare_thousandths) / 1000.0).min(busy / 2.0)
 }
 
 fn clamped(value: u64) -> u32 {

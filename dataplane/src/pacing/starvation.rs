@@ -34,7 +34,8 @@ impl Starvation {
         }
     }
 
-    pub(super) fn add(&mut self, other: &Self) {
+    /// Adds the lanes of another count.
+    pub fn add(&mut self, other: &Self) {
         self.cpu += other.cpu;
         self.storage += other.storage;
         self.buffer += other.buffer;
@@ -42,10 +43,16 @@ impl Starvation {
         self.jobs = self.jobs.max(other.jobs);
     }
 
-    /// Whether more lanes are starved than `busy`. Lanes without a buffer do not count, because the lanes that hold the
-    /// buffers may fill the path.
+    /// The number of starved lanes. Lanes without a buffer do not count, because the lanes that hold the buffers may
+    /// fill the path.
+    #[must_use]
+    pub const fn lanes(&self) -> u32 {
+        self.cpu + self.storage + self.work
+    }
+
+    /// Whether more lanes are starved than `busy`.
     pub(super) const fn outnumbers(&self, busy: u32) -> bool {
-        self.cpu + self.storage + self.work > busy
+        self.lanes() > busy
     }
 
     /// Whether a significant part of the lanes has no buffer, in addition to the `busy` ones.

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use dwcp_engine::PeerId;
 
-use super::{Lanes, Measurement, PacingDecision, Path, PathLimits, Paths, Rates, ReportTotals, STALE, Share};
+use super::{Lanes, Measurement, PacingDecision, Path, PathLimits, Paths, ReportTotals, STALE};
 
 /// The measurements of the stripe lanes that the controller has not seen yet.
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ impl Paths {
     ) -> PacingDecision {
         let path = self.paths.entry(peer).or_insert_with(|| Path::new(now));
         let Measurement { busy, spare_thousandths, .. } = *measured;
-        // The lanes get a share of the controller's rate, but none of the configured limit for jobs.
+        // The lanes get a share of the controller's rate, but none of the configured limit for bulk.
         path.lanes.insert(REPORTER, Lanes { busy, spare_thousandths, sharing: 0, established: 0, seen: now });
         path.control.configure(limits.config);
         path.control.set_initial_rtt(measured.rtt_min_ns);
@@ -42,7 +42,16 @@ impl Paths {
             // Only workers report the status, and their next report must not cover this time.
             path.totals = ReportTotals::new(now);
         }
-        path.decision(&Share { rates: Rates { sharing: None, idle: None }, all: None })
+        path.decision()
+    }
+}
+
+impl Path {
+    /// The number of stripe lanes that have data to send.
+    pub(super) fn busy_stripes(&self, now: Instant) -> u16 {
+        let current =
+            self.lanes.get(&REPORTER).filter(|lanes| now.saturating_duration_since(lanes.seen) < STALE);
+        current.map_or(0, |lanes| lanes.busy)
     }
 }
 
@@ -118,10 +127,10 @@ mod tests {
             let now = start + Duration::from_millis(20 * tick);
             let decision = paths.report_stripes(PEER, &measured(stripes, all, 20), &limits, now);
             if let Some(busy) = job_lanes {
-                paths.report(PEER, 0, &measured(busy, all, 20), &limits, now);
+                paths.report_jobs(PEER, 0, &measured(busy, all, 20), &limits, now);
             }
             if let Some(found) = decision.bottleneck_bytes_per_s {
-                return (found, decision.rates(false).of(true).unwrap() * all);
+                return (found, decision.stripe_bytes_per_s.unwrap() * all);
             }
         }
         panic!("no bottleneck was found with {stripes} stripe lanes and {job_lanes:?} job lanes");

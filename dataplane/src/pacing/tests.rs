@@ -1,6 +1,7 @@
 //! Tests of the pacing decisions and status reports that follow from measurements.
 use dwcp_engine::{BURST_BYTES_PER_S, JobWait, LaneWait};
 
+use super::division::with_margin;
 use super::*;
 
 const QUIET: Measurement = Measurement {
@@ -20,6 +21,30 @@ const QUIET: Measurement = Measurement {
     job_limited: false,
 };
 
+impl Paths {
+    /// Reports lanes that all belong to jobs.
+    pub(super) fn report_jobs(
+        &mut self,
+        peer: PeerId,
+        worker: u16,
+        measured: &Measurement,
+        limits: &PathLimits,
+        now: Instant,
+    ) -> PacingDecision {
+        let Measurement { delivered_bytes, established, sharing, busy, spare_thousandths, .. } = *measured;
+        let jobs = FlowMeasurement {
+            delivered_bytes,
+            established,
+            sharing,
+            busy,
+            spare_thousandths,
+            backlogged: busy,
+            ..FlowMeasurement::default()
+        };
+        self.report(peer, worker, measured, &[jobs], limits, now)
+    }
+}
+
 fn busy(lanes: u16) -> Measurement {
     Measurement { busy: lanes, sharing: lanes, rtt_ns: 100_000, delivered_bytes: 1 << 20, ..QUIET }
 }
@@ -34,14 +59,14 @@ fn workers_share_the_paths_capacity() {
             let measured =
                 Measurement { delivered_bytes: 2_500_000, rtt_ns, rtt_min_ns: 50_000_000, ..busy(2) };
             let now = start + Duration::from_millis(50) * round;
-            let reported = paths.report(PeerId(1), worker, &measured, &PathLimits::default(), now);
+            let reported = paths.report_jobs(PeerId(1), worker, &measured, &PathLimits::default(), now);
             found = reported.change.map_or(found, |decided| decided.event(b"b", "bbr").rate_bytes_per_s);
             decision[usize::from(worker)] = Some(reported);
         }
         rtt_ns = if round == 20 { 80_000_000 } else { 52_000_000 };
     }
     let decision = decision[0].take().expect("reported");
-    let all = decision.rates(false).of(true).expect("paced") * 4;
+    let all = decision.flow(FlowId::Jobs).tcp.of(true).expect("paced") * 4;
     assert!((80_000_000..126_000_000).contains(&all), "{all} of 100 MB/s");
     assert_eq!(decision.lanes, Some(16));
     assert!((60_000_000..170_000_000).contains(&found), "the rate is reported to control: {found}");
@@ -50,7 +75,8 @@ fn workers_share_the_paths_capacity() {
 #[test]
 fn an_unmeasured_path_has_a_window_of_one_piece_per_lane() {
     let measured = Measurement { rtt_min_ns: 50_000_000, ..QUIET };
-    let decision = Paths::default().report(PeerId(1), 0, &measured, &PathLimits::default(), Instant::now());
+    let decision =
+        Paths::default().report_jobs(PeerId(1), 0, &measured, &PathLimits::default(), Instant::now());
     assert_eq!((decision.lanes, decision.window_bytes), (Some(16), 16 * u64::from(PIECE_BYTES)));
 }
 
@@ -58,41 +84,45 @@ fn an_unmeasured_path_has_a_window_of_one_piece_per_lane() {
 fn a_rate_limit_is_divided_among_busy_lanes() {
     let (mut paths, now) = (Paths::default(), Instant::now());
     let limits = PathLimits { total: Some(8_000_000), ..PathLimits::default() };
-    let idle = paths.report(PeerId(1), 0, &QUIET, &limits, now);
+    let idle = paths.report_jobs(PeerId(1), 0, &QUIET, &limits, now);
     assert_eq!(
-        idle.rates(false).of(false),
+        idle.flow(FlowId::Jobs).tcp.of(false),
         Some(with_margin(BURST_BYTES_PER_S)),
         "six starting lanes stay within the limit"
     );
     let far = Measurement { rtt_min_ns: 50_000_000, ..QUIET };
-    let idle = Paths::default().report(PeerId(1), 0, &far, &limits, now);
+    let idle = Paths::default().report_jobs(PeerId(1), 0, &far, &limits, now);
     assert_eq!(
-        idle.rates(false).of(false),
+        idle.flow(FlowId::Jobs).tcp.of(false),
         Some(with_margin(250_000)),
         "32 starting lanes stay within the limit"
     );
-    let first = paths.report(PeerId(2), 0, &busy(4), &limits, now);
+    let first = paths.report_jobs(PeerId(2), 0, &busy(4), &limits, now);
     assert_eq!(
-        first.rates(false).of(true),
+        first.flow(FlowId::Jobs).tcp.of(true),
         Some(with_margin(2_000_000)),
         "idle lanes of other peers take nothing"
     );
-    paths.report(PeerId(1), 1, &busy(4), &limits, now);
-    let both = paths.report(PeerId(2), 0, &busy(4), &limits, now);
-    assert_eq!(both.rates(false).of(true), Some(with_margin(1_000_000)));
+    paths.report_jobs(PeerId(1), 1, &busy(4), &limits, now);
+    let both = paths.report_jobs(PeerId(2), 0, &busy(4), &limits, now);
+    assert_eq!(both.flow(FlowId::Jobs).tcp.of(true), Some(with_margin(1_000_000)));
     let slow = PathLimits { peer: Some(2_000_000), ..limits };
     assert_eq!(
-        paths.report(PeerId(1), 1, &busy(4), &slow, now).rates(false).of(true),
+        paths.report_jobs(PeerId(1), 1, &busy(4), &slow, now).flow(FlowId::Jobs).tcp.of(true),
         Some(with_margin(500_000))
     );
-    let rest = paths.report(PeerId(2), 0, &busy(4), &limits, now);
+    let rest = paths.report_jobs(PeerId(2), 0, &busy(4), &limits, now);
     assert_eq!(
-        rest.rates(false).of(true),
+        rest.flow(FlowId::Jobs).tcp.of(true),
         Some(with_margin(1_500_000)),
         "it gets the slow peer's unused share"
     );
-    let later = paths.report(PeerId(2), 0, &busy(4), &limits, now + STALE);
-    assert_eq!(later.rates(false).of(true), Some(with_margin(2_000_000)), "lanes that are gone take nothing");
+    let later = paths.report_jobs(PeerId(2), 0, &busy(4), &limits, now + STALE);
+    assert_eq!(
+        later.flow(FlowId::Jobs).tcp.of(true),
+        Some(with_margin(2_000_000)),
+        "lanes that are gone take nothing"
+    );
 }
 
 #[test]
@@ -101,27 +131,15 @@ fn tunnels_go_first_and_leave_the_rest_to_bulk() {
     let limits = PathLimits { total: Some(10_000_000), ..PathLimits::default() };
     assert_eq!(paths.report_tunnels(PeerId(1), 6_000_000, 2, &limits, now), Some(4_500_000));
     assert_eq!(
-        paths.report(PeerId(2), 0, &busy(2), &limits, now).rates(false).of(true),
+        paths.report_jobs(PeerId(2), 0, &busy(2), &limits, now).flow(FlowId::Jobs).tcp.of(true),
         Some(with_margin(2_000_000))
     );
     paths.report_tunnels(PeerId(1), 20_000_000, 2, &limits, now);
     assert_eq!(
-        paths.report(PeerId(2), 0, &busy(2), &limits, now).rates(false).of(true),
+        paths.report_jobs(PeerId(2), 0, &busy(2), &limits, now).flow(FlowId::Jobs).tcp.of(true),
         Some(with_margin(500_000))
     );
     assert_eq!(paths.report_tunnels(PeerId(1), 1, 2, &PathLimits::default(), now), None);
-}
-
-#[test]
-fn swarm_lanes_and_jobs_halve_a_limit_while_both_send() {
-    let (mut paths, now) = (Paths::default(), Instant::now());
-    let limits = PathLimits { total: Some(10_000_000), peer: Some(8_000_000), ..PathLimits::default() };
-    assert_eq!(paths.report_swarm(PeerId(1), 8_000_000, &limits, now), (Some(10_000_000), Some(8_000_000)));
-    let job_lane_rate =
-        |paths: &mut Paths| paths.report(PeerId(2), 0, &busy(2), &limits, now).rates(false).of(true);
-    assert_eq!(job_lane_rate(&mut paths), Some(with_margin(2_500_000)));
-    assert_eq!(paths.report_swarm(PeerId(1), 3_000_000, &limits, now), (Some(5_000_000), Some(8_000_000)));
-    assert_eq!(job_lane_rate(&mut paths), Some(with_margin(3_500_000)), "jobs get what swarm lanes leave");
 }
 
 #[test]
@@ -131,7 +149,7 @@ fn a_binding_rate_limit_is_reported() {
         let (mut paths, start) = (Paths::default(), Instant::now());
         let limits = PathLimits { total: Some(total), ..PathLimits::default() };
         let mut known = |seconds| {
-            paths.report(PeerId(1), 0, &busy(4), &limits, start + Duration::from_secs(seconds)).status
+            paths.report_jobs(PeerId(1), 0, &busy(4), &limits, start + Duration::from_secs(seconds)).status
         };
         assert_eq!(known(0), None, "not yet a second");
         let known = known(1).expect("a second of traffic");
@@ -174,7 +192,7 @@ fn no_field_of_the_log_hides_another() {
         let measured = Measurement { rtt_min_ns: 50_000_000, rtt_ns: 50_000_000, ..busy(4) };
         let (mut paths, start) = (Paths::default(), Instant::now());
         for now in [start, start + Duration::from_secs(1)] {
-            paths.report(PeerId(1), 0, &measured, &PathLimits::default(), now);
+            paths.report_jobs(PeerId(1), 0, &measured, &PathLimits::default(), now);
         }
     });
     let output = std::fs::read_to_string(log.path()).unwrap();
@@ -188,7 +206,7 @@ fn a_rate_limit_is_reported_from_the_first_measurement() {
     let (mut paths, start) = (Paths::default(), Instant::now());
     let limits = PathLimits { total: Some(2_000_000), ..PathLimits::default() };
     let mut known = |ms, measured: &Measurement| {
-        paths.report(PeerId(1), 0, measured, &limits, start + Duration::from_millis(ms)).status
+        paths.report_jobs(PeerId(1), 0, measured, &limits, start + Duration::from_millis(ms)).status
     };
     // The path is idle for a long time, and then sending starts in the middle of an interval.
     for half in 0..20 {
@@ -216,7 +234,7 @@ fn idle_time_after_a_transfer_is_not_reported() {
         .zip(half_seconds)
         .filter_map(|(at, measured)| {
             let now = start + Duration::from_millis(500) * at;
-            paths.report(PeerId(1), 0, &measured, &PathLimits::default(), now).status
+            paths.report_jobs(PeerId(1), 0, &measured, &PathLimits::default(), now).status
         })
         .map(|known| known.to_event(b"b", b"cubic").delivered_bytes_per_s)
         .collect();
@@ -228,7 +246,7 @@ fn a_path_that_stops_delivering_is_reported_as_silent() {
     let (mut paths, start) = (Paths::default(), Instant::now());
     let mut limit = |half_seconds: u64, measured: &Measurement| {
         let now = start + Duration::from_millis(500 * half_seconds);
-        let known = paths.report(PeerId(1), 0, measured, &PathLimits::default(), now).status;
+        let known = paths.report_jobs(PeerId(1), 0, measured, &PathLimits::default(), now).status;
         known.map(|known| known.to_event(b"b", b"cubic").limit)
     };
     let flows = Measurement { busy_us: 500_000, ..busy(4) };
@@ -253,7 +271,11 @@ fn unused_share_of_window_limited_lanes_goes_to_the_others() {
         let measured = Measurement { rtt_ns, rtt_min_ns, spare_thousandths, ..busy(6) };
         let report = |span: u32| {
             let now = start + Duration::from_nanos(rtt_ns) * span;
-            paths.report(PeerId(1), 0, &measured, &PathLimits::default(), now).rates(false).of(true)
+            paths
+                .report_jobs(PeerId(1), 0, &measured, &PathLimits::default(), now)
+                .flow(FlowId::Jobs)
+                .tcp
+                .of(true)
         };
         (0..3).map(report).fold(None, |_, latest| latest).expect("a long path is paced")
     };
@@ -295,7 +317,7 @@ impl LongPath {
         let mut estimate = 0;
         for _ in 0..intervals {
             self.now += Duration::from_nanos(Self::RTT_NS);
-            let decision = self.paths.report(PeerId(1), 0, measured, &self.limits, self.now);
+            let decision = self.paths.report_jobs(PeerId(1), 0, measured, &self.limits, self.now);
             self.limit = decision.status.map_or(self.limit, |status| status.to_event(b"b", b"bbr").limit);
             estimate = decision.peak_bytes_per_s.unwrap_or(0);
         }

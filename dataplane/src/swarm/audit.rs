@@ -13,6 +13,7 @@ use super::queries::Answer;
 use super::storage::Storage;
 use super::upstream::{Puller, Upstream};
 use crate::runtime_config::Refusal;
+use crate::shared::PieceBuffer;
 
 pub(super) struct Audit {
     pub(super) token: u64,
@@ -24,7 +25,7 @@ pub(super) struct Audit {
 struct Sample {
     unrequested: Vec<u32>,
     requested: Vec<u32>,
-    arrived: Vec<(u32, Vec<u8>)>,
+    arrived: Vec<(u32, PieceBuffer)>,
     checking: usize,
     has_progressed: bool,
     progressed_at: Instant,
@@ -118,7 +119,7 @@ impl Puller for Sample {
         self.has_progressed |= is_expected;
     }
 
-    fn handle_item(&mut self, item: Item, bytes: Vec<u8>) {
+    fn handle_item(&mut self, item: Item, bytes: PieceBuffer) {
         if let Some(piece) = item.piece() {
             self.requested.retain(|&requested| requested != piece);
             self.arrived.push((piece, bytes));

@@ -7,7 +7,6 @@ use dwcp_abi::ipc::swarm::Totals;
 
 use super::dialler::Dialler;
 use super::inbox::Swarms;
-use super::limits::Limits;
 use crate::identity::Identity;
 use crate::runtime_config::RuntimeConfig;
 use crate::shared::SharedState;
@@ -20,7 +19,6 @@ pub(super) struct Context {
     pub(super) state_directory: PathBuf,
     pub(super) inbox: Swarms,
     pub(super) dialler: Dialler,
-    pub(super) limits: Limits,
     pub(super) totals: Totals,
     /// Each open lane holds a clone.
     pub(super) lanes: Arc<()>,

@@ -3,32 +3,31 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
-use std::sync::Arc;
 use std::{fs, io};
 
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::pool::Damaged;
-use dwcp_abi::ipc::swarm::{Bytes, Command, Done, MESSAGE_BYTES_MAX, Report, SOCKET, StoredCopy};
+use dwcp_abi::ipc::swarm::{Bytes, Command, Done, Report, SOCKET, StoredCopy};
 use dwcp_abi::ipc::{IPC_VERSION, LongBytes};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_pieces::Damage;
 use dwcp_sys::fd_passing::peer_credentials;
-use nix::sys::epoll::EpollFlags;
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, poll};
 
-use super::poller::{Poller, Readiness};
 use super::queries::Answer;
-use super::stream::{LinkError, Stream};
+use super::stream::Stream;
 use crate::runtime_config::Refusal;
 
 pub(super) struct Control {
     listener: UnixListener,
-    readiness: Arc<Readiness>,
+    has_connection_waiting: bool,
     stream: Option<Stream>,
     has_version: bool,
 }
 
 impl Control {
-    pub(super) fn listen(runtime: &Path, poller: &mut Poller) -> io::Result<Self> {
+    pub(super) fn listen(runtime: &Path) -> io::Result<Self> {
         let path = runtime.join(SOCKET);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -37,18 +36,40 @@ impl Control {
         let listener = UnixListener::bind(&path)?;
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
         listener.set_nonblocking(true)?;
-        let readiness = poller.add(&listener, EpollFlags::EPOLLIN)?;
-        Ok(Self { listener, readiness, stream: None, has_version: false })
+        Ok(Self { listener, has_connection_waiting: false, stream: None, has_version: false })
+    }
+
+    /// Sleeps until control or `wake` is ready, or `timeout_ms` have passed. Returns whether `wake` is readable.
+    pub(super) fn wait(&mut self, wake: impl AsFd, timeout_ms: u16) -> io::Result<bool> {
+        // A connection that could not be accepted is tried again in the next iteration, without ending this sleep.
+        let of_listener = if self.has_connection_waiting { PollFlags::empty() } else { PollFlags::POLLIN };
+        let mut fds = vec![
+            PollFd::new(wake.as_fd(), PollFlags::POLLIN),
+            PollFd::new(self.listener.as_fd(), of_listener),
+        ];
+        if let Some(stream) = &self.stream {
+            let writable = if stream.backlog() > 0 { PollFlags::POLLOUT } else { PollFlags::empty() };
+            fds.push(PollFd::new(stream.socket.as_fd(), PollFlags::POLLIN | writable));
+        }
+        match poll(&mut fds, timeout_ms) {
+            Ok(_) | Err(Errno::EINTR) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+        let [is_woken, has_connection, has_message] =
+            [0, 1, 2].map(|index| fds.get(index).and_then(|fd| fd.any()) == Some(true));
+        self.has_connection_waiting |= has_connection;
+        self.stream.iter_mut().for_each(|stream| stream.is_readable |= has_message);
+        Ok(is_woken)
     }
 
     /// Returns whether there is a new connection.
-    pub(super) fn accept(&mut self, poller: &mut Poller) -> bool {
+    pub(super) fn accept(&mut self) -> bool {
         let mut is_new = false;
-        while self.readiness.readable.is_set() {
+        while self.has_connection_waiting {
             let socket = match self.listener.accept() {
                 Ok((socket, _)) => socket,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.readiness.readable.clear();
+                    self.has_connection_waiting = false;
                     break;
                 }
                 // The process is out of descriptors. The next iteration tries again.
@@ -59,7 +80,7 @@ impl Control {
                 tracing::warn!("refused a connection to the swarm socket from another user");
                 continue;
             }
-            self.stream = Stream::new(socket.into(), None, MESSAGE_BYTES_MAX, poller).ok();
+            self.stream = Stream::new(socket).ok();
             (self.has_version, is_new) = (false, true);
         }
         is_new
@@ -69,13 +90,13 @@ impl Control {
     pub(super) fn receive(&mut self) -> Option<Vec<u8>> {
         let received = self.stream.as_mut()?.receive().and_then(|message| {
             let Some(message) = message else { return Ok(None) };
-            if let Command::Version(version) = Command::decode(message)? {
+            if let Command::Version(version) = Command::decode(&message).map_err(io::Error::other)? {
                 self.has_version = version == IPC_VERSION;
             }
             if !self.has_version {
-                return Err(LinkError::Violation("control uses another IPC version"));
+                return Err(io::Error::other("control uses another IPC version"));
             }
-            Ok(Some(message.to_vec()))
+            Ok(Some(message))
         });
         received.unwrap_or_else(|error| {
             self.close(&error);
@@ -150,7 +171,7 @@ impl Control {
         }
     }
 
-    fn close(&mut self, error: &LinkError) {
+    fn close(&mut self, error: &io::Error) {
         tracing::debug!(%error, "control left the swarm socket; orders continue");
         self.stream = None;
     }

@@ -1,5 +1,5 @@
 //! Requests swarm lanes from the connector. A dial to a dead peer occupies one of the connector's few slots until it
-//! times out, so a peer that has not answered recently gets only one dial at a time.
+//! times out, so a peer whose last dial has failed gets only one dial at a time.
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ pub(super) struct Dialler {
 #[derive(Default)]
 struct Dials {
     outstanding: u16,
-    answered_at: Option<Instant>,
+    failed_at: Option<Instant>,
 }
 
 impl Dialler {
@@ -24,9 +24,11 @@ impl Dialler {
 
     /// Dials up to `wanted` lanes for a link, and returns how many.
     pub(super) fn dial(&mut self, peer: &PeerName, link: u64, wanted: usize, now: Instant) -> usize {
-        self.peers.retain(|_, dials| dials.outstanding > 0 || dials.is_responsive(now));
+        self.peers.retain(|_, dials| dials.outstanding > 0 || dials.is_failing(now));
+        let is_crowded = self.peers.values().map(|dials| dials.outstanding).sum::<u16>() > OUTSTANDING_MAX;
         let dials = self.peers.entry(peer.clone()).or_default();
-        let limit = if dials.is_responsive(now) { OUTSTANDING_MAX } else { 1 };
+        // Several peers may be dead without having failed yet, and together they must not take all slots.
+        let limit = if dials.is_failing(now) || is_crowded { 1 } else { OUTSTANDING_MAX };
         let lanes = limit.saturating_sub(dials.outstanding).min(wanted as u16);
         let request = DialRequest { peer: peer.clone(), lanes, token: link, purpose: Purpose::Swarm };
         if lanes == 0 || self.connector.dial(request).is_err() {
@@ -36,20 +38,20 @@ impl Dialler {
         lanes.into()
     }
 
-    /// Counts dials that have ended. `answered_at` is `None` if they failed.
-    pub(super) fn handle_ended(&mut self, peer: &PeerName, lanes: u16, answered_at: Option<Instant>) {
+    /// Counts dials that have ended. `failed_at` is `None` if they succeeded.
+    pub(super) fn handle_ended(&mut self, peer: &PeerName, lanes: u16, failed_at: Option<Instant>) {
         if let Some(dials) = self.peers.get_mut(peer) {
-            *dials = Dials { outstanding: dials.outstanding.saturating_sub(lanes), answered_at };
+            *dials = Dials { outstanding: dials.outstanding.saturating_sub(lanes), failed_at };
         }
     }
 }
 
 impl Dials {
-    fn is_responsive(&self, now: Instant) -> bool {
-        self.answered_at.is_some_and(|at| now.saturating_duration_since(at) < RESPONSIVE_FOR)
+    fn is_failing(&self, now: Instant) -> bool {
+        self.failed_at.is_some_and(|at| now.saturating_duration_since(at) < FAILING_FOR)
     }
 }
 
 /// Half of the handshakes that a peer accepts from one address. The rest is left to jobs and tunnels.
 const OUTSTANDING_MAX: u16 = 8;
-const RESPONSIVE_FOR: Duration = Duration::from_secs(3);
+const FAILING_FOR: Duration = Duration::from_secs(60);

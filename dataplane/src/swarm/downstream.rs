@@ -1,13 +1,16 @@
-//! The end of a link that serves. It queues the requested items, has a few of them loaded ahead, and sends each on one
+//! The end of a link that serves. It queues the requested items, has a few of them loaded ahead, and gives each to one
 //! lane.
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
 
-use dwcp_abi::wire::swarm::{Begin, Frame, Item, LINK_LANES_MAX, PIPELINE_MAX, RequestFrame};
+use dwcp_abi::wire::swarm::{Frame, Item, PIPELINE_MAX, RequestFrame};
+use dwcp_engine::LaneWait;
 use dwcp_pieces::Encoding;
 use dwcp_swarm::Member;
 
-use super::link::{BATCH_BYTES, Link};
-use super::stream::LinkError;
+use super::lane::Traffic;
+use super::link::{Link, LinkError, LinkReader};
+use crate::shared::{PieceBuffer, PieceEvent};
 
 pub(super) struct Downstream {
     pub(super) link: Link,
@@ -17,10 +20,11 @@ pub(super) struct Downstream {
     /// The encoding of the latest request for a fresh piece, which applies to all that are outstanding.
     pub(super) fresh_encoding: Encoding,
     queue: VecDeque<Upload>,
-    sending: [Option<Sending>; LINK_LANES_MAX],
-    /// Bytes sent, scaled by the part's weight. It orders the links of different parts to one peer.
-    pub(super) virtual_time: u64,
-    /// The serial number at the latest batch. It orders the links of one part.
+    /// The lane that was given the latest piece.
+    last_lane: usize,
+    /// The bytes that the workers have sent and the part has not counted yet.
+    pub(super) sent_bytes: usize,
+    /// The serial number at the latest item. The link that has waited longest loads first.
     pub(super) served_at: u64,
     /// The ticks since the previous report at which the network held data up.
     pub(super) blocked_ticks: u32,
@@ -34,13 +38,12 @@ struct Upload {
 enum State {
     Waiting(Encoding),
     Loading { serial: u64 },
-    Loaded(Vec<u8>),
+    Loaded(PieceBuffer),
 }
 
-struct Sending {
-    item: Item,
-    bytes: Vec<u8>,
-    sent: usize,
+struct Reader<'a> {
+    requests: &'a mut Vec<RequestFrame>,
+    sent_bytes: &'a mut usize,
 }
 
 impl Downstream {
@@ -51,8 +54,8 @@ impl Downstream {
             is_audit,
             fresh_encoding: Encoding::Plain,
             queue: VecDeque::new(),
-            sending: Default::default(),
-            virtual_time: 0,
+            last_lane: 0,
+            sent_bytes: 0,
             served_at: 0,
             blocked_ticks: 0,
         }
@@ -60,16 +63,7 @@ impl Downstream {
 
     /// Appends the requests that have arrived. Returns whether more may be waiting.
     pub(super) fn receive(&mut self, now: std::time::Instant, requests: &mut Vec<RequestFrame>) -> bool {
-        self.link.receive(now, |_, frame| {
-            match frame {
-                Frame::Keepalive(_) => {}
-                Frame::Request(request) => requests.push(request),
-                Frame::Join(_) | Frame::Notice(_) | Frame::Begin(_) | Frame::Data(_) | Frame::Probed(_) => {
-                    return Err(LinkError::Violation("the pulling side sent a frame of the serving side"));
-                }
-            }
-            Ok(())
-        })
+        self.link.receive(now, &mut Reader { requests, sent_bytes: &mut self.sent_bytes })
     }
 
     /// Queues an item. Segments overtake pieces, because no later piece can be requested without them.
@@ -85,19 +79,20 @@ impl Downstream {
     /// A load that is in progress keeps its slot until it ends, so that cancelled requests cannot pile up reads.
     pub(super) fn abort(&mut self, item: Item) {
         self.queue.retain(|upload| upload.item != item || matches!(upload.state, State::Loading { .. }));
-        self.sending.iter_mut().for_each(|slot| drop(slot.take_if(|sending| sending.item == item)));
+        self.link.lanes.iter_mut().for_each(|lane| lane.abort(item));
     }
 
     /// The number of items that are in memory or being loaded.
     pub(super) fn buffered(&self) -> usize {
         let started = self.queue.iter().filter(|upload| !matches!(upload.state, State::Waiting(_)));
-        started.count() + self.sending.iter().flatten().count()
+        let on_lanes = self.link.lanes.iter().map(|lane| lane.counters().unsent_items.load(Relaxed));
+        started.count() + on_lanes.sum::<usize>()
     }
 
     /// Marks the first waiting item as being loaded, if fewer than `slots` items are buffered.
     pub(super) fn start_load(&mut self, slots: usize, serial: u64) -> Option<(Item, Encoding)> {
         let buffered = self.buffered();
-        let slots = slots.min(self.link.lanes.len() + READ_AHEAD);
+        let slots = slots.min(self.link.useful_lanes() * 3 / 2 + READ_AHEAD);
         let upload = self.queue.iter_mut().find(|upload| matches!(upload.state, State::Waiting(_)))?;
         let State::Waiting(encoding) = upload.state else { return None };
         (buffered < slots).then(|| {
@@ -107,7 +102,7 @@ impl Downstream {
     }
 
     /// Ends a load of this link, with the bytes if it succeeded. Returns its item, or `None` if it is another link's.
-    pub(super) fn end_load(&mut self, serial: u64, bytes: &mut Option<Vec<u8>>) -> Option<Item> {
+    pub(super) fn end_load(&mut self, serial: u64, bytes: &mut Option<PieceBuffer>) -> Option<Item> {
         let is_it = |upload: &Upload| matches!(upload.state, State::Loading { serial: own } if own == serial);
         let position = self.queue.iter().position(is_it)?;
         let item = self.queue[position].item;
@@ -118,48 +113,67 @@ impl Downstream {
         Some(item)
     }
 
-    /// Whether loaded data waits to be sent.
-    pub(super) fn has_data(&self) -> bool {
-        self.sending.iter().any(Option::is_some) || self.next_loaded(0).is_some()
+    /// Whether the network holds the link's data up.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.link.lanes.iter().any(|lane| lane.counters().is_blocked.load(Relaxed))
     }
 
-    /// The first lane that can take a batch now.
-    pub(super) fn ready_lane(&self) -> Option<usize> {
-        let lanes = || (0..self.link.lanes.len()).filter(|&lane| self.link.lanes[lane].stream.is_drained());
-        // Finishing an item comes before starting one, which matters if a rate limit is the bottleneck.
-        let busy = lanes().find(|&lane| self.sending[lane].is_some());
-        busy.or_else(|| lanes().find(|&lane| self.next_loaded(lane).is_some()))
-    }
-
-    /// Sends one batch, and returns its size.
-    pub(super) fn send_batch(&mut self, lane: usize) -> usize {
-        if self.sending[lane].is_none()
-            && let Some(position) = self.next_loaded(lane)
+    /// Gives loaded items to the lanes that are about to run dry. Returns whether there was any.
+    pub(super) fn send(&mut self) -> bool {
+        let mut has_sent = false;
+        while let Some(position) = self.next_loaded()
+            && let Some(lane) = self.lane_for(self.queue[position].item)
             && let Some(Upload { item, state: State::Loaded(bytes) }) = self.queue.remove(position)
         {
-            self.link.lanes[lane].send(&Frame::Begin(Begin { item, length: bytes.len() as u32 }));
-            self.sending[lane] = Some(Sending { item, bytes, sent: 0 });
+            self.link.lanes[lane].send_item(item, bytes);
+            has_sent = true;
         }
-        let Some(sending) = &mut self.sending[lane] else { return 0 };
-        let length = (sending.bytes.len() - sending.sent).min(BATCH_BYTES);
-        if let Err(error) = self.link.lanes[lane].send_data(&sending.bytes[sending.sent..][..length]) {
-            self.link.fail(error);
+        // The rate controller must know whether a lane without data is starved or is not needed.
+        let useful = self.link.useful_lanes();
+        let wait = if self.queue.is_empty() { LaneWait::Work } else { LaneWait::Storage };
+        for (index, lane) in self.link.lanes.iter().enumerate() {
+            lane.counters().set_wait(if index < useful { wait } else { LaneWait::Nothing });
         }
-        sending.sent += length;
-        self.sending[lane].take_if(|sending| sending.sent == sending.bytes.len());
-        length
+        has_sent
     }
 
-    /// Segments must arrive in order, so they use only the first lane and do not overtake each other.
-    fn next_loaded(&self, lane: usize) -> Option<usize> {
+    /// Segments must arrive in order, so they do not overtake each other.
+    fn next_loaded(&self) -> Option<usize> {
         self.queue.iter().enumerate().position(|(position, upload)| {
-            matches!(upload.state, State::Loaded(_))
-                && (upload.item.piece().is_some() || lane == 0 && position == 0)
+            matches!(upload.state, State::Loaded(_)) && (upload.item.piece().is_some() || position == 0)
         })
+    }
+
+    /// For the same reason, segments use only the first lane. Pieces take turns, so that all windows grow.
+    fn lane_for(&mut self, item: Item) -> Option<usize> {
+        if item.piece().is_none() {
+            return Some(0);
+        }
+        let useful = self.link.useful_lanes();
+        let mut in_turn = (1..=useful).map(|step| (self.last_lane + step) % useful);
+        self.last_lane = in_turn.find(|&lane| self.link.lanes[lane].counters().wants_item())?;
+        Some(self.last_lane)
+    }
+}
+
+impl LinkReader for Reader<'_> {
+    fn handle_event(&mut self, _: usize, event: PieceEvent) -> Result<(), LinkError> {
+        match event {
+            PieceEvent::Frame(Frame::Keepalive(_)) => {}
+            PieceEvent::Frame(Frame::Request(request)) => self.requests.push(request),
+            PieceEvent::Frame(_) | PieceEvent::Item(..) | PieceEvent::Filler | PieceEvent::Closed(_) => {
+                return Err(LinkError::Violation("the pulling side sent something other than requests"));
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_traffic(&mut self, _: usize, traffic: Traffic) {
+        *self.sent_bytes += traffic.data_sent_bytes as usize;
     }
 }
 
 /// Twice the pipeline, because cancelled pieces stay queued while they are loaded.
 const QUEUE_LENGTH_MAX: usize = 2 * PIPELINE_MAX as usize;
-/// The number of items that a link loads beyond one per lane.
+/// The number of items that a link loads beyond those on its lanes. Half of the lanes may hold two at once.
 const READ_AHEAD: usize = 4;

@@ -12,7 +12,6 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::swarm::{self as ipc, Command, QUERIES_MAX, Report, Totals};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::swarm::{Frame, Join, LinkKind};
-use nix::sys::epoll::EpollFlags;
 
 use super::Resources;
 use super::audit::Audit;
@@ -20,20 +19,18 @@ use super::context::{Context, LANES_MAX};
 use super::control::Control;
 use super::dialler::Dialler;
 use super::inbox::{Message, SwarmInbox};
-use super::limits::Limits;
-use super::link::{Lane, Link};
+use super::lane::Lane;
+use super::link::Link;
 use super::part::Part;
-use super::poller::{Poller, Readiness};
 use super::probe::Probe;
 use super::queries::Queries;
-use crate::connector::{Direction, LaneReady};
+use crate::connector::Direction;
+use crate::shared::{PieceEvent, PieceLaneUp};
 use parts::Parts;
 
 pub(super) struct EventLoop {
     cx: Context,
     messages: Receiver<Message>,
-    poller: Poller,
-    wake: Arc<Readiness>,
     control: Control,
     parts: Parts,
     queries: Queries,
@@ -43,8 +40,6 @@ pub(super) struct EventLoop {
     ticked_at: Instant,
     reported_at: Instant,
     reported_totals: Totals,
-    /// Alternates, so that probes and parts share a rate limit.
-    is_probes_turn: bool,
     is_stopping: bool,
 }
 
@@ -58,7 +53,7 @@ struct Unassigned {
 
 impl EventLoop {
     pub(super) fn new(inbox: SwarmInbox, resources: Resources<'_>) -> io::Result<Self> {
-        let (mut poller, now) = (Poller::new()?, Instant::now());
+        let now = Instant::now();
         let cx = Context {
             config: resources.node.config(),
             last_serial: resources.node.instance >> 1,
@@ -67,18 +62,15 @@ impl EventLoop {
             state_directory: resources.state.to_owned(),
             inbox: inbox.handle,
             dialler: Dialler::new(resources.connector),
-            limits: Limits::new(now),
             totals: Totals::default(),
             lanes: Arc::default(),
             start: now,
             now,
         };
         Ok(Self {
-            wake: poller.add(&*cx.inbox.wake, EpollFlags::EPOLLIN)?,
-            control: Control::listen(resources.runtime, &mut poller)?,
+            control: Control::listen(resources.runtime)?,
             cx,
             messages: inbox.messages,
-            poller,
             parts: Parts::default(),
             queries: Queries::default(),
             probes: Vec::new(),
@@ -87,7 +79,6 @@ impl EventLoop {
             ticked_at: now,
             reported_at: now,
             reported_totals: Totals::default(),
-            is_probes_turn: false,
             is_stopping: false,
         })
     }
@@ -96,9 +87,12 @@ impl EventLoop {
         let mut has_more = false;
         while !self.is_stopping {
             self.cx.inbox.iterations.fetch_add(1, Ordering::Relaxed);
-            if let Err(error) = self.poller.wait(if has_more { 0 } else { self.timeout_ms() }) {
-                // Nothing works without epoll. This exit makes the process restart.
-                return tracing::error!(%error, "epoll failed in the swarm thread");
+            let timeout_ms = if has_more { 0 } else { self.timeout_ms() };
+            match self.control.wait(&*self.cx.inbox.wake, timeout_ms) {
+                Ok(true) => self.cx.inbox.clear_wake(),
+                Ok(false) => {}
+                // This exit makes the process restart.
+                Err(error) => return tracing::error!(%error, "poll failed in the swarm thread"),
             }
             self.advance_clock();
             self.take_commands();
@@ -106,8 +100,8 @@ impl EventLoop {
             self.assign_lanes();
             has_more = self.receive();
             self.tick();
-            has_more |= self.transmit();
-            self.maintain();
+            self.parts.serve(&mut self.cx);
+            has_more |= self.maintain();
             self.report();
         }
         // Storage may hang, so it is closed on its own threads.
@@ -117,7 +111,7 @@ impl EventLoop {
     fn timeout_ms(&self) -> u16 {
         let mut parts = self.parts.by_order.values();
         let has_links = self.cx.lane_count() > 0 || !self.probes.is_empty() || !self.audits.is_empty();
-        if has_links && (self.cx.limits.is_waiting() || parts.clone().any(Part::is_waiting_for_lease)) {
+        if has_links && parts.clone().any(Part::is_waiting_for_lease) {
             REFILL_MS
         } else if has_links || parts.any(|part| !part.is_complete()) {
             TICK_INTERVAL.saturating_sub(self.ticked_at.elapsed()).as_millis() as u16 + 1
@@ -130,12 +124,11 @@ impl EventLoop {
         let now = Instant::now();
         let elapsed = now - std::mem::replace(&mut self.cx.now, now);
         self.cx.config = self.cx.node.config();
-        self.cx.limits.refill(elapsed);
         self.parts.by_order.values_mut().for_each(|part| part.refill(elapsed));
     }
 
     fn take_commands(&mut self) {
-        if self.control.accept(&mut self.poller) {
+        if self.control.accept() {
             self.queries.abandon();
             self.probes.retain(|probe| !probe.link.is_dialled());
             self.audits.clear();
@@ -188,16 +181,11 @@ impl EventLoop {
     }
 
     fn take_messages(&mut self) {
-        if self.wake.readable.is_set() {
-            self.wake.readable.clear();
-            // Clear the eventfd before draining the messages, so that no wake-up is lost. It may be clear already.
-            let _ = self.cx.inbox.wake.read();
-        }
         while let Ok(message) = self.messages.try_recv() {
             match message {
-                Message::Lane(ready) => self.add_lane(*ready),
+                Message::Lane(up) => self.add_lane(up),
                 Message::DialFailed(failed) => {
-                    self.cx.dialler.handle_ended(&failed.peer, failed.lanes, None);
+                    self.cx.dialler.handle_ended(&failed.peer, failed.lanes, Some(self.cx.now));
                     if let Some(link) = self.links().find(|link| link.is_dialled() && link.id == failed.token)
                     {
                         link.handle_dial_failed(failed);
@@ -221,40 +209,35 @@ impl EventLoop {
         }
     }
 
-    fn add_lane(&mut self, ready: LaneReady) {
-        let (direction, token) = (ready.direction, ready.token);
+    fn add_lane(&mut self, up: PieceLaneUp) {
+        let PieceLaneUp { direction, token, .. } = up;
+        let lane = Lane::new(up, &self.cx);
+        let peer = lane.peer();
         if direction == Direction::Dialled {
-            self.cx.dialler.handle_ended(&ready.peer, 1, Some(self.cx.now));
+            self.cx.dialler.handle_ended(peer, 1, None);
         }
         // As with the lanes of jobs, a peer may take no more than it leaves to the others.
-        let waiting = self.unassigned.iter().filter(|waiting| waiting.lane.peer == ready.peer).count();
-        let linked: usize =
-            self.links().filter(|link| link.peer == ready.peer).map(|link| link.lanes.len()).sum();
-        if self.cx.lane_count() + waiting + linked >= LANES_MAX
+        let waiting = self.unassigned.iter().filter(|waiting| waiting.lane.peer() == peer).count();
+        let linked: usize = self.links().filter(|link| link.peer == *peer).map(|link| link.lanes.len()).sum();
+        if self.cx.lane_count() + waiting + linked > LANES_MAX
             || direction == Direction::Accepted && waiting >= UNASSIGNED_PER_PEER_MAX
         {
-            return tracing::debug!(peer = %ready.peer, "swarm lane closed because of a lane limit");
+            return tracing::debug!(%peer, "swarm lane closed because of a lane limit");
         }
-        match (Lane::new(ready, &mut self.poller, &self.cx), direction) {
-            (Err(error), _) => tracing::warn!(%error, "cannot set up a swarm lane"),
-            (Ok(lane), Direction::Accepted) => {
-                self.unassigned.push(Unassigned { lane, join: None, since: self.cx.now })
-            }
-            (Ok(lane), Direction::Dialled) => {
-                if let Some(link) = self.links().find(|link| link.is_dialled() && link.id == token) {
-                    link.add_lane(lane);
-                }
-            }
+        if direction == Direction::Accepted {
+            self.unassigned.push(Unassigned { lane, join: None, since: self.cx.now });
+        } else if let Some(link) = self.links().find(|link| link.is_dialled() && link.id == token) {
+            link.add_lane(lane);
         }
     }
 
     fn assign_lanes(&mut self) {
         for mut waiting in std::mem::take(&mut self.unassigned) {
             if waiting.join.is_none() {
-                match waiting.lane.stream.receive().map(|message| message.map(Frame::decode)) {
-                    Ok(None) => {}
-                    Ok(Some(Ok(Frame::Join(join)))) => waiting.join = Some(join),
-                    Ok(Some(_)) | Err(_) => continue,
+                match waiting.lane.receive() {
+                    None => {}
+                    Some(PieceEvent::Frame(Frame::Join(join))) => waiting.join = Some(join),
+                    Some(_) => continue,
                 }
             }
             let lane = match &waiting.join {
@@ -271,7 +254,7 @@ impl EventLoop {
     fn assign(&mut self, join: &Join, lane: Lane) -> Option<Lane> {
         let has_spare_lanes = self.cx.has_spare_lanes();
         if let Some(link) =
-            self.links().find(|link| !link.is_dialled() && link.id == join.link && link.peer == lane.peer)
+            self.links().find(|link| !link.is_dialled() && link.id == join.link && link.peer == *lane.peer())
         {
             if has_spare_lanes {
                 link.add_lane(lane);
@@ -281,15 +264,15 @@ impl EventLoop {
         match join.kind {
             LinkKind::ProbeSend | LinkKind::ProbeReceive => {
                 let accepted = || self.probes.iter().filter(|probe| !probe.link.is_dialled());
-                let of_peer = accepted().filter(|probe| probe.link.peer == lane.peer).count();
+                let of_peer = accepted().filter(|probe| probe.link.peer == *lane.peer()).count();
                 if of_peer >= PROBES_PER_PEER_MAX || accepted().count() >= QUERIES_MAX {
                     return Some(lane);
                 }
-                self.probes.push(Probe::accept(join, lane, self.cx.now));
+                self.probes.push(Probe::accept(join, lane, &mut self.cx));
             }
             LinkKind::Forwarder | LinkKind::Leaf | LinkKind::Audit => {
                 let part =
-                    self.parts.by_order.get_mut(&join.order).filter(|part| part.admits(&lane.peer, join));
+                    self.parts.by_order.get_mut(&join.order).filter(|part| part.admits(lane.peer(), join));
                 let Some(part) = part else { return Some(lane) };
                 part.accept(join, lane, &mut self.cx);
             }
@@ -316,38 +299,21 @@ impl EventLoop {
         let cx = &mut self.cx;
         if cx.now >= self.ticked_at + TICK_INTERVAL {
             self.ticked_at = cx.now;
-            cx.limits.update(&cx.node, &cx.config, cx.now);
+            if cx.lane_count() == 0 {
+                cx.node.piece_buffers.release();
+            }
             self.parts.by_order.values_mut().for_each(|part| part.handle_tick(cx));
         }
     }
 
-    /// Returns whether anything was sent. That frees buffers, so another iteration must follow.
-    fn transmit(&mut self) -> bool {
-        // Notices go first, and a socket that has become writable takes the rest of its previous batch.
-        self.links().for_each(Link::flush);
-        self.parts.divide_memory(&mut self.cx);
-        (0..BATCHES_PER_ITERATION).take_while(|_| self.send_batch()).count() > 0
-    }
-
-    fn send_batch(&mut self) -> bool {
-        let (cx, probes) = (&mut self.cx, &mut self.probes);
-        let mut probe = |cx: &mut Context| {
-            probes
-                .iter_mut()
-                .position(|probe| probe.send_batch(cx))
-                .inspect(|index| probes.rotate_left(index + 1))
-                .is_some()
-        };
-        let has_sent = self.is_probes_turn && probe(cx) || self.parts.send_batch(cx) || probe(cx);
-        self.is_probes_turn ^= has_sent;
-        has_sent
-    }
-
-    fn maintain(&mut self) {
+    /// Returns whether a link was lost. The requests that replace its own need another iteration.
+    fn maintain(&mut self) -> bool {
         let (cx, parts) = (&mut self.cx, &mut self.parts.by_order);
-        parts.values_mut().for_each(|part| part.maintain(cx));
+        let mut has_lost_link = false;
+        parts.values_mut().for_each(|part| has_lost_link |= part.maintain(cx));
         self.probes.retain_mut(|probe| probe.maintain(cx));
         self.audits.retain_mut(|audit| audit.maintain(parts.get(&audit.order).map(|part| &part.storage), cx));
+        has_lost_link
     }
 
     fn report(&mut self) {
@@ -369,7 +335,6 @@ impl EventLoop {
 }
 
 const ASSIGN_TIMEOUT: Duration = Duration::from_secs(3);
-const BATCHES_PER_ITERATION: usize = 64;
 const IDLE_MS: u16 = 500;
 /// One in each direction.
 const PROBES_PER_PEER_MAX: usize = 2;

@@ -1,21 +1,24 @@
 //! The channel to the swarm thread.
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use super::queries::Answer;
 use super::storage::Completion;
-use crate::connector::{DialFailed, LaneReady};
+use crate::connector::DialFailed;
 use crate::runtime_config::Refusal;
+use crate::shared::PieceLaneUp;
 
 /// A handle to the swarm thread, usable from any thread.
 #[derive(Clone)]
 pub struct Swarms {
     messages: Sender<Message>,
     pub(super) wake: Arc<EventFd>,
+    /// Whether `wake` was written since the thread last looked for work.
+    is_woken: Arc<AtomicBool>,
     pub(super) iterations: Arc<AtomicU64>,
 }
 
@@ -27,7 +30,7 @@ pub struct SwarmInbox {
 
 /// The connector bounds its handshakes, and every other message answers work that the swarm thread has started.
 pub(super) enum Message {
-    Lane(Box<LaneReady>),
+    Lane(PieceLaneUp),
     DialFailed(DialFailed),
     /// A storage job of the part with this serial number has finished.
     Stored {
@@ -54,7 +57,7 @@ impl Swarms {
     pub fn channel() -> io::Result<(Self, SwarmInbox)> {
         let wake = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
         let (sender, messages) = unbounded();
-        let handle = Self { messages: sender, wake, iterations: Arc::default() };
+        let handle = Self { messages: sender, wake, is_woken: Arc::default(), iterations: Arc::default() };
         Ok((handle.clone(), SwarmInbox { messages, handle }))
     }
 
@@ -65,9 +68,9 @@ impl Swarms {
         self.iterations.load(Ordering::Relaxed)
     }
 
-    /// Hands over an established swarm lane.
-    pub fn add_lane(&self, lane: LaneReady) {
-        self.post(Message::Lane(Box::new(lane)));
+    /// Reports a swarm lane that a worker has started.
+    pub fn add_lane(&self, lane: PieceLaneUp) {
+        self.post(Message::Lane(lane));
     }
 
     /// Reports swarm lanes that could not be established.
@@ -80,10 +83,26 @@ impl Swarms {
         self.post(Message::Stop);
     }
 
-    pub(super) fn post(&self, message: Message) {
-        // Sending fails only if the thread has exited. A full eventfd counter wakes it anyway.
-        if self.messages.send(message).is_ok() {
+    /// Makes the thread look at its messages and lanes.
+    pub fn wake(&self) {
+        // AcqRel pairs with `clear_wake`: the thread sees everything before this call, or this call writes the eventfd.
+        if !self.is_woken.swap(true, Ordering::AcqRel) {
+            // A full eventfd counter wakes the thread anyway.
             let _ = self.wake.write(1);
+        }
+    }
+
+    /// The thread calls this when the eventfd is readable, before it looks for work.
+    pub(super) fn clear_wake(&self) {
+        // The counter may be zero already.
+        let _ = self.wake.read();
+        self.is_woken.swap(false, Ordering::AcqRel);
+    }
+
+    pub(super) fn post(&self, message: Message) {
+        // Sending fails only if the thread has exited.
+        if self.messages.send(message).is_ok() {
+            self.wake();
         }
     }
 }

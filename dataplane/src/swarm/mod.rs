@@ -1,6 +1,8 @@
-//! The swarm thread moves the data of orders over its own lanes, as directed by one [`dwcp_swarm::Swarm`] per order.
-//! It never touches storage: each part has threads that call [`dwcp_pieces`], so a stalled disk stops only its own
-//! order. Control declares the parts on a Unix socket ([`dwcp_abi::ipc::swarm`]), and they keep running without it.
+//! The swarm thread decides which pieces of orders this node requests and sends, with one [`dwcp_swarm::Swarm`] per
+//! order. It moves no data. The workers run its lanes, and each part has threads that call [`dwcp_pieces`], so a stalled
+//! disk stops only its own order.
+//!
+//! Control declares the parts on a Unix socket ([`dwcp_abi::ipc::swarm`]), and they keep running without it.
 mod audit;
 mod context;
 mod control;
@@ -10,11 +12,10 @@ mod downstream;
 mod dry_run;
 mod event_loop;
 mod inbox;
-mod limits;
+mod lane;
 mod link;
 mod locations;
 mod part;
-mod poller;
 mod pool;
 mod probe;
 mod queries;
@@ -32,12 +33,14 @@ use crate::connector::ConnectorHandle;
 use crate::identity::Identity;
 use crate::shared::SharedState;
 pub use inbox::{SwarmInbox, Swarms};
+pub(crate) use lane::FIELDS_BYTES_MAX;
+pub(crate) use stream::{PREFIX_BYTES, write_message};
 
 /// What the thread needs from the rest of the dataplane.
 pub struct Resources<'a> {
     /// Dials lanes.
     pub connector: ConnectorHandle,
-    /// The configuration, the rate limits and the baselines.
+    /// The configuration, the workers and the baselines.
     pub node: Arc<SharedState>,
     /// Signs manifests.
     pub identity: &'a Identity,
@@ -50,7 +53,7 @@ pub struct Resources<'a> {
 /// Starts the thread, which runs until [`Swarms::stop`].
 ///
 /// # Errors
-/// Fails if the thread, its socket or its epoll instance cannot be created.
+/// Fails if the thread or its socket cannot be created.
 pub fn start(inbox: SwarmInbox, resources: Resources<'_>) -> io::Result<JoinHandle<()>> {
     let event_loop = event_loop::EventLoop::new(inbox, resources)?;
     thread::Builder::new().name("dwcp-swarm".to_owned()).spawn(move || event_loop.run())

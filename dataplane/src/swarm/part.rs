@@ -1,5 +1,6 @@
 //! This node's part in one order. It connects the core to its links and its storage, and keeps the state that control
 //! sees.
+mod bucket;
 mod partner;
 mod pulling;
 mod serving;
@@ -17,7 +18,8 @@ use dwcp_swarm::{Config, Input, Member, Output, Swarm};
 
 use super::context::Context;
 use super::control::{Control, error_fields};
-use super::link::{Lane, Link};
+use super::lane::Lane;
+use super::link::Link;
 use super::locations::refusal_of;
 use super::storage::{Completion, Disposal, Spec, Step, Storage, directory_name};
 use crate::peer::PeerName;
@@ -113,7 +115,7 @@ impl Part {
     }
 
     pub(super) fn set_lease(&mut self, lease: &ipc::Lease, now: Instant) {
-        self.serving.lease.bytes_per_s = Some(lease.send_bytes_per_s).filter(|&rate| rate > 0);
+        self.serving.cap = Some(lease.send_bytes_per_s).filter(|&rate| rate > 0);
         self.pulling.lease.bytes_per_s = Some(lease.receive_bytes_per_s).filter(|&rate| rate > 0);
         self.lease_expires_at = Some(now + Duration::from_millis(lease.duration_ms.into()));
     }
@@ -153,7 +155,7 @@ impl Part {
 
     /// Starts the link of a member that [`Self::admits`] it.
     pub(super) fn accept(&mut self, join: &Join, lane: Lane, cx: &mut Context) {
-        let Some(from) = self.partners.participant(&lane.peer) else { return };
+        let Some(from) = self.partners.participant(lane.peer()) else { return };
         let is_audit = join.kind == LinkKind::Audit;
         let has_replaced = self.serving.add(Link::accept(join.link, lane, cx.now), from, is_audit);
         if !is_audit {
@@ -173,7 +175,13 @@ impl Part {
         let mut has_more = self.pulling.receive(&mut self.core, &mut self.partners, cx);
         self.perform_outputs(cx);
         let mut requests = Vec::new();
-        has_more |= self.serving.receive(cx.now, &mut requests);
+        has_more |= self.serving.receive(cx.now, &mut requests, |member, bytes| {
+            self.partners.count_sent(member, bytes);
+            cx.totals.sent_bytes += bytes as u64;
+            if self.spec.role == Role::Receiver {
+                cx.totals.forwarded_bytes += bytes as u64;
+            }
+        });
         for (from, frame) in requests {
             self.serving.set_encoding(from, &frame);
             self.handle(Input::Request { from, request: frame.request }, cx);
@@ -182,12 +190,11 @@ impl Part {
     }
 
     pub(super) fn refill(&mut self, elapsed: Duration) {
-        self.serving.lease.refill(elapsed);
         self.pulling.lease.refill(elapsed);
     }
 
     pub(super) fn is_waiting_for_lease(&self) -> bool {
-        !self.serving.lease.is_open() || !self.pulling.lease.is_open()
+        !self.pulling.lease.is_open()
     }
 
     /// The memory that one piece may need.
@@ -207,34 +214,29 @@ impl Part {
         }
     }
 
-    /// Starts loads, so that the part buffers at most about `bytes`.
-    pub(super) fn load(&mut self, bytes: usize, cx: &mut Context) {
+    /// Gives loaded items to the lanes, and starts loads, so that the part buffers at most about `bytes`.
+    pub(super) fn serve(&mut self, bytes: usize, cx: &mut Context) {
         self.serving.load(bytes / self.piece_bytes(), &self.storage, cx);
-    }
-
-    /// Sends one batch on the link that [`Serving::next_link`] chose.
-    pub(super) fn send_batch(&mut self, cx: &mut Context) {
-        let Some((member, bytes)) = self.serving.send_batch(cx) else { return };
-        self.partners.count_sent(member, bytes);
-        cx.totals.sent_bytes += bytes as u64;
-        if self.spec.role == Role::Receiver {
-            cx.totals.forwarded_bytes += bytes as u64;
-        }
+        self.serving.send(self.storage.serial(), cx);
     }
 
     /// Drops the links that have failed or are no longer allowed, flushes the others, and starts storage jobs.
-    pub(super) fn maintain(&mut self, cx: &mut Context) {
+    /// Returns whether it has dropped a link.
+    pub(super) fn maintain(&mut self, cx: &mut Context) -> bool {
         let (is_active, partners) = (self.is_active(), &self.partners);
         let is_allowed = |member| is_active && partners.is_participant(member);
         let mut lost = self.pulling.maintain(is_allowed, cx);
         lost.extend(self.serving.maintain(|member| self.serves && is_allowed(member), cx));
+        let has_lost_link = !lost.is_empty();
         lost.into_iter().for_each(|input| self.handle(input, cx));
         self.start_storage_job(cx);
+        has_lost_link
     }
 
     pub(super) fn handle_tick(&mut self, cx: &mut Context) {
         if self.lease_expires_at.take_if(|at| cx.now >= *at).is_some() {
-            (self.serving.lease.bytes_per_s, self.pulling.lease.bytes_per_s) = (None, None);
+            self.serving.cap = None;
+            self.pulling.lease.bytes_per_s = None;
         }
         self.storage.handle_tick();
         self.serving.handle_tick();

@@ -2,14 +2,15 @@
 use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::swarm as ipc;
-use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::swarm::{Frame, Join, LinkKind, PROBE_MS_MAX, Probed};
+use dwcp_abi::wire::{ErrorCode, JobShare};
 
 use super::context::Context;
 use super::inbox::Message;
-use super::link::{BATCH_BYTES, Lane, Link};
+use super::lane::{Lane, Traffic};
+use super::link::{Link, LinkError, LinkReader};
 use super::queries::Answer;
-use super::stream::LinkError;
+use crate::shared::{PartShare, PieceCommand, PieceEvent};
 
 pub(super) struct Probe {
     pub(super) link: Link,
@@ -20,9 +21,19 @@ pub(super) struct Probe {
     deadline: Instant,
     /// When the first filler was sent or received.
     started_at: Option<Instant>,
-    /// The filler that has arrived since the warm-up.
+    /// When the warm-up was seen to be over. The filler that has arrived since then is counted.
+    counted_from: Option<Instant>,
     counted_bytes: u64,
+    /// The number of lanes that were told to send filler.
+    filling_lanes: usize,
     bytes_per_s: Option<u64>,
+}
+
+/// What arrives on a probe's link in one iteration.
+struct Reader {
+    sends: bool,
+    filler_bytes: u64,
+    result: Option<u64>,
 }
 
 impl Probe {
@@ -30,21 +41,24 @@ impl Probe {
         let kind = if query.sends { LinkKind::ProbeSend } else { LinkKind::ProbeReceive };
         let mut link = Link::dial(query.peer.into(), kind, [0; 16], query.duration_ms, cx);
         link.want_lanes(LANES);
-        Self { token: Some(query.token), ..Self::new(link, query.sends, query.duration_ms, cx.now) }
+        Self { token: Some(query.token), ..Self::new(link, query.sends, query.duration_ms, cx) }
     }
 
-    pub(super) fn accept(join: &Join, lane: Lane, now: Instant) -> Self {
-        Self::new(
-            Link::accept(join.link, lane, now),
-            join.kind == LinkKind::ProbeReceive,
-            join.duration_ms,
-            now,
-        )
+    pub(super) fn accept(join: &Join, lane: Lane, cx: &mut Context) -> Self {
+        let link = Link::accept(join.link, lane, cx.now);
+        Self::new(link, join.kind == LinkKind::ProbeReceive, join.duration_ms, cx)
     }
 
-    fn new(link: Link, sends: bool, duration_ms: u32, now: Instant) -> Self {
+    fn new(mut link: Link, sends: bool, duration_ms: u32, cx: &mut Context) -> Self {
+        if sends {
+            link.set_share(PartShare {
+                part: cx.next_serial(),
+                weight: JobShare::default().weight,
+                cap: None,
+            });
+        }
         let duration = Duration::from_millis(duration_ms.clamp(PROBE_MS_MIN, PROBE_MS_MAX).into());
-        let deadline = now + duration + SETUP_TIMEOUT;
+        let deadline = cx.now + duration + SETUP_TIMEOUT;
         Self {
             link,
             token: None,
@@ -52,53 +66,53 @@ impl Probe {
             duration,
             deadline,
             started_at: None,
+            counted_from: None,
             counted_bytes: 0,
+            filling_lanes: 0,
             bytes_per_s: None,
         }
     }
 
     /// Returns whether more frames may be waiting.
     pub(super) fn receive(&mut self, now: Instant) -> bool {
-        self.link.receive(now, |_, frame| {
-            match frame {
-                Frame::Keepalive(_) => {}
-                Frame::Data(filler) if !self.sends => {
-                    if now >= *self.started_at.get_or_insert(now) + self.duration / WARM_UP_DIVISOR {
-                        self.counted_bytes += filler.len() as u64;
-                    }
-                }
-                Frame::Probed(probed) if self.sends => self.bytes_per_s = Some(probed.bytes_per_s),
-                _ => return Err(LinkError::Violation("a frame does not belong to a probe")),
-            }
-            Ok(())
-        })
+        let mut reader = Reader { sends: self.sends, filler_bytes: 0, result: None };
+        let has_more = self.link.receive(now, &mut reader);
+        self.bytes_per_s = self.bytes_per_s.or(reader.result);
+        if self.counted_from.is_some() {
+            self.counted_bytes += reader.filler_bytes;
+        } else if reader.filler_bytes > 0 {
+            let warm_at = *self.started_at.get_or_insert(now) + self.duration / WARM_UP_DIVISOR;
+            self.counted_from = (now >= warm_at).then_some(now);
+        }
+        has_more
     }
 
-    /// Sends one batch of filler if a lane and the rate limits allow it.
-    pub(super) fn send_batch(&mut self, cx: &mut Context) -> bool {
-        let is_over = self.started_at.is_some_and(|at| cx.now > at + self.duration + OVERRUN);
-        if !self.sends || is_over || !self.link.is_established() || !cx.limits.is_open(&self.link.peer) {
-            return false;
+    /// Lets each useful lane send filler until the time is over.
+    fn send_filler(&mut self, now: Instant) {
+        let is_over = now > *self.started_at.get_or_insert(now) + self.duration + OVERRUN;
+        let wanted = if is_over { 0 } else { self.link.useful_lanes() };
+        let before = std::mem::replace(&mut self.filling_lanes, wanted);
+        if wanted != before {
+            for (index, lane) in self.link.lanes.iter().enumerate() {
+                lane.command(if index < wanted {
+                    PieceCommand::StartFiller
+                } else {
+                    PieceCommand::StopFiller
+                });
+            }
         }
-        let Some(lane) = self.link.lanes.iter_mut().find(|lane| lane.stream.is_drained()) else {
-            return false;
-        };
-        self.started_at.get_or_insert(cx.now);
-        if let Err(error) = lane.send_data(&[0; BATCH_BYTES]) {
-            self.link.fail(error);
-        }
-        cx.limits.charge(&self.link.peer, BATCH_BYTES);
-        true
     }
 
     /// Returns false once the probe has ended.
     pub(super) fn maintain(&mut self, cx: &mut Context) -> bool {
-        cx.limits.keep(&self.link.peer, &cx.node, cx.now);
-        if let Some(started_at) = self.started_at.filter(|at| !self.sends && cx.now >= *at + self.duration)
-            && self.bytes_per_s.is_none()
-        {
-            let measured = cx.now - started_at - self.duration / WARM_UP_DIVISOR;
-            let bytes_per_s = (self.counted_bytes as f64 / measured.as_secs_f64()) as u64;
+        if self.sends && self.link.is_established() {
+            self.link.flush();
+            self.send_filler(cx.now);
+        }
+        let is_over = self.started_at.is_some_and(|at| cx.now >= at + self.duration);
+        if !self.sends && is_over && self.bytes_per_s.is_none() {
+            let measured = self.counted_from.map_or(Duration::ZERO, |from| cx.now - from);
+            let bytes_per_s = self.counted_bytes * 1000 / measured.as_millis().max(1) as u64;
             self.bytes_per_s = Some(bytes_per_s);
             self.link.send(&Frame::Probed(Probed { bytes_per_s }));
         }
@@ -116,6 +130,24 @@ impl Probe {
         };
         cx.inbox.post(Message::Answered { token, result });
         false
+    }
+}
+
+impl LinkReader for Reader {
+    fn handle_event(&mut self, _: usize, event: PieceEvent) -> Result<(), LinkError> {
+        match event {
+            PieceEvent::Frame(Frame::Keepalive(_)) => {}
+            PieceEvent::Filler if !self.sends => {}
+            PieceEvent::Frame(Frame::Probed(probed)) if self.sends => self.result = Some(probed.bytes_per_s),
+            PieceEvent::Frame(_) | PieceEvent::Item(..) | PieceEvent::Filler | PieceEvent::Closed(_) => {
+                return Err(LinkError::Violation("a frame does not belong to a probe"));
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_traffic(&mut self, _: usize, traffic: Traffic) {
+        self.filler_bytes += traffic.data_received_bytes;
     }
 }
 

@@ -3,14 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 
-use dwcp_abi::ipc::Transport;
 use dwcp_abi::ipc::swarm::{self as ipc, Role};
+use dwcp_abi::wire::TreeOptions;
 use dwcp_abi::wire::swarm::Item;
-use dwcp_abi::wire::{BlockCodec, TreeOptions};
-use dwcp_hde::Choice;
 use dwcp_pieces::{
     Damage, Deltas, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin, OriginSpec, Sink,
-    SinkSpec, Status, StoredCopy, Summary, Tree,
+    SinkSpec, Status, StoredCopy, Summary, Tree, block_bytes,
 };
 use dwcp_swarm::Member;
 
@@ -21,6 +19,7 @@ use super::locations::{Location, verify_root};
 use super::pool::Pool;
 use crate::identity::Fingerprint;
 use crate::jobs::pins::{destination_root, source_root};
+use crate::shared::{PieceBuffer, SharedState};
 
 pub(super) struct Storage {
     shared: Arc<Shared>,
@@ -41,7 +40,7 @@ pub(super) enum Completion {
     },
     Loaded {
         serial: u64,
-        result: Result<Vec<u8>, Error>,
+        result: Result<PieceBuffer, Error>,
     },
     Flushed(Result<(), Error>),
     Finished(Result<Summary, Error>),
@@ -123,7 +122,6 @@ impl Spec {
         self,
         identity: crate::identity::Identity,
         directory: PathBuf,
-        compression: Choice,
         deltas: Option<Deltas>,
     ) -> Result<Opened, Error> {
         let tree = Tree {
@@ -133,11 +131,11 @@ impl Spec {
         };
         verify_root(&directory, &source_root(0, &tree.source), self.options.has(TreeOptions::DELETE))
             .map_err(failed)?;
-        let spec = OriginSpec { order: self.order, identity, directory, tree, compression, deltas };
+        let spec = OriginSpec { order: self.order, identity, directory, tree, deltas };
         Ok(Opened::Origin(Box::new(Origin::open(spec)?)))
     }
 
-    fn sink(self, directory: PathBuf, compression: Choice) -> Result<Opened, Error> {
+    fn sink(self, directory: PathBuf) -> Result<Opened, Error> {
         let location = &self.location;
         // Another order may create or remove a copy's directory, so the pool is pinned instead.
         let root =
@@ -165,13 +163,12 @@ impl Spec {
             privileged: location.privileged,
             backup_dir,
             bytes_max: self.bytes_max,
-            compression,
         })?)))
     }
 
-    fn copy(self, compression: Choice, found: &OnceLock<Damage>) -> Result<Opened, Error> {
+    fn copy(self, found: &OnceLock<Damage>) -> Result<Opened, Error> {
         let pool = self.location.readable_pool(&self.node).map_err(failed)?;
-        let opened = pool.open(&self.location.name(), self.trust_anchor, compression);
+        let opened = pool.open(&self.location.name(), self.trust_anchor);
         if let Err(Fault::Damaged(damage)) = &opened {
             found.get_or_init(|| damage.clone());
         }
@@ -234,7 +231,7 @@ impl Storage {
     }
 
     pub(super) fn open(&self, spec: Spec, cx: &Context) {
-        let (identity, compression) = (cx.identity.clone(), compression(&cx.config.transport));
+        let identity = cx.identity.clone();
         let deltas = cx.config.transport.deltas.then(|| Deltas {
             history: cx.state_directory.join("order-history"),
             destination: spec.remote_path.clone(),
@@ -243,9 +240,9 @@ impl Storage {
         self.submit(&self.manifest, move |shared| {
             let directory = shared.directory.clone();
             let opened = match spec.role {
-                Role::Source => spec.origin(identity, directory, compression, deltas),
-                Role::Receiver => spec.sink(directory, compression),
-                Role::Holder => spec.copy(compression, &shared.damage),
+                Role::Source => spec.origin(identity, directory, deltas),
+                Role::Receiver => spec.sink(directory),
+                Role::Holder => spec.copy(&shared.damage),
             };
             Completion::Stepped(
                 opened.map(|opened| shared.opened.get_or_init(|| opened)).map(|_| shared.step(Vec::new())),
@@ -265,7 +262,7 @@ impl Storage {
         });
     }
 
-    pub(super) fn verify(&self, from: Member, item: Item, bytes: Vec<u8>) {
+    pub(super) fn verify(&self, from: Member, item: Item, bytes: PieceBuffer) {
         let pool = if item.piece().is_some() { &self.writers } else { &self.manifest };
         self.submit(pool, move |shared| {
             let result = shared.sink().and_then(|sink| match item {
@@ -281,18 +278,21 @@ impl Storage {
         });
     }
 
-    pub(super) fn load(&self, serial: u64, item: Item, encoding: Encoding) {
+    pub(super) fn load(&self, serial: u64, item: Item, encoding: Encoding, node: &SharedState) {
+        let capacity = item.piece().map_or(0, |_| block_bytes(self.status().piece_bytes));
+        let mut bytes = node.piece_buffers.take(capacity);
         self.submit(&self.readers, move |shared| {
             let result = shared.holder().and_then(|holder| match item {
-                Item::Segment(index) => holder.segment(index),
-                Item::Piece(piece) | Item::Fresh(piece) => holder.block(piece, encoding),
+                Item::Segment(index) => holder.segment(index).map(|segment| *bytes = segment),
+                Item::Piece(piece) | Item::Fresh(piece) => holder.read_block(piece, encoding, &mut bytes),
             });
+            let result = result.map(|()| bytes);
             Completion::Loaded { serial, result }
         });
     }
 
     /// Checks a piece from another member's copy, for the audit `token`.
-    pub(super) fn check(&self, token: u64, piece: u32, bytes: Vec<u8>) {
+    pub(super) fn check(&self, token: u64, piece: u32, bytes: PieceBuffer) {
         let shared = Arc::clone(&self.shared);
         self.writers.submit(move || {
             let result = shared.holder().and_then(|holder| holder.check(piece, &bytes));
@@ -397,15 +397,6 @@ fn orders_directory(state_directory: &Path) -> PathBuf {
 /// An order's key in hexadecimal.
 pub(super) fn directory_name(order: &[u8; 16]) -> String {
     format!("{:032x}", u128::from_be_bytes(*order))
-}
-
-fn compression(transport: &Transport) -> Choice {
-    match transport.codec {
-        1 => Choice::LZ4,
-        2 => Choice::SNAPPY,
-        3 => Choice::new(BlockCodec::Zstd, transport.codec_level).unwrap_or(Choice::ZSTD_3),
-        _ => Choice::RAW,
-    }
 }
 
 fn failed(refusal: crate::runtime_config::Refusal) -> Error {

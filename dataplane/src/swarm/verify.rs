@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::pool::{Verified, Verify};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_hde::Choice;
 use dwcp_pieces::{Error, Fault, Holder as _, Pool};
 
 /// An owned [`Verify`].
@@ -26,7 +25,7 @@ impl VerifyStep {
 
     /// Blocks until the step has ended.
     pub(super) fn run(&self, pool: &Pool, name: &str) -> Result<Verified, Fault> {
-        let copy = pool.open(name, self.root, Choice::RAW)?;
+        let copy = pool.open(name, self.root)?;
         if !copy.has_rule(&self.rule) {
             let text = format!("{name:?}: the copy's rule is missing or has changed");
             return Err(Error::Failed { code: ErrorCode::NotFound, text }.into());

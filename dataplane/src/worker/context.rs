@@ -12,6 +12,7 @@ use super::ipc::ControlChannel;
 use super::latency_trace::LatencyTracer;
 use crate::lane_pool::LanePool;
 use crate::shared::SharedState;
+use crate::swarm::Swarms;
 
 /// State about lanes, files, codecs or jobs belongs to its part, not here.
 pub(super) struct Context {
@@ -25,6 +26,7 @@ pub(super) struct Context {
     pub(super) proactor: Proactor,
     pub(super) io_threads: IoThreads,
     pub(super) control: ControlChannel,
+    pub(super) swarms: Swarms,
     pub(super) checksums: Checksums,
     /// Space for one frame. Its contents are valid only until the current event has been handled.
     pub(super) scratch: Vec<u8>,

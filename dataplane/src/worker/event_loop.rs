@@ -16,7 +16,7 @@ use super::io_threads::Outcome;
 use super::ipc::NextCommand;
 use super::user_data::Token;
 use crate::baselines::PruneRequest;
-use crate::connector::PeerName;
+use crate::connector::{PeerName, Purpose};
 use crate::shared::Inbox;
 use crate::tunnel::Message;
 
@@ -82,6 +82,7 @@ impl Worker {
         cx.engine.flush();
         let mut has_more = parts.dispatch_outputs(cx);
         has_more |= parts.lanes.advance_decoding(cx, &mut parts.codec);
+        has_more |= parts.lanes.send_pieces(cx, &mut parts.codec);
         cx.control.ring();
         cx.stats.add(Counter::LoopIterations, 1);
         cx.stats.add(Counter::BusyNs, busy_since.elapsed().as_nanos() as u64);
@@ -96,7 +97,7 @@ impl Worker {
         if has_outputs || has_commands || has_file_work || has_events {
             return Wait::Now;
         }
-        let next = self.next_housekeeping.min(self.parts.lanes.next_pacing());
+        let next = self.next_housekeeping.min(self.parts.lanes.next_timer());
         let next = self.parts.codec.next_retry().map_or(next, |retry| retry.min(next));
         Wait::Until(next.saturating_duration_since(Instant::now()))
     }
@@ -189,6 +190,10 @@ impl Worker {
                 self.next_housekeeping = cx.now;
             }
             Inbox::Tree { serial, reply } => jobs.on_reply(cx, files, serial, reply),
+            Inbox::Lane(ready) if ready.purpose == Purpose::Swarm => lanes.add_piece_lane(cx, *ready),
+            Inbox::Pieces { lane, counters, command } => {
+                lanes.on_piece_command(cx, codec, lane, &counters, command)
+            }
             Inbox::Lane(ready) => {
                 let Some(lane) = lanes.add(cx, *ready) else { return };
                 // The lane has revealed the peer's features. Refuse the jobs that the peer does not support before the

@@ -2,7 +2,7 @@
 //!
 //! The event loop (`event_loop`) and the engine's outputs (`dispatch`) drive four parts, each of which owns its state:
 //!
-//! - `lane_io` opens, paces and closes lanes, and sends and receives their frames.
+//! - `lane_io` opens, paces and closes lanes, and sends and receives their frames, for jobs and for orders.
 //! - `file_io` reads, hashes and writes chunks.
 //! - `codec` chooses codecs, compresses, and encodes and decodes deltas.
 //! - `job_table` starts jobs and their threads, and reports their results.
@@ -41,6 +41,7 @@ use crate::connector::ConnectorHandle;
 use crate::kernel_features::WorkerUp;
 use crate::runtime_config::RuntimeConfig;
 use crate::shared::SharedState;
+use crate::swarm::Swarms;
 use checksums::Checksums;
 use codec::Codec;
 use context::{Clock, Context};
@@ -67,6 +68,8 @@ pub struct WorkerConfig {
     pub buffer_bytes: u64,
     /// This worker's lane limit.
     pub lanes_max: u16,
+    /// The swarm thread, which decides what the worker's swarm lanes carry.
+    pub swarms: Swarms,
 }
 
 /// Why a worker did not start.
@@ -186,6 +189,7 @@ fn build(
         io_threads: IoThreads::new(config.worker, cpus, proactor.waker()),
         proactor,
         control,
+        swarms: config.swarms,
         checksums: Checksums::new(large.len()),
         scratch: vec![0; buffer_layout::SCRATCH_BYTES],
         stats: WorkerStats::default(),

@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use crate::data::{assert_no_corrupt_file, assert_same, bytes, tree};
 use crate::node::{CLEAR, Node, Shape, TIMEOUT, address, pair_over, whole};
+use crate::swarms::member::{Declaration, SOURCE, members, receiver};
 
 const SIZES: [usize; 8] = [0, 1, 4096, 131_073, 524_287, 524_289, 3 << 20, 6_000_001];
 /// This takes at least three seconds at [`LONG_BYTES_PER_S`], so the link is cut in mid-transfer on any machine.
@@ -28,10 +29,7 @@ struct Fixture {
 impl Fixture {
     /// Prints `skipped:` and returns `None` if the ports are missing.
     fn new(shape: Shape, ports: [Option<&'static str>; 2]) -> Option<Self> {
-        let demanded = std::env::var("DWCP_TEST_DEMANDS").is_ok_and(|demands| demands.contains("rdma"));
-        if !Path::new("/sys/class/infiniband/rxe1").exists() {
-            assert!(!demanded, "the ports rxe0 and rxe1 were promised");
-            println!("skipped: this machine has no RDMA ports rxe0 and rxe1");
+        if !has_ports() {
             return None;
         }
         let address = address();
@@ -91,6 +89,36 @@ impl Fixture {
             }
         }
     }
+}
+
+/// Prints `skipped:` and returns false if the ports are missing.
+fn has_ports() -> bool {
+    let demanded = std::env::var("DWCP_TEST_DEMANDS").is_ok_and(|demands| demands.contains("rdma"));
+    let has_ports = Path::new("/sys/class/infiniband/rxe1").exists();
+    if !has_ports {
+        assert!(!demanded, "the ports rxe0 and rxe1 were promised");
+        println!("skipped: this machine has no RDMA ports rxe0 and rxe1");
+    }
+    has_ports
+}
+
+#[test]
+fn rdma_carries_an_order() {
+    if !has_ports() {
+        return;
+    }
+    let (_directory, [mut a, mut b]) = members(Shape { encrypt: true, ..CLEAR });
+    for (member, port) in [&mut a, &mut b].into_iter().zip(BOTH) {
+        member.node.rdma = port;
+        member.node.transport.initial_streams = 2;
+        member.configure();
+    }
+    tree(&a.node.export().join("tree"), &[1, 1 << 20]);
+    a.declare(Declaration { participants: &["b"], ..SOURCE });
+    b.declare(receiver(&["a"]));
+    b.complete(1);
+    assert_same(&a.node.export().join("tree"), &b.node.export().join("in/tree"));
+    a.node.until("the pieces went over RDMA", |node| node.counter(Counter::RdmaBytesSent) > 1 << 20);
 }
 
 const BOTH: [Option<&'static str>; 2] = [Some("rxe0"), Some("rxe1")];

@@ -242,6 +242,11 @@ impl Engine {
         self.send.lane_wait(&self.cx, lane)
     }
 
+    /// The sum of the weights of the jobs that this worker is sending to a peer.
+    pub fn sending_weight(&mut self, peer: PeerId) -> u32 {
+        self.send.sending_weight(&self.cx, peer)
+    }
+
     /// Why the jobs to a peer, whose home is this worker, do not queue more work.
     #[must_use]
     pub fn job_wait(&self, peer: PeerId) -> JobWait {

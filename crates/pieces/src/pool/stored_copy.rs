@@ -7,7 +7,6 @@ use std::sync::Mutex;
 
 use dwcp_abi::wire::{Entry, EntryKind, ErrorCode};
 use dwcp_fstree::{Escaped, TreeReader, open_inside};
-use dwcp_hde::Choice;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, readlinkat};
 use nix::sys::stat::{SFlag, fstatat};
@@ -26,7 +25,6 @@ pub struct StoredCopy {
     /// The file of `manifest`, whose mtime is the time of the last verification.
     manifest_file: File,
     reader: TreeReader,
-    compression: Choice,
     /// The damage that serving has found since the last call of [`Self::take_damage`].
     found: Mutex<Option<Damage>>,
 }
@@ -74,16 +72,11 @@ enum Cache {
 }
 
 impl StoredCopy {
-    pub(super) fn new(
-        directory: OwnedFd,
-        manifest: Manifest,
-        manifest_file: File,
-        compression: Choice,
-    ) -> Result<Self, Fault> {
+    pub(super) fn new(directory: OwnedFd, manifest: Manifest, manifest_file: File) -> Result<Self, Fault> {
         let failed = |error: std::io::Error| Error::system(error, "open it", b"the copy");
         let root = data_root(directory.try_clone().map_err(failed)?);
         let reader = root.reader([0; 8]).map_err(|errno| failed(errno.into()))?;
-        let copy = Self { directory, manifest, manifest_file, reader, compression, found: Mutex::default() };
+        let copy = Self { directory, manifest, manifest_file, reader, found: Mutex::default() };
         if !copy.manifest.tail().is_complete {
             return Err(copy.damaged("the manifest is truncated or corrupt".to_owned()));
         }
@@ -129,10 +122,10 @@ impl StoredCopy {
     pub fn verify_piece(&self, piece: u32) -> Result<u32, Fault> {
         let segment = self.manifest.segment_of(piece)?;
         let piece = segment.piece(piece);
-        self.read(&piece, Cache::Bypass).map(|_| piece.length)
+        self.read(&piece, Cache::Bypass, &mut vec![0; piece.length as usize]).map(|()| piece.length)
     }
 
-    /// Returns the damage that [`Holder::block`] has found since the last call. It performs no I/O.
+    /// Returns the damage that [`Holder::read_block`] has found since the last call. It performs no I/O.
     pub fn take_damage(&self) -> Option<Damage> {
         lock(&self.found).take()
     }
@@ -167,14 +160,13 @@ impl StoredCopy {
     }
 
     /// Returns the verified content of a piece.
-    fn read(&self, piece: &Piece<'_>, cache: Cache) -> Result<Vec<u8>, Fault> {
+    fn read(&self, piece: &Piece<'_>, cache: Cache, plain: &mut [u8]) -> Result<(), Fault> {
         let mut reader = self.reader.clone();
-        let mut plain = vec![0; piece.length as usize];
         for extent in &piece.extents {
             self.read_extent(&mut reader, extent, cache, &mut plain[extent.range.clone()])?;
         }
-        if self.manifest.head()?.matches(piece, &plain) {
-            return Ok(plain);
+        if self.manifest.head()?.matches(piece, plain) {
+            return Ok(());
         }
         // Small files share a piece and its digest, so the digest cannot show which of them differs.
         Err(match &piece.extents[..] {
@@ -245,10 +237,14 @@ impl Holder for StoredCopy {
         self.manifest.segment_bytes(number)
     }
 
-    fn block(&self, piece: u32, _encoding: Encoding) -> Result<Vec<u8>, Error> {
+    fn read_block(&self, piece: u32, _encoding: Encoding, out: &mut Vec<u8>) -> Result<(), Error> {
         let segment = self.manifest.segment_of(piece)?;
-        match self.read(&segment.piece(piece), Cache::Use) {
-            Ok(plain) => Ok(block::plain(&plain, self.compression)),
+        let piece = segment.piece(piece);
+        match self.read(&piece, Cache::Use, block::content_of(out, &piece)) {
+            Ok(()) => {
+                block::finish_uncompressed(out);
+                Ok(())
+            }
             Err(Fault::Damaged(damage)) => {
                 *lock(&self.found) = Some(damage);
                 Err(Error::Unavailable)

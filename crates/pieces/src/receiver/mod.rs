@@ -13,7 +13,6 @@ use std::sync::Mutex;
 
 use dwcp_abi::wire::{EntryKind, ErrorCode, TreeOptions};
 use dwcp_fstree::{BackupDir, Escaped, FetchScope, Root};
-use dwcp_hde::Choice;
 
 pub use dry_run::{DryRun, dry_run};
 pub use state::Summary;
@@ -72,8 +71,6 @@ pub struct SinkSpec {
     pub backup_dir: Option<BackupDir>,
     /// The limit on the total size of the files, such as a pool's reservation.
     pub bytes_max: u64,
-    /// The codec for compressible pieces that this node serves.
-    pub compression: Choice,
 }
 
 /// A receiver's part of an order. If it is dropped, its partial files stay and the next [`Sink::open`] resumes them.
@@ -87,7 +84,6 @@ pub struct Sink {
     scope: FetchScope,
     bytes_max: u64,
     deletes: bool,
-    compression: Choice,
 }
 
 /// The state that changes files. It stays locked during writes and flushes.
@@ -107,7 +103,7 @@ impl Sink {
     /// # Errors
     /// The destination or the part's directory cannot be used, or an option is not supported.
     pub fn open(spec: SinkSpec) -> Result<Self, Error> {
-        let SinkSpec { directory, options, may_read, privileged, bytes_max, compression, .. } = spec;
+        let SinkSpec { directory, options, may_read, privileged, bytes_max, .. } = spec;
         let manifest = Manifest::open_in(&directory, spec.manifest)?;
         let state = State::open(&directory)?;
         let summary = state.result().filter(|_| manifest.tail().is_complete);
@@ -138,7 +134,6 @@ impl Sink {
             scope: spec.source_path.map_or_else(FetchScope::default, |path| FetchScope::of(&[path])),
             bytes_max,
             deletes: options.has(TreeOptions::DELETE),
-            compression,
         })
     }
 
@@ -193,9 +188,9 @@ impl Sink {
                 }
                 (plain, None)
             }
-            Verified::Withdrawn(plain, withdrawn) => (plain, Some(withdrawn)),
+            Verified::Withdrawn(plain, withdrawn) => (plain.into(), Some(withdrawn)),
             Verified::Delta(_) if self.is_held(piece.number) => return Ok(Vec::new()),
-            Verified::Delta(delta) => (self.apply(&piece, delta)?, None),
+            Verified::Delta(delta) => (self.apply(&piece, delta)?.into(), None),
         };
         self.work(|work| {
             while lock(&self.shared.ledger).examined <= piece.number {
@@ -348,10 +343,11 @@ impl Sink {
     }
 
     /// Reads a held piece from its partial or final files, with zeros for withdrawn files. The result is not verified.
-    fn read(&self, piece: &Piece<'_>, withdrawn: Option<&Withdrawn>) -> Option<Vec<u8>> {
-        let (mut reader, mut plain) = (self.shared.reader.clone(), vec![0; piece.length as usize]);
+    fn read(&self, piece: &Piece<'_>, withdrawn: Option<&Withdrawn>, plain: &mut [u8]) -> Option<()> {
+        let mut reader = self.shared.reader.clone();
         for (index, extent) in piece.extents.iter().enumerate() {
             if withdrawn.is_some_and(|withdrawn| withdrawn.contains(index)) {
+                plain[extent.range.clone()].fill(0);
                 continue;
             }
             let (name, flags) = (extent.entry.name, extent.entry.header.flags);
@@ -359,7 +355,7 @@ impl Sink {
             let file = partial.or_else(|| reader.open(name, flags).ok())?;
             content::fill(&file.into(), &mut plain[extent.range.clone()], extent.offset).ok()?;
         }
-        Some(plain)
+        Some(())
     }
 
     /// Removes the partial files by name, because a search of the destination stops after a limit.
@@ -396,7 +392,7 @@ impl Holder for Sink {
         self.shared.manifest.segment_bytes(number)
     }
 
-    fn block(&self, piece: u32, encoding: Encoding) -> Result<Vec<u8>, Error> {
+    fn read_block(&self, piece: u32, encoding: Encoding, out: &mut Vec<u8>) -> Result<(), Error> {
         let (cached, unpublished, withdrawn) = {
             let ledger = lock(&self.shared.ledger);
             if !ledger.held.contains(piece) {
@@ -411,14 +407,20 @@ impl Holder for Sink {
         let (segment, head) = (self.shared.manifest.segment_of(piece)?, self.shared.manifest.head()?);
         let piece = segment.piece(piece);
         let delta = if encoding == Encoding::Delta { self.spool.block(head, &piece) } else { None };
-        if let Some(block) = delta.or_else(|| cached.map(|block| block.to_vec())) {
-            return Ok(block);
+        if let Some(block) = delta.as_deref().or(cached.as_deref()) {
+            block.clone_into(out);
+            return Ok(());
         }
-        let plain = unpublished.map(|plain| plain.to_vec()).or_else(|| self.read(&piece, withdrawn.as_ref()));
-        match (plain, withdrawn) {
-            (Some(plain), Some(withdrawn)) if withdrawn.matches(head, &plain) => Ok(withdrawn.block(&plain)),
-            (Some(plain), None) if head.matches(&piece, &plain) => Ok(block::plain(&plain, self.compression)),
-            _ => Err(Error::Unavailable),
+        let plain = block::content_of(out, &piece);
+        match unpublished {
+            Some(unpublished) => plain.copy_from_slice(&unpublished),
+            None => self.read(&piece, withdrawn.as_ref(), plain).ok_or(Error::Unavailable)?,
         }
+        match withdrawn {
+            Some(withdrawn) if withdrawn.matches(head, plain) => *out = withdrawn.block(plain),
+            None if head.matches(&piece, plain) => block::finish_uncompressed(out),
+            Some(_) | None => return Err(Error::Unavailable),
+        }
+        Ok(())
     }
 }

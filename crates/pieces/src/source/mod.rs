@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 
 use dwcp_abi::wire::manifest::{MANIFEST_VERSION, ManifestHead, PIECE_BYTES_MAX, PIECE_BYTES_MIN};
 use dwcp_fstree::TreeReader;
-use dwcp_hde::{Choice, content_id};
+use dwcp_hde::content_id;
 use dwcp_sys::identity::Identity;
 use nix::errno::Errno;
 
@@ -49,8 +49,6 @@ pub struct OriginSpec {
     pub directory: PathBuf,
     /// The files to send.
     pub tree: Tree,
-    /// The codec for compressible pieces.
-    pub compression: Choice,
     /// `None` disables deltas.
     pub deltas: Option<Deltas>,
 }
@@ -232,27 +230,31 @@ impl Holder for Origin {
     }
 
     /// If files of the piece have changed since they were hashed, the block withdraws them.
-    fn block(&self, piece: u32, encoding: Encoding) -> Result<Vec<u8>, Error> {
+    fn read_block(&self, piece: u32, encoding: Encoding, out: &mut Vec<u8>) -> Result<(), Error> {
         let (segment, head) = (self.manifest.segment_of(piece)?, self.manifest.head()?);
         let piece = segment.piece(piece);
         if encoding == Encoding::Delta
             && let Some(block) = self.spool.block(head, &piece)
         {
-            return Ok(block);
+            *out = block;
+            return Ok(());
         }
-        let (mut reader, mut plain) = (self.reader.clone(), vec![0; piece.length as usize]);
+        let mut reader = self.reader.clone();
+        let plain = block::content_of(out, &piece);
         for extent in &piece.extents {
             read_extent(&mut reader, extent, &mut plain[extent.range.clone()])?;
         }
-        if head.matches(&piece, &plain) {
-            return Ok(block::plain(&plain, self.spec.compression));
+        if head.matches(&piece, plain) {
+            block::finish_uncompressed(out);
+            return Ok(());
         }
         let has_changed = |extent: &Extent<'_>| !self.is_unchanged(extent, &plain[extent.range.clone()]);
         let changed: Vec<bool> = piece.extents.iter().map(has_changed).collect();
         for (extent, _) in piece.extents.iter().zip(&changed).filter(|(_, changed)| **changed) {
             plain[extent.range.clone()].fill(0);
         }
-        Ok(Withdrawn::sign(&self.spec.identity, head, piece.number, &plain, &changed)?.block(&plain))
+        *out = Withdrawn::sign(&self.spec.identity, head, piece.number, plain, &changed)?.block(plain);
+        Ok(())
     }
 }
 

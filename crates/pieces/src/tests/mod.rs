@@ -83,7 +83,6 @@ impl World {
             identity: self.identity.clone(),
             directory: self.path(&format!("state/source-{}", self.key()[0])),
             tree: self.tree(path),
-            compression: Choice::ZSTD_3,
             deltas: None,
         }
     }
@@ -108,7 +107,6 @@ impl World {
             privileged: false,
             backup_dir: None,
             bytes_max: u64::MAX,
-            compression: Choice::ZSTD_3,
         }
     }
 
@@ -161,10 +159,17 @@ fn missing(from: &dyn Holder, sink: &Sink, traffic: &mut Traffic) -> Vec<u32> {
     pieces
 }
 
+/// A block as a worker sends it on a slow path.
+fn compressed(block: Vec<u8>) -> Vec<u8> {
+    crate::uncompressed_content(&block)
+        .map(|content| crate::block::plain(content, Choice::ZSTD_3))
+        .unwrap_or(block)
+}
+
 fn carry(from: &dyn Holder, sink: &Sink, pieces: &[u32], traffic: &mut Traffic) {
     for &piece in pieces {
         loop {
-            let block = from.block(piece, sink.encoding(piece)).unwrap();
+            let block = compressed(from.block(piece, sink.encoding(piece)).unwrap());
             assert!(block.len() <= PIECE_BYTES_MAX as usize);
             (traffic.block_bytes, traffic.blocks) = (traffic.block_bytes + block.len(), traffic.blocks + 1);
             match sink.accept(piece, &block) {

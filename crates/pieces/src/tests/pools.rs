@@ -32,9 +32,9 @@ fn stored_copies_serve_later_orders_together() {
     let world = World::new();
     let root = store(&world);
     let manifest = ManifestId::Root(root);
-    let first = pool(&world, "a").open("scan", root, Choice::ZSTD_3).unwrap();
+    let first = pool(&world, "a").open("scan", root).unwrap();
     deliver_all(&first, &Sink::open(SinkSpec { manifest, ..copy_spec(&world, "b", "scan") }).unwrap());
-    let second = pool(&world, "b").open("scan", root, Choice::RAW).unwrap();
+    let second = pool(&world, "b").open("scan", root).unwrap();
     let (sink, mut traffic) =
         (Sink::open(SinkSpec { manifest, ..world.sink_spec("c", "") }).unwrap(), Traffic::default());
     let pieces = missing(&second, &sink, &mut traffic);
@@ -56,7 +56,7 @@ fn stored_copies_serve_later_orders_together() {
 fn damage_is_found_and_repaired() {
     let world = World::new();
     let root = store(&world);
-    let copy = pool(&world, "a").open("scan", root, Choice::RAW).unwrap();
+    let copy = pool(&world, "a").open("scan", root).unwrap();
     let open = |node| {
         Sink::open(SinkSpec { manifest: ManifestId::Root(root), ..copy_spec(&world, node, "scan") }).unwrap()
     };
@@ -76,7 +76,7 @@ fn damage_is_found_and_repaired() {
     assert_eq!(copy.take_damage().unwrap().text, "tree/large has other content");
     assert_eq!((deliver_all(&other, &open("a")).blocks, damaged()), (1, Vec::new()));
     assert_fails(
-        pool(&world, "a").open("scan", [0; 32], Choice::RAW).map_err(Error::from),
+        pool(&world, "a").open("scan", [0; 32]).map_err(Error::from),
         ErrorCode::Integrity,
         "another data set",
     );
@@ -90,7 +90,7 @@ fn incomplete_copy_is_not_served_and_is_removed_with_its_order() {
     fs::remove_file(world.path("source/tree/d1/small5")).unwrap();
     assert_eq!(deliver(&origin, &sink).0.failed, 1);
     assert_eq!(pool(&world, "a").list().unwrap()[0].root, None);
-    let opened = pool(&world, "a").open("scan", origin.status().root.unwrap(), Choice::RAW);
+    let opened = pool(&world, "a").open("scan", origin.status().root.unwrap());
     assert_fails(opened.map_err(Error::from), ErrorCode::NotFound, "no complete copy");
     assert_fails(Sink::open(copy_spec(&world, "a", "scan")), ErrorCode::Again, "an earlier order");
     sink.remove();
@@ -167,7 +167,7 @@ fn verification_names_each_kind_of_damage() {
         let origin = world.origin("tree");
         deliver_all(&origin, &Sink::open(copy_spec(&world, "a", "scan")).unwrap());
         let verify = || {
-            let copy = pool(&world, "a").open("scan", origin.status().root.unwrap(), Choice::RAW)?;
+            let copy = pool(&world, "a").open("scan", origin.status().root.unwrap())?;
             copy.verify_entries()?;
             copy.verify_piece(0)
         };

@@ -143,11 +143,11 @@ fn compressed_blocks_are_forwarded_unchanged() {
     let world = World::new();
     world.write("source/text", &text(4 * PIECE, 1));
     let origin = world.origin("text");
-    let sink = Sink::open(SinkSpec { compression: Choice::RAW, ..world.sink_spec("a", "") }).unwrap();
+    let sink = world.sink("a", "");
     let mut traffic = Traffic::default();
     carry(&origin, &sink, &missing(&origin, &sink, &mut traffic), &mut traffic);
     assert!(traffic.block_bytes < 3 * PIECE);
-    assert_eq!(sink.block(2, Encoding::Plain), origin.block(2, Encoding::Plain));
+    assert_eq!(sink.block(2, Encoding::Plain), origin.block(2, Encoding::Plain).map(compressed));
     sink.finish().unwrap();
     assert!(sink.block(2, Encoding::Plain).unwrap().len() > PIECE, "a finished receiver reads its files");
 }

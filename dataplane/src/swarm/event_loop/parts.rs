@@ -1,4 +1,4 @@
-//! The set of parts, and the division of memory and sending opportunities among them.
+//! The set of parts, and the division of memory among them.
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -20,8 +20,6 @@ pub(super) struct Parts {
     destinations: HashMap<[u8; 16], PathBuf>,
     /// The deletion of state that a previous process left, once it has started.
     sweep: Option<Weak<()>>,
-    /// The virtual time of the part that sent last.
-    clock: u64,
 }
 
 impl Parts {
@@ -65,9 +63,9 @@ impl Parts {
             .retain(|order, _| self.by_order.contains_key(order) || self.closing.contains_key(order));
     }
 
-    /// Divides the memory for pieces. A part whose storage is stalled may hold more than its current share, which the
-    /// reserve absorbs.
-    pub(super) fn divide_memory(&mut self, cx: &mut Context) {
+    /// Divides the memory for pieces, and lets each part request, load and send within its share. A part whose storage
+    /// is stalled may hold more than that, which the reserve absorbs.
+    pub(super) fn serve(&mut self, cx: &mut Context) {
         let parts = || self.by_order.values();
         let buffered = |part: &Part| part.serving.buffered() * part.piece_bytes();
         let receive_share = BUDGET_BYTES / parts().filter(|part| part.is_receiving()).count().max(1);
@@ -77,25 +75,11 @@ impl Parts {
         let send_spare = spare(parts().map(buffered).sum());
         for part in self.by_order.values_mut() {
             part.set_window(receive_share.min(part.in_flight_bytes() + receive_spare), cx);
-            part.load(send_share.min(buffered(part) + send_spare), cx);
-            part.serving.compete(cx);
+            part.serve(send_share.min(buffered(part) + send_spare), cx);
         }
-    }
-
-    /// Lets the part that is furthest behind its weight send one batch, as in start-time fair queueing (Goyal, Vin and
-    /// Cheng, 1996). Returns false if no part can send.
-    pub(super) fn send_batch(&mut self, cx: &mut Context) -> bool {
-        let ready = self.by_order.values_mut().filter(|part| part.serving.next_link(&cx.limits).is_some());
-        let Some(part) = ready.min_by_key(|part| part.serving.virtual_time) else { return false };
-        self.clock = self.clock.max(part.serving.virtual_time);
-        part.serving.virtual_time = part.serving.virtual_time.max(self.clock.saturating_sub(CREDIT_MAX));
-        part.send_batch(cx);
-        true
     }
 }
 
 /// The memory for pieces in each direction.
 const BUDGET_BYTES: usize = 48 << 20;
-/// A part keeps this much credit while it waits for requests: 1 MiB at weight 1.
-const CREDIT_MAX: u64 = 16 << 20;
 const RESERVE_BYTES: usize = 16 << 20;

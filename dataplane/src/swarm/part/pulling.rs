@@ -5,12 +5,12 @@ use dwcp_abi::wire::swarm::{Frame, Item, LinkKind, Notice, Request, RequestFrame
 use dwcp_pieces::{Encoding, PIECE_BYTES_MAX};
 use dwcp_swarm::{Input, Member, PARTNERS_MAX, Swarm, Time};
 
+use super::bucket::Bucket;
 use super::partner::Partners;
+use crate::shared::PieceBuffer;
 use crate::swarm::context::Context;
-use crate::swarm::limits::Bucket;
-use crate::swarm::link::Link;
+use crate::swarm::link::{Link, LinkError};
 use crate::swarm::storage::Storage;
-use crate::swarm::stream::LinkError;
 use crate::swarm::upstream::{Puller, Upstream};
 
 pub(super) struct Pulling {
@@ -31,7 +31,7 @@ pub(super) struct Pulling {
 struct Arrival {
     from: Member,
     item: Item,
-    bytes: Vec<u8>,
+    bytes: PieceBuffer,
 }
 
 /// Passes the events of one link to the core.
@@ -76,10 +76,13 @@ impl Pulling {
     }
 
     /// A receiver has about eight lanes however few partners it has, because one TCP connection does not fill a long or
-    /// lossy path.
+    /// lossy path. If it has only one possible partner, it starts with as many lanes as a transfer.
     pub(super) fn connect(&mut self, to: Member, partners: &Partners, cx: &mut Context) {
         let mut link = Link::dial(partners.get(to).name.clone(), self.kind, self.order, 0, cx);
-        link.want_lanes(PARTNERS_MAX / partners.participant_count().max(1));
+        link.want_lanes(match partners.participant_count() {
+            0 | 1 => cx.config.transport.initial_streams.into(),
+            others => PARTNERS_MAX / others,
+        });
         self.links.insert(to, Upstream::new(link));
     }
 
@@ -194,7 +197,7 @@ impl Puller for Feed<'_> {
         self.has_progressed |= is_expected;
     }
 
-    fn handle_item(&mut self, item: Item, bytes: Vec<u8>) {
+    fn handle_item(&mut self, item: Item, bytes: PieceBuffer) {
         self.arrived.push(Arrival { from: self.from, item, bytes });
         self.core.handle(self.time, Input::Received { from: self.from, item });
     }

@@ -1,4 +1,4 @@
-//! A part's links to its downstream members, and the choice of the link that sends next.
+//! A part's links to its downstream members. The workers pace them, by the part's weight and cap.
 use std::time::Instant;
 
 use dwcp_abi::wire::swarm::{Frame, Item, Notice, Request, RequestFrame};
@@ -6,12 +6,11 @@ use dwcp_pieces::{Encoding, Error};
 use dwcp_swarm::{Input, Member};
 
 use super::partner::Partners;
+use crate::shared::{PartShare, PieceBuffer};
 use crate::swarm::context::Context;
 use crate::swarm::downstream::Downstream;
-use crate::swarm::limits::{Bucket, Limits, cost};
-use crate::swarm::link::Link;
+use crate::swarm::link::{Link, LinkError};
 use crate::swarm::storage::Storage;
-use crate::swarm::stream::LinkError;
 
 #[derive(Default)]
 pub(in crate::swarm) struct Serving {
@@ -20,10 +19,9 @@ pub(in crate::swarm) struct Serving {
     accepts_delta: bool,
     /// Reads in progress, including those of links that have been closed.
     loading: usize,
-    pub(super) lease: Bucket,
+    /// The leased limit on all links together, in bytes per second.
+    pub(super) cap: Option<u64>,
     pub(super) weight: u8,
-    /// Bytes sent, scaled by the weight. The part with the lowest value sends next.
-    pub(in crate::swarm) virtual_time: u64,
     ticks: u32,
     pub(super) blocked_links: u16,
 }
@@ -54,11 +52,18 @@ impl Serving {
         self.links.len() == count
     }
 
-    /// Appends the requests for the core, and queues those of audits. Returns whether more frames may be waiting.
-    pub(super) fn receive(&mut self, now: Instant, requests: &mut Vec<(Member, RequestFrame)>) -> bool {
+    /// Appends the requests for the core, queues those of audits, and passes the bytes that were sent to each member to
+    /// `count_sent`. Returns whether more frames may be waiting.
+    pub(super) fn receive(
+        &mut self,
+        now: Instant,
+        requests: &mut Vec<(Member, RequestFrame)>,
+        mut count_sent: impl FnMut(Member, usize),
+    ) -> bool {
         let (mut has_more, mut frames) = (false, Vec::new());
         for downstream in &mut self.links {
             has_more |= downstream.receive(now, &mut frames);
+            count_sent(downstream.member, std::mem::take(&mut downstream.sent_bytes));
             for frame in frames.drain(..) {
                 match frame.request {
                     _ if !downstream.is_audit => requests.push((downstream.member, frame)),
@@ -110,13 +115,13 @@ impl Serving {
             while free > 0 {
                 let serial = cx.next_serial();
                 let Some((item, encoding)) = downstream.start_load(each, serial) else { break };
-                storage.load(serial, item, encoding);
+                storage.load(serial, item, encoding, &cx.node);
                 (self.loading, free) = (self.loading + 1, free - 1);
             }
         }
     }
 
-    pub(super) fn handle_loaded(&mut self, serial: u64, result: Result<Vec<u8>, Error>) {
+    pub(super) fn handle_loaded(&mut self, serial: u64, result: Result<PieceBuffer, Error>) {
         self.loading -= 1;
         let is_loaded = result.is_ok();
         let mut bytes = result.inspect_err(|error| tracing::debug!(%error, "cannot serve an item")).ok();
@@ -126,47 +131,22 @@ impl Serving {
                 Some(_) if is_loaded => {}
                 Some(Item::Piece(piece)) => downstream.link.send(&Frame::Notice(Notice::Unavailable(piece))),
                 // These requests cannot be declined, so the member must find another partner.
-                Some(Item::Segment(_) | Item::Fresh(_)) => {
-                    downstream.link.fail(std::io::Error::other("cannot read an item").into())
-                }
+                Some(Item::Segment(_) | Item::Fresh(_)) => downstream.link.fail(LinkError::Unreadable),
             }
             return;
         }
     }
 
-    /// Registers the links with the rate limits for this iteration.
-    pub(in crate::swarm) fn compete(&mut self, cx: &mut Context) {
+    /// Gives the loaded items to lanes. `part` is the serial number of the part.
+    pub(super) fn send(&mut self, part: u64, cx: &mut Context) {
         for downstream in &mut self.links {
-            cx.limits.keep(&downstream.link.peer, &cx.node, cx.now);
-            if self.lease.is_open() && downstream.has_data() {
-                cx.limits.compete(&downstream.link.peer, &mut downstream.virtual_time);
+            downstream.link.set_share(PartShare { part, weight: self.weight, cap: self.cap });
+            // Notices go first.
+            downstream.link.flush();
+            if downstream.send() {
+                downstream.served_at = cx.next_serial();
             }
         }
-    }
-
-    /// The indexes of a link and a lane that can send now, preferring the link that has waited longest.
-    pub(in crate::swarm) fn next_link(&self, limits: &Limits) -> Option<(usize, usize)> {
-        let ready = self.links.iter().enumerate().filter(|_| self.lease.is_open()).filter_map(
-            |(index, downstream)| {
-                let (lane, peer) = (downstream.ready_lane()?, &downstream.link.peer);
-                (limits.is_open(peer) && limits.is_turn_of(peer, downstream.virtual_time))
-                    .then_some((index, lane))
-            },
-        );
-        ready.min_by_key(|(index, _)| self.links[*index].served_at)
-    }
-
-    /// Returns the member and the number of bytes.
-    pub(super) fn send_batch(&mut self, cx: &mut Context) -> Option<(Member, usize)> {
-        let (index, lane) = self.next_link(&cx.limits)?;
-        let downstream = &mut self.links[index];
-        let bytes = downstream.send_batch(lane);
-        downstream.served_at = cx.next_serial();
-        downstream.virtual_time += cost(bytes, self.weight);
-        self.virtual_time += cost(bytes, self.weight);
-        self.lease.charge(bytes);
-        cx.limits.charge(&downstream.link.peer, bytes);
-        Some((downstream.member, bytes))
     }
 
     /// Returns an input for each link of the core that it drops.
@@ -186,8 +166,7 @@ impl Serving {
     pub(super) fn handle_tick(&mut self) {
         self.ticks += 1;
         for downstream in &mut self.links {
-            let is_blocked = downstream.link.lanes.iter().any(|lane| !lane.stream.is_drained());
-            downstream.blocked_ticks += u32::from(is_blocked);
+            downstream.blocked_ticks += u32::from(downstream.is_blocked());
         }
     }
 
@@ -196,9 +175,7 @@ impl Serving {
         self.blocked_links = 0;
         for downstream in &mut self.links {
             self.blocked_links += u16::from(2 * std::mem::take(&mut downstream.blocked_ticks) > ticks);
-            let partner = partners.get_mut(downstream.member);
-            partner.rtt_us = downstream.link.rtt_us();
-            downstream.link.size_send_queues(partner.sent.bytes_per_s);
+            partners.get_mut(downstream.member).rtt_us = downstream.link.rtt_us();
         }
     }
 

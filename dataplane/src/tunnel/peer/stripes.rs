@@ -242,7 +242,7 @@ fn lane_count(wanted: Option<u16>, path_bytes_per_s: Option<u64>) -> u16 {
 /// The pacing rate of each stripe lane. The controller divides its rate among the busy lanes, but all `active` lanes
 /// may become busy before the next update.
 fn lane_rate(decision: &PacingDecision, busy: u16, active: u16) -> Option<u64> {
-    let each = decision.rates(false).of(true)?;
+    let each = decision.stripe_bytes_per_s?;
     Some(each.min(each.saturating_mul(2 * u64::from(busy.max(1))) / u64::from(active.max(1))).max(1))
 }
 

@@ -8,6 +8,7 @@ mod delta_decoding;
 mod delta_encoding;
 mod delta_queue;
 mod dictionaries;
+mod pieces;
 mod policy;
 mod selection;
 
@@ -34,6 +35,7 @@ use delta_decoding::DeltaDecoding;
 use delta_encoding::DeltaEncoding;
 use delta_queue::Request;
 use dictionaries::PeerDictionaries;
+use pieces::PieceEncoder;
 use selection::{ObjectKey, Selection};
 
 /// A worker's codecs.
@@ -42,6 +44,7 @@ pub(super) struct Codec {
     selection: Selection,
     limits: Limits,
     encoder: Encoder,
+    piece_encoder: PieceEncoder,
     decoder: Decoder,
     delta_encoding: DeltaEncoding,
     delta_decoding: DeltaDecoding,
@@ -82,6 +85,7 @@ impl Codec {
             selection: Selection::new(),
             limits,
             encoder: Encoder::new(limits),
+            piece_encoder: PieceEncoder::new(transport),
             decoder: Decoder::new(limits),
             delta_encoding: DeltaEncoding::new(workers),
             delta_decoding: DeltaDecoding::new(receive_buffers),
@@ -93,6 +97,7 @@ impl Codec {
         self.selection.set_model(&config.selector);
         self.policy.configure(transport, workers);
         self.limits = limits(transport);
+        self.piece_encoder = PieceEncoder::new(transport);
         (self.encoder, self.decoder) = (Encoder::new(self.limits), Decoder::new(self.limits));
     }
 
@@ -338,9 +343,15 @@ impl Block {
 }
 
 fn limits(transport: &Transport) -> Limits {
+    limits_for(CHUNK_BYTES, transport)
+}
+
+fn limits_for(plain_bytes_max: u32, transport: &Transport) -> Limits {
     let ratio = u32::from(transport.codec_ratio_min_thousandths).max(1000);
-    let Ok(limits) = Limits::new(CHUNK_BYTES, ratio) else {
-        unreachable!("a chunk is shorter than the longest block, and the ratio is within its bounds");
+    let Ok(limits) = Limits::new(plain_bytes_max, ratio) else {
+        unreachable!(
+            "chunks and pieces are shorter than the longest block, and the ratio is within its bounds"
+        );
     };
     limits
 }

@@ -55,28 +55,40 @@ impl Decryption {
             self.taken += count;
             return Ok(Some(count as u32));
         }
-        let buffered = Span { buffer: inbound, start: self.start, length: self.end - self.start };
-        let Some(header) = cx.proactor.bytes(buffered).first_chunk::<HEADER_LENGTH>() else {
-            return Ok(None);
-        };
-        let length = Opener::record_length(header)?;
-        if length > buffered.length as usize {
-            return Ok(None);
-        }
-        let record = Span { length: length as u32, ..buffered };
-        self.start += record.length;
-        let fits = Opener::output_length(length) <= destination.length as usize;
+        let Some(record) = self.take_record(&cx.proactor, inbound)? else { return Ok(None) };
+        let fits = Opener::output_length(record.length as usize) <= destination.length as usize;
         let opened = if fits && destination.buffer != inbound {
             let (record, out) = cx.proactor.pair_mut(record, destination);
             self.opener.open(record, out)
         } else {
             self.open_into_spill(cx.proactor.bytes_mut(record))
         };
-        match opened {
-            Ok(Opened::Data(count)) => Ok(Some(count as u32)),
-            Ok(Opened::CloseNotify) => Err(closed_by_peer()),
-            Err(error) => Err(integrity_error(cx, error)),
+        plain_length(cx, opened).map(Some)
+    }
+
+    /// Decrypts the next record and returns its plaintext, or `None` if more ciphertext is needed. A lane uses either
+    /// this or [`Self::read`].
+    pub(super) fn next_record(
+        &mut self,
+        cx: &mut Context,
+        inbound: BufferId,
+    ) -> Result<Option<&[u8]>, CloseReason> {
+        let Some(record) = self.take_record(&cx.proactor, inbound)? else { return Ok(None) };
+        let opened = self.open_into_spill(cx.proactor.bytes_mut(record));
+        plain_length(cx, opened)?;
+        Ok(Some(&self.spill))
+    }
+
+    /// Removes the next record from the buffered ciphertext, if it is complete.
+    fn take_record(&mut self, proactor: &Proactor, inbound: BufferId) -> Result<Option<Span>, RecordError> {
+        let buffered = Span { buffer: inbound, start: self.start, length: self.end - self.start };
+        let Some(header) = proactor.bytes(buffered).first_chunk::<HEADER_LENGTH>() else { return Ok(None) };
+        let length = Opener::record_length(header)? as u32;
+        if length > buffered.length {
+            return Ok(None);
         }
+        self.start += length;
+        Ok(Some(Span { length, ..buffered }))
     }
 
     /// Moves a partial record to the front of the inbound buffer, so that the rest fits after it.
@@ -100,6 +112,14 @@ impl Decryption {
             }
             Opened::CloseNotify => Ok(Opened::CloseNotify),
         }
+    }
+}
+
+fn plain_length(cx: &mut Context, opened: Result<Opened, RecordError>) -> Result<u32, CloseReason> {
+    match opened {
+        Ok(Opened::Data(count)) => Ok(count as u32),
+        Ok(Opened::CloseNotify) => Err(closed_by_peer()),
+        Err(error) => Err(integrity_error(cx, error)),
     }
 }
 

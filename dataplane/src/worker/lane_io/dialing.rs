@@ -51,7 +51,7 @@ impl LaneIo {
     }
 
     fn send_keepalive(&self, cx: &mut Context, name: &PeerName, peer: PeerId) {
-        let first = self.lanes.of_peer(peer).find(|lane| !lane.is_closing);
+        let first = self.lanes.of_jobs(peer).find(|lane| !lane.is_closing);
         let is_responsible = cx.lane_pool().sends_keepalives(name, cx.worker, first.is_some());
         let Some(lane) = first.filter(|_| is_responsible) else { return };
         if is_due(cx.now.saturating_duration_since(lane.last_used), lane.sending.is_some()) {

@@ -8,6 +8,7 @@ use dwcp_engine::{LaneEnd, LaneId, PeerId};
 use dwcp_sys::proactor::BufferId;
 
 use super::decryption::Decryption;
+use super::pieces::PieceLane;
 use super::receive::ReceiveState;
 use super::socket::Socket;
 use crate::connector::{Direction, Incarnation, LaneReady};
@@ -37,6 +38,8 @@ pub(super) struct Lane {
     /// Sends small frames.
     pub(super) outbound: BufferId,
     pub(super) keys: Option<Keys>,
+    /// Set if this is a swarm lane. The engine then does not know the lane.
+    pub(super) pieces: Option<Box<PieceLane>>,
     pub(super) receive_state: ReceiveState,
     pub(super) is_receiving: bool,
     pub(super) sending: Option<Sending>,
@@ -164,6 +167,7 @@ impl Lane {
             inbound: slot.inbound,
             outbound: slot.outbound,
             keys,
+            pieces: None,
             receive_state: ReceiveState::START,
             is_receiving: false,
             sending: None,
@@ -212,12 +216,12 @@ impl LaneTable {
         self.get_mut(id).filter(|lane| !lane.is_closing)
     }
 
-    pub(super) fn insert(&mut self, lane: Lane) {
+    pub(super) fn insert(&mut self, lane: Lane) -> &mut Lane {
         let index = lane.info.id.0 as usize;
         if self.0.len() <= index {
             self.0.resize_with(index + 1, || None);
         }
-        self.0[index] = Some(lane);
+        self.0[index].insert(lane)
     }
 
     /// Removes a closing lane if it has no operation in progress.
@@ -232,6 +236,15 @@ impl LaneTable {
     /// The lanes that are not closing.
     pub(super) fn open(&self) -> impl Iterator<Item = &Lane> {
         self.all().filter(|lane| !lane.is_closing)
+    }
+
+    pub(super) fn open_mut(&mut self) -> impl Iterator<Item = &mut Lane> {
+        self.0.iter_mut().flatten().filter(|lane| !lane.is_closing)
+    }
+
+    /// The lanes that carry the jobs to and from a peer.
+    pub(super) fn of_jobs(&self, peer: PeerId) -> impl Iterator<Item = &Lane> {
+        self.of_peer(peer).filter(|lane| lane.pieces.is_none())
     }
 
     pub(super) fn of_peer(&self, peer: PeerId) -> impl Iterator<Item = &Lane> {

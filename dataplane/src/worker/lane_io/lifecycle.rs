@@ -1,4 +1,5 @@
 //! Opens and closes lanes, enforces their timeouts, and reports their number to control and to the lane pool.
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
@@ -10,44 +11,76 @@ use super::LaneIo;
 use super::dialing::is_replaceable;
 use super::lane::{CloseReason, Keys, Lane, Slot};
 use super::pacing::report_configured_rate;
-use crate::connector::{Direction, LaneReady, PeerName};
+use super::pieces::PieceLane;
+use crate::connector::{DialFailed, DialFailure, Direction, LaneReady, PeerName, Purpose};
 use crate::runtime_config::{Peer, RuntimeConfig};
+use crate::shared::PieceLaneUp;
 use crate::worker::codec::{Codec, CodecPolicy, LaneInfo};
 use crate::worker::context::Context;
 
+/// Why a worker does not take a lane over.
+enum OpenError {
+    NoSlot,
+    /// The cause has been logged.
+    Unusable,
+}
+
 impl LaneIo {
-    /// Takes over a lane from the connector, or drops it and logs why. The engine learns of it in [`Self::start`].
+    /// Takes over a lane for jobs from the connector, or drops it and logs why. The engine learns of it in
+    /// [`Self::start`].
     pub(in crate::worker) fn add(&mut self, cx: &mut Context, ready: LaneReady) -> Option<LaneInfo> {
         let name = ready.peer.clone();
-        let keys = match ready.secrets.as_ref().map(Keys::new).transpose() {
-            Ok(keys) => keys,
-            Err(error) => {
-                tracing::error!(%error, "a lane's keys are unusable");
-                cx.lane_pool().down(&name);
-                return None;
+        match self.open(cx, ready) {
+            Ok(lane) => {
+                cx.node.set_peer_features(lane.info.peer, lane.info.features);
+                return Some(lane.info);
             }
-        };
-        let Some(slot) = self.allocate(cx, &ready) else {
-            let mut pool = cx.lane_pool();
-            pool.down(&name);
-            let should_warn = pool.refused(&name, cx.now);
-            drop(pool);
-            if should_warn {
-                let peer = String::from_utf8_lossy(&name.0);
-                tracing::warn!(%peer, "lane limit reached for this peer: see transport.max_streams");
+            Err(OpenError::NoSlot) => {
+                let should_warn = cx.lane_pool().refused(&name, cx.now);
+                if should_warn {
+                    tracing::warn!(peer = %name, "lane limit reached for this peer: see transport.max_streams");
+                }
             }
-            return None;
+            Err(OpenError::Unusable) => {}
+        }
+        cx.lane_pool().down(&name);
+        None
+    }
+
+    /// Takes over a swarm lane from the connector, and starts it. If that fails, the swarm thread may dial again.
+    pub(in crate::worker) fn add_piece_lane(&mut self, cx: &mut Context, ready: LaneReady) {
+        let LaneReady { direction, token, purpose, .. } = ready;
+        let peer = ready.peer.clone();
+        let Ok(lane) = self.open(cx, ready) else {
+            if direction == Direction::Dialled {
+                let reason = "a worker has no free lane".to_owned();
+                let failure = DialFailure::Busy;
+                cx.swarms.dial_failed(DialFailed { peer, token, purpose, lanes: 1, failure, reason });
+            }
+            return;
         };
+        let (pieces, events) = PieceLane::new(direction, cx.now);
+        let counters = Arc::clone(&pieces.counters);
+        lane.pieces = Some(Box::new(pieces));
+        let info = lane.info;
+        let is_encrypted = lane.is_encrypted();
+        cx.control.lane_up(&peer.0, self.lanes.count_open(info.peer), is_encrypted);
+        let up = PieceLaneUp { peer, direction, token, worker: cx.worker, id: info.id, counters, events };
+        self.start_piece_lane(cx, up);
+    }
+
+    fn open(&mut self, cx: &mut Context, ready: LaneReady) -> Result<&mut Lane, OpenError> {
+        let keys = ready.secrets.as_ref().map(Keys::new).transpose().map_err(|error| {
+            tracing::error!(%error, "a lane's keys are unusable");
+            OpenError::Unusable
+        })?;
+        let slot = self.allocate(cx, &ready).ok_or(OpenError::NoSlot)?;
         let Some(lane) = Lane::open(cx, slot, ready, keys) else {
             self.free(slot);
-            cx.lane_pool().down(&name);
-            return None;
+            return Err(OpenError::Unusable);
         };
-        let info = lane.info;
-        self.lanes.insert(lane);
         cx.stats.add(Counter::LanesOpened, 1);
-        cx.node.set_peer_features(info.peer, info.features);
-        Some(info)
+        Ok(self.lanes.insert(lane))
     }
 
     /// Gives a new lane to the engine and starts receiving on it.
@@ -55,7 +88,7 @@ impl LaneIo {
         let LaneInfo { id, peer, features, .. } = *info;
         cx.input(Input::PeerFeatures { peer, features });
         // The engine needs the rate before it assigns the first tasks.
-        if self.lanes.of_peer(peer).count() == 1 {
+        if self.lanes.of_jobs(peer).count() == 1 {
             report_configured_rate(cx, peer);
         }
         let Some(lane) = self.lanes.get_mut(id) else { return };
@@ -73,8 +106,12 @@ impl LaneIo {
     }
 
     fn allocate(&mut self, cx: &Context, ready: &LaneReady) -> Option<Slot> {
-        // The lanes of an older incarnation of the peer are about to be closed and must not block this one.
-        let is_sibling = |lane: &&Lane| lane.incarnation.number() == ready.incarnation.number();
+        // The lanes of an older incarnation of the peer are about to be closed and must not block this one. A
+        // peer's orders must not block its jobs either.
+        let is_sibling = |lane: &&Lane| {
+            lane.incarnation.number() == ready.incarnation.number()
+                && lane.pieces.is_some() == (ready.purpose == Purpose::Swarm)
+        };
         let is_allowed = match ready.direction {
             Direction::Dialled => true,
             Direction::Accepted => {
@@ -102,7 +139,10 @@ impl LaneIo {
     pub(super) fn close(&mut self, cx: &mut Context, codec: &mut Codec, id: LaneId, mut reason: CloseReason) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         let is_new = cx.now.saturating_duration_since(lane.established) < EARLY_CLOSE;
-        if reason.is_by_peer && cx.engine.is_retired(id) {
+        if lane.pieces.is_some() {
+            // Either side ends a link by closing its lanes.
+            reason.code = if reason.is_by_peer { ErrorCode::Ok } else { reason.code };
+        } else if reason.is_by_peer && cx.engine.is_retired(id) {
             // This side has asked the peer to close the lane.
             tracing::debug!(lane = id.0, "lane retired");
             reason = CloseReason::new(ErrorCode::Ok, "");
@@ -115,10 +155,6 @@ impl LaneIo {
         }
         if !std::mem::replace(&mut lane.is_closing, true) {
             let (code, why, rdma) = (reason.code, &*reason.text, lane.socket.is_rdma());
-            // A clean close is not reported as a problem, unless the lane had just opened.
-            if code != ErrorCode::Ok || is_new {
-                lane.close_reason.push_str(why);
-            }
             if code != ErrorCode::Ok {
                 cx.stats.add(Counter::LanesLost, 1);
                 tracing::warn!(lane = id.0, code = ?code, why, rdma, "lane lost");
@@ -127,8 +163,18 @@ impl LaneIo {
                 record_rdma_result(cx, lane, &reason);
             }
             cx.proactor.remove(lane.socket.handle());
-            codec.remove_lane(id);
-            cx.input(Input::LaneClosing { lane: id });
+            if let Some(pieces) = &lane.pieces {
+                pieces.report_closed(cx, why);
+                // The other flows get its share.
+                self.pacer.schedule(cx.now);
+            } else {
+                // A clean close is not reported as a problem, unless the lane had just opened.
+                if code != ErrorCode::Ok || is_new {
+                    lane.close_reason.push_str(why);
+                }
+                codec.remove_lane(id);
+                cx.input(Input::LaneClosing { lane: id });
+            }
         }
         self.release_if_idle(cx, id);
     }
@@ -140,14 +186,17 @@ impl LaneIo {
         self.free(lane.slot());
         let name = cx.node.peer_name(lane.info.peer);
         let lifetime = cx.now.saturating_duration_since(lane.established);
+        let remaining = self.lanes.count_open(lane.info.peer);
+        cx.control.lane_down(&name.0, remaining, lane.is_encrypted(), lifetime, &lane.close_reason);
+        if lane.pieces.is_some() {
+            return;
+        }
         let mut pool = cx.lane_pool();
         pool.down(&name);
         if lifetime >= EARLY_CLOSE {
             pool.slot_freed(&name, cx.now);
         }
         drop(pool);
-        let remaining = self.lanes.count_open(lane.info.peer);
-        cx.control.lane_down(&name.0, remaining, lane.is_encrypted(), lifetime, &lane.close_reason);
         cx.input(Input::LaneDown { lane: id });
     }
 
@@ -238,6 +287,9 @@ fn expiry(cx: &Context, config: &RuntimeConfig, lane: &Lane) -> Option<CloseReas
         Some(CloseReason::new(ErrorCode::Timeout, "the peer stopped in the middle of a frame"))
     } else if lane.sending.is_some_and(|sending| since(sending.last_progress) > write_timeout) {
         Some(CloseReason::new(ErrorCode::Timeout, "the peer is not reading"))
+    } else if lane.pieces.is_some() {
+        // A swarm lane stays open as long as its link.
+        None
     } else if since(lane.last_used) > idle_max(cx, lane, peer) && lane.sending.is_none() {
         Some(CloseReason::new(ErrorCode::Ok, "nothing to do"))
     } else {

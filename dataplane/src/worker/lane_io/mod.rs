@@ -2,11 +2,14 @@
 //!
 //! [`LaneIo`] opens and closes lanes and routes events to them. A [`Lane`] sends (`transmit`) and receives (`receive`)
 //! frames; if it cannot continue, it returns a [`CloseReason`] and `LaneIo` closes it. The [`Pacer`] sets the rates.
+//! A lane carries either the tasks of jobs or the `pieces` of orders.
 mod decryption;
 mod dialing;
 mod lane;
 mod lifecycle;
+mod measurement;
 mod pacing;
+mod pieces;
 mod receive;
 mod socket;
 mod transmit;
@@ -26,6 +29,7 @@ use super::frame::{OutgoingChunk, OutgoingPack};
 use crate::connector::ConnectorHandle;
 use lane::{CloseReason, Lane, LaneResult, LaneTable};
 use pacing::Pacer;
+use pieces::SendQueue;
 
 /// A worker's lanes and their buffers.
 pub(super) struct LaneIo {
@@ -35,6 +39,7 @@ pub(super) struct LaneIo {
     /// The large buffer into which the next pack, block or ciphertext is written.
     staging: BufferId,
     pacer: Pacer,
+    piece_sends: SendQueue,
     connector: ConnectorHandle,
 }
 
@@ -47,6 +52,7 @@ impl LaneIo {
             free_small: cx.proactor.small().collect(),
             staging,
             pacer: Pacer::new(cx.now),
+            piece_sends: SendQueue::default(),
             connector,
         }
     }
@@ -104,7 +110,10 @@ impl LaneIo {
         match lane.on_sent(cx, &sending, result) {
             Err(reason) => self.close(cx, codec, id, reason),
             Ok(()) if lane.is_closing => self.release_if_idle(cx, id),
-            Ok(()) if sending.bytes > REPLY_BYTES_MAX => self.pacer.on_task_sent(cx, &self.lanes, peer),
+            Ok(()) if lane.pieces.is_some() => self.on_pieces_sent(cx, id),
+            Ok(()) if sending.bytes > REPLY_BYTES_MAX && !cx.engine.has_more_for(peer) => {
+                self.pacer.on_last_task_sent(&self.lanes, peer, cx.now);
+            }
             Ok(()) => {}
         }
     }
@@ -208,9 +217,15 @@ impl LaneIo {
         self.pacer.next()
     }
 
+    /// When [`Self::pace`] or [`Self::send_pieces`] is due.
+    pub(super) fn next_timer(&self) -> Instant {
+        self.piece_sends.due().map_or(self.pacer.next(), |due| due.min(self.pacer.next()))
+    }
+
     /// Measures all lanes, sets their rates, and gives `policy` the new path estimates.
     pub(super) fn pace(&mut self, cx: &mut Context, policy: &mut CodecPolicy) {
         self.pacer.pace(cx, &mut self.lanes, policy);
+        self.piece_sends.retry(cx.now);
     }
 
     pub(super) fn update_gauges(&self, stats: &mut WorkerStats) {

@@ -1,18 +1,19 @@
 //! Paces a worker's lanes. It reports their TCP statistics to [`crate::pacing`], applies the resulting rates, and
-//! passes the estimate of each path to the engine, the codec and control. RDMA lanes are paced to the configured limit
-//! only, because TCP does not measure their path.
+//! passes the estimate of each path to the engine, the codec and control. RDMA lanes do not follow the rate
+//! controller, because TCP does not measure their path.
 use std::collections::HashMap;
 use std::sync::PoisonError;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::CONGESTION_AUTO;
-use dwcp_engine::{Input, PeerId};
+use dwcp_engine::{BURST_BYTES_PER_S, Input, PeerId};
 use dwcp_hde::PathEstimate;
 
 use super::lane::{Lane, LaneTable};
-use super::socket::Sample;
-use crate::pacing::{Measurement, PacingDecision, PathLimits, Starvation};
-use crate::tcp_control::spare_thousandths;
+use super::measurement::{PeerMeasurement, measure};
+use super::socket::UNSENT_BYTES;
+use crate::pacing::{FlowId, FlowRates, PacingDecision, PathLimits};
 use crate::worker::codec::CodecPolicy;
 use crate::worker::context::Context;
 
@@ -27,6 +28,8 @@ struct PeerState {
     /// Bytes exchanged since the last liveness signal to the engine.
     exchanged_bytes: u64,
     is_long_path: bool,
+    /// Whether only parts were sending at the last measurement, and each at its cap.
+    is_capped: bool,
 }
 
 impl Pacer {
@@ -47,30 +50,29 @@ impl Pacer {
     /// Handles a task that is about to be sent. If the lane was idle, rates are redivided shortly after, once the other
     /// lanes have started too.
     pub(super) fn on_task(&mut self, lane: &Lane, now: Instant) {
-        // On a short path, only a configured limit is divided.
+        // On a short path, only a lane that has a rate has a share.
         if lane.share_rounds == 0 && (lane.socket.rate().is_some() || self.is_long_path(lane.info.peer)) {
             self.schedule(now + START_DELAY);
         }
     }
 
-    /// Handles a task that was sent. If it was the last task of its lane, the lane's share goes to the lanes that are
-    /// still sending, because the job waits for the slowest lane. If no lane is sending, the job is app-limited and
-    /// there is nothing to divide.
-    pub(super) fn on_task_sent(&mut self, cx: &Context, lanes: &LaneTable, peer: PeerId) {
-        let is_ending = !cx.engine.has_more_for(peer)
-            && self.is_long_path(peer)
-            && lanes.of_peer(peer).any(|lane| lane.sending.is_some());
-        if is_ending {
-            self.schedule(cx.now + FINISH_DELAY);
+    /// Handles a lane that has sent its last task or piece. Its share goes to the lanes that are still sending, because
+    /// the receiver waits for the slowest lane. If no lane is sending, there is nothing to divide.
+    pub(super) fn on_last_task_sent(&mut self, lanes: &LaneTable, peer: PeerId, now: Instant) {
+        if self.is_long_path(peer) && lanes.of_peer(peer).any(|lane| lane.sending.is_some()) {
+            self.schedule(now + FINISH_DELAY);
         }
     }
 
     /// Measures all lanes and sets their rates.
     pub(super) fn pace(&mut self, cx: &mut Context, lanes: &mut LaneTable, policy: &mut CodecPolicy) {
-        let mut peers: Vec<PeerId> = lanes.all().map(|lane| lane.info.peer).collect();
+        // A peer whose last lane has closed is measured once more, so that its flows give up their shares.
+        let known = self.peers.keys().copied();
+        let mut peers: Vec<PeerId> = lanes.all().map(|lane| lane.info.peer).chain(known).collect();
         peers.sort_unstable();
         peers.dedup();
         let interval = peers.into_iter().map(|peer| self.pace_peer(cx, lanes, policy, peer)).min();
+        self.peers.retain(|&peer, _| lanes.of_peer(peer).next().is_some());
         self.next = cx.now + interval.unwrap_or(IDLE_INTERVAL);
     }
 
@@ -82,9 +84,10 @@ impl Pacer {
         policy: &mut CodecPolicy,
         peer: PeerId,
     ) -> Duration {
-        let (measured, received_bytes) = measure(cx, lanes, peer);
+        let PeerMeasurement { path: mut measured, flows, job_bytes } = measure(cx, lanes, peer);
         let state = self.peers.entry(peer).or_default();
-        state.exchanged_bytes += measured.delivered_bytes + received_bytes;
+        measured.job_limited |= state.is_capped;
+        state.exchanged_bytes += job_bytes;
         if state.exchanged_bytes >= ALIVE_BYTES {
             state.exchanged_bytes = 0;
             cx.input(Input::Alive { peer });
@@ -93,16 +96,20 @@ impl Pacer {
         let limits = config.path_limits(&name);
         let mut paths = cx.node.paths.lock().unwrap_or_else(PoisonError::into_inner);
         paths.set_fairness(peer, config.transport.fairness);
-        let decision = paths.report(peer, cx.worker, &measured, &limits, cx.now);
+        let decision = paths.report(peer, cx.worker, &measured, &flows, &limits, cx.now);
         drop(paths);
         state.is_long_path = decision.is_long;
+        let sending = || flows.iter().filter(|flow| flow.sharing > 0).map(|flow| decision.flow(flow.id));
+        state.is_capped = sending().next().is_some() && sending().all(|flow| flow.is_capped);
         if let Some(status) = &decision.status {
             let congestion = congestion_in_use(cx, lanes, peer);
             cx.control.path(&status.to_event(&name.0, congestion.as_bytes()));
         }
 
-        report_path_rate(cx, peer, &limits, decision.bottleneck_bytes_per_s, measured.rtt_min_ns);
-        let bytes_per_s = decision.rates(false).of(true).filter(|_| limits.has_rate_limit());
+        let jobs = decision.flow(FlowId::Jobs);
+        let available = decision.bottleneck_bytes_per_s.into_iter().chain(jobs.bytes_per_s).min();
+        report_path_rate(cx, peer, &limits, available, measured.rtt_min_ns);
+        let bytes_per_s = jobs.tcp.of(true).filter(|_| limits.has_rate_limit() || jobs.bytes_per_s.is_some());
         cx.input(Input::LaneRate { peer, bytes_per_s });
         let estimate = PathEstimate {
             is_long: decision.is_long,
@@ -121,13 +128,12 @@ impl Pacer {
         }
 
         let selects_congestion = config.transport.congestion == CONGESTION_AUTO;
-        let limits_unsent = decision.is_long || limits.has_rate_limit() || lanes.of_peer(peer).count() > 1;
+        let is_alone = lanes.of_peer(peer).count() == 1;
         for lane in lanes.of_peer_mut(peer) {
-            lane.apply_rate(cx, &decision);
+            lane.apply(cx, &decision, &limits, is_alone);
             if selects_congestion {
                 lane.socket.select_congestion(cx, lane.info.id, &decision, lane.share_rounds > 0);
             }
-            lane.socket.limit_unsent(&cx.proactor, limits_unsent);
         }
         if let Some(change) = &decision.change {
             // Query the kernel, because it may have refused the selected algorithm.
@@ -136,7 +142,8 @@ impl Pacer {
             cx.control.decision(&change.event(&name.0, &congestion));
         }
         let interval = Duration::from_nanos(decision.interval_ns);
-        if limits.has_rate_limit() { interval.min(LIMITED_INTERVAL) } else { interval }
+        // The first flow is that of jobs, so any other is a part.
+        if limits.has_rate_limit() || flows.len() > 1 { interval.min(LIMITED_INTERVAL) } else { interval }
     }
 
     fn is_long_path(&self, peer: PeerId) -> bool {
@@ -145,28 +152,33 @@ impl Pacer {
 }
 
 impl Lane {
-    fn apply_rate(&mut self, cx: &mut Context, decision: &PacingDecision) {
-        let rate = decision.rates(self.socket.is_rdma()).of(self.share_rounds > 0);
+    fn apply(&mut self, cx: &mut Context, decision: &PacingDecision, limits: &PathLimits, is_alone: bool) {
+        // A lane that only pulls pieces sends too little to need pacing.
+        let flow = self.flow().map(|id| decision.flow(id)).unwrap_or_default();
+        let rates = if self.socket.is_rdma() { flow.rdma } else { flow.tcp };
+        let mut rate = rates.of(self.share_rounds > 0);
+        let mut unsent_bytes = (decision.is_long || rate.is_some() || !is_alone).then_some(UNSENT_BYTES);
+        if let Some(pieces) = &mut self.pieces {
+            let speed = rate.unwrap_or(u64::MAX).min(self.socket.window_bytes_per_s());
+            unsent_bytes = Some(pieces.size_queue(speed));
+            rate = pieces.set_rate(rate, decision.is_long, cx.now);
+            let useful = useful_lanes(decision, &flow, limits);
+            if pieces.counters.useful_lanes.swap(useful, Relaxed) < useful {
+                cx.swarms.wake();
+            }
+        }
         self.socket.set_rate(&mut cx.proactor, rate);
+        self.socket.limit_unsent(&cx.proactor, unsent_bytes);
     }
+}
 
-    /// Updates the lane's timers and share from a sample. Returns whether its TCP connection has data to send.
-    fn on_sample(&mut self, sample: &Sample, now: Instant) -> bool {
-        // Count partial progress, because one operation can be a whole frame, which takes minutes on a slow lane.
-        if sample.increase.received_bytes > 0 {
-            self.last_received = now;
-        }
-        if sample.increase.arrived_bytes > 0
-            && let Some(sending) = &mut self.sending
-        {
-            sending.last_progress = now;
-        }
-        // An RDMA lane's idle TCP connection does not measure its path.
-        let is_busy = (sample.stats.unsent_bytes > 0 || self.sending.is_some()) && !self.socket.is_rdma();
-        let has_work = is_busy || self.sending.is_some();
-        self.share_rounds = if has_work { SHARE_ROUNDS } else { self.share_rounds.saturating_sub(1) };
-        is_busy
-    }
+/// The number of lanes of one link that should carry pieces. Each must be fast enough to finish its piece soon.
+fn useful_lanes(decision: &PacingDecision, flow: &FlowRates, limits: &PathLimits) -> u16 {
+    let lane_bytes_per_s = if decision.is_long { LONG_PATH_LANE_BYTES_PER_S } else { BURST_BYTES_PER_S };
+    let lane_bytes_per_s = limits.lane.map_or(lane_bytes_per_s, |limit| limit.clamp(1, lane_bytes_per_s));
+    let of_rate = flow.bytes_per_s.map_or(u64::MAX, |rate| rate / lane_bytes_per_s);
+    let of_path = decision.lanes.unwrap_or(limits.config.lanes_max);
+    of_rate.min(of_path.into()).max(1) as u16
 }
 
 /// Gives the engine a peer's configured rate, before anything is measured.
@@ -200,55 +212,16 @@ fn congestion_in_use(cx: &Context, lanes: &LaneTable, peer: PeerId) -> String {
     lane.and_then(|lane| lane.socket.congestion_in_use(&cx.proactor)).unwrap_or_default()
 }
 
-/// Returns the measurement of a peer's lanes, and the bytes received on them.
-fn measure(cx: &Context, lanes: &mut LaneTable, peer: PeerId) -> (Measurement, u64) {
-    let write_timeout = Duration::from_millis(u64::from(cx.node.config().transport.write_timeout_ms));
-    let starved = Starvation::new(cx.engine.job_wait(peer));
-    let (mut measured, mut received_bytes) = (Measurement { starved, ..Measurement::default() }, 0);
-    let (mut weighted_rtt_ns, mut weight) = (0u128, 0u128);
-    for lane in lanes.of_peer_mut(peer).filter(|lane| !lane.is_closing) {
-        let Some(sample) = lane.socket.sample(&cx.proactor, write_timeout) else { continue };
-        let is_busy = lane.on_sample(&sample, cx.now);
-        let Sample { stats, increase } = sample;
-        measured.delivered_bytes += increase.arrived_bytes;
-        measured.sent_bytes += increase.sent_bytes;
-        measured.resent_bytes += increase.resent_bytes;
-        measured.busy_us += increase.busy_us;
-        measured.receiver_us += increase.receiver_us;
-        measured.buffer_us += increase.buffer_us;
-        received_bytes += increase.received_bytes;
-        if stats.rtt_min_us != u32::MAX && stats.rtt_min_us > 0 {
-            let (rtt_min_ns, so_far) = (u64::from(stats.rtt_min_us) * 1000, measured.rtt_min_ns);
-            measured.rtt_min_ns = if so_far == 0 { rtt_min_ns } else { so_far.min(rtt_min_ns) };
-        }
-        measured.established += 1;
-        measured.sharing += u16::from(lane.share_rounds > 0);
-        if is_busy {
-            measured.busy += 1;
-            measured.spare_thousandths +=
-                lane.socket.rate().map_or(0, |rate| spare_thousandths(&stats, rate));
-            let lane_weight = u128::from(increase.arrived_bytes) + 1;
-            weighted_rtt_ns += u128::from(stats.rtt_us) * 1000 * lane_weight;
-            weight += lane_weight;
-        } else if !lane.socket.is_rdma() {
-            measured.starved.count(cx.engine.lane_wait(lane.info.id));
-        }
-    }
-    measured.rtt_ns = (weighted_rtt_ns / weight.max(1)) as u64;
-    measured.job_limited = cx.engine.waits_for_rates(peer);
-    (measured, received_bytes)
-}
-
 /// Measurement interval while there are no lanes.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
-/// Longest measurement interval under a rate limit, so that unused share is soon redistributed.
+/// Longest measurement interval under a rate limit or with several flows, so that unused share is soon redistributed.
 const LIMITED_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for a job's lanes to get their first tasks: reading and sealing sixteen chunks.
 const START_DELAY: Duration = Duration::from_millis(5);
 /// Delay before the rates of finished lanes are redistributed.
 const FINISH_DELAY: Duration = Duration::from_millis(10);
-/// An idle lane keeps its share for this many measurements, to bridge the gap between tasks.
-const SHARE_ROUNDS: u8 = 2;
+/// A lane that is planned for less would take seconds for a large piece.
+const LONG_PATH_LANE_BYTES_PER_S: u64 = 256 << 10;
 /// Exchanging this many bytes proves that a peer is alive. It far exceeds the size of this node's probes, which even
 /// the kernel of a hung peer acknowledges.
 const ALIVE_BYTES: u64 = 16 * 1024;

@@ -76,12 +76,20 @@ impl ReceiveState {
 impl Lane {
     /// Starts a receive, unless one is in progress or the lane is paused.
     pub(super) fn receive_more(&mut self, cx: &mut Context) {
+        if let Some(destination) = self.receive_state.destination(self.inbound) {
+            self.start_receive(cx, destination);
+        }
+    }
+
+    /// Starts a receive, unless one is in progress. Plaintext goes directly to `destination`.
+    pub(super) fn start_receive(&mut self, cx: &mut Context, destination: Span) {
         if self.is_receiving || self.is_closing {
             return;
         }
-        let Some(destination) = self.receive_state.destination(self.inbound) else { return };
         let (socket, token) = (self.socket.handle(), Token::Receive(self.info.id).pack());
         match &self.keys {
+            // The frames of a swarm lane are too short to be received one by one.
+            None if self.pieces.is_some() => cx.proactor.recv(socket, destination, token),
             None => cx.proactor.recv_all(socket, destination, token),
             Some(keys) => cx.proactor.recv(socket, keys.decryption.free_space(self.inbound), token),
         }
@@ -106,6 +114,9 @@ impl Lane {
         cx.stats.add(Counter::BytesReceived, u64::from(count));
         if self.socket.is_rdma() {
             cx.stats.add(Counter::RdmaBytesReceived, u64::from(count));
+        }
+        if self.pieces.is_some() {
+            return self.on_piece_frames(cx, count);
         }
         if let Some(keys) = &mut self.keys {
             keys.decryption.on_received(count);
@@ -308,7 +319,7 @@ pub(super) fn closed_by_peer() -> CloseReason {
 }
 
 /// Counts a protocol violation. After the lane has closed, the peer retransmits its unacknowledged tasks.
-fn protocol_error(cx: &mut Context, error: impl ToString) -> CloseReason {
+pub(super) fn protocol_error(cx: &mut Context, error: impl ToString) -> CloseReason {
     cx.stats.add(Counter::ProtocolErrors, 1);
     CloseReason::new(ErrorCode::Protocol, error.to_string())
 }

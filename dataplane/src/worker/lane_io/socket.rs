@@ -10,7 +10,7 @@ use dwcp_sys::socket::{
 };
 
 use crate::pacing::PacingDecision;
-use crate::tcp_control::CongestionState;
+use crate::tcp_control::{CongestionState, window_bytes};
 use crate::worker::context::Context;
 
 /// Limit on a socket's unsent bytes, unless it is the only lane on a short path: 10 ms at 100 Mbit/s.
@@ -22,10 +22,14 @@ pub(super) struct Socket {
     is_rdma: bool,
     /// Its pacing rate in bytes per second; `None` means unpaced.
     rate: Option<u64>,
-    limits_unsent: bool,
+    unsent_bytes_max: Option<u32>,
+    /// The bytes that the queue pair has sent since the last sample.
+    rdma_sent_bytes: u64,
     congestion: CongestionState,
     /// The last sample.
     counters: TcpCounters,
+    /// The rate that the congestion window allowed at that sample.
+    window_bytes_per_s: u64,
     user_timeout: Duration,
 }
 
@@ -45,6 +49,7 @@ pub(super) struct TcpCounters {
 pub(super) struct Sample {
     pub(super) stats: TcpStats,
     pub(super) increase: TcpCounters,
+    pub(super) rdma_sent_bytes: u64,
 }
 
 impl Socket {
@@ -60,9 +65,11 @@ impl Socket {
             handle,
             is_rdma: false,
             rate: None,
-            limits_unsent: false,
+            unsent_bytes_max: None,
+            rdma_sent_bytes: 0,
             congestion: CongestionState::new(now),
             counters: TcpCounters::default(),
+            window_bytes_per_s: u64::MAX,
             user_timeout: USER_TIMEOUT,
         }
     }
@@ -83,10 +90,20 @@ impl Socket {
         self.rate
     }
 
-    /// Takes the first sample, so that the handshake is excluded from measurements.
-    pub(super) fn start_sampling(&mut self, proactor: &Proactor) {
+    pub(super) const fn window_bytes_per_s(&self) -> u64 {
+        self.window_bytes_per_s
+    }
+
+    /// Takes the first sample, so that the handshake is excluded from measurements. Returns the RTT of the handshake
+    /// in microseconds, or 0 if it is unknown.
+    pub(super) fn start_sampling(&mut self, proactor: &Proactor) -> u32 {
         let stats = proactor.fd(self.handle).and_then(|fd| tcp_stats(&fd).ok());
         self.counters = stats.as_ref().map_or(TcpCounters::default(), TcpCounters::of);
+        stats.as_ref().map_or(0, rtt_min_us)
+    }
+
+    pub(super) const fn count_rdma_sent(&mut self, bytes: u64) {
+        self.rdma_sent_bytes += bytes;
     }
 
     /// Measures the socket and adjusts its user timeout. Returns `None` for a dead socket, whose next operation reports
@@ -98,13 +115,20 @@ impl Socket {
         // During a sequence gap the acknowledged count stalls and then jumps, so keep the estimate monotonic.
         now.arrived_bytes = now.arrived_bytes.max(before.arrived_bytes);
         self.counters = now;
+        if !self.is_rdma {
+            self.window_bytes_per_s = window_bytes(&stats) * 1_000_000 / u64::from(stats.rtt_us.max(1));
+        }
         let timeout = user_timeout(&before, &now, write_timeout);
         if std::mem::replace(&mut self.user_timeout, timeout) != timeout
             && let Err(error) = set_user_timeout(&fd, timeout)
         {
             tracing::debug!(%error, "cannot change TCP_USER_TIMEOUT of a lane");
         }
-        Some(Sample { stats, increase: now.since(&before) })
+        Some(Sample {
+            stats,
+            increase: now.since(&before),
+            rdma_sent_bytes: std::mem::take(&mut self.rdma_sent_bytes),
+        })
     }
 
     pub(super) fn set_rate(&mut self, proactor: &mut Proactor, rate: Option<u64>) {
@@ -126,12 +150,12 @@ impl Socket {
     /// lane from holding the last chunks of an object. The limit also helps with several lanes. Without it, queued data
     /// leaves the CPU cache and is sent by whichever core handles the ACKs, which halves the speed of four lanes over
     /// loopback.
-    pub(super) fn limit_unsent(&mut self, proactor: &Proactor, is_limited: bool) {
-        if std::mem::replace(&mut self.limits_unsent, is_limited) == is_limited {
+    pub(super) fn limit_unsent(&mut self, proactor: &Proactor, bytes: Option<u32>) {
+        if std::mem::replace(&mut self.unsent_bytes_max, bytes) == bytes {
             return;
         }
         let Some(fd) = proactor.fd(self.handle) else { return };
-        if let Err(error) = set_unsent_bound(&fd, is_limited.then_some(UNSENT_BYTES)) {
+        if let Err(error) = set_unsent_bound(&fd, bytes) {
             tracing::debug!(%error, "cannot limit a lane's unsent bytes");
         }
     }
@@ -179,6 +203,11 @@ impl TcpCounters {
             buffer_us: self.buffer_us.saturating_sub(before.buffer_us),
         }
     }
+}
+
+/// The minimum RTT in microseconds, or 0 if the kernel has not measured it.
+pub(super) const fn rtt_min_us(stats: &TcpStats) -> u32 {
+    if stats.rtt_min_us == u32::MAX { 0 } else { stats.rtt_min_us }
 }
 
 /// TCP_USER_TIMEOUT also ends a connection whose peer advertises a zero window (tcp(7)). While the peer's window is the

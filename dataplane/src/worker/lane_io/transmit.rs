@@ -110,9 +110,9 @@ impl Lane {
         self.send_staged(cx, staging, length)
     }
 
-    /// Handles the completion of `sending`. The engine is not notified if the lane is closing.
+    /// Handles the completion of `sending`. The engine is notified only of its own lanes that are not closing.
     pub(super) fn on_sent(
-        &self,
+        &mut self,
         cx: &mut Context,
         sending: &Sending,
         result: Result<u32, Errno>,
@@ -131,10 +131,11 @@ impl Lane {
         cx.stats.add(Counter::BytesSent, bytes);
         if self.socket.is_rdma() {
             cx.stats.add(Counter::RdmaBytesSent, bytes);
+            self.socket.count_rdma_sent(bytes);
         }
         cx.stats.observe_send_latency_ns(cx.now.saturating_duration_since(sending.since).as_nanos() as u64);
         cx.tracer.sent(lane);
-        if !self.is_closing {
+        if !self.is_closing && self.pieces.is_none() {
             if self.keys.as_ref().is_some_and(|keys| keys.need_retirement()) {
                 cx.input(Input::RetireLane { lane });
             }
@@ -180,14 +181,14 @@ impl Lane {
         Ok(())
     }
 
-    fn start_send(&mut self, cx: &mut Context, span: Span) {
+    pub(super) fn start_send(&mut self, cx: &mut Context, span: Span) {
         self.sending = Some(Sending { bytes: span.length, since: cx.now, last_progress: cx.now });
         self.last_used = cx.now;
         cx.tracer.start_send(self.info.id);
         cx.proactor.send_all(self.socket.handle(), span, Token::Send(self.info.id).pack());
     }
 
-    const fn outbound_span(&self) -> Span {
+    pub(super) const fn outbound_span(&self) -> Span {
         Span { buffer: self.outbound, start: 0, length: SMALL_BYTES }
     }
 }

@@ -217,6 +217,14 @@ impl Member {
         self.statuses[&order]
     }
 
+    /// Waits for a report of a part that was made after this call.
+    #[track_caller]
+    pub(crate) fn current(&mut self, order: u8) -> Status {
+        // A new connection has no earlier reports in its buffer.
+        self.reconnect();
+        self.status(order, "a report", |_| true)
+    }
+
     #[track_caller]
     pub(crate) fn complete(&mut self, order: u8) -> Status {
         let status = self.status(order, "the end", |status| status.state >= PartState::Complete);

@@ -1,9 +1,12 @@
 //! Reports what a lane and a peer's jobs are waiting for. The driver samples this to tell an app-limited sender from a
 //! full path, and to name the bottleneck.
+use alloc::vec::Vec;
+
 use super::SendSide;
-use crate::io::{LaneId, PeerId};
+use crate::io::{JobKey, LaneId, PeerId};
 use crate::transfer::context::Context;
 use crate::transfer::lanes::Sending;
+use crate::transfer::task::Task;
 
 /// What a lane is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +51,25 @@ impl SendSide {
         } else {
             LaneWait::Buffer
         }
+    }
+
+    /// A job counts while it has a task on a lane or may start one. One that waits for its source or for its own rate
+    /// limit does not, or the other jobs would get its share.
+    pub(crate) fn sending_weight(&mut self, cx: &Context, peer: PeerId) -> u32 {
+        let mut jobs: Vec<JobKey> = self.fair_queue.runnable(peer).collect();
+        jobs.retain(|&job| self.may_send(cx, job));
+        let on_lanes = cx.tasks.iter().filter_map(|task| match *task {
+            Task::Chunk { job, wire: 0, .. } | Task::Pack { job, wire: 0, .. } => Some(job),
+            Task::Chunk { .. }
+            | Task::Pack { .. }
+            | Task::Resumed { .. }
+            | Task::Write { .. }
+            | Task::Unpack { .. } => None,
+        });
+        jobs.extend(on_lanes.filter(|job| job.peer == peer));
+        jobs.sort_unstable();
+        jobs.dedup();
+        jobs.into_iter().map(|job| u32::from(self.fair_queue.weight(job))).sum()
     }
 
     pub(crate) fn job_wait(&self, peer: PeerId) -> JobWait {
