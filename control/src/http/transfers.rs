@@ -7,14 +7,12 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
-use dwcp_abi::wire::{
-    FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, LISTS_BYTES_MAX, filter_rules,
-};
+use dwcp_abi::wire::LISTS_BYTES_MAX;
 use dwcp_api::{
-    Direction, Filter, PathText, Problem, SOURCES_MAX, SafeguardedRequest, Safeguards, Transfer,
-    TransferChange, TransferId, TransferList, TransferOptions, TransferQuery, TransferRequest, paths,
+    Direction, Problem, SafeguardedRequest, Transfer, TransferChange, TransferId, TransferList,
+    TransferQuery, paths,
 };
-use dwcp_config::Schedule;
+use dwcp_job::check::{Invalid, check_limit, check_paths, check_request, check_size};
 use dwcp_policy::{Admission, Refusal};
 
 use super::audit::changed;
@@ -22,9 +20,7 @@ use super::body::{read_json, read_json_up_to};
 use super::problem::ApiError;
 use super::status::json;
 use crate::app::App;
-use crate::jobs::{
-    CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord, fits_the_ring, join_filters,
-};
+use crate::jobs::{CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord};
 use crate::state::NodeState;
 use crate::store::PageQuery;
 
@@ -48,16 +44,10 @@ pub(super) async fn create(
     let parsed = super::deadlines::parse(&request, app.now().unix_ms);
     let deadline = parsed.as_ref().ok().copied().flatten();
     let (mut request, safeguards) = request.into_parts();
-    check_options(&request)?;
-    check_safeguards(&request, &safeguards)?;
-    if request.is_stream() {
-        check_stream(&request)?;
-    } else {
-        check_paths(&request)?;
-    }
+    check_request(&request, &safeguards)?;
     request.peer = resolve_peer(&app, &request.peer)?;
     let request = Arc::new(JobRequest { deadline, sync, ..request.with_safeguards(safeguards).into() });
-    check_size(&request)?;
+    check_size(&request.parameters())?;
     if let Some(key) = &key
         && let Some(response) = replay(&app, key, &request).await?
     {
@@ -102,21 +92,12 @@ pub(super) fn check_send(app: &App, request: &SafeguardedRequest) -> Result<Stri
     request.check_sync().map_err(ApiError::unprocessable)?;
     let (sync, _) = SyncRecord::encode(&request.sync).map_err(ApiError::unprocessable)?;
     let (plain, safeguards) = request.clone().into_parts();
-    check_options(&plain)?;
-    check_safeguards(&plain, &safeguards)?;
+    check_request(&plain, &safeguards)?;
     check_paths(&plain)?;
     let peer = resolve_peer(app, &plain.peer)?;
-    check_size(&JobRequest { sync, peer: peer.clone(), ..plain.with_safeguards(safeguards).into() })?;
+    let job = JobRequest { sync, peer: peer.clone(), ..plain.with_safeguards(safeguards).into() };
+    check_size(&job.parameters())?;
     Ok(peer)
-}
-
-fn check_size(request: &JobRequest) -> Result<(), ApiError> {
-    if fits_the_ring(request) {
-        return Ok(());
-    }
-    Err(ApiError::unprocessable(
-        "the sources and filters are too long for one transfer (16 KiB together): split it into several transfers",
-    ))
 }
 
 fn not_stored(state: &NodeState) -> ApiError {
@@ -197,79 +178,12 @@ fn conflict(detail: &str) -> ApiError {
     ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Conflict", detail)
 }
 
-fn check_options(request: &TransferRequest) -> Result<(), ApiError> {
-    if request.options.streams > STREAMS_MAX {
-        return Err(ApiError::unprocessable(format!(
-            "options.streams must be at most {STREAMS_MAX}; 0 = as configured"
-        )));
-    }
-    if request.sources.is_empty() || request.sources.len() > SOURCES_MAX {
-        return Err(ApiError::unprocessable(format!("sources must be 1 to {SOURCES_MAX} paths")));
-    }
-    check_limit(&request.options.bandwidth_limit)?;
-    check_patterns(&request.options.filters)?;
-    check_filters(&join_filters(&request.options.filters))
-}
-
-fn check_safeguards(request: &TransferRequest, safeguards: &Safeguards) -> Result<(), ApiError> {
-    if request.is_stream() && !safeguards.is_empty() {
-        return Err(ApiError::unprocessable("safeguards do not apply to a stream (`-`): omit them"));
-    }
-    match safeguards.max_delete {
-        Some(_) if !request.options.delete => {
-            Err(ApiError::unprocessable("safeguards.max_delete needs options.delete"))
+impl From<Invalid> for ApiError {
+    fn from(invalid: Invalid) -> Self {
+        match invalid {
+            Invalid::Malformed(detail) => Self::invalid(detail),
+            Invalid::Unprocessable(detail) => Self::unprocessable(detail),
         }
-        Some(u64::MAX) => {
-            Err(ApiError::unprocessable(format!("safeguards.max_delete must be below {}", u64::MAX)))
-        }
-        Some(_) | None => Ok(()),
-    }
-}
-
-fn check_limit(text: &str) -> Result<(), ApiError> {
-    let parsed: Result<Schedule, String> = text.parse();
-    parsed.map(drop).map_err(|error| ApiError::unprocessable(format!("bandwidth_limit: {error}")))
-}
-
-fn check_patterns(filters: &[Filter]) -> Result<(), ApiError> {
-    match filters.iter().find_map(|filter| filter.check().err()) {
-        Some(error) => Err(ApiError::invalid(format!("options.filters: {error}"))),
-        None => Ok(()),
-    }
-}
-
-fn check_filters(list: &[u8]) -> Result<(), ApiError> {
-    match filter_rules(list).find_map(Result::err) {
-        Some(_) => Err(ApiError::unprocessable(format!(
-            "options.filters must be at most {FILTERS_MAX} patterns of at most {FILTER_PATTERN_BYTES_MAX} bytes, and \
-             {FILTER_LIST_BYTES_MAX} bytes together; use fewer, more general patterns"
-        ))),
-        None => Ok(()),
-    }
-}
-
-/// A stream is a single file with no metadata, so tree options do not apply.
-fn check_stream(request: &TransferRequest) -> Result<(), ApiError> {
-    if request.sources.len() > 1 {
-        return Err(ApiError::unprocessable("a stream (`-`) must be the only source of a transfer"));
-    }
-    let TransferOptions { streams, priority, bandwidth_limit, .. } = request.options.clone();
-    let allowed = TransferOptions { streams, priority, bandwidth_limit, ..TransferOptions::default() };
-    if request.options != allowed {
-        return Err(ApiError::unprocessable("tree options do not apply to a stream (`-`): omit them"));
-    }
-    Ok(())
-}
-
-fn check_paths(request: &TransferRequest) -> Result<(), ApiError> {
-    let is_absolute = |path: &&PathText| path.as_bytes().starts_with(b"/");
-    let local: &[PathText] = match request.direction {
-        Direction::Send => &request.sources,
-        Direction::Fetch => std::slice::from_ref(&request.destination),
-    };
-    match local.iter().find(|path| !is_absolute(path)) {
-        Some(path) => Err(ApiError::unprocessable(format!("local paths must be absolute: {path}"))),
-        None => Ok(()),
     }
 }
 
@@ -472,4 +386,3 @@ fn unreadable(error: crate::store::StoreError) -> ApiError {
 
 /// The longest lists of patterns and paths take about this much as JSON.
 pub(super) const REQUEST_BYTES_MAX: usize = 2 * LISTS_BYTES_MAX;
-const STREAMS_MAX: u16 = 1024;

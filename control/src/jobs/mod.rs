@@ -14,20 +14,17 @@ mod active_job;
 mod breakers;
 mod changed_root;
 mod deadline;
-mod encode;
 mod eta;
 mod no_space;
 mod operations;
 mod persist;
 mod priority;
 mod progress;
-mod rate;
 mod reconcile;
 mod record;
 mod request_errors;
 mod retry;
 mod slots;
-mod sync_options;
 mod timestamps;
 mod waits;
 
@@ -41,18 +38,17 @@ use tokio::sync::{oneshot, watch};
 use active_job::{ActiveJob, Phase};
 pub(crate) use breakers::{BreakerStats, CircuitBreakers};
 pub(crate) use deadline::{Deadline, Outgoing, Outlook};
-pub(crate) use encode::{
-    fits_the_ring, join_filters, join_paths, join_safeguards, transfer_options, tree_options,
+pub(crate) use dwcp_job::encode::{
+    join_filters, join_paths, join_safeguards, transfer_options, tree_options,
 };
+pub(crate) use dwcp_job::progress::api_counts;
+pub(crate) use dwcp_job::{RateMeter, SyncRecord};
 pub(crate) use eta::{Completion, RunningJob};
 pub(crate) use operations::CommandResult;
 pub(crate) use persist::{AfterCommit, Effect};
-pub(crate) use progress::api_counts;
-pub(crate) use rate::RateMeter;
 pub(crate) use reconcile::AttachedDataplane;
 pub(crate) use record::{JobRecord, JobRequest, LiveStats};
 pub(crate) use retry::FinishedCounts;
-pub(crate) use sync_options::SyncRecord;
 
 use crate::util::Now;
 

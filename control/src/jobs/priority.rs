@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use dwcp_abi::wire::JobShare;
-use dwcp_api::{Priority, TransferChange, TransferOptions};
-use dwcp_config::Schedule;
+use dwcp_api::TransferChange;
+pub(super) use dwcp_job::share::share_at;
 use tokio::sync::oneshot;
 
 use super::active_job::{ActiveJob, Phase};
 use super::persist::AfterCommit;
 use super::{CommandResult, Jobs};
-use crate::util::week_time;
 
 impl Jobs {
     /// Changes a job's priority or limit. The caller has validated both.
@@ -64,34 +63,5 @@ impl Jobs {
         for id in limited {
             self.send_share(id);
         }
-    }
-}
-
-pub(super) fn share_at(options: &TransferOptions, unix_seconds: u64) -> JobShare {
-    let weight = match options.priority {
-        Priority::High => JobShare::WEIGHT_MAX,
-        Priority::Normal => JobShare::default().weight,
-        Priority::Low => 1,
-    };
-    // An invalid limit is rejected before it is stored.
-    let schedule: Schedule = options.bandwidth_limit.parse().unwrap_or_default();
-    let limit = schedule.limit_at(week_time(unix_seconds));
-    JobShare { weight, bytes_per_s: limit.map_or(0, dwcp_config::Rate::bytes_per_s) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn priorities_and_limits_become_a_share() {
-        let share = |priority, limit: &str| {
-            let options =
-                TransferOptions { priority, bandwidth_limit: limit.to_owned(), ..TransferOptions::default() };
-            share_at(&options, 1_800_000_000)
-        };
-        assert_eq!(share(Priority::Normal, ""), JobShare::default());
-        assert_eq!(share(Priority::Low, "8Mbps"), JobShare { weight: 1, bytes_per_s: 1_000_000 });
-        assert_eq!(share(Priority::High, "00:00,16Mbps"), JobShare { weight: 16, bytes_per_s: 2_000_000 });
     }
 }

@@ -7,16 +7,18 @@ use dwcp_abi::ipc::{
     BaselinesQuery, CancelJob, Command, Event, ForgetIncoming, ForgetJob, JobFinished, JobProgress, JobState,
     LeaseShare, Outcome, PauseJob, Ping, ShareJob, Snapshot,
 };
-use dwcp_abi::wire::{FailedEntry, JobShare, ROOT_CHANGED};
+use dwcp_abi::wire::{JobShare, ROOT_CHANGED};
 use dwcp_api::{PathText, TransferState};
+use dwcp_job::document::strip_separators;
+use dwcp_job::encode;
+use dwcp_job::outcome::{error_text, final_state, running_state};
 
+use super::Jobs;
 use super::active_job::Phase;
 use super::breakers::PeerSignal;
 use super::persist::AfterCommit;
-use super::record::strip_separators;
 use super::retry::{Backoff, DATAPLANE_RESTARTED};
-use super::{Jobs, encode};
-use crate::util::{Now, clean, printable};
+use crate::util::Now;
 
 /// The attached dataplane.
 pub(crate) struct AttachedDataplane {
@@ -192,11 +194,7 @@ impl Jobs {
         }
         // A stalled attempt does not prove that the peer is healthy.
         let made_progress = progress.counts.bytes_done > job.counted.bytes_done || !job.is_proven;
-        record.state = match progress.state {
-            JobState::Connecting => TransferState::Connecting,
-            JobState::Running => TransferState::Running,
-            JobState::Finishing => TransferState::Finishing,
-        };
+        record.state = running_state(progress.state);
         // Keep the connection error until there is a lane.
         if progress.lanes > 0 {
             record.error = None;
@@ -276,27 +274,21 @@ impl Jobs {
         if !is_refused {
             job.record_taken(Duration::from_nanos(finished.elapsed_ns), now);
         }
-        let is_nothing_done = finished.counts.entries_done == 0;
-        let reported = clean_lines(finished.text);
-        let text = strip_separators(&reported);
-        let error = Some(reported).filter(|reported| !reported.is_empty());
+        let error = error_text(finished);
+        let text = strip_separators(error.as_deref().unwrap_or_default());
         if matches!(finished.outcome, Outcome::Done | Outcome::Partial) {
             self.handle_peer_signal(id, PeerSignal::Completed, now);
         }
-        match finished.outcome {
-            Outcome::Done => {
-                self.note_completion(id, now);
-                self.end(id, TransferState::Done, None, now);
-            }
-            Outcome::Partial if is_nothing_done => self.end(id, TransferState::Failed, error, now),
-            Outcome::Partial => self.end(id, TransferState::Partial, error, now),
-            Outcome::Failed => self.end(id, TransferState::Failed, error, now),
-            Outcome::Cancelled => self.end(id, TransferState::Cancelled, error, now),
-            Outcome::Interrupted if is_refused => self.interrupt(id, &text, Backoff::LocalRefusal, now),
-            Outcome::Interrupted => self.interrupt(id, &text, Backoff::Policy, now),
-            Outcome::Postponed if is_root_changed => self.wait_for_root(id, &text, now),
-            Outcome::Postponed => self.interrupt(id, &text, Backoff::Peer, now),
-            Outcome::NoSpace => self.wait_for_space(id, &text, now),
+        if finished.outcome == Outcome::Done {
+            self.note_completion(id, now);
+        }
+        match (final_state(finished), finished.outcome) {
+            (Some(state), _) => self.end(id, state, error, now),
+            (None, Outcome::NoSpace) => self.wait_for_space(id, &text, now),
+            (None, Outcome::Postponed) if is_root_changed => self.wait_for_root(id, &text, now),
+            (None, Outcome::Postponed) => self.interrupt(id, &text, Backoff::Peer, now),
+            (None, _) if is_refused => self.interrupt(id, &text, Backoff::LocalRefusal, now),
+            (None, _) => self.interrupt(id, &text, Backoff::Policy, now),
         }
         if !is_refused {
             self.handle_taken(id, now);
@@ -375,7 +367,7 @@ impl Jobs {
         let Some(job) = self.active.get(&id).filter(|job| job.record.instance == home.instance) else {
             return;
         };
-        match encode::start(&job.record) {
+        match encode::start(&job.record.request.parameters(), id, job.record.attempt) {
             Ok(bytes) => {
                 self.push(self.home_of(id), bytes);
                 self.begin_share(id);
@@ -454,25 +446,6 @@ impl Jobs {
     pub(super) fn home_of(&self, id: u64) -> usize {
         (id % self.workers().max(1) as u64) as usize
     }
-}
-
-/// Sanitises an error text with one line per failed entry. Removes duplicate lines and keeps the field separators.
-fn clean_lines(text: &[u8]) -> String {
-    let one = |line: &str| match FailedEntry::parse(line) {
-        // Do not truncate the path, which would then name another file. The ring already bounds the whole text.
-        Some(entry) => {
-            let (path, why) = (printable(entry.path).collect::<String>(), clean(entry.reason.as_bytes()));
-            FailedEntry { path: &path, is_omitted: entry.is_omitted, reason: &why }.to_string()
-        }
-        None => clean(line.as_bytes()),
-    };
-    let mut lines: Vec<String> = Vec::new();
-    for line in String::from_utf8_lossy(text).split('\n').map(one) {
-        if !line.is_empty() && !lines.contains(&line) {
-            lines.push(line);
-        }
-    }
-    lines.join("\n")
 }
 
 /// The worker that receives ping commands. The choice is arbitrary, because the tunnel thread does the measurement.

@@ -1,15 +1,14 @@
 //! The job record, as held in memory and in the store. Shared by the job table, the store and the HTTP API.
 use std::sync::Arc;
 
-use dwcp_abi::wire::FailedEntry;
 use dwcp_api::{
-    Counts, Direction, PathText, SafeguardedRequest, Safeguards, Transfer, TransferFailure, TransferId,
-    TransferOptions, TransferState,
+    Counts, Direction, PathText, SafeguardedRequest, Safeguards, Transfer, TransferOptions, TransferState,
 };
+use dwcp_job::document::Status;
+use dwcp_job::{Parameters, SyncRecord};
 
 use super::deadline::{Deadline, Outlook};
 use super::eta::DatedEta;
-use super::sync_options::SyncRecord;
 
 /// One job.
 #[derive(Debug, Clone, PartialEq)]
@@ -35,7 +34,7 @@ pub(crate) struct JobRecord {
     pub(crate) created_ms: u64,
     pub(crate) started_ms: Option<u64>,
     pub(crate) finished_ms: Option<u64>,
-    /// The error message. For a finished job it may contain [`FailedEntry`] lines.
+    /// The error message. For a finished job it may contain [`dwcp_abi::wire::FailedEntry`] lines.
     pub(crate) error: Option<String>,
     /// The change report from the dataplane's final event, or empty.
     pub(crate) changes: Box<[u8]>,
@@ -82,9 +81,14 @@ impl From<SafeguardedRequest> for JobRequest {
 }
 
 impl JobRequest {
+    pub(crate) fn parameters(&self) -> Parameters<'_> {
+        let Self { direction, peer, sources, destination, options, safeguards, sync, .. } = self;
+        Parameters { direction: *direction, peer, sources, destination, options, safeguards, sync }
+    }
+
     /// Whether one end is a stream, whose data can be read only once.
     pub(crate) fn is_stream(&self) -> bool {
-        dwcp_api::is_stream(self.direction, &self.sources, &self.destination)
+        self.parameters().is_stream()
     }
 
     /// Whether the source is a local stream. The dataplane buffers its data until the receiver has it durably.
@@ -119,101 +123,27 @@ impl JobRecord {
         }
     }
 
-    /// Whether the response includes the change report.
-    fn reports_changes(&self) -> bool {
-        self.request.options.delete || self.request.options.dry_run
-    }
-
-    /// The counts for display. A stream is one entry, although it is sent in parts.
-    fn reported_counts(&self) -> Counts {
-        if !self.request.is_stream() {
-            return self.counts;
-        }
-        let entries_done = u64::from(self.state == TransferState::Done);
-        Counts { entries_total: 1, entries_done, ..self.counts }
-    }
-
-    /// Splits the error text into the overall error and the failed entries. If the transfer is partial, or if it failed
-    /// because no entry arrived, every line describes a failed entry.
-    fn explained(&self) -> (Option<String>, Vec<TransferFailure>) {
-        let lines: Vec<&str> = self.error.iter().flat_map(|error| error.lines()).collect();
-        let (arrived, failed) = (self.counts.entries_done, self.counts.failures);
-        let none_arrived =
-            self.state == TransferState::Failed && arrived == 0 && failed >= lines.len() as u64;
-        let are_entries = self.state == TransferState::Partial || none_arrived;
-        let entries = if are_entries { &lines[..] } else { lines.get(1..).unwrap_or(&[]) };
-        (lines.first().map(|line| strip_separators(line)), entries.iter().map(|line| failure(line)).collect())
-    }
-
     /// Converts the record for the API. `live` supplies the statistics of a running job.
     pub(crate) fn document(&self, live: LiveStats, now_ms: u64) -> Transfer {
-        let timestamp = dwcp_api::Timestamp::from_unix_ms;
-        let end_ms = self.finished_ms.unwrap_or(now_ms);
-        let elapsed_seconds =
-            self.started_ms.map_or(0.0, |start| end_ms.saturating_sub(start) as f64 / 1000.0);
-        let moved = self.counts.bytes_moved;
-        let rate = if self.state.is_final() && elapsed_seconds > 0.0 {
-            (moved as f64 / elapsed_seconds) as u64
-        } else if matches!(self.state, TransferState::Running | TransferState::Finishing) {
-            live.rate_bytes_per_s
-        } else {
-            // A paused or waiting job has no rate.
-            0
-        };
-        let left = self.counts.bytes_total.saturating_sub(self.counts.bytes_done);
-        let has_end = self.is_scanned && rate > 0 && !self.state.is_final();
-        let (error, failures) = self.explained();
-        Transfer {
-            schema: Transfer::SCHEMA,
-            id: TransferId(self.id),
-            direction: self.request.direction,
-            peer: self.request.peer.clone(),
-            sources: self.request.sources.clone(),
-            destination: self.request.destination.clone(),
-            options: self.request.options.clone(),
-            safeguards: self.request.safeguards.clone(),
-            deadline: self.deadline_status(now_ms),
+        let status = Status {
+            id: self.id,
             state: self.state,
-            attempt: self.attempt.max(1),
-            // A short job can end before it reports any progress.
-            scanned: self.is_scanned || matches!(self.state, TransferState::Done | TransferState::Partial),
-            current_file: live.current_file.filter(|_| self.state == TransferState::Running),
+            attempt: self.attempt,
+            is_scanned: self.is_scanned,
             lanes: self.lanes,
-            counts: self.reported_counts(),
-            rate_bytes_per_s: rate,
-            ratio: ratio(moved, self.counts.bytes_wire),
-            eta_seconds: has_end.then(|| left.div_ceil(rate.max(1))),
+            counts: self.counts,
+            created_ms: self.created_ms,
+            started_ms: self.started_ms,
+            finished_ms: self.finished_ms,
+            error: self.error.as_deref(),
+            changes: &self.changes,
+            current_file: live.current_file.as_ref(),
+            rate_bytes_per_s: live.rate_bytes_per_s,
+        };
+        Transfer {
+            deadline: self.deadline_status(now_ms),
             eta: live.eta.filter(|_| self.state == TransferState::Running).map(|eta| eta.at(now_ms)),
-            created_at: timestamp(self.created_ms),
-            started_at: self.started_ms.map(timestamp),
-            finished_at: self.finished_ms.map(timestamp),
-            elapsed_seconds,
-            error,
-            failures,
-            changes: self.reports_changes().then(|| super::encode::changes(&self.changes)).flatten(),
-            notes: super::encode::notes(&self.changes),
+            ..status.document(&self.request.parameters(), now_ms)
         }
     }
-}
-
-/// Parses the line of a failed entry.
-fn failure(line: &str) -> TransferFailure {
-    let entry = FailedEntry::parse(line);
-    let left_out = entry.is_some_and(|entry| entry.is_omitted);
-    // A backslash may be an escape, so such a path is not exact and is reported only as text.
-    let named = entry.filter(|entry| !entry.path.contains('\\'));
-    match named.and_then(|entry| Some((PathText::new(entry.path).ok()?, entry.reason))) {
-        Some((path, why)) => TransferFailure { path: Some(path), error: strip_separators(why), left_out },
-        None => TransferFailure { path: None, error: strip_separators(line), left_out },
-    }
-}
-
-/// Replaces the field separators with spaces, for display.
-pub(super) fn strip_separators(text: &str) -> String {
-    text.replace(FailedEntry::MARKS, " ")
-}
-
-/// The ratio of original bytes to wire bytes, once both are non-zero.
-fn ratio(plain: u64, wire: u64) -> Option<f64> {
-    (plain > 0 && wire > 0).then(|| plain as f64 / wire as f64)
 }

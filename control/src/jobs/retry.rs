@@ -2,13 +2,13 @@
 use std::time::Duration;
 
 use dwcp_api::{Priority, TransferState};
+use dwcp_job::document::strip_separators;
 use dwcp_policy::RetryDecision;
 
 use super::Jobs;
 use super::active_job::Phase;
 use super::breakers::PeerSignal;
 use super::persist::AfterCommit;
-use super::record::strip_separators;
 use super::slots::FullSide;
 use crate::util::Now;
 

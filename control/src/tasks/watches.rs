@@ -12,7 +12,7 @@ use dwcp_api::{ChangeBatch, Timestamp, TransferId, TransferState, WatchState};
 use dwcp_policy::{Admission, Refusal};
 
 use crate::app::App;
-use crate::jobs::{JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord, fits_the_ring};
+use crate::jobs::{JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord};
 use crate::roots::Roots;
 use crate::store::StoredWatch;
 use crate::util::{lock, unix_ms};
@@ -216,7 +216,8 @@ impl WatchTask {
         let encode = |batch: &ChangeBatch| {
             let request = watch.request.for_batch(batch).in_watch(watch_key);
             let (sync, lists) = SyncRecord::encode(&request.sync).ok()?;
-            Some((JobRequest { sync, ..request.into() }, lists)).filter(|(request, _)| fits_the_ring(request))
+            Some((JobRequest { sync, ..request.into() }, lists))
+                .filter(|(request, _)| dwcp_job::encode::fits_the_ring(&request.parameters()))
         };
         // The paths may not fit next to very long filters.
         let encoded = encode(batch).or_else(|| encode(&ChangeBatch::EVERYTHING));

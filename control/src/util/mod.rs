@@ -2,11 +2,11 @@
 mod histogram;
 mod policy_types;
 mod sync;
-mod text;
 mod time;
 
+pub(crate) use dwcp_job::share::week_time;
+pub(crate) use dwcp_job::text::{clean, printable};
 pub(crate) use histogram::{Histogram, RecentHistogram};
 pub(crate) use policy_types::{FromPolicy, ToPolicy};
 pub(crate) use sync::lock;
-pub(crate) use text::{clean, printable};
-pub(crate) use time::{Now, unix_ms, week_time};
+pub(crate) use time::{Now, unix_ms};

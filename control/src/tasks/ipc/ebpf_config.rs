@@ -6,9 +6,8 @@ use std::os::unix::net::UnixStream;
 use dwcp_abi::bpf;
 use dwcp_abi::ipc::{Class, Ebpf, GuardMode, Selector, SelectorKind, Setup};
 use dwcp_config::{Config, Protocol};
+use dwcp_job::transport::congestion;
 use dwcp_sys::ipc::{LinkError, send_message};
-
-use super::runtime_config::congestion;
 
 /// Sends the eBPF configuration. It must come after the exports and before `ConfigEnd`.
 pub(super) fn send(socket: &UnixStream, config: &Config) -> Result<(), LinkError> {

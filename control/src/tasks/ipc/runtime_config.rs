@@ -2,16 +2,13 @@
 //! reload.
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
 
 use dwcp_abi::ipc::{
-    self, ALL_PEERS, Access, Admission, Attach, CONGESTION_AUTO, ConfigEnd, Export, IPC_VERSION,
-    PathClassification, Peer, Rdma, Setup, Transport, Tunnel, TunnelAllow,
+    ALL_PEERS, Access, Admission, Attach, ConfigEnd, Export, IPC_VERSION, Peer, Rdma, Setup, Tunnel,
+    TunnelAllow,
 };
-use dwcp_config::{
-    Algorithm, Backend, Config, Congestion, Cores, DeltaAlgorithm, ExportPeers, Fairness, Hugepages,
-    LaneCongestion, LogLevel, Mode, Workers,
-};
+use dwcp_config::{Backend, Config, Cores, ExportPeers, Hugepages, Workers};
+use dwcp_job::transport::transport;
 use dwcp_sys::ipc::{LinkError, send_message};
 
 use super::bandwidth_schedule::Limits;
@@ -120,70 +117,6 @@ pub(super) fn cores(config: &Config) -> Vec<u8> {
     }
 }
 
-fn transport(config: &Config, pacing_bytes_per_s: u64) -> Transport {
-    let transport = &config.transport;
-    let compression = &config.compression;
-    Transport {
-        links: match config.mode {
-            Mode::Hybrid => PathClassification::Hybrid,
-            Mode::Datacenter => PathClassification::Datacenter,
-            Mode::Internet => PathClassification::Internet,
-        },
-        min_streams: transport.min_streams,
-        initial_streams: transport.initial_streams,
-        max_streams: transport.max_streams,
-        tcp_streams: transport.tcp_streams,
-        scaling_thousandths: (transport.stream_scaling_factor * 1000.0).round() as u16,
-        encrypt: config.security.enable_tls,
-        congestion: lane_congestion(transport.congestion_algorithm),
-        fairness: match transport.fairness {
-            Fairness::Background => ipc::Fairness::Background,
-            Fairness::Fair => ipc::Fairness::Fair,
-            Fairness::Aggressive => ipc::Fairness::Aggressive,
-        },
-        send_buffer_size: u32::try_from(transport.send_buffer_size.0).unwrap_or(u32::MAX),
-        recv_buffer_size: u32::try_from(transport.recv_buffer_size.0).unwrap_or(u32::MAX),
-        pacing_bytes_per_s,
-        connect_timeout_ms: milliseconds(transport.connect_timeout),
-        read_timeout_ms: milliseconds(transport.read_timeout),
-        write_timeout_ms: milliseconds(transport.write_timeout),
-        codec: match compression.algorithm {
-            _ if !compression.enabled => 0,
-            Algorithm::None => 0,
-            Algorithm::Lz4 => 1,
-            Algorithm::Snappy => 2,
-            Algorithm::Zstd | Algorithm::ZstdMax => 3,
-        },
-        codec_level: match compression.algorithm {
-            Algorithm::ZstdMax => compression.level.0.max(ZSTD_MAX_LEVEL),
-            _ => compression.level.0,
-        },
-        // `zstd-max` always uses its level, regardless of the path's bandwidth.
-        codec_adaptive: compression.enable_adaptive && compression.algorithm != Algorithm::ZstdMax,
-        codec_ratio_min_thousandths: (compression.min_compression_ratio * 1000.0) as u16,
-        deltas: compression.enabled && compression.enable_delta_encoding,
-        delta_portfolio: compression.delta_algorithm == DeltaAlgorithm::Auto,
-        baseline_store_bytes: compression.baseline_store_size.0,
-        baseline_chain_max: compression.max_delta_chain,
-        baseline_interval_s: seconds(compression.baseline_interval),
-        dictionary_interval_s: if compression.enable_dictionary {
-            seconds(compression.dictionary_update_interval)
-        } else {
-            0
-        },
-        log_level: match config.monitoring.log_level {
-            LogLevel::Trace => ipc::LogLevel::Trace,
-            LogLevel::Debug => ipc::LogLevel::Debug,
-            LogLevel::Info => ipc::LogLevel::Info,
-            LogLevel::Warn => ipc::LogLevel::Warn,
-            LogLevel::Error => ipc::LogLevel::Error,
-        },
-    }
-}
-
-/// The level for `compression.algorithm: zstd-max`.
-const ZSTD_MAX_LEVEL: u8 = 19;
-
 /// Encodes the names of the peers and members that may use the export. Returns `None` for an export that is simply
 /// closed, because an empty list means all peers in the IPC message.
 fn allowed(mesh: &Mesh, export: &dwcp_config::Export) -> Option<Vec<u8>> {
@@ -211,25 +144,6 @@ fn allowed(mesh: &Mesh, export: &dwcp_config::Export) -> Option<Vec<u8>> {
 /// A name that no peer can have.
 const NO_PEER: &[u8] = b"/";
 
-fn lane_congestion(wanted: LaneCongestion) -> u8 {
-    match wanted {
-        LaneCongestion::Auto => CONGESTION_AUTO,
-        LaneCongestion::Bbr => congestion(Congestion::Bbr),
-        LaneCongestion::Cubic => congestion(Congestion::Cubic),
-        LaneCongestion::Reno => congestion(Congestion::Reno),
-        LaneCongestion::Host => congestion(Congestion::Host),
-    }
-}
-
-pub(super) fn congestion(congestion: Congestion) -> u8 {
-    match congestion {
-        Congestion::Host => 0,
-        Congestion::Bbr => 1,
-        Congestion::Cubic => 2,
-        Congestion::Reno => 3,
-    }
-}
-
 fn access(access: dwcp_config::Access) -> Access {
     match access {
         dwcp_config::Access::Read => Access::Read,
@@ -238,17 +152,10 @@ fn access(access: dwcp_config::Access) -> Access {
     }
 }
 
-fn milliseconds(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
-}
-
-fn seconds(duration: Duration) -> u32 {
-    u32::try_from(duration.as_secs()).unwrap_or(u32::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use dwcp_abi::codec::Encoded;
+    use dwcp_abi::ipc;
 
     use super::*;
     use crate::mesh::{Member, Membership};

@@ -5,10 +5,10 @@ use dwcp_abi::shm::RECORD_BYTES_MAX;
 use dwcp_abi::wire::{self, FilterAction, JobChanges, TreeOptions, WARNINGS_BYTES_MAX, changed_names};
 use dwcp_api::{Change, ChangedName, Changes, Direction, Filter, PathText, Safeguards, TransferOptions};
 
-use super::record::{JobRecord, JobRequest};
+use crate::Parameters;
 
 /// Encodes paths for the IPC and the store, each prefixed with a `u16` length.
-pub(crate) fn join_paths(paths: &[PathText]) -> Vec<u8> {
+pub fn join_paths(paths: &[PathText]) -> Vec<u8> {
     let mut list = Vec::new();
     for path in paths {
         let bytes = path.as_bytes();
@@ -20,7 +20,7 @@ pub(crate) fn join_paths(paths: &[PathText]) -> Vec<u8> {
 }
 
 /// Encodes filter rules for the IPC and the store.
-pub(crate) fn join_filters(filters: &[Filter]) -> Vec<u8> {
+pub fn join_filters(filters: &[Filter]) -> Vec<u8> {
     let mut list = Vec::new();
     for filter in filters {
         let (action, pattern) = match filter {
@@ -34,7 +34,7 @@ pub(crate) fn join_filters(filters: &[Filter]) -> Vec<u8> {
 }
 
 /// The [`wire::Safeguards`] record for the IPC and the store; empty if there are no safeguards.
-pub(crate) fn join_safeguards(safeguards: &Safeguards) -> Vec<u8> {
+pub fn join_safeguards(safeguards: &Safeguards) -> Vec<u8> {
     if safeguards.is_empty() {
         return Vec::new();
     }
@@ -45,7 +45,7 @@ pub(crate) fn join_safeguards(safeguards: &Safeguards) -> Vec<u8> {
 }
 
 /// Converts the tree options to the form used by the IPC and the store.
-pub(crate) fn tree_options(options: &TransferOptions) -> TreeOptions {
+pub fn tree_options(options: &TransferOptions) -> TreeOptions {
     let requested = [
         (TreeOptions::SKIP_UNCHANGED, options.skip_unchanged),
         (TreeOptions::CHECKSUM, options.checksum),
@@ -65,7 +65,7 @@ pub(crate) fn tree_options(options: &TransferOptions) -> TreeOptions {
 }
 
 /// The inverse of [`tree_options`].
-pub(crate) fn transfer_options(streams: u16, tree: TreeOptions, filters: Vec<Filter>) -> TransferOptions {
+pub fn transfer_options(streams: u16, tree: TreeOptions, filters: Vec<Filter>) -> TransferOptions {
     TransferOptions {
         streams,
         skip_unchanged: tree.has(TreeOptions::SKIP_UNCHANGED),
@@ -87,7 +87,7 @@ pub(crate) fn transfer_options(streams: u16, tree: TreeOptions, filters: Vec<Fil
 }
 
 /// Decodes a job's change report. Returns `None` if it is absent or malformed; it may come from a peer.
-pub(super) fn changes(bytes: &[u8]) -> Option<Changes> {
+pub(crate) fn changes(bytes: &[u8]) -> Option<Changes> {
     let JobChanges { created, replaced, bytes, deleted, metadata, names, notes: _ } =
         JobChanges::decode(bytes).ok()?;
     let named = |named: dwcp_abi::wire::ChangedName<'_>| {
@@ -104,30 +104,30 @@ pub(super) fn changes(bytes: &[u8]) -> Option<Changes> {
 }
 
 /// Decodes a job's warnings, which may come from a peer.
-pub(super) fn notes(bytes: &[u8]) -> Vec<String> {
+pub(crate) fn notes(bytes: &[u8]) -> Vec<String> {
     let notes = JobChanges::decode(bytes).map_or(&[][..], |changes| changes.notes);
     let notes = String::from_utf8_lossy(&notes[..notes.len().min(WARNINGS_BYTES_MAX)]);
     notes.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }
 
 /// Whether the request fits in one dataplane command.
-pub(crate) fn fits_the_ring(request: &JobRequest) -> bool {
-    let record = JobRecord::new(0, std::sync::Arc::new(request.clone()), 0);
-    join_paths(&request.sources).len() <= SHORT_BYTES_MAX && start(&record).is_ok()
+pub fn fits_the_ring(request: &Parameters<'_>) -> bool {
+    join_paths(request.sources).len() <= SHORT_BYTES_MAX && start(request, 0, 0).is_ok()
 }
 
-/// The command that starts the record's attempt.
-pub(super) fn start(record: &JobRecord) -> Result<Vec<u8>, CodecError> {
-    let request = &record.request;
-    let (sources, filters) = (join_paths(&request.sources), join_filters(&request.options.filters));
-    let filters = [join_safeguards(&request.safeguards), request.sync.0.clone(), filters].concat();
+/// The command that starts an attempt of a job.
+///
+/// # Errors
+/// The command exceeds the size limit.
+pub fn start(request: &Parameters<'_>, job: u64, attempt: u32) -> Result<Vec<u8>, CodecError> {
+    let (sources, filters) = (join_paths(request.sources), join_filters(&request.options.filters));
+    let filters = [join_safeguards(request.safeguards), request.sync.0.clone(), filters].concat();
     let (sources, filters) = (&sources[..], &filters[..]);
-    let tree = tree_options(&request.options).with(TreeOptions::STREAM, request.is_stream());
+    let tree = tree_options(request.options).with(TreeOptions::STREAM, request.is_stream());
     let tree = tree.with(TreeOptions::SAFEGUARDS, !request.safeguards.is_empty());
     let tree = tree.with(TreeOptions::SYNC, !request.sync.0.is_empty());
     let is_urgent = request.options.priority == dwcp_api::Priority::High;
     let options = JobOptions { streams: request.options.streams, is_urgent, tree };
-    let (job, attempt) = (record.id, record.attempt);
     let (peer, destination) = (request.peer.as_bytes(), request.destination.as_bytes());
     let command = match request.direction {
         Direction::Send => {
@@ -141,7 +141,10 @@ pub(super) fn start(record: &JobRecord) -> Result<Vec<u8>, CodecError> {
 }
 
 /// Encodes a command for the ring.
-pub(super) fn encode(command: &Command<'_>) -> Result<Vec<u8>, CodecError> {
+///
+/// # Errors
+/// The command exceeds the size limit.
+pub fn encode(command: &Command<'_>) -> Result<Vec<u8>, CodecError> {
     let mut bytes = vec![0; RECORD_BYTES_MAX];
     let length = command.encode(&mut bytes)?;
     bytes.truncate(length);

@@ -1,12 +1,12 @@
 //! Sanitises text that comes from peers, certificates or the dataplane.
 
 /// Sanitises untrusted text for display: valid UTF-8, bounded, and without control characters.
-pub(crate) fn clean(text: &[u8]) -> String {
+pub fn clean(text: &[u8]) -> String {
     printable(&String::from_utf8_lossy(text)).take(TEXT_CHARS_MAX).collect()
 }
 
 /// Replaces control characters by spaces.
-pub(crate) fn printable(text: &str) -> impl Iterator<Item = char> {
+pub fn printable(text: &str) -> impl Iterator<Item = char> {
     text.chars().map(|c| if c.is_control() { ' ' } else { c })
 }
 

@@ -4,18 +4,19 @@ use std::time::Duration;
 
 /// A sliding window over a growing total.
 #[derive(Debug, Clone)]
-pub(crate) struct RateMeter {
+pub struct RateMeter {
     samples: VecDeque<(Duration, u64)>,
     window: Duration,
 }
 
 impl RateMeter {
-    pub(crate) fn new(window: Duration) -> Self {
+    /// Creates an empty meter.
+    pub fn new(window: Duration) -> Self {
         Self { samples: VecDeque::new(), window }
     }
 
     /// Records the total at `now`. A smaller total means that the counter was reset, and clears the window.
-    pub(crate) fn observe(&mut self, now: Duration, total: u64) {
+    pub fn observe(&mut self, now: Duration, total: u64) {
         if self.samples.back().is_some_and(|&(_, last)| total < last) {
             self.samples.clear();
         }
@@ -28,7 +29,7 @@ impl RateMeter {
     }
 
     /// The rate over the window. `None` until the samples span enough time, because queued samples arrive in a burst.
-    pub(crate) fn per_second(&self) -> Option<f64> {
+    pub fn per_second(&self) -> Option<f64> {
         let (&(start, first), &(end, last)) = (self.samples.front()?, self.samples.back()?);
         let span = end.saturating_sub(start);
         (span >= SPAN_MIN).then(|| last.saturating_sub(first) as f64 / span.as_secs_f64())

@@ -10,14 +10,14 @@ use super::encode::join_paths;
 
 /// A [`wire::SyncOptions`] record, after a [`WatchJob`] if the job has one; empty if the job has no such options.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct SyncRecord(pub(crate) Vec<u8>);
+pub struct SyncRecord(pub Vec<u8>);
 
 impl SyncRecord {
     /// Returns the record, and the lists if they are too long to be part of it.
     ///
     /// # Errors
     /// A message that names the exceeded limit.
-    pub(crate) fn encode(sync: &SyncOptions) -> Result<(Self, Option<Vec<u8>>), String> {
+    pub fn encode(sync: &SyncOptions) -> Result<(Self, Option<Vec<u8>>), String> {
         if sync.is_empty() {
             return Ok((Self::default(), None));
         }
@@ -54,7 +54,7 @@ impl SyncRecord {
     }
 
     /// The digest of the attached lists, if there are any.
-    pub(crate) fn attached_digest(&self) -> Option<[u8; 32]> {
+    pub fn attached_digest(&self) -> Option<[u8; 32]> {
         let (_, record) = WatchJob::split(TreeOptions::SYNC, &self.0).ok()?;
         let options = wire::SyncOptions::decode(record).ok()?;
         (options.attached_bytes > 0).then_some(options.attached_digest)

@@ -1,0 +1,70 @@
+//! Decodes the report of a job, which the dataplane writes to a file in the state directory.
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+
+use dwcp_abi::codec::{Encoded as _, Reader};
+use dwcp_abi::wire::{self, REPORT_RECORD_BYTES_MAX, ReportRecord};
+use dwcp_api::{PathText, ReportItem, ReportSummary, TransferReport};
+
+/// Reads the records that begin within 1 MiB of `start`. The file may come from a peer, so a malformed record
+/// ends the report without a summary.
+///
+/// # Errors
+/// The file cannot be read.
+pub fn page(mut file: File, start: u64) -> io::Result<TransferReport> {
+    let mut bytes = Vec::new();
+    file.seek(SeekFrom::Start(start))?;
+    file.take((PAGE_BYTES + REPORT_RECORD_BYTES_MAX) as u64).read_to_end(&mut bytes)?;
+    let mut page = TransferReport {
+        schema: TransferReport::SCHEMA,
+        items: Vec::new(),
+        summary: None,
+        next_cursor: None,
+    };
+    let mut reader = Reader::new(&bytes);
+    while reader.remaining() > 0 {
+        page.summary = None;
+        let consumed = bytes.len() - reader.remaining();
+        if consumed >= PAGE_BYTES {
+            page.next_cursor = Some((start + consumed as u64).to_string());
+            break;
+        }
+        match ReportRecord::read(&mut reader) {
+            Ok(ReportRecord::Item(found)) => page.items.extend(item(&found)),
+            Ok(ReportRecord::Summary(found)) => page.summary = Some(summary(&found)),
+            Ok(ReportRecord::NotStored(_) | ReportRecord::Found(_)) => {}
+            Err(_) => break,
+        }
+    }
+    Ok(page)
+}
+
+fn item(item: &wire::ReportItem<'_>) -> Option<ReportItem> {
+    let changes = wire::ItemChange::ALL.iter().filter(|change| item.changes & change.bit() != 0);
+    Some(ReportItem {
+        action: item.action.into(),
+        kind: item.kind.into(),
+        path: PathText::new(item.name).ok()?,
+        changes: changes.map(|change| (*change).into()).collect(),
+        mode: item.mode,
+        size: item.size,
+        mtime: item.mtime_s,
+        target: PathText::new(item.target).ok(),
+    })
+}
+
+fn summary(summary: &wire::ReportSummary) -> ReportSummary {
+    ReportSummary {
+        files: summary.files,
+        directories: summary.directories,
+        symlinks: summary.symlinks,
+        specials: summary.specials,
+        total_bytes: summary.total_bytes,
+        errors: summary.errors,
+        vanished: summary.vanished,
+        over_max_delete: summary.is_over_max_delete,
+        truncated: summary.is_truncated,
+    }
+}
+
+const PAGE_BYTES: usize = 1 << 20;

@@ -1,0 +1,42 @@
+//! A job's bandwidth share: a weight from its priority, and its own rate limit, which may follow a weekly schedule.
+use dwcp_abi::wire::JobShare;
+use dwcp_api::{Priority, TransferOptions};
+use dwcp_config::{Schedule, WeekTime};
+use dwcp_sys::clock::local_minute;
+
+/// The share of a job with these options at a Unix time.
+#[must_use]
+pub fn share_at(options: &TransferOptions, unix_seconds: u64) -> JobShare {
+    let weight = match options.priority {
+        Priority::High => JobShare::WEIGHT_MAX,
+        Priority::Normal => JobShare::default().weight,
+        Priority::Low => 1,
+    };
+    // An invalid limit is rejected before it is stored.
+    let schedule: Schedule = options.bandwidth_limit.parse().unwrap_or_default();
+    let limit = schedule.limit_at(week_time(unix_seconds));
+    JobShare { weight, bytes_per_s: limit.map_or(0, dwcp_config::Rate::bytes_per_s) }
+}
+
+/// Converts a Unix time to the local weekday and time.
+pub fn week_time(unix_seconds: u64) -> WeekTime {
+    local_minute(unix_seconds)
+        .map_or_else(WeekTime::default, |now| WeekTime { day: now.day, minute_of_day: now.minute_of_day })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn priorities_and_limits_become_a_share() {
+        let share = |priority, limit: &str| {
+            let options =
+                TransferOptions { priority, bandwidth_limit: limit.to_owned(), ..TransferOptions::default() };
+            share_at(&options, 1_800_000_000)
+        };
+        assert_eq!(share(Priority::Normal, ""), JobShare::default());
+        assert_eq!(share(Priority::Low, "8Mbps"), JobShare { weight: 1, bytes_per_s: 1_000_000 });
+        assert_eq!(share(Priority::High, "00:00,16Mbps"), JobShare { weight: 16, bytes_per_s: 2_000_000 });
+    }
+}
