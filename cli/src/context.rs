@@ -25,8 +25,6 @@ pub(crate) struct Context {
     pub(crate) colour: Colour,
     /// Stdout carries data, so results are printed as notes.
     is_stdout_taken: bool,
-    /// The daemon belongs to this command, so its socket is not worth a note.
-    is_temporary: bool,
 }
 
 impl Context {
@@ -52,7 +50,6 @@ impl Context {
             verbose: global.verbose > 0 && !global.quiet,
             colour,
             is_stdout_taken: false,
-            is_temporary: false,
         }
     }
 
@@ -64,7 +61,7 @@ impl Context {
     /// Like [`Context::client`], with `usual` as the default timeout.
     pub(crate) fn client_with_timeout(&self, usual: Duration) -> Result<Client, CliError> {
         let endpoint = endpoint::find(&self.wanted)?;
-        if self.verbose && !self.is_temporary {
+        if self.verbose {
             self.note(&format!("connecting to {endpoint}"));
         }
         Ok(Client::new(endpoint, self.timeout_or(usual)))
@@ -110,15 +107,6 @@ impl Context {
         };
         let dataplane = control.iter().map(|socket| socket.with_file_name(DATAPLANE_SOCKET));
         dataplane.chain(control.iter().cloned()).collect()
-    }
-
-    /// A copy whose client reaches the temporary node at `socket`, whatever the options select.
-    pub(crate) fn with_socket(&self, socket: PathBuf) -> Self {
-        Self {
-            wanted: EndpointOptions { socket: Some(socket), ..EndpointOptions::default() },
-            is_temporary: true,
-            ..self.clone()
-        }
     }
 
     /// A copy for a command whose standard output carries data.

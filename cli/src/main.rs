@@ -1,5 +1,5 @@
 //! `dwcp`, the operator's command. All subcommands except `server`, `config`, `doctor`, `validate` and `tune` are
-//! clients of control's HTTP API. Nothing here transfers data or decides how to.
+//! clients of control's HTTP API. Without a configured peer, `sync`, `ls` and `check` run a temporary node instead.
 mod arguments;
 mod bwlimit;
 mod commands;

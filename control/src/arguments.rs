@@ -41,10 +41,6 @@ pub(crate) struct Arguments {
     /// Convert the state database to this earlier schema and exit; 15 is that of version 0.1.0
     #[arg(long, value_name = "SCHEMA", conflicts_with_all = ["validate", "backup"])]
     pub(crate) downgrade: Option<usize>,
-    /// Run as part of a temporary node: open no TCP port, keep the database in memory, and give up on blocked
-    /// transfers; used by `dwcp sync`
-    #[arg(long, hide = true)]
-    pub(crate) temporary: bool,
 }
 
 /// What to do with a backup.
@@ -68,8 +64,6 @@ pub(crate) struct Locations {
     pub(crate) dataplane_socket: PathBuf,
     pub(crate) listen: std::net::SocketAddr,
     pub(crate) tls_listen: std::net::SocketAddr,
-    /// Only the Unix socket is served.
-    pub(crate) is_temporary: bool,
 }
 
 impl Locations {
@@ -100,7 +94,6 @@ impl Locations {
             dataplane_socket,
             listen,
             tls_listen,
-            is_temporary: arguments.temporary,
         })
     }
 }

@@ -143,11 +143,7 @@ fn downgrade(arguments: &Arguments, state: &dwcp_config::State, schema: usize) -
 fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) -> anyhow::Result<()> {
     let settings = config.settings();
     let locations = Locations::new(arguments, &settings.config)?;
-    let location = if arguments.temporary {
-        store::Location::Memory(locations.store.clone())
-    } else {
-        store_location(&settings.config.state, locations.store.clone())?
-    };
+    let location = store_location(&settings.config.state, locations.store.clone())?;
     let (store, recovered) = store::Store::open(location)?;
     match &recovered {
         Ok(recovered) => {
@@ -167,7 +163,6 @@ fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) 
     };
     let doorbell = dwcp_sys::doorbell::Doorbell::create()?;
     let app = Arc::new(App::new(AppParts { files, config, log_buffer, store, recovered, doorbell }));
-    app.lock().jobs.is_temporary = arguments.temporary;
     resume_previous_run(&app);
     tracing::info!(component = "control", version = env!("CARGO_PKG_VERSION"), "control started");
     let ipc_thread =
@@ -236,9 +231,7 @@ async fn serve(app: &Arc<App>, locations: &Locations) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let notifier = Arc::new(Notifier::from_environment());
     let _listeners = http::start(app, locations).await?;
-    if !locations.is_temporary {
-        app.config.save_last_good();
-    }
+    app.config.save_last_good();
     tasks::start(app, &notifier).await;
     notifier.send("READY=1");
     loop {

@@ -15,6 +15,8 @@ pub struct LanePool {
 #[derive(Debug, Default)]
 struct PeerLanes {
     wanted: HashMap<u16, u16>,
+    /// The latest request of any worker, also if the peer had no address.
+    requested: u16,
     up: u16,
     dialling: u16,
     failures: u32,
@@ -34,6 +36,20 @@ impl LanePool {
         state.wanted.insert(worker, lanes);
         let wanted = state.wanted.values().copied().max().unwrap_or(0);
         state.dial(wanted, now)
+    }
+
+    /// Records a worker's request for [`Self::restart`].
+    pub fn record_request(&mut self, peer: &PeerName, lanes: u16) {
+        self.peers.entry(peer.clone()).or_default().requested = lanes;
+    }
+
+    /// Forgets the dials to a peer's previous address. Returns how many lanes to dial at its new one, at least one.
+    pub fn restart(&mut self, peer: &PeerName) -> u16 {
+        let state = self.peers.entry(peer.clone()).or_default();
+        state.failures = 0;
+        state.not_before = None;
+        state.dialling = state.requested.max(1);
+        state.dialling
     }
 
     /// Maintains one lane to a peer, or doubles the current number up to `most`. Returns how many to dial now.

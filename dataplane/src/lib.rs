@@ -6,7 +6,7 @@
 //! - [`connector`]: establishes lanes. Its [`listeners`] survive a restart.
 //! - [`tunnel`]: one thread for all tunnelled connections.
 //! - [`swarm`]: one thread that decides which pieces of orders the workers send and request.
-//! - [`ipc`]: the connection to control.
+//! - [`ipc`]: the connection to control, or to the program that embeds the dataplane.
 //! - [`bpf`]: the eBPF programs.
 //! - [`recv_mode`]: selects the receive mode.
 //! - [`clock_guard`]: a clock for expiry that tolerates wall-clock jumps.
@@ -30,6 +30,7 @@ pub mod pacing;
 pub mod pack_table;
 pub mod peer;
 pub mod pipes;
+mod process;
 pub mod rdma;
 pub mod recv_mode;
 pub mod runtime_config;
@@ -41,6 +42,8 @@ pub mod temporary;
 pub mod tls_record;
 pub mod tunnel;
 pub mod worker;
+
+pub use process::prepare_process;
 
 use dwcp_baselines as baselines;
 use dwcp_baselines::dictionaries;

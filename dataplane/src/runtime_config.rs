@@ -14,7 +14,7 @@ use nix::sys::stat::Mode;
 use crate::identity::Fingerprint;
 use crate::pacing::PathLimits;
 use crate::peer::PeerName;
-use crate::temporary::Temporary;
+use crate::temporary::{LocalSources, Temporary};
 use dwcp_fstree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
 
 /// An error code with a human-readable message.
@@ -203,6 +203,11 @@ impl RuntimeConfig {
         };
         self.exports = named.map(export).collect();
         self.temporary = Some(Arc::clone(temporary));
+    }
+
+    /// The files that the sender of a local copy lends to its receiver; `None` on any other node.
+    pub(crate) fn local_sources(&self) -> Option<&LocalSources> {
+        self.temporary.as_ref()?.local_sources.as_deref()
     }
 
     /// The peer with this name.
@@ -450,7 +455,7 @@ mod tests {
         std::os::unix::fs::symlink("..", root.path().join("out/up")).unwrap();
         let mut config = config(&[("all", "/", Access::ReadWrite, &[])]);
         let (read, write) = (vec![at("out/"), at("file")], vec![at("new/dir")]);
-        config.make_temporary(&Arc::new(Temporary { read, write, listen: None }));
+        config.make_temporary(&Arc::new(Temporary { read, write, ..Temporary::default() }));
         let reads = |name| config.source(&peer("b"), &at(name)).is_ok();
         let writes = |name| config.destination(&peer("b"), &at(name)).is_ok();
         assert!(["out", "out/.", "out/x", "file", "new/dir"].into_iter().all(reads));

@@ -139,6 +139,8 @@ pub enum Inbox {
     Lane(Box<LaneReady>),
     /// The swarm thread's command for the lane that has this ID and these counters.
     Pieces { lane: LaneId, counters: Arc<PieceLaneCounters>, command: PieceCommand },
+    /// A direct lane is up, so the attached lanes are no longer needed.
+    RetireAttached,
     /// A peer cannot be reached.
     DialFailed { peer: PeerName, text: Arc<str> },
     /// A peer has not responded yet. Forwarded to control.

@@ -5,11 +5,11 @@ use dwcp_api::client::{Client, TransferEvent};
 use dwcp_api::{SafeguardedRequest, SyncFlag, Transfer, TransferId, TransferReport, TransferState};
 use tokio::time::Instant;
 
-use super::route::Route;
+use super::route::{REQUEST_TIMEOUT, Route};
 use crate::arguments::Progress;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::progress::{self, AWAY, Display};
+use crate::progress::{AWAY, Display};
 use crate::signals::Interrupts;
 
 /// How a transfer is followed.
@@ -34,11 +34,20 @@ impl Ended {
         transfer: Transfer,
         request: &SafeguardedRequest,
     ) -> Result<Self, CliError> {
+        let id = transfer.id;
+        Self::with_report(transfer, request, async { Ok(client.transfer_report(id).await?) }).await
+    }
+
+    async fn with_report(
+        transfer: Transfer,
+        request: &SafeguardedRequest,
+        report: impl Future<Output = Result<TransferReport, CliError>>,
+    ) -> Result<Self, CliError> {
         if !request.sync.has(SyncFlag::Report) {
             return Ok(Self { transfer, report: None });
         }
-        let report = match client.transfer_report(transfer.id).await {
-            Err(error) if transfer.state == TransferState::Done => return Err(error.into()),
+        let report = match report.await {
+            Err(error) if transfer.state == TransferState::Done => return Err(error),
             report => report.ok().filter(|report| report.summary.is_some() || !report.items.is_empty()),
         };
         Ok(Self { transfer, report })
@@ -51,9 +60,7 @@ pub(super) async fn run(
     following: Following,
 ) -> Result<Ended, CliError> {
     let (context, mut interrupts) = (route.context(), Interrupts::new()?);
-    let client = context.client_with_timeout(REQUEST_TIMEOUT)?;
-    let id = client.create_safeguarded_transfer(request, None).await?.id;
-    let mut reports = progress::reports(&client, id, Client::RETURN_TIMEOUT);
+    let (id, mut reports) = route.start(request).await?;
     let mut display =
         Display::new(context, if following.shows_progress { Progress::Auto } else { Progress::None });
     let (mut ticks, mut waiting_since, mut reason) =
@@ -63,7 +70,7 @@ pub(super) async fn run(
             report = reports.recv() => match report {
                 Some(Ok(Some(TransferEvent::Finished(transfer)))) => {
                     display.clear();
-                    return Ended::of(&client, *transfer, request).await;
+                    return Ended::with_report(*transfer, request, route.report(id)).await;
                 }
                 Some(Ok(Some(TransferEvent::Progress(transfer)))) => {
                     let is_moving = matches!(transfer.state, TransferState::Running | TransferState::Finishing);
@@ -77,6 +84,8 @@ pub(super) async fn run(
                 }
                 Some(Ok(None)) => display.away(context, AWAY),
                 Some(Err(error)) => break error.into(),
+                // The reports of a temporary node end early only if its session has failed.
+                None if matches!(route, Route::Temporary(_)) => break route.lost().await,
                 None => break CliError::general("following ended without a report"),
             },
             code = interrupts.next() => break CliError::new(code, ""),
@@ -92,7 +101,7 @@ pub(super) async fn run(
     };
     display.clear();
     if let Route::Configured(_) = route {
-        stop(&client, id, following).await;
+        stop(&context.client_with_timeout(REQUEST_TIMEOUT)?, id, following).await;
     }
     Err(failure)
 }
@@ -112,6 +121,4 @@ async fn stop(client: &Client, id: TransferId, following: Following) {
     });
 }
 
-/// A request can carry long lists.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const TICK: Duration = Duration::from_secs(1);

@@ -3,14 +3,20 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
+use std::time::Duration;
 
-use dwcp_api::client::ClientError;
-use dwcp_api::{Direction, PathText, SOURCES_MAX, SafeguardedRequest, TransferOptions, TransferRequest};
+use dwcp_api::client::{Client, ClientError};
+use dwcp_api::{
+    Direction, PathText, SOURCES_MAX, SafeguardedRequest, TransferId, TransferOptions, TransferReport,
+    TransferRequest,
+};
+use tokio::sync::mpsc;
 
 use super::far_paths::{self, Arrival};
 use super::places::{Host, Operands, Origin, Selections, split_at_marker};
 use crate::context::Context;
 use crate::exit::CliError;
+use crate::progress::{self, Report};
 use crate::remote_path::local;
 use crate::rsync_options::{Field, Resolved, Settings, Switch};
 use crate::temporary::{Access, Login, Pair, has_wildcard, protecting_rules};
@@ -30,6 +36,33 @@ impl Route {
         }
     }
 
+    /// Creates a transfer, and returns its ID and its reports.
+    pub(super) async fn start(
+        &self,
+        request: &SafeguardedRequest,
+    ) -> Result<(TransferId, mpsc::Receiver<Report>), CliError> {
+        match self {
+            Self::Configured(context) => {
+                let client = context.client_with_timeout(REQUEST_TIMEOUT)?;
+                let id = client.create_safeguarded_transfer(request, None).await?.id;
+                Ok((id, progress::reports(&client, id, Client::RETURN_TIMEOUT)))
+            }
+            Self::Temporary(pair) => pair.start_transfer(request).await,
+        }
+    }
+
+    /// Reads the report of a transfer that has ended.
+    pub(super) async fn report(&self, id: TransferId) -> Result<TransferReport, CliError> {
+        match self {
+            Self::Configured(context) => {
+                Ok(context.client_with_timeout(REQUEST_TIMEOUT)?.transfer_report(id).await?)
+            }
+            Self::Temporary(pair) => pair.report(id).map_err(|error| {
+                CliError::general(format!("cannot read the report of the transfer: {error}"))
+            }),
+        }
+    }
+
     /// Completes if a temporary node or its remote shell ends.
     pub(super) async fn lost(&self) -> CliError {
         match self {
@@ -44,6 +77,9 @@ impl Route {
         }
     }
 }
+
+/// A request can carry long lists.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The name of the configured peer that `host` stands for, if there is one. A user name always means ssh.
 pub(super) async fn configured_peer(

@@ -2,37 +2,56 @@
 //! accepts the command's transfers, and a *far* node, which serves the named paths on another host or on this one.
 //!
 //! ```text
-//! dwcp sync ─┬────────► dwcp temporary-node ─► control, dataplane ─┐ lanes: direct, or
-//!            └─► ssh ─► dwcp temporary-node ─► control, dataplane ◄┘ relayed inside ssh
+//! dwcp sync, with the near node ─► ssh ─► dwcp temporary-node, with the far node
+//!             └────────── lanes: inside ssh, or direct ───────────┘
 //! ```
 //!
-//! Each node belongs to a `dwcp temporary-node` process ([`host`]), which removes it when its standard input closes.
-//! The nodes therefore disappear even if the command is killed.
-mod directory;
-mod host;
-mod link;
-mod message;
-mod node;
-mod paths;
-mod relay;
+//! For two local paths, both nodes run in the command's process. [`dwcp_temporary`] has the node and the far end.
+mod job;
+mod jobs;
+mod lanes;
+mod more_connections;
+mod process;
 mod route;
 mod session;
 mod ssh;
 
+use std::cell::Cell;
 use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
-use dwcp_api::PathText;
-use tokio::sync::{oneshot, watch};
+use dwcp_api::{PathText, SafeguardedRequest, TransferId, TransferReport};
+use dwcp_sys::roots::Attachments;
+use dwcp_temporary::Failure;
+pub(crate) use dwcp_temporary::{has_wildcard, protecting_rules};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::context::Context;
-use crate::exit::CliError;
-pub(crate) use directory::protecting_rules;
-pub(crate) use host::run as run_node;
-pub(crate) use paths::has_wildcard;
-use session::{Plan, Started};
+use crate::exit::{CliError, Code};
+use crate::progress::Report;
+use crate::signals::Interrupts;
+use job::Request;
+use jobs::Submission;
+use session::{Channels, Plan, Started};
 pub(crate) use ssh::Login;
+
+/// The hidden subcommand `dwcp temporary-node`.
+pub(crate) async fn run_node() -> Result<Code, CliError> {
+    dwcp_temporary::serve().await?;
+    Ok(Code::Ok)
+}
+
+impl From<Failure> for CliError {
+    fn from(failure: Failure) -> Self {
+        let code = if failure.is_usage { Code::Usage } else { Code::General };
+        Self { hint: failure.hint, ..Self::new(code, failure.message) }
+    }
+}
 
 /// The far end's paths, as typed.
 #[derive(Debug, Clone, Default)]
@@ -47,7 +66,11 @@ pub(crate) struct Access {
 
 /// Two running temporary nodes that are each other's only peer. Dropping it stops both.
 pub(crate) struct Pair {
+    context: Context,
     started: Started,
+    submissions: mpsc::Sender<Submission>,
+    /// The ID of the latest transfer.
+    last_id: Cell<u64>,
     session: SessionThread,
 }
 
@@ -58,26 +81,73 @@ impl Pair {
         login: &Login,
         access: &Access,
     ) -> Result<Self, CliError> {
-        Self::start(Plan::new(context, Some(login), access)?).await
+        Self::start(context, Plan::new(context, Some(login), access)?).await
     }
 
     /// Starts both nodes on this host. Paths are relative to the working directory, and are not expanded.
     pub(crate) async fn local(context: &Context, access: &Access) -> Result<Self, CliError> {
-        Self::start(Plan::new(context, None, access)?).await
+        Self::start(context, Plan::new(context, None, access)?).await
     }
 
-    async fn start(plan: Plan) -> Result<Self, CliError> {
+    async fn start(context: &Context, plan: Plan) -> Result<Self, CliError> {
+        // The default action of a signal would leave the near node's directory behind.
+        let mut interrupts = Interrupts::new()?;
         let (started_sender, started) = oneshot::channel();
-        let session = SessionThread::spawn(plan, started_sender)?;
-        match started.await {
-            Ok(started) => Ok(Self { started, session }),
-            Err(_) => Err(session.failure().await),
+        let (submissions, submitted) = mpsc::channel(1);
+        let session =
+            SessionThread::spawn(plan, Channels { started: started_sender, submissions: submitted })?;
+        let started = tokio::select! {
+            started = started => started,
+            code = interrupts.next() => return Err(CliError::new(code, "")),
+        };
+        let Ok(started) = started else { return Err(session.failure().await) };
+        Ok(Self { context: context.clone(), started, submissions, last_id: Cell::new(0), session })
+    }
+
+    /// The command's context.
+    pub(crate) fn context(&self) -> &Context {
+        &self.context
+    }
+
+    /// Starts a transfer, and returns its ID and its reports. The previous transfer must have ended. This removes its
+    /// lists and its report.
+    pub(crate) async fn start_transfer(
+        &self,
+        request: &SafeguardedRequest,
+    ) -> Result<(TransferId, mpsc::Receiver<Report>), CliError> {
+        let (request, lists) = Request::new(request)?;
+        let attachments = Attachments::of(&self.started.state);
+        attachments.prune(Duration::ZERO, &[]);
+        if let Some((digest, lists)) = request.sync.attached_digest().zip(lists) {
+            attachments.store_lists(&digest, &lists).map_err(|error| {
+                CliError::general(format!("cannot store the lists of patterns and paths: {error}"))
+                    .with_hint("set TMPDIR to a directory with free space")
+            })?;
+        }
+        let id = self.last_id.get() + 1;
+        self.last_id.set(id);
+        let (reports, receiver) = mpsc::channel(REPORTS_MAX);
+        match self.submissions.send(Submission { id, request, reports }).await {
+            Ok(()) => Ok((TransferId(id), receiver)),
+            Err(_) => Err(self.lost().await),
         }
     }
 
-    /// A context whose client reaches the near node.
-    pub(crate) fn context(&self) -> &Context {
-        &self.started.context
+    /// The file to which the near node writes the report of a transfer.
+    pub(crate) fn report_path(&self, id: TransferId) -> PathBuf {
+        Attachments::of(&self.started.state).report(id.0)
+    }
+
+    /// Reads the whole report of the latest transfer.
+    pub(crate) fn report(&self, id: TransferId) -> io::Result<TransferReport> {
+        let page = |start| dwcp_job::report::page(File::open(self.report_path(id))?, start);
+        let mut report = page(0)?;
+        while let Some(cursor) = report.next_cursor.take() {
+            let mut next = page(cursor.parse().map_err(io::Error::other)?)?;
+            report.items.append(&mut next.items);
+            report = TransferReport { items: report.items, ..next };
+        }
+        Ok(report)
     }
 
     /// The far node's name at the near node.
@@ -108,7 +178,9 @@ impl Pair {
     }
 }
 
-/// The thread that serves both nodes' links. It is separate, so that heartbeats and relayed data continue while the
+const REPORTS_MAX: usize = 8;
+
+/// The thread that serves the near node and the link. It is separate, so that heartbeats and relayed data continue while the
 /// command blocks on its output.
 struct SessionThread {
     failure: watch::Receiver<Option<Arc<CliError>>>,
@@ -116,7 +188,7 @@ struct SessionThread {
 }
 
 impl SessionThread {
-    fn spawn(plan: Plan, started: oneshot::Sender<Started>) -> Result<Self, CliError> {
+    fn spawn(plan: Plan, channels: Channels) -> Result<Self, CliError> {
         let (stop_sender, stop) = oneshot::channel();
         let (failure_sender, failure) = watch::channel(None);
         let report = move |error| drop(failure_sender.send(Some(Arc::new(error))));
@@ -124,7 +196,7 @@ impl SessionThread {
         let thread = thread::Builder::new().name("temporary".to_owned()).spawn(move || {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
-                    runtime.block_on(session::run(plan, started, stop, report));
+                    runtime.block_on(session::run(plan, channels, stop, report));
                     // A pending DNS lookup must not delay the exit.
                     runtime.shutdown_background();
                 }

@@ -9,10 +9,10 @@ use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use dwcp_temporary::message::Listen;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use super::message::Listen;
 use super::ssh::RemoteShell;
 use crate::exit::CliError;
 

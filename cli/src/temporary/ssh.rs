@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use dwcp_temporary::SUBCOMMAND;
 use nix::sys::signal::Signal;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -36,6 +37,10 @@ pub(super) struct RemoteShell {
     host_name: Option<String>,
     /// OpenSSH reaches the host through `ProxyJump` or `ProxyCommand`.
     pub(super) has_proxy: bool,
+    /// The options for a further connection, if the program is OpenSSH.
+    unattended_options: Option<Vec<OsString>>,
+    /// The program must not reach the user's terminal or display.
+    is_unattended: bool,
 }
 
 impl RemoteShell {
@@ -57,6 +62,8 @@ impl RemoteShell {
             program,
             host_name: None,
             has_proxy: false,
+            unattended_options: None,
+            is_unattended: false,
         })
     }
 
@@ -79,6 +86,15 @@ impl RemoteShell {
         let mut command = self.local_command();
         command.arg(&self.host).arg(&self.program).arg(SUBCOMMAND);
         command
+    }
+
+    /// The shell for a further TCP connection to the same host, which fails instead of asking the user for anything.
+    /// Only OpenSSH is known to allow that.
+    pub(super) fn without_prompts(&self) -> Option<Self> {
+        let mut shell = Self { is_unattended: true, ..self.clone() };
+        // ssh takes the first value of an option.
+        shell.words.splice(1..1, self.unattended_options.clone()?);
+        Some(shell)
     }
 
     /// The host name behind an alias.
@@ -106,6 +122,10 @@ impl RemoteShell {
         let is_on = |key: &str| value(key).is_some_and(|value| !["no", "false", "none"].contains(&value));
         self.host_name = value("hostname").map(str::to_owned);
         self.has_proxy = is_on("proxyjump") || is_on("proxycommand");
+        // The option got its present name in OpenSSH 8.5.
+        self.unattended_options = ["pubkeyacceptedalgorithms", "pubkeyacceptedkeytypes"]
+            .into_iter()
+            .find_map(|key| Some(unattended_options(key, value(key)?)));
         // Without `ControlPersist`, this ssh process would become the master of the user's later sessions, and they
         // would end with it. It still uses an existing master. ssh takes the first value of an option.
         if is_on("controlmaster") && !is_on("controlpersist") {
@@ -120,10 +140,25 @@ impl RemoteShell {
     fn local_command(&self) -> Command {
         let mut command = Command::new(&self.words[0]);
         command.args(&self.words[1..]);
+        if self.is_unattended {
+            // The ssh of a jump host does not inherit `BatchMode`.
+            dwcp_sys::process::detach_from_terminal(command.as_std_mut());
+            command.env("SSH_ASKPASS_REQUIRE", "never").env_remove("DISPLAY").stderr(Stdio::null());
+        }
         // SIGTERM lets ssh restore the terminal if it is asking for a password.
         dwcp_sys::process::end_with_this_thread(command.as_std_mut(), Signal::SIGTERM);
         command
     }
+}
+
+/// The options with which OpenSSH opens its own TCP connection, without prompts or side effects. `algorithms` is the
+/// value of `key`, the option that lists the permitted types of keys.
+fn unattended_options(key: &str, algorithms: &str) -> Vec<OsString> {
+    // A FIDO key would ask for a touch even in batch mode.
+    let algorithms: Vec<_> = algorithms.split(',').filter(|name| !name.contains("sk-")).collect();
+    let fixed = ["BatchMode=yes", "ControlPath=none", "ClearAllForwardings=yes", "PermitLocalCommand=no"];
+    let options = fixed.map(str::to_owned).into_iter().chain([format!("{key}={}", algorithms.join(","))]);
+    options.map(|option| format!("-o{option}").into()).collect()
 }
 
 /// Refuses a name that the remote shell would take for an option, such as `-oProxyCommand=…`.
@@ -162,7 +197,6 @@ fn split(shell: &OsStr) -> Result<Vec<OsString>, CliError> {
     Ok(words.into_iter().map(OsString::from_vec).collect())
 }
 
-pub(super) const SUBCOMMAND: &str = "temporary-node";
 const CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
@@ -198,6 +232,17 @@ mod tests {
             shell.adapt(configuration);
             assert_eq!(shell.words.join(" ".as_ref()), expected);
         }
+    }
+
+    #[test]
+    fn only_openssh_gets_further_connections_and_they_cannot_prompt() {
+        let login = Login { host: "host".into(), shell: Some("ssh -v".into()), ..Login::default() };
+        let mut shell = RemoteShell::new(&login).unwrap();
+        assert!(shell.without_prompts().is_none());
+        shell.adapt("pubkeyacceptedalgorithms ssh-ed25519,sk-ssh-ed25519@openssh.com,rsa-sha2-512");
+        let words = shell.without_prompts().unwrap().words.join(" ".as_ref()).into_string().unwrap();
+        assert!(words.starts_with("ssh -oBatchMode=yes -oControlPath=none "), "{words}");
+        assert!(words.ends_with(" -opubkeyacceptedalgorithms=ssh-ed25519,rsa-sha2-512 -v"), "{words}");
     }
 
     #[test]

@@ -96,11 +96,6 @@ impl App {
     }
 
     fn recover_dataplane(self: &Arc<Self>) {
-        // Nothing restarts a temporary node's dataplane, so killing it would fail a run that may only be short of CPU
-        // time. An open circuit breaker would delay that run further.
-        if self.lock().jobs.is_temporary {
-            return;
-        }
         let is_stuck = self.change(|state, now| {
             // Count a failure: the previous recovery attempt or the initial check did not succeed.
             state.jobs.breakers.node().handle_failure(now.uptime);

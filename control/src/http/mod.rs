@@ -69,10 +69,6 @@ pub(crate) async fn start(app: &Arc<App>, locations: &Locations) -> anyhow::Resu
     let router = router(app);
     let (unix, file) = bind_socket(app, locations)?;
     app.listeners.set_socket(file.0.clone());
-    if locations.is_temporary {
-        tokio::spawn(connection::serve_unix(unix, router, Arc::clone(app)));
-        return Ok(file);
-    }
     let endpoint = Endpoint { address: locations.listen, what: "HTTP", key: "api.listen" };
     let tcp = endpoint.bind(app).await;
     let (address, socket) = (listeners::address_of(tcp.as_ref()), file.0.display().to_string());

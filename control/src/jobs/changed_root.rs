@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use super::Jobs;
 use super::persist::AfterCommit;
+use super::retry::Backoff;
 use crate::util::Now;
 
 impl Jobs {
     /// Handles an attempt that stopped because its root changed. This counts against neither the job nor its peer. The
     /// job times out like one that waits for its peer.
     pub(super) fn wait_for_root(&mut self, id: u64, reason: &str, now: Now) {
-        if self.stop_unless_it_may_wait(id, reason, now) {
+        if self.stop_unless_retryable(id, reason, Backoff::Policy, now) {
             return;
         }
         let Some(job) = self.active.get_mut(&id) else { return };

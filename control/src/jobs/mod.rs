@@ -74,8 +74,6 @@ pub(crate) struct Jobs {
     /// The circuit breakers.
     pub(crate) breakers: CircuitBreakers,
     is_draining: bool,
-    /// A command waits for the jobs of this temporary node, so a blocked job fails instead of waiting for hours.
-    pub(crate) is_temporary: bool,
     /// Why no dataplane is attached.
     unavailable_reason: Option<String>,
     finished: FinishedCounts,
@@ -101,7 +99,6 @@ impl Jobs {
             unix_seconds: 0,
             breakers,
             is_draining: false,
-            is_temporary: false,
             unavailable_reason: None,
             finished: FinishedCounts::default(),
             request_errors: 0,

@@ -7,13 +7,14 @@ use dwcp_api::Direction;
 use super::Jobs;
 use super::active_job::ActiveJob;
 use super::persist::AfterCommit;
+use super::retry::Backoff;
 use crate::util::Now;
 
 impl Jobs {
     /// Handles an attempt that found the receiver's disk full. This is not a failure: the job waits until space is
     /// freed or it is cancelled, and times out like a job that waits for its peer.
     pub(super) fn wait_for_space(&mut self, id: u64, reason: &str, now: Now) {
-        if self.stop_unless_it_may_wait(id, reason, now) {
+        if self.stop_unless_retryable(id, reason, Backoff::Policy, now) {
             return;
         }
         let Some(job) = self.active.get_mut(&id) else { return };

@@ -80,9 +80,6 @@ impl Jobs {
         job.no_space_backoff = Duration::ZERO;
         job.is_root_changed = false;
         job.exempt_if_progressed();
-        if self.is_temporary && attempt.saturating_sub(job.exempt_attempts) >= TEMPORARY_ATTEMPTS_MAX {
-            return self.end(id, TransferState::Failed, Some(reason.to_owned()), now);
-        }
         if backoff == Backoff::Peer {
             job.exempt_attempts = attempt;
             job.held_since.get_or_insert(now.uptime);
@@ -153,17 +150,6 @@ impl Jobs {
             return false;
         }
         true
-    }
-
-    /// Like [`Self::stop_unless_retryable`], for a job that would wait for an operator. On a temporary node it fails.
-    pub(super) fn stop_unless_it_may_wait(&mut self, id: u64, reason: &str, now: Now) -> bool {
-        if self.stop_unless_retryable(id, reason, Backoff::Policy, now) {
-            return true;
-        }
-        if self.is_temporary {
-            self.end(id, TransferState::Failed, Some(reason.to_owned()), now);
-        }
-        self.is_temporary
     }
 
     fn pause_until(&mut self, id: u64, until: Duration, backoff: Backoff, reason: &str, now: Now) {
@@ -250,9 +236,6 @@ fn slot_backoff(attempt: u32) -> Duration {
     Duration::from_secs(1 << attempt.saturating_sub(1).min(4))
 }
 
-/// Consecutive attempts without progress after which a temporary node's job fails. It is below the threshold of the
-/// peer's breaker.
-const TEMPORARY_ATTEMPTS_MAX: u32 = 3;
 /// The longest backoff of a high-priority job that was refused a slot.
 const URGENT_PAUSE: Duration = Duration::from_secs(4);
 /// The longest backoff after a refusal by the peer.

@@ -8,9 +8,7 @@ use super::{Location, StoreError, postgres, schema, sqlite};
 /// The database is in use or unusable, or `target` is older than the first release.
 pub(crate) fn downgrade(location: &Location, target: usize) -> Result<u64, StoreError> {
     let (mut database, name): (Box<dyn Database>, String) = match location {
-        Location::File(file) | Location::Memory(file) => {
-            (Box::new(sqlite::Sqlite::open(file)?), file.display().to_string())
-        }
+        Location::File(file) => (Box::new(sqlite::Sqlite::open(file)?), file.display().to_string()),
         Location::Server { server, .. } => {
             (Box::new(postgres::Postgres::open(server.clone())?), server.name())
         }

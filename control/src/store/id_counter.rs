@@ -18,9 +18,7 @@ pub(super) struct LastId {
 impl LastId {
     /// Opens and reads the file.
     pub(super) fn open(location: &Location) -> Self {
-        let (Location::File(store_path)
-        | Location::Memory(store_path)
-        | Location::Server { backup_path: store_path, .. }) = location;
+        let (Location::File(store_path) | Location::Server { backup_path: store_path, .. }) = location;
         match read(&store_path.with_extension("last")) {
             Ok((file, last)) => Self { file: Some(file), last },
             Err(error) => {

@@ -12,8 +12,6 @@ use super::{Recovered, Server, StoreError, backup, jobs, now_ms, postgres, sqlit
 pub(crate) enum Location {
     /// An SQLite file.
     File(PathBuf),
-    /// An SQLite database in memory, for a temporary node. The path is the one that its file would have.
-    Memory(PathBuf),
     /// A PostgreSQL server. `backup_path` is the path that the SQLite file would have; staged backups are stored next
     /// to it.
     Server { server: Server, backup_path: PathBuf },
@@ -64,9 +62,7 @@ impl DatabaseHandle {
 
     /// An empty in-doubt list for this store.
     pub(super) fn in_doubt(&self) -> InDoubt {
-        let (Location::File(store_path)
-        | Location::Memory(store_path)
-        | Location::Server { backup_path: store_path, .. }) = &self.location;
+        let (Location::File(store_path) | Location::Server { backup_path: store_path, .. }) = &self.location;
         InDoubt::new(store_path)
     }
 
@@ -93,7 +89,6 @@ fn open(location: &Location) -> Result<(Box<dyn Database>, Recovered), StoreErro
             }
             (Box::new(sqlite::Sqlite::open(file)?), file.display().to_string())
         }
-        Location::Memory(_) => (Box::new(sqlite::Sqlite::in_memory()?), sqlite::IN_MEMORY.to_owned()),
         Location::Server { server, backup_path } => {
             let mut database = postgres::Postgres::open(server.clone())?;
             let unusable =
@@ -104,7 +99,7 @@ fn open(location: &Location) -> Result<(Box<dyn Database>, Recovered), StoreErro
         }
     };
     let recovered = jobs::recover(&mut *database).map_err(|fault| match location {
-        Location::File(_) | Location::Memory(_) => StoreError::unusable(&name, &fault),
+        Location::File(_) => StoreError::unusable(&name, &fault),
         Location::Server { .. } => StoreError::unusable(&name, &fault).on_server(),
     })?;
     Ok((database, recovered))

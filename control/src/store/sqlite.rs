@@ -26,15 +26,6 @@ impl Sqlite {
         Ok(database)
     }
 
-    /// Creates a database with the newest schema in memory.
-    pub(super) fn in_memory() -> Result<Self, StoreError> {
-        let connection = Connection::open_in_memory();
-        let connection = connection.map_err(|error| StoreError::unusable(IN_MEMORY, &error.into()))?;
-        let mut database = Self { connection };
-        schema::migrate(&mut database, IN_MEMORY)?;
-        Ok(database)
-    }
-
     /// Opens the file without migrating it, in order to read a database with a later schema.
     pub(super) fn open_without_migrating(file: &Path) -> Result<Self, StoreError> {
         let name = file.display().to_string();
@@ -65,9 +56,6 @@ impl Sqlite {
         self.connection.close().map_err(|(_, error)| error.into())
     }
 }
-
-/// The name of an in-memory database in messages.
-pub(super) const IN_MEMORY: &str = "the in-memory database";
 
 fn prepare(connection: &Connection) -> Result<(), Fault> {
     connection.busy_timeout(Duration::from_secs(2))?;

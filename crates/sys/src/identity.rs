@@ -112,18 +112,6 @@ impl Identity {
         Self::load(&path)
     }
 
-    /// Creates an identity in an existing private directory, without waiting for the disk. A temporary node does not
-    /// need its identity after a crash.
-    ///
-    /// # Errors
-    /// Any [`IdentityError`]. An existing file is never replaced.
-    pub fn create_temporary(directory: &Path) -> Result<Self, IdentityError> {
-        let ((identity, pem), path) = (generate()?, directory.join(FILE_NAME));
-        let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-        created.and_then(|mut file| file.write_all(pem.as_bytes())).map_err(failed("create", &path))?;
-        Ok(identity)
-    }
-
     /// Generates an identity without storing it.
     ///
     /// # Errors

@@ -27,6 +27,12 @@ pub fn end_with_this_thread(command: &mut Command, signal: Signal) {
     unsafe { command.pre_exec(move || die_with_parent(parent, signal)) };
 }
 
+/// Makes `command` start its process in a new session, so that it has no terminal at which it could prompt (setsid(2)).
+pub fn detach_from_terminal(command: &mut Command) {
+    // SAFETY: between fork and exec, the closure makes only a system call. It allocates nothing and takes no lock.
+    unsafe { command.pre_exec(|| Ok(nix::unistd::setsid().map(drop)?)) };
+}
+
 /// Makes `command` start its process with the lowest priority (nice 19). The kernel kills that process when the thread
 /// that started it exits.
 pub fn run_in_background(command: &mut Command) {
@@ -77,6 +83,17 @@ pub fn return_allocations_from(bytes: usize) {
     }
     #[cfg(not(target_env = "gnu"))]
     let _ = bytes;
+}
+
+/// Makes all threads allocate from one arena. By default glibc reserves 64 MiB of address space for each of many arenas
+/// (M_ARENA_MAX in mallopt(3)).
+pub fn use_one_arena() {
+    #[cfg(target_env = "gnu")]
+    {
+        // SAFETY: the call only sets an allocator parameter and affects no existing allocation.
+        let set = unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+        tracing::debug!(set, "allocator has one arena");
+    }
 }
 
 /// Bytes currently allocated on the heap, or 0 if the allocator does not report them (mallinfo(3)).

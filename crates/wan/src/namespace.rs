@@ -29,6 +29,14 @@ impl Namespace {
         Ok(namespace)
     }
 
+    /// Another handle of the same namespace.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self { file: self.file.try_clone()? })
+    }
+
     /// Runs `work` in the namespace, on a dedicated thread.
     ///
     /// # Errors

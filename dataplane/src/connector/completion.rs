@@ -74,6 +74,7 @@ impl EventLoop {
             secrets,
             pair,
             remote,
+            is_attached: false,
         });
     }
 

@@ -118,6 +118,7 @@ impl EventLoop {
             match self.parts.commands.try_recv() {
                 Ok(Command::SetConfig(peer_config)) => self.set_config(peer_config),
                 Ok(Command::Dial(request)) => self.queue_dial(request),
+                Ok(Command::Attach(lane, _done)) => self.attach(lane),
                 Ok(Command::Stop) => return Flow::Stop,
                 Err(_) => return Flow::Continue,
             }

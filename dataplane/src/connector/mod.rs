@@ -6,6 +6,7 @@
 //! frames, choose workers or retry: it reports each established lane and failed dial to the [`LaneSink`]. The number
 //! and duration of incomplete handshakes are bounded.
 mod accept;
+mod attached;
 mod completion;
 mod config;
 mod connection;
@@ -44,6 +45,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 
 pub use crate::peer::PeerName;
 pub(crate) use accept::is_resource_exhaustion;
+pub use attached::{AttachedLane, LaneParameters};
 pub use config::{Payload, PeerConfig, PeerEntry, SocketOptions};
 pub use counters::{ConnectorStats, Counters};
 pub(crate) use dial_error::{no_address, no_peer};
@@ -125,8 +127,10 @@ pub struct LaneReady {
     pub secrets: Option<LaneSecrets>,
     /// The RDMA queue pair, if the lane uses one. The socket must then stay idle.
     pub pair: Option<QueuePair>,
-    /// The socket's remote address.
+    /// The socket's remote address. It is unspecified for an attached lane.
     pub remote: SocketAddr,
+    /// Whether the lane is an [`AttachedLane`].
+    pub is_attached: bool,
 }
 
 /// Which side opened a lane.
@@ -321,6 +325,8 @@ pub struct ConnectorBusy;
 enum Command {
     SetConfig(Arc<PeerConfig>),
     Dial(DialRequest),
+    /// The sender is dropped once the sink has the lane.
+    Attach(AttachedLane, Sender<()>),
     Stop,
 }
 
@@ -459,6 +465,17 @@ impl ConnectorHandle {
                 Ok(())
             }
             Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => Err(ConnectorBusy),
+        }
+    }
+
+    /// Passes an attached lane to the [`LaneSink`], and waits until that has happened. The lane is dropped if its peer is
+    /// not configured.
+    pub fn attach(&self, lane: AttachedLane) {
+        let (done, wait) = bounded(0);
+        // Sending fails only if the connector has stopped.
+        if self.commands.send(Command::Attach(lane, done)).is_ok() {
+            self.wake_loop();
+            while wait.recv().is_ok() {}
         }
     }
 

@@ -1,10 +1,12 @@
 //! The dataplane's side of the IPC with control. It starts the workers when control first attaches, passes it the
 //! shared memory, and receives runtime configurations. If control exits, the workers keep running until it attaches
-//! again.
+//! again. A temporary node has no control, and runs an [`Embedded`] dataplane instead.
 mod config_builder;
+mod embedded;
 mod server;
 mod startup;
 mod watchdog;
 mod worker_count;
 
+pub use embedded::{Embedded, EmbeddedSettings, Scale};
 pub use server::{Paths, ServeError, ServiceManager, serve};

@@ -19,7 +19,7 @@ use dwcp_sys::state_dir::{self, RUNTIME_MODE};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::config_builder::{Builder, for_connector};
+use super::config_builder::Builder;
 use super::startup::Running;
 use super::watchdog::Watchdog;
 use crate::connector::ConnectorError;
@@ -27,7 +27,6 @@ use crate::identity::{Identity, IdentityError};
 use crate::kernel_features;
 use crate::listeners::Listeners;
 use crate::pipes::Streams;
-use crate::temporary::Temporary;
 use crate::worker::WorkerError;
 
 /// The dataplane's directories.
@@ -95,8 +94,6 @@ pub struct ServiceManager {
     pub notifier: Arc<Notifier>,
     /// Listeners inherited from the previous process.
     pub listeners: Arc<Listeners>,
-    /// Set if `dwcp sync` started this node. The dataplane then exits when control does.
-    pub temporary: Option<Arc<Temporary>>,
 }
 
 /// Serves until `stopped` returns true.
@@ -129,12 +126,7 @@ pub fn serve(paths: &Paths, manager: ServiceManager, stopped: &dyn Fn() -> bool)
     let result = server.run(&listener, stopped);
     server.manager.notifier.send("STOPPING=1");
     if let Some(running) = server.running {
-        let node = Arc::clone(&running.node);
         running.stop();
-        if server.manager.temporary.is_some() {
-            // No later attempt removes the staged files, so the job threads must finish.
-            node.receive_trees.stop_all();
-        }
     }
     result
 }
@@ -190,9 +182,6 @@ impl Server {
             self.update_peer_addresses();
             if is_message {
                 self.handle_message();
-                if self.control.is_none() && self.manager.temporary.is_some() {
-                    break;
-                }
             }
             if is_new {
                 match listener.accept() {
@@ -301,11 +290,8 @@ impl Server {
         };
         match taken {
             Ok(None) => {}
-            Ok(Some(mut config)) => {
+            Ok(Some(config)) => {
                 let Some(running) = &mut self.running else { return };
-                if let Some(temporary) = &self.manager.temporary {
-                    config.make_temporary(temporary);
-                }
                 tracing::info!(
                     generation = config.generation,
                     peers = config.peers.len(),
@@ -313,14 +299,8 @@ impl Server {
                     "applying configuration"
                 );
                 crate::logging::set_level(config.transport.log_level);
-                running.node.rdma.configure(config.rdma.clone());
-                running.connector.handle().set_config(Arc::new(for_connector(&config)));
                 let config = Arc::new(config);
-                running.node.set_config(Arc::clone(&config));
-                running.tunnels.post(crate::shared::TunnelMessage::Config(Arc::clone(&config)));
-                if self.manager.temporary.is_some() {
-                    self.manager.notifier.send("STATUS=configured");
-                }
+                running.configure(&config);
                 self.status.kernel.set_peer_addresses(running.node.known_addresses());
                 let ports: Vec<u16> =
                     running.connector.addresses().iter().map(|address| address.port()).collect();
@@ -428,7 +408,7 @@ fn listen(paths: &Paths) -> Result<UnixListener, ServeError> {
 }
 
 /// A random ID, by which peers and control detect a restart.
-fn instance() -> u64 {
+pub(super) fn instance() -> u64 {
     let mut bytes = [0; 8];
     match SystemRandom::new().fill(&mut bytes) {
         Ok(()) => u64::from_le_bytes(bytes),

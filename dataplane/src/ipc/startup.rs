@@ -1,5 +1,4 @@
-//! Starts the workers, the connector, the tunnel thread and the swarm thread with the settings in control's first
-//! `Attach`.
+//! Starts the workers, the connector, the tunnel thread and the swarm thread, and gives them each new configuration.
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::Path;
@@ -15,6 +14,7 @@ use dwcp_sys::proactor::{BackendChoice, Options};
 use dwcp_sys::topology::Topology;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
+use super::config_builder::for_connector;
 use super::server::{Paths, ServeError, ServiceManager};
 use super::worker_count::default_workers;
 use crate::connector::{Connector, ConnectorConfig, DialFailed, Direction, LaneReady, LaneSink, Purpose};
@@ -23,8 +23,9 @@ use crate::kernel_features::WorkerUp;
 use crate::peer::PeerName;
 use crate::pipes::Streams;
 use crate::recv_mode::RecvMode;
-use crate::shared::{FirstSeen, Inbox, RoundRobin, SharedState, Stores, TunnelMessage, Tunnels};
-use crate::swarm::{self, Swarms};
+use crate::runtime_config::RuntimeConfig;
+use crate::shared::{FirstSeen, Inbox, RoundRobin, SharedState, Stores, TunnelInbox, TunnelMessage, Tunnels};
+use crate::swarm::{self, SwarmInbox, Swarms};
 use crate::tunnel;
 use crate::worker::{WorkerConfig, start};
 use dwcp_baselines::dictionaries::Dictionaries;
@@ -44,13 +45,34 @@ pub(super) struct Running {
     threads: Vec<JoinHandle<()>>,
 }
 
+/// The settings that cannot change while a dataplane runs.
+pub(super) struct Settings {
+    /// The CPU of each worker; `None` leaves it unpinned.
+    pub(super) cores: Vec<Option<usize>>,
+    pub(super) numa_nodes: Vec<usize>,
+    pub(super) proactor: Options,
+    /// The large buffers of all workers together.
+    pub(super) buffer_bytes: u64,
+    /// The lanes of all workers together.
+    pub(super) lanes_max: u16,
+    pub(super) recv_mode: RecvMode,
+    pub(super) connector: ConnectorConfig,
+}
+
+/// The inboxes of the threads that [`Running::start_workers`] does not start. If an inbox is dropped, its lanes are
+/// closed.
+pub(super) struct Inboxes {
+    pub(super) tunnels: TunnelInbox,
+    swarms: SwarmInbox,
+}
+
 /// Lane limit of a dataplane, regardless of configuration. At 136 KiB each, they fit its memory budget.
-const LANES_MAX: u16 = 768;
+pub(super) const LANES_MAX: u16 = 768;
 /// Lower bound of the per-worker lane limit, regardless of the number of workers.
 const LANES_OF_WORKER_MIN: u16 = 16;
 
 impl Running {
-    /// Starts everything.
+    /// Starts everything with the settings in control's first `Attach`.
     ///
     /// # Errors
     /// Fails if any component cannot be started.
@@ -62,20 +84,46 @@ impl Running {
         manager: &ServiceManager,
         streams: &Arc<Streams>,
     ) -> Result<Self, ServeError> {
-        let (state, ServiceManager { listeners, temporary, .. }) = (&paths.state, manager);
+        let state = &paths.state;
         let topology = Topology::of_this_process()?;
-        let mut cores = cores(attach, &topology);
-        if temporary.is_some() {
-            // Several temporary nodes may share a host, and all would choose the same cores.
-            cores.fill(None);
-        }
+        let cores = cores(attach, &topology);
+        let mut connector = ConnectorConfig::new(listen(attach)?, instance, CHUNK_BYTES);
+        connector.listeners = Arc::clone(&manager.listeners);
+        let settings = Settings {
+            numa_nodes: memory_nodes(&topology, &cores),
+            cores,
+            proactor: proactor(attach),
+            buffer_bytes: attach.buffer_bytes,
+            lanes_max: capped(LANES_MAX, attach.lanes_max),
+            recv_mode: RecvMode::open(state),
+            connector,
+        };
+        let (mut running, inboxes) = Self::start_workers(settings, identity, state, streams)?;
+        running.start_tunnels(inboxes.tunnels)?;
+        let connector = running.connector.handle();
+        let node = Arc::clone(&running.node);
+        let resources = swarm::Resources { connector, node, identity, state, runtime: &paths.runtime };
+        running.threads.push(swarm::start(inboxes.swarms, resources)?);
+        Ok(running)
+    }
+
+    /// Starts the workers and the connector, which are enough for jobs.
+    pub(super) fn start_workers(
+        settings: Settings,
+        identity: &Identity,
+        state: &Path,
+        streams: &Arc<Streams>,
+    ) -> Result<(Self, Inboxes), ServeError> {
+        let Settings { cores, numa_nodes, proactor, buffer_bytes, lanes_max, recv_mode, mut connector } =
+            settings;
+        let instance = connector.instance;
         let count = cores.len() as u16;
         let stores = Stores {
             sender_cache: SenderCache::open(state)?,
             received_catalog: ReceivedCatalog::open(state),
             dictionaries: Dictionaries::open(state)?,
         };
-        let (seen, kept) = (FirstSeen::open(state)?, Arc::clone(listeners));
+        let (seen, kept) = (FirstSeen::open(state)?, Arc::clone(&connector.listeners));
         let node = Arc::new(SharedState::new(
             instance,
             identity.fingerprint(),
@@ -84,7 +132,7 @@ impl Running {
             kept,
             Arc::clone(streams),
         ));
-        node.rdma.set_numa_nodes(memory_nodes(&topology, &cores));
+        node.rdma.set_numa_nodes(numa_nodes);
         let link = Link::create(count, instance)?;
         let (tunnels, tunnel_inbox) = Tunnels::channel()?;
         let (swarms, swarm_inbox) = Swarms::channel()?;
@@ -98,15 +146,8 @@ impl Running {
             swarms: swarms.clone(),
             new_address: bell,
         };
-        let addresses = match temporary {
-            Some(temporary) => temporary.listen.into_iter().collect(),
-            None => listen(attach)?,
-        };
-        let mut config = ConnectorConfig::new(addresses, instance, CHUNK_BYTES);
-        config.listeners = Arc::clone(listeners);
-        config.rdma = Arc::clone(&node.rdma);
-        let connector = Connector::open(config, identity, Box::new(sink))?;
-        let recv_mode = RecvMode::open(state);
+        connector.rdma = Arc::clone(&node.rdma);
+        let connector = Connector::open(connector, identity, Box::new(sink))?;
         let (workers, threads) = (Vec::new(), Vec::new());
         let mut running =
             Self { node, link, connector, workers, tunnels, swarms, recv_mode, new_address, threads };
@@ -115,9 +156,9 @@ impl Running {
                 worker,
                 workers: count,
                 core,
-                proactor: Options { paths: running.recv_mode.paths(), ..proactor(attach) },
-                buffer_bytes: attach.buffer_bytes / u64::from(count),
-                lanes_max: (capped(LANES_MAX, attach.lanes_max) / count).max(LANES_OF_WORKER_MIN),
+                proactor: Options { paths: running.recv_mode.paths(), ..proactor.clone() },
+                buffer_bytes: buffer_bytes / u64::from(count),
+                lanes_max: (lanes_max / count).max(LANES_OF_WORKER_MIN),
                 swarms: running.swarms.clone(),
             };
             let (up, thread) = start(
@@ -130,13 +171,22 @@ impl Running {
             running.threads.push(thread);
         }
         running.node.close_workers();
-        let (connector, node) = (running.connector.handle(), Arc::clone(&running.node));
+        Ok((running, Inboxes { tunnels: tunnel_inbox, swarms: swarm_inbox }))
+    }
+
+    pub(super) fn start_tunnels(&mut self, inbox: TunnelInbox) -> io::Result<()> {
         // This is the only place that sets it.
-        drop(node.tunnels.set(running.tunnels.clone()));
-        running.threads.push(tunnel::start(tunnel_inbox, connector.clone(), Arc::clone(&node))?);
-        let resources = swarm::Resources { connector, node, identity, state, runtime: &paths.runtime };
-        running.threads.push(swarm::start(swarm_inbox, resources)?);
-        Ok(running)
+        drop(self.node.tunnels.set(self.tunnels.clone()));
+        self.threads.push(tunnel::start(inbox, self.connector.handle(), Arc::clone(&self.node))?);
+        Ok(())
+    }
+
+    /// Gives a new configuration to all threads.
+    pub(super) fn configure(&self, config: &Arc<RuntimeConfig>) {
+        self.node.rdma.configure(config.rdma.clone());
+        self.connector.handle().set_config(Arc::new(for_connector(config)));
+        self.node.set_config(Arc::clone(config));
+        self.tunnels.post(TunnelMessage::Config(Arc::clone(config)));
     }
 
     /// Whether a worker, the tunnel thread or the swarm thread has exited, which is fatal for the process.
@@ -254,7 +304,13 @@ impl LaneSink for Sink {
             }
         }
         let worker = self.round_robin.take(&lane.peer, self.node.worker_count());
+        // The sender retires a lane, because a receiver would discard the tasks that are on their way.
+        let is_sender = self.node.config().temporary.as_ref().is_some_and(|temporary| temporary.is_sender);
+        let replaces_attached = is_sender && !lane.is_attached;
         self.node.post(worker, Inbox::Lane(Box::new(lane)));
+        if replaces_attached {
+            (0..self.node.worker_count()).for_each(|worker| self.node.post(worker, Inbox::RetireAttached));
+        }
     }
 
     fn peer_cloned(&mut self, peer: &PeerName, text: &str) {

@@ -258,6 +258,11 @@ impl Scan {
         }
         let file = Arc::new(found.file);
         self.sources.insert(found.object, (Arc::clone(&file), OpenedVersion::new(&file, found.fingerprint)));
+        // Shared blocks would neither become holes, nor be written in place.
+        let may_share = !self.sync.has(SyncFlag::Sparse) && !self.sync.has(SyncFlag::Inplace);
+        if let Some(sources) = self.node.config().local_sources().filter(|_| may_share) {
+            sources.lend(found.object, &file);
+        }
         if !found.parts.is_empty() {
             self.parts.insert(found.object, found.parts);
         }

@@ -1,23 +1,27 @@
-//! The settings of a temporary node, which `dwcp sync` starts for one run. They are command-line arguments, because
-//! they never change and paths may be any bytes. `docs/design/security.md` describes the access rules.
+//! The settings of a temporary node, which `dwcp sync` starts for one run. `docs/design/security.md`
+//! describes the access rules.
+mod local_sources;
 mod partial_tag;
 
 use std::ffi::OsStr;
-use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
+pub use local_sources::LocalSources;
 pub(crate) use partial_tag::PartialTag;
 
-/// The paths that the peer of a temporary node may use, and the address at which it connects.
+/// The paths that the peer of a temporary node may use.
 #[derive(Debug, Default)]
 pub struct Temporary {
     /// Absolute paths that the peer may read.
     pub read: Vec<Vec<u8>>,
     /// Absolute paths that the peer may read and write. They need not exist.
     pub write: Vec<Vec<u8>>,
-    /// The address of the inherited listener. Without one, the node accepts no connections.
-    pub listen: Option<SocketAddr>,
+    /// This node sends the files, and its peer receives them.
+    pub is_sender: bool,
+    /// Both nodes of a local copy have the same value here.
+    pub local_sources: Option<Arc<LocalSources>>,
 }
 
 impl Temporary {

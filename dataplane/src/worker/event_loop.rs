@@ -201,6 +201,7 @@ impl Worker {
                 jobs.refuse_unsupported(cx, lane.peer);
                 lanes.start(cx, codec.policy_mut(), &lane);
             }
+            Inbox::RetireAttached => lanes.retire_attached(cx),
             Inbox::DialFailed { peer, text } => {
                 cx.input(Input::DialFailed { peer: cx.node.peer_id(&peer), text: &text });
                 // Every worker gets this message, but control needs it only once.

@@ -3,7 +3,24 @@ use crate::{File, holds};
 
 /// Each crate's directory and its allowed dependencies. `tests` and `benches` may use the libraries in `ALL`.
 const MAP: &[(&str, &[&str])] = &[
-    ("cli", &["api", "config", "evaluate", "hde", "learn", "log", "models", "sys", "version", "watch"]),
+    (
+        "cli",
+        &[
+            "abi",
+            "api",
+            "config",
+            "evaluate",
+            "hde",
+            "job",
+            "learn",
+            "log",
+            "models",
+            "sys",
+            "temporary",
+            "version",
+            "watch",
+        ],
+    ),
     (
         "control",
         &[
@@ -58,6 +75,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/policy", &[]),
     ("crates/swarm", &["abi"]),
     ("crates/sys", &["abi"]),
+    ("crates/temporary", &["abi", "api", "config", "dataplane", "job", "sys", "version"]),
     ("crates/transfersim", &["abi", "consensus", "crdt", "engine", "evaluate", "hde", "learn"]),
     ("crates/version", &[]),
     ("crates/wan", &["sys"]),

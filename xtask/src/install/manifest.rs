@@ -227,6 +227,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/design/storage.md",
     "docs/design/streams.md",
     "docs/design/sync.md",
+    "docs/design/temporary.md",
     "docs/design/trees.md",
     "docs/design/tunnels.md",
     "docs/design/watch.md",

@@ -72,19 +72,3 @@ fn resume_skips_the_full_disk_backoff() {
     bench.advance(1);
     assert_eq!(bench.commands(), ["forget", "start 2"]);
 }
-
-#[test]
-fn a_temporary_node_does_not_wait_for_space_or_for_its_peer() {
-    let mut bench = Fixture::attached();
-    bench.jobs.is_temporary = true;
-    let id = bench.create_job();
-    bench.finish(id, 1, Outcome::NoSpace);
-    assert_eq!(bench.stored[&id].state, TransferState::Failed);
-    let id = bench.create_job();
-    for attempt in 1..=3 {
-        assert_ne!(bench.stored[&id].state, TransferState::Failed);
-        bench.finish(id, attempt, Outcome::Interrupted);
-        bench.advance(20);
-    }
-    assert_eq!(bench.stored[&id].state, TransferState::Failed);
-}

@@ -109,10 +109,8 @@ fn run(app: &Arc<App>, path: &PathBuf) {
 fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, Link), IpcError> {
     let connect = UnixStream::connect(path);
     let socket = connect.map_err(|error| IpcError::Connect { path: path.display().to_string(), error })?;
-    // A temporary node's dataplane exits when this connection closes, so control must not give up on a slow one.
-    let timeout = (!app.lock().jobs.is_temporary).then_some(SETUP_TIMEOUT);
-    socket.set_read_timeout(timeout).map_err(LinkError::from)?;
-    socket.set_write_timeout(timeout).map_err(LinkError::from)?;
+    socket.set_read_timeout(Some(SETUP_TIMEOUT)).map_err(LinkError::from)?;
+    socket.set_write_timeout(Some(SETUP_TIMEOUT)).map_err(LinkError::from)?;
     let settings = app.settings();
     let config = &settings.config;
     let cores = runtime_config::cores(config);

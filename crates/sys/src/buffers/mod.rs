@@ -4,7 +4,7 @@
 //! writing. An access that could race with the kernel is a bug and panics. The worker, not the pool, tracks which
 //! buffers are free.
 //!
-//! Large buffers are prefaulted and may be registered with the kernel or used by other threads. Small buffers are
+//! Large buffers may be prefaulted, registered with the kernel, or used by other threads. Small buffers are
 //! provisioned for the worst case and use memory only once they are touched.
 #![expect(unsafe_code, reason = "slices over a mapping that is shared with the kernel")]
 
@@ -72,8 +72,16 @@ struct Usage {
 
 impl Pool {
     /// Maps the memory of both classes. The caller has checked the size with [`bytes_total`].
-    pub(crate) fn map(large: Class, small: Class, hugepages: Preference) -> Result<Pool, Errno> {
-        let ready = large.count as usize * stride_bytes(large);
+    pub(crate) fn map(
+        large: Class,
+        small: Class,
+        hugepages: Preference,
+        prefault: Preference,
+    ) -> Result<Pool, Errno> {
+        let ready = match prefault {
+            Preference::Wanted => large.count as usize * stride_bytes(large),
+            Preference::Never => 0,
+        };
         let mapping = Mapping::partly_ready(bytes_total(large, small), ready, hugepages)?;
         let usage = vec![Usage::default(); count_total(large, small)];
         let readers = (0..large.count).map(|_| Arc::new(())).collect();
@@ -303,7 +311,7 @@ mod tests {
     const SMALL: Class = Class { count: 3, bytes: 100 };
 
     fn pool() -> Pool {
-        Pool::map(LARGE, SMALL, Preference::Wanted).expect("a few pages")
+        Pool::map(LARGE, SMALL, Preference::Wanted, Preference::Wanted).expect("a few pages")
     }
 
     fn span(buffer: u32, start: u32, length: u32) -> Span {

@@ -84,7 +84,7 @@ impl Proactor {
     pub fn open(options: &Options) -> Result<Proactor, OpenError> {
         options.check()?;
         let (large, small) = (options.large(), options.small());
-        let pool = Pool::map(large, small, options.hugepages)
+        let pool = Pool::map(large, small, options.hugepages, options.prefault)
             .map_err(|errno| OpenError::Memory { bytes: bytes_total(large, small) as u64, errno })?;
         let (driver, mut features) = open_driver(options, &pool)?;
         features.record_memory(pool.mapping());

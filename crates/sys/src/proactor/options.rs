@@ -26,6 +26,9 @@ pub struct Options {
     pub backend: BackendChoice,
     /// Whether to request hugepages.
     pub hugepages: Preference,
+    /// Whether the large buffers get their memory at the start. Otherwise they get it when they are first used, unless
+    /// they are registered.
+    pub prefault: Preference,
     /// Whether io_uring is asked to register buffers, files and itself.
     pub registrations: Preference,
     /// The send and receive modes for streams.
@@ -93,6 +96,7 @@ impl Default for Options {
             small_bytes: 16 << 10,
             backend: BackendChoice::Auto,
             hugepages: Preference::Wanted,
+            prefault: Preference::Wanted,
             registrations: Preference::Wanted,
             paths: IoModes::default(),
         }

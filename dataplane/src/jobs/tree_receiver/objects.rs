@@ -55,6 +55,11 @@ impl Store {
         if self.readings.iter().any(is_it) {
             return None;
         }
+        // A file with a resume map is known to support held ranges.
+        let is_new = partly.held.is_empty() && partly.partial.is_some();
+        if let Some(sources) = self.node.config().local_sources().filter(|_| is_new) {
+            partly.held.extend(sources.share_blocks(object, size, &partly.file));
+        }
         let replaced = partly.old_version.take();
         let mut choose_baseline = self.choose_baseline(object, replaced.as_deref());
         if let Some(baseline) = self.unhashed_baseline(object, &mut choose_baseline, replaced.as_deref()) {

@@ -16,6 +16,7 @@ impl LaneIo {
         // A peer without an address opens the lanes itself. The missing address is an error only while the peer has no
         // lane.
         let has_no_address = cx.node.config().peer(&name).is_some_and(|peer| peer.address.is_empty());
+        cx.lane_pool().record_request(&name, lanes);
         if lanes > 0 && has_no_address && cx.lane_pool().lanes(&name).0 > 0 {
             return;
         }

@@ -28,8 +28,10 @@ pub(super) struct Lane {
     pub(super) fingerprint: Fingerprint,
     /// Checksum of the peer's name, by which control identifies it.
     peer_crc: u32,
-    /// The configured address that was dialled; `None` if the peer dialled.
+    /// The configured address that was dialled; `None` if the peer dialled, or if the lane is attached.
     pub(super) dialled: Option<String>,
+    /// The lane is a [`crate::connector::AttachedLane`].
+    pub(super) is_attached: bool,
     /// The peer's incarnation. Holding it shows the connector that this process still has a lane.
     pub(super) incarnation: Incarnation,
     pub(super) socket: Socket,
@@ -136,6 +138,7 @@ impl Lane {
             }
         };
         let (end, dialled) = match ready.direction {
+            Direction::Dialled if ready.is_attached => (LaneEnd::Dialled, None),
             Direction::Dialled => {
                 (LaneEnd::Dialled, cx.node.config().peer(&ready.peer).map(|peer| peer.address.clone()))
             }
@@ -162,6 +165,7 @@ impl Lane {
             fingerprint: ready.fingerprint,
             peer_crc: checksum(&ready.peer.0),
             dialled,
+            is_attached: ready.is_attached,
             incarnation: ready.incarnation,
             socket,
             inbound: slot.inbound,

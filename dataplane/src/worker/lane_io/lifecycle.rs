@@ -279,6 +279,10 @@ impl LaneIo {
 
 /// The timeout that a lane has exceeded, if any.
 fn expiry(cx: &Context, config: &RuntimeConfig, lane: &Lane) -> Option<CloseReason> {
+    // An attached lane has no counters that show partial progress. Its owner watches the channel that carries it.
+    if lane.is_attached {
+        return None;
+    }
     let peer = config.peer(&cx.node.peer_name(lane.info.peer))?;
     let since = |instant: Instant| cx.now.saturating_duration_since(instant);
     let read_timeout = Duration::from_millis(u64::from(config.transport.read_timeout_ms));

@@ -3,6 +3,7 @@
 //! [`LaneIo`] opens and closes lanes and routes events to them. A [`Lane`] sends (`transmit`) and receives (`receive`)
 //! frames; if it cannot continue, it returns a [`CloseReason`] and `LaneIo` closes it. The [`Pacer`] sets the rates.
 //! A lane carries either the tasks of jobs or the `pieces` of orders.
+mod attached;
 mod decryption;
 mod dialing;
 mod lane;

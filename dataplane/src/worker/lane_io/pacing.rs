@@ -10,6 +10,7 @@ use dwcp_abi::ipc::CONGESTION_AUTO;
 use dwcp_engine::{BURST_BYTES_PER_S, Input, PeerId};
 use dwcp_hde::PathEstimate;
 
+use super::attached::AttachedPath;
 use super::lane::{Lane, LaneTable};
 use super::measurement::{PeerMeasurement, measure};
 use super::socket::UNSENT_BYTES;
@@ -21,6 +22,7 @@ use crate::worker::context::Context;
 pub(super) struct Pacer {
     next: Instant,
     peers: HashMap<PeerId, PeerState>,
+    attached: AttachedPath,
 }
 
 #[derive(Default)]
@@ -34,7 +36,7 @@ struct PeerState {
 
 impl Pacer {
     pub(super) fn new(now: Instant) -> Self {
-        Self { next: now, peers: HashMap::new() }
+        Self { next: now, peers: HashMap::new(), attached: AttachedPath::default() }
     }
 
     /// When the next measurement is due.
@@ -84,6 +86,9 @@ impl Pacer {
         policy: &mut CodecPolicy,
         peer: PeerId,
     ) -> Duration {
+        if lanes.of_peer(peer).all(|lane| lane.is_attached) {
+            return self.attached.report(cx, lanes, policy, peer);
+        }
         let PeerMeasurement { path: mut measured, flows, job_bytes } = measure(cx, lanes, peer);
         let state = self.peers.entry(peer).or_default();
         measured.job_limited |= state.is_capped;

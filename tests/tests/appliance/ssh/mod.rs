@@ -1,7 +1,9 @@
 //! `dwcp sync` with temporary nodes: through a real sshd, and between two local paths.
 mod environment;
+mod lanes;
 mod local;
 mod paths;
+mod resources;
 mod rig;
 
 use std::ffi::OsStr;
@@ -39,7 +41,7 @@ fn errors_of(command: Child) -> String {
 }
 
 #[test]
-fn a_push_and_a_pull_use_direct_lanes_and_treat_paths_as_data() {
+fn a_push_and_a_pull_treat_paths_as_data() {
     let Some(rig) = Rig::new() else { return };
     let (source, name) = (rig.path("local/source"), "it's $(touch ran); \"x\"\n");
     fill(&source, 2_000_000);
@@ -72,14 +74,15 @@ fn a_push_and_a_pull_use_direct_lanes_and_treat_paths_as_data() {
 #[test]
 fn data_travels_inside_ssh_if_the_port_is_filtered_or_behind_a_jump_host() {
     let Some(rig) = Rig::new() else { return };
-    fill(&rig.path("local/source"), 2_000_000);
+    // Only a transfer that is still running after its first MiB gets the note.
+    fill(&rig.path("local/source"), 4_000_000);
     // The far end's answers from unprivileged ports vanish, as behind a firewall that drops packets.
     rig.far.ip("rule add ipproto tcp sport 1024-65534 blackhole").unwrap();
-    assert!(rig.succeed(&["-a", "source/", "far:copy"]).1.contains(INSIDE_SSH));
+    assert!(rig.succeed(&["-a", "--bwlimit=1500", "source/", "far:copy"]).1.contains(INSIDE_SSH));
     assert_same(&rig.path("local/source"), &rig.path("home/copy"));
 
     let talkative = format!("echo Welcome; {}", program());
-    let arguments = ["-a", "--remove-source-files", "hidden:copy/", "pulled"];
+    let arguments = ["-a", "--bwlimit=1500", "--remove-source-files", "hidden:copy/", "pulled"];
     let output = rig.spawn_with(&talkative, &arguments).wait_with_output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && errors.contains(INSIDE_SSH), "{errors}");
@@ -115,7 +118,8 @@ fn a_killed_command_or_a_lost_connection_leaves_only_a_file_that_the_next_run_re
     );
     command.kill().unwrap();
     command.wait().unwrap();
-    rig.await_nothing_left();
+    // The next run removes the near node's directory.
+    until("all processes have ended", || rig.processes().is_empty());
 
     let command = rig.spawn(&slow);
     await_partial(5 << 20);
@@ -150,11 +154,10 @@ fn failures_to_start_name_their_cause() {
 #[test]
 fn the_far_node_has_only_the_rights_of_its_user() {
     let Some(rig) = Rig::new() else { return };
-    // The user may be unable to reach the build directory.
-    for name in ["dwcp", "dwcp-control", "dwcp-dataplane"] {
-        let (built, link) = (Path::new(&program()).with_file_name(name), rig.path(name));
-        fs::hard_link(&built, &link).or_else(|_| fs::copy(&built, &link).map(drop)).unwrap();
-    }
+    // The user may be unable to reach the build directory. The far end needs no other file.
+    fs::hard_link(program(), rig.path("dwcp"))
+        .or_else(|_| fs::copy(program(), rig.path("dwcp")).map(drop))
+        .unwrap();
     fs::set_permissions(rig.path(""), Permissions::from_mode(0o755)).unwrap();
     chown(rig.path("tmp"), Some(65534), None).unwrap();
     fill(&rig.path("home/data"), 1_000_000);

@@ -21,11 +21,16 @@ pub(super) struct Rig {
 impl Rig {
     /// Returns `None`, after printing the reason, if this machine cannot run the test.
     pub(super) fn new() -> Option<Self> {
+        let [near, far] = wire().inspect_err(|reason| println!("skipped: {reason}")).ok()?;
+        Self::between(near, far)
+    }
+
+    /// Like [`Self::new`], for namespaces that are already connected.
+    pub(super) fn between(near: Namespace, far: Namespace) -> Option<Self> {
         if !Path::new(SERVER).exists() {
             println!("skipped: sshd is not installed");
             return None;
         }
-        let [near, far] = wire().inspect_err(|reason| println!("skipped: {reason}")).ok()?;
         let directory = TempDir::new().unwrap();
         for name in ["home", "local", "tmp"] {
             fs::create_dir(directory.path().join(name)).unwrap();

@@ -134,7 +134,7 @@ mod tests {
     /// A large send that is partly complete.
     fn begun() -> (OpTable, Key) {
         let options = Options { large_count: 1, small_count: 1, ..Options::default() };
-        let pool = Pool::map(options.large(), options.small(), Preference::Never).unwrap();
+        let pool = Pool::map(options.large(), options.small(), Preference::Never, Preference::Never).unwrap();
         let mut table = OpTable::new(pool, &options);
         let (near, _far) = UnixStream::pair().unwrap();
         let (handle, _) = table.handles.insert(near.into()).unwrap();

@@ -1,4 +1,4 @@
-//! The private directory that holds a temporary node's identity, configuration and sockets.
+//! The private directory that holds a temporary node's state, and the socket for further ssh connections.
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use dwcp_api::{PathText, RuleAction, SyncRule};
 use tempfile::TempDir;
 
-use crate::exit::CliError;
+use crate::Failure;
 
 /// The directory is locked while its node runs, and removed when this value is dropped.
 pub(super) struct Directory {
@@ -20,7 +20,7 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Creates it in `$TMPDIR`, or else in the first usable default location.
-    pub(super) fn create() -> Result<Self, CliError> {
+    pub(super) fn create() -> Result<Self, Failure> {
         let chosen = std::env::var_os("TMPDIR").and_then(|path| std::path::absolute(path).ok());
         let spool_parent = chosen.clone().unwrap_or_else(|| SPOOL_PARENT.into());
         let usable = chosen.filter(|path| path.as_os_str().len() <= PARENT_BYTES_MAX);
@@ -32,7 +32,7 @@ impl Directory {
                 Err(error) => errors.push(format!("{}: {}", parent.display(), error.kind())),
             }
         }
-        Err(CliError::general(format!("cannot create a temporary directory ({})", errors.join("; ")))
+        Err(Failure::general(format!("cannot create a temporary directory ({})", errors.join("; ")))
             .with_hint("set TMPDIR to a writable directory with a short path"))
     }
 
@@ -68,9 +68,15 @@ impl Directory {
     }
 }
 
+/// Whether a path has the form of a node's directory.
+pub(super) fn is_node_directory(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_bytes().starts_with(PREFIX.as_bytes()))
+}
+
 /// The filter rules that keep a transfer from copying or deleting the directory of any temporary node. They must precede
 /// the user's rules. Unlike an `exclude` rule, they also hold with `--delete-excluded`.
-pub(crate) fn protecting_rules() -> [SyncRule; 2] {
+#[must_use]
+pub fn protecting_rules() -> [SyncRule; 2] {
     let pattern = format!("{PREFIX}{}/", "?".repeat(RANDOM_BYTES));
     let Ok(pattern) = PathText::new(pattern.as_bytes()) else {
         unreachable!("the pattern is short and has no NUL")
@@ -82,7 +88,7 @@ pub(crate) fn protecting_rules() -> [SyncRule; 2] {
     })
 }
 
-/// Removes this user's directories whose `dwcp temporary-node` was itself killed, or lost in a crash of the host.
+/// Removes this user's directories whose process was killed, or lost in a crash of the host.
 fn remove_abandoned(parent: &Path) {
     let entries = fs::read_dir(parent).into_iter().flatten().take(ENTRIES_MAX).flatten();
     for entry in entries.filter(|entry| entry.file_name().as_bytes().starts_with(PREFIX.as_bytes())) {
@@ -104,7 +110,7 @@ const PREFIX: &str = "dwcp-temporary-node.";
 /// The length of the name after [`PREFIX`]. The rules must also match the directory of an older far end.
 const RANDOM_BYTES: usize = 6;
 const STATE: &str = "state";
-/// The path of a Unix socket has at most 107 bytes, and the longest one here adds 46 to the parent's.
+/// The path of a Unix socket has at most 107 bytes, and the longest one here adds 44 to the parent's.
 const PARENT_BYTES_MAX: usize = 60;
 const ENTRIES_MAX: usize = 10_000;
 

@@ -8,20 +8,25 @@ use dwcp_api::{PathText, SOURCES_MAX};
 use nix::unistd::User;
 
 use super::message::Prepare;
-use crate::exit::CliError;
+use crate::Failure;
 
 /// The paths that a node serves.
 #[derive(Debug, Default)]
-pub(super) struct NamedPaths {
-    pub(super) read: Vec<PathText>,
-    pub(super) write: Vec<PathText>,
+pub struct NamedPaths {
+    /// The sources.
+    pub read: Vec<PathText>,
+    /// The destination, and the other directories that the transfer uses there.
+    pub write: Vec<PathText>,
     /// The paths in `read` are writable too.
-    pub(super) removes_sources: bool,
+    pub removes_sources: bool,
 }
 
 impl NamedPaths {
     /// Relative paths start at the working directory, which is the home directory after an ssh login.
-    pub(super) fn resolve(request: &Prepare) -> Result<Self, CliError> {
+    ///
+    /// # Errors
+    /// A path or the number of paths exceeds its limit.
+    pub fn resolve(request: &Prepare) -> Result<Self, Failure> {
         let split = |path| if request.is_remote { split_home(path) } else { split_working_directory(path) };
         let mut named = Self { removes_sources: request.removes_sources, ..Self::default() };
         let destination = request.write.first().map_or(&[][..], PathText::as_bytes);
@@ -45,7 +50,7 @@ impl NamedPaths {
                 found.push([&base, rest].concat());
             }
             if named.read.len() + found.len() > SOURCES_MAX {
-                return Err(CliError::usage(format!(
+                return Err(Failure::usage(format!(
                     "{path}: a transfer can have at most {SOURCES_MAX} sources"
                 ))
                 .with_hint("name the directory instead, and select files with --include and --exclude"));
@@ -59,12 +64,12 @@ impl NamedPaths {
 }
 
 /// Whether a path has a character that makes it a pattern.
-pub(crate) fn has_wildcard(path: &[u8]) -> bool {
+pub fn has_wildcard(path: &[u8]) -> bool {
     path.iter().any(|byte| b"*?[".contains(byte))
 }
 
 /// The path that a remote destination's wildcards match, if there is exactly one and no entry has the literal name.
-fn only_match(destination: &[u8]) -> Result<Option<Vec<u8>>, CliError> {
+fn only_match(destination: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
     if !has_wildcard(destination) {
         return Ok(None);
     }
@@ -81,17 +86,17 @@ fn part_below<'a>(path: &'a [u8], directory: &[u8]) -> Option<&'a [u8]> {
 }
 
 /// Splits a path into the directory at which it starts and the typed rest, which are to be concatenated.
-fn split_working_directory(path: &[u8]) -> Result<(Vec<u8>, &[u8]), CliError> {
+fn split_working_directory(path: &[u8]) -> Result<(Vec<u8>, &[u8]), Failure> {
     if path.starts_with(b"/") {
         return Ok((Vec::new(), path));
     }
     let directory = std::env::current_dir()
-        .map_err(|error| CliError::general(format!("cannot determine the working directory: {error}")))?;
+        .map_err(|error| Failure::general(format!("cannot determine the working directory: {error}")))?;
     Ok((directory.join("").into_os_string().into_vec(), path))
 }
 
 /// Like [`split_working_directory`], but `~` and `~USER` are home directories.
-fn split_home(path: &[u8]) -> Result<(Vec<u8>, &[u8]), CliError> {
+fn split_home(path: &[u8]) -> Result<(Vec<u8>, &[u8]), Failure> {
     let (first, rest) = path.split_at(path.iter().position(|&byte| byte == b'/').unwrap_or(path.len()));
     let home: Option<PathBuf> = match first.strip_prefix(b"~") {
         Some(b"") => std::env::home_dir(),
@@ -136,15 +141,15 @@ fn as_path(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
 
-fn text(path: Vec<u8>) -> Result<PathText, CliError> {
-    PathText::new(path).map_err(|error| CliError::usage(error.to_string()))
+fn text(path: Vec<u8>) -> Result<PathText, Failure> {
+    PathText::new(path).map_err(|error| Failure::usage(error.to_string()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn resolved(is_remote: bool, path: &[u8]) -> Result<Vec<Vec<u8>>, CliError> {
+    fn resolved(is_remote: bool, path: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
         let request = Prepare { is_remote, read: vec![PathText::new(path).unwrap()], ..Prepare::default() };
         Ok(NamedPaths::resolve(&request)?.read.iter().map(|path| path.as_bytes().to_vec()).collect())
     }

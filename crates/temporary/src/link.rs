@@ -18,30 +18,36 @@ use super::message::Message;
 use super::relay::{Relay, Segment};
 
 /// One side of a link. Dropping it closes both directions.
-pub(super) struct Link {
-    pub(super) relay: Relay,
+pub struct Link {
+    /// The connections inside the link.
+    pub relay: Relay,
     frames: mpsc::Sender<Frame>,
     events: mpsc::Receiver<Event>,
     writer: AbortHandle,
     tasks: JoinSet<()>,
 }
 
+/// Something that a link has received.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Event {
+pub enum Event {
     /// Text that preceded the greeting, or that came instead of it.
     Noise(Vec<u8>),
+    /// A message.
     Message(Message),
+    /// Nothing follows.
     Ended(End),
 }
 
 /// Why a link ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub enum End {
+    /// The other side has closed it.
     Closed,
     /// The other side sent heartbeats, and then nothing for [`SILENCE_MAX`].
     Silent,
     /// The other side has this version of the protocol.
     Version(u8),
+    /// The other side has sent something that is not a frame.
     Malformed,
 }
 
@@ -58,7 +64,8 @@ impl From<Segment> for Frame {
 }
 
 impl Link {
-    pub(super) fn open(
+    /// Sends the greeting, and serves both directions with tasks of the current runtime.
+    pub fn open(
         input: impl AsyncRead + Unpin + Send + 'static,
         output: impl AsyncWrite + Unpin + Send + 'static,
     ) -> Self {
@@ -82,16 +89,17 @@ impl Link {
     }
 
     /// Queues a message. If the link has ended, [`Self::next`] reports that.
-    pub(super) async fn send(&self, message: Message) {
+    pub async fn send(&self, message: Message) {
         drop(self.frames.send(Frame::Message(message)).await);
     }
 
-    pub(super) async fn next(&mut self) -> Event {
+    /// Waits for the next event.
+    pub async fn next(&mut self) -> Event {
         self.events.recv().await.unwrap_or(Event::Ended(End::Closed))
     }
 
     /// Lets the other side detect a lost connection.
-    pub(super) fn start_heartbeats(&mut self) {
+    pub fn start_heartbeats(&mut self) {
         let frames = self.frames.clone();
         self.tasks.spawn(async move {
             while frames.send(Frame::Heartbeat).await.is_ok() {
@@ -101,7 +109,7 @@ impl Link {
     }
 
     /// Closes the output. The input is still read, so that the other process never blocks.
-    pub(super) fn close_output(&self) {
+    pub fn close_output(&self) {
         self.writer.abort();
     }
 }
@@ -186,8 +194,10 @@ async fn read_frame(input: &mut (impl AsyncRead + Unpin)) -> Result<Frame, End> 
     })
 }
 
-pub(super) const VERSION: u8 = 1;
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// The version in the greeting.
+pub const VERSION: u8 = 1;
+/// The time without any frame after which the connection counts as lost.
+pub const SILENCE_MAX: Duration = Duration::from_secs(60);
 const GREETING: &[u8] = b"\0dwcp-temporary-node\0";
 const MESSAGE: u8 = 0;
 const HEARTBEAT: u8 = 1;

@@ -1,16 +1,28 @@
-//! Carries TCP connections inside the link, for a far node whose port cannot be reached. The near dataplane dials a
-//! loopback port of the command, and the far side connects to its own dataplane. The lanes stay encrypted end to end.
+//! Carries lanes inside the link. The near side opens each connection, and the far side connects it to its [`Target`].
 //!
 //! Connections have no flow control of their own: one that is not read blocks the link. This is harmless, because the
-//! near node uses a single lane on this route.
+//! near node uses a single lane on each link.
 use std::collections::HashMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::net::UnixStream as BlockingStream;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpSocket, UnixStream};
 use tokio::sync::mpsc;
+
+/// Where the far side leads the connections.
+#[derive(Clone)]
+pub(super) enum Target {
+    /// Each becomes an attached lane of this process, whose socket is sent here.
+    Lanes(mpsc::Sender<BlockingStream>),
+    /// The socket of a node in another process.
+    Socket(PathBuf),
+    /// The node's port on loopback, for a near end without attached lanes.
+    Port(u16),
+}
 
 /// An event of the connection with this number.
 #[derive(Debug)]
@@ -22,15 +34,17 @@ pub(super) enum Segment {
 
 /// One side's relayed connections.
 #[derive(Clone)]
-pub(super) struct Relay {
+pub struct Relay {
     outgoing: mpsc::Sender<Segment>,
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Default)]
 struct State {
-    /// The only address to which the other side may connect.
-    target: Option<SocketAddr>,
+    /// Without one, the other side cannot open connections.
+    target: Option<Target>,
+    /// The number of the next connection that this side opens.
+    next_number: u32,
     connections: HashMap<u32, mpsc::Sender<Vec<u8>>>,
 }
 
@@ -39,39 +53,75 @@ impl Relay {
         Self { outgoing, state: Arc::default() }
     }
 
-    /// Forwards the other side's connections to this loopback port.
-    pub(super) fn forward_to(&self, port: u16) {
-        self.lock().target = Some((Ipv4Addr::LOCALHOST, port).into());
+    /// Accepts the other side's connections, and leads them to `target`.
+    pub(super) fn forward_to(&self, target: Target) {
+        self.lock().target = Some(target);
+    }
+
+    /// Opens a connection to the other side's target, and returns the socket for an attached lane.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub async fn open(&self) -> io::Result<BlockingStream> {
+        let (lane, stream) = socket_pair()?;
+        self.announce(stream).await;
+        Ok(lane)
     }
 
     /// Opens a loopback port whose connections lead to the other side's target.
-    pub(super) fn listen(&self) -> io::Result<SocketAddr> {
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn listen(&self) -> io::Result<SocketAddr> {
         let socket = socket()?;
         socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
         let (listener, relay) = (socket.listen(CONNECTIONS_MAX as u32)?, self.clone());
         let address = listener.local_addr()?;
         tokio::spawn(async move {
-            for number in 0..=u32::MAX {
-                let Ok((stream, _)) = listener.accept().await else { return };
-                let Some(incoming) = relay.register(number) else { continue };
-                if relay.outgoing.send(Segment::Open(number)).await.is_ok() {
-                    tokio::spawn(relay.clone().carry(number, async { Ok(stream) }, incoming));
-                }
+            while let Ok((stream, _)) = listener.accept().await {
+                relay.announce(stream).await;
             }
         });
         Ok(address)
+    }
+
+    /// Carries a connection that this side has opened. If that is impossible, the connection is closed.
+    async fn announce(&self, stream: impl AsyncRead + AsyncWrite + Send + 'static) {
+        let number = self.lock().next_number;
+        self.lock().next_number = number.wrapping_add(1);
+        let Some(incoming) = self.register(number) else { return };
+        if self.outgoing.send(Segment::Open(number)).await.is_ok() {
+            tokio::spawn(self.clone().carry(number, Ok(stream), incoming));
+        }
+    }
+
+    /// Connects a connection that the other side has opened, and carries it.
+    async fn connect(self, number: u32, target: Target, incoming: mpsc::Receiver<Vec<u8>>) {
+        match target {
+            Target::Lanes(lanes) => {
+                let pair = socket_pair();
+                let stream = pair.and_then(|(lane, stream)| {
+                    lanes.try_send(lane).map(|()| stream).map_err(io::Error::other)
+                });
+                self.carry(number, stream, incoming).await;
+            }
+            Target::Socket(path) => self.carry(number, UnixStream::connect(path).await, incoming).await,
+            Target::Port(port) => {
+                let stream = async { socket()?.connect((Ipv4Addr::LOCALHOST, port).into()).await };
+                self.carry(number, stream.await, incoming).await;
+            }
+        }
     }
 
     /// Handles a segment from the other side. Waits while the connection's queue is full.
     pub(super) async fn handle(&self, segment: Segment) {
         match segment {
             Segment::Open(number) => {
-                let target = self.lock().target;
+                let target = self.lock().target.clone();
                 if let Some(target) = target
                     && let Some(incoming) = self.register(number)
                 {
-                    let stream = async move { socket()?.connect(target).await };
-                    tokio::spawn(self.clone().carry(number, stream, incoming));
+                    tokio::spawn(self.clone().connect(number, target, incoming));
                 } else {
                     drop(self.outgoing.send(Segment::Close(number)).await);
                 }
@@ -100,11 +150,11 @@ impl Relay {
     async fn carry(
         self,
         number: u32,
-        stream: impl Future<Output = io::Result<TcpStream>>,
+        stream: io::Result<impl AsyncRead + AsyncWrite>,
         mut incoming: mpsc::Receiver<Vec<u8>>,
     ) {
-        if let Ok(mut stream) = stream.await {
-            let (mut reader, mut writer) = stream.split();
+        if let Ok(stream) = stream {
+            let (mut reader, mut writer) = tokio::io::split(stream);
             let send = async {
                 let mut data = Vec::with_capacity(SEGMENT_BYTES);
                 while reader.read_buf(&mut data).await.is_ok_and(|length| length > 0) {
@@ -130,6 +180,13 @@ impl Relay {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns a socket for a worker, and its other end for the relay.
+fn socket_pair() -> io::Result<(BlockingStream, UnixStream)> {
+    let (lane, stream) = BlockingStream::pair()?;
+    stream.set_nonblocking(true)?;
+    Ok((lane, UnixStream::from_std(stream)?))
 }
 
 /// A socket with small buffers, so that the dataplane feels the rate of the ssh connection and not that of loopback.

@@ -1,0 +1,318 @@
+//! One transfer of a temporary node, as a sans-io state machine. A command waits for it, so it differs from a job of
+//! control: nothing is stored, and it fails if it would have to wait for an operator.
+use std::time::Duration;
+
+use dwcp_abi::ipc::{Command, Event, ForgetJob, JobFinished, JobProgress, Outcome, ShareJob};
+use dwcp_abi::wire::{JobShare, ROOT_CHANGED};
+use dwcp_api::{Counts, PathText, SafeguardedRequest, Safeguards, Transfer, TransferRequest, TransferState};
+use dwcp_job::check::{Invalid, check_request, check_size};
+use dwcp_job::document::{Status, strip_separators};
+use dwcp_job::outcome::{error_text, final_state, running_state};
+use dwcp_job::progress::accumulate;
+use dwcp_job::share::share_at;
+use dwcp_job::{Parameters, RateMeter, SyncRecord, encode};
+
+use crate::exit::CliError;
+
+/// A validated request.
+pub(super) struct Request {
+    transfer: TransferRequest,
+    safeguards: Safeguards,
+    pub(super) sync: SyncRecord,
+}
+
+impl Request {
+    /// Also returns the lists that must be stored for the job, if there are any.
+    pub(super) fn new(request: &SafeguardedRequest) -> Result<(Self, Option<Vec<u8>>), CliError> {
+        let invalid =
+            |(Invalid::Malformed(message) | Invalid::Unprocessable(message))| CliError::usage(message);
+        request.check_sync().map_err(CliError::usage)?;
+        let (sync, lists) = SyncRecord::encode(&request.sync).map_err(CliError::usage)?;
+        let (transfer, safeguards) = request.clone().into_parts();
+        check_request(&transfer, &safeguards).map_err(invalid)?;
+        let request = Self { transfer, safeguards, sync };
+        check_size(&request.parameters()).map_err(invalid)?;
+        Ok((request, lists))
+    }
+
+    fn parameters(&self) -> Parameters<'_> {
+        let Self { transfer, safeguards, sync } = self;
+        let TransferRequest { direction, peer, sources, destination, options } = transfer;
+        Parameters { direction: *direction, peer, sources, destination, options, safeguards, sync }
+    }
+}
+
+/// The time on the monotonic clock and on the wall clock.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Now {
+    pub(super) uptime: Duration,
+    pub(super) unix_ms: u64,
+}
+
+pub(super) struct Job {
+    id: u64,
+    request: Request,
+    created: Now,
+    state: TransferState,
+    attempt: u32,
+    /// When the next attempt starts; `None` during an attempt and after the end.
+    due: Option<Duration>,
+    /// Consecutive attempts that got no further than the earlier ones.
+    fruitless_attempts: u32,
+    /// The most bytes that the receiver had after any attempt.
+    reached_bytes: u64,
+    /// The share that the current attempt has.
+    share: JobShare,
+    /// The worker holds the result of an attempt, which it may now forget.
+    has_result: bool,
+    /// The command has not seen the latest state.
+    has_changed: bool,
+    counts: Counts,
+    /// The counts at the start of the current attempt.
+    counts_before: Counts,
+    is_scanned: bool,
+    lanes: u16,
+    rate: RateMeter,
+    current_file: Option<PathText>,
+    error: Option<String>,
+    changes: Vec<u8>,
+}
+
+impl Job {
+    pub(super) fn new(id: u64, request: Request, now: Now) -> Self {
+        Self {
+            id,
+            request,
+            created: now,
+            state: TransferState::Queued,
+            attempt: 0,
+            due: Some(now.uptime),
+            fruitless_attempts: 0,
+            reached_bytes: 0,
+            share: JobShare::default(),
+            has_result: false,
+            has_changed: true,
+            counts: Counts::default(),
+            counts_before: Counts::default(),
+            is_scanned: false,
+            lanes: 0,
+            rate: RateMeter::new(RATE_WINDOW),
+            current_file: None,
+            error: None,
+            changes: Vec::new(),
+        }
+    }
+
+    pub(super) fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Handles an event of the near node. Events about other jobs or attempts are ignored.
+    pub(super) fn handle_event(&mut self, event: &Event<'_>, now: Now) {
+        let is_current = |job, attempt| job == self.id && attempt == self.attempt && self.is_in_attempt();
+        match event {
+            Event::Progress(progress) if is_current(progress.job, progress.attempt) => {
+                self.handle_progress(progress, now)
+            }
+            Event::Finished(finished) if is_current(finished.job, finished.attempt) => {
+                self.handle_finished(finished, now)
+            }
+            Event::CurrentFile(file) if is_current(file.job, file.attempt) => {
+                self.current_file = PathText::new(file.name).ok()
+            }
+            _ => {}
+        }
+    }
+
+    /// The encoded commands that are due for the job's home worker.
+    pub(super) fn poll_commands(&mut self, now: Now) -> Vec<Vec<u8>> {
+        let mut commands = Vec::new();
+        if std::mem::take(&mut self.has_result) {
+            commands.push(encode::encode(&Command::Forget(ForgetJob { job: self.id })));
+        }
+        if self.due.take_if(|due| *due <= now.uptime).is_some() {
+            self.begin_attempt();
+            commands.push(encode::start(&self.request.parameters(), self.id, self.attempt));
+        }
+        // The limit may depend on the time of day.
+        let share = share_at(&self.request.transfer.options, now.unix_ms / 1000);
+        if self.is_in_attempt() && std::mem::replace(&mut self.share, share) != share {
+            commands.push(encode::encode(&Command::Share(ShareJob { job: self.id, share })));
+        }
+        // `Request::new` has checked the size of the only command that can be too long.
+        commands.into_iter().flatten().collect()
+    }
+
+    /// The state of the transfer, if it has changed since the last call.
+    pub(super) fn poll_transfer(&mut self, now: Now) -> Option<Transfer> {
+        if !std::mem::take(&mut self.has_changed) {
+            return None;
+        }
+        // The wall clock may be stepped during the transfer.
+        let now_ms = self.created.unix_ms + now.uptime.saturating_sub(self.created.uptime).as_millis() as u64;
+        let status = Status {
+            id: self.id,
+            state: self.state,
+            attempt: self.attempt,
+            is_scanned: self.is_scanned,
+            lanes: self.lanes,
+            counts: self.counts,
+            created_ms: self.created.unix_ms,
+            started_ms: Some(self.created.unix_ms),
+            finished_ms: self.state.is_final().then_some(now_ms),
+            error: self.error.as_deref(),
+            changes: &self.changes,
+            current_file: self.current_file.as_ref(),
+            rate_bytes_per_s: self.rate.per_second().unwrap_or(0.0) as u64,
+        };
+        Some(status.document(&self.request.parameters(), now_ms))
+    }
+
+    fn is_in_attempt(&self) -> bool {
+        self.due.is_none() && !self.state.is_final()
+    }
+
+    fn begin_attempt(&mut self) {
+        self.attempt += 1;
+        self.state = TransferState::Queued;
+        self.counts_before = self.counts;
+        self.share = JobShare::default();
+        self.rate = RateMeter::new(RATE_WINDOW);
+        self.current_file = None;
+    }
+
+    fn handle_progress(&mut self, progress: &JobProgress, now: Now) {
+        self.has_changed = true;
+        self.state = running_state(progress.state);
+        self.lanes = progress.lanes;
+        // The error of the previous attempt stays until this one has a lane.
+        if progress.lanes > 0 {
+            self.error = None;
+        }
+        if accumulate(&mut self.counts, &self.counts_before, &progress.counts) {
+            self.is_scanned = progress.scanned;
+        }
+        self.rate.observe(now.uptime, progress.counts.bytes_done);
+    }
+
+    fn handle_finished(&mut self, finished: &JobFinished<'_>, now: Now) {
+        self.has_changed = true;
+        self.has_result = true;
+        accumulate(&mut self.counts, &self.counts_before, &finished.counts);
+        self.lanes = finished.lanes;
+        self.changes = finished.changes.to_vec();
+        self.error = error_text(finished);
+        if let Some(state) = final_state(finished) {
+            self.state = state;
+            return;
+        }
+        // The text describes the attempt, and not single entries.
+        self.error = self.error.as_deref().map(strip_separators);
+        let has_progressed = finished.counts.bytes_done > self.reached_bytes;
+        self.reached_bytes = self.reached_bytes.max(finished.counts.bytes_done);
+        self.fruitless_attempts = if has_progressed { 0 } else { self.fruitless_attempts + 1 };
+        let needs_operator =
+            finished.outcome == Outcome::NoSpace || finished.text.starts_with(ROOT_CHANGED.as_bytes());
+        if needs_operator || self.fruitless_attempts >= FRUITLESS_ATTEMPTS_MAX {
+            self.state = TransferState::Failed;
+            return;
+        }
+        self.state = TransferState::Interrupted;
+        self.lanes = 0;
+        self.due = Some(now.uptime + PAUSE * self.fruitless_attempts.max(1));
+    }
+}
+
+const FRUITLESS_ATTEMPTS_MAX: u32 = 3;
+const PAUSE: Duration = Duration::from_secs(1);
+const RATE_WINDOW: Duration = Duration::from_secs(4);
+
+#[cfg(test)]
+mod tests {
+    use dwcp_abi::codec::Encoded as _;
+    use dwcp_abi::ipc;
+    use dwcp_api::{Direction, TransferOptions};
+
+    use super::*;
+
+    fn at(seconds: u64) -> Now {
+        Now { uptime: Duration::from_secs(seconds), unix_ms: 1_800_000_000_000 }
+    }
+
+    fn job(bandwidth_limit: &str) -> Job {
+        let path = || PathText::new("/data").unwrap();
+        let options =
+            TransferOptions { bandwidth_limit: bandwidth_limit.to_owned(), ..TransferOptions::default() };
+        let request = TransferRequest {
+            direction: Direction::Send,
+            peer: "far".to_owned(),
+            sources: vec![path()],
+            destination: path(),
+            options,
+        };
+        Job::new(1, Request::new(&request.with_safeguards(Safeguards::default())).unwrap().0, at(0))
+    }
+
+    fn commands(job: &mut Job, now: Now) -> Vec<String> {
+        let describe = |bytes: &Vec<u8>| match Command::decode(bytes).unwrap() {
+            Command::Send(send) => format!("start {}", send.attempt),
+            Command::Share(share) => format!("limit {}", share.share.bytes_per_s),
+            Command::Forget(_) => "forget".to_owned(),
+            other => panic!("{other:?}"),
+        };
+        job.poll_commands(now).iter().map(describe).collect()
+    }
+
+    /// Starts the next attempt, and ends it in this way.
+    fn attempt(job: &mut Job, outcome: Outcome, text: &str, bytes_done: u64) -> Transfer {
+        let now = at(u64::from(job.attempt) * 10);
+        job.poll_commands(now);
+        let counts = ipc::Counts { bytes_done, bytes_wire: 10, ..ipc::Counts::NOTHING };
+        let text = text.as_bytes();
+        let finished = JobFinished {
+            job: 1,
+            attempt: job.attempt,
+            outcome,
+            lanes: 1,
+            counts,
+            elapsed_ns: 1,
+            text,
+            changes: &[],
+        };
+        job.handle_event(&Event::Finished(finished), now);
+        job.poll_transfer(now).unwrap()
+    }
+
+    #[test]
+    fn a_job_is_retried_until_three_attempts_in_a_row_make_no_progress() {
+        let mut job = job("");
+        for bytes_done in [0, 0, 5, 5, 0] {
+            assert_eq!(
+                attempt(&mut job, Outcome::Interrupted, "lost", bytes_done).state,
+                TransferState::Interrupted
+            );
+        }
+        let transfer = attempt(&mut job, Outcome::Interrupted, "lost", 5);
+        assert_eq!(
+            (transfer.state, transfer.attempt, transfer.counts.bytes_wire),
+            (TransferState::Failed, 6, 60)
+        );
+        assert_eq!(transfer.error.as_deref(), Some("lost"));
+    }
+
+    #[test]
+    fn a_job_does_not_wait_for_an_operator() {
+        for (outcome, text) in [(Outcome::NoSpace, "full"), (Outcome::Postponed, ROOT_CHANGED)] {
+            assert_eq!(attempt(&mut job(""), outcome, text, 5).state, TransferState::Failed);
+        }
+    }
+
+    #[test]
+    fn each_attempt_gets_the_bandwidth_limit() {
+        let mut job = job("8Mbps");
+        assert_eq!(commands(&mut job, at(0)), ["start 1", "limit 1000000"]);
+        attempt(&mut job, Outcome::Interrupted, "lost", 0);
+        assert_eq!(commands(&mut job, at(10)), ["forget"]);
+        assert_eq!(commands(&mut job, at(11)), ["start 2", "limit 1000000"]);
+    }
+}

@@ -1,0 +1,191 @@
+//! Gives the near node its lanes to a far node on another host.
+//!
+//! ```text
+//! attached lane inside ssh ─┬─ the far port is open ──► direct lanes replace it
+//!                           └─ it is not ─────────────► a long transfer adds ssh connections
+//! ```
+//!
+//! A far end of release 0.2.0 has no attached lanes. Its port is tried first, and one TLS lane inside ssh is the fallback.
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use dwcp_temporary::Node;
+use dwcp_temporary::message::{LaneOffer, Listen, Peer, Prepared, Route};
+use dwcp_temporary::relay::Relay;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::jobs::Activity;
+use super::more_connections::MoreConnections;
+use super::route;
+use super::ssh::RemoteShell;
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+
+/// Everything that the choice of a route depends on.
+pub(super) struct Lanes<'a> {
+    pub(super) context: &'a Context,
+    pub(super) node: &'a Node,
+    pub(super) shell: RemoteShell,
+    /// The connections inside the first ssh connection.
+    pub(super) relay: Relay,
+    /// The far node, without an address.
+    pub(super) peer: Peer,
+    /// Where the far node was asked to listen.
+    pub(super) listen: Listen,
+    pub(super) far: Prepared,
+    /// How long the first login took.
+    pub(super) login: Duration,
+    pub(super) activity: watch::Receiver<Activity>,
+    pub(super) answers: watch::Receiver<Answers>,
+}
+
+/// The far end's answers after `Prepared`.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Answers {
+    pub(super) is_ready: bool,
+    /// The RTT of ssh.
+    pub(super) rtt: Option<Duration>,
+}
+
+/// The lookup of the far host's addresses; `None` if the data must stay inside ssh.
+type Lookup = Option<JoinHandle<Vec<SocketAddr>>>;
+
+impl Lanes<'_> {
+    /// Calls `on_usable` as soon as a transfer can start, and maintains the lanes from then on.
+    pub(super) async fn run(self, lookup: Lookup, on_usable: impl FnOnce()) -> Result<Infallible, CliError> {
+        let Some(offer) = self.far.attached else {
+            self.connect_without_attached_lanes(lookup).await?;
+            on_usable();
+            return std::future::pending().await;
+        };
+        if !Node::accepts(offer) {
+            let message =
+                format!("the temporary node on {} offers lanes of an unknown kind", self.shell.host());
+            return Err(CliError::new(Code::Unreachable, message)
+                .with_hint("install the same version of dwcp at both ends"));
+        }
+        self.node.set_peer(&self.peer)?;
+        self.attach(offer).await?;
+        on_usable();
+        tokio::select! {
+            result = self.keep_a_lane(offer) => result,
+            result = self.improve(lookup, offer) => result,
+        }
+    }
+
+    async fn attach(&self, offer: LaneOffer) -> Result<(), CliError> {
+        let socket = self.relay.open().await;
+        let socket = socket.map_err(|error| CliError::general(format!("cannot create a socket: {error}")))?;
+        self.node.attach_near(socket, offer);
+        Ok(())
+    }
+
+    /// Returns to ssh if all lanes are lost, for example because a firewall has cut the direct ones.
+    async fn keep_a_lane(&self, offer: LaneOffer) -> Result<Infallible, CliError> {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            if self.node.lanes() == 0 {
+                self.attach(offer).await?;
+            }
+        }
+    }
+
+    /// Moves the data to direct lanes, or else spreads it over more ssh connections.
+    async fn improve(&self, lookup: Lookup, offer: LaneOffer) -> Result<Infallible, CliError> {
+        if let Some(lookup) = lookup {
+            let Err(reason) = self.connect_directly(lookup).await? else {
+                return std::future::pending().await;
+            };
+            self.node.set_peer(&self.peer)?;
+            // The route does not matter to a small transfer, and a note would only clutter the mail of cron jobs.
+            until(&self.activity, |activity| (activity.wire_bytes >= NOTABLE_BYTES).then_some(())).await;
+            self.note_inside_ssh(&reason);
+        }
+        let connections = MoreConnections {
+            context: self.context,
+            shell: &self.shell,
+            socket: &self.far.socket,
+            rtt: until(&self.answers, |answers| answers.rtt).await,
+            login: self.login,
+        };
+        Ok(connections.run(&self.activity, |socket| self.node.attach_near(socket, offer)).await)
+    }
+
+    async fn connect_without_attached_lanes(&self, lookup: Lookup) -> Result<(), CliError> {
+        if let Some(lookup) = lookup {
+            let Err(reason) = self.connect_directly(lookup).await? else { return Ok(()) };
+            self.note_inside_ssh(&reason);
+        }
+        let address = self.relay.listen();
+        let address =
+            address.map_err(|error| CliError::general(format!("cannot open a TCP port: {error}")))?;
+        until(&self.answers, |answers| answers.is_ready.then_some(())).await;
+        Ok(self.node.set_peer(&Peer {
+            address: Some(address),
+            route: Route::InsideSsh,
+            ..self.peer.clone()
+        })?)
+    }
+
+    /// Dials the far node's port, and waits for the first lane. An open port does not prove that the far node is behind
+    /// it, or that a firewall lets TLS pass. The inner error is the reason why the port cannot be used.
+    async fn connect_directly(
+        &self,
+        lookup: JoinHandle<Vec<SocketAddr>>,
+    ) -> Result<Result<(), String>, CliError> {
+        let Some(address) = self.probe(lookup).await else {
+            return Ok(Err("it is closed or filtered".to_owned()));
+        };
+        until(&self.answers, |answers| answers.is_ready.then_some(())).await;
+        self.node.set_peer(&Peer { address: Some(address), ..self.peer.clone() })?;
+        let dialled =
+            timeout(HANDSHAKE_TIMEOUT, until(&self.activity, |activity| activity.dialled.clone())).await;
+        Ok(dialled.unwrap_or_else(|_| Err("the handshake has timed out".to_owned())))
+    }
+
+    /// Finds an address at which the far node's port is open. The deadline follows from the RTT of ssh.
+    async fn probe(&self, lookup: JoinHandle<Vec<SocketAddr>>) -> Option<SocketAddr> {
+        if !route::is_possible_port(self.listen, self.far.port) {
+            return None;
+        }
+        let ssh_address = self.far.ssh_address.filter(|address| route::is_other_host(*address));
+        let named = async { lookup.await.unwrap_or_default() };
+        let deadline = async { sleep(route::grace(until(&self.answers, |answers| answers.rtt).await)).await };
+        tokio::select! {
+            biased;
+            address = route::first_reachable(self.far.port, ssh_address, named) => address,
+            () = deadline => None,
+        }
+    }
+
+    fn note_inside_ssh(&self, reason: &str) {
+        self.context.note(&format!(
+            "note: cannot use port {} of {} ({reason}), so the data travels inside {}, which is slower on long paths; \
+             DWCP_SYNC_PORTS selects the ports",
+            self.far.port,
+            self.shell.host(),
+            self.shell.name()
+        ));
+    }
+}
+
+/// Waits until `select` returns something for the channel's value.
+pub(super) async fn until<T, R>(channel: &watch::Receiver<T>, select: impl Fn(&T) -> Option<R>) -> R {
+    let mut channel = channel.clone();
+    loop {
+        if let Some(selected) = select(&channel.borrow_and_update()) {
+            return selected;
+        }
+        // The sender is dropped only together with the session.
+        if channel.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const NOTABLE_BYTES: u64 = 1 << 20;

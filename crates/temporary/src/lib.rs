@@ -1,0 +1,20 @@
+//! A temporary node, which `dwcp sync` runs for one command at each end. It is a dataplane inside the process that needs
+//! it, without control. This crate has the node, the protocol between the ends, and all of the far end. The near end's
+//! part is in `cli/src/temporary`.
+mod directory;
+mod failure;
+mod host;
+mod join;
+pub mod link;
+pub mod message;
+mod node;
+mod paths;
+pub mod relay;
+mod rings;
+
+pub use directory::protecting_rules;
+pub use failure::Failure;
+pub use host::{NO_TERMINAL, SUBCOMMAND, serve};
+pub use node::{Node, Setup};
+pub use paths::{NamedPaths, has_wildcard};
+pub use rings::Rings;

@@ -1,0 +1,43 @@
+//! `dwcp-remote`, the far end of `dwcp sync` as a small program. It does the same as `dwcp temporary-node`.
+use std::process::ExitCode;
+
+use dwcp_temporary::{Failure, SUBCOMMAND, serve};
+
+const USAGE: &str = "\
+usage: dwcp-remote temporary-node
+       dwcp-remote --version
+
+The far end of `dwcp sync`, which starts it through ssh. Name its location with `dwcp sync --dwcp-path`.";
+
+fn main() -> ExitCode {
+    let arguments: Vec<_> = std::env::args_os().skip(1).collect();
+    match &arguments[..] {
+        [only] if only == SUBCOMMAND => return run(),
+        [only] if only == "--version" || only == "-V" => {
+            println!("dwcp-remote {}", dwcp_version::WITH_COMMIT)
+        }
+        [only] if only == "--help" || only == "-h" => println!("{USAGE}"),
+        _ => {
+            eprintln!("{USAGE}");
+            return ExitCode::from(USAGE_ERROR);
+        }
+    }
+    ExitCode::SUCCESS
+}
+
+fn run() -> ExitCode {
+    let result = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime.block_on(serve()),
+        Err(error) => Err(Failure { message: format!("cannot start: {error}"), hint: None, is_usage: false }),
+    };
+    let Err(Failure { message, hint, is_usage }) = result else { return ExitCode::SUCCESS };
+    if !message.is_empty() {
+        eprintln!("dwcp-remote: {message}");
+    }
+    if let Some(hint) = hint {
+        eprintln!("{hint}");
+    }
+    if is_usage { ExitCode::from(USAGE_ERROR) } else { ExitCode::FAILURE }
+}
+
+const USAGE_ERROR: u8 = 2;

@@ -1,0 +1,246 @@
+//! One temporary node: a dataplane in this process, an identity that is never stored, and a private directory. It is
+//! not restarted after a failure.
+use std::net::TcpListener;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::{Arc, Once, mpsc};
+use std::time::Duration;
+
+use dwcp_abi::ipc::Transport;
+use dwcp_abi::wire::CHUNK_BYTES;
+use dwcp_api::PathText;
+use dwcp_config::{ByteSize, Config};
+use dwcp_dataplane::connector::{ConnectorConfig, Direction, LaneParameters, PeerName};
+use dwcp_dataplane::ipc::{Embedded, EmbeddedSettings, Scale};
+use dwcp_dataplane::runtime_config;
+use dwcp_dataplane::temporary::{LocalSources, Temporary};
+use dwcp_sys::identity::Identity;
+use nix::sys::resource::{Resource, getrlimit};
+
+use crate::directory::Directory;
+use crate::message::{LaneOffer, Peer, Route};
+use crate::{Failure, NamedPaths, Rings, join};
+
+/// A running node. Dropping it stops the node and removes its directory.
+pub struct Node {
+    /// It is taken only when the node is dropped.
+    dataplane: Option<Embedded>,
+    fingerprint: String,
+    directory: Directory,
+}
+
+/// What a node serves.
+#[derive(Debug, Default)]
+pub struct Setup {
+    /// The paths that its peer may use.
+    pub paths: NamedPaths,
+    /// Without a listener, its peer cannot dial it.
+    pub listener: Option<TcpListener>,
+    /// It sends the files.
+    pub is_sender: bool,
+    /// Set for both nodes of a local copy, to the same value.
+    pub local_sources: Option<Arc<LocalSources>>,
+    /// A near end of release 0.2.0 verifies its route with a ping.
+    pub answers_pings: bool,
+}
+
+impl Node {
+    /// Starts a node that has no peer yet. Its rings must be served.
+    ///
+    /// # Errors
+    /// The directory or the dataplane cannot be created.
+    pub fn start(setup: Setup) -> Result<(Self, Rings), Failure> {
+        let Setup { paths, listener, is_sender, local_sources, answers_pings } = setup;
+        let scale = match (has_little_address_space(), local_sources.is_some()) {
+            (true, _) => Scale::Small,
+            (false, true) => Scale::Local,
+            (false, false) => Scale::Network,
+        };
+        prepare_process(scale);
+        let directory = Directory::create()?;
+        let identity = Identity::generate().map_err(cannot_start)?;
+        let temporary = Temporary { is_sender, local_sources, ..access(&paths) };
+        let settings = EmbeddedSettings { temporary, listener, answers_pings, scale };
+        let dataplane = Embedded::start(settings, &identity, &directory.state()).map_err(cannot_start)?;
+        let node =
+            Self { dataplane: Some(dataplane), fingerprint: identity.fingerprint().to_string(), directory };
+        let rings = Rings::open(node.dataplane().workers()).map_err(cannot_start)?;
+        Ok((node, rings))
+    }
+
+    /// The fingerprint of its identity.
+    #[must_use]
+    pub fn fingerprint(&self) -> &str {
+        &self.fingerprint
+    }
+
+    /// Its state directory.
+    #[must_use]
+    pub fn state(&self) -> PathBuf {
+        self.directory.state()
+    }
+
+    /// The path at which further ssh connections may join it.
+    pub(crate) fn socket(&self) -> PathBuf {
+        self.directory.join(&join::socket_name(self.dataplane().lane_parameters().instance))
+    }
+
+    /// Sets its only peer, or changes that peer's route.
+    ///
+    /// # Errors
+    /// The fingerprint is malformed.
+    pub fn set_peer(&self, peer: &Peer) -> Result<(), Failure> {
+        let entry = runtime_config::Peer {
+            name: PeerName::from(peer.name.as_str()),
+            fingerprint: peer.fingerprint.parse().map_err(cannot_start)?,
+            address: peer.address.map(|address| address.to_string()).unwrap_or_default(),
+            pacing_bytes_per_s: 0,
+            // The peer cannot dial this node, and a watch may be idle for a long time.
+            stay_connected: peer.address.is_some(),
+            is_configured: true,
+        };
+        self.dataplane().set_peer(entry, transport(peer.route));
+        Ok(())
+    }
+
+    /// Its offer of attached lanes.
+    #[must_use]
+    pub fn offer(&self) -> LaneOffer {
+        self.dataplane().lane_parameters().into()
+    }
+
+    /// Whether a node of this build can have attached lanes to a peer with this offer.
+    #[must_use]
+    pub fn accepts(offer: LaneOffer) -> bool {
+        let own = ConnectorConfig::new(Vec::new(), 0, CHUNK_BYTES);
+        LaneParameters::of(&own).agree(&offer.into()).is_some()
+    }
+
+    /// Makes a socket the near end of a lane to a peer with an accepted offer.
+    pub fn attach_near(&self, socket: UnixStream, offer: LaneOffer) {
+        self.attach(socket, Direction::Dialled, offer);
+    }
+
+    /// Makes a socket the far end of such a lane.
+    pub fn attach_far(&self, socket: UnixStream, offer: LaneOffer) {
+        self.attach(socket, Direction::Accepted, offer);
+    }
+
+    /// Connects the nodes of a local copy, with one lane for each worker.
+    ///
+    /// # Errors
+    /// A socket cannot be created.
+    pub fn connect_locally(&self, far: &Self) -> Result<(), Failure> {
+        for _ in self.dataplane().workers() {
+            let (near_end, far_end) = UnixStream::pair().map_err(cannot_start)?;
+            // With the default size, the workers would wait for each other several times per chunk. The lane works with
+            // any size.
+            for end in [&near_end, &far_end] {
+                drop(dwcp_sys::socket::set_send_buffer(end, LOCAL_BUFFER_BYTES));
+            }
+            far.attach_far(far_end, self.offer());
+            self.attach_near(near_end, far.offer());
+        }
+        Ok(())
+    }
+
+    /// The number of its established lanes.
+    #[must_use]
+    pub fn lanes(&self) -> u16 {
+        self.dataplane().lanes()
+    }
+
+    /// Completes if a thread of the dataplane exits.
+    pub async fn failure(&self) -> Failure {
+        while !self.dataplane().is_broken() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+        Failure::general("a worker exited unexpectedly")
+            .with_hint("set DWCP_LOG_LEVEL=error to see its last message")
+    }
+
+    fn attach(&self, socket: UnixStream, direction: Direction, offer: LaneOffer) {
+        if let Some(agreed) = self.dataplane().lane_parameters().agree(&offer.into()) {
+            self.dataplane().attach(socket, direction, agreed);
+        }
+    }
+
+    fn dataplane(&self) -> &Embedded {
+        let Some(dataplane) = &self.dataplane else { unreachable!("the node has not been dropped") };
+        dataplane
+    }
+}
+
+impl Drop for Node {
+    /// A job's thread may hang on its storage, so another thread waits for it, and the process can still exit.
+    fn drop(&mut self) {
+        let Some(dataplane) = self.dataplane.take() else { return };
+        let (stopping, stopped) = mpsc::channel::<()>();
+        let stop = move || {
+            dataplane.stop();
+            drop(stopping);
+        };
+        if std::thread::Builder::new().name("stop".to_owned()).spawn(stop).is_ok() {
+            // Nothing is sent, so the result is an error in any case.
+            let _ = stopped.recv_timeout(STOP_TIMEOUT);
+        }
+    }
+}
+
+/// Whether `ulimit -v` leaves too little for the usual buffers and arenas.
+fn has_little_address_space() -> bool {
+    getrlimit(Resource::RLIMIT_AS).is_ok_and(|(soft, _)| soft < ADDRESS_SPACE_BYTES_MIN)
+}
+
+fn prepare_process(scale: Scale) {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| {
+        if std::env::var_os("DWCP_LOG_LEVEL").is_some() {
+            dwcp_dataplane::logging::start();
+        }
+        if scale == Scale::Small {
+            dwcp_sys::process::use_one_arena();
+        }
+        dwcp_dataplane::prepare_process();
+    });
+}
+
+fn access(paths: &NamedPaths) -> Temporary {
+    let bytes = |paths: &[PathText]| paths.iter().map(|path| path.as_bytes().to_vec()).collect::<Vec<_>>();
+    let mut read = bytes(&paths.read);
+    let mut write = bytes(&paths.write);
+    if paths.removes_sources {
+        write.splice(..0, read.drain(..));
+    }
+    Temporary { read, write, ..Temporary::default() }
+}
+
+/// The default settings, without those that need state from earlier runs.
+fn transport(route: Route) -> Transport {
+    let mut config = Config::default();
+    config.compression.baseline_store_size = ByteSize(0);
+    config.compression.enable_dictionary = false;
+    match route {
+        Route::Direct => {}
+        // The data does not leave the process.
+        Route::SameHost => {
+            config.security.enable_tls = false;
+            config.compression.enabled = false;
+        }
+        Route::InsideSsh => {
+            config.transport.min_streams = 1;
+            config.transport.initial_streams = 1;
+            config.transport.max_streams = 1;
+        }
+    }
+    dwcp_job::transport::transport(&config, 0)
+}
+
+fn cannot_start(error: impl std::fmt::Display) -> Failure {
+    Failure::general(format!("cannot start: {error}"))
+}
+
+const ADDRESS_SPACE_BYTES_MIN: u64 = 4 << 30;
+const LOCAL_BUFFER_BYTES: usize = 512 << 10;
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);

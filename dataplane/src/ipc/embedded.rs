@@ -1,0 +1,173 @@
+//! A dataplane inside another program, for a temporary node. It has the same workers, connector and job threads as the
+//! daemon. Its owner calls it instead of using the setup socket, and uses the rings as control does.
+use std::net::TcpListener;
+use std::num::NonZero;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use dwcp_abi::ipc::Transport;
+use dwcp_abi::wire::CHUNK_BYTES;
+use dwcp_sys::ipc::WorkerLink;
+use dwcp_sys::proactor::{Options, Preference};
+
+use super::server::{ServeError, instance};
+use super::startup::{LANES_MAX, Running, Settings};
+use super::worker_count::default_workers;
+use crate::connector::{AttachedLane, ConnectorConfig, DialRequest, Direction, LaneParameters, Purpose};
+use crate::identity::Identity;
+use crate::lane_pool::LanePool;
+use crate::peer::PeerName;
+use crate::pipes::Streams;
+use crate::recv_mode::RecvMode;
+use crate::runtime_config::{Peer, RuntimeConfig};
+use crate::temporary::Temporary;
+
+/// A running dataplane with at most one peer.
+pub struct Embedded {
+    running: Running,
+    temporary: Arc<Temporary>,
+    parameters: LaneParameters,
+}
+
+/// The settings of an [`Embedded`] dataplane.
+#[derive(Debug)]
+pub struct EmbeddedSettings {
+    /// The paths that the peer may use.
+    pub temporary: Temporary,
+    /// Without a listener, the peer cannot dial this node.
+    pub listener: Option<TcpListener>,
+    /// Whether to start the tunnel thread, which answers pings.
+    pub answers_pings: bool,
+    /// How many workers, buffers and lanes there are.
+    pub scale: Scale,
+}
+
+/// The resources of an [`Embedded`] dataplane. Buffers take address space at once, but memory only when they are used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scale {
+    /// The defaults of a configured node.
+    Network,
+    /// Half of the CPUs and a few lanes, for each of the two nodes of a local copy.
+    Local,
+    /// The minimum, for a process with little address space.
+    Small,
+}
+
+impl Embedded {
+    /// Starts a dataplane that has no peer yet. `state` is an existing private directory.
+    ///
+    /// # Errors
+    /// Fails if any component cannot be started.
+    pub fn start(settings: EmbeddedSettings, identity: &Identity, state: &Path) -> Result<Self, ServeError> {
+        let EmbeddedSettings { temporary, listener, answers_pings, scale } = settings;
+        let mut connector = ConnectorConfig::new(Vec::new(), instance(), CHUNK_BYTES);
+        if let Some(listener) = listener {
+            connector.listen.push(connector.listeners.adopt(listener)?);
+        }
+        let parameters = LaneParameters::of(&connector);
+        let streams = Arc::new(Streams::new(state));
+        let (mut running, inboxes) =
+            Running::start_workers(scale.settings(connector), identity, state, &streams)?;
+        if answers_pings {
+            running.start_tunnels(inboxes.tunnels)?;
+        }
+        Ok(Self { running, temporary: Arc::new(temporary), parameters })
+    }
+
+    /// The rings of the workers.
+    #[must_use]
+    pub fn workers(&self) -> &[WorkerLink] {
+        &self.running.link.workers
+    }
+
+    /// The parameters that the peer needs for attached lanes.
+    #[must_use]
+    pub fn lane_parameters(&self) -> LaneParameters {
+        self.parameters
+    }
+
+    /// Sets the only peer, and the transport settings. If the peer has an address, its lanes are dialled immediately.
+    pub fn set_peer(&self, peer: Peer, transport: Transport) {
+        let name = peer.name.clone();
+        // The workers must see the pending dials when they see the address, or they would dial the same lanes.
+        let lanes = if peer.address.is_empty() { 0 } else { self.lane_pool().restart(&name) };
+        let generation = self.running.node.config_generation() + 1;
+        let mut config =
+            RuntimeConfig { generation, transport, peers: vec![peer], ..RuntimeConfig::default() };
+        config.make_temporary(&self.temporary);
+        self.running.configure(&Arc::new(config));
+        let request = DialRequest { peer: name, lanes, token: 0, purpose: Purpose::Jobs };
+        if lanes > 0 && self.running.connector.handle().dial(request).is_err() {
+            tracing::warn!("the connector is busy, so no lane is dialled");
+        }
+    }
+
+    /// Makes a socket a lane to the peer. `agreed` is the result of [`LaneParameters::agree`].
+    pub fn attach(&self, socket: UnixStream, direction: Direction, agreed: LaneParameters) {
+        let Some(peer) = self.peer() else { return };
+        self.running.connector.handle().attach(AttachedLane { socket, peer, direction, agreed });
+    }
+
+    /// The number of established lanes to the peer.
+    #[must_use]
+    pub fn lanes(&self) -> u16 {
+        self.peer().map_or(0, |peer| self.lane_pool().lanes(&peer).0)
+    }
+
+    /// Whether a thread has exited, after which the dataplane is unusable.
+    #[must_use]
+    pub fn is_broken(&self) -> bool {
+        self.running.is_broken()
+    }
+
+    /// Stops the workers, and waits for the receiving jobs. No later attempt removes their staged files, so they must do
+    /// that now. Partial files that can be resumed stay.
+    pub fn stop(self) {
+        let node = Arc::clone(&self.running.node);
+        self.running.stop();
+        node.receive_trees.stop_all();
+    }
+
+    fn peer(&self) -> Option<PeerName> {
+        self.running.node.config().peers.first().map(|peer| peer.name.clone())
+    }
+
+    fn lane_pool(&self) -> MutexGuard<'_, LanePool> {
+        self.running.node.lane_pool.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Scale {
+    fn settings(self, connector: ConnectorConfig) -> Settings {
+        // Reading the topology would take longer than a small transfer.
+        let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let workers = match self {
+            Self::Network => default_workers(cpus, Path::new("/sys/class/net")),
+            Self::Local => (cpus / 2).clamp(1, LOCAL_WORKERS_MAX),
+            Self::Small => 1,
+        };
+        // Hugepages and registered buffers would take the memory of buffers that are never used.
+        let never = Preference::Never;
+        Settings {
+            // Several temporary nodes may share a host, and all would choose the same cores.
+            cores: vec![None; workers],
+            numa_nodes: Vec::new(),
+            proactor: Options {
+                hugepages: never,
+                prefault: never,
+                registrations: never,
+                ..Options::default()
+            },
+            // Zero selects the minimum of each worker.
+            buffer_bytes: if self == Self::Small { 0 } else { BUFFER_BYTES },
+            lanes_max: if self == Self::Network { LANES_MAX } else { 0 },
+            recv_mode: RecvMode::default(),
+            connector,
+        }
+    }
+}
+
+/// The default of `dataplane.buffer_memory`.
+const BUFFER_BYTES: u64 = 64 << 20;
+const LOCAL_WORKERS_MAX: usize = 4;
