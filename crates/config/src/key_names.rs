@@ -124,6 +124,8 @@ pub(crate) const SHAREABLE_KEYS: &[&str] = &[
     "sync.convergence_timeout",
     "sync.conflict_resolution",
     "resources.network.bandwidth_limit",
+    // Only a node's own administrator can issue a token, and none lasts longer than a day.
+    "security.jwt_ttl",
 ];
 
 #[cfg(test)]
