@@ -82,10 +82,23 @@ fn run(model: &AnyModel) {
 
 /// Reads the input as a trace. Every accepted series is finite and in order of time.
 pub(super) fn trace(bytes: &[u8]) {
-    let Ok(Content::Series(series)) = traces::parse(bytes) else { return };
-    assert!(series.samples.iter().all(|sample| sample.time_s.is_finite() && sample.value.is_finite()));
-    assert!(series.samples.is_sorted_by(|earlier, later| earlier.time_s <= later.time_s));
-    assert!(series.bins(30.0, 100).len() <= 100);
+    for part in traces::parse(bytes).into_iter().flatten() {
+        let Content::Series(series) = part.content else { continue };
+        assert!(series.samples.iter().all(|sample| sample.time_s.is_finite() && sample.value.is_finite()));
+        assert!(series.samples.is_sorted_by(|earlier, later| earlier.time_s <= later.time_s));
+        assert!(series.duration_s() > 0.0 && series.bins(30.0, 100).len() <= 100);
+    }
+}
+
+/// Seeds for [`trace`] that reach the readers of JSON, which mutations of a table would not find.
+pub(super) fn json_trace_seeds() -> Vec<Vec<u8>> {
+    let texts = [
+        r#"{"data":{"result":[{"metric":{"__name__":"tx_bytes_total"},"values":[[0,"1"],[5,"7"],[9,"9"]]}]}}"#,
+        r#"[{"metric":{"peer":"a"},"values":[[0,"1.5"],[5,"NaN"],[9,"2"]]}]"#,
+        r#"{"start":{"connected":[],"timestamp":{"timesecs":9}},"intervals":[{"sum":{"start":0,"end":1,"bits_per_second":5}},{"sum":{"start":1,"end":2,"bits_per_second":7}}]}"#,
+        r#"{"event":"interval","data":{"sum":{"start":0,"end":1,"bits_per_second":5}}} {"error":"failed"}"#,
+    ];
+    texts.map(|text| text.as_bytes().to_vec()).into()
 }
 
 pub(super) fn trace_seeds() -> Vec<Vec<u8>> {
@@ -97,6 +110,9 @@ pub(super) fn trace_seeds() -> Vec<Vec<u8>> {
         "Timestamp,DL_bitrate,State\n2026.01.01_00.00.00,900,D\n2026.01.01_00.00.01,700,D\n",
         "TIMESTAMP,Size\n2026-01-01 00:00:00.5,10\n2026-01-01 00:00:02,20\n",
         "0 1 2 0\n0 3 4 0\n",
+        "Time (ms),rx,tx_bytes\n0,950 kb/s,1\n5,\"1,020 kb/s\",7\n9,1 MiB/s,9\n",
+        "date time mbps\n2026-01-01 1:00 PM 8\n2026-01-01 1:05 PM 9\n",
+        "in out\n\n100: 1.0e+00 -nan\n130: 2.0e+00 4.0e+00\n",
     ];
     texts.map(|text| text.as_bytes().to_vec()).into()
 }

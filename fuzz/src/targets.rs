@@ -51,6 +51,7 @@ pub(crate) const TARGETS: &[Target] = &[
     Target { name: "model", run: learning::model_file, seeds: learning::model_file_seeds },
     Target { name: "weights", run: learning::model_edits, seeds: learning::model_edit_seeds },
     Target { name: "trace", run: learning::trace, seeds: learning::trace_seeds },
+    Target { name: "tracejson", run: learning::trace, seeds: learning::json_trace_seeds },
 ];
 
 type Check = fn(&[u8]);

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use crate::{Outcome, shell, suggest};
 
 /// Must match `fuzz/src/targets.rs`.
-const TARGETS: [&str; 16] = [
+const TARGETS: [&str; 17] = [
     "wire",
     "link",
     "head",
@@ -24,6 +24,7 @@ const TARGETS: [&str; 16] = [
     "model",
     "weights",
     "trace",
+    "tracejson",
 ];
 
 /// Default duration of each target.

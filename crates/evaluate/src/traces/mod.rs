@@ -1,11 +1,16 @@
 //! Reads recorded traces: rates, RTTs, traffic matrices and job arrivals.
 //!
-//! Formats are recognised by content; `docs/design/predictor.md` lists them. Every other file is skipped with a reason.
+//! Formats are recognised by content; `docs/design/traces.md` lists them. Every other file is skipped with a reason.
+mod column;
 mod formats;
+mod json;
+mod numbers;
+mod series;
 mod table;
 #[cfg(test)]
 mod tests;
 mod timestamps;
+mod units;
 
 use std::{io::Read, path::Path};
 
@@ -29,7 +34,7 @@ pub struct Traces {
     pub skipped: Vec<Skipped>,
 }
 
-/// One file.
+/// One file, or one series of a file that has several.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Trace {
     /// The path relative to the data directory.
@@ -40,7 +45,16 @@ pub struct Trace {
     pub content: Content,
 }
 
-/// The data of one file.
+/// One of the things that a file holds.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Part {
+    /// The name of the column or the labels of the series, which distinguish it from the file's other parts.
+    pub label: String,
+    /// The data.
+    pub content: Content,
+}
+
+/// The data of one trace.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Content {
     /// One quantity over time.
@@ -107,12 +121,10 @@ pub struct Matrices {
 pub struct Arrival {
     /// The time since the first arrival.
     pub time_s: f64,
-    /// The first number after the timestamp, in the file's own unit.
-    pub size: Option<f64>,
 }
 
 /// The reason why a file is not a trace.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
     /// The file has only comments and blank lines.
     #[error("the file has no data")]
@@ -125,8 +137,8 @@ pub enum Unreadable {
     Binary,
     /// The columns match no format.
     #[error(
-        "unknown format; expected lines of `seconds Mbit/s`, CSV with `DL_bitrate`, `timestamp,value`, \
-         `epoch;rtt;cp`, one traffic matrix per line, or arrivals as `TIMESTAMP,...`"
+        "unknown format; expected lines of `seconds Mbit/s`, a table with a time column, the JSON of Prometheus or \
+         iperf3, one traffic matrix per line, or arrivals as `TIMESTAMP,...`"
     )]
     UnknownFormat,
     /// Most rows are malformed, or there is only one.
@@ -148,6 +160,57 @@ pub enum Unreadable {
     /// All samples have the same time.
     #[error("all rows have the same time")]
     NoDuration,
+    /// A value has digits, but is not a number with a known unit.
+    #[error(
+        "line {line}: cannot read {field:?}; write a number such as 1020.5, or with a unit such as 950 kbit/s"
+    )]
+    Number {
+        /// The line, counted from 1.
+        line: u32,
+        /// The start of the field.
+        field: String,
+    },
+    /// A mark may be decimal or separate thousands, and the rest of the column does not show which.
+    #[error(
+        "line {line}: {field:?} may have decimals or a thousands separator; save the numbers with a decimal point \
+         and without separators"
+    )]
+    AmbiguousNumber {
+        /// The line, counted from 1.
+        line: u32,
+        /// The number.
+        field: String,
+    },
+    /// A value lacks the unit that others in its column have, or measures something else.
+    #[error(
+        "line {line}: the unit is missing or does not match the rest of the column; give every value a unit, or none"
+    )]
+    Units {
+        /// The line, counted from 1.
+        line: u32,
+    },
+    /// A row is longer than the header, so a number may have been split.
+    #[error(
+        "line {line} has {fields} fields instead of {columns}; remove thousands separators and unknown units, or \
+         quote the numbers"
+    )]
+    ExtraField {
+        /// The line, counted from 1.
+        line: u32,
+        /// The number of fields in that line.
+        fields: usize,
+        /// The number of columns.
+        columns: usize,
+    },
+    /// The file starts like JSON, but is malformed or has other fields.
+    #[error("not the JSON of Prometheus or iperf3: {0}")]
+    Json(String),
+    /// The program that wrote the file reported an error instead of data.
+    #[error("the file holds an error instead of measurements: {0:?}")]
+    Failure(String),
+    /// The result of a Prometheus query has no usable series.
+    #[error("the Prometheus result has no series with two samples; use /api/v1/query_range")]
+    NoRange,
 }
 
 /// Reads every trace below `root`, which may also be an archive or a single file.
@@ -166,9 +229,15 @@ pub fn load(root: &Path) -> Result<Traces, EvalError> {
         let mut bytes = Vec::new();
         let read = file.content.take(FILE_BYTES_MAX).read_to_end(&mut bytes);
         read.map_err(|error| format!("cannot be read: {error}"))?;
-        let content = parse(&bytes).map_err(|reason| reason.to_string())?;
-        values += content.values();
-        traces.push(Trace { name: file.name.to_owned(), set: file.set.to_owned(), content });
+        let parts = parse(&bytes).map_err(|reason| reason.to_string())?;
+        let has_several = parts.len() > 1;
+        for Part { label, content } in parts {
+            values += content.values();
+            // The `=` keeps the series of one file together in `Trace::is_held_out`, and a `/` would start a folder.
+            let suffix =
+                if has_several { format!(" (series={})", label.replace('/', "_")) } else { String::new() };
+            traces.push(Trace { name: format!("{}{suffix}", file.name), set: file.set.to_owned(), content });
+        }
         Ok(())
     })?;
     if values > VALUES_MAX {

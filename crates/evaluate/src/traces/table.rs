@@ -2,43 +2,90 @@
 use std::borrow::Cow;
 
 use super::Unreadable;
+use super::column::{Cell, Context};
+use super::timestamps::is_calendar;
+use super::units::{Dimension, Unit};
 
 const HEADER_LINES_MAX: usize = 10;
+const TIME_COLUMNS: &[&str] =
+    &["timestamp", "epoch", "time", "seconds", "t", "ts", "date", "datetime", "date_time", "_time"];
 
 /// The rows of a text file, without comments and blank lines.
 pub(super) struct Table {
-    /// The column names in lower case, with `_` between words. Empty if the first row is data.
+    /// The column names in lower case, with `_` between words and without a unit in brackets. Empty if the first row is
+    /// data.
     pub(super) header: Vec<String>,
-    /// The number of fields in the first data row.
+    /// The names as they were written, because `Mb/s` and `MB/s` differ only in case.
+    pub(super) raw_header: Vec<String>,
+    pub(super) first_row: Vec<String>,
+    /// The number of columns.
     pub(super) width: usize,
+    /// The time column, if the header or the first row shows one.
+    pub(super) time: Option<usize>,
+    /// The column with the time of day, if the time column has only the date.
+    clock: Option<usize>,
     body: String,
+    /// The number in the file of each line of `body`.
+    line_numbers: Vec<u32>,
     separator: Separator,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Separator {
     Whitespace,
     Byte(u8),
 }
 
 impl Table {
-    pub(super) fn new(bytes: &[u8]) -> Result<Self, Unreadable> {
-        let text = decode(bytes)?;
-        let mut lines = text.split(['\n', '\r']).filter_map(content).peekable();
+    pub(super) fn new(text: &str) -> Result<Self, Unreadable> {
+        let lines = text.split('\n').flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r'));
+        let mut lines =
+            (1..).zip(lines).filter_map(|(number, line)| Some((number, content(line)?))).peekable();
         lines.peek().ok_or(Unreadable::Empty)?;
-        let is_data =
-            |field: &String| field.starts_with(|c: char| c.is_ascii_digit()) || number(field).is_some();
-        let mut header = Vec::new();
+        let mut header_line = "";
         // Titles may precede the header, which is the last line before the data.
         for _ in 0..HEADER_LINES_MAX {
-            let Some(line) = lines.next_if(|line| !fields_of(line).iter().any(is_data)) else { break };
-            header =
-                fields_of(line).iter().map(|name| name.to_lowercase().replace([' ', '-'], "_")).collect();
+            let Some((_, line)) = lines.next_if(|(_, line)| is_header(line)) else { break };
+            header_line = line;
         }
-        let first_row = *lines.peek().ok_or(Unreadable::UnknownFormat)?;
-        let (separator, width) = (Separator::of(first_row), fields_of(first_row).len());
-        let body = lines.flat_map(|line| [line, "\n"]).collect();
-        Ok(Self { header, width, body, separator })
+        let &(_, first_line) = lines.peek().ok_or(Unreadable::UnknownFormat)?;
+        let mut raw_header = fields_of(header_line, Separator::of(header_line));
+        let names_time = raw_header.iter().any(|name| is_time_name(name));
+        // `30,1 020` alone would look like two words, so a header's separator takes precedence.
+        let separator = match Separator::of(header_line) {
+            Separator::Byte(byte) if names_time && first_line.as_bytes().contains(&byte) => {
+                Separator::Byte(byte)
+            }
+            Separator::Byte(_) | Separator::Whitespace => Separator::of(first_line),
+        };
+        let first_row = fields_of(first_line, separator);
+        if is_rrdtool(first_line) {
+            // `rrdtool fetch` names only its data sources.
+            raw_header.insert(0, "timestamp".to_owned());
+        } else if separator == Separator::Whitespace
+            && raw_header.iter().take(2).filter(|name| is_time_name(name)).count() == 2
+        {
+            // The columns `date` and `time` become one field.
+            raw_header.remove(0);
+        }
+        let (time, clock) = time_columns(&raw_header, &first_row);
+        let mut table = Self {
+            header: raw_header.iter().map(|name| normalised(name)).collect(),
+            // A header that does not name the time may be a title.
+            width: if names_time { raw_header.len() } else { first_row.len() },
+            raw_header,
+            first_row,
+            time,
+            clock,
+            body: String::new(),
+            line_numbers: Vec::new(),
+            separator,
+        };
+        for (number, line) in lines {
+            table.body.extend([line, "\n"]);
+            table.line_numbers.push(number);
+        }
+        Ok(table)
     }
 
     /// The index of the first column that has one of `names`.
@@ -46,18 +93,60 @@ impl Table {
         self.header.iter().position(|name| names.contains(&name.as_str()))
     }
 
-    /// Calls `visit` with the fields of each data row.
-    pub(super) fn for_each_row(&self, visit: impl FnMut(&[&str])) {
-        self.separator.split(&self.body, visit);
+    /// Whether `column` holds the time or a part of it.
+    pub(super) fn is_time(&self, column: usize) -> bool {
+        [self.time, self.clock].contains(&Some(column))
+            || self.raw_header.get(column).is_some_and(|name| is_time_name(name))
+    }
+
+    /// The unit in the name of `column`.
+    pub(super) fn unit(&self, column: usize) -> Option<Unit> {
+        Unit::in_name(self.raw_header.get(column)?)
+    }
+
+    /// The context of a column whose numbers are in `unit`.
+    pub(super) fn context(&self, unit: Option<Unit>) -> Context {
+        Context { unit, has_semicolons: self.separator == Separator::Byte(b';') }
+    }
+
+    /// The field in the time column `time`, joined with the time of day if that has a separate column.
+    pub(super) fn time_field<'a>(&self, fields: &[&'a str], time: usize) -> Cow<'a, str> {
+        let field = |column: usize| fields.get(column).copied().unwrap_or_default();
+        match self.clock {
+            Some(clock) => format!("{} {}", field(time), field(clock)).into(),
+            None => field(time).trim_end_matches(':').into(),
+        }
+    }
+
+    /// Calls `visit` with the fields and the line number of each data row, until it fails.
+    pub(super) fn for_each_row(
+        &self,
+        mut visit: impl FnMut(&[&str], u32) -> Result<(), Unreadable>,
+    ) -> Result<(), Unreadable> {
+        let has_digit = |field: &&str| field.starts_with(|c: char| c.is_ascii_digit());
+        self.separator.split(&self.body, |fields, index| {
+            let line = self.line_numbers.get(index).copied().unwrap_or_default();
+            // An unquoted `1,020`, or a number with an unknown unit, falls into two fields. Its first part would be read
+            // as the value.
+            let is_split = fields.get(self.width).is_some_and(|extra| match self.separator {
+                Separator::Whitespace => fields.first().is_some_and(has_digit),
+                Separator::Byte(_) => has_digit(extra),
+            });
+            if is_split {
+                return Err(Unreadable::ExtraField { line, fields: fields.len(), columns: self.width });
+            }
+            visit(fields, line)
+        })
     }
 }
 
 impl Separator {
     fn of(line: &str) -> Self {
-        let words = || line.split_whitespace().map(unquoted);
+        let is_numbers =
+            words(line).len() > 1 && words(line).iter().all(|word| Cell::parse(word, 0).is_some());
         if line.contains(';') {
             Self::Byte(b';')
-        } else if words().count() > 1 && words().all(|word| number(word).is_some()) {
+        } else if is_numbers || is_rrdtool(line) {
             Self::Whitespace
         } else if line.contains('\t') && !line.contains(",\t") {
             Self::Byte(b'\t')
@@ -68,15 +157,10 @@ impl Separator {
         }
     }
 
-    fn split(self, text: &str, mut visit: impl FnMut(&[&str])) {
+    /// Calls `visit` with the fields of each row and the index of its line, until it fails.
+    fn split<E>(self, text: &str, mut visit: impl FnMut(&[&str], usize) -> Result<(), E>) -> Result<(), E> {
         let Self::Byte(delimiter) = self else {
-            let mut fields = Vec::new();
-            for line in text.lines() {
-                fields.clear();
-                fields.extend(words(line).map(unquoted));
-                visit(&fields);
-            }
-            return;
+            return text.lines().enumerate().try_for_each(|(index, line)| visit(&words(line), index));
         };
         let mut reader = csv::ReaderBuilder::new()
             .delimiter(delimiter)
@@ -90,42 +174,76 @@ impl Separator {
             while fields.last() == Some(&"") {
                 fields.pop();
             }
-            visit(&fields);
+            visit(&fields, record.position().map_or(0, |position| position.line() as usize - 1))?;
         }
+        Ok(())
     }
 }
 
-/// A finite number, with a decimal point or a decimal comma, and optionally with separators between thousands.
-pub(super) fn number(field: &str) -> Option<f64> {
-    let parsed = field.parse().ok().or_else(|| {
-        let (whole, fraction) = field.split_once(',').filter(|(_, fraction)| !fraction.is_empty())?;
-        format!("{whole}.{fraction}").parse().ok()
-    });
-    parsed.or_else(|| grouped(field)).filter(|value: &f64| value.is_finite())
+/// A header has no numbers, unless it names a time column: Grafana names a series after its address.
+fn is_header(line: &str) -> bool {
+    let fields = fields_of(line, Separator::of(line));
+    let is_data =
+        |field: &String| field.starts_with(|c: char| c.is_ascii_digit()) || Cell::parse(field, 0).is_some();
+    !fields.iter().any(is_data) || fields.first().is_some_and(|name| is_time_name(name))
 }
 
-/// Reads `1 234`, `1,234.5` and `1.234,5`.
-fn grouped(field: &str) -> Option<f64> {
-    let separator =
-        field.chars().find(|c| !c.is_ascii_digit()).filter(|c| c.is_whitespace() || ".,'".contains(*c))?;
-    let (whole, fraction) = field.split_once(|c| ".,".contains(c) && c != separator).unwrap_or((field, "0"));
-    let mut groups = whole.split(separator);
-    let is_grouped = groups.next().is_some_and(|first| (1..=3).contains(&first.len()))
-        && groups.all(|group| group.len() == 3);
-    is_grouped.then(|| format!("{}.{fraction}", whole.replace(separator, "")).parse().ok()).flatten()
+fn is_time_name(name: &str) -> bool {
+    let name = normalised(name);
+    let is_duration = |symbol| Unit::parse(symbol).is_some_and(|unit| unit.dimension == Dimension::Duration);
+    let without_unit = name.rsplit_once('_').filter(|(_, symbol)| is_duration(symbol));
+    TIME_COLUMNS.contains(&without_unit.map_or(name.as_str(), |(base, _)| base))
 }
 
-/// Splits at whitespace, but keeps a leading date and its time of day together.
-fn words(line: &str) -> impl Iterator<Item = &str> {
-    let stamp_end =
-        line.find(':').map(|colon| colon + line[colon..].find([' ', '\t']).unwrap_or(line.len() - colon));
-    let (stamp, rest) = line.split_at(stamp_end.unwrap_or(0));
-    stamp_end.map(|_| stamp).into_iter().chain(rest.split_whitespace())
+fn normalised(name: &str) -> String {
+    name.split(['(', '[']).next().unwrap_or_default().trim().to_lowercase().replace([' ', '-'], "_")
 }
 
-fn fields_of(line: &str) -> Vec<String> {
+/// Whether the line starts with a Unix time and a colon.
+fn is_rrdtool(line: &str) -> bool {
+    line.split_once(": ").is_some_and(|(time, _)| time.parse::<u64>().is_ok())
+}
+
+/// The time column, and the column with the time of day if the first holds only a date.
+fn time_columns(header: &[String], first_row: &[String]) -> (Option<usize>, Option<usize>) {
+    let is_date = |field: &String| is_calendar(field) && !field.contains(':');
+    let is_clock = |field: &String| is_calendar(&format!("2000-01-01 {field}")) && field.contains(':');
+    match (first_row.iter().position(is_date), first_row.iter().position(is_clock)) {
+        (Some(date), Some(clock)) if date.abs_diff(clock) == 1 => (Some(date), Some(clock)),
+        _ => (header.iter().position(|name| is_time_name(name)), None),
+    }
+}
+
+/// Splits at whitespace. A date stays with its time of day, a number with its unit, and a name with a unit in brackets.
+fn words(line: &str) -> Vec<&str> {
+    let mut spans: Vec<std::ops::Range<usize>> = Vec::new();
+    let mut end = 0;
+    for word in line.split_whitespace() {
+        let start = end + line[end..].find(word).unwrap_or_default();
+        end = start + word.len();
+        let continues = |previous: &str| {
+            let follows_number = previous.ends_with(|c: char| c.is_ascii_digit());
+            let word = unquoted(word);
+            let is_suffix =
+                || Unit::parse(word).is_some() || ["am", "pm", "utc"].contains(&word.to_lowercase().as_str());
+            word.starts_with(['(', '['])
+                || follows_number && word.contains(':') && is_calendar(unquoted(previous))
+                || follows_number && !word.starts_with(|c: char| c.is_ascii_digit()) && is_suffix()
+        };
+        match spans.last_mut() {
+            Some(previous) if continues(&line[previous.clone()]) => previous.end = end,
+            _ => spans.push(start..end),
+        }
+    }
+    spans.into_iter().map(|span| unquoted(&line[span])).collect()
+}
+
+fn fields_of(line: &str, separator: Separator) -> Vec<String> {
     let mut found = Vec::new();
-    Separator::of(line).split(line, |fields| found = fields.iter().map(|&field| field.to_owned()).collect());
+    let Ok(()) = separator.split(line, |fields, _| {
+        found = fields.iter().map(|&field| field.to_owned()).collect();
+        Ok::<(), std::convert::Infallible>(())
+    });
     found
 }
 
@@ -143,7 +261,7 @@ fn content(line: &str) -> Option<&str> {
 }
 
 /// Decodes UTF-16 with a byte order mark, or UTF-8. Other 8-bit encodings differ only in text that is not read.
-fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Unreadable> {
+pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Unreadable> {
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
         Cow::Owned(String::from_utf16_lossy(&units))
