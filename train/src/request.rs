@@ -38,8 +38,34 @@ pub(crate) struct Validation {
 }
 
 impl Validation {
-    /// Whether the new model beats both the heuristic and the present model.
+    /// Whether the new model beats both the heuristic and the present model by a margin. The held-out data is small, so
+    /// an equal model would win a plain comparison half of the time.
     pub(crate) fn is_improvement(&self) -> bool {
-        self.candidate < self.heuristic && self.present.is_none_or(|present| self.candidate < present)
+        let beats = |other: f64| other - self.candidate >= (MARGIN_SHARE * other).max(MARGIN_MIN);
+        beats(self.heuristic) && self.present.is_none_or(beats)
+    }
+}
+
+/// The share of the other rule's loss that a new model must save.
+const MARGIN_SHARE: f64 = 0.02;
+/// The least margin, because a share of a loss near zero is noise.
+const MARGIN_MIN: f64 = 0.002;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_model_must_beat_both_rules_by_the_margin() {
+        for (candidate, heuristic, present, expected) in [
+            (0.190, 0.200, None, true),
+            (0.199, 0.200, None, false),
+            (0.190, 0.200, Some(0.191), false),
+            (0.009, 0.010, None, false),
+            (f64::NAN, 0.200, None, false),
+        ] {
+            let validation = Validation { loss: "wape", candidate, heuristic, present };
+            assert_eq!(validation.is_improvement(), expected, "{validation:?}");
+        }
     }
 }
