@@ -7,7 +7,7 @@ mod outlook;
 mod planner;
 mod recorder;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::sync::Mutex;
 

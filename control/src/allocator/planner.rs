@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_api::{PathLimit, PeerPath};
 use dwcp_learn::allocator::steering::{Sample, Share, Steering};
-use dwcp_learn::allocator::{History, Queue, Rule, Weights, allocate};
+use dwcp_learn::allocator::{History, Job, Queue, Rule, Weights, allocate};
 
 use super::links::{Links, NamedQueue, OrderLoad};
 use super::outlook::{Question, judge};
@@ -20,6 +20,8 @@ pub(crate) struct Planner {
     /// The time of the last report of each path.
     reported_ms: BTreeMap<String, u64>,
     deadlines: BTreeMap<u64, Watched>,
+    /// The most that all jobs to a peer may send together, for each path that yields.
+    path_caps: BTreeMap<String, f64>,
 }
 
 /// A job with a deadline.
@@ -46,13 +48,13 @@ impl Planner {
         self.steering.retain(|peer| self.reported_ms.contains_key(peer));
     }
 
-    /// Returns the share of each running job. `weights` is called only if there are deadlines to rank.
-    pub(crate) fn share<'a>(
-        &mut self,
-        jobs: &'a [Outgoing],
-        links: &Links,
-        weights: impl FnOnce(&Queue) -> Weights,
-    ) -> Vec<(&'a Outgoing, Share)> {
+    /// Replaces the caps of the paths that yield.
+    pub(crate) fn set_path_caps(&mut self, caps: BTreeMap<String, f64>) {
+        self.path_caps = caps;
+    }
+
+    /// Returns the share of each running job.
+    pub(crate) fn share<'a>(&mut self, jobs: &'a [Outgoing], links: &Links) -> Vec<(&'a Outgoing, Share)> {
         let running: Vec<&Outgoing> = jobs.iter().filter(|job| job.is_running).collect();
         let due = running.iter().filter_map(|job| links.due_in_s(job)).filter(|due_in_s| *due_in_s > 0.0);
         let first_due_s = due.reduce(f64::min);
@@ -60,10 +62,13 @@ impl Planner {
         let named = links.queue(&running, horizon, &self.steering);
         let NamedQueue { queue, peers } = &named;
         let expected = at_expected_rates(queue);
-        let is_ranked = first_due_s.is_some() && running.len() > 1;
-        let rule = Rule::Index(if is_ranked { weights(&expected) } else { Weights::HEURISTIC });
+        let rule = Rule::Index(Weights::HEURISTIC);
         let mut shares = self.steering.step(links.now.uptime.as_secs_f64(), queue, peers, &rule);
         yield_to_orders(queue, &rule, links.orders, &mut shares);
+        for (path, peer) in peers.iter().enumerate() {
+            let Some(cap) = self.path_caps.get(peer) else { continue };
+            cap_group(queue, &rule, *cap, |job| job.path == path, &mut shares);
+        }
         self.recorder.record(links.now.uptime, &running, &expected, peers);
         running.into_iter().zip(shares).collect()
     }
@@ -121,13 +126,18 @@ impl Planner {
 fn yield_to_orders(queue: &Queue, rule: &Rule, orders: OrderLoad, shares: &mut [Share]) {
     for (is_promised, cap) in [(true, orders.promised_cap), (false, orders.other_cap)] {
         let Some(cap) = cap else { continue };
-        let is_member = |at: &usize| queue.jobs[*at].deadline.is_some_and(|it| it.is_promised) == is_promised;
-        let members: Vec<usize> = (0..queue.jobs.len()).filter(is_member).collect();
-        let mut group = Queue { jobs: members.iter().map(|&at| queue.jobs[at]).collect(), ..queue.clone() };
-        group.uplink.rate = group.uplink.rate.min(cap);
-        for (at, rate) in members.into_iter().zip(allocate(&group, rule)) {
-            shares[at].cap = Some(shares[at].cap.map_or(rate, |own| own.min(rate)));
-        }
+        let is_member = |job: &Job| job.deadline.is_some_and(|it| it.is_promised) == is_promised;
+        cap_group(queue, rule, cap, is_member, shares);
+    }
+}
+
+/// Divides `cap` among the jobs that are members of a group.
+fn cap_group(queue: &Queue, rule: &Rule, cap: f64, is_member: impl Fn(&Job) -> bool, shares: &mut [Share]) {
+    let members: Vec<usize> = (0..queue.jobs.len()).filter(|at| is_member(&queue.jobs[*at])).collect();
+    let mut group = Queue { jobs: members.iter().map(|&at| queue.jobs[at]).collect(), ..queue.clone() };
+    group.uplink.rate = group.uplink.rate.min(cap);
+    for (at, rate) in members.into_iter().zip(allocate(&group, rule)) {
+        shares[at].cap = Some(shares[at].cap.map_or(rate, |own| own.min(rate)));
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dwcp_api::DeadlineState::{AtRisk, Feasible, Infeasible, Unknown};
 use dwcp_api::{DeadlineState, Direction, PathText, Safeguards, TransferOptions, TransferState};
 use dwcp_config::Config;
-use dwcp_learn::allocator::{Model, SHIPPED, Weights, replay};
+use dwcp_learn::allocator::{Model, SHIPPED, replay};
 use dwcp_learn::model::ModelFile;
 
 use super::*;
@@ -16,7 +16,7 @@ const START_MS: u64 = 1_800_000_000_000;
 /// 80 Mbit/s, and 40 Mbit/s at the low end.
 const MEASURED: Estimate = Estimate { low: 5e6, median: 10e6, is_lower_bound: false };
 
-fn job(id: u64, megabytes: f64, due_in_s: u64) -> Outgoing {
+pub(crate) fn job(id: u64, megabytes: f64, due_in_s: u64) -> Outgoing {
     let request = JobRequest {
         direction: Direction::Send,
         peer: "paris".into(),
@@ -40,7 +40,7 @@ fn job(id: u64, megabytes: f64, due_in_s: u64) -> Outgoing {
     }
 }
 
-fn at(seconds: u64) -> Now {
+pub(crate) fn at(seconds: u64) -> Now {
     Now { uptime: Duration::from_secs(seconds), unix_ms: START_MS + 1000 * seconds }
 }
 
@@ -130,8 +130,7 @@ fn jobs_get_only_what_orders_leave() {
     let mut jobs = [job(1, 50.0, 100), job(2, 300.0, 100)];
     let states: Vec<DeadlineState> = planner.judge(&mut jobs, &links).iter().map(|it| it.1.state).collect();
     assert_eq!(states, [Feasible, AtRisk]);
-    let caps: Vec<Option<f64>> =
-        planner.share(&jobs, &links, |_| Weights::HEURISTIC).iter().map(|it| it.1.cap).collect();
+    let caps: Vec<Option<f64>> = planner.share(&jobs, &links).iter().map(|it| it.1.cap).collect();
     assert_eq!(caps, [None, Some(1e6)]);
 }
 
@@ -140,7 +139,7 @@ fn an_hour_is_replayed_once_and_shows_the_gain_over_fair_sharing() {
     let (config, mut planner) = (Config::default(), Planner::default());
     let links =
         Links { config: &config, now: at(0), orders: OrderLoad::default(), forecast: &|_, _| Some(MEASURED) };
-    planner.share(&[job(1, 4000.0, 500), job(2, 4000.0, 1000)], &links, |_| Weights::HEURISTIC);
+    planner.share(&[job(1, 4000.0, 500), job(2, 4000.0, 1000)], &links);
     assert!(planner.poll_history(at(3599)).is_none());
     let model = Model::from_file(&ModelFile::parse(SHIPPED).unwrap()).unwrap();
     let score = replay(&planner.poll_history(at(3600)).unwrap(), &model).unwrap();

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_api::{TransferAllocation, TransferId};
-use dwcp_learn::allocator::{DECISION_INTERVAL_S, History, Queue, Weights, replay};
-use dwcp_learn::gate::{Fallback, Losses, Source};
+use dwcp_learn::allocator::{History, replay};
+use dwcp_learn::gate::{Losses, Source};
 use dwcp_learn::model::Component;
 
+use super::yielding::Yielding;
 use crate::allocator::{ARRIVALS_MAX, Estimate, Links, Planner, arrivals_csv};
 use crate::app::App;
 use crate::prediction::Link;
@@ -41,14 +42,7 @@ pub(crate) async fn run(app: Arc<App>) {
 #[derive(Default)]
 struct Rounds {
     planner: Planner,
-    decision: Option<Decision>,
-}
-
-/// The index weights in use, and the setting under which they were chosen.
-struct Decision {
-    weights: Weights,
-    at: Duration,
-    source: Source,
+    yielding: Yielding,
 }
 
 impl Rounds {
@@ -69,9 +63,9 @@ impl Rounds {
         let links =
             Links { config: &settings.config, now, orders: app.deadlines.order_load(), forecast: &forecast };
         let outlooks = self.planner.judge(&mut jobs, &links);
+        self.planner.set_path_caps(self.yielding.poll(app, &jobs, &paths));
         let start = Instant::now();
-        let shares =
-            self.planner.share(&jobs, &links, |queue| choose_weights(app, &jobs, queue, &mut self.decision));
+        let shares = self.planner.share(&jobs, &links);
         if !shares.is_empty() {
             app.allocator.allocation_times.observe(start.elapsed());
         }
@@ -90,37 +84,6 @@ impl Rounds {
             score(app, &history);
         }
     }
-}
-
-/// Returns the weights of the last decision, or makes a new decision if one is due. The model also runs in shadow mode,
-/// so that its time and its fallbacks are known before it acts.
-fn choose_weights(
-    app: &App,
-    jobs: &[crate::jobs::Outgoing],
-    queue: &Queue,
-    last: &mut Option<Decision>,
-) -> Weights {
-    let running = jobs.iter().filter(|job| job.is_running).map(|job| job.id);
-    let (choice, now) = (app.models.allocator().for_jobs(running), app.now().uptime);
-    let holds = |last: &&Decision| {
-        last.source == choice.source && (now - last.at).as_secs_f64() < DECISION_INTERVAL_S
-    };
-    if let Some(last) = last.as_ref().filter(holds) {
-        return last.weights;
-    }
-    let learned = choice.loaded.and_then(|loaded| {
-        let start = Instant::now();
-        let weights = loaded.model.weights(queue);
-        let took = start.elapsed();
-        app.allocator.inference_times.observe(took);
-        let weights = if took > INFERENCE_TIME_MAX { Err(Fallback::Overrun) } else { weights };
-        weights.inspect_err(|reason| app.models.count_fallbacks(Component::Allocator, *reason, 1)).ok()
-    });
-    let learned = learned.filter(|_| choice.source == Source::Model);
-    let acting = if learned.is_some() { Source::Model } else { Source::Heuristic };
-    app.models.count_decisions(Component::Allocator, acting, 1);
-    last.insert(Decision { weights: learned.unwrap_or(Weights::HEURISTIC), at: now, source: choice.source })
-        .weights
 }
 
 fn score(app: &App, history: &History) {
@@ -145,4 +108,3 @@ pub(super) fn write_training_data(app: &App, directory: &Path) -> io::Result<()>
 const TICK: Duration = Duration::from_secs(1);
 /// The least time between two rounds, which bounds their cost while many short jobs come and go.
 const ROUND_GAP: Duration = Duration::from_millis(100);
-const INFERENCE_TIME_MAX: Duration = Duration::from_millis(50);

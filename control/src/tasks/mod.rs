@@ -15,6 +15,7 @@ mod trace_export;
 mod traffic;
 pub(crate) mod training;
 mod watches;
+mod yielding;
 
 use std::sync::Arc;
 

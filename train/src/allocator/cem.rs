@@ -1,8 +1,8 @@
-//! Searches for the index weights with the cross-entropy method (CEM).
+//! Searches for the coefficients of the linear yield rule with the cross-entropy method (CEM).
 
 use dwcp_evaluate::allocator::Corpus;
 use dwcp_learn::allocator::simulator::Policy;
-use dwcp_learn::allocator::{FEATURES, Rule, Weights};
+use dwcp_learn::allocator::{COEFFICIENTS, YieldRule};
 use rand::{RngExt, rngs::StdRng};
 use rand_distr::StandardNormal;
 
@@ -12,26 +12,27 @@ use super::scenarios;
 /// The size of a search.
 #[derive(Clone, Copy)]
 pub(super) struct Search {
-    pub(super) start: Weights,
+    pub(super) start: YieldRule,
     pub(super) generations: usize,
     pub(super) population: usize,
     /// All candidates of a generation run on the same new scenarios, so that their scores are paired.
     pub(super) scenarios: usize,
 }
 
-/// The rule from which the search starts: class weight per remaining byte.
-pub(super) const START: Weights = Weights([1.0, -1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0]);
+/// The rule from which the search starts: a path yields unless it has a reachable deadline.
+pub(super) const START: YieldRule = YieldRule([1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0]);
 
 impl Search {
     /// Fits a diagonal Gaussian to the best quarter of each generation, and returns its last mean.
-    pub(super) fn run(&self, corpus: &Corpus, rng: &mut StdRng, budget: Budget) -> Weights {
-        let (mut mean, mut deviation) = (normalised(self.start.0), [1.0; FEATURES]);
+    pub(super) fn run(&self, corpus: &Corpus, rng: &mut StdRng, budget: Budget) -> YieldRule {
+        let mut mean = self.start.0;
+        let mut deviation = [1.0; COEFFICIENTS];
         for _ in 0..self.generations {
             let scenarios = scenarios::draw_many(corpus, self.scenarios, rng);
             let scored = |_| {
-                let noise: [f32; FEATURES] = std::array::from_fn(|_| rng.sample(StandardNormal));
-                let weights = normalised(std::array::from_fn(|at| mean[at] + deviation[at] * noise[at]));
-                (scenarios::score(&scenarios, Policy::Fixed(Rule::Index(Weights(weights)))), weights)
+                let noise: [f32; COEFFICIENTS] = std::array::from_fn(|_| rng.sample(StandardNormal));
+                let weights = std::array::from_fn(|at| mean[at] + deviation[at] * noise[at]);
+                (scenarios::score(&scenarios, Policy::Searched(YieldRule(weights))), weights)
             };
             let mut candidates: Vec<_> =
                 (0..self.population).take_while(|_| !budget.is_spent()).map(scored).collect();
@@ -40,7 +41,7 @@ impl Search {
             }
             candidates.sort_by(|a, b| b.0.total_cmp(&a.0));
             candidates.truncate(self.population.div_ceil(4));
-            for at in 0..FEATURES {
+            for at in 0..COEFFICIENTS {
                 let elite = || candidates.iter().map(|(_, weights)| weights[at]);
                 // Measuring the spread around the previous mean keeps the search wide while the mean still moves.
                 let variance =
@@ -49,15 +50,8 @@ impl Search {
                 mean[at] = elite().sum::<f32>() / elite().len() as f32;
             }
         }
-        Weights(normalised(mean).map(|weight| (weight * 1000.0).round() / 1000.0))
+        YieldRule(mean.map(|weight| (weight * 1000.0).round() / 1000.0))
     }
 }
 
-/// The ranking does not depend on the length of the vector. A fixed length gives the actor's bound a fixed meaning.
-fn normalised(weights: [f32; FEATURES]) -> [f32; FEATURES] {
-    let length = weights.iter().map(|weight| weight * weight).sum::<f32>().sqrt();
-    weights.map(|weight| weight * LENGTH / length)
-}
-
-const LENGTH: f32 = 3.0;
 const DEVIATION_MIN: f32 = 0.1;

@@ -2,50 +2,61 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dwcp_learn::allocator::simulator::{Scenario, Simulation};
-use dwcp_learn::allocator::{Action, FEATURES, Model, Observation, Rule, observe};
+use dwcp_learn::allocator::simulator::{Policy, SCHEDULER, Scenario, Simulation};
+use dwcp_learn::allocator::{ACTIONS, Action, Model, Observation};
 use rand::{RngExt, rngs::StdRng};
 use rand_distr::StandardNormal;
 
-/// One run of a scenario. Each vector has one entry for every site at every decision.
+/// One run of a scenario in which each site has one path.
 pub(super) struct Episode {
     sites: usize,
-    pub(super) observations: Vec<Observation>,
+    /// These three have one entry for every site at every decision. A path that must not yield has zeros.
+    observations: Vec<Observation>,
     actions: Vec<Action>,
     rewards: Vec<f32>,
+    /// The decisions at which some path could yield. No action has an effect at the others.
+    choices: Vec<usize>,
 }
 
 impl Episode {
     /// Runs `model` with exploration noise.
     ///
-    /// The reward is the total class weight of the deadlines that the base rule misses on the same scenario, minus that
-    /// of the deadlines that the model misses. The first term does not depend on the actions, and removes most of the
-    /// variance that arrivals cause.
+    /// The reward is the total class weight of the deadlines that the searched rule misses on the same scenario, minus
+    /// that of the deadlines that the model misses. The first term does not depend on the actions, and removes much of
+    /// the variance that arrivals cause. All sites get the same reward, because yielding only ever helps the others.
     pub(super) fn collect(scenario: &Scenario, model: &Model, rng: &mut StdRng) -> Self {
         let sites = scenario.sites.len();
-        let mut episode = Self { sites, observations: Vec::new(), actions: Vec::new(), rewards: Vec::new() };
-        let (mut explored, mut base) = (Simulation::new(scenario), Simulation::new(scenario));
-        let base_rules = vec![Rule::Index(model.weights_for(&[0.0; FEATURES])); sites];
-        let (mut noises, mut leads) = (vec![[0.0; FEATURES]; sites], vec![0.0; sites]);
+        let mut episode = Self {
+            sites,
+            observations: Vec::new(),
+            actions: Vec::new(),
+            rewards: Vec::new(),
+            choices: Vec::new(),
+        };
+        let mut explored = Simulation::new(scenario);
+        let mut base = Simulation::new(scenario);
+        let mut noises = vec![[0.0; ACTIONS]; sites];
+        let mut lead = 0.0;
+        let missed =
+            |simulation: &Simulation| simulation.outcomes().map(|site| site.weight_missed).sum::<f64>();
         while !(explored.is_finished() && base.is_finished()) {
-            let mut rules = Vec::with_capacity(sites);
-            for (queue, noise) in explored.queues().zip(&mut noises) {
-                let observation = observe(queue);
-                let action = explore(model.action(&observation), noise, rng);
-                rules.push(Rule::Index(model.weights_for(&action)));
-                episode.observations.push(observation);
+            let observations: Vec<Option<Observation>> = explored.observations().collect();
+            if observations.iter().any(Option::is_some) {
+                episode.choices.push(episode.decisions());
+            }
+            let mut factors = Vec::with_capacity(sites);
+            for (observation, noise) in observations.into_iter().zip(&mut noises) {
+                let action =
+                    observation.map_or([0.0; ACTIONS], |input| explore(model.action(&input), noise, rng));
+                factors.push(observation.map_or(1.0, |input| model.rule().corrected_factor(&input, &action)));
+                episode.observations.push(observation.unwrap_or_default());
                 episode.actions.push(action);
             }
-            explored.advance(&rules);
-            base.advance(&base_rules);
-            let gains: Vec<f32> = (base.outcomes().zip(explored.outcomes()).zip(&mut leads))
-                .map(|((base, explored), lead)| {
-                    let new_lead = (base.weight_missed - explored.weight_missed) as f32;
-                    new_lead - std::mem::replace(lead, new_lead)
-                })
-                .collect();
-            let team = gains.iter().sum::<f32>() / sites as f32;
-            episode.rewards.extend(gains.iter().map(|own| REWARD_SCALE * (own + team)));
+            explored.advance(&SCHEDULER, &factors);
+            base.advance_under(Policy::Searched(model.rule()));
+            let new_lead = (missed(&base) - missed(&explored)) as f32;
+            episode.rewards.extend(std::iter::repeat_n(REWARD_SCALE * (new_lead - lead), sites));
+            lead = new_lead;
         }
         episode
     }
@@ -55,7 +66,7 @@ impl Episode {
     }
 }
 
-/// Adds autocorrelated noise, because a ranking must last for several decisions to change an outcome.
+/// Adds autocorrelated noise, because a factor must last for several decisions to change an outcome.
 fn explore(action: Action, noise: &mut Action, rng: &mut StdRng) -> Action {
     let innovation = NOISE * (1.0 - NOISE_CORRELATION.powi(2)).sqrt();
     std::array::from_fn(|at| {
@@ -83,6 +94,9 @@ pub(super) struct Batch {
 
 impl ReplayBuffer {
     pub(super) fn push(&mut self, episode: Episode) {
+        if episode.choices.is_empty() {
+            return;
+        }
         let episodes = self.0.entry(episode.sites).or_default();
         if episodes.len() == EPISODES_MAX {
             episodes.pop_front();
@@ -90,13 +104,13 @@ impl ReplayBuffer {
         episodes.push_back(episode);
     }
 
-    /// Samples multi-step transitions. The buffer must hold an episode with `sites` sites.
-    pub(super) fn sample(&self, sites: usize, rng: &mut StdRng) -> Batch {
-        let episodes = &self.0[&sites];
+    /// Samples multi-step transitions. Returns `None` if the buffer holds no episode with `sites` sites.
+    pub(super) fn sample(&self, sites: usize, rng: &mut StdRng) -> Option<Batch> {
+        let episodes = self.0.get(&sites)?;
         let mut batch = Batch { sites, ..Batch::default() };
         for _ in 0..BATCH_ROWS / sites {
             let episode = &episodes[rng.random_range(0..episodes.len())];
-            let start = rng.random_range(0..episode.decisions());
+            let start = episode.choices[rng.random_range(0..episode.choices.len())];
             let end = (start + RETURN_STEPS).min(episode.decisions());
             let discount = if end < episode.decisions() { DISCOUNT.powi(RETURN_STEPS as i32) } else { 0.0 };
             let later = end.min(episode.decisions() - 1);
@@ -109,15 +123,15 @@ impl ReplayBuffer {
                 batch.discounts.push(discount);
             }
         }
-        batch
+        Some(batch)
     }
 }
 
-const NOISE: f32 = 0.5;
+const NOISE: f32 = 0.3;
 const NOISE_CORRELATION: f32 = 0.9;
-const REWARD_SCALE: f32 = 0.5;
-const DISCOUNT: f32 = 0.95;
+const REWARD_SCALE: f32 = 0.3;
+const DISCOUNT: f32 = 0.98;
 /// A deadline is missed minutes after the decision that caused it, so a transition spans this many decisions.
-const RETURN_STEPS: usize = 20;
+const RETURN_STEPS: usize = 30;
 const BATCH_ROWS: usize = 200;
 const EPISODES_MAX: usize = 150;

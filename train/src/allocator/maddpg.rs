@@ -4,7 +4,7 @@
 use burn::module::Module;
 use burn::optim::{AdamConfig, GradientsParams, ModuleOptimizer};
 use burn::tensor::{Device, Tensor};
-use dwcp_learn::allocator::{FEATURES, OBSERVATIONS};
+use dwcp_learn::allocator::{ACTIONS, OBSERVATIONS};
 use rand::{RngExt, rngs::StdRng};
 use rand_distr::StandardNormal;
 
@@ -57,7 +57,7 @@ impl Learner {
         let smoothing = |_| SMOOTHING * rng.sample::<f32, _>(StandardNormal).clamp(-2.0, 2.0);
         let noise: Vec<f32> = (0..batch.actions.len()).map(smoothing).collect();
         let later_actions =
-            (self.actor.target.forward(later.clone()) + plain(&noise, FEATURES)).clamp(-1.0, 1.0);
+            (self.actor.target.forward(later.clone()) + plain(&noise, ACTIONS)).clamp(-1.0, 1.0);
         let [first, second] = self
             .critics
             .each_ref()
@@ -65,14 +65,14 @@ impl Learner {
         let target =
             (plain(&batch.returns, 1) + plain(&batch.discounts, 1) * first.min_pair(second)).autodiff();
         let observations = matrix(batch.observations.clone(), OBSERVATIONS, &self.device);
-        let actions = matrix(batch.actions.clone(), FEATURES, &self.device);
+        let actions = matrix(batch.actions.clone(), ACTIONS, &self.device);
         for critic in &mut self.critics {
             let values = critic.online.forward(observations.clone(), actions.clone(), batch.sites);
             critic.minimise((values - target.clone()).square().mean(), CRITIC_LEARNING_RATE);
         }
     }
 
-    /// Moves the actor up the first critic's gradient. The penalty keeps it at the base weights unless the critic
+    /// Moves the actor up the first critic's gradient. The penalty keeps it at the searched rule unless the critic
     /// expects a gain.
     pub(super) fn update_actor(&mut self, batch: &Batch) {
         let observations = matrix(batch.observations.clone(), OBSERVATIONS, &self.device);
@@ -90,8 +90,8 @@ impl Learner {
     }
 }
 
-const CRITIC_LEARNING_RATE: f64 = 5e-4;
-const ACTOR_LEARNING_RATE: f64 = 2e-4;
+const CRITIC_LEARNING_RATE: f64 = 1e-3;
+const ACTOR_LEARNING_RATE: f64 = 3e-4;
 /// The standard deviation of the noise on the target actor's actions.
 const SMOOTHING: f32 = 0.1;
-const ACTION_PENALTY: f32 = 0.3;
+const ACTION_PENALTY: f32 = 0.05;

@@ -1,4 +1,4 @@
-//! Trains the allocator: a cross-entropy search for the index weights, then MADDPG from several seeds.
+//! Trains the allocator: a cross-entropy search for a linear yield rule, then MADDPG from several seeds.
 
 mod budget;
 mod cem;
@@ -11,16 +11,18 @@ mod split;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, Result};
 use budget::Budget;
 use cem::Search;
 use dwcp_evaluate::allocator::Corpus;
 use dwcp_evaluate::traces::{self, Traces};
 use dwcp_learn::allocator::simulator::Policy;
-use dwcp_learn::allocator::{Model, Rule, Weights};
+use dwcp_learn::allocator::{Model, YieldRule};
 use dwcp_learn::model::{Card, ModelFile};
 use rand::{SeedableRng, rngs::StdRng};
-use run::{Run, Schedule};
+use run::{Checkpoint, Run, Schedule};
 use split::Split;
 
 use crate::request::{Request, Trained, Validation};
@@ -41,61 +43,66 @@ struct Effort {
     search: Search,
     schedule: Schedule,
     seeds: u64,
-    /// The number of validation scenarios, and of test scenarios.
-    scenarios: usize,
+    validation_scenarios: usize,
+    test_scenarios: usize,
 }
 
 const FULL: Effort = Effort {
-    search: Search { start: cem::START, generations: 22, population: 40, scenarios: 42 },
-    schedule: Schedule { rounds: 150, warm_up_rounds: 50, rounds_per_checkpoint: 40, steps_per_round: 36 },
+    search: Search { start: cem::START, generations: 14, population: 28, scenarios: 18 },
+    schedule: Schedule { rounds: 120, warm_up_rounds: 40, rounds_per_checkpoint: 20, steps_per_round: 18 },
     seeds: 5,
-    scenarios: 96,
+    validation_scenarios: 90,
+    test_scenarios: 300,
 };
 
 fn train_on(split: &Split, request: &Request, effort: &Effort, budget: Budget) -> Result<Trained> {
     let present =
         request.present.as_ref().map(Model::from_file).transpose().context("cannot use --present")?;
     let mut rng = StdRng::seed_from_u64(request.seed);
-    let validation = scenarios::draw_many(&split.validation, effort.scenarios, &mut rng);
-    let test = scenarios::draw_many(&split.test, effort.scenarios, &mut rng);
-    let fixed = |weights| Policy::Fixed(Rule::Index(weights));
+    let validation = scenarios::draw_many(&split.validation, effort.validation_scenarios, &mut rng);
+    // The test scenarios play no part in choosing the rule or the checkpoint, so their scores are not biased.
+    let test = scenarios::draw_many(&split.test, effort.test_scenarios, &mut rng);
 
-    let searched = effort.search.run(&split.training, &mut rng, budget.part(0.2));
-    let [searched_score, heuristic_score] =
-        [searched, Weights::HEURISTIC].map(|weights| scenarios::score(&validation, fixed(weights)));
-    eprintln!(
-        "search: {searched_score:.4} of deadlines met with {:?}; heuristic: {heuristic_score:.4}",
-        searched.0
-    );
-    let base = if searched_score > heuristic_score { searched } else { Weights::HEURISTIC };
+    let searched = effort.search.run(&split.training, &mut rng, budget.part(0.3));
+    // A search on little data can end below the rules that need none.
+    let scored = [YieldRule::NEVER, cem::START, searched].map(|rule| {
+        let score = scenarios::score(&validation, Policy::Searched(rule));
+        eprintln!("rule {:?}: {score:.4} of deadlines met", rule.0);
+        (score, rule)
+    });
+    let (rule_score, base) = scored.into_iter().fold(scored[0], |a, b| if b.0 > a.0 { b } else { a });
+    let mut scores = BTreeMap::from([("validation.searched_rule".to_owned(), rule_score)]);
 
     let run = Run { schedule: effort.schedule, base, training: &split.training, validation: &validation };
-    // A short budget is better spent on one complete run than on five that end during the warm-up.
-    let mut best = run.train(request.seed, budget.part(0.9))?;
-    let mut scores = vec![(format!("validation.seed_{}", request.seed), best.score)];
-    for seed in (1..effort.seeds).map(|n| request.seed.wrapping_add(n)).take_while(|_| !budget.is_spent()) {
+    let mut train_seed = |seed: u64, budget: Budget| -> Result<(Checkpoint, f64)> {
         let checkpoint = run.train(seed, budget)?;
-        scores.push((format!("validation.seed_{seed}"), checkpoint.score));
-        if checkpoint.score > best.score {
-            best = checkpoint;
+        let test_score = scenarios::score(&test, Policy::Learned(&Model::from_file(&checkpoint.file)?));
+        scores.insert(format!("validation.seed_{seed}"), checkpoint.score);
+        scores.insert(format!("test.seed_{seed}"), test_score);
+        Ok((checkpoint, test_score))
+    };
+    // A short budget is better spent on one complete run than on five that end during the warm-up.
+    let mut best = train_seed(request.seed, budget.part(0.9))?;
+    for seed in (1..effort.seeds).map(|n| request.seed.wrapping_add(n)).take_while(|_| !budget.is_spent()) {
+        let other = train_seed(seed, budget)?;
+        if other.0.score > best.0.score {
+            best = other;
         }
     }
 
-    // The test scenarios played no part in choosing the checkpoint, so this comparison is not biased towards the new
-    // model.
-    let candidate = scenarios::score(&test, Policy::Learned(&Model::from_file(&best.file)?));
-    let heuristic = scenarios::score(&test, fixed(Weights::HEURISTIC));
+    let (checkpoint, candidate) = best;
+    let heuristic = scenarios::score(&test, Policy::HEURISTIC);
     scores.extend([
-        ("validation.heuristic".to_owned(), heuristic_score),
         ("model.deadlines_met".to_owned(), candidate),
+        ("searched_rule.deadlines_met".to_owned(), scenarios::score(&test, Policy::Searched(base))),
         ("heuristic.deadlines_met".to_owned(), heuristic),
     ]);
     let card = Card {
         seed: request.seed,
         parent: request.present.as_ref().map(ModelFile::id),
         data: request.sources.clone(),
-        scores: scores.into_iter().collect(),
-        ..best.file.card().clone()
+        scores,
+        ..checkpoint.file.card().clone()
     };
     let validation = Validation {
         loss: "deadlines_missed",
@@ -103,5 +110,5 @@ fn train_on(split: &Split, request: &Request, effort: &Effort, budget: Budget) -
         heuristic: 1.0 - heuristic,
         present: present.map(|model| 1.0 - scenarios::score(&test, Policy::Learned(&model))),
     };
-    Ok(Trained { model: ModelFile::new(&card, best.file.tensors())?, validation })
+    Ok(Trained { model: ModelFile::new(&card, checkpoint.file.tensors())?, validation })
 }

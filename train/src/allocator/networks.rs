@@ -6,7 +6,7 @@ use burn::module::{Module, Param};
 use burn::nn::Linear;
 use burn::tensor::activation::relu;
 use burn::tensor::{Device, Tensor, TensorData};
-use dwcp_learn::allocator::{FEATURES, HIDDEN, OBSERVATIONS, Weights};
+use dwcp_learn::allocator::{ACTIONS, COEFFICIENTS, HIDDEN, OBSERVATIONS, YieldRule};
 use dwcp_learn::model;
 use rand::{RngExt, rngs::StdRng};
 
@@ -19,12 +19,12 @@ pub(super) struct Actor {
 }
 
 impl Actor {
-    /// The output layer starts at zero, so a new actor leaves the base weights unchanged.
+    /// The output layer starts at zero, so a new actor leaves the searched rule unchanged.
     pub(super) fn new(rng: &mut StdRng, device: &Device) -> Self {
         Self {
             first: layer([OBSERVATIONS, HIDDEN], 1.0, rng, device),
             second: layer([HIDDEN, HIDDEN], 1.0, rng, device),
-            output: layer([HIDDEN, FEATURES], 0.0, rng, device),
+            output: layer([HIDDEN, ACTIONS], 0.0, rng, device),
         }
     }
 
@@ -34,8 +34,8 @@ impl Actor {
     }
 
     /// The tensors of the model file.
-    pub(super) fn tensors(&self, base: &Weights) -> BTreeMap<String, model::Tensor> {
-        let base = model::Tensor { shape: vec![FEATURES], values: base.0.to_vec() };
+    pub(super) fn tensors(&self, base: &YieldRule) -> BTreeMap<String, model::Tensor> {
+        let base = model::Tensor { shape: vec![COEFFICIENTS], values: base.0.to_vec() };
         let mut tensors = BTreeMap::from([("base".to_owned(), base)]);
         for (name, layer) in [("first", &self.first), ("second", &self.second), ("output", &self.output)] {
             tensors.insert(format!("{name}.weight"), export(&layer.weight.val()));
@@ -67,7 +67,7 @@ impl Critic {
     pub(super) fn new(rng: &mut StdRng, device: &Device) -> Self {
         Self {
             observation: layer([OBSERVATIONS, HIDDEN], 1.0, rng, device),
-            action: layer([FEATURES, HIDDEN], 0.5, rng, device),
+            action: layer([ACTIONS, HIDDEN], 0.5, rng, device),
             own: layer([HIDDEN, HIDDEN], 1.0, rng, device),
             pooled: layer([HIDDEN, HIDDEN], 0.5, rng, device),
             output: layer([HIDDEN, 1], 0.1, rng, device),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use dwcp_evaluate::allocator::Corpus;
 use dwcp_learn::allocator::simulator::{Policy, Scenario};
-use dwcp_learn::allocator::{Model, OBSERVATION_NAMES, Observation, SCHEMA, Weights};
+use dwcp_learn::allocator::{Model, OBSERVATION_NAMES, SCHEMA, YieldRule};
 use dwcp_learn::model::{Card, Component, FeatureRange, ModelFile};
 use rand::{SeedableRng, rngs::StdRng};
 
@@ -27,7 +27,7 @@ pub(super) struct Schedule {
 /// The inputs that the runs of all seeds share.
 pub(super) struct Run<'a> {
     pub(super) schedule: Schedule,
-    pub(super) base: Weights,
+    pub(super) base: YieldRule,
     pub(super) training: &'a Corpus,
     pub(super) validation: &'a [Scenario],
 }
@@ -39,24 +39,24 @@ pub(super) struct Checkpoint {
 }
 
 impl Run<'_> {
-    /// Returns the best checkpoint. If the budget ends during the warm-up, its actor keeps the base weights.
+    /// Returns the best checkpoint. If the budget ends during the warm-up, its actor keeps the searched rule.
     pub(super) fn train(&self, seed: u64, budget: Budget) -> Result<Checkpoint> {
         let Schedule { rounds, warm_up_rounds, rounds_per_checkpoint, steps_per_round } = self.schedule;
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut learner, mut buffer) = (Learner::new(&mut rng), ReplayBuffer::default());
-        let (mut card, mut best) = (card(seed), None::<Checkpoint>);
+        let card = card(seed);
+        let mut best = None::<Checkpoint>;
         let mut round = 0_usize;
         loop {
             round += 1;
             let model = Model::from_file(&ModelFile::new(&card, &learner.actor().tensors(&self.base))?)?;
             for sites in SITE_COUNTS {
-                let episode =
-                    Episode::collect(&scenarios::draw(self.training, sites, &mut rng), &model, &mut rng);
-                widen(&mut card.feature_ranges, &episode.observations);
-                buffer.push(episode);
+                let scenario = scenarios::draw(self.training, sites, &mut rng);
+                buffer.push(Episode::collect(&scenario, &model, &mut rng));
             }
             for step in 0..steps_per_round {
-                let batch = buffer.sample(SITE_COUNTS[step / ACTOR_DELAY % SITE_COUNTS.len()], &mut rng);
+                let sites = SITE_COUNTS[step / ACTOR_DELAY % SITE_COUNTS.len()];
+                let Some(batch) = buffer.sample(sites, &mut rng) else { continue };
                 learner.update_critics(&batch, &mut rng);
                 if step.is_multiple_of(ACTOR_DELAY) {
                     if round > warm_up_rounds {
@@ -81,9 +81,9 @@ impl Run<'_> {
     }
 }
 
-/// A card whose ranges hold only zero, which is the value of most inputs at an idle site.
+/// A card without scores. Every input is scaled to the range from 0 to 1.
 pub(super) fn card(seed: u64) -> Card {
-    let range = |name: &str| FeatureRange { name: name.to_owned(), min: 0.0, max: 0.0 };
+    let range = |name: &str| FeatureRange { name: name.to_owned(), min: 0.0, max: 1.0 };
     Card {
         component: Component::Allocator,
         schema: SCHEMA,
@@ -92,14 +92,6 @@ pub(super) fn card(seed: u64) -> Card {
         feature_ranges: OBSERVATION_NAMES.map(range).to_vec(),
         data: Vec::new(),
         scores: BTreeMap::new(),
-    }
-}
-
-fn widen(ranges: &mut [FeatureRange], observations: &[Observation]) {
-    for observation in observations {
-        for (range, value) in ranges.iter_mut().zip(observation) {
-            (range.min, range.max) = (range.min.min(*value), range.max.max(*value));
-        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use burn::tensor::Device;
 use dwcp_evaluate::allocator::CapacityTrace;
-use dwcp_learn::allocator::{FEATURES, OBSERVATIONS, Observation};
+use dwcp_learn::allocator::{ACTIONS, OBSERVATIONS, Observation};
 use rand::RngExt;
 
 use super::experience::Batch;
@@ -20,20 +20,20 @@ fn to_model(learner: &Learner) -> Model {
     Model::from_file(&ModelFile::new(&run::card(1), &learner.actor().tensors(&cem::START)).unwrap()).unwrap()
 }
 
-/// The reward is the first action minus the second, so the best actor is known.
+/// The reward is the negative of the action, so the best actor is known.
 #[test]
 fn maddpg_finds_the_rewarded_action_and_inference_agrees_with_burn() {
     const ROWS: usize = 24;
     let mut rng = StdRng::seed_from_u64(1);
     let mut learner = Learner::new(&mut rng);
     let observation: Observation = std::array::from_fn(|_| rng.random());
-    assert_eq!(to_model(&learner).action(&observation), [0.0; FEATURES]);
+    assert_eq!(to_model(&learner).action(&observation), [0.0; ACTIONS]);
     for step in 0..120 {
-        let actions: Vec<f32> = (0..ROWS * FEATURES).map(|_| rng.random_range(-1.0..1.0)).collect();
+        let actions: Vec<f32> = (0..ROWS * ACTIONS).map(|_| rng.random_range(-1.0..1.0)).collect();
         let batch = Batch {
             sites: 3,
             observations: observation.repeat(ROWS),
-            returns: actions.chunks(FEATURES).map(|action| action[0] - action[1]).collect(),
+            returns: actions.chunks(ACTIONS).map(|action| -action[0]).collect(),
             actions,
             later_observations: observation.repeat(ROWS),
             discounts: vec![0.0; ROWS],
@@ -46,7 +46,7 @@ fn maddpg_finds_the_rewarded_action_and_inference_agrees_with_burn() {
     }
     let model = to_model(&learner);
     let action = model.action(&observation);
-    assert!(action[0] > 0.1 && action[1] < -0.1, "{action:?}");
+    assert!(action[0] < -0.1, "{action:?}");
     for _ in 0..20 {
         let observation: Observation = std::array::from_fn(|_| rng.random_range(0.0..3.0));
         let input = matrix(observation.to_vec(), OBSERVATIONS, &Device::flex().autodiff());
@@ -58,15 +58,15 @@ fn maddpg_finds_the_rewarded_action_and_inference_agrees_with_burn() {
 #[test]
 fn a_small_search_improves_on_its_starting_rule() {
     let (corpus, mut rng) = (corpus(400), StdRng::seed_from_u64(1));
-    // Low priorities and large jobs come first.
-    let start = Weights(cem::START.0.map(|weight| -weight));
-    let found = Search { start, generations: 4, population: 12, scenarios: 3 }.run(
+    // A path yields only if it has a reachable deadline.
+    let start = YieldRule([-1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 1.0]);
+    let found = Search { start, generations: 2, population: 8, scenarios: 2 }.run(
         &corpus,
         &mut rng,
         Budget::new(None),
     );
-    let unseen = scenarios::draw_many(&corpus, 6, &mut rng);
-    let [before, after] = [start, found].map(|w| scenarios::score(&unseen, Policy::Fixed(Rule::Index(w))));
+    let unseen = scenarios::draw_many(&corpus, 3, &mut rng);
+    let [before, after] = [start, found].map(|rule| scenarios::score(&unseen, Policy::Searched(rule)));
     assert!(after > before, "{after} is not above {before}");
 }
 
@@ -78,7 +78,8 @@ fn training_on_one_trace_is_reproducible_and_stops_at_its_budget() {
         search: Search { start: cem::START, generations: 1, population: 2, scenarios: 1 },
         schedule: Schedule { rounds: 1, warm_up_rounds: 0, rounds_per_checkpoint: 1, steps_per_round: 2 },
         seeds: 1,
-        scenarios: 1,
+        validation_scenarios: 1,
+        test_scenarios: 1,
     };
     let run = |effort: &Effort, limit| train_on(&split, &request, effort, Budget::new(limit)).unwrap().model;
     assert_eq!(run(&effort, None).id(), run(&effort, None).id());

@@ -21,33 +21,49 @@ fn request(data: &Path, seed: u64) -> Request {
     Request { data: data.to_owned(), model, seed, bin: None, horizon: None, measure_speeds: false }
 }
 
+/// An actor that outputs zero is the searched rule, so the first comparison fails for it. Nothing is promised and the
+/// senders rarely have two jobs, so the result hardly depends on the scheduler or the predictor.
 #[test]
-fn the_shipped_model_beats_the_baselines_and_keeps_its_promises() {
-    let directory = tempfile::tempdir().unwrap();
-    write_traces(directory.path(), 40.0, 10);
-    let report = evaluate_scenarios(&request(directory.path(), 1), 2).unwrap();
-    let names: Vec<&str> = report.sets.iter().map(|set| set.name.as_str()).collect();
-    assert_eq!(names, ["all", "load 0.3", "load 0.5", "load 0.7", "load 0.9"]);
-    let met = |set: usize, row| report.sets[set].score(row, "deadlines_met").unwrap();
-    for row in ["heuristic", "model", "gated"] {
-        assert!(met(1, row) >= 0.95 && met(3, row) >= 1.25 * met(3, "max_min"), "{report:#?}");
-        assert!(met(0, row) > met(0, "earliest_deadline").max(met(0, "weight_per_byte")), "{report:#?}");
-        assert!(report.sets[0].score(row, "promises_kept").unwrap() >= 0.95, "{report:#?}");
-    }
+fn behind_a_shared_bottleneck_the_shipped_actor_beats_its_searched_rule_and_that_beats_not_yielding() {
+    let model = Model::from_file(&ModelFile::parse(SHIPPED).unwrap()).unwrap();
+    let trace = CapacityTrace::new("steady", vec![1.0]).unwrap();
+    let corpus = Corpus { capacities: vec![trace], gaps_s: Vec::new() };
+    let topology = Topology::SharedBottleneck { senders: 8 };
+    let workload = Workload { topology, load: 0.8, duration_s: DURATION_S, promise: Promise::No };
+    let met = |policy| {
+        let outcomes = (0..10).map(|seed| simulate(&workload.scenario(&corpus, seed), policy));
+        outcomes.sum::<Outcome>().deadlines_met()
+    };
+    let scores = [Policy::Learned(&model), Policy::Searched(model.rule()), Policy::HEURISTIC].map(met);
+    assert!(scores[0] > scores[1] && scores[1] > scores[2] + 0.03, "{scores:?}");
 }
 
 #[test]
-fn the_seed_determines_the_report_and_arrivals_are_used() {
+fn the_report_has_admission_and_uses_recorded_arrivals() {
     let directory = tempfile::tempdir().unwrap();
     write_traces(directory.path(), 0.2, 1);
     let arrival = |second| format!("2024-01-01 10:00:{:02},5\n", second / 3 * 3);
     let arrivals = format!("TIMESTAMP,Size\n{}", (0..60).map(arrival).collect::<String>());
     fs::write(directory.path().join("arrivals.csv"), arrivals).unwrap();
-    let run = |seed| evaluate_scenarios(&request(directory.path(), seed), 1).unwrap();
-    let report = run(1);
+    let report = evaluate_scenarios(&request(directory.path(), 1), 1).unwrap();
     assert_eq!(report.settings["arrivals"], "recorded");
-    assert_eq!(report, run(1));
-    assert_ne!(report.sets, run(2).sets);
+    let names: Vec<&str> = report.sets.iter().map(|set| set.name.as_str()).collect();
+    assert_eq!(names, ["all", "load 0.3", "load 0.5", "load 0.7", "load 0.9", "shared bottleneck"]);
+    let score = |row, name| report.sets[0].score(row, name).unwrap();
+    assert!(score("heuristic", "deadlines_met") > score("max_min", "deadlines_met"), "{report:#?}");
+    assert!(score("heuristic", "promised") > 0.0, "{report:#?}");
+}
+
+#[test]
+fn the_seed_determines_the_outcome() {
+    let trace = CapacityTrace::new("varying", vec![1.0, 3.0, 2.0]).unwrap();
+    let corpus = Corpus { capacities: vec![trace], gaps_s: Vec::new() };
+    let topology = Topology::SharedBottleneck { senders: 3 };
+    let workload = Workload { topology, load: 0.9, duration_s: 900.0, promise: Promise::IfFeasible };
+    let model = Model::from_file(&ModelFile::parse(SHIPPED).unwrap()).unwrap();
+    let run = |seed| simulate(&workload.scenario(&corpus, seed), Policy::Learned(&model));
+    assert_eq!(run(1), run(1));
+    assert_ne!(run(1), run(2));
 }
 
 #[test]

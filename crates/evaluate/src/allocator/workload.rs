@@ -1,22 +1,37 @@
-//! Draws seeded scenarios from a corpus. docs/design/allocator.md lists their parameters.
+//! Draws seeded scenarios from a corpus. docs/design/yielding.md lists their parameters.
 
-use dwcp_learn::allocator::Priority;
-use dwcp_learn::allocator::simulator::{Promise, Request, Scenario, Series, Site};
+use std::ops::Range;
+
+use dwcp_learn::allocator::simulator::{Capacity, Compression, Promise, Request, Scenario, SharedLink, Site};
+use dwcp_learn::allocator::{DECISION_INTERVAL_S, Priority};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
+use rand_distr::StandardNormal;
 
 use super::corpus::{Corpus, STEP_S};
 
 /// The parameters of a scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
-    /// The number of sites, at least 2.
-    pub sites: usize,
-    /// The offered bytes divided by the capacity of all uplinks.
+    /// The senders and their bottleneck.
+    pub topology: Topology,
+    /// The offered wire bytes divided by the capacity of the bottleneck.
     pub load: f64,
     /// The period during which jobs arrive, at least one step.
     pub duration_s: f64,
     /// Whether the jobs ask for a promise.
     pub promise: Promise,
+}
+
+/// Where the bottleneck is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Topology {
+    /// One sender divides its own uplink among several peers.
+    OwnUplink,
+    /// Several senders, each with its own receiver, cross one link that none of them controls.
+    SharedBottleneck {
+        /// The number of senders, at least 1.
+        senders: usize,
+    },
 }
 
 impl Workload {
@@ -26,49 +41,89 @@ impl Workload {
     /// If the corpus has no capacity trace.
     pub fn scenario(&self, corpus: &Corpus, seed: u64) -> Scenario {
         let mut rng = StdRng::seed_from_u64(seed);
-        let measured = WARM_UP_STEPS..WARM_UP_STEPS + (self.duration_s / STEP_S) as usize;
-        let steps = ((self.duration_s + ALLOWED_MAX_S) / STEP_S) as usize + 1;
-        let mut link = |mean_rate: f64| {
+        let end_s = self.duration_s + ALLOWED_MAX_S + STEP_S;
+        let link = |mean_rate: f64, rng: &mut StdRng| {
             let trace = &corpus.capacities[rng.random_range(0..corpus.capacities.len())];
-            let window = trace.window(WARM_UP_STEPS + steps, measured.clone(), &mut rng);
-            Series::new(window.into_iter().map(|rate| rate * mean_rate), WARM_UP_STEPS)
+            let window = trace.window((end_s / STEP_S) as usize, 0..(self.duration_s / STEP_S) as usize, rng);
+            Capacity::new(STEP_S, window.into_iter().map(|rate| rate * mean_rate).collect())
         };
-        let sites: Vec<Site> =
-            (0..self.sites).map(|_| Site { uplink: link(UPLINK), downlink: link(DOWNLINK) }).collect();
-        let requests = self.requests(corpus, &sites, &mut rng);
-        Scenario { step_s: STEP_S, steps, sites, requests }
+        let bottleneck = link(BOTTLENECK, &mut rng);
+        let (sites, shared_link) = match self.topology {
+            Topology::OwnUplink => {
+                let paths = (0..PEERS).map(|_| link(2.0 * BOTTLENECK, &mut rng)).collect();
+                (vec![Site { uplink: bottleneck, paths }], None)
+            }
+            Topology::SharedBottleneck { senders } => {
+                let access = Capacity::steady(4.0 * BOTTLENECK);
+                let site = Site { uplink: access.clone(), paths: vec![access] };
+                (vec![site; senders], Some(shared_link(bottleneck, &mut rng)))
+            }
+        };
+        let mut scenario =
+            Scenario { step_s: DECISION_INTERVAL_S, end_s, seed, sites, shared_link, requests: Vec::new() };
+        scenario.requests = self.requests(corpus, &scenario, &mut rng);
+        scenario
     }
 
-    fn requests(&self, corpus: &Corpus, sites: &[Site], rng: &mut StdRng) -> Vec<Request> {
-        let offered_bytes = self.load * UPLINK * self.duration_s * self.sites as f64;
-        let mean_bytes = GIB * (SIZE_MAX_GIB - 1.0) / SIZE_MAX_GIB.ln();
+    fn requests(&self, corpus: &Corpus, scenario: &Scenario, rng: &mut StdRng) -> Vec<Request> {
+        let offered_bytes = self.load * BOTTLENECK * self.duration_s;
+        let mean_bytes = (WIRE_BYTES.end - WIRE_BYTES.start) / (WIRE_BYTES.end / WIRE_BYTES.start).ln();
         let arrivals = corpus.arrivals((offered_bytes / mean_bytes).ceil() as usize, rng);
         let request = |fraction: f64| {
-            let (at_s, source) = (fraction * self.duration_s, rng.random_range(0..self.sites));
-            let bytes = GIB * SIZE_MAX_GIB.powf(rng.random());
+            let site = rng.random_range(0..scenario.sites.len());
+            let compression = compression(rng);
             let request = Request {
-                at_s,
-                source,
-                destination: (source + rng.random_range(1..self.sites)) % self.sites,
+                at_s: fraction * self.duration_s,
+                site,
+                path: rng.random_range(0..scenario.sites[site].paths.len()),
                 priority: PRIORITIES[rng.random_range(0..PRIORITIES.len())],
-                bytes,
+                bytes: log_uniform(WIRE_BYTES, rng) / compression.ratio,
+                compression,
                 rate_max: f64::INFINITY,
                 deadline_s: None,
                 promise: self.promise,
             };
-            let allowed_s = time_alone_s(&request, sites) * rng.random_range(STRETCH_MIN..STRETCH_MAX);
-            Request { deadline_s: Some(at_s + allowed_s.min(ALLOWED_MAX_S)), ..request }
+            let allowed_s = time_alone_s(&request, scenario) * rng.random_range(STRETCH);
+            Request { deadline_s: Some(request.at_s + allowed_s.min(ALLOWED_MAX_S)), ..request }
         };
         arrivals.into_iter().map(request).collect()
     }
 }
 
+/// Buffers and loss vary between scenarios, so that a policy cannot read the number of senders from one value.
+fn shared_link(capacity: Capacity, rng: &mut StdRng) -> SharedLink {
+    SharedLink {
+        capacity,
+        queue_delay_s: log_uniform(0.005..0.05, rng),
+        congestion_loss: log_uniform(1e-5..1e-2, rng),
+        random_loss: if rng.random_ratio(1, 4) { log_uniform(1e-4..1e-2, rng) } else { 0.0 },
+    }
+}
+
+/// Half of the jobs are incompressible. The node knows the ratio of the others only from a sample.
+fn compression(rng: &mut StdRng) -> Compression {
+    if rng.random() {
+        return Compression::NONE;
+    }
+    let ratio = log_uniform(0.05..0.7, rng);
+    let error = (SAMPLING_ERROR * rng.sample::<f64, _>(StandardNormal)).exp();
+    let sampled_ratio = (ratio * error).min(1.0);
+    Compression { ratio, sampled_ratio, high_ratio: (sampled_ratio * (2.0 * SAMPLING_ERROR).exp()).min(1.0) }
+}
+
+fn log_uniform(range: Range<f64>, rng: &mut StdRng) -> f64 {
+    range.start * (range.end / range.start).powf(rng.random())
+}
+
 /// The time that a request takes if it has its links to itself, up to [`ALLOWED_MAX_S`].
-fn time_alone_s(request: &Request, sites: &[Site]) -> f64 {
-    let (mut now_s, mut left) = (request.at_s, request.bytes);
+fn time_alone_s(request: &Request, scenario: &Scenario) -> f64 {
+    let site = &scenario.sites[request.site];
+    let shared = scenario.shared_link.iter().map(|link| &link.capacity);
+    let links = shared.chain([&site.uplink, &site.paths[request.path]]);
+    let mut now_s = request.at_s;
+    let mut left = request.bytes * request.compression.ratio;
     for step in (request.at_s / STEP_S) as usize..((request.at_s + ALLOWED_MAX_S) / STEP_S) as usize {
-        let rate =
-            sites[request.source].uplink.at(step).rate.min(sites[request.destination].downlink.at(step).rate);
+        let rate = links.clone().map(|link| link.at(now_s)).fold(f64::INFINITY, f64::min);
         let end_s = (step + 1) as f64 * STEP_S;
         if left <= rate * (end_s - now_s) {
             return now_s + left / rate - request.at_s;
@@ -79,16 +134,15 @@ fn time_alone_s(request: &Request, sites: &[Site]) -> f64 {
     ALLOWED_MAX_S
 }
 
-/// The mean rates of the links: 1 Gbit/s up and 2 Gbit/s down.
-const UPLINK: f64 = 125e6;
-const DOWNLINK: f64 = 2.0 * UPLINK;
-/// Sizes are log-uniform from 1 GiB to this size.
-const SIZE_MAX_GIB: f64 = 64.0;
+/// The mean rate of the bottleneck: 1 Gbit/s.
+const BOTTLENECK: f64 = 125e6;
+/// The number of peers of a sender that has its own uplink.
+const PEERS: usize = 3;
 const GIB: f64 = (1u64 << 30) as f64;
+const WIRE_BYTES: Range<f64> = GIB..64.0 * GIB;
+/// The standard deviation of the logarithm of a sampled compression ratio.
+const SAMPLING_ERROR: f64 = 0.1;
 /// A job is allowed a multiple of the time that it needs alone, so only competition can make it late.
-const STRETCH_MIN: f64 = 1.5;
-const STRETCH_MAX: f64 = 3.0;
-const ALLOWED_MAX_S: f64 = 7200.0;
+const STRETCH: Range<f64> = 1.5..3.0;
+const ALLOWED_MAX_S: f64 = 3600.0;
 const PRIORITIES: [Priority; 3] = [Priority::Low, Priority::Normal, Priority::High];
-/// The steps that the forecasts see before the first job arrives.
-const WARM_UP_STEPS: usize = 60;

@@ -14,11 +14,13 @@ mod replay;
 mod reservation;
 pub mod simulator;
 pub mod steering;
+mod yielding;
 
-pub use actor::{ACTION_BOUND, Action, DECISION_INTERVAL_S, HIDDEN, Model, SCHEMA, SHIPPED};
+pub use actor::{ACTIONS, Action, COEFFICIENTS, HIDDEN, Model, SCHEMA, SHIPPED, YieldRule};
 pub use admission::{Bottleneck, Feasibility, Quote, check_deadline};
 pub use allocation::{Rule, allocate};
 pub use index::{FEATURES, Weights};
-pub use observation::{OBSERVATION_NAMES, OBSERVATIONS, Observation, observe};
+pub use observation::{Measurement, OBSERVATION_NAMES, OBSERVATIONS, Observation};
 pub use queue::{Deadline, FLOOR_SHARE, Forecast, Job, Link, Path, Priority, Queue};
 pub use replay::{History, PairedScore, PastJob, replay};
+pub use yielding::{DECISION_INTERVAL_S, FACTOR_MIN, PathYield};

@@ -1,96 +1,87 @@
-//! Summarises a queue for the actor. Every input is a count or a ratio, so the actor suits links of any rate.
+//! The actor's inputs for one path. A node measures all of them itself, and none depends on the scale of the rate.
 
-use super::index::REQUIRED_SHARE_MAX;
-use super::queue::{Queue, bounded};
+use super::queue::{Job, bounded};
 
 /// The number of inputs of the actor.
-pub const OBSERVATIONS: usize = 14;
+pub const OBSERVATIONS: usize = 8;
 
 /// The names of the inputs, for the model card.
 pub const OBSERVATION_NAMES: [&str; OBSERVATIONS] = [
-    "log_jobs",
-    "log_total_required_share",
-    "max_required_share",
-    "weighted_required_share",
-    "backlog",
-    "log_deadline_spread",
-    "mean_class_weight",
-    "share_lost",
-    "share_promised",
-    "mean_progress",
-    "mean_contention",
-    "mean_path_share",
-    "log_rate_over_median",
-    "low_over_median",
+    "has_reachable_deadline",
+    "urgency",
+    "log_class_weight",
+    "log_time_left",
+    "log_queue_delay",
+    "log_loss",
+    "achieved_share",
+    "last_factor",
 ];
 
-/// The actor's input, in the order of [`OBSERVATION_NAMES`].
+/// The actor's input, in the order of [`OBSERVATION_NAMES`]. Every value is between 0 and 1.
 pub type Observation = [f32; OBSERVATIONS];
 
-/// Summarises the jobs with deadlines, the uplink's forecast and the contention at the peers.
-pub fn observe(queue: &Queue) -> Observation {
-    let mut sums = Sums::default();
-    for (job, due_s) in queue.jobs.iter().filter_map(|job| Some((job, job.due_in_s()?))) {
-        let required = (queue.time_alone_s(job) / due_s).min(REQUIRED_SHARE_MAX);
-        let (path, class_weight) = (&queue.paths[job.path], job.priority.class_weight());
-        sums.jobs += 1.0;
-        sums.required += required;
-        sums.required_max = sums.required_max.max(required);
-        sums.weighted_required += class_weight * required;
-        sums.class_weight += class_weight;
-        sums.lost += f64::from(required > 1.0);
-        sums.promised += f64::from(job.deadline.is_some_and(|deadline| deadline.is_promised));
-        sums.progress += job.progress();
-        sums.contention += bounded(path.contention).min(1.0);
-        sums.path_share += ratio(path.link.median(), queue.uplink.median()).min(1.0);
-        sums.due_max_s = sums.due_max_s.max(due_s);
-        sums.inverse_due_max = sums.inverse_due_max.max(1.0 / due_s);
-        sums.bytes_left += job.left();
+/// What a sender measured on a path during one interval.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Measurement {
+    /// The delivery rate.
+    pub rate: f64,
+    /// The RTT above the minimum RTT.
+    pub queue_delay_s: f64,
+    /// The share of the bytes that were retransmitted.
+    pub loss: f64,
+}
+
+/// The state of a path from which an [`Observation`] is computed.
+pub(super) struct PathView<'a> {
+    /// The jobs on the path.
+    pub(super) jobs: &'a [Job],
+    pub(super) measurement: Measurement,
+    /// The highest recent delivery rate. It is positive.
+    pub(super) peak_rate: f64,
+    pub(super) factor: f64,
+}
+
+impl PathView<'_> {
+    pub(super) fn observation(&self) -> Observation {
+        // A deadline that the path cannot meet even at its peak rate is no reason to take bandwidth from others.
+        let is_reachable = |job: &&Job| job.due_in_s().is_some_and(|due| job.left() <= self.peak_rate * due);
+        let reachable = || self.jobs.iter().filter(is_reachable);
+        let class_weight = reachable().map(|job| job.priority.class_weight()).fold(1.0, f64::max);
+        let bytes_left: f64 = reachable().map(Job::left).sum();
+        let Measurement { rate, queue_delay_s, loss } = self.measurement;
+        let inputs = [
+            f64::from(reachable().next().is_some()),
+            required_rate(reachable(), 0.0) / self.peak_rate,
+            class_weight.ln() / CLASS_WEIGHT_MAX.ln(),
+            log_scale(bytes_left / self.peak_rate, TIME_LEFT_UNIT_S),
+            log_scale(queue_delay_s, QUEUE_DELAY_UNIT_S),
+            log_scale(loss, LOSS_UNIT),
+            rate / self.peak_rate,
+            self.factor,
+        ];
+        inputs.map(|input| bounded(input).min(1.0) as f32)
     }
-    let mean = |sum: f64| sum / sums.jobs.max(1.0);
-    let uplink = &queue.uplink;
-    let backlog = ratio(sums.bytes_left, uplink.median() * sums.due_max_s);
-    [
-        sums.jobs.ln_1p(),
-        sums.required.ln_1p(),
-        sums.required_max,
-        sums.weighted_required / sums.class_weight.max(1.0),
-        if sums.jobs > 0.0 { backlog.min(REQUIRED_SHARE_MAX) } else { 0.0 },
-        (sums.due_max_s * sums.inverse_due_max).clamp(1.0, 1e3).log10(),
-        mean(sums.class_weight) / 8.0,
-        mean(sums.lost),
-        mean(sums.promised),
-        mean(sums.progress),
-        mean(sums.contention),
-        mean(sums.path_share),
-        ratio(uplink.current(), uplink.median()).ln_1p(),
-        ratio(uplink.low(), uplink.median()).min(STEADY),
-    ]
-    .map(|value| value as f32)
 }
 
-#[derive(Default)]
-struct Sums {
-    jobs: f64,
-    required: f64,
-    required_max: f64,
-    weighted_required: f64,
-    class_weight: f64,
-    lost: f64,
-    promised: f64,
-    progress: f64,
-    contention: f64,
-    path_share: f64,
-    due_max_s: f64,
-    inverse_due_max: f64,
-    bytes_left: f64,
+/// The lowest constant rate at which earliest deadline first finishes each of `jobs` at least `margin_s` early.
+pub(super) fn required_rate<'a>(jobs: impl Iterator<Item = &'a Job>, margin_s: f64) -> f64 {
+    let mut due: Vec<(f64, f64)> = jobs.filter_map(|job| Some((job.due_in_s()?, job.left()))).collect();
+    due.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let mut bytes = 0.0;
+    let mut rate: f64 = 0.0;
+    for (due_in_s, left) in due {
+        bytes += left;
+        rate = rate.max(bytes / bounded(due_in_s - margin_s));
+    }
+    rate
 }
 
-/// A quotient that is 1 if the denominator is zero.
-fn ratio(numerator: f64, denominator: f64) -> f64 {
-    if denominator > 0.0 { numerator / denominator } else { 1.0 }
+/// Maps 0 to 0, and 50 units to about 1.
+fn log_scale(value: f64, unit: f64) -> f64 {
+    (bounded(value) / unit).ln_1p() / 4.0
 }
 
-/// A link counts as steady once its ratio of low to median forecast reaches this value. Higher ratios are clamped, so
-/// that the forecaster's margin does not matter.
-const STEADY: f64 = 0.8;
+const CLASS_WEIGHT_MAX: f64 = 8.0;
+const TIME_LEFT_UNIT_S: f64 = 20.0;
+const QUEUE_DELAY_UNIT_S: f64 = 0.002;
+const LOSS_UNIT: f64 = 0.001;

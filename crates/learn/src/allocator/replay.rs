@@ -1,10 +1,12 @@
 //! Replays a node's recent jobs under the heuristic and under the actor, which gives the gate its paired score.
+//!
+//! A node does not know the jobs of other senders. The score therefore shows what yielding does to the node's own
+//! deadlines, and not what the others would gain.
 
 use super::actor::Model;
 use super::allocation::Rule;
-use super::index::Weights;
 use super::queue::Priority;
-use super::simulator::{Outcome, Policy, Promise, Request, Scenario, Series, Site, simulate};
+use super::simulator::{Capacity, Compression, Policy, Promise, Request, Scenario, Site, simulate};
 
 /// What one node sent during a period, usually an hour. Times count from the start of the period.
 #[derive(Clone, Debug, Default)]
@@ -59,31 +61,31 @@ pub fn replay(history: &History, actor: &Model) -> Option<PairedScore> {
         return None;
     }
     let scenario = scenario(history);
-    let end_s = scenario.steps as f64 * scenario.step_s;
-    let due = scenario.requests.iter().filter(|request| request.deadline_s.is_some_and(|at| at <= end_s));
+    let due =
+        scenario.requests.iter().filter(|request| request.deadline_s.is_some_and(|at| at <= scenario.end_s));
     let (deadlines, weight) = due.fold((0, 0.0), |(n, sum), job| (n + 1, sum + job.priority.class_weight()));
-    let score =
-        |policy| 1.0 - simulate(&scenario, policy).into_iter().sum::<Outcome>().weight_missed / weight;
+    let score = |policy| 1.0 - simulate(&scenario, policy).weight_missed / weight;
     (deadlines > 0).then(|| PairedScore {
         fair: score(Policy::Fixed(Rule::MaxMin)),
-        heuristic: score(Policy::Fixed(Rule::Index(Weights::HEURISTIC))),
+        heuristic: score(Policy::HEURISTIC),
         model: score(Policy::Learned(actor)),
         deadlines,
     })
 }
 
-/// Site 0 is the node. Each path becomes a site that only receives.
 fn scenario(history: &History) -> Scenario {
-    let series = |rates: &[f64]| Series::new(rates.iter().copied(), 0);
-    let node = Site { uplink: series(&history.uplink), downlink: Series::default() };
-    let peers = history.paths.iter().map(|path| Site { uplink: Series::default(), downlink: series(path) });
+    let capacity = |rates: &Vec<f64>| Capacity::new(history.step_s, rates.clone());
+    let site =
+        Site { uplink: capacity(&history.uplink), paths: history.paths.iter().map(capacity).collect() };
     let is_valid = |job: &&PastJob| job.path < history.paths.len() && job.start_s.is_finite();
     let request = |job: &PastJob| Request {
         at_s: job.start_s,
-        source: 0,
-        destination: job.path + 1,
+        site: 0,
+        path: job.path,
         priority: job.priority,
         bytes: job.bytes,
+        // A history has wire bytes.
+        compression: Compression::NONE,
         rate_max: job.rate_max,
         deadline_s: job.deadline_s.filter(|deadline_s| *deadline_s > job.start_s.max(0.0)),
         promise: if job.is_promised { Promise::Yes } else { Promise::No },
@@ -91,8 +93,8 @@ fn scenario(history: &History) -> Scenario {
     let mut requests: Vec<Request> = history.jobs.iter().filter(is_valid).map(request).collect();
     requests.sort_by(|a, b| a.at_s.total_cmp(&b.at_s));
     requests.truncate(JOBS_MAX);
-    let sites = std::iter::once(node).chain(peers).collect();
-    Scenario { step_s: history.step_s, steps: history.uplink.len(), sites, requests }
+    let end_s = history.uplink.len() as f64 * history.step_s;
+    Scenario { step_s: history.step_s, end_s, seed: 0, sites: vec![site], shared_link: None, requests }
 }
 
 const JOBS_MAX: usize = 500;

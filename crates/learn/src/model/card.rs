@@ -11,7 +11,7 @@ pub enum Component {
     Compression,
     /// Forecasts the capacity of a path.
     Predictor,
-    /// Ranks the transfers that share a link.
+    /// Decides how much a path yields to other senders.
     Allocator,
 }
 

@@ -1,56 +1,83 @@
 //! Tests of the simulator and the replay, on cases that can be computed by hand.
 
-use dwcp_learn::allocator::simulator::{Outcome, Policy, Promise, Request, Scenario, Series, Site, simulate};
-use dwcp_learn::allocator::{History, PastJob, Priority, Rule, Weights, replay};
+use dwcp_learn::allocator::simulator::{
+    Capacity, Compression, Policy, Promise, Request, Scenario, SharedLink, Simulation, Site, simulate,
+};
+use dwcp_learn::allocator::{History, PastJob, Priority, Rule, YieldRule, replay};
 
 use crate::actor::altered;
 
-/// Three sites with links of 100 bytes per second.
-fn run(requests: &[Request], rule: Rule) -> Outcome {
-    let site = Site { uplink: Series::new([100.0], 0), downlink: Series::new([100.0], 0) };
-    let scenario = Scenario { step_s: 10.0, steps: 100, sites: vec![site; 3], requests: requests.to_vec() };
-    simulate(&scenario, Policy::Fixed(rule)).into_iter().sum()
+/// Two sites with two peers each. Every link carries 100 bytes per second.
+fn scenario(requests: &[Request]) -> Scenario {
+    let site = Site { uplink: Capacity::steady(100.0), paths: vec![Capacity::steady(100.0); 2] };
+    let requests = requests.to_vec();
+    Scenario { step_s: 1.0, end_s: 1000.0, seed: 1, sites: vec![site; 2], shared_link: None, requests }
+}
+
+fn behind_one_bottleneck(requests: &[Request]) -> Scenario {
+    let capacity = Capacity::steady(100.0);
+    let link = SharedLink { capacity, queue_delay_s: 0.02, congestion_loss: 0.0, random_loss: 0.0 };
+    Scenario { shared_link: Some(link), ..scenario(requests) }
 }
 
 fn request(bytes: f64, deadline_s: f64) -> Request {
     Request {
-        at_s: 3.0,
-        source: 0,
-        destination: 2,
+        at_s: 0.0,
+        site: 0,
+        path: 0,
         priority: Priority::Normal,
         bytes,
+        compression: Compression::NONE,
         rate_max: f64::INFINITY,
         deadline_s: Some(deadline_s),
-        promise: Promise::No,
+        promise: Promise::IfFeasible,
     }
 }
 
-#[test]
-fn jobs_finish_at_their_exact_time_between_steps() {
-    let met = |deadline_s| run(&[request(150.0, 5.0), request(1_000.0, deadline_s)], Rule::EarliestDeadline);
-    assert_eq!(met(14.51).deadlines_met(), 1.0);
-    assert_eq!(met(14.49).deadlines_met(), 0.5);
+/// When each request finishes, rounded to a hundredth of a second.
+fn finish_times(scenario: &Scenario, policy: Policy) -> Vec<f64> {
+    let mut simulation = Simulation::new(scenario);
+    (0..40).for_each(|_| simulation.advance_under(policy));
+    let finish_s = |number| (simulation.finish_s(number).unwrap() * 100.0).round() / 100.0;
+    (0..scenario.requests.len()).map(finish_s).collect()
 }
 
 #[test]
-fn senders_share_a_downlink_without_exceeding_or_idling_it() {
-    let met = |deadline_s| {
-        let first = request(10_000.0, deadline_s);
-        run(&[first, Request { source: 1, ..first }], Rule::MaxMin).deadlines_met()
+fn links_carry_wire_bytes_and_jobs_finish_between_rounds() {
+    let compression = Compression { ratio: 0.1, sampled_ratio: 0.2, high_ratio: 0.3 };
+    let log = Request { at_s: 0.25, compression, ..request(1_500.0, 5.0) };
+    let scenario = scenario(&[request(1_000.0, 50.0), log]);
+    assert_eq!(finish_times(&scenario, Policy::Fixed(Rule::EarliestDeadline)), [11.5, 1.75]);
+}
+
+#[test]
+fn senders_share_a_bottleneck_equally_and_late_jobs_continue() {
+    let scenario =
+        behind_one_bottleneck(&[request(1_000.0, 15.0), Request { site: 1, ..request(3_000.0, 45.0) }]);
+    assert_eq!(finish_times(&scenario, Policy::HEURISTIC), [20.0, 40.0]);
+    assert_eq!(simulate(&scenario, Policy::HEURISTIC).deadlines_met(), 0.5);
+}
+
+#[test]
+fn a_deadline_is_promised_on_the_pessimistic_size_once_the_path_is_measured() {
+    let promises = |high_ratio| {
+        let compression = Compression { ratio: 1.0, sampled_ratio: 0.1, high_ratio };
+        let outcome =
+            simulate(&scenario(&[Request { compression, ..request(10_000.0, 60.0) }]), Policy::HEURISTIC);
+        (outcome.promises, outcome.promises_kept)
     };
-    assert!(met(199.0) < 1.0);
-    assert_eq!(met(160.0), 0.0, "the senders get equal shares");
-    assert_eq!(met(210.0), 1.0);
+    assert_eq!(promises(1.0), (0, 0));
+    assert_eq!(promises(0.1), (1, 0));
 }
 
 #[test]
-fn the_allocator_keeps_a_promise_that_fair_sharing_breaks() {
-    let urgent = Request { promise: Promise::IfFeasible, ..request(6_000.0, 103.0) };
-    let other = Request { destination: 1, ..request(6_000.0, 500.0) };
-    let requests = [urgent, other, other, urgent];
-    let (fair, index) = (run(&requests, Rule::MaxMin), run(&requests, Rule::Index(Weights::HEURISTIC)));
-    assert_eq!((fair.promises, fair.promises_kept), (1, 0));
-    assert_eq!((index.promises, index.promises_kept, index.deadlines_met()), (1, 1, 0.75));
+fn a_bulk_sender_that_yields_saves_another_senders_deadline_and_then_resumes() {
+    let bulk = Request { deadline_s: None, ..request(8_000.0, 0.0) };
+    let scenario = behind_one_bottleneck(&[bulk, Request { at_s: 10.0, site: 1, ..request(4_000.0, 70.0) }]);
+    let unless_due = Policy::Searched(YieldRule([1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0]));
+    assert_eq!(finish_times(&scenario, Policy::HEURISTIC), [120.0, 90.0]);
+    let finished = finish_times(&scenario, unless_due);
+    assert!(finished[1] < 60.0 && finished[0] < 131.0, "{finished:?}");
 }
 
 #[test]

@@ -1,154 +1,170 @@
-//! A deterministic fluid simulator of several sites, each of which runs the real allocator and admission.
+//! A deterministic fluid simulator of senders that run the product's predictor, admission, allocation and yielding.
 //!
-//! Capacities are constant within a step. There are no packets, RTTs or start-up delays. `dwcp-evaluate` generates
-//! scenarios from traces and a seed.
+//! It has no packets, RTTs or start-up delays, and a node divides the rate that it gets exactly as it planned.
+//! `dwcp-evaluate` generates scenarios from traces and a seed. docs/design/yielding.md has the details.
 
+mod forecasts;
+mod node;
+mod outcome;
 mod scenario;
-mod sender;
 
-pub use scenario::{Promise, Request, Scenario, Series, Site};
-pub use sender::Outcome;
-use sender::Sender;
+use node::Node;
+pub use outcome::Outcome;
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+pub use scenario::{Capacity, Compression, Promise, Request, Scenario, SharedLink, Site};
 
-use super::actor::{DECISION_INTERVAL_S, Model};
+use super::actor::{Model, YieldRule};
 use super::allocation::Rule;
 use super::index::Weights;
-use super::queue::{Forecast, Link, Path, Queue};
+use super::observation::{Measurement, Observation};
+use super::yielding::DECISION_INTERVAL_S;
 
-/// How a simulated site chooses its rule.
+/// How the simulated nodes divide their links.
 #[derive(Clone, Copy)]
 pub enum Policy<'a> {
-    /// The rule never changes.
+    /// The nodes use this rule, and no path yields.
     Fixed(Rule),
-    /// The actor chooses the weights, with the heuristic as its fallback.
+    /// The nodes use the product's scheduler, and their paths yield by a linear rule.
+    Searched(YieldRule),
+    /// The nodes use the product's scheduler, and their paths yield as the actor decides.
     Learned(&'a Model),
 }
 
-/// Runs `scenario` to its end with every site under `policy`, and returns the outcome of each site.
-pub fn simulate(scenario: &Scenario, policy: Policy) -> Vec<Outcome> {
-    let mut simulation = Simulation::new(scenario);
-    let mut rules = Vec::new();
-    while !simulation.is_finished() {
-        rules.clear();
-        rules.extend(simulation.queues().map(|queue| match policy {
-            Policy::Fixed(rule) => rule,
-            Policy::Learned(actor) => Rule::Index(actor.weights(queue).unwrap_or(Weights::HEURISTIC)),
-        }));
-        simulation.advance(&rules);
-    }
-    simulation.outcomes().collect()
+impl Policy<'_> {
+    /// What a node does by default.
+    pub const HEURISTIC: Self = Self::Fixed(SCHEDULER);
 }
 
-/// A simulation in progress, for callers that choose the rules themselves.
+/// The product's scheduler.
+pub const SCHEDULER: Rule = Rule::Index(Weights::HEURISTIC);
+
+/// Runs `scenario` with every node under `policy`, until all deadlines are decided.
+pub fn simulate(scenario: &Scenario, policy: Policy) -> Outcome {
+    let mut simulation = Simulation::new(scenario);
+    while !simulation.is_finished() {
+        simulation.advance_under(policy);
+    }
+    simulation.outcomes().sum()
+}
+
+/// A simulation in progress, for callers that choose the factors themselves or need the finishing times.
 pub struct Simulation<'a> {
     scenario: &'a Scenario,
     step: usize,
-    senders: Vec<Sender>,
-    /// The load on each site's downlink.
-    inflows: Vec<Inflow>,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Inflow {
-    /// The total rate and the number of senders during the last step.
-    rate: f64,
-    senders: f64,
-    /// The capacity that no sender has used in this step.
-    unused: f64,
-    /// The part of `unused` that is kept for the senders that have not yet run in this step.
-    claimed: f64,
+    nodes: Vec<Node<'a>>,
+    noise: StdRng,
 }
 
 impl<'a> Simulation<'a> {
-    /// Starts at time zero. Panics if a request names a site that the scenario does not have.
+    /// Starts at time zero. A request with a path that its site does not have panics when it arrives.
     pub fn new(scenario: &'a Scenario) -> Self {
-        let sites = scenario.sites.len();
-        let mut senders = vec![Sender::default(); sites];
-        for (sender, site) in senders.iter_mut().zip(&scenario.sites) {
-            sender.queue.uplink = site.uplink.at(0);
-            sender.queue.paths = vec![Path::default(); sites];
-            sender.sent_rates = vec![0.0; sites];
-        }
-        for request in &scenario.requests {
-            senders[request.source].pending.push_back(*request);
-        }
-        Self { scenario, step: 0, senders, inflows: vec![Inflow::default(); sites] }
+        let node = |(index, site)| {
+            let requests = scenario.requests.iter().copied().enumerate();
+            Node::new(site, requests.filter(|(_, request)| request.site == index))
+        };
+        let nodes = scenario.sites.iter().enumerate().map(node).collect();
+        Self { scenario, step: 0, nodes, noise: StdRng::seed_from_u64(scenario.seed) }
     }
 
-    /// Whether the scenario has ended, or no job is left.
+    /// Whether the scenario has ended, or all deadlines are decided.
     pub fn is_finished(&self) -> bool {
-        self.step >= self.scenario.steps
-            || self.senders.iter().all(|sender| sender.is_idle_until(f64::INFINITY))
+        self.now_s() >= self.scenario.end_s || !self.nodes.iter().any(Node::has_open_deadline)
     }
 
-    /// Each site's queue, with the capacities of the last step.
-    pub fn queues(&self) -> impl Iterator<Item = &Queue> {
-        self.senders.iter().map(|sender| &sender.queue)
+    /// The actor's input for each path of each site, or `None` for a path that must not yield.
+    pub fn observations(&self) -> impl Iterator<Item = Option<Observation>> {
+        self.nodes.iter().flat_map(|node| node.observations(self.now_s()))
     }
 
     /// Each site's outcome so far.
     pub fn outcomes(&self) -> impl Iterator<Item = Outcome> {
-        self.senders.iter().map(|sender| sender.outcome)
+        self.nodes.iter().map(|node| node.outcome)
     }
 
-    /// Runs for one decision interval of the actor, with one rule for each site.
-    pub fn advance(&mut self, rules: &[Rule]) {
+    /// When the request with the index `number` finished, if it has.
+    pub fn finish_s(&self, number: usize) -> Option<f64> {
+        let mut finished = self.nodes.iter().flat_map(|node| &node.finished);
+        finished.find(|(other, _)| *other == number).map(|(_, finish_s)| *finish_s)
+    }
+
+    /// Runs for one decision interval under `policy`.
+    pub fn advance_under(&mut self, policy: Policy) {
+        let decide = |factor: &dyn Fn(&Observation) -> f64| -> Vec<f64> {
+            self.observations().map(|observation| observation.as_ref().map_or(1.0, factor)).collect()
+        };
+        let (rule, factors) = match policy {
+            Policy::Fixed(rule) => (rule, Vec::new()),
+            Policy::Searched(linear) => (SCHEDULER, decide(&|input| linear.factor(input))),
+            Policy::Learned(actor) => (SCHEDULER, decide(&|input| actor.factor(input).unwrap_or(1.0))),
+        };
+        self.advance(&rule, &factors);
+    }
+
+    /// Runs for one decision interval. `factors` is parallel to [`Self::observations`]; a path without one does not yield.
+    pub fn advance(&mut self, rule: &Rule, factors: &[f64]) {
+        let mut factors = factors.iter().copied().chain(std::iter::repeat(1.0));
+        self.nodes.iter_mut().for_each(|node| node.set_factors(&mut factors));
         let steps = (DECISION_INTERVAL_S / self.scenario.step_s).round().max(1.0) as usize;
-        for _ in 0..steps.min(self.scenario.steps.saturating_sub(self.step)) {
-            self.run_step(rules);
+        for _ in 0..steps {
+            if self.now_s() < self.scenario.end_s {
+                self.run_round(rule);
+            }
         }
     }
 
-    /// Senders run one after another, starting with a different one in each step. A sender may use a downlink's unused
-    /// capacity, except for the part that later senders claim. Each of them claims its rate in the last step, up to a
-    /// fair share.
-    fn run_step(&mut self, rules: &[Rule]) {
-        let Self { scenario, step, senders, inflows } = self;
-        let start_s = *step as f64 * scenario.step_s;
-        let downlinks: Vec<Link> = scenario.sites.iter().map(|site| site.downlink.at(*step)).collect();
-        for (to, (inflow, downlink)) in inflows.iter_mut().zip(&downlinks).enumerate() {
-            let rates = senders.iter().map(|sender| sender.sent_rates[to]).filter(|rate| *rate > 0.0);
-            let (rate, senders) =
-                rates.clone().fold((0.0, 0.0), |(sum, count), rate| (sum + rate, count + 1.0));
-            *inflow = Inflow { rate, senders, unused: downlink.rate, claimed: 0.0 };
-            inflow.claimed = rates.map(|rate| inflow.claim(rate, downlink)).sum();
-        }
-        for site in (0..senders.len()).map(|turn| (turn + *step) % scenario.sites.len()) {
-            let sender = &mut senders[site];
-            sender.queue.uplink = scenario.sites[site].uplink.at(*step);
-            let is_idle = sender.is_idle_until(start_s + scenario.step_s);
-            for (to, inflow) in inflows.iter_mut().enumerate() {
-                let own_rate = std::mem::take(&mut sender.sent_rates[to]);
-                if own_rate > 0.0 {
-                    inflow.claimed -= inflow.claim(own_rate, &downlinks[to]);
-                }
-                if !is_idle {
-                    sender.queue.paths[to] = inflow.path(own_rate, &downlinks[to]);
-                }
+    fn now_s(&self) -> f64 {
+        self.step as f64 * self.scenario.step_s
+    }
+
+    /// Allocates again whenever a job arrives, finishes or reaches its deadline, and then lets the nodes measure.
+    fn run_round(&mut self, rule: &Rule) {
+        let mut now_s = self.now_s();
+        self.step += 1;
+        let end_s = self.now_s();
+        let link = self.scenario.shared_link.as_ref();
+        while now_s < end_s {
+            self.nodes.iter_mut().for_each(|node| node.admit(now_s));
+            let demands: Vec<f64> = self.nodes.iter().map(|node| node.demand(now_s)).collect();
+            let share = link.map_or(f64::INFINITY, |link| fair_share(&demands, link.capacity.at(now_s)));
+            let mut next_s = end_s;
+            for (node, demand) in self.nodes.iter_mut().zip(&demands) {
+                next_s = next_s.min(node.allocate(now_s, demand.min(share), rule)).max(now_s);
             }
-            if !is_idle {
-                sender.advance(start_s, scenario.step_s, &rules[site]);
-                inflows.iter_mut().zip(&sender.sent_rates).for_each(|(inflow, rate)| inflow.unused -= rate);
-            }
+            // The queue grows with the number of senders that want more than they get, but less than in proportion.
+            let congestion = (demands.iter().filter(|demand| **demand > share).count() as f64).sqrt();
+            self.nodes.iter_mut().for_each(|node| node.send(now_s, next_s, congestion));
+            now_s = next_s;
         }
-        *step += 1;
+        let mut signals = |congestion| signals(link, congestion, &mut self.noise);
+        self.nodes.iter_mut().for_each(|node| node.measure(end_s, &mut signals));
     }
 }
 
-impl Inflow {
-    fn claim(&self, own_rate: f64, downlink: &Link) -> f64 {
-        own_rate.min(downlink.rate / self.senders)
-    }
-
-    /// The downlink as seen by a sender that sent `own_rate` to it in the last step.
-    fn path(&self, own_rate: f64, downlink: &Link) -> Path {
-        let (others_rate, others) = (self.rate - own_rate, self.senders - f64::from(own_rate > 0.0));
-        let available = |capacity: f64| (capacity - others_rate).max(capacity / (others + 1.0));
-        let forecast =
-            downlink.forecast.map(|f| Forecast { low: available(f.low), median: available(f.median) });
-        Path {
-            link: Link { rate: (self.unused - self.claimed).max(0.0), forecast },
-            contention: if others > 0.0 { (others_rate / downlink.median()).min(1.0) } else { 0.0 },
+/// The max-min fair share of `capacity`, or infinity if it satisfies all demands.
+fn fair_share(demands: &[f64], mut capacity: f64) -> f64 {
+    let mut sorted = demands.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    for (satisfied, demand) in sorted.iter().enumerate() {
+        let share = capacity / (sorted.len() - satisfied) as f64;
+        if *demand > share {
+            return share;
         }
+        capacity -= demand;
+    }
+    f64::INFINITY
+}
+
+/// The noisy queueing delay and loss that a path measures at `congestion`.
+fn signals(link: Option<&SharedLink>, congestion: f64, noise: &mut StdRng) -> Measurement {
+    let queue_delay_s = congestion * link.map_or(QUEUE_DELAY_S, |link| link.queue_delay_s);
+    let loss = link.map_or(0.0, |link| link.random_loss + congestion * link.congestion_loss);
+    Measurement {
+        rate: 0.0,
+        queue_delay_s: queue_delay_s * noise.random_range(0.5..1.5) + noise.random_range(0.0..JITTER_S),
+        loss: loss * noise.random_range(0.5..1.5),
     }
 }
+
+/// The queueing delay of a full path in a scenario without a shared link.
+const QUEUE_DELAY_S: f64 = 0.01;
+const JITTER_S: f64 = 0.001;

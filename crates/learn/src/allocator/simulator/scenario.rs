@@ -1,48 +1,83 @@
-//! The simulator's input: sites with recorded capacities, and the transfers requested between them.
+//! The simulator's input: sending sites with recorded capacities, and the transfers that they are asked for.
 
-use crate::allocator::queue::{Forecast, Link, Priority, bounded};
+use crate::allocator::queue::{Priority, bounded};
 
 /// Everything that one simulation needs. The same scenario can be run under several policies.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// The time between two samples of a capacity.
+    /// The time between two rounds, in which a node measures its paths and judges its deadlines. It must be positive.
     pub step_s: f64,
-    /// The number of steps to simulate. Deadlines that are undecided by then are not scored.
-    pub steps: usize,
-    /// The sites.
+    /// The end of the simulation. Deadlines that are undecided by then are not scored.
+    pub end_s: f64,
+    /// The seed of the noise on queueing delay and loss.
+    pub seed: u64,
+    /// The senders. No two have a receiver in common.
     pub sites: Vec<Site>,
+    /// A bottleneck that all paths cross, and that no node controls.
+    pub shared_link: Option<SharedLink>,
     /// The transfers, in order of arrival.
     pub requests: Vec<Request>,
 }
 
-/// One node and its access links.
+/// One sender and its links.
 #[derive(Clone, Debug)]
 pub struct Site {
-    /// The link that the site's outgoing jobs share.
-    pub uplink: Series,
-    /// The link that all senders to this site share.
-    pub downlink: Series,
+    /// The link that all of the site's jobs share.
+    pub uplink: Capacity,
+    /// The path to each of its peers.
+    pub paths: Vec<Capacity>,
 }
 
-/// A transfer between two sites.
+/// A link that divides its capacity equally among the sites that want it.
+#[derive(Clone, Debug)]
+pub struct SharedLink {
+    /// The capacity.
+    pub capacity: Capacity,
+    /// The queueing delay while one sender fills the link.
+    pub queue_delay_s: f64,
+    /// The share of packets that are lost while one sender fills the link.
+    pub congestion_loss: f64,
+    /// The share of packets that are lost at any load.
+    pub random_loss: f64,
+}
+
+/// A transfer.
 #[derive(Clone, Copy, Debug)]
 pub struct Request {
     /// The time of arrival.
     pub at_s: f64,
-    /// The index of the sending site.
-    pub source: usize,
-    /// The index of the receiving site.
-    pub destination: usize,
+    /// An index into [`Scenario::sites`].
+    pub site: usize,
+    /// An index into [`Site::paths`].
+    pub path: usize,
     /// The priority class.
     pub priority: Priority,
-    /// The size.
+    /// The size before compression.
     pub bytes: f64,
+    /// How well the data compresses.
+    pub compression: Compression,
     /// The job's own rate limit, or infinity.
     pub rate_max: f64,
-    /// The deadline, on the scenario's clock. The simulator drops a job at its deadline.
+    /// The deadline, on the scenario's clock. A late job continues without one.
     pub deadline_s: Option<f64>,
     /// Whether the deadline is promised.
     pub promise: Promise,
+}
+
+/// The size of a transfer on the wire, as a fraction of its size before compression.
+#[derive(Clone, Copy, Debug)]
+pub struct Compression {
+    /// The fraction that the links carry.
+    pub ratio: f64,
+    /// The fraction that the node estimates from a sample, and on which it plans.
+    pub sampled_ratio: f64,
+    /// The pessimistic end of that estimate, on which it promises.
+    pub high_ratio: f64,
+}
+
+impl Compression {
+    /// Incompressible data.
+    pub const NONE: Self = Self { ratio: 1.0, sampled_ratio: 1.0, high_ratio: 1.0 };
 }
 
 /// Whether a request's deadline is promised.
@@ -52,37 +87,31 @@ pub enum Promise {
     No,
     /// The deadline was promised outside the simulation.
     Yes,
-    /// Admission decides on arrival. A refused request runs as best effort.
+    /// Admission judges the deadline on arrival and in every round, until it promises it.
     IfFeasible,
 }
 
-/// A link's capacity in each step, with a forecast that uses only earlier steps.
-#[derive(Clone, Debug, Default)]
-pub struct Series(Vec<Link>);
-
-impl Series {
-    /// Builds the series from one rate per step. The first `warm_up` rates only train the forecast.
-    ///
-    /// The median is an EWMA. The low forecast is below it by the mean absolute error and a fixed margin.
-    pub fn new(rates: impl IntoIterator<Item = f64>, warm_up: usize) -> Self {
-        let (mut mean, mut error) = (0.0, 0.0);
-        let links = rates.into_iter().map(bounded).enumerate().map(|(step, rate)| {
-            let median = if step == 0 { rate } else { mean };
-            let low = (LOW_MARGIN * median - error).max(LOW_MIN * median);
-            let gain = GAIN.max(1.0 / (step + 1) as f64);
-            error += gain * ((rate - median).abs() - error);
-            mean = median + gain * (rate - median);
-            Link { rate, forecast: Some(Forecast { low, median }) }
-        });
-        Self(links.skip(warm_up).collect())
-    }
-
-    /// The link during `step`. The last sample holds after the end; an empty series has no capacity.
-    pub fn at(&self, step: usize) -> Link {
-        self.0.get(step).or(self.0.last()).copied().unwrap_or_default()
-    }
+/// A link's true capacity over time.
+#[derive(Clone, Debug)]
+pub struct Capacity {
+    interval_s: f64,
+    rates: Vec<f64>,
 }
 
-const GAIN: f64 = 0.05;
-const LOW_MARGIN: f64 = 0.85;
-const LOW_MIN: f64 = 0.1;
+impl Capacity {
+    /// A capacity with one rate for each `interval_s`. The last rate holds after the end, and no rates mean no capacity.
+    pub fn new(interval_s: f64, rates: Vec<f64>) -> Self {
+        Self { interval_s, rates }
+    }
+
+    /// A constant capacity.
+    pub fn steady(rate: f64) -> Self {
+        Self::new(1.0, vec![rate])
+    }
+
+    /// The capacity at `time_s`.
+    pub fn at(&self, time_s: f64) -> f64 {
+        let rate = self.rates.get((time_s / self.interval_s) as usize).or(self.rates.last());
+        rate.copied().map_or(0.0, bounded)
+    }
+}
