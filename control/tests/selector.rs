@@ -52,6 +52,20 @@ fn the_choice_follows_the_link_and_names_its_source() {
 }
 
 #[test]
+fn by_default_the_model_decides_except_for_repetitive_text() {
+    let site = Site::new();
+    let control = site.start();
+    let decided = |bytes: Vec<u8>| {
+        let answer = select(&control, &json!({ "sample": sample(&bytes), "link_bytes_per_s": 1_000_000 }));
+        json!([answer["source"], answer["reason"]])
+    };
+    let records = (0..9000_u32).flat_map(|id| (id * id).to_le_bytes());
+    assert_eq!(decided(records.collect()), json!(["model", null]));
+    let xml = (0..2000).flat_map(|id| format!("<item enabled=\"true\"><id>{id}</id></item>\n").into_bytes());
+    assert_eq!(decided(xml.collect()), json!(["heuristic", "repetitive_text"]));
+}
+
+#[test]
 fn an_invalid_request_is_refused_with_its_cause() {
     let site = Site::new();
     let control = site.start();
@@ -69,7 +83,7 @@ fn an_invalid_request_is_refused_with_its_cause() {
         assert!(response.status == 400 && response.text().contains(cause), "{cause}: {}", response.text());
     }
     let largest = select(&control, &json!({ "sample": sample(&vec![0; 512 << 10]), "link_bytes_per_s": 1 }));
-    assert_eq!(largest["reason"], "shadow");
+    assert_eq!(largest["reason"], Value::Null);
 }
 
 /// Sends a request to the selector's own listener, and returns the status and the body.

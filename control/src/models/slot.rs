@@ -2,8 +2,8 @@
 //! appears in the node's events.
 use std::time::Duration;
 
-use dwcp_learn::catalog::AnyModel;
-use dwcp_learn::gate::{Change, Fallback, Gate, Losses, Mode, SCORED_MIN, Source};
+use dwcp_learn::catalog::{self, AnyModel};
+use dwcp_learn::gate::{Change, Fallback, Gate, Losses, Mode, Prior, SCORED_MIN, Source};
 use dwcp_learn::model::Component;
 use dwcp_models::Stored;
 
@@ -62,9 +62,9 @@ impl Slot {
         Self {
             percent: 100,
             component,
+            gate: gate.with_prior(prior(&active)),
             active,
-            last_change: (mode == Mode::Auto && gate.source() == Source::Model).then_some(Change::Promoted),
-            gate,
+            last_change: None,
             has_unstored_evidence: false,
             counters: Counters::default(),
             fallback_logged_at: Default::default(),
@@ -79,7 +79,8 @@ impl Slot {
     pub(super) fn set_active(&mut self, active: Stored) {
         let id = active.id();
         if id != self.active.id() {
-            (self.gate, self.last_change) = (Gate::new(self.gate.mode()), None);
+            self.gate = Gate::new(self.gate.mode()).with_prior(prior(&active));
+            self.last_change = None;
             if let Some(model) = id {
                 tracing::info!(component = "ml", part = self.component.name(), model, "model changed");
             }
@@ -108,7 +109,8 @@ impl Slot {
     }
 
     pub(super) fn source(&self) -> Source {
-        if self.active.model.is_ok() && self.percent > 0 { self.gate.source() } else { Source::Heuristic }
+        let can_act = self.active.model.as_ref().is_ok_and(|model| !model.is_obsolete());
+        if can_act && self.percent > 0 { self.gate.source() } else { Source::Heuristic }
     }
 
     /// The model, if it is valid and the mode lets it run.
@@ -203,19 +205,30 @@ impl Slot {
         let scored = self.gate.scored();
         let reason = match (self.mode(), self.last_change) {
             (Mode::Heuristic, _) => "the configuration turns the model off",
+            _ if self.active.model.as_ref().is_ok_and(AnyModel::is_obsolete) => {
+                "the model is from release 0.2.0 and has no effect (`dwcp ml rollback --component=allocator`)"
+            }
             (Mode::Shadow, _) => "in shadow mode, the model is only scored",
             _ if self.percent == 0 => "rollout.v3_percentage is 0",
             (Mode::Learned, _) => "the configuration selects the model",
-            (Mode::Auto, Some(Change::Promoted)) => "the model is measurably better on this node",
+            (Mode::Auto, _) if self.gate.source() == Source::Model => match self.gate.prior() {
+                Prior::Trusted => "the built-in model is not measurably worse on this node",
+                Prior::Unproven => "the model is measurably better on this node",
+            },
             (Mode::Auto, Some(Change::DemotedForLoss)) => "the model was demoted because it did worse",
             (Mode::Auto, Some(Change::DemotedForDrift)) => "the model was demoted because its inputs drifted",
-            (Mode::Auto, None) if scored < SCORED_MIN as u64 => {
+            (Mode::Auto, _) if self.gate.is_demoted() => "the model was demoted, and has not recovered yet",
+            (Mode::Auto, _) if scored < SCORED_MIN as u64 => {
                 return format!("the model has been scored on {scored} of the {SCORED_MIN} decisions needed");
             }
-            (Mode::Auto, None) => "the model is not measurably better on this node",
+            (Mode::Auto, _) => "the model is not measurably better on this node",
         };
         reason.to_owned()
     }
+}
+
+fn prior(active: &Stored) -> Prior {
+    active.model.as_ref().map_or(Prior::Unproven, |model| catalog::prior(model.file()))
 }
 
 fn log_if_invalid(component: Component, active: &Stored) {

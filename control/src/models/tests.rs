@@ -40,6 +40,42 @@ fn a_new_model_must_earn_its_own_promotion() {
 }
 
 #[test]
+fn by_default_the_built_in_predictor_and_selector_act_and_the_actor_does_not() {
+    let state = tempfile::tempdir().unwrap();
+    let models = Models::open(state.path(), &Config::default());
+    let sources = Component::ALL.map(|component| models.status(component).source);
+    assert_eq!(sources, [Source::Model, Source::Model, Source::Heuristic]);
+
+    models.record_drift(Component::Predictor);
+    models.store_evidence();
+    let status = Models::open(state.path(), &Config::default()).status(Component::Predictor);
+    assert!(status.source == Source::Heuristic && status.reason.contains("demoted"), "{status:?}");
+
+    let shipped = AnyModel::shipped(Component::Compression).unwrap();
+    let card = Card { seed: 999, ..shipped.file().card().clone() };
+    let imported = ModelFile::new(&card, shipped.file().tensors()).unwrap();
+    models.directory.activate(&AnyModel::load(imported.bytes()).unwrap()).unwrap();
+    models.refresh();
+    assert_eq!(models.compression().source, Source::Heuristic, "another model starts in shadow");
+}
+
+#[test]
+fn an_actor_of_release_0_2_leaves_the_node_healthy_and_never_acts() {
+    let state = tempfile::tempdir().unwrap();
+    let mut config = Config::default();
+    config.ml.allocator = MlMode::Learned;
+    let models = Models::open(state.path(), &config);
+    let shipped = AnyModel::shipped(COMPONENT).unwrap();
+    let card = Card { schema: 1, ..shipped.file().card().clone() };
+    let old = ModelFile::new(&card, shipped.file().tensors()).unwrap();
+    models.directory.activate(&AnyModel::load(old.bytes()).unwrap()).unwrap();
+    models.refresh();
+    let status = models.status(COMPONENT);
+    assert!(status.source == Source::Heuristic && !status.is_degraded, "{status:?}");
+    assert!(status.reason.contains("dwcp ml rollback"), "{status:?}");
+}
+
+#[test]
 fn a_promotion_and_a_demotion_survive_a_restart() {
     let state = tempfile::tempdir().unwrap();
     let restart = |models: Models| {

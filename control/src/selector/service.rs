@@ -5,7 +5,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use dwcp_abi::wire::{BlockCodec, CHUNK_BYTES};
 use dwcp_api::{CodecRequest, CodecSelection};
-use dwcp_hde::selector::{CostModel, FEATURE_NAMES, Features, ModelRole, ObjectState, Resources, Rule};
+use dwcp_hde::selector::{
+    CostModel, FEATURE_NAMES, Features, MODEL_BYTES_MIN, ModelRole, ObjectState, Resources, Rule,
+};
 use dwcp_learn::gate::{Fallback, Mode, Source};
 use dwcp_learn::selector::Model;
 
@@ -48,7 +50,10 @@ impl Selector {
         let role = if choice.source == Source::Model { ModelRole::Acting } else { ModelRole::Unused };
         let decision = {
             let mut selector = lock(&self.service);
-            selector.set_model(choice.loaded.as_ref().map(|loaded| loaded.model.forest().clone()), role);
+            selector.set_model(
+                choice.loaded.as_ref().map(|loaded| loaded.model.forest_in(choice.mode).clone()),
+                role,
+            );
             selector.set_cost_model(CostModel::with_slowdown(self.slowdown().unwrap_or(1.0)));
             selector.decide(&features, &resources, &ObjectState::default())
         };
@@ -59,7 +64,8 @@ impl Selector {
             None if choice.mode == Mode::Heuristic => Some("disabled"),
             None if choice.loaded.is_none() => Some(Fallback::Missing.name()),
             None if role == ModelRole::Unused => Some("shadow"),
-            None => Some("short_chunk"),
+            None if (chunk_bytes as usize) < MODEL_BYTES_MIN => Some("short_chunk"),
+            None => Some("repetitive_text"),
         };
         Ok(CodecSelection {
             schema: CodecSelection::SCHEMA,

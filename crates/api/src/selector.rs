@@ -43,8 +43,8 @@ pub struct CodecSelection {
     pub expected_ratio: f32,
     /// The rule that decided: `model` or `heuristic`.
     pub source: String,
-    /// Why the heuristic decided: `disabled`, `shadow`, `short_chunk`, `missing`, `out_of_range` or `not_finite`. Null if
-    /// the model decided.
+    /// Why the heuristic decided: `disabled`, `shadow`, `short_chunk`, `repetitive_text`, `missing`, `out_of_range` or
+    /// `not_finite`. Null if the model decided.
     pub reason: Option<String>,
     /// The ID of the loaded model; null if there is none.
     pub model: Option<String>,

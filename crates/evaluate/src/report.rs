@@ -7,6 +7,8 @@ use serde::Serialize;
 
 const SCHEMA: &str = "dwcp.ml-eval/1";
 const RESAMPLES: usize = 1000;
+/// Fewer items give no interval, because resampling them shows little of their true spread.
+pub(crate) const ITEMS_MIN: usize = 8;
 
 /// The scores of a model and its baselines.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -85,10 +87,10 @@ pub struct Gain {
     pub score: &'static str,
     /// The mean over traces, files or scenarios.
     pub mean: f64,
-    /// The 2.5th percentile of the mean.
-    pub low: f64,
-    /// The 97.5th percentile of the mean.
-    pub high: f64,
+    /// The lower end of the interval, or `None` if there is too little data for one.
+    pub low: Option<f64>,
+    /// The upper end of the interval.
+    pub high: Option<f64>,
 }
 
 impl Gain {
@@ -99,14 +101,22 @@ impl Gain {
         if count == 0 {
             return None;
         }
+        let mean = improvements.iter().sum::<f64>() / count as f64;
+        if count < ITEMS_MIN {
+            return Some(Self { score, mean, low: None, high: None });
+        }
         let mut rng = StdRng::seed_from_u64(seed);
         let mut resample =
             || (0..count).map(|_| improvements[rng.random_range(0..count)]).sum::<f64>() / count as f64;
         let mut means: Vec<f64> = (0..RESAMPLES).map(|_| resample()).collect();
         means.sort_by(f64::total_cmp);
         let tail = RESAMPLES / 40;
-        let mean = improvements.iter().sum::<f64>() / count as f64;
-        Some(Self { score, mean, low: means[tail], high: means[RESAMPLES - 1 - tail] })
+        // The percentile interval is too narrow for few items. The first factor is Bessel's correction, and the second
+        // approximates the ratio of Student's t to the normal quantile.
+        let freedom = (count - 1) as f64;
+        let widening = (count as f64 / freedom).sqrt() * (1.0 + 1.4 / freedom);
+        let end = |percentile: f64| Some(mean + widening * (percentile - mean));
+        Some(Self { score, mean, low: end(means[tail]), high: end(means[RESAMPLES - 1 - tail]) })
     }
 }
 
@@ -120,8 +130,17 @@ mod tests {
         let improvements: Vec<f64> = (0..400).map(|index| f64::from(index % 2) * 2.0).collect();
         let gain = Gain::bootstrap("wape", &improvements, 1).unwrap();
         assert_eq!(gain.mean, 1.0);
-        assert!((gain.low - 0.902).abs() < 0.02 && (gain.high - 1.098).abs() < 0.02, "{gain:?}");
+        assert!(
+            (gain.low.unwrap() - 0.902).abs() < 0.02 && (gain.high.unwrap() - 1.098).abs() < 0.02,
+            "{gain:?}"
+        );
         assert_eq!(Gain::bootstrap("wape", &improvements, 1), Some(gain));
         assert_eq!(Gain::bootstrap("wape", &[], 1), None);
+    }
+
+    #[test]
+    fn a_few_items_give_a_mean_and_no_interval() {
+        let gain = Gain::bootstrap("wape", &[1.0, 2.0, 3.0], 1);
+        assert_eq!(gain, Some(Gain { score: "wape", mean: 2.0, low: None, high: None }));
     }
 }

@@ -1,6 +1,7 @@
 //! Loads a model for whichever component its card names, and lists the models that are built into the programs.
 use std::sync::Arc;
 
+use crate::gate::Prior;
 use crate::model::{Component, ModelError, ModelFile};
 use crate::{allocator, predictor, selector};
 
@@ -69,6 +70,11 @@ impl AnyModel {
         self.file().card().component
     }
 
+    /// Whether the model was trained for a decision that this version no longer makes. It is valid, but never acts.
+    pub fn is_obsolete(&self) -> bool {
+        matches!(self, Self::Allocator(loaded) if loaded.model.is_obsolete())
+    }
+
     fn from_file(component: Component, file: ModelFile) -> Result<Self, ModelError> {
         Ok(match component {
             Component::Compression => {
@@ -82,6 +88,12 @@ impl AnyModel {
             }
         })
     }
+}
+
+/// What is known about the model in `file` before a node has scored it. The cards in docs/models have the evidence.
+pub fn prior(file: &ModelFile) -> Prior {
+    let is_trusted = [selector::SHIPPED, predictor::SHIPPED].contains(&file.bytes());
+    if is_trusted { Prior::Trusted } else { Prior::Unproven }
 }
 
 #[cfg(test)]

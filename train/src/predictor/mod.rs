@@ -25,6 +25,7 @@ use dwcp_evaluate::{
     traces::{self, Trace},
 };
 use dwcp_learn::{
+    gate::Prior,
     model::{Card, Component, DataSource, ModelFile},
     predictor::{Model, model::SCHEMA},
 };
@@ -130,6 +131,6 @@ fn fit(
 
 /// The scores over all held-out traces, with the product's own inference.
 fn validate(file: &ModelFile, traces: &[Trace], seed: u64) -> Result<Set> {
-    let evaluation = score(traces, &Model::from_file(file)?, Timing::default(), seed);
+    let evaluation = score(traces, &Model::from_file(file)?, Prior::Unproven, Timing::default(), seed);
     evaluation.sets.into_iter().next().context(TOO_LITTLE_DATA)
 }

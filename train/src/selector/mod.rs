@@ -21,7 +21,7 @@ use dwcp_hde::selector::{
     FEATURES, Features, Forest, ForestParts, MODEL_BYTES_MIN, Outcome, PerCandidate, Prediction, Trees,
     candidate_index,
 };
-use dwcp_learn::gate::Mode;
+use dwcp_learn::gate::{Gate, Mode};
 use dwcp_learn::model::{Card, Component, DataSource, ModelFile};
 use dwcp_learn::selector::{Model, SCHEMA, feature_ranges, log::TrialRecord, tensors};
 use rand::{SeedableRng, rngs::StdRng};
@@ -164,7 +164,8 @@ fn validate_on_files(
     };
     let candidate = Data { runs: part(false).collect(), ..*all }.fit(effort)?;
     let held_out: Vec<MeasuredRun> = part(true).map(|run| run.run.clone()).collect();
-    let regret = |forest| RunResult::total(&replay::selector(&held_out, forest, Mode::Learned)).regret();
+    let regret =
+        |forest| RunResult::total(&replay::selector(&held_out, forest, Gate::new(Mode::Learned))).regret();
     Ok(Validation {
         loss: "regret",
         candidate: regret(Some(&candidate)),

@@ -111,7 +111,10 @@ fn render(report: &Report) -> String {
 }
 
 fn render_set(set: &Set) -> String {
-    let names: BTreeSet<&'static str> = set.rows.iter().flat_map(|row| row.scores.keys().copied()).collect();
+    let mut names: BTreeSet<&'static str> =
+        set.rows.iter().flat_map(|row| row.scores.keys().copied()).collect();
+    // This is a second name of `deadlines_met`, for scripts.
+    names.remove("deadlines_met_with_admission");
     let mut columns = vec![("rule", Align::Left)];
     columns.extend(names.iter().map(|name| (*name, Align::Right)));
     columns.push(("gain over the heuristic (95 % interval)", Align::Left));
@@ -119,9 +122,7 @@ fn render_set(set: &Set) -> String {
     for row in &set.rows {
         let score =
             |name: &&str| row.scores.get(name).map_or_else(|| "-".to_owned(), |score| format!("{score:.3}"));
-        let gain = row
-            .gain
-            .map(|Gain { score, mean, low, high }| format!("{mean:+.4} ({low:+.4} to {high:+.4}) {score}"));
+        let gain = row.gain.map(render_gain);
         table.row(
             [row.name.to_owned()]
                 .into_iter()
@@ -130,4 +131,11 @@ fn render_set(set: &Set) -> String {
         );
     }
     table.render()
+}
+
+fn render_gain(Gain { score, mean, low, high }: Gain) -> String {
+    match low.zip(high) {
+        Some((low, high)) => format!("{mean:+.4} ({low:+.4} to {high:+.4}) {score}"),
+        None => format!("{mean:+.4} (too little data for an interval) {score}"),
+    }
 }

@@ -6,7 +6,7 @@ use dwcp_abi::ipc::{
     CANDIDATE_RAW, CodecResult, CodecTrial, ModelEnd, ModelPart, ModelRole, SelectorCounts, Setup,
 };
 use dwcp_hde::selector::Features;
-use dwcp_learn::gate::{Fallback, Source};
+use dwcp_learn::gate::{Fallback, Mode, Source};
 use dwcp_learn::model::Component;
 use dwcp_learn::selector::Model;
 use dwcp_learn::selector::log::{Measurement, TrialRecord};
@@ -18,23 +18,26 @@ use crate::models::Choice;
 /// Remembers which model the dataplane has on one connection.
 #[derive(Default)]
 pub(super) struct ModelSender {
-    sent: Option<ModelEnd>,
+    /// The mode is part of what was sent, because it selects the forest.
+    sent: Option<(ModelEnd, Mode)>,
 }
 
 impl ModelSender {
     /// Whether the model or its role has changed, so that a new configuration is due.
     pub(super) fn is_outdated(&self, app: &App) -> bool {
-        self.sent != Some(describe(&app.models.compression()))
+        let choice = app.models.compression();
+        self.sent != Some((describe(&choice), choice.mode))
     }
 
     /// Sends the model unless the dataplane has it. The rest of a configuration must follow.
     pub(super) fn send(&mut self, app: &App, socket: &UnixStream) -> Result<(), LinkError> {
         let choice = app.models.compression();
         let end = describe(&choice);
-        if self.sent.replace(end) == Some(end) {
+        if self.sent.replace((end, choice.mode)) == Some((end, choice.mode)) {
             return Ok(());
         }
-        let forest = choice.loaded.map(|loaded| loaded.model.forest().to_bytes()).unwrap_or_default();
+        let forest =
+            choice.loaded.map(|loaded| loaded.model.forest_in(choice.mode).to_bytes()).unwrap_or_default();
         for bytes in forest.chunks(SHORT_BYTES_MAX) {
             send_message(socket, &Setup::ModelPart(ModelPart { bytes }))?;
         }
@@ -124,13 +127,13 @@ mod tests {
     }
 
     #[test]
-    fn the_model_is_sent_once_and_again_after_trials_promote_it() {
+    fn the_model_is_sent_once_and_again_after_trials_demote_it() {
         let state = tempfile::tempdir().unwrap();
         let (app, mut sender) = (App::for_test(state.path()), ModelSender::default());
         let (bytes, end) = sent(&mut sender, &app).unwrap();
         let loaded = app.models.compression().loaded.unwrap();
-        assert_eq!(&Forest::from_bytes(&bytes).unwrap(), &**loaded.model.forest());
-        assert_eq!(end.role, ModelRole::Shadow);
+        assert_eq!(&Forest::from_bytes(&bytes).unwrap(), &**loaded.model.forest_in(Mode::Auto));
+        assert_eq!(end.role, ModelRole::Acting);
         assert!(!sender.is_outdated(&app) && sent(&mut sender, &app).is_none());
 
         let trial = CodecTrial {
@@ -140,8 +143,8 @@ mod tests {
             link_bytes_per_s: 1000,
             cores_thousandths: 1000,
             slowdown_thousandths: 1000,
-            heuristic: CodecResult { candidate: CANDIDATE_RAW, coded_length: 4000, encode_ns: 0 },
-            model: CodecResult { candidate: 3, coded_length: 1000, encode_ns: 1 },
+            model: CodecResult { candidate: CANDIDATE_RAW, coded_length: 4000, encode_ns: 0 },
+            heuristic: CodecResult { candidate: 3, coded_length: 1000, encode_ns: 1 },
         };
         for ignored in
             [CodecTrial { model_id: [b'0'; 12], ..trial }, CodecTrial { features: [0xff; 48], ..trial }]
@@ -151,6 +154,6 @@ mod tests {
         }
         (0..100).for_each(|_| handle_trial(&app, &trial));
         assert!(sender.is_outdated(&app));
-        assert_eq!(sent(&mut sender, &app), Some((bytes, ModelEnd { role: ModelRole::Acting, ..end })));
+        assert_eq!(sent(&mut sender, &app), Some((bytes, ModelEnd { role: ModelRole::Shadow, ..end })));
     }
 }

@@ -12,8 +12,10 @@ mod tests;
 
 use std::{borrow::Cow, collections::BTreeMap, time::Duration};
 
+use dwcp_learn::catalog;
+use dwcp_learn::gate::Prior;
 use dwcp_learn::predictor::{Model, Settings};
-use replay::{Replay, Sums};
+use replay::{Replay, Totals};
 use resolution::Resolution;
 pub use resolution::Timing;
 use sets::Scored;
@@ -50,7 +52,9 @@ pub fn evaluate(request: &Request) -> Result<Report, EvalError> {
     let timing = Timing { bin_s: seconds(request.bin), horizon_s: seconds(request.horizon) };
     timing.check().map_err(EvalError::Setting)?;
     let loaded = traces::load(&request.data)?;
-    let Evaluation { sets, mut skipped, resolutions } = score(&loaded.traces, &model, timing, request.seed);
+    let prior = catalog::prior(&request.model);
+    let Evaluation { sets, mut skipped, resolutions } =
+        score(&loaded.traces, &model, prior, timing, request.seed);
     skipped.extend(loaded.skipped);
     skipped.sort_by(|a, b| a.name.cmp(&b.name));
     if sets.is_empty() {
@@ -70,7 +74,7 @@ pub fn evaluate(request: &Request) -> Result<Report, EvalError> {
 
 /// Scores `model` on traces that are already loaded. The traces of one folder or archive share a gate, like the paths of
 /// one node.
-pub fn score(traces: &[Trace], model: &Model, timing: Timing, seed: u64) -> Evaluation {
+pub fn score(traces: &[Trace], model: &Model, prior: Prior, timing: Timing, seed: u64) -> Evaluation {
     let mut by_set: BTreeMap<&str, Vec<&Trace>> = BTreeMap::new();
     for trace in traces {
         by_set.entry(&trace.set).or_default().push(trace);
@@ -78,7 +82,7 @@ pub fn score(traces: &[Trace], model: &Model, timing: Timing, seed: u64) -> Eval
     let (mut evaluation, mut scored) = (Evaluation::default(), Vec::new());
     for (set, members) in by_set {
         let typical_interval_s = resolution::typical_interval_s(&members);
-        let mut replay = Replay::new(model);
+        let mut replay = Replay::new(model, prior);
         for trace in members {
             let choose = |series: &Series| timing.resolution(series, typical_interval_s);
             match score_trace(trace, &mut replay, choose) {
@@ -107,10 +111,11 @@ fn score_trace<'a>(
     };
     let first = parts.first().ok_or("the matrices are empty")?;
     let resolution = choose(first);
-    let mut sums = Sums::default();
+    let mut totals = Totals::default();
     for series in &parts {
-        replay.run(series, resolution, &mut sums)?;
+        replay.run(series, resolution, &mut totals)?;
     }
+    let Totals { sums, block_ends } = totals;
     if sums.forecasts == 0 {
         return Err(format!("too short to score a forecast with {resolution}; choose a shorter --horizon"));
     }
@@ -118,7 +123,7 @@ fn score_trace<'a>(
         return Err("every value to forecast is 0".to_owned());
     }
     let changes = (first.quantity == Quantity::Rtt && first.is_labelled).then(|| changes::detect(first));
-    Ok((Scored { trace, sums, changes }, resolution))
+    Ok((Scored { trace, sums, block_ends, changes }, resolution))
 }
 
 fn pairs(matrices: &Matrices) -> impl Iterator<Item = Series> {

@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use dwcp_learn::{
-    gate::{Gate, Mode, Source},
+    gate::{Gate, Mode, Prior, Source},
     predictor::{self, Event, Forecast, Model, Sample},
 };
 
@@ -19,6 +19,17 @@ pub(super) struct Replay<'a> {
     /// The gate's time, in which the traces follow each other.
     clock: Duration,
 }
+
+/// The sums of one trace, and their values at the end of each block of consecutive forecasts.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Totals {
+    pub(super) sums: Sums,
+    pub(super) block_ends: Vec<Sums>,
+}
+
+/// A block spans this many horizons, so that the errors of neighbouring blocks are nearly independent.
+const BLOCK_HORIZONS: usize = 5;
+const BLOCK_FORECASTS_MIN: usize = 30;
 
 /// Sums over the scored forecasts. The errors are absolute.
 #[derive(Debug, Clone, Default)]
@@ -46,8 +57,8 @@ pub(super) struct IntervalSums {
 }
 
 impl<'a> Replay<'a> {
-    pub(super) fn new(model: &'a Model) -> Self {
-        Self { model, gate: Gate::new(Mode::Auto), clock: Duration::ZERO }
+    pub(super) fn new(model: &'a Model, prior: Prior) -> Self {
+        Self { model, gate: Gate::new(Mode::Auto).with_prior(prior), clock: Duration::ZERO }
     }
 
     /// Scores a forecast after every bin. Scoring starts once the history is full, or halfway through a short trace.
@@ -55,9 +66,11 @@ impl<'a> Replay<'a> {
         &mut self,
         series: &Series,
         resolution: Resolution,
-        sums: &mut Sums,
+        totals: &mut Totals,
     ) -> Result<(), String> {
+        let Totals { sums, block_ends } = totals;
         let Resolution { bin_s, history_bins, horizon_bins } = resolution;
+        let block_forecasts = (BLOCK_HORIZONS * horizon_bins).max(BLOCK_FORECASTS_MIN);
         let mut path = predictor::Series::new(resolution.settings()).map_err(|error| error.to_string())?;
         let periods = series.busy_periods(bin_s).ok_or("more than 5 million bins; choose a longer --bin")?;
         let possible: usize =
@@ -65,21 +78,24 @@ impl<'a> Replay<'a> {
         let (mut warm_up, mut averages) = ((history_bins - 1).min(possible / 2), Averages::default());
         for period in periods {
             let first_bin = (period.start_s / bin_s).floor();
-            let totals = running_totals(&period.bins);
+            let running = running_totals(&period.bins);
             for (index, &value) in period.bins.iter().enumerate() {
                 let now_s = (first_bin + index as f64 + 1.25) * bin_s;
                 path.observe(now_s - bin_s, Sample::Capacity(value), Some(self.model));
                 self.clock = self.clock.saturating_add(Duration::from_secs_f64(bin_s));
                 path.advance(now_s, Some(self.model)).into_iter().for_each(|event| self.inform_gate(event));
                 let average_forecasts = averages.push(value);
-                let Some(total) = totals.get(index + 1 + horizon_bins) else { continue };
+                let Some(total) = running.get(index + 1 + horizon_bins) else { continue };
                 if warm_up > 0 {
                     warm_up -= 1;
                     continue;
                 }
-                let actual = (total - totals[index + 1]) / horizon_bins as f64;
+                let actual = (total - running[index + 1]) / horizon_bins as f64;
                 sums.add_baselines(value, average_forecasts, actual);
                 sums.add_predictor(&path, now_s, self.gate.source(), actual)?;
+                if sums.forecasts.is_multiple_of(block_forecasts) {
+                    block_ends.push(sums.clone());
+                }
             }
         }
         Ok(())

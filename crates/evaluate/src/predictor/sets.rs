@@ -7,14 +7,19 @@ use super::{
     replay::{IntervalSums, Sums},
 };
 use crate::{
-    report::{Gain, Row, Set},
+    report::{Gain, ITEMS_MIN, Row, Set},
     traces::Trace,
 };
+
+/// A long trace gets longer blocks, so that it has at most this many.
+const BLOCKS_MAX: usize = 30;
 
 /// The result for one trace.
 pub(super) struct Scored<'a> {
     pub(super) trace: &'a Trace,
     pub(super) sums: Sums,
+    /// The sums so far, at the end of each block of consecutive forecasts.
+    pub(super) block_ends: Vec<Sums>,
     pub(super) changes: Option<Changes>,
 }
 
@@ -75,10 +80,29 @@ impl Members<'_> {
     }
 
     fn row(&self, name: &'static str, error: impl Fn(&Sums) -> f64) -> Row {
-        let improvement = |sums: &Sums| (sums.heuristic.error - error(sums)) / sums.actual;
-        let improvements: Vec<f64> = self.members.iter().map(|member| improvement(&member.sums)).collect();
+        let improvements = self.improvements(|sums| sums.heuristic.error - error(sums));
         let gain = if name == "heuristic" { None } else { Gain::bootstrap("wape", &improvements, self.seed) };
         Row { name, scores: BTreeMap::from([("wape", self.mean(|sums| error(sums) / sums.actual))]), gain }
+    }
+
+    /// The items of the bootstrap, whose mean is the gain in WAPE. They are the traces if there are enough of them, and
+    /// otherwise blocks of time, because a node with one peer exports only one trace.
+    fn improvements(&self, saved: impl Fn(&Sums) -> f64) -> Vec<f64> {
+        let blocks_max = if self.members.len() < ITEMS_MIN { BLOCKS_MAX } else { 1 };
+        let mut parts = Vec::new();
+        for member in self.members {
+            let stride = member.block_ends.len().div_ceil(blocks_max).max(1);
+            // The last block also takes the forecasts that fill no block.
+            let blocks = (member.block_ends.len() / stride).max(1);
+            let inner_ends = (1..blocks).map(|block| &member.block_ends[block * stride - 1]);
+            let mut before = 0.0;
+            for end in inner_ends.chain([&member.sums]) {
+                parts.push((saved(end) - before) / member.sums.actual);
+                before = saved(end);
+            }
+        }
+        let scale = parts.len() as f64 / self.members.len() as f64;
+        parts.into_iter().map(|part| part * scale).collect()
     }
 
     fn interval_row(&self, name: &'static str, rule: fn(&Sums) -> IntervalSums) -> Row {

@@ -31,6 +31,8 @@ fn the_shipped_model_meets_its_targets_on_unseen_generated_traces() {
     }
     let all = &evaluate(&request(data.path())).unwrap().sets[0];
     let score = |row, name| all.score(row, name).unwrap();
+    assert!(score("model", "wape") < score("heuristic", "wape"), "{all:#?}");
+    assert!(score("gated", "model_share") > 0.0, "the built-in model acts from the start: {all:#?}");
     for row in ["heuristic", "model", "gated"] {
         assert!(score(row, "wape") <= 1.02 * score("best_average", "wape"), "{row}: {all:#?}");
         assert!((0.92..=0.98).contains(&score(row, "coverage")), "{row}: {all:#?}");
@@ -51,6 +53,22 @@ fn the_first_set_covers_all_data_and_equal_requests_give_equal_reports() {
     assert_eq!(rows, ["last_value", "best_average", "heuristic", "lstm_only", "model", "gated"]);
     assert_eq!(report.skipped.iter().map(|file| file.name.as_str()).collect::<Vec<_>>(), ["README"]);
     assert_eq!(evaluate(&request(data.path())).unwrap(), report);
+}
+
+#[test]
+fn one_trace_gives_an_interval_with_a_width_or_none() {
+    let data = tempfile::tempdir().unwrap();
+    let gain = |length| {
+        write_generated(&data.path().join("to-berlin"), 1, length);
+        let all = evaluate(&request(data.path())).unwrap().sets.remove(0);
+        let gain = all.rows.iter().find(|row| row.name == "last_value").unwrap().gain.unwrap();
+        let difference = all.score("heuristic", "wape").unwrap() - all.score("last_value", "wape").unwrap();
+        assert!((gain.mean - difference).abs() < 1e-9, "{all:#?}");
+        gain
+    };
+    assert_eq!(gain(200).low, None);
+    let long = gain(500);
+    assert!(long.low.unwrap() < long.mean && long.mean < long.high.unwrap(), "{long:?}");
 }
 
 #[test]

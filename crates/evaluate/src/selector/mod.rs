@@ -8,7 +8,8 @@ pub mod synthetic;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dwcp_learn::{gate::Mode, selector::Model};
+use dwcp_learn::gate::{Gate, Mode, Prior};
+use dwcp_learn::{catalog, selector::Model};
 use measure::{MeasuredRun, Speeds, measure_all};
 use replay::{RATES_MBIT_PER_S, RunResult};
 use sampling::{Sampled, sample};
@@ -41,17 +42,18 @@ pub fn evaluate(request: &Request) -> Result<Report, EvalError> {
         ("chunks", runs.iter().map(|run| run.chunks.len()).sum::<usize>().into()),
     ]);
     report.skipped = skipped;
-    report.sets = score(&runs, &model, request.seed);
+    report.sets = score(&runs, &model, catalog::prior(&request.model), request.seed);
     Ok(report)
 }
 
 /// The set `all`, and one set for each family if there are several.
-pub fn score(runs: &[MeasuredRun], model: &Model, seed: u64) -> Vec<Set> {
-    let forest = Some(model.forest());
+pub fn score(runs: &[MeasuredRun], model: &Model, prior: Prior, seed: u64) -> Vec<Set> {
+    let replay_in =
+        |mode| replay::selector(runs, Some(model.forest_in(mode)), Gate::new(mode).with_prior(prior));
     let rules = [
-        ("heuristic", replay::selector(runs, None, Mode::Heuristic)),
-        ("model", replay::selector(runs, forest, Mode::Learned)),
-        ("gated", replay::selector(runs, forest, Mode::Auto)),
+        ("heuristic", replay_in(Mode::Heuristic)),
+        ("model", replay_in(Mode::Learned)),
+        ("gated", replay_in(Mode::Auto)),
         ("best_fixed", replay::best_fixed(runs)),
         ("release_0_1", replay::release_rule(runs)),
     ];
@@ -61,8 +63,10 @@ pub fn score(runs: &[MeasuredRun], model: &Model, seed: u64) -> Vec<Set> {
         let heuristic = &rules[0].1;
         let rows = rules.iter().map(|(name, results)| {
             let total = RunResult::total(members.iter().map(|run| &results[*run]));
-            let gains: Vec<f64> =
-                members.iter().map(|run| heuristic[*run].regret() - results[*run].regret()).collect();
+            // Each run counts by its cost, as it does in the regret, so the mean is the difference of the two regrets.
+            let saved =
+                |run: usize| heuristic[run].part_of_regret(&total) - results[run].part_of_regret(&total);
+            let gains: Vec<f64> = members.iter().map(|run| saved(*run) * members.len() as f64).collect();
             Row {
                 name,
                 scores: BTreeMap::from([
@@ -115,6 +119,9 @@ mod tests {
         for baseline in ["heuristic", "best_fixed", "release_0_1"] {
             assert!(regret("model") < regret(baseline), "{all:#?}");
         }
+        assert!(regret("gated") < regret("heuristic"), "the built-in model acts from the start: {all:#?}");
+        let gain = all.rows.iter().find(|row| row.name == "model").unwrap().gain.unwrap();
+        assert!((gain.mean - (regret("heuristic") - regret("model"))).abs() < 1e-9, "{all:#?}");
     }
 
     #[test]

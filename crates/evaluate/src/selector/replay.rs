@@ -46,22 +46,28 @@ impl RunResult {
         (0..RATES).map(|rate| self.cost_ns[rate] / self.oracle_ns[rate] - 1.0).sum::<f64>() / RATES as f64
     }
 
+    /// This result's part of the regret of `total`, which includes it. The parts add up to that regret.
+    pub fn part_of_regret(&self, total: &Self) -> f64 {
+        let part = |rate: usize| (self.cost_ns[rate] - self.oracle_ns[rate]) / total.oracle_ns[rate];
+        (0..RATES).map(part).sum::<f64>() / RATES as f64
+    }
+
     /// The fraction of decisions that cost at most 5 % more than the oracle's.
     pub fn within_5_percent(&self) -> f64 {
         self.within_tolerance as f64 / self.decisions as f64
     }
 }
 
-/// Replays the product's selector with the gate in `mode`. The replay scores every chunk, whereas a node scores
+/// Replays the product's selector behind `gate`. The replay scores every chunk, whereas a node scores
 /// one in 100. Each chunk therefore advances the gate's clock by the time of 100 chunks.
-pub fn selector(runs: &[MeasuredRun], forest: Option<&Arc<Forest>>, mode: Mode) -> Vec<RunResult> {
+pub fn selector(runs: &[MeasuredRun], forest: Option<&Arc<Forest>>, mut gate: Gate) -> Vec<RunResult> {
     let (mut selector, mut object) = (CodecSelector::new(), ObjectState::default());
-    let (mut gate, mut now) = (Gate::new(mode), Duration::ZERO);
+    let mut now = Duration::ZERO;
     replay(runs, |step| {
         if step.starts_run {
             object = ObjectState::default();
         }
-        let role = match (mode, gate.source()) {
+        let role = match (gate.mode(), gate.source()) {
             (Mode::Heuristic, _) => ModelRole::Unused,
             (_, Source::Heuristic) => ModelRole::Shadow,
             (_, Source::Model) => ModelRole::Acting,

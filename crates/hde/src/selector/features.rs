@@ -46,6 +46,14 @@ impl Features {
         self.0[2]
     }
 
+    /// Whether the sample is text that LZ4 more than halves, as JSON, XML and logs usually are. Such text also repeats at
+    /// distances that the sample cannot show.
+    #[must_use]
+    pub const fn is_repetitive_text(&self) -> bool {
+        let printable = self.0[4];
+        printable >= 0.8 && self.lz4_ratio() < 0.45
+    }
+
     /// Whether a probe could have returned these values.
     #[must_use]
     pub fn is_valid(&self) -> bool {

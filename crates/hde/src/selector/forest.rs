@@ -41,6 +41,8 @@ pub struct ForestParts {
     pub size: Trees,
     /// Corrects [`Prediction::log_time`].
     pub time: Trees,
+    /// Whether the heuristic decides for [repetitive text](Features::is_repetitive_text).
+    pub skips_repetitive_text: bool,
 }
 
 /// The reason why arrays are not a valid forest.
@@ -95,12 +97,24 @@ impl Forest {
         &self.0
     }
 
+    /// The same trees, but they leave repetitive text to the heuristic.
+    #[must_use]
+    pub fn without_repetitive_text(&self) -> Self {
+        Self(ForestParts { skips_repetitive_text: true, ..self.0.clone() })
+    }
+
+    /// Whether the forest leaves a chunk to the heuristic by design, which is no [`Abstention`].
+    #[must_use]
+    pub fn skips(&self, features: &Features) -> bool {
+        self.0.skips_repetitive_text && features.is_repetitive_text()
+    }
+
     /// Predicts the result of every candidate.
     ///
     /// # Errors
     /// If the features are outside the training range, or the result is not finite.
     pub fn predict(&self, features: &Features) -> Result<Prediction, Abstention> {
-        let ForestParts { lowest, highest, size, time } = &self.0;
+        let ForestParts { lowest, highest, size, time, .. } = &self.0;
         if !(0..FEATURES).all(|index| (lowest[index]..=highest[index]).contains(&features.0[index])) {
             return Err(Abstention::OutOfRange);
         }
@@ -115,16 +129,17 @@ impl Forest {
         Ok(prediction)
     }
 
-    /// Encodes the forest for the dataplane, in the order of the fields of [`ForestParts`] and [`Trees`]. Counts, depths
-    /// and feature indices take one byte, and other values are little-endian `f32`.
+    /// Encodes the forest for the dataplane, in the order of the fields of [`ForestParts`] and [`Trees`]. Counts, depths,
+    /// feature indices and the flag take one byte, and other values are little-endian `f32`.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let ForestParts { lowest, highest, size, time } = &self.0;
+        let ForestParts { lowest, highest, size, time, skips_repetitive_text } = &self.0;
         let mut bytes: Vec<u8> = lowest.iter().chain(highest).flat_map(|value| value.to_le_bytes()).collect();
         for Trees { count, depth, features, thresholds, leaves } in [size, time] {
             bytes.extend([*count as u8, *depth as u8].iter().chain(features));
             bytes.extend(thresholds.iter().chain(leaves).flat_map(|value| value.to_le_bytes()));
         }
+        bytes.push(u8::from(*skips_repetitive_text));
         bytes
     }
 
@@ -144,9 +159,8 @@ impl Forest {
             trees.thresholds = take_floats(&mut bytes, inner)?;
             trees.leaves = take_floats(&mut bytes, leaves)?;
         }
-        if !bytes.is_empty() {
-            return Err(ForestError::Shape);
-        }
+        let [flag @ (0 | 1)] = bytes else { return Err(ForestError::Shape) };
+        parts.skips_repetitive_text = *flag == 1;
         Self::new(parts)
     }
 }
@@ -211,7 +225,7 @@ fn take_floats(bytes: &mut &[u8], count: usize) -> Result<Vec<f32>, ForestError>
 }
 
 const _: () =
-    assert!(8 * FEATURES + 2 * (2 + 9 * ((ENSEMBLES * TREES_MAX) << DEPTH_MAX)) <= FOREST_BYTES_MAX);
+    assert!(1 + 8 * FEATURES + 2 * (2 + 9 * ((ENSEMBLES * TREES_MAX) << DEPTH_MAX)) <= FOREST_BYTES_MAX);
 
 #[cfg(test)]
 pub(super) mod tests {
@@ -227,7 +241,7 @@ pub(super) mod tests {
             leaves: vec![0.0; 4 * ENSEMBLES],
         };
         size.leaves[..4].copy_from_slice(&leaves);
-        ForestParts { lowest: [0.0; FEATURES], highest: [20.0; FEATURES], size, time: Trees::default() }
+        ForestParts { highest: [20.0; FEATURES], size, ..ForestParts::default() }
     }
 
     fn features(lz4_ratio: f32, entropy: f32) -> Features {

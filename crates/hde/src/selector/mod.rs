@@ -270,7 +270,8 @@ impl CodecSelector {
             heuristic: Some(heuristic),
             ..Decision::preset(heuristic.selection.choice)
         };
-        if role == ModelRole::Unused || features.length() < MODEL_BYTES_MIN as f32 {
+        let is_skipped = self.forest.as_ref().is_some_and(|forest| forest.skips(features));
+        if role == ModelRole::Unused || is_skipped || features.length() < MODEL_BYTES_MIN as f32 {
             return decision;
         }
         match self.forest.as_ref().map_or(Err(Abstention::Missing), |forest| forest.predict(features)) {

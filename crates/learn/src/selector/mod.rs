@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use dwcp_hde::selector::{Abstention, ENSEMBLES, FEATURE_NAMES, Forest, ForestError, ForestParts, Trees};
 
 use crate::{
-    gate::Fallback,
+    gate::{Fallback, Mode},
     model::{Component, FeatureRange, ModelError, ModelFile, Tensor},
 };
 
@@ -23,6 +23,8 @@ pub const SHIPPED: &[u8] = include_bytes!("../../models/compression.safetensors"
 #[derive(Debug, Clone, PartialEq)]
 pub struct Model {
     forest: Arc<Forest>,
+    /// The forest that runs in `auto` mode.
+    auto_forest: Arc<Forest>,
 }
 
 impl Model {
@@ -41,13 +43,27 @@ impl Model {
             highest: std::array::from_fn(|index| ranges[index].max),
             size: read_trees(file, "size")?,
             time: read_trees(file, "time")?,
+            skips_repetitive_text: false,
         };
-        Ok(Self { forest: Arc::new(Forest::new(parts).map_err(invalid)?) })
+        let forest = Arc::new(Forest::new(parts).map_err(invalid)?);
+        // The built-in model acts before the node has scored it, so it keeps to the data on which it was no worse than
+        // the heuristic (docs/models/compression.md).
+        let auto_forest = if file.bytes() == SHIPPED {
+            Arc::new(forest.without_repetitive_text())
+        } else {
+            Arc::clone(&forest)
+        };
+        Ok(Self { forest, auto_forest })
     }
 
     /// The trees.
     pub fn forest(&self) -> &Arc<Forest> {
         &self.forest
+    }
+
+    /// The trees as they run in `mode`.
+    pub fn forest_in(&self, mode: Mode) -> &Arc<Forest> {
+        if mode == Mode::Auto { &self.auto_forest } else { &self.forest }
     }
 }
 
