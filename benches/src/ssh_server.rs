@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
+use dwcp_wan::Namespace;
 
 use crate::emulated_link::{EmulatedLink, Running, await_listener, start};
 use crate::scratch::Scratch;
@@ -20,6 +21,14 @@ impl SshServer {
     /// # Errors
     /// Fails if it does not start.
     pub fn start(wan: &EmulatedLink, scratch: &Scratch) -> Result<Option<Self>> {
+        Self::start_at(wan.second(), scratch)
+    }
+
+    /// As [`Self::start`], in any namespace.
+    ///
+    /// # Errors
+    /// Fails if it does not start.
+    pub fn start_at(end: &Namespace, scratch: &Scratch) -> Result<Option<Self>> {
         if !Path::new(SERVER).is_file() {
             return Ok(None);
         }
@@ -35,8 +44,8 @@ impl SshServer {
         server.args(["-o", "StrictModes=no", "-o", "PidFile=none", "-o", "Subsystem=sftp internal-sftp"]);
         // Let a session whose client was killed time out.
         server.args(["-o", "ClientAliveInterval=10"]);
-        let process = start(wan.second(), server.stderr(Stdio::null()))?;
-        await_listener(wan.second(), PORT)?;
+        let process = start(end, server.stderr(Stdio::null()))?;
+        await_listener(end, PORT)?;
         Ok(Some(Self { key, _process: process }))
     }
 
