@@ -67,6 +67,11 @@ pub(crate) struct Offer {
 
 /// Sending a smaller file costs about as much as offering it.
 const BYTES_MIN: u64 = 256;
+/// The limit on files in one offer. The receiver compares an offer while the scanner fills the next one, so a tree needs
+/// several offers for both to work at the same time.
+const FILES_MAX: usize = 2048;
+/// This many offers of [`FILES_MAX`] files fill about one pack, and count as one offer in flight.
+const FULL_OFFERS_PER_PACK: usize = 4;
 /// The limit on offers in flight. The paths of their files stay in memory.
 const IN_FLIGHT_MAX: usize = 8;
 /// The same limit while files are offered again, because such packs hold few files.
@@ -118,10 +123,12 @@ impl OfferState {
         self.filling.push(Offer { root, root_length, path, size, old_version, linked, is_again });
     }
 
-    /// Whether the pack's offer is full: it covers `bytes_max` bytes, or the signatures of its files would fill a
-    /// reply.
+    /// Whether the pack's offer is full: it has [`FILES_MAX`] files, it covers `bytes_max` bytes, or the signatures of
+    /// its files would fill a reply.
     pub(crate) fn is_full(&self, bytes_max: u64) -> bool {
-        self.counts.offered.bytes >= bytes_max || self.signature_bytes >= SIGNATURE_BYTES_NEARLY_FULL
+        self.filling.len() >= FILES_MAX
+            || self.counts.offered.bytes >= bytes_max
+            || self.signature_bytes >= SIGNATURE_BYTES_NEARLY_FULL
     }
 
     /// Ends the current pack and returns its counts for the engine.
@@ -197,7 +204,9 @@ impl OfferState {
             (false, false) => IN_FLIGHT_MAX,
             (false, true) => 1,
         };
-        self.wanted.is_empty() && self.open.len() >= enough
+        let full = self.open.values().filter(|offers| offers.len() >= FILES_MAX).count();
+        let in_flight = self.open.len() - full + full.div_ceil(FULL_OFFERS_PER_PACK);
+        self.wanted.is_empty() && in_flight >= enough
     }
 }
 

@@ -192,6 +192,25 @@ fn repeated_offers_are_pipelined() {
     assert!(!scanner.must_wait(), "the second file is offered without waiting for a reply");
 }
 
+/// The receiver can compare the first offer while the scanner fills the next.
+#[test]
+fn a_large_directory_is_offered_in_parts_without_waiting_for_replies() {
+    let space = tempfile::tempdir().unwrap();
+    let from = space.path().join("from");
+    fs::create_dir(&from).unwrap();
+    fs::write(space.path().join("file"), [1; 1000]).unwrap();
+    // Links are cheaper to create than files, and this job does not preserve them.
+    (0..17_000)
+        .for_each(|name| fs::hard_link(space.path().join("file"), from.join(name.to_string())).unwrap());
+    let mut scanner = offering_scanner(&from, TreeOptions::SKIP_UNCHANGED, Limits::default());
+    let mut bytes = vec![0; 512 << 10];
+    let mut offered = Vec::new();
+    while !scanner.must_wait() {
+        offered.push(scanner.fill(&mut bytes).offers.offered.files);
+    }
+    assert_eq!(offered, [2048, 2048, 2048, 2048, 2048, 2048, 2048, 2048, 616]);
+}
+
 /// With `--checksum`, neither equal nor different mtimes matter.
 #[test]
 fn contents_are_compared_without_being_sent() {

@@ -102,6 +102,13 @@ impl Same {
         };
         match &self.compared {
             Some(file) => finish(file),
+            // Usually the owner and the mode match too, and the file need not be opened.
+            None if policy.owns()
+                && !attributes.any()
+                && !policy.would_change(&parent.as_stored(&entry.header, &self.stat), &self.stat) =>
+            {
+                Some(UnappliedMetadata::default())
+            }
             // Owners and attributes can differ although the mtime is the same.
             None if policy.owns() || attributes.any() => finish(&open_leaf(parent, leaf).ok()?),
             None => {
