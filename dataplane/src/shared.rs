@@ -331,6 +331,13 @@ impl SharedState {
         self.has(peer, FEATURE_SPARSE)
     }
 
+    /// Whether a peer accepts the entry of a source directory that only leads to listed paths. False before the first
+    /// handshake.
+    #[must_use]
+    pub fn takes_implied_root(&self, peer: PeerId) -> bool {
+        self.has(peer, dwcp_abi::wire::hello::FEATURE_SYNC_2)
+    }
+
     /// Whether a peer compares large files by segments and pages. False before the first handshake.
     #[must_use]
     pub fn compares_segments(&self, peer: PeerId) -> bool {

@@ -40,6 +40,12 @@ pub(crate) const TARGETS: &[Target] = &[
     Target { name: "head", run: |bytes| chosen(HEADS, bytes), seeds: head_seeds },
     Target { name: "pack", run: pack, seeds: pack_seeds },
     Target { name: "chmod", run: chmod, seeds: || vec![b"D2755,Fug+rwX,o-w,=t".to_vec()] },
+    Target {
+        name: "rules",
+        run: rules,
+        seeds: || vec![b"\0\0dir-merge,-e .rules".to_vec(), b"\0\x01- a + b ! :C".to_vec()],
+    },
+    Target { name: "owners", run: owners, seeds: || vec![b"0-99:nobody,a*:7,:x".to_vec()] },
     Target { name: "block", run: block, seeds: block_seeds },
     Target { name: "archive", run: archive, seeds: || vec![deflated(5)] },
     Target { name: "dictionary", run: dictionary, seeds: dictionary_seeds },
@@ -223,6 +229,27 @@ fn chmod(bytes: &[u8]) {
                 "a clause changes the file type"
             );
         }
+    }
+}
+
+/// A line of a per-directory merge file. The first two bytes select the modifiers of its merge rule.
+fn rules(bytes: &[u8]) {
+    let Some((bits, line)) = bytes.split_first_chunk() else { return };
+    let selected =
+        b"!srp-+enwCx".iter().enumerate().filter(|(bit, _)| u16::from_le_bytes(*bits) >> bit & 1 == 1);
+    let letters: Vec<u8> = selected.map(|(_, letter)| *letter).collect();
+    let rules: Vec<_> = wire::Modifiers::of(&letters).rules_in(line).take(line.len() + 1).collect();
+    assert!(rules.len() <= line.len(), "a rule consumes no byte");
+    for rule in rules.into_iter().flatten() {
+        let text: Vec<u8> = rule.bytes().collect();
+        assert_eq!(wire::RuleText::parse(&text), Ok(rule), "a rule changes on its way to the dataplane");
+    }
+}
+
+/// The value of `--usermap`, which a peer may send.
+fn owners(bytes: &[u8]) {
+    for pair in wire::owner_mappings(bytes).flatten() {
+        assert!((1..=wire::OWNER_NAME_BYTES_MAX).contains(&pair.to.len()), "a name exceeds its limit");
     }
 }
 

@@ -7,12 +7,14 @@ use anyhow::{Context as _, Result};
 use crate::{Outcome, shell, suggest};
 
 /// Must match `fuzz/src/targets.rs`.
-const TARGETS: [&str; 17] = [
+const TARGETS: [&str; 19] = [
     "wire",
     "link",
     "head",
     "pack",
     "chmod",
+    "rules",
+    "owners",
     "block",
     "archive",
     "dictionary",

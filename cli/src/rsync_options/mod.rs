@@ -1,9 +1,11 @@
 //! The options that `sync`, `send`, `fetch` and `check` share with rsync. As in rsync, their order matters: a later
 //! `--no-OPTION` undoes an earlier option, and filter rules apply in order. clap's derive would lose that order, so the
 //! options are defined by a [table](table).
+mod extra;
 mod lists;
 mod prepare;
 mod request;
+mod rules;
 mod table;
 mod values;
 
@@ -95,6 +97,7 @@ impl<const COMMAND: u8> Args for RsyncOptions<COMMAND> {
                 Effect::Value(name, _) => {
                     occurrences(row.long, row.short).value_name(name).allow_hyphen_values(true)
                 }
+                Effect::Marks(_) => switch(row.long, row.short),
                 Effect::Sets(_) => {
                     command = command.arg(switch(no_long, None).alias(no_short.as_deref()).hide(true));
                     switch(row.long, row.short)
@@ -141,7 +144,9 @@ impl<const COMMAND: u8> FromArgMatches for RsyncOptions<COMMAND> {
         settings.switches.extend(Switch::SEND_DEFAULTS.iter().filter(|_| COMMAND == SEND));
         for (_, row, is_negated, value) in given {
             match row.effect {
-                Effect::Value(_, field) => settings.values.push((field, value.clone())),
+                Effect::Value(_, field) | Effect::Marks(field) => {
+                    settings.values.push((field, value.clone()))
+                }
                 Effect::Sets(switches) if is_negated => {
                     settings.switches.retain(|switch| !switches.contains(switch));
                     settings.negated.extend(switches);

@@ -7,7 +7,7 @@ use dwcp_api::{
     SyncFlag, SyncOptions, SyncRule, TransferOptions, TransferRequest,
 };
 
-use super::{Field, Settings, Switch, lists, values};
+use super::{Field, Settings, Switch, lists, rules, values};
 use crate::exit::CliError;
 use crate::output::plain;
 
@@ -72,8 +72,6 @@ impl Settings {
             sync.suffix = Some(path(suffix, "suffix")?);
             sync.flags.insert(SyncFlag::Backup);
         }
-        sync.link_dest =
-            self.all(Field::LinkDest).map(|dir| path(dir, "link-dest")).collect::<Result<_, _>>()?;
         sync.chmod = self.all(Field::Chmod).map(OsStr::to_string_lossy).collect::<Vec<_>>().join(",");
         if let Some(owner) = self.value(Field::Chown).map(OsStr::to_string_lossy) {
             let (user, group) = owner.split_once(':').unwrap_or((&owner, ""));
@@ -81,21 +79,46 @@ impl Settings {
             options.owner |= sync.user.is_some();
             options.group |= sync.group.is_some();
         }
-        sync.rules = lists::rules(self)?;
+        let rules = rules::rules(self)?;
+        sync.rules = rules.plain;
+        sync.rule_texts = rules.texts;
         // A peer of version 0.1.0 understands only short lists of plain rules.
-        if let Some(filters) = plain_filters(&sync.rules).filter(|_| !self.is_sync) {
+        if let Some(filters) =
+            plain_filters(&sync.rules).filter(|_| !self.is_sync && sync.rule_texts.is_empty())
+        {
             (options.filters, sync.rules) = (filters, Vec::new());
         }
         if let Some(file) = self.value(Field::FilesFrom) {
             let lines =
                 lists::lines(self, file).map_err(|why| CliError::usage(format!("--files-from: {why}")))?;
-            resolved.listed = Some(lines.into_iter().map(|(_, line)| line).collect());
+            resolved.listed = Some(lines.into_iter().map(|(_, line)| self.listed_path(line)).collect());
         }
+        self.add_extra_options(&mut resolved)?;
         Ok(resolved)
     }
 
+    /// A line of `--files-from` as a path below the source.
+    fn listed_path(&self, line: Vec<u8>) -> Vec<u8> {
+        let mut components = Vec::new();
+        for component in line.split(|byte| *byte == b'/') {
+            // As in rsync, `..` removes the previous name, and cannot leave the source.
+            if component == b".." && self.is_sync {
+                components.pop_if(|previous: &mut &[u8]| !matches!(*previous, b"" | b"."));
+            } else {
+                components.push(component);
+            }
+        }
+        let is_flat = self.negated.contains(&Switch::Relative) && !self.has(Switch::Relative);
+        if is_flat && components.len() > 1 {
+            // Only the last component is kept. After a trailing slash, that means the directory's contents.
+            components.retain(|component| *component != b".");
+            components.insert(components.len().saturating_sub(1), b".");
+        }
+        components.join(&b'/')
+    }
+
     fn check_combinations(&self) -> Result<(), CliError> {
-        let (has_list, deletes) = (self.value(Field::FilesFrom).is_some(), self.has(Switch::Delete));
+        let deletes = self.has(Switch::Delete);
         let stdin_readers =
             [Field::FilesFrom, Field::ExcludeFrom, Field::IncludeFrom].map(|field| self.all(field));
         let is_shown = |flag: &str| {
@@ -115,16 +138,8 @@ impl Settings {
                 "--max-delete needs --delete",
             ),
             (
-                self.has(Switch::Force) && !deletes,
-                "rsync's --force is not supported: only --delete replaces a non-empty directory",
-            ),
-            (
-                has_list && self.negated.contains(&Switch::Relative) && !self.has(Switch::Relative),
-                "--no-relative is not supported with --files-from: write DIRECTORY/./NAME in the list",
-            ),
-            (
-                self.has(Switch::IgnoreMissing) && !has_list && !self.has(Switch::Relative),
-                "--ignore-missing-args is supported only with --relative or --files-from",
+                self.has(Switch::Force) && !deletes && self.value(Field::MaxDelete).is_some(),
+                "--max-delete limits --force only together with --delete; add --delete, or omit one of them",
             ),
             (
                 stdin_readers.into_iter().flatten().filter(|file| *file == "-").count() > 1,
@@ -162,9 +177,12 @@ impl Settings {
     }
 
     fn transfer_options(&self) -> TransferOptions {
-        let needs_quick_check =
-            [Switch::SkipUnchanged, Switch::SizeOnly, Switch::Update].iter().any(|switch| self.has(*switch))
-                || [Field::LinkDest, Field::ModifyWindow].iter().any(|field| self.value(*field).is_some());
+        let needs_quick_check = [Switch::SkipUnchanged, Switch::SizeOnly, Switch::Update, Switch::Append]
+            .iter()
+            .any(|switch| self.has(*switch))
+            || [Field::LinkDest, Field::CompareDest, Field::CopyDest, Field::ModifyWindow]
+                .iter()
+                .any(|field| self.value(*field).is_some());
         TransferOptions {
             // In rsync, --size-only takes precedence over --ignore-times.
             skip_unchanged: (self.is_sync || needs_quick_check)
@@ -235,7 +253,7 @@ impl Settings {
     }
 }
 
-fn path(value: &OsStr, option: &str) -> Result<PathText, CliError> {
+pub(super) fn path(value: &OsStr, option: &str) -> Result<PathText, CliError> {
     PathText::new(value.as_bytes()).map_err(|error| CliError::usage(format!("--{option}: {error}")))
 }
 
@@ -262,6 +280,8 @@ pub(crate) fn deletion_pass(settings: &Settings, request: &SafeguardedRequest) -
     (options.checksum, options.owner, options.group, options.xattrs, options.acls) =
         (false, false, false, false, false);
     (sync.user, sync.group, sync.link_dest) = (None, None, Vec::new());
+    sync.usermap.clear();
+    sync.groupmap.clear();
     sync.flags.extend([SyncFlag::Existing, SyncFlag::IgnoreExisting, SyncFlag::NoPerms, SyncFlag::NoTimes]);
     (pass.deadline, pass.expected_bytes) = (None, None);
     Some(pass)

@@ -285,9 +285,14 @@ pub(crate) fn select(
     Ok(directories)
 }
 
-/// The values of `--backup-dir` and `--link-dest`, which are paths at the receiver.
+/// The values of `--backup-dir`, `--link-dest` and its relatives, and `--temp-dir`, which are paths at the receiver.
 fn receiver_directories(resolved: &mut Resolved) -> impl Iterator<Item = &mut PathText> {
-    resolved.safeguards.backup_dir.iter_mut().chain(&mut resolved.sync.link_dest)
+    resolved
+        .safeguards
+        .backup_dir
+        .iter_mut()
+        .chain(&mut resolved.sync.link_dest)
+        .chain(&mut resolved.sync.temp_dir)
 }
 
 fn starts_with_tilde(path: &PathText) -> bool {

@@ -166,7 +166,9 @@ pub use stats::{
     TransportReport,
 };
 pub use status::{CoreStatus, DataplaneStatus, Feature, FeatureState, Mode, PeersTotal, Status};
-pub use sync::{RuleAction, SyncFlag, SyncOptions, SyncRule, WatchMark};
+pub use sync::{
+    RuleAction, SyncExtraFlag, SyncFlag, SyncOptions, SyncRule, WatchMark, chmod_grants_set_id, rule_syntax,
+};
 pub use timestamp::{Timestamp, TimestampError};
 pub use transfer::{
     Change, ChangedName, Changes, Counts, EVENT_FINISHED, EVENT_PROGRESS, FAILURES_MAX, Transfer,

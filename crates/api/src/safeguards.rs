@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{Direction, PathText, SyncFlag, SyncOptions, TransferOptions, TransferRequest};
+use crate::{Direction, PathText, SyncExtraFlag, SyncFlag, SyncOptions, TransferOptions, TransferRequest};
 
 /// Limits on what a transfer may destroy at its receiver.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -105,7 +105,8 @@ impl SafeguardedRequest {
             Backup, DeleteExcluded, DeleteMissing, Inplace, List, ListExports, RemoveSourceFiles,
         };
         let Self { sync, options, safeguards, .. } = self;
-        let backs_up = sync.has(Backup) || safeguards.backup_dir.is_some();
+        let is_compared = sync.has_extra(SyncExtraFlag::CompareDest);
+        let is_copied = sync.has_extra(SyncExtraFlag::CopyDest);
         let conflicts = [
             (
                 !sync.is_empty() && crate::is_stream(self.direction, &self.sources, &self.destination),
@@ -120,8 +121,22 @@ impl SafeguardedRequest {
                 "--backup needs a --suffix or a --backup-dir",
             ),
             (
-                sync.has(Inplace) && backs_up,
-                "--inplace overwrites the old version, so it cannot be combined with --backup; omit one of them",
+                sync.has(Inplace) && sync.has_extra(SyncExtraFlag::DelayUpdates),
+                "--inplace and --append change files immediately, so they cannot be combined with --delay-updates",
+            ),
+            (is_compared && is_copied, "--compare-dest cannot be combined with --copy-dest"),
+            (
+                sync.has_extra(SyncExtraFlag::IgnoreErrors) && !options.delete,
+                "the flag ignore_errors needs options.delete",
+            ),
+            (
+                !sync.usermap.is_empty() && !options.owner || !sync.groupmap.is_empty() && !options.group,
+                "--usermap needs --owner, and --groupmap needs --group",
+            ),
+            (
+                !sync.usermap.is_empty() && sync.user.is_some()
+                    || !sync.groupmap.is_empty() && sync.group.is_some(),
+                "--chown cannot be combined with --usermap or --groupmap; end the map with *:NAME instead",
             ),
             (
                 sync.has(RemoveSourceFiles) && options.delete,

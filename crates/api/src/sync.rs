@@ -2,7 +2,10 @@
 use std::collections::BTreeSet;
 use std::ops::Not;
 
-use dwcp_abi::wire::{self, COMPONENT_BYTES_MAX, LINK_DEST_MAX, OWNER_NAME_BYTES_MAX, mode_changes};
+use dwcp_abi::wire::{
+    self, COMPONENT_BYTES_MAX, LINK_DEST_MAX, Modifier, OWNER_NAME_BYTES_MAX, PatternText, RuleKind,
+    RuleText, mode_changes, owner_mappings,
+};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -50,6 +53,21 @@ pub struct SyncOptions {
     /// the source are sent, under their relative names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<Vec<PathText>>,
+    /// Further options without a value. Like the following four fields, they need nodes newer than 0.2.0.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub extra_flags: BTreeSet<SyncExtraFlag>,
+    /// Filter rules in rsync's syntax, such as `:- .gitignore`, except `merge`, `clear` and `-C`. They follow `rules`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rule_texts: Vec<PathText>,
+    /// The directory at the receiver in which large files are assembled. A relative path starts at the destination.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub temp_dir: Option<PathText>,
+    /// Maps the sender's users to the receiver's, as in `0-99:nobody,ann:admin`. It needs `options.owner`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub usermap: String,
+    /// The same for groups. It needs `options.group`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub groupmap: String,
     /// Set if the transfer is a batch of a watch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watch: Option<WatchMark>,
@@ -96,9 +114,11 @@ mirrored! {
         /// The entry is not deleted.
         Protect,
     }
+}
 
+mirrored! {
     /// An option without a value. Most have the name and meaning of an rsync option.
-    pub enum SyncFlag = wire::SyncFlag {
+    pub enum SyncFlag => wire::SyncFlag {
         /// Skipped entries are not failures, and an existing destination gets the source directory's metadata.
         Rsync,
         /// Do not descend into directories.
@@ -162,6 +182,37 @@ mirrored! {
         /// One of `paths` counts as missing if a symbolic link is on the way to it.
         NoImpliedLinks,
     }
+
+    /// An option without a value that release 0.2.0 does not have. Most have the name and meaning of an rsync option.
+    #[non_exhaustive]
+    pub enum SyncExtraFlag => wire::SyncFlag {
+        /// Ignore symbolic links that may lead out of the transferred tree.
+        SafeLinks,
+        /// Send what symbolic links refer to if they may lead out of the transferred tree.
+        CopyUnsafeLinks,
+        /// With `options.delete`: delete even if entries have failed.
+        IgnoreErrors,
+        /// Replace non-empty directories even without `options.delete`.
+        Force,
+        /// Give files their names only after all of them have arrived.
+        DelayUpdates,
+        /// Skip files that are not shorter at the receiver.
+        Append,
+        /// Leave out the files that a directory of `link_dest` has unchanged, instead of linking them.
+        CompareDest,
+        /// Copy the files that a directory of `link_dest` has unchanged, instead of linking them.
+        CopyDest,
+        /// The directories on the way to `paths` keep their type and metadata, or get the default mode.
+        NoImpliedDirs,
+        /// In a fetch, per-directory rules may include what a later rule excludes.
+        TrustSender,
+        /// Preserve the access times of regular files.
+        Atimes,
+        /// Fail if the peer would ignore the set-ID bits that `chmod` gives to files.
+        ChmodSetId,
+        /// With `itemize`: also report the entries that do not change.
+        ItemizeUnchanged,
+    }
 }
 
 impl SyncOptions {
@@ -175,6 +226,21 @@ impl SyncOptions {
     #[must_use]
     pub fn has(&self, flag: SyncFlag) -> bool {
         self.flags.contains(&flag)
+    }
+
+    /// Whether one of the further flags is set.
+    #[must_use]
+    pub fn has_extra(&self, flag: SyncExtraFlag) -> bool {
+        self.extra_flags.contains(&flag)
+    }
+
+    /// Whether an option with a value needs nodes newer than 0.2.0.
+    #[must_use]
+    pub fn has_extra_values(&self) -> bool {
+        !self.rule_texts.is_empty()
+            || self.temp_dir.is_some()
+            || !self.usermap.is_empty()
+            || !self.groupmap.is_empty()
     }
 
     pub(crate) fn check_values(&self) -> Result<(), String> {
@@ -192,7 +258,18 @@ impl SyncOptions {
             return Err(format!("--chmod: {error}"));
         }
         if self.link_dest.len() > LINK_DEST_MAX {
-            return Err(format!("--link-dest may be given at most {LINK_DEST_MAX} times"));
+            return Err(format!(
+                "--link-dest, --compare-dest or --copy-dest may be given at most {LINK_DEST_MAX} times"
+            ));
+        }
+        for (option, map) in [("--usermap", &self.usermap), ("--groupmap", &self.groupmap)] {
+            if let Some(error) = owner_mappings(map.as_bytes()).find_map(Result::err) {
+                return Err(format!("{option}: {error}"));
+            }
+        }
+        for text in &self.rule_texts {
+            check_rule_text(text.as_bytes())
+                .map_err(|why| format!("the rule '{text}' cannot be used: {why}"))?;
         }
         for rule in &self.rules {
             Filter::Exclude(rule.pattern.clone()).check().map_err(|refused| refused.to_string())?;
@@ -203,4 +280,28 @@ impl SyncOptions {
             None => Ok(()),
         }
     }
+}
+
+fn check_rule_text(text: &[u8]) -> Result<(), String> {
+    let rule = RuleText::parse(text).map_err(|error| error.to_string())?;
+    match rule.kind {
+        RuleKind::DirMerge => Ok(()),
+        RuleKind::Include | RuleKind::Exclude if !rule.has(Modifier::Cvs) => {
+            PatternText::parse(rule.pattern).map(drop).map_err(|error| error.to_string())
+        }
+        RuleKind::Include | RuleKind::Exclude | RuleKind::Merge | RuleKind::Clear => {
+            Err("only the command expands it; list the rules that it stands for".to_owned())
+        }
+    }
+}
+
+/// Whether the clauses of `--chmod` give files a set-ID bit.
+#[must_use]
+pub fn chmod_grants_set_id(chmod: &str) -> bool {
+    wire::granted_set_id_bits(mode_changes(chmod.as_bytes()).flatten()) != 0
+}
+
+/// The syntax of filter rules, for programs that read rsync's command line.
+pub mod rule_syntax {
+    pub use dwcp_abi::wire::{CVS_IGNORED, Modifier, Modifiers, RuleError, RuleKind, RuleText};
 }

@@ -117,8 +117,11 @@ impl SafeguardedRequest {
                 "cannot be combined with --files-from or -R; select paths with --include",
             ),
             (
-                sync.has(SyncFlag::CopyLinks) || sync.has(SyncFlag::CopyDirlinks),
-                "cannot be combined with -L or -k, because it does not observe the targets of links",
+                sync.has(SyncFlag::CopyLinks)
+                    || sync.has(SyncFlag::CopyDirlinks)
+                    || sync.has_extra(crate::SyncExtraFlag::CopyUnsafeLinks),
+                "cannot be combined with -L or -k, or with --copy-unsafe-links, because it does not observe the \
+                 targets of links",
             ),
             (
                 options.hard_links,

@@ -185,15 +185,21 @@ pub fn destination_change(error: &str) -> Option<&str> {
 
 /// All filter rules of a request, in the order in which a job applies them.
 fn rules(request: &SafeguardedRequest) -> io::Result<Vec<u8>> {
-    let rules = request.sync.rules.iter().map(|rule| (rule.action.into(), rule.negated, &rule.pattern));
-    let filters = request.options.filters.iter().map(|filter| match filter {
-        Filter::Include(pattern) => (RuleAction::Include, false, pattern),
-        Filter::Exclude(pattern) => (RuleAction::Exclude, false, pattern),
+    let rules = request.sync.rules.iter().map(|rule| {
+        let pattern = rule.pattern.as_bytes();
+        ListRecord::Rule(SyncRule { action: rule.action.into(), is_negated: rule.negated, pattern })
+    });
+    let texts = request.sync.rule_texts.iter().map(|text| ListRecord::RuleText(text.as_bytes()));
+    let filters = request.options.filters.iter().map(|filter| {
+        let (action, pattern) = match filter {
+            Filter::Include(pattern) => (RuleAction::Include, pattern),
+            Filter::Exclude(pattern) => (RuleAction::Exclude, pattern),
+        };
+        ListRecord::Rule(SyncRule { action, is_negated: false, pattern: pattern.as_bytes() })
     });
     let mut list = Vec::new();
-    for (action, is_negated, pattern) in rules.chain(filters) {
-        let pattern = pattern.as_bytes();
-        list.extend(encoded(&ListRecord::Rule(SyncRule { action, is_negated, pattern }), pattern.len())?);
+    for record in rules.chain(texts).chain(filters) {
+        list.extend(encoded(&record, crate::PATH_BYTES_MAX)?);
     }
     Ok(list)
 }

@@ -216,7 +216,9 @@ fn listed_contents(incoming: IncomingFile<'_>) -> (Vec<ContentId>, Vec<ContentId
             | EntryExtension::Group(_)
             | EntryExtension::Node(_)
             | EntryExtension::Allocated(_)
-            | EntryExtension::Sparse(_) => {}
+            | EntryExtension::Sparse(_)
+            | EntryExtension::FirstName(_)
+            | EntryExtension::AccessTime(_) => {}
         }
     }
     (like, parts)

@@ -18,6 +18,8 @@ pub struct Options {
     pub sets_times: bool,
     /// A directory replaces a file or link that has its name.
     pub replaces_other_types: bool,
+    /// Existing files are written in place.
+    pub overwrites: bool,
     /// A job that writes in place may write to a block device.
     pub writes_devices: bool,
     /// Change nothing; only count and list the changes.
@@ -27,6 +29,12 @@ pub struct Options {
     /// Delete entries that the source does not have from the directories that it sent, after everything else has
     /// arrived.
     pub delete: bool,
+    /// Replace non-empty directories even without `delete`.
+    pub force: bool,
+    /// Delete even if entries have failed.
+    pub ignores_errors: bool,
+    /// Give entries their final names only when all of them have arrived.
+    pub delays_updates: bool,
     /// If more entries than this would be deleted, none is.
     pub max_delete: Option<u64>,
     /// Replaced and deleted entries are kept; [`super::Receiver::backing_up`] sets this.
@@ -45,6 +53,10 @@ pub struct Options {
     pub abandoned_before: Option<SystemTime>,
     /// Preserve set-user-ID and set-group-ID bits.
     pub special_bits: bool,
+    /// `--chmod` may give files those bits.
+    pub grants_special_bits: bool,
+    /// The sender attaches no names of users and groups.
+    pub numeric_ids: bool,
     /// Preserve the owner if that is permitted.
     pub owner: bool,
     /// Preserve the group if that is permitted.
@@ -85,10 +97,14 @@ impl Default for Options {
             size_only: false,
             sets_times: true,
             replaces_other_types: true,
+            overwrites: false,
             writes_devices: true,
             dry_run: false,
             write_only: false,
             delete: false,
+            force: false,
+            ignores_errors: false,
+            delays_updates: false,
             max_delete: None,
             backs_up: false,
             digest_kind: DigestKind::Blake3,
@@ -97,6 +113,8 @@ impl Default for Options {
             placed_since: None,
             abandoned_before: None,
             special_bits: false,
+            grants_special_bits: true,
+            numeric_ids: false,
             owner: false,
             group: false,
             preserves_root_metadata: false,
@@ -130,6 +148,7 @@ impl Options {
             special_bits: tree.has(TreeOptions::OWNER),
             owner: tree.has(TreeOptions::OWNER),
             group: tree.has(TreeOptions::GROUP),
+            numeric_ids: tree.has(TreeOptions::NUMERIC_IDS),
             // Owner and group together (`--archive`) ask for an exact copy of the tree, including its top directory.
             preserves_root_metadata: tree.has(TreeOptions::OWNER.with(TreeOptions::GROUP, true)),
             hard_links: tree.has(TreeOptions::HARD_LINKS),
@@ -151,6 +170,7 @@ impl Options {
             group: false,
             devices: false,
             writes_devices: false,
+            grants_special_bits: false,
             ..self
         }
     }
@@ -166,6 +186,11 @@ impl Options {
     /// signatures.
     pub(crate) fn takes_patches(&self) -> bool {
         self.patches && (self.skip_unchanged || self.checksum)
+    }
+
+    /// Whether a complete entry may get its final name without a further step, such as a backup or a delay.
+    pub(crate) fn renames_plainly(&self) -> bool {
+        !self.backs_up && !self.delays_updates
     }
 
     /// Whether [`Options::unprivileged`] removes any option.

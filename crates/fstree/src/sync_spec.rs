@@ -2,7 +2,9 @@
 use std::ops::RangeInclusive;
 
 use dwcp_abi::ipc::strings;
-use dwcp_abi::wire::{LINK_DEST_MAX, ModeChange, SyncFlag, SyncFlags, SyncOptions, mode_changes};
+use dwcp_abi::wire::{
+    LINK_DEST_MAX, ListRecord, ModeChange, SyncFlag, SyncFlags, SyncOptions, list_records, mode_changes,
+};
 
 /// The options. The default changes nothing about a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,7 +17,7 @@ pub struct SyncSpec {
     pub(crate) user: Vec<u8>,
     pub(crate) group: Vec<u8>,
     pub(crate) chmod: Vec<ModeChange>,
-    /// The directories of `--link-dest`, as the job names them.
+    /// The directories of `--link-dest`, `--compare-dest` or `--copy-dest`, as the job names them.
     pub link_dest: Vec<Vec<u8>>,
     /// The filter rules and listed paths, as in [`dwcp_abi::wire::list_records`].
     pub lists: Vec<u8>,
@@ -78,13 +80,42 @@ impl SyncSpec {
     /// Whether the receiver may decline a file even if the job does not skip unchanged ones.
     #[must_use]
     pub fn may_decline(&self) -> bool {
-        self.flags.has_any(&[SyncFlag::Update, SyncFlag::Existing, SyncFlag::IgnoreExisting])
+        self.flags.has_any(&[
+            SyncFlag::Update,
+            SyncFlag::Existing,
+            SyncFlag::IgnoreExisting,
+            SyncFlag::Append,
+        ])
     }
 
-    /// Whether the job uses no deltas. A file that is written in place cannot be its own baseline.
+    /// The option that [`SyncSpec::link_dest`] stands for.
     #[must_use]
-    pub fn sends_whole_files(&self) -> bool {
-        self.flags.has_any(&[SyncFlag::WholeFile, SyncFlag::Inplace])
+    pub fn basis_option(&self) -> &'static str {
+        if self.has(SyncFlag::CompareDest) {
+            "--compare-dest"
+        } else if self.has(SyncFlag::CopyDest) {
+            "--copy-dest"
+        } else {
+            "--link-dest"
+        }
+    }
+
+    /// The directory of `--temp-dir`, as the job names it.
+    #[must_use]
+    pub fn temp_dir(&self) -> Option<&[u8]> {
+        self.records()
+            .find_map(|record| if let ListRecord::TempDir(path) = record { Some(path) } else { None })
+    }
+
+    /// Whether a source directory is itself among the listed paths.
+    pub(crate) fn lists_root(&self) -> bool {
+        let is_root = |path: &[u8]| path.split(|byte| *byte == b'/').all(|name| matches!(name, b"" | b"."));
+        self.records().any(|record| matches!(record, ListRecord::Path(listed) if is_root(listed.path)))
+    }
+
+    /// The records of the lists. Parsing the filters reports a damaged record.
+    pub(crate) fn records(&self) -> impl Iterator<Item = ListRecord<'_>> {
+        list_records(&self.lists).map_while(Result::ok)
     }
 
     /// Whether two times, in seconds and nanoseconds, count as equal.

@@ -24,7 +24,7 @@ impl SyncRecord {
         let (lists, link_dest) = (lists(sync)?, join_paths(&sync.link_dest));
         let is_attached = lists.len() > INLINE_LISTS_BYTES_MAX;
         let mut options = wire::SyncOptions {
-            flags: sync.flags.iter().map(|flag| wire::SyncFlag::from(*flag)).collect(),
+            flags: flags(sync),
             modify_window_s: sync.modify_window.map_or(-1, i64::from),
             size_min: sync.min_size.unwrap_or(0),
             size_max: sync.max_size.unwrap_or(u64::MAX),
@@ -61,6 +61,14 @@ impl SyncRecord {
     }
 }
 
+/// The flags, including those that make a peer of version 0.2.0 refuse a value that it cannot honour.
+fn flags(sync: &SyncOptions) -> wire::SyncFlags {
+    let basic = sync.flags.iter().map(|flag| wire::SyncFlag::from(*flag));
+    let extra = sync.extra_flags.iter().map(|flag| wire::SyncFlag::from(*flag));
+    let extended = sync.has_extra_values().then_some(wire::SyncFlag::Extended);
+    basic.chain(extra).chain(extended).collect()
+}
+
 fn lists(sync: &SyncOptions) -> Result<Vec<u8>, String> {
     let rules = sync.rules.iter().map(|rule| {
         let (action, pattern) = (rule.action.into(), rule.pattern.as_bytes());
@@ -71,8 +79,15 @@ fn lists(sync: &SyncOptions) -> Result<Vec<u8>, String> {
             paths.iter().map(move |path| ListRecord::Path(ListedPath { source, path: path.as_bytes() }));
         std::iter::once(ListRecord::Selection(source)).chain(paths)
     });
+    let texts = sync.rule_texts.iter().map(|text| ListRecord::RuleText(text.as_bytes()));
+    let values = [
+        sync.temp_dir.as_ref().map(|path| ListRecord::TempDir(path.as_bytes())),
+        (!sync.usermap.is_empty()).then_some(ListRecord::UserMap(sync.usermap.as_bytes())),
+        (!sync.groupmap.is_empty()).then_some(ListRecord::GroupMap(sync.groupmap.as_bytes())),
+    ];
+    let records = rules.chain(texts).chain(selections).chain(values.into_iter().flatten());
     let (mut lists, mut buffer) = (Vec::new(), vec![0; 2 * PATH_BYTES_MAX]);
-    for (count, record) in rules.chain(selections).enumerate() {
+    for (count, record) in records.enumerate() {
         let length = record.encode(&mut buffer).map_err(|error| error.to_string())?;
         lists.extend_from_slice(&buffer[..length]);
         if count >= LIST_RECORDS_MAX || lists.len() > LISTS_BYTES_MAX {

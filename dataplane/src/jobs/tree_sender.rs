@@ -8,8 +8,9 @@ use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_abi::codec::Encoded as _;
+use dwcp_abi::wire::hello::FEATURE_SYNC_2;
 use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, ErrorCode, Signature, SyncFlag, SyncFlags, TreeOptions};
-use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey, Offers};
+use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey, Offers, Owner};
 use dwcp_hde::{id_of_digest, parts_of};
 
 use super::pins::{Attempt, SourcePins};
@@ -64,6 +65,7 @@ fn open(
     watch.idle(|| scan.sync.exchange_lists(state, job))?;
     let (spec, invalid) = (&scan.sync.spec, |text| (ErrorCode::Protocol, text));
     let filters = Filters::for_side(Side::Sender, spec, &scan.rules).map_err(invalid)?;
+    let filters = if job.owner == Owner::Remote { filters.for_fetch(spec) } else { filters };
     let (sources, exports) = match spec.has(SyncFlag::ListExports) {
         true => (Vec::new(), node.config().exports_of(&node.peer_name(job.peer))),
         false => (scan.sources.open(node, job, spec.has(SyncFlag::RemoveSourceFiles))?, Vec::new()),
@@ -113,7 +115,8 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
                 && !tree.has(TreeOptions::SKIP_UNCHANGED)
                 && !tree.has(TreeOptions::CHECKSUM)
                 && !spec.may_decline()
-                && !spec.sends_whole_files(),
+                && spec.link_dest.is_empty()
+                && !spec.flags.has_any(&[SyncFlag::WholeFile, SyncFlag::Inplace]),
             sync: spec.flags,
             report,
             scanner,
@@ -209,6 +212,9 @@ impl Scan {
     fn fill(&mut self, mut buffer: Vec<u8>) {
         buffer.resize(CHUNK_BYTES as usize, 0);
         self.scanner.may_offer(self.node.answers_offers(self.job.peer));
+        // The first pack may precede the handshake. An older receiver ignores the record of such a link.
+        self.scanner.may_link_nodes(!self.node.lacks(self.job.peer, FEATURE_SYNC_2));
+        self.scanner.may_send_implied_root(self.node.takes_implied_root(self.job.peer));
         let is_supported = self.node.accepts_sparse_digests(self.job.peer);
         self.scanner.set_sparse_digests(if is_supported {
             SparseDigests::Supported

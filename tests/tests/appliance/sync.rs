@@ -67,9 +67,21 @@ fn failures_have_the_exit_codes_of_rsync_and_destroy_nothing() {
     for pattern in ["''", "'x[y'"] {
         assert_eq!(pair.run(&format!("dwcp send --exclude {pattern} src b:incoming/")).0, 2, "{pattern}");
     }
-    pair.fails("dwcp sync -r --append src/ b:incoming/", "--append");
+    pair.fails("dwcp sync -r --fake-super src/ b:incoming/", "--fake-super");
     pair.must("dwcp sync -rl --mkpath --remove-source-files src/ b:incoming/no/such/");
     assert_eq!(pair.must("test -f b/incoming/no/such/sub/large; find src | sort"), "src\nsrc/sub\n");
+}
+
+#[test]
+fn the_directories_of_options_stay_in_the_export() {
+    let pair = Pair::start();
+    pair.must(TREE);
+    for option in ["--temp-dir", "--compare-dest", "--copy-dest"] {
+        pair.fails(
+            &format!("dwcp sync -rl {option}=../.. src/ b:incoming/m/"),
+            &format!("{option} ../..: it lies outside"),
+        );
+    }
 }
 
 /// The sender opens only some of the large files at a time, so it finds the others gone.

@@ -25,13 +25,19 @@ const OPTIONS: &[(u64, &[&str])] = &[
             "-b --backup-dir=../saved",
             "--backup-dir=../saved --suffix=.1",
             "--inplace",
+            "--inplace --no-whole-file -b",
+            "--append-verify",
         ],
     ),
-    (200, &["-L", "-K", "-k"]),
+    (300, &["-L", "-K", "-k", "--safe-links", "--copy-unsafe-links"]),
     (150, &["--max-size=1K", "--min-size=101", "--min-size=1 --max-size=20kb"]),
-    (100, &["--chmod=D750,F640", "--chmod=go-rwx", "--chmod=a+X,Fu+w"]),
-    (100, &["--chown=1:2", "--chown=:4322", "--numeric-ids"]),
-    (100, &["--link-dest=../old"]),
+    (100, &["--chmod=D750,F640", "--chmod=go-rwx", "--chmod=a+X,Fu+w", "--chmod=Fg+s"]),
+    (
+        150,
+        &["--chown=1:2", "--chown=:4322", "--numeric-ids", "--usermap=0:1,4000-5000:2", "--groupmap=:7,*:2"],
+    ),
+    (200, &["--link-dest=../old", "--compare-dest=../old", "--copy-dest=../old"]),
+    (250, &["--delay-updates", "--force", "--ignore-errors", "--temp-dir=../tmp", "-C"]),
     (70, &["--remove-source-files"]),
     (150, &["-pH"]),
     (150, &["-pX", "-AX"]),
@@ -48,9 +54,24 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("-pH", "-k"),
     ("-pH", "-L"),
     ("-pH", "--inplace"),
+    ("-pH", "--append"),
+    ("-pH", "--copy-unsafe-links"),
     ("-pH", "--link-dest"),
+    ("-pH", "--compare-dest"),
+    ("-pH", "--copy-dest"),
     ("--link-dest", "-b"),
     ("--link-dest", "--backup-dir"),
+    ("--link-dest", "--inplace --no-whole-file -b"),
+    ("--compare-dest", "-b"),
+    ("--compare-dest", "--backup-dir"),
+    ("--compare-dest", "--inplace --no-whole-file -b"),
+    ("--compare-dest", "--remove-source-files"),
+    ("--delay-updates", "--inplace"),
+    ("--delay-updates", "--append"),
+    ("-I", "--inplace --no-whole-file -b"),
+    ("--append", "-I"),
+    ("--append", "-c"),
+    ("--append", "--size-only"),
     ("--ignore-existing", "-k"),
     ("--ignore-existing", "-L"),
     ("-pH", "-u"),
@@ -80,7 +101,7 @@ impl Case {
         let mut case = Self { user, arguments: vec!["-i".into()], trees: Vec::new(), lists: Vec::new() };
         case.choose_options(rng);
         let features = Features { owner: user, hard_links: case.has("-pH") };
-        let source = Tree::generate(rng, features);
+        let mut source = Tree::generate(rng, features);
         let is_remote = [(false, false), (false, true), (true, false)];
         let (is_pull, is_push) = rng.pick(&is_remote);
         let (sources, place) = case.choose_sources(rng, &source);
@@ -90,6 +111,14 @@ impl Case {
         // In rsync, a filter that excludes a relative path also drops its parents.
         if !case.has("-R") && !case.has("--files-from") {
             case.choose_filters(rng);
+        }
+        // The sender's rule files must not override the user's rules in a pull, so they come last.
+        let has_rule_files =
+            sources.len() == 1 && !case.has("-R") && !case.has("--files-from") && rng.chance(300);
+        if has_rule_files {
+            case.choose_rule_files(rng, &mut source);
+        } else if case.has("-R") {
+            case.arguments.extend(rng.chance(400).then(|| "--no-implied-dirs".into()));
         }
         case.arguments.extend(sources.iter().map(|path| operand(is_pull, path)));
         let exists = rng.chance(850) || case.has("--mkpath") || case.has("--existing");
@@ -101,7 +130,10 @@ impl Case {
         if exists {
             case.trees.push((place, source.changed(rng, features)));
         }
-        if case.has("--link-dest") {
+        if case.has("--temp-dir") {
+            case.trees.push(("tmp", Tree::empty(rng, features)));
+        }
+        if case.has_basis() {
             case.trees.push((if place == "dst" { "old" } else { "old/src" }, source.changed(rng, features)));
         }
         case.trees.push(("src", source));
@@ -112,14 +144,22 @@ impl Case {
         self.arguments.iter().any(|argument| argument.as_bytes().starts_with(prefix.as_bytes()))
     }
 
+    /// Whether the case has `--link-dest` or one of its relatives.
+    pub(crate) fn has_basis(&self) -> bool {
+        ["--link-dest", "--compare-dest", "--copy-dest"].iter().any(|option| self.has(option))
+    }
+
     fn choose_options(&mut self, rng: &mut Rng) {
         for (chance, group) in OPTIONS {
             let option = rng.pick(group);
             let conflicts = |(first, second): &(&str, &str)| {
-                option.starts_with(first) && self.has(second) || option.starts_with(second) && self.has(first)
+                let is_chosen = |options: &str| options.split(' ').all(|option| self.has(option));
+                option.starts_with(first) && is_chosen(second)
+                    || option.starts_with(second) && is_chosen(first)
             };
-            let is_allowed =
-                !DIFFERENT.iter().any(conflicts) && (self.user.is_none() || !option.starts_with("--chown"));
+            let needs_root =
+                ["--chown", "--usermap", "--groupmap"].iter().any(|name| option.starts_with(name));
+            let is_allowed = !DIFFERENT.iter().any(conflicts) && (self.user.is_none() || !needs_root);
             if rng.chance(*chance) && is_allowed {
                 self.arguments.extend(option.split(' ').map(OsString::from));
             }
@@ -188,6 +228,28 @@ impl Case {
                 }
             };
             self.arguments.push(argument.into());
+        }
+    }
+
+    /// Adds a `dir-merge` rule, and its files to some directories of the source.
+    fn choose_rule_files(&mut self, rng: &mut Rng, source: &mut Tree) {
+        let (option, name, prefixes): (_, _, &[&str]) = rng.pick(&[
+            ("-F", ".rsync-filter", &["- ", "- ", "+ ", "H ", "-p "][..]),
+            ("-FF", ".rsync-filter", &["- ", "H "]),
+            ("--filter=:- .gitignore", ".gitignore", &[""]),
+            ("--filter=:ne .rules", ".rules", &["- ", "+ "]),
+            ("--filter=:C", ".cvsignore", &[""]),
+        ]);
+        self.arguments.push(option.into());
+        for _ in 0..3 {
+            let directory = source.any(rng, |kind| *kind == Kind::Directory).unwrap_or_default();
+            let mut line = || format!("{}{}\n", rng.pick(prefixes), rng.pick(PATTERNS));
+            let text = line() + &line();
+            source.add_text(&directory.join(name), text);
+        }
+        // rsync reads the receiver's rule files after the transfer only with this option.
+        for argument in self.arguments.iter_mut().filter(|argument| *argument == "--delete") {
+            *argument = "--delete-after".into();
         }
     }
 

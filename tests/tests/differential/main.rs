@@ -66,7 +66,10 @@ fn agrees(seed: u64, programs: &Path) -> bool {
     let (expected, rsync_errors) = run(&case, programs, &["rsync"], &space.path().join("rsync"));
     let (found, errors) = run(&case, programs, &["dwcp", "sync"], &space.path().join("dwcp"));
     // rsync 3.5.0 cannot set the mode of a directory behind a link that -K keeps.
-    if expected == found || case.has("-K") && rsync_errors.contains("failed to set permissions on") {
+    let fails_behind_link = case.has("-K") && rsync_errors.contains("failed to set permissions on");
+    // In a push, rsync 3.5.0 cannot create files in a temporary directory whose path begins with `..`.
+    let fails_in_temp_dir = case.has("--temp-dir") && rsync_errors.contains("mkstemp");
+    if expected == found || fails_behind_link || fails_in_temp_dir {
         return true;
     }
     let mut report = format!("seed {seed}, user {:?}: {:?}\n", case.user, case.arguments);

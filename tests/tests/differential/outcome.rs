@@ -13,7 +13,11 @@ pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<
     let mut lines = BTreeSet::from([format!("exit code {:?}", output.status.code())]);
     // After a failure, DWCP deletes and removes nothing.
     let has_failed = output.status.code() == Some(23);
-    if has_failed && (case.has("--delete") || case.has("--remove-source-files")) {
+    if has_failed
+        && (case.has("--delete") && !case.has("--ignore-errors")
+            || case.has("--force")
+            || case.has("--remove-source-files"))
+    {
         return lines;
     }
     let text = String::from_utf8_lossy(&output.stdout);
@@ -24,15 +28,11 @@ pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<
     );
     let mut first_names = HashMap::new();
     for (path, status) in entries(directory, Path::new("")) {
-        let is_backup_directory = path.starts_with("saved") && status.is_dir();
+        let is_auxiliary = (path.starts_with("saved") || path == Path::new("tmp")) && status.is_dir();
         let is_empty_destination =
             path == Path::new("dst") && status.is_dir() && entries(directory, &path).is_empty();
-        if status.is_file() || !(has_failed || is_backup_directory || is_empty_destination) {
-            let first = if status.is_file() {
-                first_names.entry(status.ino()).or_insert_with(|| path.clone())
-            } else {
-                &path
-            };
+        if status.is_file() || !(has_failed || is_auxiliary || is_empty_destination) {
+            let first = first_names.entry(status.ino()).or_insert_with(|| path.clone());
             lines.insert(format!(
                 "entry {path:?} {} inode of {first:?}",
                 describe(case, &directory.join(&path), &status)
@@ -45,9 +45,11 @@ pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<
 fn is_compared(case: &Case, line: &str) -> bool {
     let is_remark = ["created ", "cannot delete "].iter().any(|start| line.starts_with(start));
     // Either name of a file with two may be the one that is transferred.
-    let may_be_link = case.has("-pH") && line.get(1..2) == Some("f");
-    let has_basis = case.has("--link-dest") && line.starts_with("cd");
-    !is_remark && !may_be_link && !has_basis
+    let may_be_link = case.has("-pH") && matches!(line.get(1..2), Some("f" | "D" | "S"));
+    let has_basis = case.has_basis() && line.starts_with("cd");
+    // rsync lists a copy from the basis whose time is not preserved.
+    let is_local_copy = case.has("--copy-dest") && line.starts_with("cf..T");
+    !is_remark && !may_be_link && !has_basis && !is_local_copy
 }
 
 /// The entries below `path`, in order.
@@ -85,11 +87,9 @@ fn describe(case: &Case, path: &Path, status: &Metadata) -> String {
         if case.has("--no-perms") {
             mode &= !0o7777;
         }
+        // DWCP gives no special file a set-id bit.
+        mode &= !0o6000;
         format!("device {}", status.rdev())
     };
-    // With --link-dest, rsync also links other entries than files, which then have the time and owner of their basis.
-    if case.has("--link-dest") && !status.is_file() && !status.is_dir() {
-        return content;
-    }
     format!("mode {mode:o} owner {}:{} time {time} {content}", status.uid(), status.gid())
 }

@@ -36,6 +36,8 @@ pub(crate) enum Kind {
         seed: u64,
         size: usize,
     },
+    /// A file of filter rules.
+    Text(String),
     /// Another name of a file, or a file if that one is gone.
     HardLink(PathBuf),
     Symlink(PathBuf),
@@ -66,10 +68,19 @@ pub(crate) struct Tree(pub(crate) BTreeMap<PathBuf, Entry>);
 
 impl Tree {
     pub(crate) fn generate(rng: &mut Rng, features: Features) -> Self {
-        let mut tree = Self::default();
-        tree.0.insert(PathBuf::new(), Entry::generate(rng, Kind::Directory, features));
+        let mut tree = Self::empty(rng, features);
         (0..rng.between(3, 30)).for_each(|_| tree.add(rng, features));
         tree
+    }
+
+    pub(crate) fn empty(rng: &mut Rng, features: Features) -> Self {
+        Self(BTreeMap::from([(PathBuf::new(), Entry::generate(rng, Kind::Directory, features))]))
+    }
+
+    pub(crate) fn add_text(&mut self, path: &Path, text: String) {
+        let root = &self.0[Path::new("")];
+        let entry = Entry { kind: Kind::Text(text), mode: 0o644, attribute: None, ..*root };
+        self.0.insert(path.to_owned(), entry);
     }
 
     /// A copy with some entries added, removed, replaced and modified.
@@ -80,6 +91,8 @@ impl Tree {
             let fresh = Entry::generate(rng, tree.0[&path].kind.clone(), features);
             let entry = tree.0.get_mut(&path).unwrap();
             match (rng.below(10), &mut entry.kind) {
+                // Both programs would read a replacement as rules.
+                (_, Kind::Text(_)) => {}
                 (0, _) => entry.mode = fresh.mode,
                 (1, _) => entry.seconds += rng.pick(&[-100, -1, 1, 100]),
                 (2, _) => (entry.owner, entry.attribute) = (fresh.owner, fresh.attribute),
@@ -115,7 +128,7 @@ impl Tree {
     }
 
     fn kind(&self, rng: &mut Rng, path: &Path, features: Features) -> Kind {
-        let file = self.any(rng, |kind| matches!(kind, Kind::File { .. }));
+        let file = self.any(rng, Kind::can_be_linked);
         match (rng.below(20), file) {
             (0..=4, _) => Kind::Directory,
             (5..=7, _) => {
@@ -123,8 +136,8 @@ impl Tree {
                 let is_sibling = |other: &&PathBuf| other.parent() == path.parent() && *other != path;
                 let siblings: Vec<_> =
                     self.0.keys().filter(is_sibling).filter_map(|path| path.file_name()).collect();
-                Kind::Symlink(if siblings.is_empty() || rng.chance(150) {
-                    "nowhere".into()
+                Kind::Symlink(if siblings.is_empty() || rng.chance(300) {
+                    rng.pick(&["nowhere", "../nowhere", "/etc/passwd"]).into()
                 } else {
                     rng.pick(&siblings).into()
                 })
@@ -141,7 +154,7 @@ impl Tree {
 
     pub(crate) fn write(&self, root: &Path) {
         let target = |entry: &Entry| match &entry.kind {
-            Kind::HardLink(to) if matches!(self.0.get(to)?.kind, Kind::File { .. }) => Some(root.join(to)),
+            Kind::HardLink(to) if self.0.get(to)?.kind.can_be_linked() => Some(root.join(to)),
             _ => None,
         };
         let own = || self.0.iter().filter(|(_, entry)| target(entry).is_none());
@@ -150,6 +163,12 @@ impl Tree {
             target(entry).into_iter().for_each(|target| fs::hard_link(target, root.join(path)).unwrap());
         }
         own().rev().for_each(|(path, entry)| entry.finish(&root.join(path)));
+    }
+}
+
+impl Kind {
+    fn can_be_linked(&self) -> bool {
+        matches!(self, Self::File { .. } | Self::Fifo | Self::Device(_))
     }
 }
 
@@ -178,6 +197,7 @@ impl Entry {
                 Rng::new(*seed).fill(&mut content[..if seed % 4 == 0 { size / 3 } else { *size }]);
                 fs::write(path, content).unwrap();
             }
+            Kind::Text(text) => fs::write(path, text).unwrap(),
             Kind::HardLink(_) => fs::write(path, "no longer linked").unwrap(),
             Kind::Symlink(target) => symlink(target, path).unwrap(),
             Kind::Fifo => mknod(path, SFlag::S_IFIFO, Mode::S_IRWXU, 0).unwrap(),

@@ -37,6 +37,11 @@ pub fn mode_changes(text: &[u8]) -> impl Iterator<Item = Result<ModeChange, Inva
     text.split(|byte| *byte == b',').filter(|_| !text.is_empty()).map(ModeChange::parse)
 }
 
+/// The set-ID bits that clauses give to every file.
+pub fn granted_set_id_bits(changes: impl Iterator<Item = ModeChange>) -> u32 {
+    changes.fold(0, |mode, change| change.apply(mode, 0, false, 0)) & 0o6000
+}
+
 impl ModeChange {
     fn parse(clause: &[u8]) -> Result<Self, InvalidModeChange> {
         let (for_directories, clause) = match clause {
@@ -65,7 +70,7 @@ impl ModeChange {
                 b'u' => (0o700, 0o4000),
                 b'g' => (0o070, 0o2000),
                 b'o' => (0o007, 0),
-                b'a' => (0o777, 0),
+                b'a' => (0o777, 0o6000),
                 _ => return Err(InvalidModeChange),
             };
             change.classes = Some(change.classes.unwrap_or(0) | bits);
@@ -119,6 +124,7 @@ mod tests {
             ("ug+rwX,o-w", 0o602, false, 0o660),
             ("ug+rwX,o-w", 0o702, false, 0o770),
             ("Dg+s,go=rX", 0o722, true, 0o2755),
+            ("a+s", 0o644, false, 0o6644),
             ("+w", 0o444, false, 0o644),
             ("", 0o640, false, 0o640),
         ] {

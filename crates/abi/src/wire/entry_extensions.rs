@@ -31,6 +31,11 @@ messages! {
         /// (`crates/engine/src/digest.rs`). The value is empty, or it is that digest and replaces `Digest`. It follows
         /// all records above, because a node that does not know it stops reading there.
         Sparse(&'a [u8]) = 16,
+        /// The symbolic link or special file is a hard link to the entry with this path. It is the last record, because
+        /// a node without [`super::hello::FEATURE_SYNC_2`] stops reading there.
+        FirstName(&'a [u8]) = 17,
+        /// The file's access time. Only with [`super::SyncFlag::Atimes`].
+        AccessTime(AccessTime) = 18,
     }
 }
 
@@ -67,6 +72,14 @@ records! {
     pub struct OwnerName<'a> {
         /// At most [`OWNER_NAME_BYTES_MAX`] bytes.
         pub name: &'a [u8],
+    }
+
+    /// The time of a file's last access.
+    pub struct AccessTime {
+        /// Seconds since 1970.
+        pub seconds: i64,
+        /// Nanoseconds.
+        pub nanoseconds: u32,
     }
 
     /// A special file.

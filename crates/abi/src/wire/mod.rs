@@ -32,12 +32,14 @@ pub mod hello;
 mod job;
 pub mod manifest;
 mod options;
+mod owner_map;
 mod pack;
 mod patch;
 mod pattern;
 mod ranges;
 pub mod rdma;
 mod report;
+mod rule_text;
 mod safeguards;
 mod stream;
 pub mod swarm;
@@ -59,7 +61,7 @@ pub use changes::{
     CHANGED_NAMES_BYTES_MAX, Change, ChangedName, JOB_CHANGES_BYTES_MAX, JobChanges, WARNINGS_BYTES_MAX,
     changed_names,
 };
-pub use chmod::{InvalidModeChange, ModeChange, mode_changes};
+pub use chmod::{InvalidModeChange, ModeChange, granted_set_id_bits, mode_changes};
 pub use chunk::{CHUNK_HEAD_BYTES, ChunkHead, Codec, PACK_HEAD_BYTES, PackHead};
 pub use cluster::{
     CLUSTER_ALPN, CLUSTER_ALPN_FLEET, CLUSTER_ALPN_RESTRICTED, CLUSTER_FRAME_BYTES_MAX,
@@ -94,8 +96,8 @@ pub use entry::{
 };
 pub use entry_error::FailedEntry;
 pub use entry_extensions::{
-    ATTRIBUTE_NAME_BYTES_MAX, Attribute, ContentDigest, EXTENSIONS_BYTES_MAX, EntryExtension, Node, NodeKind,
-    OWNER_NAME_BYTES_MAX, OwnerName, extension_records,
+    ATTRIBUTE_NAME_BYTES_MAX, AccessTime, Attribute, ContentDigest, EXTENSIONS_BYTES_MAX, EntryExtension,
+    Node, NodeKind, OWNER_NAME_BYTES_MAX, OwnerName, extension_records,
 };
 pub use filter::{
     FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, FilterAction, FilterRule, filter_rules,
@@ -110,6 +112,7 @@ pub use job::{
     SignatureRequest,
 };
 pub use options::TreeOptions;
+pub use owner_map::{InvalidOwnerMapping, MappedOwners, OwnerMapping, owner_mappings};
 pub use pack::{PACK_DIGEST_BYTES, Pack, PackWriter, open_pack};
 pub use patch::{
     BLOCK_SUM_BYTES, OLD_VERSION_SIGNATURE_BYTES, OLD_VERSIONS_HEAD_BYTES, OldVersionSignature,
@@ -121,6 +124,7 @@ pub use report::{
     FileIdentity, ItemAction, ItemChange, ItemKind, REPORT_BYTES_MAX, REPORT_RECORD_BYTES_MAX, ReportItem,
     ReportRecord, ReportSummary,
 };
+pub use rule_text::{CVS_IGNORED, Modifier, Modifiers, RuleError, RuleKind, RuleText};
 pub use safeguards::{ROOT_CHANGED, Safeguards};
 pub use stream::{PART_BYTES, PARTS_MAX, STREAM_CHECKPOINT, StreamPart};
 pub use sync::{

@@ -9,7 +9,8 @@ use super::TreeOptions;
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes, messages, records};
 
 codes! {
-    /// An option without a value. Its number is its bit in [`SyncFlags`].
+    /// An option without a value. Its number is its bit in [`SyncFlags`]. The flags from 32 on need
+    /// [`super::hello::FEATURE_SYNC_2`].
     pub enum SyncFlag: u8 {
         /// Follow rsync if it differs from a plain job. Entries of types that are not sent, and those that lose
         /// against an earlier source, are not failures. An existing destination gets the source's metadata.
@@ -74,6 +75,34 @@ codes! {
         ListExports = 29,
         /// A listed path counts as missing if a symbolic link is on the way to it.
         NoImpliedLinks = 30,
+        /// The lists have records after [`ListRecord::Path`].
+        Extended = 32,
+        /// The receiver ignores symbolic links that may lead out of the transferred tree.
+        SafeLinks = 33,
+        /// Send what symbolic links refer to if they may lead out of the transferred tree.
+        CopyUnsafeLinks = 34,
+        /// Delete even if entries have failed.
+        IgnoreErrors = 35,
+        /// Replace non-empty directories even if the job does not delete.
+        Force = 36,
+        /// Give files their names only after all of them have arrived.
+        DelayUpdates = 37,
+        /// Skip files that are not shorter at the receiver.
+        Append = 38,
+        /// Leave out the files that a directory of `link_dest` has unchanged, instead of linking them.
+        CompareDest = 39,
+        /// Copy the files that a directory of `link_dest` has unchanged, instead of linking them.
+        CopyDest = 40,
+        /// The directories on the way to a listed path keep their type and metadata, or get the default mode.
+        NoImpliedDirs = 41,
+        /// In a fetch, per-directory rules may include what a later rule excludes.
+        TrustSender = 42,
+        /// Preserve the access times of regular files.
+        Atimes = 43,
+        /// The job needs the set-ID bits that `chmod` gives to files, even if owners are not preserved.
+        ChmodSetId = 44,
+        /// With `Itemize`: also report the entries that do not change.
+        ItemizeUnchanged = 48,
     }
 }
 
@@ -113,6 +142,12 @@ impl SyncFlags {
     #[must_use]
     pub fn has_any(self, flags: &[SyncFlag]) -> bool {
         flags.iter().any(|flag| self.has(*flag))
+    }
+
+    /// Whether a flag needs [`super::hello::FEATURE_SYNC_2`].
+    #[must_use]
+    pub const fn are_extended(self) -> bool {
+        self.0 >> SyncFlag::Extended as u8 != 0
     }
 
     /// These flags, plus `flag`.
@@ -201,6 +236,14 @@ messages! {
         Selection(u16) = 2,
         /// One of those paths.
         Path(ListedPath<'a>) = 3,
+        /// The next filter rule, as in [`super::RuleText`]. It must not merge a file once or clear the list.
+        RuleText(&'a [u8]) = 4,
+        /// The directory at the receiver in which large files are assembled.
+        TempDir(&'a [u8]) = 5,
+        /// Maps the sender's users, as in [`super::owner_mappings`].
+        UserMap(&'a [u8]) = 6,
+        /// The same for groups.
+        GroupMap(&'a [u8]) = 7,
     }
 }
 

@@ -45,6 +45,19 @@ fn sync_records() {
     for message in [AttachmentMessage::Part(part), AttachmentMessage::Ack(ack)] {
         writeln!(text, "{}", hex(&message)).unwrap();
     }
+    for record in [
+        ListRecord::RuleText(b": f"),
+        ListRecord::TempDir(b"t"),
+        ListRecord::UserMap(b"a:b"),
+        ListRecord::GroupMap(b"1:2"),
+    ] {
+        writeln!(text, "{}", hex(&record)).unwrap();
+    }
+    let time = AccessTime { seconds: -2, nanoseconds: 3 };
+    for record in [EntryExtension::FirstName(b"a/b"), EntryExtension::AccessTime(time)] {
+        writeln!(text, "{}", hex(&record)).unwrap();
+    }
+    writeln!(text, "{}", hex(&SyncFlag::ALL.iter().copied().collect::<SyncFlags>())).unwrap();
     // The lists are in numeric order.
     writeln!(text, "{:?}\n{:?}\n{:?}", SyncFlag::ALL, RuleAction::ALL, SkipReason::ALL).unwrap();
     writeln!(text, "{:?}\n{:?}\n{:?}", ItemAction::ALL, ItemKind::ALL, ItemChange::ALL).unwrap();

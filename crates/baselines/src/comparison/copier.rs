@@ -14,6 +14,7 @@ use dwcp_hde::{Baseline as _, PageHasher};
 use dwcp_sys::reflink::clone_range;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
+use nix::sys::stat::fstat;
 
 use super::leaf;
 use crate::FileBaseline;
@@ -70,6 +71,9 @@ impl SegmentCopier {
         tags: &[Option<SegmentTag>],
         target: &impl SegmentTarget,
     ) -> Result<Vec<ComparedSegment>, Errno> {
+        if self.is_baseline(target.file()) {
+            self.reflink_source = None;
+        }
         loop {
             match self.try_compare(range, tags, target) {
                 Ok(segments) => return Ok(segments),
@@ -89,6 +93,15 @@ impl SegmentCopier {
         }
     }
 
+    /// Whether the target is written in place, so that it has the unchanged segments already.
+    fn is_baseline(&self, target: &OwnedFd) -> bool {
+        let baseline = self.baseline.only_file().and_then(|file| fstat(file).ok());
+        let stats = baseline.zip(fstat(target).ok());
+        stats.is_some_and(|(baseline, target)| {
+            (baseline.st_dev, baseline.st_ino) == (target.st_dev, target.st_ino)
+        })
+    }
+
     fn try_compare(
         &self,
         range: SegmentRange,
@@ -97,6 +110,7 @@ impl SegmentCopier {
     ) -> Result<Vec<ComparedSegment>, Failure> {
         let (hasher, mut buffer) = (PageHasher::new(range.seed), vec![0; SEGMENT_BYTES as usize]);
         let (mut segments, mut shared) = (Vec::with_capacity(tags.len()), Vec::new());
+        let is_in_place = self.is_baseline(target.file());
         for ((offset, length), tag) in range.segments().zip(tags) {
             let bytes = &mut buffer[..length as usize];
             if tag.is_none() || self.baseline.read(offset, bytes).is_err() {
@@ -112,7 +126,7 @@ impl SegmentCopier {
             // baseline decides whether they are a hole.
             if self.reflink_source.is_some() && length == SEGMENT_BYTES && !ZERO_CHUNK.starts_with(bytes) {
                 shared.push(offset);
-            } else {
+            } else if !is_in_place {
                 target.write(offset, length, Some(bytes)).map_err(Failure::Write)?;
             }
             segments.push(ComparedSegment::Copied(leaf));

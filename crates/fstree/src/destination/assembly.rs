@@ -1,11 +1,13 @@
 //! Large files and streams for a destination that accepts only sequential writes, such as an object-store mount. Chunks
 //! arrive in any order, so the file is assembled in the spool directory below the state directory and then copied to
 //! the destination in one pass. A spooled file is an ordinary partial file, so a later attempt resumes it.
+//! With `--temp-dir`, all large files are assembled in that directory instead.
 use super::dir_cache::Directory;
 use super::files::{Access, create_exclusive, remove, write_all};
 use super::filesystems::Volumes;
 use crate::metadata::mode;
 use crate::paths::beneath::{Links, open_directory};
+use crate::storage::copy::copy_data;
 use crate::storage::durable::sync_and_close;
 use dwcp_sys::fs::has_room;
 use nix::errno::Errno;
@@ -23,12 +25,27 @@ use std::sync::Arc;
 pub(crate) struct SpoolDirectory {
     path: Option<PathBuf>,
     opened: Option<Arc<Directory>>,
+    temp_dir: Option<Arc<Directory>>,
 }
 
 impl SpoolDirectory {
     /// The spool directory of the node with this state directory.
     pub(crate) fn below(state: &Path) -> Self {
-        Self { path: Some(state.join("spool")), opened: None }
+        Self { path: Some(state.join("spool")), ..Self::default() }
+    }
+
+    /// Makes this the spool directory of the node with this state directory, unless the job has its own.
+    pub(crate) fn set_state_directory(&mut self, state: &Path) {
+        *self = Self { temp_dir: self.temp_dir.take(), ..Self::below(state) };
+    }
+
+    /// Assembles all files in this directory.
+    pub(crate) fn set_temp_dir(&mut self, directory: Arc<Directory>) {
+        self.temp_dir = Some(directory);
+    }
+
+    pub(crate) fn is_temp_dir(&self) -> bool {
+        self.temp_dir.is_some()
     }
 
     /// The spool directory, if files for `destination` must be assembled there.
@@ -37,6 +54,9 @@ impl SpoolDirectory {
         destination: &Directory,
         volumes: &mut Volumes,
     ) -> Result<Option<Arc<Directory>>, Errno> {
+        if self.temp_dir.is_some() {
+            return Ok(self.temp_dir.clone());
+        }
         let Some(path) = self.path.as_ref().filter(|_| !destination.writes().random) else { return Ok(None) };
         if self.opened.is_none() {
             match mkdirat(AT_FDCWD, path, mode(0o700)) {
@@ -49,6 +69,9 @@ impl SpoolDirectory {
 
     /// Opens the spool directory if it exists.
     pub(crate) fn open(&self, volumes: &mut Volumes) -> Result<Arc<Directory>, Errno> {
+        if let Some(directory) = &self.temp_dir {
+            return Ok(Arc::clone(directory));
+        }
         let path = self.path.as_ref().ok_or(Errno::ENOENT)?;
         volumes.adopt(open_directory(AT_FDCWD, path.as_os_str().as_bytes(), Links::Follow)?)
     }
@@ -89,6 +112,9 @@ impl Upload<'_> {
     }
 
     fn copy(&self, from: &OwnedFd, to: &OwnedFd) -> Result<(), Errno> {
+        if self.directory.writes().random {
+            return copy_data(from, to, self.size);
+        }
         let mut buffer = vec![0; self.size.min(COPY_BYTES) as usize];
         let mut at = 0;
         while at < self.size {

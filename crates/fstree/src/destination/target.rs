@@ -2,6 +2,7 @@
 use super::dir_cache::{Directories, Directory};
 use super::kept_links::KeptLinks;
 use crate::error::{EntryError, TreeError, shortened};
+use crate::filters::{DirectoryRules, Filters};
 use crate::metadata::{change_mode, kind_of, mode, open_up};
 use crate::paths::beneath::{self, Links};
 use crate::paths::export::{Cursor, ExportDirectory};
@@ -314,6 +315,11 @@ impl Destination {
         let export =
             export.map_err(|errno| unusable(EntryError::system(errno, "open it", &self.destination)))?;
         Ok(KeptLinks::new(export, self.destination.clone()))
+    }
+
+    /// Reads the merge files of the directories above the destination.
+    pub(crate) fn rules_above(&self, filters: &Filters) -> Result<DirectoryRules, EntryError> {
+        filters.rules_above(self.export.as_ref(), &self.components())
     }
 
     /// Whether entries go inside the destination, even if there is only one.

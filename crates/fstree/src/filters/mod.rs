@@ -1,26 +1,40 @@
 //! Include and exclude rules. As in rsync, the first matching rule decides. The scanner checks each name and never
 //! enters an excluded directory. The receiver checks each name that it would delete.
 mod index;
+mod list;
 mod pattern;
+mod per_directory;
 
 use std::cell::LazyCell;
+use std::sync::Arc;
 
 use dwcp_abi::wire::{
-    FilterAction, ListRecord, PatternText, RuleAction, SyncFlag, filter_rules, list_records,
+    FilterAction, ListRecord, Modifier, Modifiers, PatternText, RuleAction, RuleKind, RuleText, SyncFlag,
+    SyncRule, filter_rules, list_records,
 };
 
-use crate::filters::index::LiteralIndex;
-use crate::filters::pattern::Pattern;
 use crate::paths::temp_name::Escaped;
 use crate::sync_spec::SyncSpec;
+pub(crate) use list::Parent;
+use list::{ListBuilder, Name, Segment};
+pub(crate) use pattern::Pattern;
+pub(crate) use per_directory::{DirectoryRules, MergeFiles};
 
 /// An ordered list of rules, empty by default.
 #[derive(Debug, Default)]
 pub struct Filters {
-    rules: Vec<Rule>,
-    /// For a long list: finds the few rules that can match a path.
-    index: Option<LiteralIndex>,
+    segments: Vec<Segment>,
+    /// The job's `dir-merge` rules, before any file is read.
+    unread: DirectoryRules,
+    attributes: AttributeFilter,
+    audience: Audience,
+    /// A name that the job's own rules exclude stays excluded, whatever a per-directory rule says.
+    distrusts_merge_files: bool,
 }
+
+/// The rules with the modifier `x`, which select extended attributes by name.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AttributeFilter(Arc<Vec<Segment>>);
 
 /// The end of a job that applies the rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,20 +45,27 @@ pub enum Side {
     Receiver,
 }
 
-#[derive(Debug)]
-struct Rule {
-    excludes: bool,
-    is_negated: bool,
-    text: Box<[u8]>,
-    /// A parsed pattern takes forty times the memory of its text, so an indexed rule is parsed for each use.
-    pattern: Option<Box<Pattern>>,
+/// Selects the rules that an end of a job applies.
+#[derive(Debug, Clone, Copy, Default)]
+enum Audience {
+    #[default]
+    Sender,
+    Receiver,
+    /// With `--delete-excluded`, the receiver applies only the rules that name its side.
+    ReceiverDeletingExcluded,
 }
 
 impl Filters {
     /// Whether there are no rules.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.rules.is_empty()
+        self.segments.is_empty()
+    }
+
+    /// Whether there are `dir-merge` rules.
+    #[must_use]
+    pub fn has_merges(&self) -> bool {
+        self.unread.has_merges()
     }
 
     /// Parses a list of rules from the operator or a peer.
@@ -60,118 +81,144 @@ impl Filters {
     /// # Errors
     /// As [`Filters::parse`].
     pub fn for_side(side: Side, sync: &SyncSpec, list: &[u8]) -> Result<Self, String> {
-        let unusable = |error| format!("the job's filters cannot be used: {error}");
-        let is_general_used = side == Side::Sender || !sync.has(SyncFlag::DeleteExcluded);
-        let mut rules = Vec::new();
-        let mut add = |action, is_negated, text: &[u8]| {
-            PatternText::parse(text)
-                .map_err(|error| format!("the pattern '{}' cannot be used: {error}", Escaped(text)))?;
-            let is_used = match action {
-                RuleAction::Include | RuleAction::Exclude => is_general_used,
-                RuleAction::Show | RuleAction::Hide => side == Side::Sender,
-                RuleAction::Risk | RuleAction::Protect => side == Side::Receiver,
-            };
-            let excludes = matches!(action, RuleAction::Exclude | RuleAction::Hide | RuleAction::Protect);
-            rules.extend(is_used.then(|| Rule { excludes, is_negated, text: text.into(), pattern: None }));
-            Ok::<(), String>(())
+        let audience = match side {
+            Side::Sender => Audience::Sender,
+            Side::Receiver if sync.has(SyncFlag::DeleteExcluded) => Audience::ReceiverDeletingExcluded,
+            Side::Receiver => Audience::Receiver,
         };
+        let unusable = |error| format!("the job's filters cannot be used: {error}");
+        let mut filters = Self { audience, ..Self::default() };
+        let mut builder = ListBuilder::default();
+        let mut attributes = ListBuilder::default();
         for record in list_records(&sync.lists) {
-            if let ListRecord::Rule(rule) = record.map_err(unusable)? {
-                add(rule.action, rule.is_negated, rule.pattern)?;
-            }
+            let rule = match record.map_err(unusable)? {
+                ListRecord::Rule(rule) => plain_rule(rule),
+                ListRecord::RuleText(text) => RuleText::parse(text)
+                    .map_err(|error| format!("the rule '{}' cannot be used: {error}", Escaped(text)))?,
+                ListRecord::Selection(_)
+                | ListRecord::Path(_)
+                | ListRecord::TempDir(_)
+                | ListRecord::UserMap(_)
+                | ListRecord::GroupMap(_) => continue,
+            };
+            filters.add(if rule.has(Modifier::Xattr) { &mut attributes } else { &mut builder }, rule)?;
         }
         for rule in filter_rules(list) {
             let rule = rule.map_err(unusable)?;
-            let action =
-                if rule.action == FilterAction::Include { RuleAction::Include } else { RuleAction::Exclude };
-            add(action, false, rule.pattern)?;
+            let kind =
+                if rule.action == FilterAction::Include { RuleKind::Include } else { RuleKind::Exclude };
+            filters
+                .add(&mut builder, RuleText { kind, modifiers: Modifiers::NONE, pattern: rule.pattern })?;
         }
-        Self::new(rules)
+        let attributes = AttributeFilter(Arc::new(attributes.finish()?));
+        Ok(Self { segments: builder.finish()?, attributes, ..filters })
     }
 
-    fn new(mut rules: Vec<Rule>) -> Result<Self, String> {
-        let mut index = None;
-        if rules.len() >= INDEXED_RULES_MIN {
-            // A negated rule applies to the paths that lack its literal.
-            let patterns =
-                rules.iter().map(|rule| PatternText::parse(&rule.text).ok().filter(|_| !rule.is_negated));
-            index = Some(LiteralIndex::new(patterns)?);
-        }
-        let always =
-            index.as_ref().map_or_else(|| (0..rules.len()).collect(), |index| index.unindexed().to_vec());
-        for number in always {
-            rules[number].pattern = Pattern::parse(&rules[number].text).ok().map(Box::new);
-        }
-        Ok(Self { rules, index })
+    pub(crate) fn attributes(&self) -> AttributeFilter {
+        self.attributes.clone()
     }
 
-    /// Whether a directory below the destination, or one of its ancestors, is excluded.
+    /// The rules as both ends of a fetch apply them. The merge files of a fetch come from the peer, so they must not
+    /// override what the user has excluded, unless the user trusts the sender.
+    #[must_use]
+    pub fn for_fetch(self, sync: &SyncSpec) -> Self {
+        Self { distrusts_merge_files: !sync.has(SyncFlag::TrustSender), ..self }
+    }
+
+    fn add(&mut self, builder: &mut ListBuilder, rule: RuleText<'_>) -> Result<(), String> {
+        match rule.kind {
+            RuleKind::Include | RuleKind::Exclude => {
+                PatternText::parse(rule.pattern).map_err(|error| {
+                    format!("the pattern '{}' cannot be used: {error}", Escaped(rule.pattern))
+                })?;
+                self.audience.add_pattern(builder, rule);
+                Ok(())
+            }
+            RuleKind::DirMerge => self.unread.add_merge(self.audience, builder, rule),
+            // A merge rule would let a peer name any file of this host.
+            RuleKind::Merge | RuleKind::Clear => {
+                Err("a job's rules must not be `merge` or `clear`".to_owned())
+            }
+        }
+    }
+
+    /// Whether a directory below the destination, or one of its ancestors, is excluded as in [`Filters::exclude`].
     #[must_use]
     pub fn exclude_directory(&self, path: &[u8]) -> bool {
         let mut ends = (1..=path.len()).filter(|end| matches!(path.get(*end), None | Some(b'/')));
         ends.any(|end| self.exclude(&path[..end], || true))
     }
 
-    /// Whether a path below the destination is excluded. `is_directory` is called only if a rule depends on the type.
+    /// Whether a path below the destination is excluded, whatever the per-directory merge files contain.
+    /// `is_directory` is called only if a rule depends on the type.
     pub fn exclude(&self, path: &[u8], is_directory: impl FnOnce() -> bool) -> bool {
         let is_directory = LazyCell::new(is_directory);
-        let matches = |pattern: &Pattern| pattern.matches(path, pattern.depends_on_type() && *is_directory);
-        let applies = |rule: &&Rule| {
-            let is_match = match &rule.pattern {
-                Some(pattern) => matches(pattern),
-                None => Pattern::parse(&rule.text).is_ok_and(|pattern| matches(&pattern)),
-            };
-            is_match != rule.is_negated
-        };
-        let first = match &self.index {
-            Some(index) => index.candidates(path).into_iter().map(|number| &self.rules[number]).find(applies),
-            None => self.rules.iter().find(applies),
-        };
-        first.is_some_and(|rule| rule.excludes)
+        self.is_always_excluded(&Name { path, is_directory: &|| *is_directory, parent: Parent::Kept })
+    }
+
+    /// Whether a path is excluded. `rules` belongs to the directory that holds it.
+    pub(crate) fn exclude_in(
+        &self,
+        rules: &DirectoryRules,
+        path: &[u8],
+        parent: Parent,
+        is_directory: impl FnOnce() -> bool,
+    ) -> bool {
+        let is_directory = LazyCell::new(is_directory);
+        let name = Name { path, is_directory: &|| *is_directory, parent };
+        rules.decide(&self.segments, &name, path) == Some(true)
+            || self.distrusts_merge_files && self.has_merges() && self.is_always_excluded(&name)
+    }
+
+    fn is_always_excluded(&self, name: &Name<'_>) -> bool {
+        let decision = self.segments.iter().find_map(|segment| match segment {
+            Segment::Rules(run) => run.decide(name, name.path),
+            // A file that precedes the excluding rule could include the name.
+            Segment::Merge(index) if !self.distrusts_merge_files && self.unread.may_include(*index) => {
+                Some(false)
+            }
+            Segment::Merge(_) => None,
+        });
+        decision == Some(true)
     }
 }
 
-/// Below this number, testing every rule is as fast as the index.
-const INDEXED_RULES_MIN: usize = 16;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn rules(patterns: &[(bool, &str)]) -> Vec<Rule> {
-        let rule = |&(excludes, text): &(bool, &str)| {
-            let pattern = text.strip_prefix('!');
-            let text = pattern.unwrap_or(text).as_bytes().into();
-            Rule { excludes, is_negated: pattern.is_some(), text, pattern: None }
-        };
-        patterns.iter().map(rule).collect()
+impl AttributeFilter {
+    pub(crate) fn excludes(&self, attribute: &[u8]) -> bool {
+        let name = Name { path: attribute, is_directory: &|| false, parent: Parent::Kept };
+        DirectoryRules::default().decide(&self.0, &name, attribute) == Some(true)
     }
+}
 
-    #[test]
-    fn the_index_changes_no_decision() {
-        let patterns = [
-            (false, "keep*.o"),
-            (true, "*.o"),
-            (true, "/top/"),
-            (true, "**/deep/x"),
-            (true, "cache/***"),
-            (true, "a\\*b"),
-            (false, "[pq]?"),
-            (true, "?q"),
-            (false, "*/"),
-            (true, "!*.*"),
-        ];
-        let padded = [&[(true, "never"); INDEXED_RULES_MIN][..], &patterns].concat();
-        let (plain, indexed) =
-            (Filters::new(rules(&patterns)).unwrap(), Filters::new(rules(&padded)).unwrap());
-        assert!(plain.index.is_none() && indexed.index.is_some());
-        let paths = "keep1.o d/x.o top d/top deep/x d/deep/x cache d/cache cache/f.c a*b pq zq plain main.c";
-        let mut excluded = 0;
-        for (path, is_directory) in paths.split(' ').flat_map(|path| [(path, false), (path, true)]) {
-            let decide = |filters: &Filters| filters.exclude(path.as_bytes(), || is_directory);
-            assert_eq!(decide(&indexed), decide(&plain), "{path} {is_directory}");
-            excluded += usize::from(decide(&plain));
+impl Audience {
+    /// Adds an include or exclude rule if this end applies it.
+    fn add_pattern(self, builder: &mut ListBuilder, rule: RuleText<'_>) {
+        let is_general = !rule.modifiers.has_side();
+        let applies = self.is_named_by(rule) || is_general && !matches!(self, Self::ReceiverDeletingExcluded);
+        if applies && rule.kind == RuleKind::Include {
+            builder.include(rule.modifiers, rule.pattern);
+        } else if applies {
+            builder.exclude(rule.modifiers, rule.pattern);
         }
-        assert_eq!(excluded, 20);
     }
+
+    fn is_named_by(self, rule: RuleText<'_>) -> bool {
+        match self {
+            Self::Sender => rule.has(Modifier::Sender),
+            Self::Receiver | Self::ReceiverDeletingExcluded => rule.has(Modifier::Receiver),
+        }
+    }
+}
+
+fn plain_rule(rule: SyncRule<'_>) -> RuleText<'_> {
+    let (kind, side): (_, &[u8]) = match rule.action {
+        RuleAction::Include => (RuleKind::Include, b""),
+        RuleAction::Exclude => (RuleKind::Exclude, b""),
+        RuleAction::Show => (RuleKind::Include, b"s"),
+        RuleAction::Hide => (RuleKind::Exclude, b"s"),
+        RuleAction::Risk => (RuleKind::Include, b"r"),
+        RuleAction::Protect => (RuleKind::Exclude, b"r"),
+    };
+    let negation = if rule.is_negated { Modifiers::of(b"!") } else { Modifiers::NONE };
+    RuleText { kind, modifiers: Modifiers::of(side).union(negation), pattern: rule.pattern }
 }

@@ -1,8 +1,10 @@
 //! Converts file type, mode, owner and mtime between files and entry headers.
+pub(crate) mod atime;
 pub(crate) mod capabilities;
 pub(crate) mod default_acl;
 pub(crate) mod dir_metadata;
 pub(crate) mod entry_extensions;
+pub(crate) mod owner_map;
 pub(crate) mod owners;
 pub(crate) mod refused;
 pub(crate) mod xattr;
@@ -59,6 +61,11 @@ impl Policy {
     /// The same policy, with the exceptions that `flags` ask for.
     pub(crate) const fn with_flags(self, flags: SyncFlags) -> Self {
         Self { flags, ..self }
+    }
+
+    /// The same policy, which also sets these set-ID bits.
+    pub(crate) const fn with_set_id_bits(self, bits: u32) -> Self {
+        Self { mode_mask: self.mode_mask | bits, ..self }
     }
 
     /// The policy for an existing file whose content stays. As in rsync, it may keep the set-ID bits that it has.

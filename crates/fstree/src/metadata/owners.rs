@@ -1,6 +1,7 @@
 //! Maps owners by name: the sender attaches user and group names, and the receiver looks up its own IDs. Root is always
 //! 0.
 use super::entry_extensions::ExtraList;
+use super::owner_map::OwnerMap;
 use dwcp_abi::wire::{
     Entry, EntryExtension, EntryHeader, OWNER_NAME_BYTES_MAX, OwnerName, TreeOptions, extension_records,
 };
@@ -46,32 +47,36 @@ impl OwnerNames {
 pub(crate) struct OwnerIds {
     users: HashMap<Vec<u8>, Option<u32>>,
     groups: HashMap<Vec<u8>, Option<u32>>,
+    pub(crate) user_map: OwnerMap,
+    pub(crate) group_map: OwnerMap,
 }
 
 impl OwnerIds {
-    /// An entry's header with local IDs. If a name is unknown here, the sender's ID stays.
+    /// An entry's header with local IDs. If no map applies and a name is unknown here, the sender's ID stays.
     pub(crate) fn header(&mut self, entry: &Entry<'_>) -> EntryHeader {
-        let mut header = entry.header;
+        let mut user_name = &[][..];
+        let mut group_name = &[][..];
         for extra in extension_records(entry.extra).map_while(Result::ok) {
             match extra {
-                EntryExtension::User(OwnerName { name }) => {
-                    let found = self.user(name);
-                    header.uid = found.unwrap_or(header.uid);
-                }
-                EntryExtension::Group(OwnerName { name }) => {
-                    let found = self.group(name);
-                    header.gid = found.unwrap_or(header.gid);
-                }
-                EntryExtension::Digest(_)
+                EntryExtension::User(OwnerName { name }) if usable(name).is_some() => user_name = name,
+                EntryExtension::Group(OwnerName { name }) if usable(name).is_some() => group_name = name,
+                EntryExtension::User(_)
+                | EntryExtension::Group(_)
+                | EntryExtension::Digest(_)
                 | EntryExtension::Attribute(_)
                 | EntryExtension::Node(_)
                 | EntryExtension::Similar(_)
                 | EntryExtension::Allocated(_)
                 | EntryExtension::Sparse(_)
+                | EntryExtension::FirstName(_)
+                | EntryExtension::AccessTime(_)
                 | EntryExtension::Part(_) => {}
             }
         }
-        header
+        let EntryHeader { uid, gid, .. } = entry.header;
+        let uid = self.user_map.map(uid, user_name).or_else(|| self.user(user_name)).unwrap_or(uid);
+        let gid = self.group_map.map(gid, group_name).or_else(|| self.group(group_name)).unwrap_or(gid);
+        EntryHeader { uid, gid, ..entry.header }
     }
 
     pub(crate) fn user(&mut self, name: &[u8]) -> Option<u32> {

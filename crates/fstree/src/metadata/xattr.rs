@@ -7,6 +7,7 @@
 use super::capabilities::Capability;
 use super::entry_extensions::ExtraList;
 use crate::error::{EntryError, Failures};
+use crate::filters::AttributeFilter;
 use crate::paths::temp_name::Escaped;
 use crate::warnings::Notes;
 use dwcp_abi::codec::SHORT_BYTES_MAX;
@@ -25,6 +26,7 @@ use std::os::fd::AsFd;
 #[derive(Debug)]
 pub(crate) struct AttributeReader {
     kinds: Kinds,
+    filter: AttributeFilter,
     may_send_trusted: bool,
     has_sent_privileged: bool,
     has_skipped_labels: bool,
@@ -32,9 +34,10 @@ pub(crate) struct AttributeReader {
 
 impl AttributeReader {
     /// Reads nothing until [`AttributeReader::select`] is called.
-    pub(crate) fn new(may_send_trusted: bool) -> Self {
+    pub(crate) fn new(may_send_trusted: bool, filter: AttributeFilter) -> Self {
         Self {
             kinds: Kinds::default(),
+            filter,
             may_send_trusted,
             has_sent_privileged: false,
             has_skipped_labels: false,
@@ -93,6 +96,9 @@ impl AttributeReader {
         };
         for name in names_of(listed) {
             let bytes = name.to_bytes();
+            if is_filtered(&self.filter, bytes) {
+                continue;
+            }
             if !self.kinds.has(bytes) {
                 self.has_skipped_labels |= self.kinds.users && bytes.starts_with(b"security.");
                 continue;
@@ -117,6 +123,8 @@ pub(crate) struct Attributes {
     /// The kinds of attributes that are applied: the job requests them, the peer may set them, and this process is able
     /// to set them.
     kinds: Kinds,
+    /// The attributes that it excludes are neither set nor removed.
+    pub(crate) filter: AttributeFilter,
     allows_privileged: bool,
     /// The number of files that lack ordinary attributes, and the error of the first.
     lacking: RefCell<(u64, String)>,
@@ -128,7 +136,13 @@ impl Attributes {
     /// Applies `user.*` attributes and ACLs if they are selected.
     pub(crate) fn new(users: bool, acls: bool) -> Self {
         let kinds = Kinds { users, acls, ..Kinds::default() };
-        Self { kinds, allows_privileged: false, lacking: RefCell::default(), refused: Cell::new(None) }
+        Self {
+            kinds,
+            filter: AttributeFilter::default(),
+            allows_privileged: false,
+            lacking: RefCell::default(),
+            refused: Cell::new(None),
+        }
     }
 
     /// Also applies the privileged attributes that this process has the capabilities for.
@@ -146,7 +160,11 @@ impl Attributes {
     /// The attributes in an entry's records that are applied.
     pub(crate) fn wanted<'a>(&self, extra: &'a [u8]) -> impl Iterator<Item = Attribute<'a>> {
         let kinds = self.kinds_for(extra);
-        attributes_in(extra).filter(move |attribute| kinds.has(attribute.name))
+        attributes_in(extra).filter(move |attribute| self.is_selected(kinds, attribute.name))
+    }
+
+    fn is_selected(&self, kinds: Kinds, name: &[u8]) -> bool {
+        kinds.has(name) && !is_filtered(&self.filter, name)
     }
 
     /// Adds a note if privileged attributes of an entry are, or may be, omitted.
@@ -188,7 +206,8 @@ impl Attributes {
                 .is_ok_and(|name| xattr::value(&file, &name, &mut buffer) == Ok(wanted.value))
         };
         let differ = |acls: bool| {
-            let is_compared = |name: &[u8]| kinds.has(name) && ACL_NAMES.contains(&name) == acls;
+            let is_compared =
+                |name: &[u8]| self.is_selected(kinds, name) && ACL_NAMES.contains(&name) == acls;
             let wanted = || self.wanted(extra).filter(|wanted| is_compared(wanted.name));
             names_of(listed).filter(|name| is_compared(name.to_bytes())).count() != wanted().count()
                 || !wanted().all(is_present)
@@ -203,8 +222,10 @@ impl Attributes {
         }
         let kinds = self.kinds_for(extra);
         let ordinary = Kinds { capability: false, trusted: false, ..kinds };
-        let applied = match apply_all(&file, ordinary, extra) {
-            Err(Errno::EACCES) => apply_to_read_only(&file, ordinary, extra),
+        let is_ordinary = |name: &[u8]| self.is_selected(ordinary, name);
+        let privileged = Kinds { users: false, acls: false, ..kinds };
+        let applied = match apply_all(&file, &is_ordinary, extra) {
+            Err(Errno::EACCES) => apply_to_read_only(&file, &is_ordinary, extra),
             applied => applied,
         };
         if let Err(errno) = applied {
@@ -215,7 +236,7 @@ impl Attributes {
             lacking.0 += 1;
         }
         if (kinds.capability || kinds.trusted)
-            && let Err(errno) = apply_all(&file, Kinds { users: false, acls: false, ..kinds }, extra)
+            && let Err(errno) = apply_all(&file, &|name| self.is_selected(privileged, name), extra)
         {
             self.refused.set(Some(errno));
         }
@@ -301,6 +322,11 @@ impl Kinds {
     }
 }
 
+/// ACLs are stored as attributes, but as in rsync, no rule applies to them.
+fn is_filtered(filter: &AttributeFilter, name: &[u8]) -> bool {
+    !ACL_NAMES.contains(&name) && filter.excludes(name)
+}
+
 fn attributes_in(extra: &[u8]) -> impl Iterator<Item = Attribute<'_>> {
     extension_records(extra).map_while(Result::ok).filter_map(|extra| match extra {
         EntryExtension::Attribute(attribute) => Some(attribute),
@@ -311,16 +337,18 @@ fn attributes_in(extra: &[u8]) -> impl Iterator<Item = Attribute<'_>> {
         | EntryExtension::Similar(_)
         | EntryExtension::Allocated(_)
         | EntryExtension::Sparse(_)
+        | EntryExtension::FirstName(_)
+        | EntryExtension::AccessTime(_)
         | EntryExtension::Part(_) => None,
     })
 }
 
-fn apply_all(file: impl AsFd, kinds: Kinds, extra: &[u8]) -> Result<(), Errno> {
-    let wanted = || attributes_in(extra).filter(move |attribute| kinds.has(attribute.name));
+fn apply_all(file: impl AsFd, is_selected: &dyn Fn(&[u8]) -> bool, extra: &[u8]) -> Result<(), Errno> {
+    let wanted = || attributes_in(extra).filter(move |attribute| is_selected(attribute.name));
     let mut names = vec![0; NAMES_BYTES_MAX];
     match xattr::list(&file, &mut names) {
         Ok(listed) => {
-            for name in names_of(listed).filter(|name| kinds.has(name.to_bytes())) {
+            for name in names_of(listed).filter(|name| is_selected(name.to_bytes())) {
                 if !wanted().any(|attribute| attribute.name == name.to_bytes()) {
                     ignore_none(xattr::remove(&file, name))?;
                 }
@@ -337,12 +365,16 @@ fn apply_all(file: impl AsFd, kinds: Kinds, extra: &[u8]) -> Result<(), Errno> {
 }
 
 /// Even the owner needs write permission to change `user.*` attributes, so the file has it meanwhile.
-fn apply_to_read_only(file: impl AsFd, kinds: Kinds, extra: &[u8]) -> Result<(), Errno> {
+fn apply_to_read_only(
+    file: impl AsFd,
+    is_selected: &dyn Fn(&[u8]) -> bool,
+    extra: &[u8],
+) -> Result<(), Errno> {
     let mode = Mode::from_bits_truncate(fstat(&file)?.st_mode);
     fchmod(&file, mode | Mode::S_IWUSR).map_err(|_| Errno::EACCES)?;
-    let applied = apply_all(&file, Kinds { acls: false, ..kinds }, extra);
+    let applied = apply_all(&file, &|name| is_selected(name) && !ACL_NAMES.contains(&name), extra);
     fchmod(&file, mode).and(applied)?;
-    apply_all(&file, Kinds { users: false, ..kinds }, extra)
+    apply_all(&file, &|name| is_selected(name) && ACL_NAMES.contains(&name), extra)
 }
 
 fn ignore_none(removed: Result<(), Errno>) -> Result<(), Errno> {

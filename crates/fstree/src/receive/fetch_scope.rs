@@ -6,6 +6,7 @@ use dwcp_abi::wire::{Entry, EntryKind, FLAG_MOUNTED, FLAG_ONLY_ENTRY, SkipReason
 use crate::filters::{Filters, Side};
 use crate::paths::beneath::names_directory;
 use crate::paths::temp_name::split;
+use crate::receive::write::linked_nodes::first_name;
 use crate::source::selection::{Naming, Selection};
 use crate::sync_spec::SyncSpec;
 
@@ -47,6 +48,8 @@ struct Request {
     flags: SyncFlags,
     /// A source is an absolute path that may name an export. Only the peer knows whether it does.
     may_be_export: bool,
+    /// A listed path asks for the metadata of the source directory.
+    has_root_metadata: bool,
     /// The only source is a single name, so its entry may take the destination's name.
     has_one_name: bool,
     /// The peer has put a symbolic link in the destination's place.
@@ -75,7 +78,7 @@ impl FetchScope {
         if sync.has(SyncFlag::List) {
             return Ok(Self::default());
         }
-        let filters = Filters::for_side(Side::Sender, sync, rules)?;
+        let filters = Filters::for_side(Side::Sender, sync, rules)?.for_fetch(sync);
         let lists = Selection::parse(&sync.lists, sources.paths().len())?;
         Ok(Self(Some(Request { filters, flags: sync.flags, ..Request::new(sources, lists) })))
     }
@@ -135,8 +138,10 @@ impl Request {
         let has_absolute_name = paths.iter().any(|path| path.starts_with(b"/") && is_name(path));
         let whole = |path| Selection::of_source(sources.arrives_as(path));
         let selections = paths.iter().zip(lists).map(|(path, list)| list.unwrap_or_else(|| whole(path)));
+        let requested = Selection::union(selections);
         Self {
-            paths: Selection::union(selections),
+            has_root_metadata: requested.names_root(),
+            paths: requested,
             filters: Filters::default(),
             flags: SyncFlags::NONE,
             may_be_export: has_absolute_name && matches!(sources, FetchSources::Exported(_)),
@@ -164,7 +169,8 @@ impl Request {
         }
         // The entry without a name sets the destination's metadata, and lets `--delete` clean the destination.
         if entry.name.is_empty() {
-            return self.directory_extent(b"", age) != Extent::Nothing;
+            // If the destination only leads to listed paths, the receiver does not clean it.
+            return self.has_root_metadata || self.directory_extent(b"", age) != Extent::Nothing;
         }
         let is_admitted = match kind {
             // Without this flag, `--delete` removes every name in the directory that has not arrived.
@@ -186,6 +192,7 @@ impl Request {
             | EntryKind::StreamEnd
             | EntryKind::Failed => self.admits_file(entry.name, age),
         };
+        let is_admitted = is_admitted && first_name(entry).is_none_or(|first| self.admits_file(first, age));
         self.is_destination_link |= is_admitted && is_only_link;
         is_admitted
     }

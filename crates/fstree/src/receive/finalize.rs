@@ -29,6 +29,7 @@ impl Receiver {
         }
         let mut failures = Failures::default();
         self.publish()?.into_iter().for_each(|failure| failures.push(failure));
+        self.rename_delayed(&mut failures);
         self.make_links(&mut failures);
         let counted = failures.count;
         self.count_last_changes();

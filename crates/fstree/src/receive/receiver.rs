@@ -10,6 +10,7 @@ use super::compare::resent::ResentFiles;
 use super::compare::shared_inodes::SharedInodes;
 use super::deletion::backups::Backups;
 use super::deletion::limit::PlannedDeletions;
+use super::deletion::protection::Protection;
 use super::deletion::seen_names::SeenNames;
 use super::deletion::spellings::Spellings;
 use super::fetch_scope::FetchScope;
@@ -22,7 +23,6 @@ use super::write::large_files::{IncomingFile, Objects, OpenedObject};
 use super::write::rename_into_place::RenameContext;
 use super::write::staged::Staged;
 use crate::changes::Changes;
-use crate::destination::assembly::SpoolDirectory;
 use crate::destination::dir_cache::Directories;
 use crate::destination::target::{Destination, Root};
 use crate::error::{EntryError, Failure, TreeError};
@@ -108,16 +108,18 @@ pub struct Receiver {
     /// The names that the peer may send.
     scope: FetchScope,
     /// The job's filters. Excluded names are not deleted.
-    pub(crate) filters: Filters,
+    pub(crate) protection: Protection,
     pub(crate) sent: SeenNames,
     /// The number of failures that forbid deletion, because the source may have entries that did not arrive.
     pub(crate) errors: u64,
+    /// One of those failures forbids deletion even with `--ignore-errors`.
+    pub(crate) is_deletion_barred: bool,
     /// The first entry that failed for lack of space.
     pub(crate) no_space: Option<Failure>,
     /// Hard links that are created when the job ends.
     pub(crate) links: Links,
     pub(crate) attributes: Attributes,
-    owner_ids: OwnerIds,
+    pub(crate) owner_ids: OwnerIds,
     pub(crate) shared_inodes: SharedInodes,
     pub(crate) directories_before: DirectoriesBefore,
     pub(crate) tally: Tally,
@@ -179,9 +181,10 @@ impl Receiver {
             claimed_directory: ClaimedDirectory::default(),
             renames,
             scope: FetchScope::default(),
-            filters: Filters::default(),
+            protection: Protection::default(),
             sent,
             errors: 0,
+            is_deletion_barred: false,
             no_space: None,
             links: Links::new(LINKS_MEMORY_MAX),
             attributes: Attributes::new(options.xattrs, options.acls),
@@ -222,7 +225,8 @@ impl Receiver {
     /// Protects names that the job's filters exclude from deletion.
     #[must_use]
     pub fn with_filters(mut self, filters: Filters) -> Self {
-        self.filters = filters;
+        self.attributes.filter = filters.attributes();
+        self.protection.set_filters(filters, &self.destination);
         self
     }
 
@@ -232,7 +236,7 @@ impl Receiver {
     pub fn spilling_to(mut self, state: &Path) -> Self {
         self.dir_metadata_list.records.spill_to(state);
         self.links.records.spill_to(state);
-        self.objects.spool = SpoolDirectory::below(state);
+        self.objects.spool.set_state_directory(state);
         self
     }
 
@@ -313,26 +317,26 @@ impl Receiver {
             return Err(TreeError::Entry(failure));
         };
         let pending = self.tally.take_object(object);
+        let errors = self.errors_against_deletion(0);
         let Self {
             destination,
             directories,
             sent,
-            filters,
+            protection,
             names,
             options,
-            errors,
             totals,
             waiting,
             backups,
             planned,
             ..
         } = self;
-        let (root, errors, changes) = (destination.opened(), *errors, &mut totals.changes);
+        let (root, changes) = (destination.opened(), &mut totals.changes);
         let mut replacing = RenameContext {
             root,
             directories,
             sent,
-            filters,
+            protection,
             names,
             options,
             errors,
@@ -401,7 +405,7 @@ impl Receiver {
         self.remove_object(object)
     }
 
-    fn remove_object(&mut self, object: u64) -> Option<Vec<u8>> {
+    pub(crate) fn remove_object(&mut self, object: u64) -> Option<Vec<u8>> {
         if let Some(open) = self.sync.in_place.0.remove(&object) {
             return Some(open.path);
         }
@@ -419,26 +423,26 @@ impl Receiver {
 
     /// Borrows the parts that give a file its final name.
     pub(crate) fn replacing(&mut self) -> RenameContext<'_> {
+        let errors = self.errors_against_deletion(0);
         let Self {
             destination,
             directories,
             sent,
-            filters,
+            protection,
             names,
             options,
-            errors,
             totals,
             waiting,
             backups,
             planned,
             ..
         } = self;
-        let (root, errors, changes) = (destination.opened(), *errors, &mut totals.changes);
+        let (root, changes) = (destination.opened(), &mut totals.changes);
         RenameContext {
             root,
             directories,
             sent,
-            filters,
+            protection,
             names,
             options,
             errors,
@@ -457,26 +461,26 @@ impl Receiver {
 
     /// `before` is the number of failures that are not yet in `errors`.
     fn publish_staged(&mut self, before: u64, failures: &mut Vec<Failure>) -> Result<(), TreeError> {
+        let errors = self.errors_against_deletion(before);
         let Self {
             destination,
             directories,
             sent,
-            filters,
+            protection,
             names,
             options,
-            errors,
             totals,
             waiting,
             backups,
             planned,
             ..
         } = self;
-        let (root, errors, changes) = (destination.opened(), *errors + before, &mut totals.changes);
+        let (root, changes) = (destination.opened(), &mut totals.changes);
         let mut replacing = RenameContext {
             root,
             directories,
             sent,
-            filters,
+            protection,
             names,
             options,
             errors,

@@ -2,13 +2,14 @@
 use super::consistency::{Timestamps, compare};
 use super::scanner::{Scanner, SparseDigests};
 use super::seen_files::Linked;
+use super::selection::Selection;
 use super::similar::{LIKE_MAX, SimilarFiles};
 use super::source_file::{self, FileStamp, FoundObject, Read, SIZELESS};
 use super::walk::Item;
 use crate::digest::DigestKind;
 use crate::error::EntryError;
 use crate::metadata::entry_extensions::ExtraList;
-use crate::metadata::{header, kind_of};
+use crate::metadata::{atime, header, kind_of};
 use crate::storage::extents::{allocated, has_large_holes};
 use dwcp_abi::wire::{
     COMPONENT_BYTES_MAX, COMPONENTS_MAX, CONTENT_ID_BYTES, ContentDigest, EntryExtension, EntryHeader,
@@ -192,6 +193,9 @@ impl Scanner {
         pack: &mut PackWriter<'_>,
     ) -> Result<Visited, EntryError> {
         let mut extra = self.extra(&file, stat);
+        if self.walk.flags.has(SyncFlag::Atimes) {
+            extra.push(&atime::record(stat));
+        }
         if self.tree.has(TreeOptions::DRY_RUN) {
             return self.announce(file, stat, extra, pack);
         }
@@ -358,10 +362,33 @@ impl Scanner {
         let header = EntryHeader { flags: self.walk.sole_flag(), ..header(EntryKind::Symlink, &stat) };
         let mut extra = ExtraList::default();
         self.owners.push(&stat, self.tree, &mut extra);
-        match pack.append_with(header, &self.walk.path, extra.as_bytes(), target.as_bytes()) {
-            Ok(()) => Ok(Visited::Packed(0)),
-            Err(_) => Ok(Visited::PackFull),
+        Ok(self.pack_node(header, &stat, extra, target.as_bytes(), pack))
+    }
+
+    /// Packs a symlink or special file. A later name of one is a complete entry too, so that it passes the same checks
+    /// at the receiver, and it also refers to the first name.
+    fn pack_node(
+        &mut self,
+        header: EntryHeader,
+        stat: &FileStat,
+        mut extra: ExtraList,
+        content: &[u8],
+        pack: &mut PackWriter<'_>,
+    ) -> Visited {
+        let has_names = self.links_nodes && stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS);
+        let first = if has_names { self.seen.first_name(stat) } else { None };
+        if let Some((_, first)) = &first {
+            extra.push(&EntryExtension::FirstName(first));
         }
+        if pack.append_with(header, &self.walk.path, extra.as_bytes(), content).is_err() {
+            return Visited::PackFull;
+        }
+        if first.is_some() {
+            self.seen.pass(stat);
+        } else if has_names {
+            self.seen.insert(stat, &self.walk.path);
+        }
+        Visited::Packed(0)
     }
 
     fn visit_directory(
@@ -378,6 +405,7 @@ impl Scanner {
         if self.walk.path.is_empty() && !self.walk.sends_directory() && !self.walk.is_implied() {
             return Ok(self.skip(SkipReason::Directory, pack));
         }
+        self.walk.read_rules(&directory)?;
         if self.walk.path.is_empty() {
             return Ok(self.visit_root(directory, stat, pack));
         }
@@ -391,7 +419,11 @@ impl Scanner {
     /// Packs the entry and records of the first directory whose contents are sent. It has no closing entry, because an
     /// existing destination may keep its own metadata.
     fn visit_root(&mut self, directory: OwnedFd, stat: FileStat, pack: &mut PackWriter<'_>) -> Visited {
-        if self.root_header.is_none() && !self.walk.is_implied() {
+        let is_named = self.sends_implied_root
+            && self.walk.flags.has(SyncFlag::Rsync)
+            && !self.walk.flags.has(SyncFlag::NoImpliedDirs)
+            && self.walk.sources.selection().is_some_and(Selection::names_root);
+        if self.root_header.is_none() && (!self.walk.is_implied() || is_named) {
             let extra = self.extra(&directory, &stat);
             let header = header(EntryKind::Directory, &stat);
             if pack.append_with(header, b"", extra.as_bytes(), &[]).is_err() {
@@ -464,10 +496,7 @@ impl Scanner {
         extra.push(&EntryExtension::Node(Node { kind, major, minor }));
         self.owners.push(&stat, self.tree, &mut extra);
         let header = EntryHeader { flags: self.walk.sole_flag(), ..header(EntryKind::Special, &stat) };
-        match pack.append_with(header, &self.walk.path, extra.as_bytes(), &[]) {
-            Ok(()) => Ok(Visited::Packed(0)),
-            Err(_) => Ok(Visited::PackFull),
-        }
+        Ok(self.pack_node(header, &stat, extra, &[], pack))
     }
 
     /// Builds an entry's optional records: owner names and extended attributes.

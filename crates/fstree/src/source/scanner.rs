@@ -97,6 +97,10 @@ pub struct Scanner {
     pub(crate) objects: u64,
     /// Sent files that have further names.
     pub(crate) seen: SeenFiles,
+    /// The receiver can link the names of symlinks and special files.
+    pub(crate) links_nodes: bool,
+    /// The receiver deletes nothing in the destination if that only leads to listed paths, even if it gets its entry.
+    pub(crate) sends_implied_root: bool,
     pub(crate) owners: OwnerNames,
     pub(crate) attributes: AttributeReader,
     /// An error to report for the current item, although the item is sent.
@@ -156,7 +160,7 @@ impl Scanner {
     #[must_use]
     pub fn new(sources: Vec<Source>, filters: Filters, limits: Limits) -> Self {
         Self {
-            attributes: AttributeReader::new(sources.iter().all(Source::is_privileged)),
+            attributes: AttributeReader::new(sources.iter().all(Source::is_privileged), filters.attributes()),
             walk: Walk::new(sources, filters),
             limits,
             tree: TreeOptions::NONE,
@@ -164,6 +168,8 @@ impl Scanner {
             no_atime: NoAtime::Allowed,
             objects: 0,
             seen: SeenFiles::new(SEEN_FILES_MAX, SEEN_MEMORY_MAX),
+            links_nodes: false,
+            sends_implied_root: false,
             owners: OwnerNames::default(),
             pending_error: None,
             renewed: None,
@@ -251,6 +257,16 @@ impl Scanner {
     /// Sets whether the receiver replies to offers. Until this is enabled, all content is sent immediately.
     pub fn may_offer(&mut self, answers: bool) {
         self.offering.is_answered = answers;
+    }
+
+    /// Sets whether the receiver supports hard links between symbolic links or special files.
+    pub fn may_link_nodes(&mut self, is_supported: bool) {
+        self.links_nodes = is_supported;
+    }
+
+    /// Sets whether the receiver is known to accept the entry of a source directory that only leads to listed paths.
+    pub fn may_send_implied_root(&mut self, is_supported: bool) {
+        self.sends_implied_root = is_supported;
     }
 
     /// Sets how files with large holes are announced.

@@ -17,6 +17,8 @@ struct Listed {
     /// Without empty components and `.`; empty for the source itself.
     path: Vec<u8>,
     has_trailing_slash: bool,
+    /// It is written as `./PATH`.
+    starts_with_dot: bool,
 }
 
 /// How an entry became part of the job.
@@ -51,7 +53,11 @@ impl Selection {
         for record in list_records(lists) {
             let (source, listed) =
                 match record.map_err(|error| format!("the job's lists cannot be used: {error}"))? {
-                    ListRecord::Rule(_) => continue,
+                    ListRecord::Rule(_)
+                    | ListRecord::RuleText(_)
+                    | ListRecord::TempDir(_)
+                    | ListRecord::UserMap(_)
+                    | ListRecord::GroupMap(_) => continue,
                     ListRecord::Selection(source) => (source, None),
                     ListRecord::Path(listed) => (listed.source, Some(Listed::parse(listed.path)?)),
                 };
@@ -64,7 +70,16 @@ impl Selection {
 
     /// The selection of a whole source that arrives under `name`. An empty name means the source's contents.
     pub(crate) fn of_source(name: &[u8]) -> Self {
-        Self(vec![Listed { path: name.to_vec(), has_trailing_slash: name.is_empty() }])
+        Self(vec![Listed {
+            path: name.to_vec(),
+            has_trailing_slash: name.is_empty(),
+            starts_with_dot: false,
+        }])
+    }
+
+    /// The paths that a job lists for any of its sources.
+    pub(crate) fn of_job(lists: &[u8]) -> Result<Self, String> {
+        Ok(Self::union(Self::parse(lists, usize::from(u16::MAX) + 1)?.into_iter().flatten()))
     }
 
     /// The paths that any of the selections lists.
@@ -78,7 +93,11 @@ impl Selection {
     fn sort(&mut self) {
         self.0
             .sort_by(|a, b| compare(&a.path, &b.path).then(b.has_trailing_slash.cmp(&a.has_trailing_slash)));
-        self.0.dedup_by(|later, first| later.path == first.path);
+        self.0.dedup_by(|later, first| {
+            let is_duplicate = later.path == first.path;
+            first.starts_with_dot |= is_duplicate && later.starts_with_dot;
+            is_duplicate
+        });
     }
 
     /// The place of a path; the empty path is the source itself. `Found` if neither it nor anything below it is listed.
@@ -111,10 +130,22 @@ impl Selection {
 
     /// Whether a path is listed, leads to a listed path, or lies below one.
     pub(crate) fn covers(&self, path: &[u8]) -> bool {
+        self.place(path).naming != Naming::Found || self.has_listed_ancestor(path)
+    }
+
+    /// Whether a path is written as `./PATH`. As in rsync, the destination then gets the source directory's metadata.
+    pub(crate) fn names_root(&self) -> bool {
+        self.0.iter().any(|listed| listed.starts_with_dot)
+    }
+
+    /// Whether a path below the destination is part of the job only because it leads to a listed path.
+    pub(crate) fn implies(&self, path: &[u8]) -> bool {
+        !path.is_empty() && self.place(path).naming == Naming::Implied && !self.has_listed_ancestor(path)
+    }
+
+    fn has_listed_ancestor(&self, path: &[u8]) -> bool {
         let mut ancestors = (0..path.len()).filter(|end| *end == 0 || path[*end] == b'/');
-        self.place(path).naming != Naming::Found
-            || ancestors
-                .any(|end| matches!(self.place(&path[..end]).naming, Naming::Listed | Naming::Contents))
+        ancestors.any(|end| matches!(self.place(&path[..end]).naming, Naming::Listed | Naming::Contents))
     }
 }
 
@@ -122,7 +153,11 @@ impl Listed {
     fn parse(text: &[u8]) -> Result<Self, String> {
         let components = beneath::components(text, Links::Refuse)
             .ok_or_else(|| format!("the relative path '{}' must not contain `..`", Escaped(text)))?;
-        Ok(Self { path: components.join(&b'/'), has_trailing_slash: beneath::names_directory(text) })
+        Ok(Self {
+            path: components.join(&b'/'),
+            has_trailing_slash: beneath::names_directory(text),
+            starts_with_dot: text.starts_with(b"./"),
+        })
     }
 }
 

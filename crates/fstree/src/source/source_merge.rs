@@ -33,6 +33,8 @@ pub(crate) struct Sources {
 /// An entry that another source has under the same path.
 #[derive(Debug)]
 pub(crate) struct Duplicate {
+    /// The index of its source.
+    pub(crate) source: usize,
     /// Its source precedes the current one.
     pub(crate) is_earlier: bool,
     pub(crate) stat: FileStat,
@@ -109,7 +111,7 @@ impl Sources {
         let lookup = |index: usize| {
             let source = Some(self.rivals[index]).filter(|source| self.selects(*source, path))?;
             let stat = fstatat(self.directory(source, parent)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
-            Some(Duplicate { is_earlier: source < self.begun, stat })
+            Some(Duplicate { source, is_earlier: source < self.begun, stat })
         };
         indices.filter_map(lookup).collect()
     }

@@ -1,5 +1,6 @@
 //! Walks a job's sources in directory order and yields each name with its location, for the scanner to pack. Excluded
 //! names are skipped.
+mod rules;
 mod selecting;
 
 use super::offers::Offer;
@@ -8,7 +9,7 @@ use super::seen_files::Linked;
 use super::selection::{Naming, Place};
 use super::source_merge::Sources;
 use crate::error::EntryError;
-use crate::filters::Filters;
+use crate::filters::{DirectoryRules, Filters};
 use crate::metadata::kind_of;
 use crate::paths::beneath::Links;
 use crate::paths::regular::is_same;
@@ -34,6 +35,11 @@ pub(crate) struct Walk {
     /// The parent directory of the current source, unless the source's contents are sent.
     top: Option<OwnedFd>,
     stack: Vec<Frame>,
+    /// The per-directory rules that apply above the current source.
+    top_rules: DirectoryRules,
+    /// The rules of the directory that is entered next.
+    next_rules: DirectoryRules,
+    rival_rules: Option<rules::RivalRules>,
     /// Path of the current item, relative to the destination.
     pub(crate) path: Vec<u8>,
     /// The current item is a directory that an earlier source also has, so their contents are merged.
@@ -57,6 +63,7 @@ pub(crate) struct Walk {
 struct Frame {
     directory: Dir,
     path_length: usize,
+    rules: DirectoryRules,
     /// The listed paths that remain, if only those are sent.
     listed: Option<Range<usize>>,
 }
@@ -97,6 +104,9 @@ impl Walk {
             is_local: false,
             top: None,
             stack: Vec::new(),
+            top_rules: DirectoryRules::default(),
+            next_rules: DirectoryRules::default(),
+            rival_rules: None,
             path: Vec::new(),
             is_merged: false,
             incomplete: 0,
@@ -119,7 +129,8 @@ impl Walk {
     pub(crate) fn revisit(&mut self, offer: Offer) -> Item {
         let mut parent = offer.parent();
         self.followed = None;
-        let last = if self.flags.has(SyncFlag::CopyLinks) { Links::Follow } else { Links::Refuse };
+        let copies_links = self.flags.has_any(&[SyncFlag::CopyLinks, SyncFlag::CopyUnsafeLinks]);
+        let last = if copies_links { Links::Follow } else { Links::Refuse };
         if self.has_followed && (parent.is_err() || last == Links::Follow) {
             self.followed = self.sources.locate(&offer.path, last).ok();
             parent = self
@@ -172,7 +183,7 @@ impl Walk {
         }
         let is_directory = |stat: &FileStat| kind_of(stat) == Some(Type::Directory);
         let mut rivals = self.sources.rivals(&self.path);
-        rivals.retain(|rival| !self.filters.exclude(&self.path, || is_directory(&rival.stat)));
+        rivals.retain(|rival| !self.is_excluded_in_source(rival.source, is_directory(&rival.stat)));
         if rivals.is_empty() {
             return Some(item);
         }
@@ -217,7 +228,7 @@ impl Walk {
             {
                 false
             }
-            Item::Name(kind) => self.filters.exclude(&self.path, || {
+            Item::Name(kind) => self.excludes_current(|| {
                 // An entry that cannot be inspected counts as a non-directory here. Its visit reports the error.
                 kind.or_else(|| self.file_type().ok().flatten()) == Some(Type::Directory)
             }),
@@ -279,7 +290,11 @@ impl Walk {
         self.path.clear();
         self.top = None;
         self.is_local = matches!(source.base, Base::Local);
-        match source.open() {
+        let opened = source.open().and_then(|opened| {
+            self.top_rules = self.rules_above(source, &opened)?;
+            Ok(opened)
+        });
+        match opened {
             Ok(OpenedSource::Contents(directory)) => {
                 let whole = Place { naming: Naming::Contents, below: 0..0 };
                 self.place = self.sources.selection().map_or(whole, |selection| selection.place(b""));
@@ -298,6 +313,10 @@ impl Walk {
                 self.top = Some(parent);
                 Item::Name(None)
             }
+            Err(entry_error) if entry_error.code == ErrorCode::NotFound && self.ignores_missing_source() => {
+                self.path = source.name();
+                Item::Skipped(SkipReason::Unselected)
+            }
             Err(entry_error) => {
                 self.path = source.name();
                 Item::Broken(entry_error)
@@ -305,11 +324,12 @@ impl Walk {
         }
     }
 
-    /// Descends into the current directory.
+    /// Descends into the current directory, after [`Walk::read_rules`].
     pub(crate) fn enter(&mut self, directory: OwnedFd) -> Result<(), EntryError> {
         let directory = Dir::from_fd(directory).map_err(|errno| self.entry_error(errno))?;
         let listed = (!self.sends_all_entries()).then(|| self.place.below.clone());
-        self.stack.push(Frame { directory, path_length: self.path.len(), listed });
+        let rules = std::mem::take(&mut self.next_rules);
+        self.stack.push(Frame { directory, path_length: self.path.len(), rules, listed });
         Ok(())
     }
 

@@ -13,6 +13,7 @@ mod flushing;
 #[path = "../fuse_support/mod.rs"]
 mod fuse_support;
 mod manifests;
+mod merge_files;
 mod merging;
 mod mounts;
 mod moving;
@@ -27,6 +28,7 @@ mod safeguards;
 mod scanning;
 mod support;
 mod symlinked_paths;
+mod sync_options;
 mod sync_support;
 mod type_changes;
 mod unprivileged;

@@ -1,6 +1,7 @@
 //! Helpers for tests of rsync's options, and for real FUSE file systems.
 use crate::support::{deliver_sending, is_root, receiver_with, source};
-use dwcp_abi::wire::{SyncFlag, SyncOptions, TreeOptions};
+use dwcp_abi::codec::Encoded as _;
+use dwcp_abi::wire::{ListRecord, SyncFlag, SyncOptions, TreeOptions};
 use dwcp_fstree::{Filters, Limits, Options, Receiver, Scanner, SyncSpec};
 use nix::mount::{MntFlags, umount2};
 use std::fs::{self, File};
@@ -70,6 +71,11 @@ impl Space {
         fs::read_to_string(self.path(path)).unwrap()
     }
 
+    /// The paths below a directory, separated by spaces.
+    pub(crate) fn list(&self, directory: &str) -> String {
+        crate::support::names(&self.path(directory)).join(" ")
+    }
+
     /// The receiver of a new job.
     pub(crate) fn receiver(&self, to: &str, tree: TreeOptions, flags: &[SyncFlag]) -> Receiver {
         let mut receiver = receiver_with(self.path(to), Options::of(tree)).unwrap();
@@ -98,6 +104,17 @@ impl Drop for Space {
     fn drop(&mut self) {
         self.mounts.iter().rev().for_each(|point| umount2(point, MntFlags::MNT_DETACH).unwrap());
     }
+}
+
+/// The options of a job with these flags and lists.
+pub(crate) fn spec_with(flags: &[SyncFlag], records: &[ListRecord<'_>]) -> SyncSpec {
+    let mut spec = spec(flags);
+    for record in records {
+        let mut bytes = [0; 200];
+        let length = record.encode(&mut bytes).unwrap();
+        spec.lists.extend(&bytes[..length]);
+    }
+    spec
 }
 
 fn spec(flags: &[SyncFlag]) -> SyncSpec {

@@ -51,6 +51,13 @@ pub(super) fn open(
     let SyncJob { spec, is_enabled, watch: watch_job, report: mailbox, .. } = tree.sync;
     let filters =
         Filters::for_side(Side::Receiver, &spec, &tree.rules).map_err(|text| (ErrorCode::Protocol, text))?;
+    let filters = if tree.fetched.is_some() { filters.for_fetch(&spec) } else { filters };
+    // The peer chooses the name of the merge file, and could infer that file's lines from what is deleted.
+    if !may_read && filters.has_merges() && (tree.options.delete || spec.has(SyncFlag::Force)) {
+        let text =
+            "a write-only export does not accept --delete or --force together with dir-merge rules, -F or -C";
+        return Err((ErrorCode::Forbidden, text.to_owned()));
+    }
     // A write-only peer could test whether any name matches its patterns by checking whether the limit is exceeded, and
     // the test would change nothing at the destination.
     if !may_read
@@ -115,8 +122,15 @@ pub(super) fn open(
     if spec.has(SyncFlag::Backup) {
         receiver = receiver.with_backup_suffix(&spec, has_backup_dir, &files.journal()).map_err(refusal)?;
     }
+    let resolve = |option: &str, path| {
+        let resolved = request(path).resolve_link_dest(node);
+        resolved.map_err(|(code, text)| (code, text.replacen("--link-dest", option, 1)))
+    };
     let link_dest =
-        spec.link_dest.iter().map(|path| request(path).resolve_link_dest(node)).collect::<Result<_, _>>()?;
+        spec.link_dest.iter().map(|path| resolve(spec.basis_option(), path)).collect::<Result<_, _>>()?;
+    if let Some(path) = spec.temp_dir() {
+        receiver = receiver.with_temp_dir(resolve("--temp-dir", path)?).map_err(refusal)?;
+    }
     let report = spec.has_report().then(|| ReportFile::open(node.streams.state(), job, &files, mailbox));
     let (report, report_file) = report.transpose()?.unzip();
     if is_enabled {

@@ -1,8 +1,8 @@
 //! Starts and stops jobs at control's command.
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::ipc::{Counts, FetchJob, JobFinished, Outcome, SendJob, strings};
-use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC};
-use dwcp_abi::wire::{Safeguards, TreeOptions};
+use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2};
+use dwcp_abi::wire::{Safeguards, SyncOptions, TreeOptions, WatchJob};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
 
 use super::JobTable;
@@ -41,12 +41,14 @@ struct JobSpec<'a> {
 impl LocalJob {
     fn new(spec: &JobSpec<'_>) -> Result<Self, CodecError> {
         let (safeguards, filters) = Safeguards::split(spec.tree, spec.filters)?;
+        let (sync, _) = SyncOptions::split(spec.tree, WatchJob::split(spec.tree, filters)?.1)?;
         Ok(Self {
             sources: strings(spec.sources).map(|path| path.map(<[u8]>::to_vec)).collect::<Result<_, _>>()?,
             filters: filters.to_vec(),
             destination: spec.destination.to_vec(),
             needed_features: if spec.needs_safeguards { FEATURE_SAFEGUARDS } else { 0 }
-                | if spec.tree.has(TreeOptions::SYNC) { FEATURE_SYNC } else { 0 },
+                | if spec.tree.has(TreeOptions::SYNC) { FEATURE_SYNC } else { 0 }
+                | if sync.flags.are_extended() { FEATURE_SYNC_2 } else { 0 },
             max_delete: safeguards.max_delete,
             backup_dir: safeguards.backup_dir.to_vec(),
             is_stopped: false,

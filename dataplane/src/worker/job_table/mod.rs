@@ -16,7 +16,7 @@ use std::collections::HashMap;
 use dwcp_abi::ipc::{Access, Counts, JobFinished, Outcome};
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC};
+use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2};
 use dwcp_engine::{Input, JobKey, Output, PeerId};
 
 pub(super) use receiver::{ReceivedPack, command_receiver};
@@ -157,7 +157,9 @@ impl JobTable {
     /// The refusal of a job that needs a feature bit which its peer's latest handshake lacked.
     fn unsupported(&self, cx: &Context, job: JobKey) -> Option<&'static str> {
         let needed = self.local.get(&job)?.needed_features;
-        let mut refusals = [(FEATURE_SYNC, NO_SYNC), (FEATURE_SAFEGUARDS, NO_SAFEGUARDS)].into_iter();
+        let mut refusals =
+            [(FEATURE_SYNC, NO_SYNC), (FEATURE_SYNC_2, NO_SYNC_2), (FEATURE_SAFEGUARDS, NO_SAFEGUARDS)]
+                .into_iter();
         refusals
             .find(|(feature, _)| needed & feature != 0 && cx.node.lacks(job.peer, *feature))
             .map(|(_, text)| text)
@@ -220,5 +222,7 @@ fn no_thread(error: std::io::Error) -> Refusal {
 
 const NO_SAFEGUARDS: &str = "the peer's version of DWCP supports neither --max-delete nor --backup-dir, so nothing \
     was sent: upgrade the peer, or omit these options";
+const NO_SYNC_2: &str = "the peer's version of DWCP does not support one of these options, so nothing was transferred: \
+    upgrade the peer, or omit the options that need a version after 0.2.0 (see \"Older peers\" in compatibility.md)";
 const NO_SYNC: &str = "the peer's version of DWCP does not support the options of `dwcp sync`, so nothing was \
     transferred: upgrade the peer, or use `dwcp send` or `dwcp fetch` without those options";

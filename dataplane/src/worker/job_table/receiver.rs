@@ -1,6 +1,6 @@
 //! Starts the thread of a receiving job, and passes packs and the engine's requests to it.
 use dwcp_abi::ipc::Access;
-use dwcp_abi::wire::{ErrorCode, Safeguards, TreeOptions};
+use dwcp_abi::wire::{ErrorCode, Safeguards, SyncFlag, TreeOptions};
 use dwcp_engine::{Input, JobKey, PartialFilePolicy, SendSpec, TaskId};
 use dwcp_sys::proactor::Span;
 
@@ -78,7 +78,7 @@ impl JobTable {
             return start_stream_receiver(&cx.node, cx.worker, job, attempt, destination, options.baselines)
                 .map_err(no_thread);
         }
-        let baselines = options.baselines && !sync.spec.sends_whole_files();
+        let baselines = options.baselines && !sync.spec.has(SyncFlag::WholeFile);
         let options = Options { max_delete: safeguards.limit(), baselines, ..options };
         let (backup_dir, rules) = (safeguards.backup_dir.to_vec(), rules.to_vec());
         let tree = ReceiveTree { job, attempt, destination, fetched, rules, backup_dir, options, sync };

@@ -232,6 +232,8 @@ pub(crate) fn digest(entry: &Entry<'_>) -> Option<[u8; 32]> {
         | EntryExtension::Similar(_)
         | EntryExtension::Allocated(_)
         | EntryExtension::Sparse(_)
+        | EntryExtension::FirstName(_)
+        | EntryExtension::AccessTime(_)
         | EntryExtension::Part(_) => None,
     })
 }

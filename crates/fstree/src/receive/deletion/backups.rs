@@ -7,7 +7,7 @@
 //!
 //! A backup never takes the name of an entry that the job has received, or of another backup of the job. It gets the
 //! suffix once more instead. If the entry arrives later, it replaces the backup, which is then backed up itself.
-mod copy;
+pub(crate) mod copy;
 
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 use std::path::{Path, PathBuf};
@@ -30,6 +30,7 @@ use crate::error::{EntryError, TreeError, shortened};
 use crate::metadata::{kind_of, mode};
 use crate::paths::beneath::{Links, open_directory, open_inside};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
+use crate::paths::unsafe_link::is_unsafe_at;
 use crate::receive::receiver::Receiver;
 use crate::sync_spec::SyncSpec;
 
@@ -54,6 +55,8 @@ pub(crate) struct Backups {
     beside: Option<Vec<u8>>,
     /// Backups of earlier jobs beside their originals are not deleted.
     keeps_old: bool,
+    /// With `--safe-links`, links that may lead out of the tree get no backup.
+    pub(crate) drops_unsafe_links: bool,
     /// Absent in a dry run, too.
     tree: Option<BackupTree>,
     /// Why [`Backups::before_directory`] last returned false.
@@ -87,6 +90,15 @@ struct BackupTree {
     is_dirty: bool,
     /// A commit has failed. The kernel reports a writeback error only once, so no later commit can be trusted.
     broken: Option<String>,
+}
+
+/// How an entry gets into the backup tree.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Duplicate {
+    /// As a second name if that is possible.
+    Link,
+    /// As a separate file, because the original will be overwritten.
+    Copy,
 }
 
 /// What has taken a name, which is a path from the root of the backups.
@@ -254,15 +266,26 @@ impl Backups {
             Err(errno) => return Err(old.not_backed_up(errno)),
             // The contents of a directory are backed up when they are deleted.
             Ok(stat) if kind_of(&stat) == Some(Type::Directory) => {}
+            Ok(_) if self.drops_unsafe_links && is_unsafe_at(old.directory, old.leaf, old.path) => {}
             Ok(stat)
                 if tree.compares && replacement.is_some_and(|new| copy::is_identical(old, &stat, new)) =>
             {
                 return Ok(());
             }
-            Ok(stat) => tree.duplicate(old, &stat)?,
+            Ok(stat) => tree.duplicate(old, &stat, Duplicate::Link)?,
         }
         tree.journal.insert(old.path);
         Ok(())
+    }
+
+    /// Makes a durable copy of a regular file that is about to be overwritten in place.
+    pub(crate) fn before_overwrite(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), EntryError> {
+        let Some(tree) = &mut self.tree else { return Ok(()) };
+        if !tree.journal.contains(old.path) {
+            tree.duplicate(old, stat, Duplicate::Copy)?;
+            tree.journal.insert(old.path);
+        }
+        tree.commit(old.path)
     }
 
     /// Makes the backups so far durable, then their journal records. `path` is the entry that waits for this.
@@ -291,7 +314,8 @@ impl Backups {
         let is_directory = kind_of(stat) == Some(Type::Directory);
         let holds_backups = is_directory && rest.is_some_and(|rest| rest.starts_with(b"/"));
         let needs_none =
-            self.beside.as_ref().is_some_and(|suffix| is_directory || old.leaf.ends_with(suffix));
+            self.beside.as_ref().is_some_and(|suffix| is_directory || old.leaf.ends_with(suffix))
+                || self.drops_unsafe_links && is_unsafe_at(old.directory, old.leaf, old.path);
         let Some(tree) = self.tree.as_mut().filter(|_| !holds_backups && !needs_none) else { return Ok(()) };
         if is_directory {
             // The backup that this job made of a file must not be overwritten by the directory that replaced the file.
@@ -312,7 +336,7 @@ impl Backups {
             tree.note_backup(&to, old.path, &suffix);
             return Ok(());
         }
-        tree.duplicate(old, stat)?;
+        tree.duplicate(old, stat, Duplicate::Link)?;
         tree.commit(old.path)
     }
 }
@@ -352,14 +376,15 @@ impl BackupTree {
     }
 
     /// Gives an entry a second name, or a copy, in the backup tree. That atomically replaces an older backup.
-    fn duplicate(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), EntryError> {
+    fn duplicate(&mut self, old: Existing<'_>, stat: &FileStat, how: Duplicate) -> Result<(), EntryError> {
         let to = self.directory(old, b"", split(old.path).0)?;
         let suffix = self.free_suffix(&to, old.path);
         let temporary = &self.temporary[..];
         remove(&to, temporary);
         // A link fails across mounts, on FAT and SMB, and for another user's file (fs.protected_hardlinks).
-        let made = linkat(old.directory, old.leaf, &*to, temporary, AtFlags::empty())
-            .or_else(|_| copy::copy(old, stat, &to, temporary));
+        let is_linked = how == Duplicate::Link
+            && linkat(old.directory, old.leaf, &*to, temporary, AtFlags::empty()).is_ok();
+        let made = if is_linked { Ok(()) } else { copy::copy(old, stat, &to, temporary) };
         let leaf = &[old.leaf, &suffix].concat()[..];
         let rename = || renameat(&*to, temporary, &*to, leaf);
         let named = made.and_then(|()| match rename() {

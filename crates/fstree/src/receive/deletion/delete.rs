@@ -13,7 +13,7 @@ use crate::destination::files::unlink;
 use crate::destination::folding::is_exact;
 use crate::destination::orphans::Orphans;
 use crate::error::{EntryError, Failures};
-use crate::filters::Filters;
+use crate::filters::{DirectoryRules, Filters, MergeFiles, Parent};
 use crate::metadata::{mode, open_up};
 use crate::paths::beneath::{Links, open_directory};
 use crate::paths::temp_name::{TemporaryNames, is_temporary, split};
@@ -40,6 +40,8 @@ pub(crate) enum DeleteMode {
 pub(crate) struct Deleter<'a> {
     pub(crate) sent: &'a SeenNames,
     pub(crate) filters: &'a Filters,
+    /// The per-directory rules for the entries that are being examined.
+    pub(crate) rules: DirectoryRules,
     /// The job's temporary names. Files of earlier attempts with these names may be removed.
     pub(crate) names: &'a TemporaryNames,
     /// Decides which temporary files of other jobs have expired.
@@ -81,7 +83,7 @@ impl Deleter<'_> {
     /// Deletes one entry of `directory`, unless it was sent or is protected.
     pub(crate) fn entry(&mut self, directory: &Directory, path: &[u8]) {
         match fstat(directory) {
-            Ok(_) if self.sent.contains(path) || self.filters.exclude_directory(split(path).0) => {}
+            Ok(_) if self.sent.contains(path) => {}
             Ok(stat) => drop(self.remove(directory, split(path).1, stat.st_dev, &mut path.to_vec(), 0)),
             Err(errno) => self.fail(EntryError::system(errno, "delete it", path), path),
         }
@@ -151,7 +153,7 @@ impl Deleter<'_> {
             Err(Errno::ENOENT) => return true,
             // A dry run does not add directory permissions. A real run does, and deletes the entries.
             Err(Errno::EACCES) if self.delete_mode == DeleteMode::DryRun => {
-                let is_deleted = !self.filters.exclude(path, || false);
+                let is_deleted = !self.is_excluded(path, depth, || false);
                 if is_deleted {
                     self.changes.note_deleted(path, false);
                 }
@@ -163,7 +165,7 @@ impl Deleter<'_> {
             }
         };
         let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
-        if self.filters.exclude(path, || is_directory)
+        if self.is_excluded(path, depth, || is_directory)
             || self.backups.protects(path)
             || self.backups.is_kept_backup(path)
         {
@@ -191,6 +193,12 @@ impl Deleter<'_> {
                 false
             }
         }
+    }
+
+    /// `depth` is the number of the entry's ancestors that are being deleted.
+    fn is_excluded(&self, path: &[u8], depth: usize, is_directory: impl FnOnce() -> bool) -> bool {
+        let parent = if depth == 0 { Parent::Kept } else { Parent::Deleted };
+        self.filters.exclude_in(&self.rules, path, parent, is_directory)
     }
 
     /// Whether the job may have sent `path` in another spelling. If that is unknown, this reports a failure.
@@ -279,7 +287,10 @@ impl Deleter<'_> {
             Err(Errno::EACCES) if self.delete_mode == DeleteMode::DryRun => return Ok(true),
             opened => opened.map_err(|errno| failed(errno, path))?,
         };
+        let inner_rules = self.filters.enter(&self.rules, &directory, path, MergeFiles::All)?;
+        let outer_rules = std::mem::replace(&mut self.rules, inner_rules);
         let is_empty = self.inside(&directory, device, path, depth + 1);
+        self.rules = outer_rules;
         if !is_empty.map_err(|errno| failed(errno, path))? || holds_backups {
             return Ok(false);
         }
@@ -319,7 +330,7 @@ impl Deleter<'_> {
         unlinked.map_err(|errno| EntryError::system(errno, "delete it", path))
     }
 
-    fn fail(&mut self, entry_error: EntryError, path: &[u8]) {
+    pub(super) fn fail(&mut self, entry_error: EntryError, path: &[u8]) {
         // The name may belong to another peer's file.
         let entry_error = match self.changes.hides_names {
             true => EntryError::new(entry_error.code, b"destination", UNNAMED),

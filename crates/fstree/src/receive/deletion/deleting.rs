@@ -3,21 +3,26 @@
 //! Everything else that can fail comes first: the flush, the metadata of directories, and a check of each directory
 //! that a file is to replace. Then the entries are counted for `--max-delete`. After any failure nothing is deleted, as
 //! in rsync: an entry that could not be read or stored would look like one that the source has removed.
+//! `--ignore-errors` lifts this rule for the failures of entries, but not for those of the checks that limit deletion.
 use super::delete::{DeleteMode, Deleter};
+use super::protection::{Protection, RuleCache};
 use crate::changes::Changes;
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::orphans::Orphans;
 use crate::error::{EntryError, Failure, Failures, TreeError};
+use crate::filters::DirectoryRules;
 use crate::paths::temp_name::split;
 use crate::receive::finalize::Pass;
 use crate::receive::receiver::Receiver;
 use dwcp_abi::wire::{ErrorCode, FLAG_MOUNTED};
+use std::sync::Arc;
 
 impl Receiver {
     /// Runs the checks that precede any deletion. Each failure counts in `errors`, which forbids deletions. Returns
     /// whether the directories have been through [`Pass::Trial`].
     pub(crate) fn check_deletion(&mut self, failures: &mut Failures) -> Result<bool, TreeError> {
-        if !self.options.delete || self.has_failed() {
+        let may_delete = self.options.delete || self.options.force && !self.waiting.is_empty();
+        if !may_delete || self.has_failed() {
             return Ok(false);
         }
         let before = failures.count;
@@ -27,21 +32,34 @@ impl Receiver {
             self.finish_directories(Pass::Trial, failures);
             self.attributes.report_failures(failures);
         }
-        if !self.sent.close() {
-            failures.push(EntryError::new(ErrorCode::Io, b"destination", TOO_MANY_NAMES).of(b"", None));
-        }
-        if let Err(error) = self.planned.begin() {
-            failures.push(unrecorded(&error));
-        }
-        if failures.count == before {
-            let replaced = self.replacing().check_deferred(failures);
-            if failures.count == before {
-                self.check_limit(replaced, failures);
+        self.errors += failures.count - before;
+        self.run_check(failures, |receiver, failures| {
+            if !receiver.sent.close() {
+                failures.push(EntryError::new(ErrorCode::Io, b"destination", TOO_MANY_NAMES).of(b"", None));
             }
+            if let Err(error) = receiver.planned.begin() {
+                failures.push(unrecorded(&error));
+            }
+        });
+        let mut replaced = 0;
+        if !self.has_failed() {
+            let before = failures.count;
+            replaced = self.replacing().check_deferred(failures);
+            self.errors += failures.count - before;
+        }
+        if !self.has_failed() {
+            self.run_check(failures, |receiver, failures| receiver.check_limit(replaced, failures));
         }
         self.planned.end();
-        self.errors += failures.count - before;
         Ok(is_tried)
+    }
+
+    /// Runs a check whose failure forbids deletions even with `--ignore-errors`.
+    fn run_check(&mut self, failures: &mut Failures, check: impl FnOnce(&mut Self, &mut Failures)) {
+        let before = failures.count;
+        check(self, failures);
+        self.errors += failures.count - before;
+        self.is_deletion_barred |= failures.count > before;
     }
 
     /// Fails if the number of deletions exceeds `--max-delete`. This includes `replaced`, the number of entries in
@@ -94,7 +112,12 @@ impl Receiver {
     }
 
     fn has_failed(&self) -> bool {
-        self.errors > 0 || self.dir_metadata_list.dropped > 0
+        self.errors_against_deletion(0) > 0 || self.dir_metadata_list.dropped > 0
+    }
+
+    /// The number of failures that forbid deletions. `pending` is the number that are not yet in `errors`.
+    pub(crate) fn errors_against_deletion(&self, pending: u64) -> u64 {
+        if self.options.ignores_errors { self.is_deletion_barred.into() } else { self.errors + pending }
     }
 
     /// Cleans every directory that was sent. Without `delete_mode` only temporary files are removed.
@@ -111,7 +134,7 @@ impl Receiver {
             options,
             dir_metadata_list,
             sent,
-            filters,
+            protection,
             names,
             backups,
             planned,
@@ -121,7 +144,8 @@ impl Receiver {
         let Some(root) = place.opened() else { return };
         let mut deleter = Deleter {
             sent,
-            filters,
+            filters: &protection.filters,
+            rules: DirectoryRules::default(),
             names,
             orphans: &Orphans::new(options.abandoned_before),
             delete_mode: delete_mode.unwrap_or(DeleteMode::Delete),
@@ -132,11 +156,12 @@ impl Receiver {
             changes,
             failures,
         };
+        let mut sweep = Sweep { root, protection, cache: RuleCache::default() };
         let start = dir_metadata_list.position();
         while let Some((header, path, _)) = dir_metadata_list.last() {
             if header.flags & FLAG_MOUNTED == 0 {
                 match directories.open(root, path, MkdirPolicy::Refuse) {
-                    Ok(directory) => delete_in(&mut deleter, directories, &directory, path),
+                    Ok(directory) => sweep.directory(&mut deleter, directories, &directory, path),
                     Err(entry_error) if delete_mode == Some(DeleteMode::Delete) => {
                         deleter.failures.push(entry_error.of(path, None))
                     }
@@ -161,22 +186,66 @@ impl Receiver {
             }
             // If the parent is missing, so is the entry.
             if let Ok(parent) = directories.open(root, split(path).0, MkdirPolicy::Refuse) {
-                deleter.entry(&parent, path);
-                if deleter.delete_mode == DeleteMode::Delete {
-                    directories.volumes.mark(&parent);
-                }
+                sweep.entry(&mut deleter, directories, &parent, path);
             }
         }
         if !is_root_listed && (deleter.only_empty || deleter.sent.root) {
-            delete_in(&mut deleter, directories, root, b"");
+            sweep.directory(&mut deleter, directories, root, b"");
         }
     }
 }
 
-fn delete_in(deleter: &mut Deleter<'_>, directories: &mut Directories, directory: &Directory, path: &[u8]) {
-    deleter.directory(directory, path);
-    if deleter.delete_mode == DeleteMode::Delete {
-        directories.volumes.mark(directory);
+/// Gives a [`Deleter`] the rules of each directory that it works in.
+struct Sweep<'a> {
+    root: &'a Arc<Directory>,
+    protection: &'a Protection,
+    cache: RuleCache,
+}
+
+impl Sweep<'_> {
+    fn directory(
+        &mut self,
+        deleter: &mut Deleter<'_>,
+        directories: &mut Directories,
+        directory: &Directory,
+        path: &[u8],
+    ) {
+        // No rule applies to temporary files.
+        if !deleter.only_empty {
+            match self.protection.rules_at(self.root, directories, path, &mut self.cache) {
+                Ok(rules) => deleter.rules = rules,
+                Err(entry_error) => return deleter.fail(entry_error, path),
+            }
+        }
+        deleter.directory(directory, path);
+        if deleter.delete_mode == DeleteMode::Delete {
+            directories.volumes.mark(directory);
+        }
+    }
+
+    /// Deletes a listed path that the source does not have.
+    fn entry(
+        &mut self,
+        deleter: &mut Deleter<'_>,
+        directories: &mut Directories,
+        parent: &Directory,
+        path: &[u8],
+    ) {
+        let parent_path = split(path).0;
+        let rules =
+            match self.protection.protects_directory(self.root, directories, parent_path, &mut self.cache) {
+                Ok(true) => return,
+                Ok(false) => self.protection.rules_at(self.root, directories, parent_path, &mut self.cache),
+                Err(entry_error) => Err(entry_error),
+            };
+        match rules {
+            Ok(rules) => deleter.rules = rules,
+            Err(entry_error) => return deleter.fail(entry_error, path),
+        }
+        deleter.entry(parent, path);
+        if deleter.delete_mode == DeleteMode::Delete {
+            directories.volumes.mark(parent);
+        }
     }
 }
 

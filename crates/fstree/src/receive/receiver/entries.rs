@@ -8,6 +8,7 @@ use super::{Receiver, Unpacked, error, stop};
 use crate::destination::dir_cache::MkdirPolicy;
 use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, Failure, TreeError};
+use crate::filters::MergeFiles;
 use crate::metadata::mode;
 use crate::paths::temp_name::{Escaped, has_temporary, split};
 use crate::receive::compare::resent::RESENT;
@@ -105,6 +106,7 @@ impl Receiver {
             return Ok(Ok(EntryOutcome::Duplicate));
         }
         if let Err(entry_error) = self.check_scope(entry) {
+            self.is_deletion_barred = true;
             return Ok(Err(entry_error));
         }
         self.refuse_missing_mount(entry.name)?;
@@ -128,7 +130,10 @@ impl Receiver {
         {
             kept.note_received(entry.name);
         }
-        self.sent.root |= entry.name.is_empty() && entry.header.kind == EntryKind::Directory;
+        if entry.name.is_empty() && entry.header.kind == EntryKind::Directory && !self.sync.is_root_implied {
+            self.sent.root = true;
+            self.protection.root_files = MergeFiles::All;
+        }
         if entry.header.kind == EntryKind::Failed {
             let text = format!("{} (at the sender)", Escaped(entry.content));
             let (path, omitted) = (entry.name.to_vec(), entry.header.flags & FLAG_OMITTED != 0);
@@ -163,7 +168,9 @@ impl Receiver {
             *entry
         };
         self.attributes.note_omissions(entry, &mut self.totals.changes.notes);
-        if self.sync.is_enabled { self.sync_entry(entry, sole) } else { self.process(entry, sole) }
+        let outcome =
+            if self.sync.is_enabled { self.sync_entry(entry, sole) } else { self.process(entry, sole) }?;
+        Ok(outcome.and_then(|outcome| self.defer_node_link(entry).map(|()| outcome)))
     }
 
     /// Writes an entry that has passed all checks, or simulates that, and counts its change.
@@ -205,6 +212,7 @@ impl Receiver {
         let may_remove = |path: &[u8]| {
             sole == IsOnlyEntry::No
                 && self.options.replaces_other_types
+                && !self.sync.implied.contains(path)
                 && !sent.may_have(path, SeenAs::Other)
                 && backups.before_directory(&target.root, path)
         };

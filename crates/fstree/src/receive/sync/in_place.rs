@@ -3,8 +3,11 @@
 //!
 //! Until a file is complete, it ends with [`INCOMPLETE`] after its new content. Neither its size nor its new mtime can
 //! then make a later job skip it.
+//!
+//! The file is its own baseline. A delta that refers to bytes which were already overwritten fails the checksum of its
+//! chunk, and the sender then sends the rest of the file without deltas.
 use std::collections::HashMap;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, SyncFlag};
@@ -18,14 +21,16 @@ use nix::unistd::{fdatasync, ftruncate};
 use crate::destination::files::write_all;
 use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, TreeError};
-use crate::metadata::{change_mode, is_unchanged};
+use crate::metadata::{atime, change_mode, is_unchanged};
 use crate::paths::regular::{is_regular, is_same, open_leaf};
 use crate::receive::compare::quick_check::find_unchanged;
+use crate::receive::deletion::backups;
 use crate::receive::preview::forecast::Existing;
 use crate::receive::receiver::{Receiver, error};
 use crate::receive::write::large_files::{OpenPartial, OpenedObject, Opening};
-use crate::receive::write::write_entry::EntryOutcome;
+use crate::receive::write::write_entry::{EntryOutcome, patched_content};
 use crate::source::source_file::stat_file;
+use crate::storage::copy::punch_zero_pages;
 use crate::storage::durable::sync_shared;
 use crate::storage::extents::Zeros;
 
@@ -38,6 +43,8 @@ pub(crate) struct InPlaceFile {
     file: Arc<OwnedFd>,
     /// A device keeps its size and its metadata.
     is_device: bool,
+    /// Deltas may refer to its old content.
+    is_baseline: bool,
     header: EntryHeader,
     pub(crate) path: Vec<u8>,
     extra: Vec<u8>,
@@ -50,7 +57,7 @@ impl InPlaceFile {
             held: Vec::new(),
             partial: None,
             is_persistent: true,
-            old_version: None,
+            old_version: Some(Arc::clone(&self.file)).filter(|_| self.is_baseline),
             zeros: Zeros::Overwritten,
         };
         let EntryHeader { object, size, .. } = self.header;
@@ -83,6 +90,21 @@ impl Receiver {
         sole: IsOnlyEntry,
         existing: Option<&Existing>,
     ) -> Option<Result<EntryOutcome, EntryError>> {
+        if let Some(old) = existing.filter(|_| entry.header.kind == EntryKind::Patched) {
+            let content = match patched_content(&self.options, &old.parent, old.leaf(), entry) {
+                Ok(content) => content,
+                Err(entry_error) => return Some(Err(entry_error)),
+            };
+            let header =
+                EntryHeader { kind: EntryKind::InlineFile, size: content.len() as u64, ..entry.header };
+            let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
+            // The size of a patch says nothing about the file's, so the caller could not make this check.
+            return self.write_in_place(
+                &whole,
+                sole,
+                existing.filter(|old| self.may_overwrite(old, &header)),
+            );
+        }
         let (header, is_object) = (entry.header, entry.header.kind == EntryKind::Object);
         if !self.sync.spec.has(SyncFlag::Inplace) || !is_object && header.kind != EntryKind::InlineFile {
             return None;
@@ -116,6 +138,18 @@ impl Receiver {
         if (is_device || existing.is_some()) && self.sync.in_place.0.len() >= self.options.objects_max {
             return Some(Err(EntryError::new(ErrorCode::Busy, entry.name, "too many large files are open")));
         }
+        if is_device && self.options.backs_up {
+            return Some(Err(EntryError::new(ErrorCode::Forbidden, entry.name, NO_DEVICE_BACKUP)));
+        }
+        if let Some(old) = existing.filter(|_| !is_device) {
+            let backed_up =
+                backups::Existing { directory: old.parent.as_fd(), leaf: old.leaf(), path: entry.name };
+            if let Err(entry_error) = self.backups.before_overwrite(backed_up, &old.stat) {
+                return Some(Err(entry_error));
+            }
+        }
+        let is_baseline =
+            self.options.baselines && existing.is_some_and(|old| old.stat.st_size > 0) && !is_device;
         let file = match is_device {
             true => self.open_device(entry),
             false => {
@@ -124,7 +158,7 @@ impl Receiver {
         };
         Some(file.and_then(|file| {
             let (path, extra) = (entry.name.to_vec(), entry.extra.to_vec());
-            let open = InPlaceFile { file: Arc::new(file), is_device, header, path, extra };
+            let open = InPlaceFile { file: Arc::new(file), is_device, is_baseline, header, path, extra };
             if is_object {
                 return Ok(self.sync.in_place.0.entry(header.object).or_insert(open).opened());
             }
@@ -163,6 +197,13 @@ impl Receiver {
                 // A large file is written in any order, so its mark must outlast all writes on the disk.
                 sync_shared(&open.file)?;
             }
+            if self.sync.spec.has(SyncFlag::Sparse) {
+                match punch_zero_pages(&open.file, open.header.size) {
+                    // The file system has no holes.
+                    Ok(()) | Err(Errno::EOPNOTSUPP) => {}
+                    Err(errno) => return Err(errno),
+                }
+            }
             ftruncate(&open.file, open.header.size as i64)?;
         }
         // The new time must not reach the disk before the content, or a crash would leave a file that looks unchanged.
@@ -171,6 +212,7 @@ impl Receiver {
             self.attributes.apply(&*open.file, &open.extra, &open.path);
             let unset = self.policy.finish_private(&open.file, &open.header)?;
             self.attributes.restore_capability(&*open.file, &open.extra);
+            atime::set(&*open.file, &open.extra);
             self.directories.volumes.refused.add(unset, &open.path);
         }
         Ok(())
@@ -260,4 +302,5 @@ fn write_marker(file: &OwnedFd, offset: i64) -> Result<(), Errno> {
 
 const INCOMPLETE: &[u8; 32] = b"\nDWCP: this file is incomplete.\n";
 const FLAGS: OFlag = OFlag::O_RDWR.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
+const NO_DEVICE_BACKUP: &str = "a block device cannot be backed up; omit --backup";
 const WRITE: &str = "write it in place";

@@ -1,4 +1,5 @@
-//! `--link-dest`: a file that another directory at the receiver has unchanged becomes a hard link to that copy.
+//! `--link-dest`, `--compare-dest` and `--copy-dest`: finds an entry's *basis*, which is the entry of the same name in
+//! another directory at the receiver. [`super::from_basis`] decides what is done with it.
 use std::sync::Arc;
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemChange};
@@ -13,7 +14,7 @@ use crate::destination::target::{Destination, IsOnlyEntry, Root};
 use crate::error::TreeError;
 use crate::metadata::mode;
 use crate::options::Options;
-use crate::paths::regular::is_same;
+use crate::paths::regular::{is_regular, is_same};
 use crate::paths::temp_name::{NameBuffer, split};
 use crate::receive::compare::quick_check::find_unchanged;
 use crate::receive::compare::shared_inodes::SharedInodes;
@@ -30,13 +31,13 @@ pub(super) struct LinkDest(Vec<(Arc<Directory>, Directories)>);
 pub(super) struct Basis {
     pub(super) entry: Existing,
     pub(super) has_content: bool,
-    /// It is a regular file with the same content and metadata.
+    /// It has the same content and metadata, and is not a directory.
     pub(super) is_identical: bool,
 }
 
 impl LinkDest {
     /// A missing directory is not an error, because the first of a series of snapshots has no predecessor.
-    pub(super) fn open(roots: Vec<Root>, notes: &mut Notes) -> Result<Self, TreeError> {
+    pub(super) fn open(roots: Vec<Root>, option: &str, notes: &mut Notes) -> Result<Self, TreeError> {
         let mut trees = Vec::new();
         for root in roots {
             let mut directories = Directories::new(DIRECTORIES_MAX);
@@ -44,13 +45,19 @@ impl LinkDest {
             directories.volumes.is_dry_run = true;
             match Destination::find(root, &mut directories)?.opened() {
                 Some(root) => trees.push((Arc::clone(root), directories)),
-                None => notes.add("a directory of --link-dest does not exist"),
+                None => notes.add(&format!("a directory of {option} does not exist")),
             }
         }
         Ok(Self(trees))
     }
 
-    fn look_up(&mut self, tree: usize, path: &[u8]) -> Option<Existing> {
+    /// The first regular file with this path, and the index of its directory.
+    pub(super) fn first_file(&mut self, path: &[u8]) -> Option<(usize, Existing)> {
+        (0..self.0.len())
+            .find_map(|tree| Some((tree, self.look_up(tree, path).filter(|found| is_regular(&found.stat))?)))
+    }
+
+    pub(super) fn look_up(&mut self, tree: usize, path: &[u8]) -> Option<Existing> {
         let ((root, directories), path) = (&mut self.0[tree], if path.is_empty() { b"." } else { path });
         let (parent, leaf) = split(path);
         let parent = directories.open(root, parent, MkdirPolicy::Refuse).ok()?;
@@ -62,6 +69,7 @@ impl LinkDest {
 impl Receiver {
     /// The best match for an entry: the first identical one, else the first with its content, else the first.
     pub(super) fn find_basis(&mut self, entry: &Entry<'_>) -> Option<Basis> {
+        let is_node = matches!(entry.header.kind, EntryKind::Symlink | EntryKind::Special);
         let mut best: Option<Basis> = None;
         for tree in 0..self.sync.link_dest.0.len() {
             let found = self.sync.link_dest.look_up(tree, entry.name);
@@ -76,7 +84,7 @@ impl Receiver {
             let basis = Basis {
                 entry: found,
                 has_content,
-                is_identical: is_file(entry) && has_content && differences == 0,
+                is_identical: (is_file(entry) || is_node) && has_content && differences == 0,
             };
             if basis.is_identical {
                 return Some(basis);

@@ -1,5 +1,7 @@
 //! The receiver's part of rsync's options. Before an entry takes the ordinary path, it is compared with what the
 //! destination has. That decides whether it is skipped, linked or written in place, and which metadata it asks for.
+mod from_basis;
+mod implied;
 mod in_place;
 mod itemize;
 mod link_dest;
@@ -9,9 +11,10 @@ mod requested;
 use std::collections::HashSet;
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
 
 use dwcp_abi::wire::{
-    Change, Entry, EntryKind, ErrorCode, ItemAction, ItemKind, ReportRecord, SkipReason, SyncFlag,
+    Change, Entry, EntryKind, ErrorCode, ItemAction, ItemKind, ListRecord, ReportRecord, SkipReason, SyncFlag,
 };
 use nix::dir::Type;
 
@@ -20,13 +23,16 @@ use super::receiver::Receiver;
 use super::write::large_files::{OpenedObject, Opening};
 use super::write::special;
 use super::write::write_entry::EntryOutcome;
-use crate::destination::target::{IsOnlyEntry, Root};
+use crate::destination::target::{Destination, IsOnlyEntry, Root};
 use crate::error::{EntryError, TreeError};
+use crate::filters::MergeFiles;
 use crate::metadata::capabilities::Capability;
 use crate::metadata::kind_of;
+use crate::paths::unsafe_link::is_unsafe;
 use crate::report::Report;
 use crate::same_file::Backings;
 use crate::sync_spec::SyncSpec;
+use implied::ImpliedDirectories;
 use in_place::{InPlaceFiles, is_incomplete};
 use itemize::{is_file, item, item_kind};
 use link_dest::LinkDest;
@@ -40,6 +46,9 @@ pub(crate) struct SyncState {
     pub(crate) is_enabled: bool,
     overrides: Overrides,
     link_dest: LinkDest,
+    pub(crate) implied: ImpliedDirectories,
+    /// The destination only leads to listed paths, so its other entries must not be deleted.
+    pub(crate) is_root_implied: bool,
     backings: Backings,
     default_acl: DefaultAclCache,
     pub(crate) in_place: InPlaceFiles,
@@ -74,7 +83,7 @@ impl Receiver {
             return Err(refused(ErrorCode::Forbidden, WRITE_ONLY));
         }
         if flags.has(SyncFlag::List) && !self.options.dry_run
-            || flags.has(SyncFlag::Inplace) && self.options.backs_up
+            || flags.has(SyncFlag::Inplace) && flags.has(SyncFlag::DelayUpdates)
         {
             return Err(refused(ErrorCode::Protocol, "the job's options contradict each other"));
         }
@@ -87,11 +96,25 @@ impl Receiver {
         if flags.has(SyncFlag::KeepDirlinks) {
             self.directories.kept_links = Some(self.destination.kept_links()?);
         }
+        if flags.has(SyncFlag::NoImpliedDirs) {
+            self.keep_implied_directories(&spec.lists).map_err(|text| refused(ErrorCode::Protocol, &text))?;
+        }
+        if spec.records().any(|record| matches!(record, ListRecord::Selection(_) | ListRecord::Path(_))) {
+            self.sync.is_root_implied = !spec.lists_root();
+            self.protection.root_files = MergeFiles::All;
+        }
         if self.backups.are_beside_originals() {
             // As in rsync: renaming a deleted file would otherwise not show in its directory's time.
             flags = flags.with(SyncFlag::OmitDirTimes);
         }
         self.policy = self.policy.with_flags(flags);
+        self.allow_chmod_bits(&spec);
+        self.map_owners(&spec).map_err(|text| refused(ErrorCode::NotFound, &text))?;
+        self.backups.drops_unsafe_links = flags.has(SyncFlag::SafeLinks);
+        self.options.force = flags.has(SyncFlag::Force);
+        self.options.ignores_errors = flags.has(SyncFlag::IgnoreErrors);
+        self.options.delays_updates = flags.has(SyncFlag::DelayUpdates);
+        self.options.overwrites = flags.has(SyncFlag::Inplace);
         self.options.size_only = flags.has(SyncFlag::SizeOnly);
         self.options.sets_times = !flags.has(SyncFlag::NoTimes);
         self.options.replaces_other_types = !flags.has(SyncFlag::IgnoreExisting);
@@ -99,9 +122,27 @@ impl Receiver {
         self.totals.changes.records_deletions = flags.has(SyncFlag::Itemize);
         self.sync.overrides =
             Overrides::resolve(&spec).map_err(|text| refused(ErrorCode::NotFound, &text))?;
-        self.sync.link_dest = LinkDest::open(link_dest, &mut self.totals.changes.notes)?;
+        self.sync.link_dest = LinkDest::open(link_dest, spec.basis_option(), &mut self.totals.changes.notes)?;
         report.into_iter().for_each(|file| self.sync.report.write_to(file));
         (self.sync.spec, self.sync.is_enabled) = (spec, true);
+        Ok(self)
+    }
+
+    /// Assembles large files in the directory of `--temp-dir`.
+    ///
+    /// # Errors
+    /// [`TreeError::Destination`] if the directory cannot be used.
+    pub fn with_temp_dir(mut self, root: Root) -> Result<Self, TreeError> {
+        let found = Destination::find(root, &mut self.directories)?;
+        let Some(directory) = found.opened() else {
+            let missing = EntryError::new(
+                ErrorCode::NotFound,
+                b"--temp-dir",
+                "the directory does not exist; create it",
+            );
+            return Err(TreeError::Destination(missing.of(b"", None)));
+        };
+        self.objects.spool.set_temp_dir(Arc::clone(directory));
         Ok(self)
     }
 
@@ -171,15 +212,18 @@ impl Receiver {
             }
             return Ok(Ok(self.keep(entry)));
         }
+        if item_kind(entry) == ItemKind::Directory && self.sync.implied.contains(entry.name) {
+            return self.implied_directory(entry, existing.as_ref());
+        }
         let must_replace = self.sync.spec.has(SyncFlag::RemoveSourceFiles)
             && existing.as_ref().is_some_and(|existing| self.report_existing(entry, existing));
         let overwritable = existing.as_ref().filter(|existing| self.may_overwrite(existing, &entry.header));
         let entry = &Entry { header: self.requested_header(entry, existing.as_ref()), ..*entry };
         let basis = self.find_basis(entry);
-        if let Some(basis) = basis.as_ref().filter(|basis| basis.is_identical && !must_replace)
-            && self.link_to_basis(entry, sole, basis, existing.as_ref())?
+        if let Some(basis) = basis.as_ref().filter(|_| !must_replace)
+            && let Some(outcome) = self.use_identical_basis(entry, sole, basis, existing.as_ref())?
         {
-            return Ok(Ok(self.keep(entry)));
+            return Ok(outcome);
         }
         let comparison = self.compare_for_report(entry, existing.as_ref(), basis.as_ref());
         let kept_node = existing.as_ref().filter(|_| comparison.has_node);
@@ -189,6 +233,8 @@ impl Receiver {
             Ok(EntryOutcome::Skipped)
         } else if let Some(written) = self.write_in_place(entry, sole, overwritable) {
             written
+        } else if let Some(basis) = basis.as_ref().filter(|_| existing.is_none()) {
+            self.write_from_basis(entry, sole, basis)?
         } else {
             self.process(entry, sole)?
         };
@@ -213,7 +259,8 @@ impl Receiver {
         true
     }
 
-    /// Whether `--existing`, `--ignore-existing` or `--update` skips an entry, or the receiver cannot create its kind.
+    /// Whether `--existing`, `--ignore-existing`, `--update`, `--append` or `--safe-links` skips an entry, or the
+    /// receiver cannot create its kind.
     fn is_declined(&mut self, entry: &Entry<'_>, existing: Option<&Existing>) -> bool {
         let (spec, kind) = (&self.sync.spec, item_kind(entry));
         if entry.name.is_empty() {
@@ -232,6 +279,11 @@ impl Receiver {
             self.report_skipped(entry, kind);
             return true;
         }
+        if kind == ItemKind::Symlink && spec.has(SyncFlag::SafeLinks) && is_unsafe(entry.name, entry.content)
+        {
+            self.report_skipped(entry, kind);
+            return true;
+        }
         let Some(existing) = existing else { return false };
         let stat = &existing.stat;
         let (theirs, ours) =
@@ -242,8 +294,15 @@ impl Receiver {
             (ItemKind::File, Some(Type::File)) => {
                 let is_newer =
                     spec.has(SyncFlag::Update) && ours > theirs && !spec.is_same_time(ours, theirs);
-                // The time proves nothing if it stems from an interrupted write, or from a write to another name.
-                is_newer
+                // An unchanged file still gets its metadata. The offer that preceded a patch has passed this check.
+                let size = stat.st_size.unsigned_abs();
+                let is_complete = spec.has(SyncFlag::Append)
+                    && is_file(entry)
+                    && entry.header.kind != EntryKind::Patched
+                    && (size > entry.header.size
+                        || size == entry.header.size && !spec.is_same_time(ours, theirs));
+                // The time and the size prove nothing after an interrupted write, or after a write to another name.
+                (is_newer || is_complete)
                     && !is_incomplete(existing)
                     && !self.shared_inodes.is_overwritten_by_other(stat, entry)
             }
@@ -307,9 +366,11 @@ impl SyncState {
 }
 
 /// These options reveal what the destination has, or change files that belong to other peers without replacing them.
-const NEED_READ_ACCESS: [SyncFlag; 3] = [SyncFlag::SizeOnly, SyncFlag::KeepDirlinks, SyncFlag::Inplace];
+const NEED_READ_ACCESS: [SyncFlag; 4] =
+    [SyncFlag::SizeOnly, SyncFlag::KeepDirlinks, SyncFlag::NoImpliedDirs, SyncFlag::Inplace];
 const WRITE_ONLY: &str = "a write-only export does not accept options that depend on its files: --update, --existing, \
-    --ignore-existing, --size-only, --keep-dirlinks, --link-dest and --inplace";
+    --ignore-existing, --size-only, --keep-dirlinks, --no-implied-dirs, --link-dest, --compare-dest, --copy-dest, \
+    --append and --inplace";
 /// The capacity of a hash table with 2²⁰ buckets, which takes 9 MB.
 const COUNTED_MAX: usize = 7 << 17;
 const MISSING_BYTES_MAX: usize = 2 * dwcp_abi::wire::LISTS_BYTES_MAX;

@@ -1,9 +1,10 @@
 //! The metadata that an entry asks for after `--chmod`, `--chown`, `--no-perms` and `--modify-window` are applied.
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemKind, SyncFlag};
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemKind, ListRecord, SyncFlag, granted_set_id_bits};
 use nix::sys::stat::FileStat;
 
 use super::itemize::{is_file, item_kind, kind_of_stat};
 use crate::metadata::default_acl;
+use crate::metadata::owner_map::OwnerMap;
 use crate::metadata::owners::OwnerIds;
 use crate::paths::temp_name::{Escaped, split};
 use crate::receive::preview::forecast::Existing;
@@ -39,6 +40,34 @@ impl Overrides {
 pub(super) struct DefaultAclCache(Option<(Vec<u8>, Option<u32>)>);
 
 impl Receiver {
+    /// Applies `--usermap` and `--groupmap` from now on.
+    pub(super) fn map_owners(&mut self, spec: &SyncSpec) -> Result<(), String> {
+        let is_numeric = self.options.numeric_ids;
+        let adapt = |map: OwnerMap| if is_numeric { map.without_names() } else { map };
+        let ids = &mut self.owner_ids;
+        for record in spec.records() {
+            if let ListRecord::UserMap(text) = record {
+                let map = OwnerMap::parse(text, |name| ids.user(name));
+                ids.user_map = adapt(map.map_err(|why| format!("--usermap: {why}"))?);
+            } else if let ListRecord::GroupMap(text) = record {
+                let map = OwnerMap::parse(text, |name| ids.group(name));
+                ids.group_map = adapt(map.map_err(|why| format!("--groupmap: {why}"))?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets files get the set-ID bits that `--chmod` adds. The user asks for these bits, whereas the sender's own bits
+    /// are kept only together with its owners.
+    pub(super) fn allow_chmod_bits(&mut self, spec: &SyncSpec) {
+        let bits = granted_set_id_bits(spec.chmod.iter().copied());
+        if self.options.grants_special_bits {
+            self.policy = self.policy.with_set_id_bits(bits);
+        } else if bits != 0 {
+            self.note("--chmod gives files no set-ID bits: the export is not `privileged`");
+        }
+    }
+
     pub(super) fn requested_header(&mut self, entry: &Entry<'_>, existing: Option<&Existing>) -> EntryHeader {
         let kind = item_kind(entry);
         let mut header = entry.header;
@@ -69,7 +98,7 @@ impl Receiver {
     }
 
     /// The permissions that a new entry may get without `--perms`. A default ACL replaces the umask (acl(5)).
-    fn permissions_of_new(&mut self, path: &[u8]) -> u32 {
+    pub(super) fn permissions_of_new(&mut self, path: &[u8]) -> u32 {
         let parent = split(path).0;
         let allowed = match &self.sync.default_acl.0 {
             Some((known, allowed)) if known == parent => *allowed,

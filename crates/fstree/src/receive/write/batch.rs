@@ -159,7 +159,7 @@ impl Batch {
             self.discard(replacing.names);
             return Err(errno);
         }
-        if replacing.options.backs_up {
+        if replacing.options.backs_up && !replacing.options.delays_updates {
             self.back_up(replacing);
         }
         let (mut result, mut space) = (Ok(()), NameBuffer::new());

@@ -1,5 +1,6 @@
-//! Complete files, links and special files whose names are taken by non-empty directories. They keep temporary names
-//! until the job ends, so that nothing in those directories is deleted before everything else has arrived.
+//! Complete files, links and special files that keep temporary names until the job ends. With `--delay-updates`, these
+//! are all of them. Otherwise they are those whose names are taken by non-empty directories, so that nothing in those
+//! directories is deleted before everything else has arrived.
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::error::EntryError;
@@ -51,6 +52,10 @@ impl DeferredRenames {
         Ok(())
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+
     /// The temporary name of the file that waits for this path.
     pub(crate) fn name_of(&self, path: &[u8]) -> Option<&[u8]> {
         self.files.get(path).map(Vec::as_slice)
@@ -58,6 +63,7 @@ impl DeferredRenames {
 
     /// Removes and returns all entries, so that the caller can rename them.
     pub(crate) fn take(&mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
+        self.bytes = 0;
         std::mem::take(&mut self.files)
     }
 
@@ -84,9 +90,9 @@ impl DeferredRenames {
     }
 }
 
-/// The memory limit, enough for about 100,000 entries.
-const BYTES_MAX: usize = 16 << 20;
+/// The memory limit, enough for about 1.3 million entries.
+const BYTES_MAX: usize = 256 << 20;
 /// The approximate overhead per entry, in addition to its path.
 const FILE_BYTES: usize = 128;
 const TOO_MANY: &str =
-    "the list of non-empty directories to replace exceeds its limit of 16 MiB; send the tree in parts";
+    "the list of entries that wait for the end of the transfer exceeds 256 MiB; send the tree in parts";

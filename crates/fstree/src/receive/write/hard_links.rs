@@ -11,7 +11,7 @@ use crate::destination::dir_cache::{Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, Failures};
-use crate::paths::regular::is_same;
+use crate::paths::regular::{is_regular, is_same};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
 use crate::receive::compare::quick_check::find_unchanged;
 use crate::receive::preview::tally::Pending;
@@ -20,13 +20,13 @@ use crate::spill::Spill;
 use dwcp_abi::wire::{Entry, ErrorCode, PATCHED_BYTES_MAX, SyncFlag};
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
-use nix::sys::stat::{FileStat, SFlag, fstatat};
+use nix::sys::stat::{FileStat, fstatat};
 use nix::unistd::linkat;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
-/// Links that are created at the end of the job, as consecutive records of mtime, name and target.
+/// Links that are created at the end of the job, as consecutive records of kind, mtime, name and target.
 #[derive(Debug)]
 pub(crate) struct Links {
     pub(crate) records: Spill,
@@ -37,8 +37,17 @@ pub(crate) struct Links {
     renewed: BTreeSet<(u64, i64)>,
 }
 
+/// What a link refers to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LinkKind {
+    File,
+    /// A [symbolic link or special file](super::linked_nodes).
+    Node,
+}
+
 /// The state needed to create links.
 struct LinkContext<'a> {
+    kind: LinkKind,
     root: &'a Arc<Directory>,
     names: &'a mut TemporaryNames,
     replacing: RenameContext<'a>,
@@ -53,10 +62,14 @@ impl Links {
 
     /// Records that `name` is to be a link to `target`, whose mtime is `mtime_s`. Returns false if there is no space.
     /// Both are validated paths below the destination.
-    pub(crate) fn push(&mut self, name: &[u8], target: &[u8], mtime_s: i64) -> bool {
+    pub(crate) fn push(&mut self, kind: LinkKind, name: &[u8], target: &[u8], mtime_s: i64) -> bool {
         let (modified, length) = (mtime_s.to_le_bytes(), (name.len() as u16).to_le_bytes());
-        let record = [&modified[..], &length[..], name, target];
+        let kind_byte = [kind as u8];
+        let record = [&kind_byte[..], &modified[..], &length[..], name, target];
         let Some(start) = self.records.push(&record) else { return false };
+        if kind == LinkKind::Node {
+            return true;
+        }
         if name == target && self.renewed.len() < RENEWED_MAX {
             self.renewed.insert((self.hasher.hash_one(target), mtime_s));
         }
@@ -84,7 +97,7 @@ impl Links {
 
 /// Parses a record: name, target and the target's mtime.
 fn read(record: &[u8]) -> Option<(&[u8], &[u8], i64)> {
-    let (modified, rest) = record.split_first_chunk()?;
+    let (modified, rest) = record.get(1..)?.split_first_chunk()?;
     let (length, names) = rest.split_first_chunk()?;
     let (name, target) = names.split_at_checked(u16::from_le_bytes(*length).into())?;
     Some((name, target, i64::from_le_bytes(*modified)))
@@ -107,7 +120,7 @@ impl Receiver {
         if !self.options.hard_links || sole == IsOnlyEntry::Yes {
             return Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected hard link entry"));
         }
-        if !self.links.push(entry.name, entry.content, entry.header.mtime_s) {
+        if !self.links.push(LinkKind::File, entry.name, entry.content, entry.header.mtime_s) {
             return Err(EntryError::new(ErrorCode::Busy, entry.name, TOO_MANY_LINKS));
         }
         Ok(EntryOutcome::Stored(0))
@@ -130,12 +143,23 @@ impl Receiver {
                 }
             }
             let Some((name, target, sent_s)) = read(&record) else { continue };
+            if record.first() == Some(&(LinkKind::Node as u8)) {
+                if self.are_equal_nodes(name, target)
+                    && let Err(entry_error) = self.link(LinkKind::Node, &mut names, name, target, |_| true)
+                {
+                    failures.push(entry_error.of(name, None));
+                }
+                continue;
+            }
+            if self.is_link_in_basis(name, target) {
+                continue;
+            }
             let is_counted =
                 (self.counts_changes() || self.sync.spec.has(SyncFlag::Itemize)) && name != target;
             let forecast = if is_counted { self.link_change(name, target) } else { Default::default() };
             let made = match self.options.dry_run {
                 true => self.dry_run_link(name, target, &forecast),
-                false => self.link(&mut names, name, target, |found_s| {
+                false => self.link(LinkKind::File, &mut names, name, target, |found_s| {
                     is_time_free || links.is_meant(target, sent_s, found_s)
                 }),
             };
@@ -172,11 +196,12 @@ impl Receiver {
         };
         let Some(found) = links.names_of(entry.name).find(is_it).map(<[u8]>::to_vec) else { return false };
         // The file was compared and given the entry's mtime a moment ago.
-        self.link(&mut self.names.clone(), entry.name, &found, |_| true).is_ok()
+        self.link(LinkKind::File, &mut self.names.clone(), entry.name, &found, |_| true).is_ok()
     }
 
     fn link(
         &mut self,
+        kind: LinkKind,
         names: &mut TemporaryNames,
         name: &[u8],
         target: &[u8],
@@ -185,7 +210,7 @@ impl Receiver {
         let Some(root) = self.destination.opened().cloned() else {
             return Err(EntryError::new(ErrorCode::Changed, name, TARGET_CHANGED));
         };
-        LinkContext { root: &root, names, replacing: self.replacing() }.make(name, target, is_meant)
+        LinkContext { kind, root: &root, names, replacing: self.replacing() }.make(name, target, is_meant)
     }
 }
 
@@ -198,7 +223,7 @@ impl LinkContext<'_> {
         let at = self.replacing.directories.open(self.root, at, MkdirPolicy::Refuse)?;
         let to_leaf = self.replacing.waiting.name_of(target).unwrap_or(to_leaf);
         let found = stat_entry(&to, to_leaf).map_err(failed)?;
-        if found.st_mode & SFlag::S_IFMT.bits() != SFlag::S_IFREG.bits() {
+        if is_regular(&found) != (self.kind == LinkKind::File) {
             return Err(failed(Errno::EINVAL));
         }
         if name == target {
@@ -235,7 +260,8 @@ pub(crate) fn link_error(errno: Errno, name: &[u8]) -> EntryError {
     EntryError::system(errno, "create the hard link", name)
 }
 
-const TOO_MANY_LINKS: &str = "cannot record the hard link: free some space in the receiver's state directory";
+pub(super) const TOO_MANY_LINKS: &str =
+    "cannot record the hard link: free some space in the receiver's state directory";
 const TARGET_CHANGED: &str = "the target of this hard link is missing or has changed; send it again";
 
 fn stat_entry(directory: &Directory, leaf: &[u8]) -> Result<FileStat, Errno> {
@@ -259,12 +285,12 @@ mod tests {
         let mut receiver = Receiver::open(Root::Local { destination }, [1; 8], options).unwrap();
         receiver.links = Links::new(30);
         let modified = nix::sys::stat::stat(&to.join("first")).unwrap().st_mtime;
-        assert!(receiver.links.push(b"second", b"first", modified));
-        assert!(!receiver.links.push(b"third", b"first", modified));
+        assert!(receiver.links.push(LinkKind::File, b"second", b"first", modified));
+        assert!(!receiver.links.push(LinkKind::File, b"third", b"first", modified));
         let mut receiver = receiver.spilling_to(space.path());
-        assert!(receiver.links.push(b"third", b"first", modified));
+        assert!(receiver.links.push(LinkKind::File, b"third", b"first", modified));
         // No file system can store this time.
-        assert!(receiver.links.push(b"fourth", b"first", i64::MAX));
+        assert!(receiver.links.push(LinkKind::File, b"fourth", b"first", i64::MAX));
         assert_eq!(receiver.links.names_of(b"first").collect::<Vec<_>>(), [b"second"]);
         assert_eq!(receiver.finish().unwrap().failures, []);
         assert_eq!(nix::sys::stat::stat(&to.join("first")).unwrap().st_nlink, 4);

@@ -6,9 +6,9 @@ use crate::destination::files::{Access, create_exclusive, remove};
 use crate::destination::filesystems::Volumes;
 use crate::destination::orphans::{Orphans, lock, unlock};
 use crate::error::EntryError;
-use crate::metadata::Policy;
 use crate::metadata::refused::UnappliedMetadata;
 use crate::metadata::xattr::Attributes;
+use crate::metadata::{Policy, atime};
 use crate::options::Options;
 use crate::paths::regular::{is_regular, regular_file};
 use crate::paths::temp_name::{Escaped, NameBuffer, TemporaryNames, object_key};
@@ -19,7 +19,7 @@ use crate::storage::resume_map::{self, MapFile, Partial, ResumeRejected, Resumed
 use dwcp_abi::disk::PartialLayout;
 use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode};
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, openat};
+use nix::fcntl::{OFlag, openat, renameat};
 use nix::sys::stat::{Mode, fstat};
 use nix::unistd::ftruncate;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -110,7 +110,7 @@ pub(crate) struct Announced<'a> {
     pub(crate) directory: Arc<Directory>,
     /// The object's final name in `directory`.
     pub(crate) leaf: &'a [u8],
-    /// Holds the partial file if `directory` accepts only sequential writes.
+    /// Holds the partial file if `directory` accepts only sequential writes, or the job has `--temp-dir`.
     pub(crate) spool: Option<Arc<Directory>>,
     /// The mode with which the temporary file in `directory` is created.
     pub(crate) mode: Mode,
@@ -479,7 +479,8 @@ impl OpenObject {
         let mut space = NameBuffer::new();
         let temporary = self.temporary.name(replacing.names, &mut space);
         let (file, size) = (&self.open_partial.file, self.header.size);
-        let unset = if self.spool.is_some() {
+        let is_moved = self.spool.as_deref().is_some_and(|spool| self.move_from(spool, temporary));
+        let unset = if self.spool.is_some() && !is_moved {
             self.cut()?;
             let upload = Upload { directory: &self.directory, name: temporary, mode: self.mode, size };
             let set_metadata = |file: &OwnedFd| self.set_metadata(file, policy, attributes);
@@ -507,6 +508,12 @@ impl OpenObject {
         Ok(size)
     }
 
+    /// Moves the file next to its final name if the spool is on the same mount, which saves the copy.
+    fn move_from(&self, spool: &Directory, temporary: &[u8]) -> bool {
+        spool.volume == self.directory.volume
+            && renameat(spool, temporary, &*self.directory, temporary).is_ok()
+    }
+
     /// Removes the resume map and sets the metadata.
     fn complete(&self, policy: Policy, attributes: &Attributes) -> Result<UnappliedMetadata, EntryError> {
         self.cut()?;
@@ -529,6 +536,7 @@ impl OpenObject {
         policy
             .finish_private(file, &self.header)
             .inspect(|_| attributes.restore_capability(file, &self.extra))
+            .inspect(|_| atime::set(file, &self.extra))
     }
 
     fn sync(&self, names: &TemporaryNames) -> Result<(), EntryError> {
@@ -563,6 +571,10 @@ impl OpenObject {
     pub(crate) fn discard(&self, names: &TemporaryNames) {
         let holder = self.spool.as_ref().unwrap_or(&self.directory);
         remove(holder, self.temporary.name(names, &mut NameBuffer::new()));
+        if self.spool.is_some() {
+            // A commit that failed may have moved the file already.
+            remove(&self.directory, self.temporary.name(names, &mut NameBuffer::new()));
+        }
         self.remove_separate_map(names);
     }
 

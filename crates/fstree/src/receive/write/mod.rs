@@ -1,8 +1,10 @@
 //! Writes entries under temporary names, and renames them once they are complete.
 mod batch;
 pub(crate) mod deferred_rename;
+mod delayed;
 pub(crate) mod hard_links;
 pub(crate) mod large_files;
+pub(crate) mod linked_nodes;
 pub(crate) mod rename_into_place;
 pub(crate) mod root_metadata;
 pub(crate) mod special;

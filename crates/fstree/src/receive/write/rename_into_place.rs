@@ -1,5 +1,5 @@
 //! Renames complete entries into place, even if a directory has the name. An empty directory is replaced immediately. A
-//! non-empty one is replaced only under `--delete`, at the end of the job, and only if nothing has failed.
+//! non-empty one is replaced only under `--delete` or `--force`, at the end of the job, and only if nothing has failed.
 //!
 //! Such a directory is deleted entirely or not at all: it stays intact if it contains excluded names, incomplete files
 //! or a mount point. An entry of this job is never replaced by one of another type.
@@ -9,7 +9,7 @@ use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::destination::orphans::Orphans;
 use crate::error::{EntryError, Failures};
-use crate::filters::Filters;
+use crate::filters::{DirectoryRules, Parent};
 use crate::metadata::{kind_of, open_up};
 use crate::options::Options;
 use crate::paths::regular::is_same;
@@ -17,6 +17,7 @@ use crate::paths::temp_name::{TemporaryNames, split};
 use crate::receive::deletion::backups::{Backups, Existing};
 use crate::receive::deletion::delete::{DeleteMode, Deleter};
 use crate::receive::deletion::limit::PlannedDeletions;
+use crate::receive::deletion::protection::{Protection, RuleCache};
 use crate::receive::deletion::seen_names::{SeenAs, SeenNames};
 use dwcp_abi::wire::ErrorCode;
 use nix::dir::Type;
@@ -32,7 +33,7 @@ pub(crate) struct RenameContext<'a> {
     pub(crate) root: Option<&'a Arc<Directory>>,
     pub(crate) directories: &'a mut Directories,
     pub(crate) sent: &'a mut SeenNames,
-    pub(crate) filters: &'a Filters,
+    pub(crate) protection: &'a Protection,
     pub(crate) names: &'a TemporaryNames,
     pub(crate) options: &'a Options,
     /// The number of failures so far. After any failure, nothing is deleted.
@@ -47,7 +48,7 @@ pub(crate) struct RenameContext<'a> {
 impl RenameContext<'_> {
     /// Gives a complete file, link or special file its final name, after backing up any entry that has that name.
     /// `path` is its name below the destination. If a non-empty directory has the name, the rename waits for the end of
-    /// the job.
+    /// the job. With `--delay-updates`, every rename does.
     pub(crate) fn rename(
         &mut self,
         directory: &Directory,
@@ -55,6 +56,10 @@ impl RenameContext<'_> {
         leaf: &[u8],
         path: &[u8],
     ) -> Result<(), EntryError> {
+        // A destination that is not a directory receives a single entry, which has nothing to wait for.
+        if self.options.delays_updates && self.root.is_some() {
+            return self.waiting.push(self.names, directory, temporary, path);
+        }
         self.backups
             .before_replace(Existing { directory: directory.as_fd(), leaf, path }, Some(temporary))?;
         self.backups.commit(path)?;
@@ -167,11 +172,15 @@ impl RenameContext<'_> {
     }
 
     fn may_delete(&self, path: &[u8]) -> bool {
-        self.options.delete && self.errors == 0 && !self.filters.exclude(path, || true)
+        self.replaces_directories() && self.errors == 0 && !self.protection.filters.exclude(path, || true)
+    }
+
+    fn replaces_directories(&self) -> bool {
+        self.options.delete || self.options.force
     }
 
     fn in_the_way(&self, path: &[u8]) -> EntryError {
-        EntryError::new(ErrorCode::Io, path, if self.options.delete { HELD } else { FULL })
+        EntryError::new(ErrorCode::Io, path, if self.replaces_directories() { HELD } else { FULL })
     }
 
     /// Removes the directory `leaf`, or simulates that. Returns whether it is or would be gone.
@@ -191,10 +200,20 @@ impl RenameContext<'_> {
             return Err(failed(Errno::EISDIR));
         }
         let device = fstat(parent).map_err(failed)?.st_dev;
+        let filters = &self.protection.filters;
+        let mut rules = DirectoryRules::default();
+        if let Some(root) = self.root.filter(|_| removable == Removable::Any) {
+            rules =
+                self.protection.rules_at(root, self.directories, split(path).0, &mut RuleCache::default())?;
+            if filters.exclude_in(&rules, path, Parent::Kept, || true) {
+                return Ok(false);
+            }
+        }
         let mut failures = Failures::default();
         let mut deleter = Deleter {
             sent: self.sent,
-            filters: self.filters,
+            filters,
+            rules,
             names: self.names,
             orphans: &Orphans::new(self.options.abandoned_before),
             delete_mode,
@@ -235,7 +254,7 @@ enum Removable {
     Any,
 }
 
-const FULL: &str = "a directory that is not empty is in the way: send with --delete, remove it or choose another \
-    destination";
+const FULL: &str = "a directory that is not empty is in the way: send with --delete or --force, remove it or \
+    choose another destination";
 const HELD: &str = "a directory is in the way and was not deleted, because it contains excluded or incomplete \
     files, or because of an earlier failure: see the other failures, remove it or choose another destination";

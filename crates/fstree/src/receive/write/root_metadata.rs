@@ -6,7 +6,7 @@ use crate::destination::dir_cache::Directory;
 use crate::error::TreeError;
 use crate::metadata::change_mode;
 use crate::receive::receiver::Receiver;
-use dwcp_abi::wire::Entry;
+use dwcp_abi::wire::{Entry, EntryHeader, FLAG_MOUNTED};
 use nix::sys::stat::fstat;
 use std::sync::Arc;
 
@@ -46,7 +46,8 @@ impl Receiver {
             && let Some((header, extra)) = &self.root_entry
         {
             self.destination.forget_mode();
-            self.dir_metadata_list.push(header, b"", extra);
+            let flags = if self.sync.is_root_implied { FLAG_MOUNTED } else { header.flags };
+            self.dir_metadata_list.push(&EntryHeader { flags, ..*header }, b"", extra);
         }
     }
 }

@@ -19,6 +19,8 @@ pub(crate) fn node(extra: &[u8]) -> Option<Node> {
         | EntryExtension::Similar(_)
         | EntryExtension::Allocated(_)
         | EntryExtension::Sparse(_)
+        | EntryExtension::FirstName(_)
+        | EntryExtension::AccessTime(_)
         | EntryExtension::Part(_) => None,
     })
 }

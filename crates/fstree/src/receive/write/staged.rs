@@ -154,7 +154,7 @@ impl Running {
 
 /// The temporary names, if a rename that succeeds needs no other step.
 fn plain_renames<'a>(replacing: &RenameContext<'a>) -> Option<&'a TemporaryNames> {
-    (!replacing.options.backs_up).then_some(replacing.names)
+    replacing.options.renames_plainly().then_some(replacing.names)
 }
 
 /// Measured on ext4: for 5000 files of 400 bytes, one syncfs takes a fifteenth of the time of one fdatasync each. But

@@ -12,7 +12,7 @@ use crate::error::{EntryError, Failure};
 use crate::metadata::capabilities::Capability;
 use crate::metadata::refused::UnappliedMetadata;
 use crate::metadata::xattr::Attributes;
-use crate::metadata::{self, Policy};
+use crate::metadata::{self, Policy, atime};
 use crate::options::Options;
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
 use crate::receive::compare::quick_check::{SmallFile, digest, find_unchanged};
@@ -99,7 +99,7 @@ impl Store<'_> {
         let volume = parent.volume;
         let failed = |errno| EntryError::storage(errno, "write it", entry.name, volume);
         let (bytes, path) = (entry.header.size, entry.name);
-        if self.staged.is_bulk() && self.volumes.uses_syncfs(volume) && !self.options.backs_up {
+        if self.staged.is_bulk() && self.volumes.uses_syncfs(volume) && self.options.renames_plainly() {
             match fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
                 Ok(stat) if self.keep_identical(&parent, leaf, &stat, entry) => {
                     return Ok(EntryOutcome::Stored(bytes));
@@ -117,8 +117,8 @@ impl Store<'_> {
             }
         }
         let mut file = None;
-        if self.options.backs_up {
-            // The backup journal must see every final name, and an unnamed file gets its name without a rename.
+        if !self.options.renames_plainly() {
+            // An unnamed file would get its final name without the further step.
             self.volumes.disable_tmpfile(volume);
         }
         if self.volumes.uses_tmpfile(volume) {
@@ -154,6 +154,7 @@ impl Store<'_> {
     ) -> bool {
         let is_kept = !self.options.write_only
             && self.attributes.wanted(entry.extra).next().is_none()
+            && atime::of(entry.extra).is_none()
             && !self.staged.may_have_node(entry.name)
             && self.staged.identical.matches(parent, leaf, stat, entry, self.policy);
         if is_kept {
@@ -192,6 +193,8 @@ impl Store<'_> {
             return None;
         }
         match fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
+            // A copy of another file would replace the file that must be overwritten.
+            Ok(_) if self.options.overwrites => None,
             Ok(_) => self.renames.find_moved(self.root, entry),
             Err(Errno::ENOENT) => self.renames.find(self.root, entry),
             Err(_) => None,
@@ -210,27 +213,13 @@ impl Store<'_> {
             .filter(|old| since.is_none_or(|since| !old.has_changed_since(since)))
     }
 
-    /// Applies a delta to the existing file. If that file has changed since its signature was sent, the job must be
-    /// retried.
     fn patched(
         &mut self,
         parent: Arc<Directory>,
         leaf: &[u8],
         entry: &Entry<'_>,
     ) -> Result<EntryOutcome, EntryError> {
-        if !self.options.takes_patches() {
-            return Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected delta entry"));
-        }
-        let old = SmallFile::open(&*parent, leaf).and_then(|old| old.read()).unwrap_or_default();
-        let made = apply_patch(entry.content, &old);
-        let made =
-            made.map_err(|error| EntryError::new(ErrorCode::Protocol, entry.name, &error.to_string()))?;
-        let Some(content) = made else {
-            return Err(EntryError {
-                stops_job: true,
-                ..EntryError::new(ErrorCode::Again, entry.name, CHANGED)
-            });
-        };
+        let content = patched_content(self.options, &parent, leaf, entry)?;
         let header = EntryHeader { kind: EntryKind::InlineFile, size: content.len() as u64, ..entry.header };
         let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
         self.inline(parent, leaf, &whole)
@@ -285,6 +274,7 @@ impl Store<'_> {
         } else {
             self.policy.finish_created(file, &entry.header)?
         };
+        atime::set(file, entry.extra);
         self.volumes.refused.add(unset, entry.name);
         Ok(())
     }
@@ -365,7 +355,7 @@ impl Store<'_> {
         let spool = self.objects.spool.for_destination(&parent, self.volumes);
         let spool =
             spool.map_err(|errno| EntryError::system(errno, "open the spool directory", entry.name))?;
-        let is_spooled = spool.is_some();
+        let is_spooled = spool.is_some() && !self.objects.spool.is_temp_dir();
         // Without chmod, the file keeps the mode that it is created with.
         let final_mode =
             if parent.writes().chmod { Mode::empty() } else { self.policy.creation_mode(&entry.header) };
@@ -422,8 +412,31 @@ impl Store<'_> {
             self.volumes.mark(parent);
         }
         let unset = same.finish(self.policy, self.attributes, parent, leaf, entry);
+        if unset.is_some() {
+            atime::set_by_name(parent, leaf, entry.extra);
+        }
         unset.inspect(|unset| self.volumes.refused.add(*unset, entry.name)).is_some()
     }
+}
+
+/// Applies a delta to the existing file in memory. If that file has changed since its signature was sent, the job must
+/// be retried.
+pub(crate) fn patched_content(
+    options: &Options,
+    parent: &Directory,
+    leaf: &[u8],
+    entry: &Entry<'_>,
+) -> Result<Vec<u8>, EntryError> {
+    if !options.takes_patches() {
+        return Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected delta entry"));
+    }
+    let old = SmallFile::open(parent, leaf).and_then(|old| old.read()).unwrap_or_default();
+    let made = apply_patch(entry.content, &old);
+    let made = made.map_err(|error| EntryError::new(ErrorCode::Protocol, entry.name, &error.to_string()))?;
+    made.ok_or_else(|| EntryError {
+        stops_job: true,
+        ..EntryError::new(ErrorCode::Again, entry.name, CHANGED)
+    })
 }
 
 /// The minimum size of a file and its old version for a delta. In smaller files one block is a large share, and the

@@ -10,11 +10,19 @@ use nix::sys::stat::{fstat, fstatat};
 
 use super::{Item, Walk, next_name};
 use crate::error::EntryError;
-use crate::filters::Filters;
+use crate::filters::{DirectoryRules, Filters, MergeFiles, Parent};
 use crate::metadata::kind_of;
 use crate::paths::beneath::{Links, open_directory};
 use crate::paths::regular::is_same;
+use crate::paths::unsafe_link::is_unsafe_at;
 use crate::source::selection::Naming;
+
+/// The targets for which a symlink is followed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Followed {
+    Directories,
+    Everything,
+}
 
 impl Walk {
     /// Replaces a symlink with what it refers to if the job asks for that, and a missing listed path with its notice.
@@ -24,15 +32,23 @@ impl Walk {
         let follows_directories = self.place.naming == Naming::Contents
             || self.is_implied() && !self.flags.has(SyncFlag::NoImpliedLinks)
             || self.flags.has_any(&[SyncFlag::CopyLinks, SyncFlag::CopyDirlinks]);
-        if !is_listed && !follows_directories {
+        let copies_unsafe = self.flags.has(SyncFlag::CopyUnsafeLinks);
+        let may_be_missing = is_listed || self.stack.is_empty() && self.ignores_missing_source();
+        if !may_be_missing && !follows_directories && !copies_unsafe {
             return item;
         }
         let stat = || fstatat(self.parent(), self.leaf(), AtFlags::AT_SYMLINK_NOFOLLOW);
         let kind = kind.map_or_else(|| stat().map(|stat| kind_of(&stat)), |kind| Ok(Some(kind)));
         let item = match kind {
-            Ok(Some(Type::Symlink)) if follows_directories => self.follow(),
+            Ok(Some(Type::Symlink))
+                if self.flags.has(SyncFlag::CopyLinks)
+                    || copies_unsafe && is_unsafe_at(self.parent(), self.leaf(), &self.path) =>
+            {
+                self.follow(Followed::Everything)
+            }
+            Ok(Some(Type::Symlink)) if follows_directories => self.follow(Followed::Directories),
             Ok(kind) => Item::Name(kind),
-            Err(Errno::ENOENT) if is_listed => return self.missing(Errno::ENOENT),
+            Err(Errno::ENOENT) if may_be_missing => return self.missing(Errno::ENOENT),
             // The visit reports it.
             Err(_) => return item,
         };
@@ -42,6 +58,13 @@ impl Walk {
             }
             item => item,
         }
+    }
+
+    /// Whether `--ignore-missing-args` applies to the current source. With a list, it applies to the listed paths.
+    pub(super) fn ignores_missing_source(&self) -> bool {
+        self.flags.has(SyncFlag::IgnoreMissing)
+            && !self.flags.has(SyncFlag::DeleteMissing)
+            && self.sources.selection().is_none()
     }
 
     fn missing(&self, errno: Errno) -> Item {
@@ -55,13 +78,13 @@ impl Walk {
         }
     }
 
-    fn follow(&mut self) -> Item {
+    fn follow(&mut self, followed: Followed) -> Item {
         let found = self.sources.current().ok_or(Errno::ENOENT).and_then(|source| {
             let (parent, leaf) = source.locate(&self.path, Links::Follow)?;
             let stat = fstatat(&parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW)?;
             Ok((parent, leaf, stat))
         });
-        let follows_all = self.flags.has(SyncFlag::CopyLinks);
+        let follows_all = followed == Followed::Everything;
         match found {
             Ok((parent, leaf, stat)) if follows_all || kind_of(&stat) == Some(Type::Directory) => {
                 let mut ancestors = self.stack.iter().filter_map(|frame| fstat(&frame.directory).ok());
@@ -72,7 +95,7 @@ impl Walk {
                 (self.followed, self.has_followed) = (Some((parent, leaf)), true);
                 Item::Name(kind_of(&stat))
             }
-            Err(errno) if follows_all && !self.filters.exclude(&self.path, || false) => {
+            Err(errno) if follows_all && !self.excludes_current(|| false) => {
                 Item::Broken(EntryError::resolving(errno, "follow the symbolic link", &self.path))
             }
             Ok(_) | Err(_) => Item::Name(Some(Type::Symlink)),
@@ -108,15 +131,30 @@ impl Walk {
             && self.sends_directory()
             && kind.or_else(|| self.file_type().ok().flatten()) == Some(Type::Directory)
             && !(self.sends_all_entries()
-                && has_files(self.parent(), self.leaf(), &mut self.path.clone(), &self.filters, self.depth()))
+                && has_files(
+                    self.parent(),
+                    self.leaf(),
+                    &mut self.path.clone(),
+                    &self.filters,
+                    self.rules(),
+                    self.depth(),
+                ))
     }
 }
 
 /// Whether a directory or one below it has a name that is neither excluded nor a directory. A directory that cannot be
 /// read counts as having one, so that the walk reports the error.
-fn has_files(parent: impl AsFd, leaf: &[u8], path: &mut Vec<u8>, filters: &Filters, depth: usize) -> bool {
+fn has_files(
+    parent: impl AsFd,
+    leaf: &[u8],
+    path: &mut Vec<u8>,
+    filters: &Filters,
+    parent_rules: &DirectoryRules,
+    depth: usize,
+) -> bool {
     let opened = open_directory(parent, leaf, Links::Refuse).and_then(Dir::from_fd);
     let Some(mut directory) = opened.ok().filter(|_| depth < COMPONENTS_MAX) else { return true };
+    let Ok(rules) = filters.enter(parent_rules, &directory, path, MergeFiles::All) else { return true };
     let length = path.len();
     while let Some(entry) = next_name(&mut directory) {
         let Ok(entry) = entry else { return true };
@@ -129,8 +167,8 @@ fn has_files(parent: impl AsFd, leaf: &[u8], path: &mut Vec<u8>, filters: &Filte
         path.truncate(length);
         path.push(b'/');
         path.extend_from_slice(name);
-        if !filters.exclude(path, || is_directory)
-            && (!is_directory || has_files(directory.as_fd(), name, path, filters, depth + 1))
+        if !filters.exclude_in(&rules, path, Parent::Kept, || is_directory)
+            && (!is_directory || has_files(directory.as_fd(), name, path, filters, &rules, depth + 1))
         {
             return true;
         }

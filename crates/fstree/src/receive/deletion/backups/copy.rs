@@ -21,7 +21,7 @@ use crate::storage::extents::holes;
 
 /// Copies `old` to the unused name `name` in `to`. Owner, mode, time and extended attributes follow as far as the
 /// backup's file system and this user's rights allow.
-pub(super) fn copy(old: Existing<'_>, stat: &FileStat, to: &Directory, name: &[u8]) -> Result<(), Errno> {
+pub(crate) fn copy(old: Existing<'_>, stat: &FileStat, to: &Directory, name: &[u8]) -> Result<(), Errno> {
     if kind_of(stat) == Some(Type::File) {
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
         let (from, copy) = (open(old, old.leaf)?, File::from(openat(to, name, flags, mode(0o600))?));

@@ -1,0 +1,68 @@
+//! `--delay-updates`: gives the complete entries their final names in one pass at the end of the job.
+use nix::unistd::{UnlinkatFlags, unlinkat};
+
+use crate::destination::dir_cache::{Directory, MkdirPolicy};
+use crate::destination::files::remove;
+use crate::error::{EntryError, Failures};
+use crate::paths::beneath::open_inside;
+use crate::paths::temp_name::split;
+use crate::receive::deletion::backups::Existing;
+use crate::receive::receiver::Receiver;
+use std::os::fd::AsFd as _;
+
+impl Receiver {
+    /// Renames the delayed entries. Those that must replace a non-empty directory continue to wait.
+    pub(crate) fn rename_delayed(&mut self, failures: &mut Failures) {
+        if !std::mem::take(&mut self.options.delays_updates) {
+            return;
+        }
+        let delayed = self.waiting.take();
+        // All backups come first, so that one flush covers them. If a backup fails, the rename reports the error.
+        for (path, temporary) in delayed.iter().filter(|_| self.options.backs_up) {
+            let (parent, leaf) = split(path);
+            let root = self.destination.opened();
+            if let Some(Ok(directory)) =
+                root.map(|root| self.directories.open(root, parent, MkdirPolicy::Refuse))
+            {
+                drop(
+                    self.backups.before_replace(
+                        Existing { directory: directory.as_fd(), leaf, path },
+                        Some(temporary),
+                    ),
+                );
+            }
+        }
+        for (path, temporary) in delayed {
+            if let Err(entry_error) = self.rename_one(&path, &temporary) {
+                self.errors += 1;
+                self.totals.failed += 1;
+                failures.push(entry_error.of(&path, None));
+            }
+        }
+    }
+
+    fn rename_one(&mut self, path: &[u8], temporary: &[u8]) -> Result<(), EntryError> {
+        let Some(root) = self.destination.opened() else { return Ok(()) };
+        let (parent, leaf) = split(path);
+        let directory = self.directories.open(root, parent, MkdirPolicy::Refuse)?;
+        self.directories.volumes.mark(&directory);
+        self.replacing()
+            .rename(&directory, temporary, leaf, path)
+            .inspect_err(|_| remove(&directory, temporary))?;
+        remove_copy_of_rsync(&directory, leaf);
+        Ok(())
+    }
+}
+
+/// An interrupted rsync leaves its delayed files in a subdirectory, and removes each when it has delivered that file.
+/// The command excludes that subdirectory, so nothing else would ever remove them.
+fn remove_copy_of_rsync(directory: &Directory, leaf: &[u8]) {
+    let Ok(staging) = open_inside(directory, RSYNC_STAGING) else { return };
+    let removed = unlinkat(&staging, leaf, UnlinkatFlags::NoRemoveDir)
+        .and_then(|()| unlinkat(directory, RSYNC_STAGING, UnlinkatFlags::RemoveDir));
+    if let Err(errno) = removed {
+        tracing::debug!(%errno, "the directory of rsync's delayed files stays");
+    }
+}
+
+const RSYNC_STAGING: &[u8] = b".~tmp~";

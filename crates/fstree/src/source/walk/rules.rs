@@ -1,0 +1,88 @@
+//! Applies the filter rules during a walk, and reads the per-directory merge files of each directory that it enters.
+use std::os::fd::OwnedFd;
+
+use super::Walk;
+use crate::error::EntryError;
+use crate::filters::{DirectoryRules, MergeFiles, Parent};
+use crate::paths::beneath::{self, Links};
+use crate::paths::temp_name::split;
+use crate::source::roots::{Base, OpenedSource, Source};
+
+/// The rules of a directory in another source. Consecutive names usually have the same directory.
+#[derive(Debug)]
+pub(super) struct RivalRules {
+    source: usize,
+    path: Vec<u8>,
+    /// `None` if that source does not send the directory's entries.
+    rules: Option<DirectoryRules>,
+}
+
+impl Walk {
+    /// The rules of the directory that holds the current name.
+    pub(super) fn rules(&self) -> &DirectoryRules {
+        self.stack.last().map_or(&self.top_rules, |frame| &frame.rules)
+    }
+
+    pub(super) fn excludes_current(&self, is_directory: impl FnOnce() -> bool) -> bool {
+        self.filters.exclude_in(self.rules(), &self.path, Parent::Kept, is_directory)
+    }
+
+    /// Reads the merge files of the current directory. This precedes the directory's entry, so that the receiver
+    /// deletes nothing in a directory whose rules cannot be read.
+    pub(crate) fn read_rules(&mut self, directory: &OwnedFd) -> Result<(), EntryError> {
+        self.next_rules = self.filters.enter(self.rules(), directory, &self.path, MergeFiles::All)?;
+        Ok(())
+    }
+
+    /// The rules that a source inherits from the directories above it.
+    pub(super) fn rules_above(
+        &self,
+        source: &Source,
+        opened: &OpenedSource,
+    ) -> Result<DirectoryRules, EntryError> {
+        let export = match &source.base {
+            Base::Local => None,
+            Base::Export(export) | Base::PrivilegedExport(export) => Some(&**export),
+        };
+        let mut root = beneath::components(&source.path, Links::Follow).unwrap_or_default();
+        let OpenedSource::Entry(parent, _) = opened else { return self.filters.rules_above(export, &root) };
+        // The root of the transfer is the directory that holds the source.
+        root.pop();
+        self.filters.enter(&self.filters.rules_above(export, &root)?, parent, b"", MergeFiles::OfParents)
+    }
+
+    /// Whether another source excludes the current path. Each source has its own merge files.
+    pub(super) fn is_excluded_in_source(&mut self, source: usize, is_directory: bool) -> bool {
+        if !self.filters.has_merges() {
+            return self.excludes_current(|| is_directory);
+        }
+        let parent = split(&self.path).0;
+        if !self.rival_rules.as_ref().is_some_and(|known| known.source == source && known.path == parent) {
+            let rules = self.rules_in_source(&self.sources.all[source], parent);
+            self.rival_rules = Some(RivalRules { source, path: parent.to_vec(), rules });
+        }
+        let rules = self.rival_rules.as_ref().and_then(|known| known.rules.as_ref());
+        rules.is_none_or(|rules| self.filters.exclude_in(rules, &self.path, Parent::Kept, || is_directory))
+    }
+
+    fn rules_in_source(&self, source: &Source, path: &[u8]) -> Option<DirectoryRules> {
+        let opened = source.open().ok()?;
+        let mut rules = self.rules_above(source, &opened).ok()?;
+        let mut directory = match opened {
+            OpenedSource::Contents(root) => {
+                rules = self.filters.enter(&rules, &root, b"", MergeFiles::All).ok()?;
+                root
+            }
+            OpenedSource::Entry(root, _) => root,
+        };
+        for end in (1..=path.len()).filter(|end| matches!(path.get(*end), None | Some(b'/'))) {
+            let ancestor = &path[..end];
+            if self.filters.exclude_in(&rules, ancestor, Parent::Kept, || true) {
+                return None;
+            }
+            directory = beneath::open_inside(&directory, split(ancestor).1).ok()?;
+            rules = self.filters.enter(&rules, &directory, ancestor, MergeFiles::All).ok()?;
+        }
+        Some(rules)
+    }
+}
