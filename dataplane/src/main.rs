@@ -35,6 +35,7 @@ fn main() -> ExitCode {
         }
     };
     logging::start();
+    dwcp_fstree::mention_service();
     dwcp_dataplane::prepare_process();
     let stop = Arc::new(AtomicBool::new(false));
     if let Err(error) = catch_signals(&stop) {

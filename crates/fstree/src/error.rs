@@ -1,5 +1,6 @@
 //! Errors of single entries and of whole trees. Their messages name the path, the cause and the fix.
 use super::volume_index::VolumeIndex;
+use crate::hints::hint;
 use crate::paths::temp_name::Escaped;
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::wire::{ErrorCode, FailedEntry};
@@ -125,7 +126,7 @@ impl EntryError {
 
     /// The error of a system call that tried to `action` the path.
     pub(crate) fn system(errno: Errno, action: &str, path: &[u8]) -> Self {
-        let (cause, hint) = (errno.desc(), sandbox_hint(errno, path).unwrap_or(hint(errno)));
+        let (cause, hint) = (errno.desc(), hint(errno, path));
         let text = format!("{}: cannot {action}: {cause}{hint}", shortened(path));
         Self { code: code(errno), text, stops_job: false, omitted: false }
     }
@@ -172,52 +173,6 @@ fn code(errno: Errno) -> ErrorCode {
         Errno::ENOENT => ErrorCode::NotFound,
         Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM => ErrorCode::Busy,
         _ => ErrorCode::Io,
-    }
-}
-
-/// A hint for paths that a user's shell can see but a service cannot (systemd.exec(5): `PrivateTmp=`, `ProtectHome=`).
-fn sandbox_hint(errno: Errno, path: &[u8]) -> Option<&'static str> {
-    let is_below = |places: [&[u8]; 2]| places.iter().any(|place| path.starts_with(place));
-    match errno {
-        Errno::ENOENT if is_below([b"/tmp/", b"/var/tmp/"]) => Some(
-            "; check the path; the service has a private /tmp: share a directory with `sudo dwcp grant [--write] PATH`",
-        ),
-        Errno::ENOENT | Errno::EACCES if is_below([b"/home/", b"/root/"]) => Some(
-            "; check the path; the service has no access to home directories without `sudo dwcp grant [--write] PATH`",
-        ),
-        _ => None,
-    }
-}
-
-fn hint(errno: Errno) -> &'static str {
-    match errno {
-        Errno::ENOSPC => "; free space or choose another destination",
-        Errno::EDQUOT => "; raise the quota or choose another destination",
-        Errno::EROFS => {
-            "; mount it writable, run `sudo dwcp grant --write PATH` on that node, or choose another destination"
-        }
-        Errno::EACCES => {
-            "; give the user that runs dwcp-dataplane permission, for the service with `sudo dwcp grant [--write] PATH`"
-        }
-        // The operation is forbidden even for root, or allowed only for the owner.
-        Errno::EPERM => {
-            "; it or its directory may be immutable (check with `lsattr`, clear with `chattr -i`), or the user that \
-                runs dwcp-dataplane lacks permission"
-        }
-        Errno::EISDIR | Errno::ENOTEMPTY | Errno::EEXIST => {
-            "; a directory of that name is in the way: remove it or choose another destination"
-        }
-        Errno::ENOTDIR | Errno::ELOOP => {
-            "; a file or link is in the way, and links are not followed: remove it or choose another path"
-        }
-        Errno::ENAMETOOLONG => "; shorten the name or choose a file system that allows it",
-        Errno::EMFILE | Errno::ENFILE => "; raise the limit of open files (LimitNOFILE)",
-        Errno::EFBIG => "; choose a file system that allows files of this size",
-        Errno::ENOENT => "; check the path, or choose another one",
-        Errno::EOPNOTSUPP | Errno::ENOSYS => "; its file system does not support this: choose another one",
-        Errno::EIO => "; its disk may be failing: check the kernel log on that host (`dmesg`)",
-        Errno::ENOMEM => "; free memory on that host, or raise the limit (MemoryMax=)",
-        _ => "",
     }
 }
 
@@ -269,13 +224,5 @@ mod tests {
     fn eperm_hint_mentions_immutable_files() {
         let text = |errno| EntryError::system(errno, "put it in place", b"in/a").text;
         assert!(text(Errno::EPERM).contains("lsattr") && !text(Errno::EACCES).contains("lsattr"));
-    }
-
-    #[test]
-    fn hint_explains_paths_hidden_by_systemd() {
-        let text = |errno, path: &[u8]| EntryError::system(errno, "read it", path).text;
-        assert!(text(Errno::ENOENT, b"/tmp/a").contains("a private /tmp"));
-        assert!(text(Errno::EACCES, b"/home/ada/a").contains("no access to home directories"));
-        assert!(!text(Errno::ENOENT, b"/srv/a").contains("service"));
     }
 }

@@ -398,9 +398,9 @@ const TOO_LARGE: &str = "its extended attributes are not sent: one is larger tha
     64 KiB together";
 const NOT_PRIVILEGED: &str = "security.capability or trusted.* attributes were left out: a send needs a `privileged` \
     export, a fetch needs --owner";
-const NO_CAPABILITY: &str = "security.capability or trusted.* attributes were left out: the receiving dwcp-dataplane \
+const NO_CAPABILITY: &str = "security.capability or trusted.* attributes were left out: the receiving process \
     needs CAP_SETFCAP for the first and CAP_SYS_ADMIN for the second";
-const UNREADABLE: &str = "any trusted.* attributes were left out: the sending dwcp-dataplane needs CAP_SYS_ADMIN to \
+const UNREADABLE: &str = "any trusted.* attributes were left out: the sending process needs CAP_SYS_ADMIN to \
     read them, and a fetch needs a `privileged` export";
 const OLD_SENDER: &str = "any security.capability or trusted.* attributes were left out: the sender did not list them \
     (older versions never do)";

@@ -137,7 +137,7 @@ pub(crate) enum Pass {
     AfterTrial,
 }
 
-const KEPT: &str = "the destination keeps its owner, mode and time: it already existed, and dwcp-dataplane may not \
+const KEPT: &str = "the destination keeps its owner, mode and time: it already existed, and the receiver may not \
     change them";
 
 fn finish_directory(
