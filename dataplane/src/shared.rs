@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 use dwcp_abi::wire::hello::{
-    FEATURE_COMPARE, FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_SPARSE, FEATURE_SPECULATION,
-    FEATURE_STREAM_RESUME,
+    FEATURE_COMPARE, FEATURE_EARLY_REPORT, FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_SPARSE,
+    FEATURE_SPECULATION, FEATURE_STREAM_RESUME,
 };
 use dwcp_engine::{JobKey, LaneId, Owner, PeerId, WorkerMessage};
 use dwcp_hde::VersionRules;
@@ -323,6 +323,12 @@ impl SharedState {
     #[must_use]
     pub fn accepts_patches(&self, peer: PeerId) -> bool {
         self.has(peer, FEATURE_PATCHES)
+    }
+
+    /// Whether a peer accepts a job's report while it grows. False before the first handshake.
+    #[must_use]
+    pub fn accepts_early_reports(&self, peer: PeerId) -> bool {
+        self.has(peer, FEATURE_EARLY_REPORT)
     }
 
     /// Whether a peer supports sparse digests. False before the first handshake.

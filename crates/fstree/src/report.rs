@@ -60,7 +60,8 @@ impl Report {
         self.file.is_some() && !self.summary.is_truncated
     }
 
-    fn flush(&mut self) {
+    /// Writes the buffered records, so that the job's owner can print them.
+    pub(crate) fn flush(&mut self) {
         if let Some(file) = &mut self.file {
             match file.write_all(&self.buffer) {
                 Ok(()) => self.length += self.buffer.len() as u64,

@@ -114,6 +114,66 @@ impl Mailbox {
         }
     }
 
+    /// Sends an attachment while it grows, until the job ends or the peer has had enough. `read` fills a buffer from an
+    /// offset with the bytes that exist so far, and returns their number.
+    pub(super) fn send_growing(&self, read: impl Fn(&mut [u8], u64) -> usize) {
+        let mut buffer = vec![0; ATTACHMENT_PART_BYTES];
+        let mut acknowledged = 0;
+        let mut next = 0;
+        let mut timeout = GROWTH_INTERVAL;
+        loop {
+            match self.inbox.recv_timeout(timeout).as_deref().map(AttachmentMessage::decode) {
+                Ok(Ok(AttachmentMessage::Ack(ack))) if ack.is_done => return,
+                Ok(Ok(AttachmentMessage::Ack(ack))) => {
+                    acknowledged = ack.received.clamp(acknowledged, next);
+                    timeout = GROWTH_INTERVAL;
+                }
+                Ok(_) => continue,
+                // A part was lost, or the RTT is longer than the timeout.
+                Err(RecvTimeoutError::Timeout) if acknowledged < next => {
+                    next = acknowledged;
+                    timeout = TIMEOUT_MAX.min(timeout * 2);
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            while next < acknowledged + GROWTH_WINDOW_BYTES {
+                let length = read(&mut buffer, next);
+                let (bytes, total) = (&buffer[..length], next + length as u64);
+                if length > 0 {
+                    self.post(&AttachmentMessage::Part(AttachmentPart {
+                        kind: self.kind,
+                        total,
+                        offset: next,
+                        bytes,
+                    }));
+                }
+                next = total;
+                if length < buffer.len() {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Receives the parts of [`Mailbox::send_growing`] in order, until the job ends, `write` fails, or they exceed
+    /// `bytes_max`.
+    pub(super) fn receive_growing(&self, write: impl Fn(&[u8], u64) -> io::Result<()>, bytes_max: u64) {
+        let mut received: u64 = 0;
+        while let Ok(payload) = self.inbox.recv() {
+            let Ok(AttachmentMessage::Part(part)) = AttachmentMessage::decode(&payload) else { continue };
+            // A repeated part may have grown. A part after a gap is dropped, and the peer repeats it.
+            let known = received.checked_sub(part.offset).and_then(|known| usize::try_from(known).ok());
+            if let Some(new) = known.and_then(|known| part.bytes.get(known..)) {
+                if received + new.len() as u64 > bytes_max || write(new, received).is_err() {
+                    return;
+                }
+                received += new.len() as u64;
+            }
+            self.acknowledge(received, None);
+        }
+    }
+
     /// Runs `process` after all `total` bytes have arrived, and reports its result until the job ends, because the
     /// report may be lost.
     pub(super) fn conclude(&self, total: u64, process: impl FnOnce() -> Result<(), String> + Send) {
@@ -162,6 +222,10 @@ const PART_BYTES: u64 = ATTACHMENT_PART_BYTES as u64;
 const WINDOW_BYTES: u64 = ATTACHMENT_WINDOW_PARTS as u64 * PART_BYTES;
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
+/// How often a growing attachment is checked for new bytes.
+const GROWTH_INTERVAL: Duration = Duration::from_millis(250);
+/// Half a window, which leaves room in the lane's queue for the complete report.
+const GROWTH_WINDOW_BYTES: u64 = WINDOW_BYTES / 2;
 const ERROR_BYTES_MAX: usize = 2048;
 const ENDED: &str = "the job has ended";
 const SILENT: &str = "the peer does not answer";
@@ -187,6 +251,32 @@ mod tests {
                 [payload].into_iter().chain(delayed.take()).for_each(|payload| drop(to.send(payload)));
             }
         }
+    }
+
+    #[test]
+    fn a_growing_attachment_arrives_in_order_despite_a_loss() {
+        let data = crate::shared::random_bytes(2 * ATTACHMENT_PART_BYTES + 7, 1);
+        let ((parts, part_inbox), (acks, ack_inbox)) = (unbounded(), unbounded());
+        let sender = Mailbox::new(AttachmentKind::EarlyReport, ack_inbox, lossy(parts, &[2]));
+        let receiver = Mailbox::new(AttachmentKind::EarlyReport, part_inbox, move |ack| drop(acks.send(ack)));
+        let (written, copy) = (Mutex::new(0), Mutex::new(Vec::new()));
+        let read = |buffer: &mut [u8], at: u64| {
+            let mut written = written.lock().unwrap();
+            *written = data.len().min(*written + 20_000);
+            io::Read::read(&mut &data[at as usize..*written], buffer).unwrap()
+        };
+        let write = |bytes: &[u8], at: u64| {
+            let mut copy = copy.lock().unwrap();
+            assert_eq!(at, copy.len() as u64);
+            copy.extend_from_slice(bytes);
+            // The error ends the receiver, and thus the sender.
+            if copy.len() < data.len() { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(move || sender.send_growing(read));
+            scope.spawn(move || receiver.receive_growing(write, u64::MAX));
+        });
+        assert_eq!(*copy.lock().unwrap(), data);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! does not pass through these threads.
 mod backup_dir;
 mod baseline_access;
+mod early_report;
 mod failure_log;
 mod job_files;
 mod mailbox;
@@ -23,6 +24,7 @@ mod watch_pin;
 
 pub use crate::runtime_config::Refusal;
 pub use crate::shared::{ArrivedPack, PackAdmission, ReceiveCommand, ScanCommand, TreeReply};
+pub use early_report::{receive_early_report, send_early_report};
 pub use mailbox::Mailbox;
 pub use path_server::serve_paths;
 pub use sources::SourcePaths;

@@ -22,6 +22,9 @@ codes! {
         Lists = 1,
         /// From the receiver, before `JobDone`.
         Report = 2,
+        /// The beginning of the report, from the receiver while the job runs. Only for peers with
+        /// [`super::hello::FEATURE_EARLY_REPORT`]. A part may have any length, and `total` is its end.
+        EarlyReport = 3,
     }
 }
 

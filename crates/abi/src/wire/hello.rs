@@ -162,6 +162,9 @@ pub const FEATURE_WATCH: u64 = 1 << 30;
 /// As a receiver, it does not clean a destination that only leads to listed paths, even if it gets its entry.
 pub const FEATURE_SYNC_2: u64 = 1 << 44;
 
+/// Feature bit: as a sender, this end accepts [`super::AttachmentKind::EarlyReport`].
+pub const FEATURE_EARLY_REPORT: u64 = 1 << 45;
+
 /// [`Refuse`] code: there is no common version.
 pub const REFUSE_VERSION: u16 = 1;
 

@@ -273,6 +273,7 @@ impl Receiver {
         self.totals.failed += unpacked.failures.len() as u64;
         self.errors += unpacked.failures.len() as u64 - unpacked.omitted;
         self.sync.report.summary.vanished += unpacked.omitted;
+        self.sync.report.flush();
         self.note_no_space(&unpacked.failures);
         if result.as_ref().is_err_and(|error| error.code() != ErrorCode::NoSpace) {
             self.staged.discard(&self.names);

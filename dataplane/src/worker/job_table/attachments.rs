@@ -1,18 +1,19 @@
 //! Routes the messages of attachments between the engine and the threads of this worker's jobs.
 use std::collections::HashMap;
+use std::io;
 use std::sync::Arc;
 
 use crossbeam_channel::{Sender, TrySendError, bounded};
 use dwcp_abi::codec::{CodecError, Encoded as _};
 use dwcp_abi::wire::{
-    ATTACHMENT_WINDOW_PARTS, AttachmentAck, AttachmentKind, AttachmentMessage, ErrorCode, SyncOptions,
-    TreeOptions, WatchJob,
+    ATTACHMENT_WINDOW_PARTS, AttachmentAck, AttachmentKind, AttachmentMessage, ErrorCode, SyncFlag,
+    SyncOptions, TreeOptions, WatchJob,
 };
 use dwcp_engine::{Input, JobKey, Owner};
 use dwcp_fstree::Side;
 
 use super::no_thread;
-use crate::jobs::{Mailbox, Refusal, SyncJob, TreeReply};
+use crate::jobs::{Mailbox, Refusal, SyncJob, TreeReply, receive_early_report, send_early_report};
 use crate::shared::Inbox;
 use crate::worker::context::Context;
 
@@ -46,7 +47,31 @@ impl AttachmentRoutes {
         if sync.sender_needs_report(sender_owns_job) {
             sync.report = Some(self.open(cx, job, AttachmentKind::Report));
         }
+        // The owner of a fetch has the report already, and a dry run is printed at its end.
+        if sender_owns_job && sync.spec.has(SyncFlag::Itemize) && !tree.has(TreeOptions::DRY_RUN) {
+            self.start_early_report(cx, job, side, tree).map_err(no_thread)?;
+        }
         Ok((sync, rules))
+    }
+
+    fn start_early_report(
+        &mut self,
+        cx: &Context,
+        job: JobKey,
+        side: Side,
+        tree: TreeOptions,
+    ) -> io::Result<()> {
+        match side {
+            Side::Sender => {
+                let mailbox = self.open(cx, job, AttachmentKind::EarlyReport);
+                receive_early_report(cx.node.streams.state(), job, mailbox)
+            }
+            Side::Receiver if cx.node.accepts_early_reports(job.peer) => {
+                let mailbox = self.open(cx, job, AttachmentKind::EarlyReport);
+                send_early_report(&cx.node, job, tree.has(TreeOptions::DELETE), mailbox)
+            }
+            Side::Receiver => Ok(()),
+        }
     }
 
     /// Starts to send the attached lists of a local fetch, if it has any.

@@ -131,7 +131,8 @@ impl Receiver {
         let is_new = changes & ItemChange::New.bit() != 0;
         let action = match is_file(entry) {
             true if is_written && !is_from_basis => ItemAction::Transferred,
-            _ if changes == 0 => return,
+            _ if changes == 0 && is_from_basis => return self.report_unchanged(entry, ItemAction::Created),
+            _ if changes == 0 => return self.report_unchanged(entry, ItemAction::Updated),
             _ if is_new || is_from_basis || changes & ItemChange::Content.bit() != 0 => ItemAction::Created,
             _ => ItemAction::Updated,
         };
@@ -147,6 +148,19 @@ impl Receiver {
         if self.sync.spec.has(SyncFlag::Itemize) {
             self.sync.report.push(&ReportRecord::Item(ReportItem { changes, ..item(action, entry) }));
         }
+    }
+
+    /// For `-ii`: reports an entry that the destination or a basis had already.
+    pub(super) fn report_unchanged(&mut self, entry: &Entry<'_>, action: ItemAction) {
+        if self.sync.spec.has(SyncFlag::ItemizeUnchanged) {
+            self.sync.report.push(&ReportRecord::Item(item(action, entry)));
+        }
+    }
+
+    /// For `-ii`: reports a hard link that the destination had already.
+    pub(crate) fn report_kept_link(&mut self, name: &[u8]) {
+        let entry = Entry { header: EntryHeader::bare(EntryKind::HardLink), name, extra: &[], content: &[] };
+        self.report_unchanged(&entry, ItemAction::Linked);
     }
 
     /// Reports the destination directory, which has no closing entry. Call this before it gets its metadata.

@@ -223,7 +223,9 @@ impl Receiver {
         if let Some(basis) = basis.as_ref().filter(|_| !must_replace)
             && let Some(outcome) = self.use_identical_basis(entry, sole, basis, existing.as_ref())?
         {
-            return Ok(outcome);
+            let is_linked = existing.is_none() && !self.sync.spec.has(SyncFlag::CompareDest);
+            let action = if is_linked { ItemAction::Linked } else { ItemAction::Updated };
+            return Ok(outcome.inspect(|_| self.report_unchanged(entry, action)));
         }
         let comparison = self.compare_for_report(entry, existing.as_ref(), basis.as_ref());
         let kept_node = existing.as_ref().filter(|_| comparison.has_node);

@@ -168,7 +168,7 @@ impl Receiver {
                     self.report_link(name, target, change);
                     self.count(Pending { change, name: name.to_vec(), file_bytes: None });
                 }
-                (Ok(()), None) => {}
+                (Ok(()), None) => self.report_kept_link(name),
                 (Err(entry_error), _) => failures.push(entry_error.of(name, None)),
             }
         }
