@@ -8,25 +8,30 @@ use std::{
 
 use anyhow::{Context as _, Result};
 
-use crate::{Outcome, build, install, linkage, package_version, shell, tarball};
+use crate::{Outcome, build, install, linkage, package_version, remote, shell, tarball};
 
 /// Entry point of the command.
 ///
 /// # Errors
 /// A build fails, or a file cannot be written.
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
-    if let Some(argument) = arguments.first() {
-        eprintln!("xtask dist: unknown argument '{argument}'; it takes none");
-        return Ok(Outcome::Usage);
+    match arguments {
+        [] => {}
+        [only] if only == "--remote-only" => return remote::build(&shell::target().join("release")),
+        _ => {
+            eprintln!("xtask dist: unknown arguments '{}'; it takes only --remote-only", arguments.join(" "));
+            return Ok(Outcome::Usage);
+        }
     }
     let (built, directory) = (build::shipped()?, shell::target().join("dist"));
+    let outcome = remote::build(&built)?;
     println!("dist: {}", tarball::pack(&built, &directory)?.display());
     if shell::find("dpkg-deb").is_none() {
         println!("dist: the Debian package is skipped: this system has no dpkg-deb");
         return Ok(Outcome::Skipped);
     }
     println!("dist: {}", package(&built, &directory, "xz")?.display());
-    Ok(Outcome::Done)
+    Ok(outcome)
 }
 
 /// Packages the programs in `built` and returns the package's path in `directory`. `compression` is a dpkg-deb

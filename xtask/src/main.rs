@@ -11,6 +11,7 @@ mod lab;
 mod linkage;
 mod package_version;
 mod processes;
+mod remote;
 mod setup;
 mod shell;
 mod suggest;
@@ -133,8 +134,8 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "dist",
-        arguments: "",
-        summary: "release build, then a Debian package and a tarball in target/dist",
+        arguments: "[--remote-only]",
+        summary: "release build and static far-end programs, then a Debian package and a tarball in target/dist",
         run: dist::run,
     },
     Command {

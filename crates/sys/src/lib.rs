@@ -18,6 +18,7 @@ pub mod io_calibration;
 pub mod ipc;
 pub mod lease;
 mod netlink;
+pub mod nss;
 pub mod proactor;
 pub mod process;
 pub mod qdisc;

@@ -2,6 +2,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::dashboards::{self, Form};
+use crate::remote;
 
 /// The location of an installation.
 #[derive(Debug)]
@@ -118,6 +119,10 @@ pub(super) fn pieces(layout: &Layout) -> Vec<Piece> {
             0o644,
         ),
     ];
+    // Only `dist` builds these.
+    for (_, name) in remote::PROGRAMS {
+        pieces.push(piece(Content::Optional(name), layout.libexec().join(name), 0o755));
+    }
     for name in LEGACY_NAMES {
         pieces.push(piece(Content::Link("dwcp"), layout.prefix.join("bin").join(name), 0o777));
     }

@@ -1,0 +1,111 @@
+//! Builds `dwcp-remote`, the far end of `dwcp sync`, as one static program for each architecture. `dist` ships both in
+//! every package, because `dwcp sync --install-remote` needs the far end's architecture, not the local one.
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+
+use crate::{Outcome, ebpf::Toolchain, shell};
+
+/// Puts the programs into `directory`. The outcome is `Skipped` if this machine lacks the toolchain for one of them.
+///
+/// # Errors
+/// A build fails, or its program is not static.
+pub(crate) fn build(directory: &Path) -> Result<Outcome> {
+    let mut outcome = Outcome::Done;
+    fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
+    for (architecture, name) in PROGRAMS {
+        let shipped = directory.join(name);
+        // The program of an earlier build must not be shipped.
+        if shipped.exists() {
+            fs::remove_file(&shipped).with_context(|| shipped.display().to_string())?;
+        }
+        let Some((target, mut cargo)) = cargo_for(architecture) else {
+            println!("dist: {name} is skipped: no toolchain; `cargo xtask setup --for all` installs it");
+            outcome = Outcome::Skipped;
+            continue;
+        };
+        let target_directory = shell::target().join("static");
+        cargo.args(["--package", "dwcp-temporary", "--bin", "dwcp-remote", "--profile", PROFILE]);
+        cargo.args(["--target", &target, "--target-dir"]).arg(&target_directory);
+        // With `--target`, the flag does not apply to build scripts and procedural macros, which cannot be static.
+        cargo.env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static").env_remove("RUSTFLAGS");
+        shell::run(&mut cargo)?;
+        let built = target_directory.join(target).join(PROFILE).join("dwcp-remote");
+        check_static(&built)?;
+        let bytes = fs::copy(&built, &shipped).with_context(|| shipped.display().to_string())?;
+        println!("dist: {} ({:.1} MB)", shipped.display(), bytes as f64 / 1e6);
+    }
+    Ok(outcome)
+}
+
+/// The target and the `cargo build` for an architecture. musl is preferred, because glibc is not meant to be static.
+fn cargo_for(architecture: &str) -> Option<(String, Command)> {
+    let musl = format!("{architecture}-unknown-linux-musl");
+    let musl_compiler = format!("{architecture}-linux-musl-gcc");
+    if is_installed(&musl) && shell::find(&musl_compiler).is_some() {
+        let mut cargo = shell::cargo(["build"]);
+        cargo.env(format!("CC_{}", musl.replace('-', "_")), &musl_compiler);
+        // For the host's architecture, rustc links with its own copy of musl.
+        if architecture != std::env::consts::ARCH {
+            cargo.env(linker_variable(&musl), musl_compiler);
+        }
+        return Some((musl, cargo));
+    }
+    let gnu = format!("{architecture}-unknown-linux-gnu");
+    if architecture == std::env::consts::ARCH {
+        return Some((gnu, shell::cargo(["build"])));
+    }
+    let compiler = shell::find(&format!("{architecture}-linux-gnu-gcc"))?;
+    let mut cargo = if is_installed(&gnu) {
+        shell::cargo(["build"])
+    } else {
+        // The toolchain of the eBPF programs can build the standard library from source.
+        let mut cargo = Toolchain::find_compiler()?.cargo(&shell::root());
+        cargo.args(["build", "-Z", "build-std=std,panic_abort"]);
+        cargo
+    };
+    cargo.env(linker_variable(&gnu), compiler);
+    Some((gnu, cargo))
+}
+
+/// Whether the toolchain has the standard library of a target.
+fn is_installed(target: &str) -> bool {
+    let directory =
+        shell::try_output(shell::command("rustc").args(["--print", "target-libdir", "--target", target]));
+    directory.is_some_and(|directory| Path::new(directory.trim()).is_dir())
+}
+
+fn linker_variable(target: &str) -> String {
+    format!("CARGO_TARGET_{}_LINKER", target.replace('-', "_").to_uppercase())
+}
+
+fn check_static(program: &Path) -> Result<()> {
+    let mut readelf = shell::command("readelf");
+    readelf.env("LC_ALL", "C").args(["--program-headers", "--dynamic"]).arg(program);
+    let headers =
+        shell::run_quietly(&mut readelf).context("readelf, from binutils, must inspect the program")?;
+    ensure!(
+        !headers.contains("INTERP") && !headers.contains("(NEEDED)"),
+        "{} needs a loader or a shared library; a dependency must link it statically",
+        program.display()
+    );
+    Ok(())
+}
+
+/// Each architecture as uname(1) names it, and the name of its program. `cli/src/sync/install.rs` looks for these.
+pub(crate) const PROGRAMS: [(&str, &str); 2] =
+    [("x86_64", "dwcp-remote-x86_64"), ("aarch64", "dwcp-remote-aarch64")];
+const PROFILE: &str = "remote";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dynamic_program_is_refused() {
+        let error = check_static(&std::env::current_exe().unwrap()).unwrap_err();
+        assert!(error.to_string().contains("needs a loader"), "{error}");
+    }
+}
