@@ -201,7 +201,17 @@ impl RuntimeConfig {
             let path = path.strip_suffix(b"/.").filter(|rest| !rest.is_empty()).unwrap_or(path);
             Export { name: path.to_vec(), path: path.to_vec(), access, peers: Vec::new(), privileged: true }
         };
-        self.exports = named.map(export).collect();
+        self.exports = match &temporary.confinement {
+            // The empty name covers every relative path; see `covering`.
+            Some(confinement) => vec![Export {
+                name: Vec::new(),
+                path: confinement.directory.clone(),
+                access: if confinement.is_writable { Access::ReadWrite } else { Access::Read },
+                peers: Vec::new(),
+                privileged: confinement.is_privileged,
+            }],
+            None => named.map(export).collect(),
+        };
         self.temporary = Some(Arc::clone(temporary));
     }
 
@@ -377,6 +387,9 @@ impl RuntimeConfig {
         access: Access,
     ) -> Result<(&Export, &'a [u8]), Refusal> {
         let shown = String::from_utf8_lossy(path);
+        // A confined peer's absolute paths start at its only export.
+        let is_confined = self.temporary.as_ref().is_some_and(|temporary| temporary.confinement.is_some());
+        let path = &path[path.iter().take_while(|byte| is_confined && **byte == b'/').count()..];
         let covering = self.exports.iter().filter_map(|export| Some((export, export.below(path)?)));
         // The most specific export decides.
         let Some((export, below)) = covering.min_by_key(|(_, below)| below.len()) else {

@@ -297,7 +297,11 @@ pub(crate) enum Command {
     Child(Child),
     /// Run a temporary node for `dwcp sync`, which controls it through standard input and output
     #[command(hide = true)]
-    TemporaryNode,
+    TemporaryNode {
+        /// In a forced command: --restrict DIR [--read-only] [--privileged]
+        #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+        options: Vec<OsString>,
+    },
 }
 
 /// Arguments of `server`.

@@ -41,8 +41,8 @@ use session::{Channels, Plan, Started};
 pub(crate) use ssh::Login;
 
 /// The hidden subcommand `dwcp temporary-node`.
-pub(crate) async fn run_node() -> Result<Code, CliError> {
-    dwcp_temporary::serve().await?;
+pub(crate) async fn run_node(options: &[OsString]) -> Result<Code, CliError> {
+    dwcp_temporary::serve(options).await?;
     Ok(Code::Ok)
 }
 

@@ -1,5 +1,6 @@
 //! The far end: `dwcp temporary-node` or `dwcp-remote temporary-node`. It runs one temporary node as the messages on its
 //! standard input direct, and removes the node when the link ends or a signal arrives.
+use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
 use std::os::fd::{AsFd, OwnedFd};
@@ -8,6 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use dwcp_api::PathText;
+use dwcp_dataplane::temporary::Confinement;
 use dwcp_sys::socket::listen;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use tokio::net::unix::pipe;
@@ -17,13 +19,14 @@ use tokio::sync::mpsc;
 use crate::link::{Event, Link};
 use crate::message::{LaneOffer, Listen, Message, Peer, Prepare, Prepared};
 use crate::relay::Target;
-use crate::{Failure, NamedPaths, Node, Rings, Setup, join};
+use crate::{Failure, NamedPaths, Node, Rings, Setup, confinement, join};
 
-/// Serves the near end on standard input and output.
+/// Serves the near end on standard input and output. `arguments` are the options of a forced command.
 ///
 /// # Errors
 /// The node cannot start or has failed. If the near end has been told why, the message is empty.
-pub async fn serve() -> Result<(), Failure> {
+pub async fn serve(arguments: &[OsString]) -> Result<(), Failure> {
+    let confinement = confinement::parse(arguments)?;
     if io::stdin().is_terminal() {
         return Err(Failure::usage(format!(
             "`dwcp temporary-node` is started by `dwcp sync` and {NO_TERMINAL}"
@@ -36,7 +39,7 @@ pub async fn serve() -> Result<(), Failure> {
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut hangup = signal(SignalKind::hangup()).map_err(failed)?;
     let result = tokio::select! {
-        result = answer(&mut link) => result,
+        result = answer(&mut link, confinement) => result,
         _ = interrupt.recv() => Err(Failure::general("it was stopped by SIGINT")),
         _ = terminate.recv() => Err(Failure::general("it was stopped by SIGTERM")),
         _ = hangup.recv() => Err(Failure::general("it was stopped by SIGHUP")),
@@ -52,9 +55,11 @@ pub async fn serve() -> Result<(), Failure> {
 }
 
 /// Answers requests until the link ends. The first one decides whether this process runs a node or joins one.
-async fn answer(link: &mut Link) -> Result<(), Failure> {
+async fn answer(link: &mut Link, confinement: Option<Confinement>) -> Result<(), Failure> {
     match link.next().await {
-        Event::Message(Message::Prepare(request)) => prepare(&request, link).await?.serve(link).await,
+        Event::Message(Message::Prepare(request)) => {
+            prepare(&request, confinement, link).await?.serve(link).await
+        }
         Event::Message(Message::Join { socket }) => {
             link.relay.forward_to(join::target(socket.as_path())?);
             link.start_heartbeats();
@@ -107,8 +112,12 @@ impl Host {
 }
 
 /// Starts the node, and tells the near end how to reach it.
-async fn prepare(request: &Prepare, link: &mut Link) -> Result<Host, Failure> {
-    let paths = NamedPaths::resolve(request)?;
+async fn prepare(
+    request: &Prepare,
+    confinement: Option<Confinement>,
+    link: &mut Link,
+) -> Result<Host, Failure> {
+    let paths = NamedPaths::resolve(request, confinement)?;
     let offer = request.attached.filter(|offer| Node::accepts(*offer));
     // Attached lanes do not pass through loopback.
     let needs_no_port = offer.is_some() && request.listen == Listen::Loopback;

@@ -1,6 +1,7 @@
 //! A temporary node, which `dwcp sync` runs for one command at each end. It is a dataplane inside the process that needs
 //! it, without control. This crate has the node, the protocol between the ends, and all of the far end. The near end's
 //! part is in `cli/src/temporary`.
+mod confinement;
 mod directory;
 mod failure;
 mod host;

@@ -208,8 +208,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const READER_GRACE: Duration = Duration::from_secs(1);
 const QUEUE_LENGTH: usize = 4;
 const NOISE_BYTES_MAX: usize = 64 << 10;
-/// Enough for the largest number of paths of the largest length.
-const PAYLOAD_BYTES_MAX: usize = 4 << 20;
+/// Enough for the paths of as long a list as a job can have.
+const PAYLOAD_BYTES_MAX: usize = 32 << 20;
 
 #[cfg(test)]
 mod tests {

@@ -1,10 +1,11 @@
 //! `dwcp-remote`, the far end of `dwcp sync` as a small program. It does the same as `dwcp temporary-node`.
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use dwcp_temporary::{Failure, SUBCOMMAND, serve};
 
 const USAGE: &str = "\
-usage: dwcp-remote temporary-node
+usage: dwcp-remote temporary-node [--restrict DIR [--read-only] [--privileged]]
        dwcp-remote --version
 
 The far end of `dwcp sync`, which starts it through ssh. Name its location with `dwcp sync --dwcp-path`.";
@@ -12,7 +13,7 @@ The far end of `dwcp sync`, which starts it through ssh. Name its location with 
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match &arguments[..] {
-        [only] if only == SUBCOMMAND => return run(),
+        [first, options @ ..] if first == SUBCOMMAND => return run(options),
         [only] if only == "--version" || only == "-V" => {
             println!("dwcp-remote {}", dwcp_version::WITH_COMMIT)
         }
@@ -25,9 +26,10 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn run() -> ExitCode {
+fn run(options: &[OsString]) -> ExitCode {
+    dwcp_sys::nss::use_only_files_if_static();
     let result = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime.block_on(serve()),
+        Ok(runtime) => runtime.block_on(serve(options)),
         Err(error) => Err(Failure { message: format!("cannot start: {error}"), hint: None, is_usage: false }),
     };
     let Err(Failure { message, hint, is_usage }) = result else { return ExitCode::SUCCESS };

@@ -207,12 +207,12 @@ fn prepare_process(scale: Scale) {
 
 fn access(paths: &NamedPaths) -> Temporary {
     let bytes = |paths: &[PathText]| paths.iter().map(|path| path.as_bytes().to_vec()).collect::<Vec<_>>();
-    let mut read = bytes(&paths.read);
+    let mut read = paths.served_sources();
     let mut write = bytes(&paths.write);
     if paths.removes_sources {
         write.splice(..0, read.drain(..));
     }
-    Temporary { read, write, ..Temporary::default() }
+    Temporary { read, write, confinement: paths.confinement.clone(), ..Temporary::default() }
 }
 
 /// The default settings, without those that need state from earlier runs.

@@ -5,10 +5,11 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
 use dwcp_api::{PathText, SOURCES_MAX};
+use dwcp_dataplane::temporary::Confinement;
 use nix::unistd::User;
 
 use super::message::Prepare;
-use crate::Failure;
+use crate::{Failure, confinement};
 
 /// The paths that a node serves.
 #[derive(Debug, Default)]
@@ -19,18 +20,36 @@ pub struct NamedPaths {
     pub write: Vec<PathText>,
     /// The paths in `read` are writable too.
     pub removes_sources: bool,
+    /// If it is set, the paths start at its directory, and the peer may use all of that.
+    pub confinement: Option<Confinement>,
 }
 
 impl NamedPaths {
     /// Relative paths start at the working directory, which is the home directory after an ssh login.
     ///
     /// # Errors
-    /// A path or the number of paths exceeds its limit.
-    pub fn resolve(request: &Prepare) -> Result<Self, Failure> {
-        let split = |path| if request.is_remote { split_home(path) } else { split_working_directory(path) };
-        let mut named = Self { removes_sources: request.removes_sources, ..Self::default() };
+    /// A path or the number of paths exceeds its limit, or a read-only key asks to write.
+    pub fn resolve(request: &Prepare, confinement: Option<Confinement>) -> Result<Self, Failure> {
+        let writes = !request.write.is_empty() || request.removes_sources;
+        if writes && confinement.as_ref().is_some_and(|confinement| !confinement.is_writable) {
+            return Err(Failure::general("this key may only read")
+                .with_hint("its forced command in authorized_keys has --read-only"));
+        }
+        let view = confinement.as_ref();
+        let split = |path| {
+            if request.is_remote || view.is_some() {
+                split_home(view, path)
+            } else {
+                split_working_directory(path)
+            }
+        };
+        let mut named = Self {
+            removes_sources: request.removes_sources,
+            confinement: confinement.clone(),
+            ..Self::default()
+        };
         let destination = request.write.first().map_or(&[][..], PathText::as_bytes);
-        let matched = if request.is_remote { only_match(destination)? } else { None };
+        let matched = if request.is_remote { only_match(view, destination)? } else { None };
         for path in &request.write {
             let resolved = match matched.as_ref().zip(part_below(path.as_bytes(), destination)) {
                 // A relative `--backup-dir` or `--link-dest` starts at the directory that the wildcard has matched.
@@ -44,14 +63,14 @@ impl NamedPaths {
         }
         for path in &request.read {
             let (base, rest) = split(path.as_bytes())?;
-            let mut found = if request.is_remote { expand(&base, rest) } else { Vec::new() };
+            let mut found = if request.is_remote { expand(view, &base, rest) } else { Vec::new() };
             // As in a shell, a pattern without matches stands for itself.
             if found.is_empty() {
                 found.push([&base, rest].concat());
             }
-            if named.read.len() + found.len() > SOURCES_MAX {
+            if named.read.len() + found.len() > MATCHES_MAX {
                 return Err(Failure::usage(format!(
-                    "{path}: a transfer can have at most {SOURCES_MAX} sources"
+                    "{path}: the sources can match at most {MATCHES_MAX} paths"
                 ))
                 .with_hint("name the directory instead, and select files with --include and --exclude"));
             }
@@ -61,6 +80,26 @@ impl NamedPaths {
         }
         Ok(named)
     }
+
+    /// The paths that the peer may read. If there are more than one transfer can name, the client names their directories
+    /// instead, with lists of the entries.
+    pub(crate) fn served_sources(&self) -> Vec<Vec<u8>> {
+        let paths = self.read.iter().map(PathText::as_bytes);
+        if self.read.len() <= SOURCES_MAX {
+            return paths.map(<[u8]>::to_vec).collect();
+        }
+        let directory = |path: &[u8]| {
+            let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+            if matches!(name, b"." | b"..") {
+                path.to_vec()
+            } else {
+                path[..path.len() - name.len()].to_vec()
+            }
+        };
+        let mut directories: Vec<Vec<u8>> = paths.map(directory).collect();
+        directories.dedup();
+        directories
+    }
 }
 
 /// Whether a path has a character that makes it a pattern.
@@ -69,13 +108,13 @@ pub fn has_wildcard(path: &[u8]) -> bool {
 }
 
 /// The path that a remote destination's wildcards match, if there is exactly one and no entry has the literal name.
-fn only_match(destination: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
+fn only_match(view: Option<&Confinement>, destination: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
     if !has_wildcard(destination) {
         return Ok(None);
     }
-    let (base, rest) = split_home(destination)?;
-    let exists_literally = as_path(&[&base, rest].concat()).symlink_metadata().is_ok();
-    let mut matches = expand(&base, rest);
+    let (base, rest) = split_home(view, destination)?;
+    let exists_literally = exists(view, &[&base, rest].concat());
+    let mut matches = expand(view, &base, rest);
     Ok(matches.pop().filter(|_| matches.is_empty() && !exists_literally))
 }
 
@@ -95,9 +134,14 @@ fn split_working_directory(path: &[u8]) -> Result<(Vec<u8>, &[u8]), Failure> {
     Ok((directory.join("").into_os_string().into_vec(), path))
 }
 
-/// Like [`split_working_directory`], but `~` and `~USER` are home directories.
-fn split_home(path: &[u8]) -> Result<(Vec<u8>, &[u8]), Failure> {
+/// Like [`split_working_directory`], but `~` and `~USER` are home directories. For a confined client, both the
+/// working directory and the home directory are `/`, and there are no other users.
+fn split_home<'a>(view: Option<&Confinement>, path: &'a [u8]) -> Result<(Vec<u8>, &'a [u8]), Failure> {
     let (first, rest) = path.split_at(path.iter().position(|&byte| byte == b'/').unwrap_or(path.len()));
+    if view.is_some() {
+        let rest = if first == b"~" { rest } else { path };
+        return Ok((if rest.starts_with(b"/") { Vec::new() } else { b"/".to_vec() }, rest));
+    }
     let home: Option<PathBuf> = match first.strip_prefix(b"~") {
         Some(b"") => std::env::home_dir(),
         Some(name) => {
@@ -112,7 +156,7 @@ fn split_home(path: &[u8]) -> Result<(Vec<u8>, &[u8]), Failure> {
 }
 
 /// The existing paths that match `pattern` below `base`, in order. Empty if the pattern has no wildcard.
-fn expand(base: &[u8], pattern: &[u8]) -> Vec<Vec<u8>> {
+fn expand(view: Option<&Confinement>, base: &[u8], pattern: &[u8]) -> Vec<Vec<u8>> {
     if !has_wildcard(pattern) {
         return Vec::new();
     }
@@ -124,17 +168,28 @@ fn expand(base: &[u8], pattern: &[u8]) -> Vec<Vec<u8>> {
             continue;
         }
         let matches = |directory: &Vec<u8>| {
-            let names =
-                as_path(directory).read_dir().into_iter().flatten().flatten().map(|entry| entry.file_name());
-            let names = names.filter(|name| dwcp_sys::wildcard::matches(component, name.as_bytes()));
-            names.map(|name| [directory, name.as_bytes(), slash].concat()).collect::<Vec<_>>()
+            let mut names = list(view, directory);
+            names.retain(|name| dwcp_sys::wildcard::matches(component, name));
+            names.iter().map(|name| [directory, name, slash].concat()).collect::<Vec<_>>()
         };
         paths = paths.iter().flat_map(matches).collect();
     }
     // A trailing slash makes this fail for anything but a directory.
-    paths.retain(|path| as_path(path).symlink_metadata().is_ok());
+    paths.retain(|path| exists(view, path));
     paths.sort();
     paths
+}
+
+fn list(view: Option<&Confinement>, directory: &[u8]) -> Vec<Vec<u8>> {
+    if let Some(view) = view {
+        return confinement::list(view, directory);
+    }
+    let entries = as_path(directory).read_dir().into_iter().flatten().flatten();
+    entries.map(|entry| entry.file_name().into_vec()).collect()
+}
+
+fn exists(view: Option<&Confinement>, path: &[u8]) -> bool {
+    view.map_or_else(|| as_path(path).symlink_metadata().is_ok(), |view| confinement::exists(view, path))
 }
 
 fn as_path(bytes: &[u8]) -> &Path {
@@ -145,13 +200,16 @@ fn text(path: Vec<u8>) -> Result<PathText, Failure> {
     PathText::new(path).map_err(|error| Failure::usage(error.to_string()))
 }
 
+/// As many as a list can hold.
+const MATCHES_MAX: usize = dwcp_api::LIST_RECORDS_MAX;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn resolved(is_remote: bool, path: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
         let request = Prepare { is_remote, read: vec![PathText::new(path).unwrap()], ..Prepare::default() };
-        Ok(NamedPaths::resolve(&request)?.read.iter().map(|path| path.as_bytes().to_vec()).collect())
+        Ok(NamedPaths::resolve(&request, None)?.read.iter().map(|path| path.as_bytes().to_vec()).collect())
     }
 
     #[test]
@@ -177,10 +235,6 @@ mod tests {
             assert_eq!(resolved(true, &at(pattern)).unwrap(), expected, "{}", pattern.escape_ascii());
         }
         assert_eq!(resolved(false, &at(b"*.log")).unwrap(), [at(b"*.log")]);
-        for number in 0..=SOURCES_MAX {
-            std::fs::write(space.path().join(format!("many{number}")), "").unwrap();
-        }
-        assert!(resolved(true, &at(b"many*")).unwrap_err().message.contains("at most"));
     }
 
     #[test]

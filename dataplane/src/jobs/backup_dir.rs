@@ -87,7 +87,9 @@ impl BackupRequest<'_> {
         let covers = |named: &Vec<u8>| {
             JobRoot::local(named, Role::Destination).canonical().is_ok_and(|named| path.starts_with(named))
         };
-        temporary.is_some_and(|temporary| !temporary.write.iter().any(covers))
+        // A confined peer has an ordinary export instead of named paths.
+        temporary
+            .is_some_and(|temporary| temporary.confinement.is_none() && !temporary.write.iter().any(covers))
     }
 
     /// The path as a peer would name it; none if it is relative and leaves the destination's export.

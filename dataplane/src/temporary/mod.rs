@@ -18,21 +18,35 @@ pub struct Temporary {
     pub read: Vec<Vec<u8>>,
     /// Absolute paths that the peer may read and write. They need not exist.
     pub write: Vec<Vec<u8>>,
+    /// If it is set, it replaces `read` and `write`.
+    pub confinement: Option<Confinement>,
     /// This node sends the files, and its peer receives them.
     pub is_sender: bool,
     /// Both nodes of a local copy have the same value here.
     pub local_sources: Option<Arc<LocalSources>>,
 }
 
+/// The only directory that a peer may use. The peer's absolute paths start there.
+#[derive(Debug, Clone)]
+pub struct Confinement {
+    /// Its canonical path.
+    pub directory: Vec<u8>,
+    /// The peer may also write and delete.
+    pub is_writable: bool,
+    /// The peer may set owners and create devices, as in a `privileged` export.
+    pub is_privileged: bool,
+}
+
 impl Temporary {
     /// Whether `path` is exactly one of the named paths.
     pub(crate) fn names(&self, path: &[u8]) -> bool {
-        self.names_for_writing(path) || self.read.iter().any(|named| is_same(named, path))
+        self.names_for_writing(path)
+            || self.confinement.is_none() && self.read.iter().any(|named| is_same(named, path))
     }
 
     /// Whether `path` is exactly one of the writable paths.
     pub(crate) fn names_for_writing(&self, path: &[u8]) -> bool {
-        self.write.iter().any(|named| is_same(named, path))
+        self.confinement.is_none() && self.write.iter().any(|named| is_same(named, path))
     }
 }
 

@@ -4,6 +4,7 @@ mod lanes;
 mod local;
 mod paths;
 mod resources;
+mod restrict;
 mod rig;
 
 use std::ffi::OsStr;
