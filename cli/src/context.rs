@@ -21,6 +21,8 @@ pub(crate) struct Context {
     pub(crate) quiet: bool,
     /// Print more detail, such as which daemon is contacted.
     pub(crate) verbose: bool,
+    /// The number of `-v`.
+    pub(crate) verbosity: u8,
     /// Colour mode for stdout.
     pub(crate) colour: Colour,
     /// Stdout carries data, so results are printed as notes.
@@ -48,6 +50,7 @@ impl Context {
             json: global.json,
             quiet: global.quiet,
             verbose: global.verbose > 0 && !global.quiet,
+            verbosity: global.verbose,
             colour,
             is_stdout_taken: false,
         }

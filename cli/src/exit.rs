@@ -26,6 +26,12 @@ pub(crate) enum Code {
     Permission = 7,
     /// An order, or a change of one, has no result and may still take effect.
     InDoubt = 8,
+    /// `sync` under the name `rsync`: the destination cannot be written.
+    FileIo = 11,
+    /// The remote command has run, but has not started a temporary node.
+    NoFarNode = 12,
+    /// The remote shell cannot be started.
+    NoRemoteShell = 14,
     /// `sync`: some entries failed. This code and the next three are rsync's.
     SyncPartial = 23,
     /// `sync`: source files vanished during the transfer.
@@ -36,19 +42,56 @@ pub(crate) enum Code {
     SyncTimeout = 30,
     /// Invalid configuration, as in sysexits.h.
     Configuration = 78,
+    /// The remote shell cannot find or run the far end's program.
+    NoFarProgram = 127,
     /// Interrupted by Ctrl-C.
     Interrupted = 130,
     /// Terminated by SIGTERM.
     Terminated = 143,
+    /// The remote shell cannot log in.
+    LoginFailed = 255,
 }
 
 impl From<Code> for ExitCode {
     fn from(code: Code) -> Self {
-        Self::from(code as u8)
+        Self::from(code.as_dwcp())
     }
 }
 
 impl Code {
+    /// The exit status under DWCP's own names, which have one status for all failures of the remote shell.
+    pub(crate) fn as_dwcp(self) -> u8 {
+        match self {
+            Self::NoFarNode | Self::NoRemoteShell | Self::NoFarProgram | Self::LoginFailed => {
+                Self::Unreachable as u8
+            }
+            other => other as u8,
+        }
+    }
+
+    /// The exit status under the name `rsync` (rsync(1), "EXIT VALUES"). Callers retry after 11, 12, 30 and 255, and give
+    /// up after 1 and 5.
+    pub(crate) fn as_rsync(self) -> u8 {
+        match self {
+            Self::Usage | Self::Configuration => 1,
+            Self::Permission => 5,
+            Self::General | Self::Unreachable | Self::Refused | Self::InDoubt => 12,
+            Self::Interrupted | Self::Terminated => 20,
+            Self::Partial => Self::SyncPartial as u8,
+            Self::Timeout => Self::SyncTimeout as u8,
+            Self::Ok
+            | Self::FileIo
+            | Self::NoFarNode
+            | Self::NoRemoteShell
+            | Self::SyncPartial
+            | Self::Vanished
+            | Self::MaxDelete
+            | Self::SyncTimeout
+            | Self::NoFarProgram
+            | Self::LoginFailed => self as u8,
+        }
+    }
+
     /// The exit code after following a transfer to this state.
     pub(crate) fn of_transfer(state: TransferState) -> Self {
         match state {

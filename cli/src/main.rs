@@ -1,6 +1,7 @@
 //! `dwcp`, the operator's command. All subcommands except `server`, `config`, `doctor`, `validate` and `tune` are
 //! clients of control's HTTP API. Without a configured peer, `sync`, `ls` and `check` run a temporary node instead.
 mod arguments;
+mod as_rsync;
 mod bwlimit;
 mod commands;
 mod configuration;
@@ -18,6 +19,7 @@ mod incoming;
 mod multicall;
 mod output;
 mod progress;
+mod read_once;
 mod remote_path;
 mod rsync_options;
 mod server;
@@ -41,12 +43,18 @@ use crate::exit::{CliError, Code};
 use crate::help::Intent;
 
 fn main() -> ExitCode {
-    let arguments = rsync_options::prepare(multicall::rewrite(std::env::args_os().collect()));
+    let arguments = multicall::rewrite(std::env::args_os().collect());
+    let sync = as_rsync::Call::of(&arguments);
+    let arguments = rsync_options::prepare(arguments);
     // Detected before parsing, so that usage errors are printed as JSON too.
     let mut options = arguments.iter().take_while(|argument| *argument != "--");
     let is_json = options.any(|argument| argument == "--json");
-    let ended = parse(&arguments, is_json).and_then(run);
-    match ended {
+    if let Some(sync) = sync {
+        let ended = sync.hand_over_protocol().and_then(|()| parse(&arguments, is_json, Errors::Returned));
+        return sync.end(ended.and_then(run), is_json);
+    }
+    let errors = if is_json { Errors::Returned } else { Errors::Printed };
+    match parse(&arguments, is_json, errors).and_then(run) {
         Ok(code) => code.into(),
         Err(failure) => {
             failure.print(is_json);
@@ -55,18 +63,26 @@ fn main() -> ExitCode {
     }
 }
 
-/// Parses the arguments. After printing help, it exits the process with code 0. After printing a usage error, it exits
-/// with code 2, unless the error is wanted as JSON.
-fn parse(arguments: &[OsString], is_json: bool) -> Result<arguments::Cli, CliError> {
+/// How [`parse`] handles a usage error.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Errors {
+    /// It prints the error and exits with code 2.
+    Printed,
+    /// The caller needs the error, for JSON or for rsync's log and exit code.
+    Returned,
+}
+
+/// Parses the arguments. After printing help, it exits the process with code 0.
+fn parse(arguments: &[OsString], is_json: bool, errors: Errors) -> Result<arguments::Cli, CliError> {
     let error = match usage::parse(arguments) {
         Ok(cli) => return Ok(cli),
-        Err(error) if is_json && error.use_stderr() => return Err(error.into()),
+        Err(error) if errors == Errors::Returned && error.use_stderr() => return Err(error.into()),
         Err(error) if error.use_stderr() => error.exit(),
         Err(help) => help,
     };
     match help::intent(arguments) {
         Intent::Help => error.exit(),
-        Intent::Transfer(arguments) => parse(&arguments, is_json),
+        Intent::Transfer(arguments) => parse(&arguments, is_json, errors),
         Intent::Unclear => {
             if !is_json {
                 // If stdout is closed, the error below is enough.

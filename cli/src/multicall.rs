@@ -1,12 +1,34 @@
-//! Alternative names of the binary, which scripts and units of earlier versions call.
+//! Alternative names of the binary, which callers of rsync, and scripts and units of earlier versions use.
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
+
+use dwcp_temporary::SUBCOMMAND;
+
+/// Whether this process was called through a link named `rsync`.
+pub(crate) fn is_rsync() -> bool {
+    std::env::args_os().next().is_some_and(|first| Path::new(&first).file_name() == Some(OsStr::new(RSYNC)))
+}
 
 /// Inserts the subcommand that an alternative name stands for. Other names are left unchanged.
 pub(crate) fn rewrite(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let Some(name) = arguments.first().and_then(|first| Path::new(first).file_name()) else {
         return arguments;
     };
+    // A client has put this link, or a wrapper of `dwcp sync`, into `--rsync-path`.
+    let subcommand = if name == RSYNC { 1 } else { 2 };
+    let is_sync = name == RSYNC || arguments.get(1).is_some_and(|second| second == "sync");
+    if is_sync && arguments.get(subcommand..).is_some_and(|rest| rest == [SUBCOMMAND]) {
+        arguments.drain(1..subcommand);
+        return arguments;
+    }
+    if name == RSYNC {
+        let falls_back = std::env::var_os("DWCP_RSYNC_FALLBACK").is_none_or(|value| value != "0");
+        let inserted = ["sync"].into_iter().chain(falls_back.then_some("--rsync-fallback"));
+        // `-h` asks for help only if it stands alone.
+        let count = if arguments[1..] == ["-h"] { 1 } else { 2 };
+        arguments.splice(1..1, inserted.take(count).map(OsString::from));
+        return arguments;
+    }
     let inserted: &[&str] = match name.to_str() {
         Some("dwcp-manager" | "dwcp-api-server") => &["server"],
         Some("dwcp-config-validator" | "config-validator") => &["config", "validate"],
@@ -19,6 +41,8 @@ pub(crate) fn rewrite(mut arguments: Vec<OsString>) -> Vec<OsString> {
     arguments.splice(1..1, inserted.iter().map(OsString::from));
     arguments
 }
+
+const RSYNC: &str = "rsync";
 
 #[cfg(test)]
 mod tests {
@@ -41,6 +65,9 @@ mod tests {
         );
         assert_eq!(rewritten(&["dwcp-manager", "--version"]), ["dwcp-manager", "--version"]);
         assert_eq!(rewritten(&["dwcp", "status"]), ["dwcp", "status"]);
+        assert_eq!(rewritten(&["/bin/rsync", "-h"]), ["/bin/rsync", "sync", "-h"]);
+        assert_eq!(rewritten(&["rsync", "temporary-node"]), ["rsync", "temporary-node"]);
+        assert_eq!(rewritten(&["dwcp", "sync", "temporary-node"]), ["dwcp", "temporary-node"]);
         assert_eq!(rewritten(&[]), Vec::<OsString>::new());
     }
 }

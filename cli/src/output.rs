@@ -41,7 +41,7 @@ impl CliError {
             return;
         }
         if is_json {
-            let (code, message) = (self.code as u8, &self.message);
+            let (code, message) = (self.code.as_dwcp(), &self.message);
             let mut document =
                 serde_json::json!({"schema": "dwcp.error/1", "code": code, "message": message});
             for (name, text) in [("type", &self.kind), ("hint", &self.hint)] {

@@ -13,14 +13,15 @@ use crate::units::parse_duration;
 #[command(
     override_usage = "dwcp sync [OPTIONS] <SRC>... <[USER@]HOST:DEST>
        dwcp sync [OPTIONS] <[USER@]HOST:SRC>... <DEST>
-       dwcp sync [OPTIONS] <SRC>... <DEST>",
+       dwcp sync [OPTIONS] <SRC>... <DEST>
+       dwcp sync [OPTIONS] <[[USER@]HOST:]SRC>",
     disable_help_flag = true,
     after_help = SYNC_AFTER_HELP
 )]
 pub(crate) struct Sync {
     /// The sources, then the destination. HOST is a configured peer if there is one of that name, and otherwise is
-    /// reached with ssh. SRC/ means the contents of SRC
-    #[arg(required = true, value_name = "SRC|DEST", value_hint = clap::ValueHint::AnyPath)]
+    /// reached with ssh. SRC/ means the contents of SRC. A source without a destination is listed
+    #[arg(value_name = "SRC|DEST", value_hint = clap::ValueHint::AnyPath)]
     pub(crate) places: Vec<OsString>,
     /// Bandwidth limit in KiB/s, or with a unit of bytes as in 10M; also a rate such as 10Mbps, or a schedule
     #[arg(
@@ -46,6 +47,9 @@ pub(crate) struct Sync {
     /// With --watch: the pause between full comparisons, such as 10m, or off [default: 1h]
     #[arg(long, value_name = "DURATION", requires = "watch", value_parser = parse_rescan_interval)]
     pub(crate) rescan_interval: Option<u32>,
+    /// Print the version, in a form that callers of rsync understand
+    #[arg(short = 'V', long, action = ArgAction::Count)]
+    pub(crate) version: u8,
     /// Print help
     #[arg(long, action = ArgAction::Help)]
     help: Option<bool>,
@@ -112,4 +116,5 @@ const SYNC_AFTER_HELP: &str = "\
 seconds. An option of rsync that DWCP cannot honour is refused by name.
 
 Exit codes, besides those of `dwcp --help`:
-  23 some entries failed   24 source files vanished   25 --max-delete stopped the deletion   30 timed out";
+  23 some entries failed   24 source files vanished   25 --max-delete stopped the deletion   30 timed out
+Through a link named rsync, all exit codes are rsync's.";

@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::remote_path::{Remote, local};
 use crate::rsync_options::{Resolved, deletion_pass};
-use crate::sync::{self, Ended, Origin, Printer};
+use crate::sync::{self, Ended, Flow, Origin, Printer};
 use crate::view::DataplaneView;
 use crate::{bwlimit, deadline, deletion_limit, output, progress};
 
@@ -71,6 +71,7 @@ fn send_request(arguments: &Send) -> Result<SafeguardedRequest, CliError> {
         }
     })?;
     let mut resolved = arguments.job.rsync.0.resolve()?;
+    sync::refuse_home(&mut resolved, &remote.peer)?;
     let (sources, destination) = match sources {
         [source] if stream::is_read_here(source, &resolved.options) => {
             (vec![PathText::stream()], stream::destination(source, remote.path)?)
@@ -164,7 +165,8 @@ async fn start(context: &Context, mut request: SafeguardedRequest, job: &Job) ->
     let client = context.client()?;
     let (paths, safeguards) = request.clone().into_parts();
     DataplaneView::open(context).check(&paths, safeguards.backup_dir.as_ref().map(PathText::as_path))?;
-    let printer = Printer::new(&job.rsync.0, false, request.direction == Direction::Send)?;
+    let flow = if request.direction == Direction::Send { Flow::Push } else { Flow::Pull };
+    let printer = Printer::new(&job.rsync.0, 0, flow)?;
     if let Some(pass) = deletion_pass(&job.rsync.0, &request) {
         if job.detach {
             return Err(CliError::usage(
@@ -327,6 +329,15 @@ mod tests {
         );
         assert_eq!(sync(&["--exclude=*.o"; 300].join(" ")).rules.len(), 300);
         assert_eq!(Vec::from_iter(sync("-a --no-t --no-perms -p").flags), [SyncFlag::NoTimes]);
+    }
+
+    #[test]
+    fn a_peer_has_no_home_directory() {
+        for option in ["--backup-dir=~/x", "--link-dest=~ada"] {
+            let failure = request(&["dwcp", "send", option, "/a", "berlin:x"]).unwrap_err();
+            assert!(failure.message.contains("has no home directories"), "{option}");
+        }
+        assert!(request(&["dwcp", "send", "--backup-dir=./~", "/a", "berlin:x"]).is_ok());
     }
 
     #[test]

@@ -10,8 +10,8 @@ use crate::output::plain;
 /// The lines of a file that are neither empty nor comments, each with its number. `-` is the standard input.
 pub(super) fn lines(settings: &Settings, path: &OsStr) -> Result<Vec<(usize, Vec<u8>)>, String> {
     let mut lines = lines_with_comments(settings, path)?;
-    // A list with NUL separators usually comes from a program, and may have any name.
-    if !settings.has(Switch::From0) {
+    // A list with NUL separators usually comes from a program, and may have any name. rsync skips comments even there.
+    if !settings.has(Switch::From0) || crate::multicall::is_rsync() {
         lines.retain(|(_, line)| !b"#;".contains(&line[0]));
     }
     Ok(lines)
@@ -33,6 +33,7 @@ pub(super) fn lines_with_comments(
             FILE_BYTES_MAX >> 20
         ));
     }
+    crate::read_once::remember(path, &text);
     if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
         return Err(format!("{shown} is in UTF-16; save it as UTF-8"));
     }

@@ -17,7 +17,7 @@ use clap::builder::OsStringValueParser;
 use clap::error::{Error, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
-pub(crate) use prepare::prepare;
+pub(crate) use prepare::{prepare, subcommand};
 pub(crate) use request::{Resolved, deletion_pass};
 use table::{Effect, OPTIONS, REFUSED, Row};
 pub(crate) use table::{Field, Switch};
@@ -43,6 +43,8 @@ pub(crate) struct Settings {
     /// The switches that a `--no-OPTION` has turned off.
     negated: BTreeSet<Switch>,
     values: Vec<(Field, OsString)>,
+    /// Each switch, once for each time that it was given since its last `--no-OPTION`.
+    repeats: Vec<Switch>,
 }
 
 impl Settings {
@@ -50,12 +52,18 @@ impl Settings {
         self.switches.contains(&switch)
     }
 
+    /// How often a switch was given, as in `-ii`.
+    pub(crate) fn count(&self, switch: Switch) -> usize {
+        self.repeats.iter().filter(|given| **given == switch).count()
+    }
+
     /// The last value of an option.
     pub(crate) fn value(&self, field: Field) -> Option<&OsStr> {
         self.all(field).last()
     }
 
-    fn all(&self, field: Field) -> impl Iterator<Item = &OsStr> {
+    /// All values of an option, in order.
+    pub(crate) fn all(&self, field: Field) -> impl Iterator<Item = &OsStr> {
         self.values.iter().filter(move |(given, _)| *given == field).map(|(_, value)| value.as_os_str())
     }
 
@@ -149,9 +157,13 @@ impl<const COMMAND: u8> FromArgMatches for RsyncOptions<COMMAND> {
                 }
                 Effect::Sets(switches) if is_negated => {
                     settings.switches.retain(|switch| !switches.contains(switch));
+                    settings.repeats.retain(|switch| !switches.contains(switch));
                     settings.negated.extend(switches);
                 }
-                Effect::Sets(switches) => settings.switches.extend(switches),
+                Effect::Sets(switches) => {
+                    settings.switches.extend(switches);
+                    settings.repeats.extend(switches);
+                }
             }
         }
         Ok(Self(settings))

@@ -39,7 +39,7 @@ pub(crate) fn prepare(mut arguments: Vec<OsString>) -> Vec<OsString> {
 }
 
 /// The position of the first word that is neither a global option nor its value.
-fn subcommand(arguments: &[OsString]) -> Option<usize> {
+pub(crate) fn subcommand(arguments: &[OsString]) -> Option<usize> {
     let takes_value = |word: &OsString| {
         ["--socket", "--addr", "--trust", "--credentials", "--timeout"].iter().any(|name| word == name)
     };

@@ -121,13 +121,6 @@ impl Settings {
         let deletes = self.has(Switch::Delete);
         let stdin_readers =
             [Field::FilesFrom, Field::ExcludeFrom, Field::IncludeFrom].map(|field| self.all(field));
-        let is_shown = |flag: &str| {
-            ["progress", "stats", "name", "flist", "del", "none"]
-                .contains(&flag.trim_end_matches(char::is_numeric))
-        };
-        let has_other_info = self
-            .all(Field::Info)
-            .any(|flags| !flags.to_string_lossy().to_lowercase().split(',').all(is_shown));
         let problems = [
             (
                 deletes && !self.is_recursive() && !self.sends_directories(),
@@ -145,22 +138,11 @@ impl Settings {
                 stdin_readers.into_iter().flatten().filter(|file| *file == "-").count() > 1,
                 "only one option can read stdin",
             ),
-            (has_other_info, "--info supports only the flags progress, stats, name, del and flist"),
         ];
         problems
             .into_iter()
             .find(|(applies, _)| *applies)
             .map_or(Ok(()), |(_, text)| Err(CliError::usage(text)))
-    }
-
-    /// Whether `--info` turns on a flag.
-    pub(crate) fn shows(&self, flag: &str) -> bool {
-        let flags = self
-            .all(Field::Info)
-            .map(|flags| flags.to_string_lossy().to_lowercase())
-            .collect::<Vec<_>>()
-            .join(",");
-        flags.rsplit(',').find_map(|given| given.strip_prefix(flag)).is_some_and(|level| level != "0")
     }
 
     fn is_recursive(&self) -> bool {

@@ -5,6 +5,8 @@ use dwcp_api::client::{Client, TransferEvent};
 use dwcp_api::{SafeguardedRequest, SyncFlag, Transfer, TransferId, TransferReport, TransferState};
 use tokio::time::Instant;
 
+use super::live::Tail;
+use super::outcome::Printer;
 use super::route::{REQUEST_TIMEOUT, Route};
 use crate::arguments::Progress;
 use crate::exit::{CliError, Code};
@@ -13,8 +15,10 @@ use crate::progress::{AWAY, Display};
 use crate::signals::Interrupts;
 
 /// How a transfer is followed.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Following {
+#[derive(Clone, Copy, Default)]
+pub(super) struct Following<'a> {
+    /// It prints the changes while the transfer runs.
+    pub(super) printer: Option<&'a Printer>,
     pub(super) shows_progress: bool,
     /// An interrupt pauses the transfer of a configured node instead of cancelling it.
     pub(super) keeps_partial: bool,
@@ -57,7 +61,7 @@ impl Ended {
 pub(super) async fn run(
     route: &Route,
     request: &SafeguardedRequest,
-    following: Following,
+    following: Following<'_>,
 ) -> Result<Ended, CliError> {
     let (context, mut interrupts) = (route.context(), Interrupts::new()?);
     let (id, mut reports) = route.start(request).await?;
@@ -65,6 +69,8 @@ pub(super) async fn run(
         Display::new(context, if following.shows_progress { Progress::Auto } else { Progress::None });
     let (mut ticks, mut waiting_since, mut reason) =
         (tokio::time::interval(TICK), Some(Instant::now()), None);
+    let mut tail = Tail::default();
+    let started = Instant::now();
     let failure = loop {
         tokio::select! {
             report = reports.recv() => match report {
@@ -92,6 +98,12 @@ pub(super) async fn run(
             failure = route.lost() => break failure,
             _ = ticks.tick() => {
                 display.tick();
+                // The changes of a short transfer are printed together, and thus in rsync's order.
+                if let Some(printer) = following.printer.filter(|_| started.elapsed() > TICK / 2)
+                    && let Err(failure) = tail.print(route, id, printer, &display).await
+                {
+                    break failure;
+                }
                 let timeout = context.timeout_or(Duration::MAX);
                 if waiting_since.is_some_and(|since| since.elapsed() > timeout) {
                     break CliError::new(Code::SyncTimeout, format!("the transfer has waited for more than {timeout:?}"));
@@ -106,7 +118,7 @@ pub(super) async fn run(
     Err(failure)
 }
 
-async fn stop(client: &Client, id: TransferId, following: Following) {
+async fn stop(client: &Client, id: TransferId, following: Following<'_>) {
     let stopped = if following.keeps_partial {
         client.pause_transfer(id).await
     } else {

@@ -1,23 +1,24 @@
-//! `dwcp ls` and `dwcp check`. Both are dry runs that read from the remote end, so they need only read access there.
-use std::ffi::OsStr;
+//! `dwcp ls`, `dwcp sync --list-only` and `dwcp check`. They are dry runs that read from the remote end, so they need only read access there.
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use dwcp_api::{
-    ItemAction, ItemChange, ItemKind, PathText, ReportItem, SyncFlag, Timestamp, TransferOptions,
-    TransferReport,
+    ItemAction, ItemChange, ItemKind, PathText, ReportItem, Safeguards, SyncExtraFlag, SyncFlag,
+    TransferOptions, TransferReport,
 };
 
-use super::follow::{self, Ended, Following};
-use super::items;
-use super::outcome::{failure_lines, grouped, local_time};
+use super::follow::{Ended, Following};
+use super::format::{grouped, modification_time, permissions};
+use super::outcome::{exit_code, failure_lines};
 use super::places::{Operands, Place};
 use super::route::{Plan, configured_peer};
+use super::{items, many_sources};
 use crate::arguments::{Check, Ls};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::rsync_options::Switch;
+use crate::rsync_options::{Settings, Switch};
 
 pub(crate) async fn ls(context: &Context, arguments: &Ls) -> Result<Code, CliError> {
     let Place { host, path } = Place::parse(&arguments.place)?;
@@ -28,13 +29,7 @@ pub(crate) async fn ls(context: &Context, arguments: &Ls) -> Result<Code, CliErr
         ))
         .with_hint("write PEER: for its exports, or PEER:EXPORT/PATH; `dwcp peers` lists the peers"));
     }
-    let settings = &arguments.rsync.0.clone().with(&[
-        Switch::DryRun,
-        Switch::Dirs,
-        Switch::Links,
-        Switch::Devices,
-        Switch::Specials,
-    ]);
+    let settings = &arguments.rsync.0.clone().with(&LISTING);
     let (peer, mut resolved) = (configured_peer(context, host.as_ref()).await?, settings.resolve()?);
     let lists_exports = peer.is_some() && path.is_empty();
     resolved
@@ -48,7 +43,7 @@ pub(crate) async fn ls(context: &Context, arguments: &Ls) -> Result<Code, CliErr
         Plan { operands, peer, settings, resolved, options: TransferOptions::default() }
             .open(context)
             .await?;
-    let mut ended = follow::run(&route, &request, Following::default()).await?;
+    let mut ended = many_sources::run(&route, &request, Following::default()).await?;
     let listed = ended.report.as_ref().map_or(&[][..], |report| &report.items);
     if let ([directory], [source]) = (listed, &request.sources[..])
         && directory.kind == ItemKind::Directory
@@ -57,14 +52,56 @@ pub(crate) async fn ls(context: &Context, arguments: &Ls) -> Result<Code, CliErr
         && let Ok(contents) = PathText::new([source.as_bytes(), b"/"].concat())
     {
         request.sources = vec![contents];
-        ended = follow::run(&route, &request, Following::default()).await?;
+        ended = many_sources::run(&route, &request, Following::default()).await?;
     }
     route.close().await;
     print(context, ended, |item| match lists_exports {
         true => Some(format!("{:<11}{}", access(item.mode), items::escaped(&item.path))),
-        false => Some(listing(item)).filter(|_| item.path.as_bytes() != b"."),
+        false => {
+            let line = format!("{}{}{}", columns(item, 15), items::path(item), items::link(item));
+            Some(line).filter(|_| item.path.as_bytes() != b".")
+        }
     })
     .map(|(code, _)| code)
+}
+
+/// Lists the sources of `dwcp sync`. A destination is ignored, as in rsync.
+pub(super) async fn list_only(
+    context: &Context,
+    typed: &Settings,
+    places: &[OsString],
+) -> Result<Code, CliError> {
+    let sources = places.split_last().map_or(places, |(_, rest)| if rest.is_empty() { places } else { rest });
+    // A listing does not look at its destination.
+    let operands = Operands::parse(&[sources, &["/".into()]].concat())?;
+    let settings = &typed.clone().with(&LISTING);
+    let peer = configured_peer(context, operands.host.as_ref()).await?;
+    let mut resolved = settings.resolve()?;
+    // The receiver must not examine or refuse anything because of the options that describe the destination.
+    resolved.options.delete = false;
+    resolved.safeguards = Safeguards::default();
+    resolved.sync.link_dest.clear();
+    resolved.sync.temp_dir = None;
+    resolved
+        .sync
+        .extra_flags
+        .retain(|flag| !matches!(flag, SyncExtraFlag::CompareDest | SyncExtraFlag::CopyDest));
+    resolved.sync.flags.retain(|flag| !WRITING.contains(flag));
+    resolved.sync.flags.insert(SyncFlag::List);
+    let plan = Plan { operands, peer, settings, resolved, options: TransferOptions::default() };
+    let (route, request) = plan.open(context).await?;
+    let ended = many_sources::run(&route, &request, Following::default()).await?;
+    route.close().await;
+    let code = exit_code(&ended);
+    let printed = print(context, ended, |item| {
+        let link = if typed.has(Switch::Links) { items::link(item) } else { String::new() };
+        Some(format!("{}{}{link}", columns(item, 14), items::escaped(&item.path)))
+    });
+    match printed {
+        Ok(_) => Ok(code),
+        Err(failure) if code != Code::Ok => Err(CliError { code, ..failure }),
+        Err(failure) => Err(failure),
+    }
 }
 
 fn access(mode: u32) -> &'static str {
@@ -75,8 +112,8 @@ fn access(mode: u32) -> &'static str {
     }
 }
 
-/// A line as in `rsync --list-only`.
-fn listing(item: &ReportItem) -> String {
+/// The columns before the name in a listing.
+fn columns(item: &ReportItem, size_width: usize) -> String {
     let kind = match item.kind {
         ItemKind::File => '-',
         ItemKind::Directory => 'd',
@@ -84,12 +121,12 @@ fn listing(item: &ReportItem) -> String {
         ItemKind::Device => 'D',
         ItemKind::Special => 'S',
     };
-    let permissions: String = (0..9)
-        .zip("rwxrwxrwx".chars())
-        .map(|(at, letter)| if item.mode & 0o400 >> at == 0 { '-' } else { letter })
-        .collect();
-    let time = local_time(Timestamp::from_unix_ms(item.mtime.clamp(0, LATEST_S).unsigned_abs() * 1000));
-    format!("{kind}{permissions} {:>15} {time} {}", grouped(item.size), items::name(item))
+    format!(
+        "{kind}{} {:>size_width$} {} ",
+        permissions(item.mode),
+        grouped(item.size),
+        modification_time(item)
+    )
 }
 
 pub(crate) async fn check(context: &Context, arguments: &Check) -> Result<Code, CliError> {
@@ -115,7 +152,7 @@ pub(crate) async fn check(context: &Context, arguments: &Check) -> Result<Code, 
     let (route, request) = Plan { operands, peer, settings, resolved, options: TransferOptions::default() }
         .open(context)
         .await?;
-    let mut ended = follow::run(
+    let mut ended = many_sources::run(
         &route,
         &request,
         Following { shows_progress: output::stderr_is_terminal(), ..Following::default() },
@@ -170,5 +207,6 @@ fn print(
 }
 
 const TOO_LONG: &str = "the result exceeds 256 MiB, or the state directory is full; name a subdirectory";
-/// The end of the year 9999.
-const LATEST_S: i64 = 253_402_200_000;
+const LISTING: [Switch; 5] = [Switch::DryRun, Switch::Dirs, Switch::Links, Switch::Devices, Switch::Specials];
+const WRITING: [SyncFlag; 4] =
+    [SyncFlag::Backup, SyncFlag::DeleteExcluded, SyncFlag::DeleteMissing, SyncFlag::RemoveSourceFiles];

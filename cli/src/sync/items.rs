@@ -1,8 +1,19 @@
-//! Orders the items of a report as rsync does, and formats them as its `-i` and `-v` lines.
+//! Orders the items of a report as rsync does, and formats their names and changes.
 use std::collections::HashSet;
 use std::fmt::Write as _;
 
 use dwcp_api::{ItemAction, ItemChange, ItemKind, PathText, ReportItem};
+
+use crate::output::plain;
+use crate::rsync_options::{Field, Settings, Switch};
+
+/// Which end of a transfer is remote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Flow {
+    Local,
+    Push,
+    Pull,
+}
 
 /// Removes repeated items and sorts the rest: deletions first, and in each directory files before subdirectories.
 pub(super) fn arrange(items: &mut Vec<ReportItem>) {
@@ -19,16 +30,15 @@ pub(super) fn arrange(items: &mut Vec<ReportItem>) {
     items[..deletions].reverse();
 }
 
-/// The line of `--itemize-changes`. `is_push` is set if the receiver is a remote host.
-pub(super) fn itemized(item: &ReportItem, is_push: bool) -> String {
+/// The eleven characters of `--itemize-changes`.
+pub(super) fn changes(item: &ReportItem, flow: Flow) -> String {
     let update = match item.action {
-        ItemAction::Deleted => return format!("*deleting   {}", name(item)),
-        ItemAction::Skipped => return skipped(item),
-        ItemAction::Transferred if is_push => '<',
+        ItemAction::Deleted => return "*deleting  ".to_owned(),
+        ItemAction::Transferred if flow == Flow::Push => '<',
         ItemAction::Transferred => '>',
         ItemAction::Created => 'c',
         ItemAction::Linked => 'h',
-        ItemAction::Updated | ItemAction::Listed => '.',
+        ItemAction::Updated | ItemAction::Listed | ItemAction::Skipped => '.',
     };
     let kind = match item.kind {
         ItemKind::File => 'f',
@@ -37,10 +47,11 @@ pub(super) fn itemized(item: &ReportItem, is_push: bool) -> String {
         ItemKind::Device => 'D',
         ItemKind::Special => 'S',
     };
-    let mut letters = ['.'; 9];
+    let is_unchanged = item.changes.is_empty() && item.action != ItemAction::Transferred;
+    let mut letters = [if is_unchanged { ' ' } else { '.' }; 9];
     for change in &item.changes {
         let (place, letter) = match change {
-            ItemChange::New => return format!("{update}{kind}+++++++++ {}", name(item)),
+            ItemChange::New => return format!("{update}{kind}+++++++++"),
             ItemChange::Content => (0, 'c'),
             ItemChange::Size => (1, 's'),
             ItemChange::Time => (2, 't'),
@@ -53,17 +64,7 @@ pub(super) fn itemized(item: &ReportItem, is_push: bool) -> String {
         };
         letters[place] = letter;
     }
-    format!("{update}{kind}{} {}", String::from_iter(letters), name(item))
-}
-
-/// The line of `--verbose`, which leaves out files of which only the metadata changes.
-pub(super) fn verbose(item: &ReportItem) -> Option<String> {
-    match item.action {
-        ItemAction::Deleted => Some(format!("deleting {}", name(item))),
-        ItemAction::Skipped => Some(skipped(item)),
-        ItemAction::Updated if item.kind != ItemKind::Directory => None,
-        _ => Some(name(item)),
-    }
+    format!("{update}{kind}{}", String::from_iter(letters))
 }
 
 pub(super) fn skipped(item: &ReportItem) -> String {
@@ -73,14 +74,57 @@ pub(super) fn skipped(item: &ReportItem) -> String {
     }
 }
 
-/// The path, with a slash after a directory and the target after a link.
-pub(super) fn name(item: &ReportItem) -> String {
-    let (path, arrow) = (escaped(&item.path), if item.kind == ItemKind::Symlink { "->" } else { "=>" });
-    match &item.target {
-        Some(target) => format!("{path} {arrow} {}", escaped(target)),
-        None if item.kind == ItemKind::Directory => path + "/",
-        None => path,
+pub(super) fn unsafe_link(item: &ReportItem) -> String {
+    let target = item.target.as_ref().map(escaped).unwrap_or_default();
+    format!("ignoring unsafe symlink \"{}\" -> \"{target}\"", escaped(&item.path))
+}
+
+/// The names of backups, which follow from the options because the receiver does not report them.
+pub(super) struct Backups {
+    directory: String,
+    suffix: String,
+}
+
+impl Backups {
+    /// Returns `None` if there are no backups, or if the items do not show which entries get one. With a basis, a new
+    /// file can look like a changed one.
+    pub(super) fn of(settings: &Settings) -> Option<Self> {
+        let given = |field| settings.value(field).map(|value| plain(&value.to_string_lossy()));
+        let directory =
+            given(Field::BackupDir).map(|directory| format!("{}/", directory.trim_end_matches('/')));
+        let has_basis = [Field::LinkDest, Field::CopyDest, Field::CompareDest]
+            .into_iter()
+            .any(|field| given(field).is_some());
+        if directory.is_none() && !settings.has(Switch::Backup) || settings.has(Switch::DryRun) || has_basis {
+            return None;
+        }
+        let suffix =
+            given(Field::Suffix).unwrap_or_else(|| if directory.is_some() { "" } else { "~" }.to_owned());
+        Some(Self { directory: directory.unwrap_or_default(), suffix })
     }
+
+    /// The line of `--info=backup` for a file that was replaced or deleted.
+    pub(super) fn line(&self, item: &ReportItem) -> Option<String> {
+        let has_backup = match item.action {
+            // A file that `-I` replaces without a change may be identical, and then gets no backup.
+            ItemAction::Transferred => !item.changes.is_empty() && !item.changes.contains(&ItemChange::New),
+            ItemAction::Deleted => item.kind != ItemKind::Directory,
+            _ => false,
+        };
+        let (name, Self { directory, suffix }) = (escaped(&item.path), self);
+        has_backup.then(|| format!("backed up {name} to {directory}{name}{suffix}"))
+    }
+}
+
+/// The path, with a slash after a directory.
+pub(super) fn path(item: &ReportItem) -> String {
+    escaped(&item.path) + if item.kind == ItemKind::Directory { "/" } else { "" }
+}
+
+/// The arrow and the target of a link; empty for other entries.
+pub(super) fn link(item: &ReportItem) -> String {
+    let arrow = if item.kind == ItemKind::Symlink { "->" } else { "=>" };
+    item.target.as_ref().map(|target| format!(" {arrow} {}", escaped(target))).unwrap_or_default()
 }
 
 /// Writes control characters and invalid UTF-8 as rsync's `\#ooo`, so that a name cannot control the terminal.

@@ -1,9 +1,17 @@
 //! `dwcp sync`, which has rsync's command line, defaults, output and exit codes, and its relatives `ls` and `check`.
 //! They create ordinary transfers, at the configured node or at a pair of temporary nodes.
+mod about;
 mod far_paths;
+mod far_program;
 mod follow;
+mod format;
+mod info;
 mod inspect;
+mod install;
 mod items;
+mod live;
+mod log_file;
+mod many_sources;
 mod outcome;
 mod places;
 mod route;
@@ -13,7 +21,9 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::FileTypeExt as _;
 
-use dwcp_api::{Direction, ItemAction, SafeguardedRequest, SyncFlag, TransferOptions};
+use dwcp_api::{
+    Direction, ItemAction, SOURCES_MAX, SafeguardedRequest, SyncExtraFlag, SyncFlag, TransferOptions,
+};
 
 use crate::arguments::Sync;
 use crate::context::Context;
@@ -24,23 +34,50 @@ use crate::rsync_options::{Field, Settings, Switch, bandwidth_limit, deletion_pa
 pub(crate) use follow::Ended;
 use follow::Following;
 pub(crate) use inspect::{check, ls};
+pub(crate) use items::Flow;
+pub(crate) use log_file::{LogFile, marked};
 pub(crate) use outcome::Printer;
 use places::Operands;
-pub(crate) use places::Origin;
-pub(crate) use route::select;
+pub(crate) use places::{Origin, Place};
 use route::{Plan, Route, configured_peer};
+pub(crate) use route::{refuse_home, select};
 
 pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, CliError> {
-    let (settings, operands) = (&arguments.rsync.0, Operands::parse(&arguments.places)?);
-    let printer = Printer::new(settings, context.verbose, operands.host.is_some() && !operands.is_pull)?;
+    if let Some(text) = about::text(arguments)? {
+        return output::result(&text).map(|()| Code::Ok);
+    }
     // Here -v lists the changes, and nothing else.
     let mut context = context.clone();
     context.verbose = false;
-    let (context, mut resolved) = (&context, settings.resolve()?);
+    let (context, settings) = (&context, &arguments.rsync.0);
+    if arguments.places.len() == 1 || settings.has(Switch::ListOnly) {
+        if arguments.watch || arguments.detach {
+            return Err(CliError::usage("--watch and --detach need both SRC and DEST, and do not list"));
+        }
+        return inspect::list_only(context, settings, &arguments.places).await;
+    }
+    let operands = Operands::parse(&arguments.places)?;
+    let flow = match operands.host {
+        Some(_) if operands.is_pull => Flow::Pull,
+        Some(_) => Flow::Push,
+        None => Flow::Local,
+    };
+    let mut printer = Printer::new(settings, context.verbosity, flow)?;
+    let mut resolved = settings.resolve()?;
     resolved.sync.flags.extend(printer.needs_items().then_some(SyncFlag::Itemize));
+    resolved
+        .sync
+        .extra_flags
+        .extend(printer.needs_unchanged_items().then_some(SyncExtraFlag::ItemizeUnchanged));
     if arguments.watch && operands.is_pull {
         return Err(CliError::usage("--watch needs a local source; run the command on the host that has it"));
     }
+    if arguments.watch && operands.sources.len() > SOURCES_MAX {
+        return Err(CliError::usage(format!(
+            "--watch takes at most {SOURCES_MAX} sources; name their directory"
+        )));
+    }
+    let destination = operands.destination.clone();
     let local_destination = operands.host.is_none().then(|| OsString::from_vec(operands.destination.clone()));
     let peer = configured_peer(context, operands.host.as_ref()).await?;
     if arguments.detach && (peer.is_none() || settings.has(Switch::DeleteBefore)) {
@@ -60,6 +97,9 @@ pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, Cli
         // The time of a device does not show whether its content has changed.
         request.options.skip_unchanged = false;
     }
+    if !arguments.detach {
+        printer.print_heading(context, &destination)?;
+    }
     let result = if arguments.watch {
         request.rescan_interval_seconds = arguments.rescan_interval;
         let log_file = settings.value(Field::LogFile).map(OsString::from);
@@ -74,7 +114,7 @@ pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, Cli
             }
         }
     } else if arguments.detach {
-        detach(route.context(), &request).await
+        detach(route.context(), request).await
     } else {
         run_once(&route, request, settings, &printer).await
     };
@@ -90,7 +130,10 @@ fn reads_device(request: &SafeguardedRequest) -> bool {
     request.sync.has(SyncFlag::Inplace) && request.sources.iter().any(is_device)
 }
 
-async fn detach(context: &Context, request: &SafeguardedRequest) -> Result<Code, CliError> {
+async fn detach(context: &Context, request: SafeguardedRequest) -> Result<Code, CliError> {
+    let [request] = &many_sources::split(request)?[..] else {
+        return Err(CliError::usage("these sources need several transfers, which --detach does not allow"));
+    };
     let transfer = context.client()?.create_safeguarded_transfer(request, None).await?;
     if context.json { output::json(&transfer) } else { output::result(&format!("{}\n", transfer.id)) }?;
     Ok(Code::Ok)
@@ -104,12 +147,16 @@ async fn run_once(
     printer: &Printer,
 ) -> Result<Code, CliError> {
     let context = route.context();
-    let shows_progress = settings.has(Switch::Progress) || settings.shows("progress");
-    let following = Following { shows_progress, keeps_partial: settings.has(Switch::Partial) };
+    let following = Following {
+        // A dry run is printed at its end, in order, because it is often compared with another one.
+        printer: Some(printer).filter(|_| printer.needs_items() && !request.options.dry_run),
+        shows_progress: printer.shows_progress(),
+        keeps_partial: settings.has(Switch::Partial),
+    };
     let mut deleted = Vec::new();
     if let Some(pass) = deletion_pass(settings, &request) {
         // The main transfer meets the same failures, and reports them.
-        let Ended { transfer, report } = follow::run(route, &pass, Following::default()).await?;
+        let Ended { transfer, report } = many_sources::run(route, &pass, Following::default()).await?;
         deletion_limit::deduct(context, &mut request, &transfer);
         deleted.extend(
             report
@@ -117,8 +164,9 @@ async fn run_once(
                 .flat_map(|report| report.items)
                 .filter(|item| item.action == ItemAction::Deleted),
         );
+        printer.print_items(context, deleted.clone())?;
     }
-    let mut ended = follow::run(route, &request, following).await?;
+    let mut ended = many_sources::run(route, &request, following).await?;
     watch::check_destination(&ended.transfer)?;
     ended.report.iter_mut().for_each(|report| report.items.append(&mut deleted));
     printer.print_report(context, &mut ended)?;

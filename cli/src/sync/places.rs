@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
-use dwcp_api::{PathText, SOURCES_MAX};
+use dwcp_api::PathText;
 
 use crate::exit::CliError;
 use crate::output::plain;
@@ -28,23 +28,20 @@ impl Place {
     /// As in rsync, an operand is remote if it has a colon before its first slash.
     pub(crate) fn parse(operand: &OsStr) -> Result<Self, CliError> {
         let (text, shown) = (operand.as_bytes(), plain(&operand.to_string_lossy()));
-        let head = text.split(|byte| *byte == b'/').next().unwrap_or_default();
-        // An IPv6 address is in brackets.
-        let bracket = head.windows(2).position(|pair| pair == b"]:").filter(|_| head.contains(&b'['));
-        let Some(colon) = bracket.map(|at| at + 1).or_else(|| head.iter().position(|byte| *byte == b':'))
-        else {
+        let Some(colon) = colon_after_host(text) else {
             return match text {
                 [] => Err(CliError::usage("a path must not be empty")),
                 path => Ok(Self { host: None, path: path.to_vec() }),
             };
         };
         let (login, path) = (&text[..colon], &text[colon + 1..]);
-        if path.starts_with(b":") || text.starts_with(b"rsync://") {
+        if Self::is_daemon(operand) {
             return Err(CliError::usage(format!(
                 "'{shown}' names an rsync daemon, which DWCP does not talk to"
             ))
             .with_hint(
-                "write HOST:PATH for ssh, [ADDRESS]:PATH for IPv6, or PEER:EXPORT/PATH for a configured peer",
+                "add --rsync-fallback to run rsync; otherwise write HOST:PATH for ssh, [ADDRESS]:PATH for IPv6, or \
+                 PEER:EXPORT/PATH for a configured peer",
             ));
         }
         let at = login.iter().rposition(|byte| *byte == b'@');
@@ -54,6 +51,20 @@ impl Place {
         let host = Host { user: at.map(|at| owned(&login[..at])), name: owned(name) };
         Ok(Self { host: Some(host), path: path.to_vec() })
     }
+
+    /// Whether an operand is `HOST::MODULE` or `rsync://HOST/MODULE`.
+    pub(crate) fn is_daemon(operand: &OsStr) -> bool {
+        let text = operand.as_bytes();
+        text.starts_with(b"rsync://")
+            || colon_after_host(text).is_some_and(|colon| text[colon..].starts_with(b"::"))
+    }
+}
+
+fn colon_after_host(operand: &[u8]) -> Option<usize> {
+    let head = operand.split(|byte| *byte == b'/').next().unwrap_or_default();
+    // An IPv6 address is in brackets.
+    let bracket = head.windows(2).position(|pair| pair == b"]:").filter(|_| head.contains(&b'['));
+    bracket.map(|at| at + 1).or_else(|| head.iter().position(|byte| *byte == b':'))
 }
 
 /// The sources and the destination of a command line.
@@ -71,8 +82,9 @@ impl Operands {
         let mut places =
             operands.iter().map(|operand| Place::parse(operand)).collect::<Result<Vec<_>, _>>()?;
         let Some(destination) = places.pop().filter(|_| !places.is_empty()) else {
-            return Err(CliError::usage("both SRC and DEST are needed")
-                .with_hint("`dwcp ls HOST:PATH` lists a directory"));
+            return Err(
+                CliError::usage("both SRC and DEST are needed").with_hint("`dwcp sync --help` explains them")
+            );
         };
         let host = places[0].host.clone();
         // As in rsync, further sources at the same host may be written as `:PATH`.
@@ -168,13 +180,8 @@ impl Selections {
         let path = PathText::new(if path.is_empty() { b"." } else { path }).map_err(|error| {
             CliError::usage(format!("'{}': {error}", plain(&String::from_utf8_lossy(path))))
         })?;
-        match self.directories.iter().position(|known| known.strip_suffix(b"/") == Some(directory)) {
+        match self.directories.iter().rposition(|known| known.strip_suffix(b"/") == Some(directory)) {
             Some(index) => self.paths[index].push(path),
-            None if self.directories.len() == SOURCES_MAX => {
-                return Err(CliError::usage(format!(
-                    "the paths start at more than {SOURCES_MAX} different directories"
-                )));
-            }
             None => {
                 self.directories.push([directory, b"/"].concat());
                 self.paths.push(vec![path]);

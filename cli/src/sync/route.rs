@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use dwcp_api::client::{Client, ClientError};
 use dwcp_api::{
-    Direction, PathText, SOURCES_MAX, SafeguardedRequest, TransferId, TransferOptions, TransferReport,
-    TransferRequest,
+    Direction, PathText, SafeguardedRequest, TransferId, TransferOptions, TransferReport, TransferRequest,
 };
 use tokio::sync::mpsc;
 
 use super::far_paths::{self, Arrival};
+use super::far_program;
 use super::places::{Host, Operands, Origin, Selections, split_at_marker};
 use crate::context::Context;
 use crate::exit::CliError;
 use crate::progress::{self, Report};
 use crate::remote_path::local;
-use crate::rsync_options::{Field, Resolved, Settings, Switch};
-use crate::temporary::{Access, Login, Pair, has_wildcard, protecting_rules};
+use crate::rsync_options::{Resolved, Settings, Switch};
+use crate::temporary::{Access, Pair, has_wildcard, protecting_rules};
 use crate::view::DataplaneView;
 
 /// The node at which transfers are created.
@@ -60,6 +60,17 @@ impl Route {
             Self::Temporary(pair) => pair.report(id).map_err(|error| {
                 CliError::general(format!("cannot read the report of the transfer: {error}"))
             }),
+        }
+    }
+
+    /// One page of a transfer's report, which may still grow.
+    pub(super) async fn report_page(&self, id: TransferId, cursor: Option<&str>) -> Option<TransferReport> {
+        match self {
+            Self::Configured(context) => context.client().ok()?.transfer_report_page(id, cursor).await.ok(),
+            Self::Temporary(pair) => {
+                let start = cursor.map_or(Ok(0), str::parse).ok()?;
+                dwcp_job::report::page(std::fs::File::open(pair.report_path(id)).ok()?, start).ok()
+            }
         }
     }
 
@@ -119,10 +130,8 @@ impl Plan<'_> {
     pub(super) async fn open(mut self, context: &Context) -> Result<(Route, SafeguardedRequest), CliError> {
         let Some(peer) = self.peer.take() else { return self.open_temporary(context).await };
         let is_pull = self.operands.is_pull;
-        let in_home = receiver_directories(&mut self.resolved).find(|directory| starts_with_tilde(directory));
-        if let Some(directory) = in_home.filter(|_| !is_pull) {
-            return Err(CliError::usage(format!("{directory}: the peer {peer} has no home directories"))
-                .with_hint("name a directory in the export; write ./~ for a directory that is named ~"));
+        if !is_pull {
+            refuse_home(&mut self.resolved, &peer)?;
         }
         let sources = select(
             &mut self.resolved,
@@ -237,12 +246,10 @@ impl Plan<'_> {
 
     async fn start_pair(&self, context: &Context, access: Access) -> Result<Pair, CliError> {
         let access = Access { removes_sources: self.settings.has(Switch::RemoveSourceFiles), ..access };
-        let Some(Host { user, name }) = self.operands.host.clone() else {
-            return Pair::local(context, &access).await;
-        };
-        let shell = self.settings.value(Field::Shell).map(OsString::from);
-        let program = self.settings.value(Field::Program).map(OsString::from);
-        Pair::over_ssh(context, &Login { user, host: name, shell, program }, &access).await
+        match self.operands.host.clone() {
+            Some(host) => far_program::start(context, self.settings, host, &access).await,
+            None => Pair::local(context, &access).await,
+        }
     }
 
     fn request(
@@ -251,13 +258,6 @@ impl Plan<'_> {
         sources: Vec<PathText>,
         destination: PathText,
     ) -> Result<SafeguardedRequest, CliError> {
-        if sources.len() > SOURCES_MAX {
-            return Err(CliError::usage(format!(
-                "{} sources exceed the limit of {SOURCES_MAX} per transfer",
-                sources.len()
-            ))
-            .with_hint("name their directory, or list them with --files-from"));
-        }
         let direction = if self.operands.is_pull { Direction::Fetch } else { Direction::Send };
         self.resolved.complete(TransferRequest {
             direction,
@@ -283,6 +283,17 @@ pub(crate) fn select(
     };
     resolved.sync.paths = paths;
     Ok(directories)
+}
+
+/// Refuses a directory that starts with `~` for a configured peer, which would take the tilde for a name.
+pub(crate) fn refuse_home(resolved: &mut Resolved, peer: &str) -> Result<(), CliError> {
+    match receiver_directories(resolved).find(|directory| starts_with_tilde(directory)) {
+        Some(directory) => {
+            Err(CliError::usage(format!("{directory}: the peer {peer} has no home directories"))
+                .with_hint("name a directory in the export; write ./~ for a directory that is named ~"))
+        }
+        None => Ok(()),
+    }
 }
 
 /// The values of `--backup-dir`, `--link-dest` and its relatives, and `--temp-dir`, which are paths at the receiver.

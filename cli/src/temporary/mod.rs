@@ -28,7 +28,7 @@ use std::time::Duration;
 use dwcp_api::{PathText, SafeguardedRequest, TransferId, TransferReport};
 use dwcp_sys::roots::Attachments;
 use dwcp_temporary::Failure;
-pub(crate) use dwcp_temporary::{has_wildcard, protecting_rules};
+pub(crate) use dwcp_temporary::{SUBCOMMAND, has_wildcard, protecting_rules};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::context::Context;
@@ -38,7 +38,7 @@ use crate::signals::Interrupts;
 use job::Request;
 use jobs::Submission;
 use session::{Channels, Plan, Started};
-pub(crate) use ssh::Login;
+pub(crate) use ssh::{Login, RemoteShell};
 
 /// The hidden subcommand `dwcp temporary-node`.
 pub(crate) async fn run_node(options: &[OsString]) -> Result<Code, CliError> {

@@ -30,7 +30,7 @@ impl Process {
     pub(super) fn spawn(context: &Context, shell: RemoteShell) -> Result<Self, CliError> {
         let child = shell.command().stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = child.map_err(|error| {
-            CliError::new(Code::Unreachable, format!("cannot run {}: {error}", shell.name()))
+            CliError::new(Code::NoRemoteShell, format!("cannot run {}: {error}", shell.name()))
                 .with_hint("install an ssh client, or name another remote shell with -e")
         })?;
         let (Some(input), Some(output)) = (child.stdout.take(), child.stdin.take()) else {
@@ -111,12 +111,21 @@ impl Process {
         let printed = self.noise.as_ref().map(|noise| format!("; it printed: {noise}")).unwrap_or_default();
         match status.and_then(|status| status.code()) {
             // These are the codes of ssh(1) itself, of a POSIX shell, and of our own usage errors.
-            Some(255) | None => lost(format!("cannot log in to {host}: {name} failed ({ended}){printed}"))
-                .with_hint(format!("check that `{name} {host} true` works")),
-            Some(126 | 127) => lost(format!("cannot run {program} on {host} ({ended}){printed}"))
-                .with_hint("install dwcp there, or give its location with --dwcp-path"),
-            Some(_) => lost(format!("{program} on {host} did not start a temporary node ({ended}){printed}"))
-                .with_hint("the account must be allowed to run commands, and its dwcp must have `dwcp sync`"),
+            Some(255) | None => CliError::new(
+                Code::LoginFailed,
+                format!("cannot log in to {host}: {name} failed ({ended}){printed}"),
+            )
+            .with_hint(format!("check that `{name} {host} true` works")),
+            Some(126 | 127) => CliError::new(
+                Code::NoFarProgram,
+                format!("cannot run {program} on {host} ({ended}){printed}"),
+            )
+            .with_hint("add --install-remote or --rsync-fallback, or give its location with --dwcp-path"),
+            Some(_) => CliError::new(
+                Code::NoFarNode,
+                format!("{program} on {host} did not start a temporary node ({ended}){printed}"),
+            )
+            .with_hint("the account must be allowed to run commands, and its dwcp must have `dwcp sync`"),
         }
     }
 

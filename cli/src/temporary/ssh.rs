@@ -24,11 +24,13 @@ pub(crate) struct Login {
     pub(crate) shell: Option<OsString>,
     /// The value of `--dwcp-path`, which the remote shell interprets. The default is `dwcp`.
     pub(crate) program: Option<OsString>,
+    /// `-4` or `-6`. As in rsync, it is passed only to a program named `ssh`.
+    pub(crate) family: Option<&'static str>,
 }
 
 /// A checked [`Login`].
 #[derive(Debug, Clone)]
-pub(super) struct RemoteShell {
+pub(crate) struct RemoteShell {
     /// The local program and its options.
     words: Vec<OsString>,
     host: OsString,
@@ -44,13 +46,14 @@ pub(super) struct RemoteShell {
 }
 
 impl RemoteShell {
-    pub(super) fn new(login: &Login) -> Result<Self, CliError> {
+    pub(crate) fn new(login: &Login) -> Result<Self, CliError> {
         let host = login.host.as_bytes();
         let host = host.strip_prefix(b"[").and_then(|host| host.strip_suffix(b"]")).unwrap_or(host);
         check_name("host", host)?;
         let from_environment = || std::env::var_os("RSYNC_RSH").filter(|value| !value.is_empty());
         let shell = login.shell.clone().or_else(from_environment).unwrap_or_else(|| "ssh".into());
         let mut words = split(&shell)?;
+        words.extend(login.family.filter(|_| is_openssh(&words[0])).map(OsString::from));
         if let Some(user) = &login.user {
             check_name("user", user.as_bytes())?;
             words.extend(["-l".into(), user.clone()]);
@@ -68,11 +71,11 @@ impl RemoteShell {
     }
 
     /// The local program's name, for messages.
-    pub(super) fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         plain(&self.words[0].to_string_lossy())
     }
 
-    pub(super) fn host(&self) -> String {
+    pub(crate) fn host(&self) -> String {
         plain(&self.host.to_string_lossy())
     }
 
@@ -83,8 +86,13 @@ impl RemoteShell {
 
     /// The command that starts the far node. It stays in this process group, so that it can ask for a password.
     pub(super) fn command(&self) -> Command {
+        self.command_for(&[&self.program, SUBCOMMAND.as_ref()])
+    }
+
+    /// The command that runs these words at the far end.
+    pub(crate) fn command_for(&self, words: &[&OsStr]) -> Command {
         let mut command = self.local_command();
-        command.arg(&self.host).arg(&self.program).arg(SUBCOMMAND);
+        command.arg(&self.host).args(words);
         command
     }
 
@@ -103,8 +111,8 @@ impl RemoteShell {
     }
 
     /// Adapts to the configuration that OpenSSH's `-G` prints for the host. Other programs may not know that option.
-    pub(super) async fn read_configuration(&mut self) {
-        if Path::new(&self.words[0]).file_name() != Some(OsStr::new("ssh")) {
+    pub(crate) async fn read_configuration(&mut self) {
+        if !is_openssh(&self.words[0]) {
             return;
         }
         let mut command = self.local_command();
@@ -161,6 +169,10 @@ fn unattended_options(key: &str, algorithms: &str) -> Vec<OsString> {
     options.map(|option| format!("-o{option}").into()).collect()
 }
 
+fn is_openssh(program: &OsStr) -> bool {
+    Path::new(program).file_name() == Some(OsStr::new("ssh"))
+}
+
 /// Refuses a name that the remote shell would take for an option, such as `-oProxyCommand=…`.
 fn check_name(what: &str, name: &[u8]) -> Result<(), CliError> {
     let shown = plain(&String::from_utf8_lossy(name));
@@ -204,8 +216,12 @@ mod tests {
     use super::*;
 
     fn command_line(user: Option<&str>, host: &str, shell: &str) -> Result<Vec<String>, String> {
-        let login =
-            Login { user: user.map(Into::into), host: host.into(), shell: Some(shell.into()), program: None };
+        let login = Login {
+            user: user.map(Into::into),
+            host: host.into(),
+            shell: Some(shell.into()),
+            ..Login::default()
+        };
         let command = RemoteShell::new(&login).map_err(|error| error.message)?.command();
         let words = [command.as_std().get_program()].into_iter().chain(command.as_std().get_args());
         Ok(words.map(|word| word.to_string_lossy().into_owned()).collect())
@@ -217,6 +233,15 @@ mod tests {
             command_line(Some("ann"), "[::1]", r#"ssh  -o "A=b c" 'it''s' '' a\b"#).unwrap(),
             ["ssh", "-o", "A=b c", "it's", "", r"a\b", "-l", "ann", "::1", "dwcp", "temporary-node"]
         );
+    }
+
+    #[test]
+    fn only_ssh_gets_the_address_family() {
+        for (shell, expected) in [("/bin/ssh -v", "/bin/ssh -v -6"), ("rsh", "rsh")] {
+            let login =
+                Login { host: "h".into(), shell: Some(shell.into()), family: Some("-6"), ..Login::default() };
+            assert_eq!(RemoteShell::new(&login).unwrap().words.join(" ".as_ref()), expected);
+        }
     }
 
     #[test]

@@ -1,4 +1,5 @@
 //! `dwcp sync` with temporary nodes: through a real sshd, and between two local paths.
+mod callers;
 mod environment;
 mod lanes;
 mod local;
