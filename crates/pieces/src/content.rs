@@ -15,9 +15,11 @@ pub(crate) fn read(
     piece: &Piece<'_>,
     mut open: impl FnMut(&Extent<'_>) -> Option<OwnedFd>,
 ) -> Option<Vec<u8>> {
-    let mut content = vec![0; piece.length as usize];
+    let mut content = Vec::new();
     for extent in &piece.extents {
         let file = File::from(open(extent)?);
+        // Most pieces of a new tree have no file, and must not cost a buffer.
+        content.resize(piece.length as usize, 0);
         file.read_exact_at(&mut content[extent.range.clone()], extent.offset).ok()?;
     }
     Some(content)

@@ -1,8 +1,6 @@
 //! A receiver's requests for manifest segments and pieces. Each piece is requested on one link at a time.
 use std::collections::BTreeSet;
 
-use dwcp_abi::wire::swarm::LINK_LANES_MAX;
-
 use crate::bitmap::{Bitmap, mask_below, words_of};
 use crate::link::Link;
 use crate::picker::{latest_request, rarest};
@@ -22,6 +20,8 @@ pub(crate) struct Download {
     window: u32,
     /// With few participants a link has several lanes, and each needs a request.
     depth_min: u32,
+    /// No other member could serve a request sooner, so a longer queue does no harm.
+    has_one_partner: bool,
     /// The link that is offered a request first. It rotates, so that links share a small window.
     next_link: usize,
     random: Random,
@@ -50,6 +50,7 @@ impl Download {
             segments: None,
             window: PIPELINE_MAX,
             depth_min: 1,
+            has_one_partner: false,
             next_link: 0,
             random: Random(config.seed),
         }
@@ -70,11 +71,8 @@ impl Download {
                 None => self.segments = None,
             },
             Input::Participants(ref others) => {
-                self.depth_min = match others.len() {
-                    // No other member could serve a request sooner, so a long queue does no harm.
-                    0 | 1 => 2 * LINK_LANES_MAX as u32,
-                    others => ((PARTNERS_MAX + 1) / others) as u32,
-                };
+                self.depth_min = ((PARTNERS_MAX + 1) / others.len().max(1)) as u32;
+                self.has_one_partner = others.len() == 1;
             }
             Input::Window(window) => self.window = window,
             Input::Notice { from, notice } => self.handle_notice(local, from, notice),
@@ -159,7 +157,8 @@ impl Download {
         // The source may hold requests for fresh pieces back, so they must not take the whole window.
         let fresh_max = if self.links.len() > 1 { self.window.div_ceil(2) } else { self.window };
         let link = &mut self.links[index];
-        if !link.is_usable(local.now) || !link.has_free_slot(self.depth_min) {
+        let depth = if self.has_one_partner { link.eager_depth(local.now) } else { link.depth() };
+        if !link.is_usable(local.now) || link.outstanding() >= depth.clamp(self.depth_min, PIPELINE_MAX) {
             return false;
         }
         if link.has_fresh && link.fresh_pending < fresh_max && self.known > 0 {

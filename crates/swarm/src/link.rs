@@ -2,6 +2,8 @@
 //! the rate that sizes the request pipeline.
 use std::collections::VecDeque;
 
+use dwcp_abi::wire::swarm::LINK_LANES_MAX;
+
 use crate::bitmap::Bitmap;
 use crate::{Local, MILLISECOND, Member, PIPELINE_MAX, Request, SECOND, Time};
 
@@ -33,6 +35,8 @@ pub(crate) struct Link {
     /// When the member could start on the oldest outstanding request.
     head_since: Time,
     timeout: Time,
+    first_request_at: Option<Time>,
+    pieces_received: u32,
     /// Exponentially decayed sums of the pieces received and of the time spent waiting for them.
     received: f64,
     waited: f64,
@@ -58,6 +62,8 @@ impl Link {
             suspended_until: 0,
             head_since: 0,
             timeout: TIMEOUT_MIN,
+            first_request_at: None,
+            pieces_received: 0,
             received: 1.0,
             waited: INITIAL_INTERVAL as f64,
         }
@@ -81,12 +87,26 @@ impl Link {
         !self.is_draining && now >= self.suspended_until
     }
 
-    /// Whether the pipeline has a free slot. It covers two RTTs and a margin for queues and storage, plus the piece
-    /// that is arriving. A link that needs seconds for one piece gets only one request, which keeps rare pieces from
-    /// queueing there.
-    pub(crate) fn has_free_slot(&self, depth_min: u32) -> bool {
-        let depth = (2 * self.rtt + PIPELINE_MARGIN) as f64 / self.interval() as f64 + 1.75;
-        self.outstanding() < (depth as u32).clamp(depth_min, PIPELINE_MAX)
+    /// The number of requests to keep outstanding. They cover two RTTs and a margin for queues and storage, plus the
+    /// piece that is arriving. A link that needs seconds for one piece gets only one request, which keeps rare pieces
+    /// from queueing there.
+    pub(crate) fn depth(&self) -> u32 {
+        self.pieces_in(2 * self.rtt + PIPELINE_MARGIN)
+    }
+
+    /// As [`Self::depth`], for a link that must never run dry. Its requests also cover the retransmissions of a lost
+    /// request and of a lost packet of a piece.
+    ///
+    /// The measured rate lags behind TCP's slow start. During it, each lane therefore starts with two requests, and each
+    /// piece that arrives adds two more, which triples the depth in every RTT.
+    pub(crate) fn eager_depth(&self, now: Time) -> u32 {
+        let is_starting = self.first_request_at.is_none_or(|at| now <= at + SLOW_START_RTTS * self.rtt);
+        let starting = if is_starting { 2 * (LINK_LANES_MAX as u32 + self.pieces_received) } else { 0 };
+        self.pieces_in(4 * self.rtt + PIPELINE_MARGIN).max(starting)
+    }
+
+    fn pieces_in(&self, duration: Time) -> u32 {
+        (duration as f64 / self.interval() as f64 + 1.75) as u32
     }
 
     pub(crate) fn request(&mut self, local: &mut Local, piece: u32) {
@@ -102,6 +122,7 @@ impl Link {
     }
 
     fn start_request(&mut self, now: Time) {
+        self.first_request_at.get_or_insert(now);
         if self.outstanding() == 0 {
             self.head_since = now;
         }
@@ -111,6 +132,7 @@ impl Link {
     pub(crate) fn handle_piece(&mut self, now: Time) {
         let waited = now.saturating_sub(self.head_since) as f64;
         let decay = (RATE_WINDOW as f64 / (RATE_WINDOW as f64 + waited)).max(0.75);
+        self.pieces_received = (self.pieces_received + 1).min(PIPELINE_MAX);
         self.received = self.received * decay + 1.0;
         self.waited = self.waited * decay + waited;
         (self.head_since, self.progress_at, self.timeout) = (now, now, TIMEOUT_MIN);
@@ -173,5 +195,7 @@ const INITIAL_INTERVAL: Time = 250 * MILLISECOND;
 const PIPELINE_MARGIN: Time = 200 * MILLISECOND;
 const RATE_WINDOW: Time = 500 * MILLISECOND;
 const RTT_MAX: Time = 2 * SECOND;
+/// From ten segments, a lane's window reaches several MiB in this many RTTs.
+const SLOW_START_RTTS: Time = 12;
 const TIMEOUT_MIN: Time = 4 * SECOND;
 const TIMEOUT_MAX: Time = 256 * SECOND;

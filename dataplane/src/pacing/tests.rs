@@ -280,7 +280,8 @@ fn unused_share_of_window_limited_lanes_goes_to_the_others() {
         (0..3).map(report).fold(None, |_, latest| latest).expect("a long path is paced")
     };
     let alike = each(0);
-    assert_eq!([each(2000) * 100 / alike, each(6000) * 100 / alike], [150, 200]);
+    let percent = |spare_thousandths| (each(spare_thousandths) * 100 + alike / 2) / alike;
+    assert_eq!([2000, 6000].map(percent), [150, 200]);
 }
 
 /// A path of 12.5 MB/s and 40 ms that has been full for two seconds.

@@ -25,7 +25,7 @@ impl Dialler {
     /// Dials up to `wanted` lanes for a link, and returns how many.
     pub(super) fn dial(&mut self, peer: &PeerName, link: u64, wanted: usize, now: Instant) -> usize {
         self.peers.retain(|_, dials| dials.outstanding > 0 || dials.is_failing(now));
-        let is_crowded = self.peers.values().map(|dials| dials.outstanding).sum::<u16>() > OUTSTANDING_MAX;
+        let is_crowded = self.peers.values().map(|dials| dials.outstanding).sum::<u16>() > CROWDED;
         let dials = self.peers.entry(peer.clone()).or_default();
         // Several peers may be dead without having failed yet, and together they must not take all slots.
         let limit = if dials.is_failing(now) || is_crowded { 1 } else { OUTSTANDING_MAX };
@@ -52,6 +52,8 @@ impl Dials {
     }
 }
 
-/// Half of the handshakes that a peer accepts from one address. The rest is left to jobs and tunnels.
-const OUTSTANDING_MAX: u16 = 8;
+/// The handshakes that a peer accepts from one address.
+const OUTSTANDING_MAX: u16 = 16;
+/// With more dials in progress, another full set could leave no slot to jobs and tunnels.
+const CROWDED: u16 = 8;
 const FAILING_FOR: Duration = Duration::from_secs(60);

@@ -184,13 +184,9 @@ impl Link {
             return Err(LinkError::Silent);
         }
         if let Some(dial) = &mut self.dial {
-            let lanes_max = match (cx.has_spare_lanes(), self.is_established) {
-                (false, _) => 1,
-                // These lanes are ready by the time that the first pieces are requested.
-                (true, false) => EARLY_LANES_MAX,
-                (true, true) => LINK_LANES_MAX,
-            };
-            let wanted = dial.wanted.min(lanes_max).min(cx.config.transport.max_streams.max(1).into());
+            // All lanes are dialled at once, so that they are ready when the first pieces are requested.
+            let lanes_max = if cx.has_spare_lanes() { cx.config.transport.max_streams.max(1) } else { 1 };
+            let wanted = dial.wanted.min(lanes_max.into());
             if dial.requested < wanted {
                 dial.requested += cx.dialler.dial(&self.peer, self.id, wanted - dial.requested, cx.now);
             }
@@ -222,8 +218,6 @@ impl Link {
 }
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The lanes that are dialled before the peer has accepted the link.
-const EARLY_LANES_MAX: usize = 8;
 const EVENTS_PER_ITERATION: usize = 64;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);

@@ -45,6 +45,8 @@ pub(super) struct Part {
     is_paused: bool,
     /// Whether other members may get segments and pieces.
     serves: bool,
+    /// Whether this is the source, and its data has reached the receivers.
+    has_delivered: bool,
     /// Whether a step, a flush or the finish is queued or running.
     is_busy: bool,
     /// When the oldest piece that has not been flushed was stored.
@@ -86,6 +88,7 @@ impl Part {
             summary: Summary::default(),
             is_paused: false,
             serves: false,
+            has_delivered: false,
             is_busy: false,
             unflushed_since: None,
             lease_expires_at: None,
@@ -237,6 +240,10 @@ impl Part {
         if self.lease_expires_at.take_if(|at| cx.now >= *at).is_some() {
             self.serving.cap = None;
             self.pulling.lease.bytes_per_s = None;
+        }
+        if !self.has_delivered && (self.core.has_delivered() || self.core.source_can_leave()) {
+            self.has_delivered = true;
+            self.storage.keep_baselines();
         }
         self.storage.handle_tick();
         self.serving.handle_tick();

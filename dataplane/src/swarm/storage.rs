@@ -300,6 +300,16 @@ impl Storage {
         });
     }
 
+    /// Offers a source's files to the baseline store. It has no completion.
+    pub(super) fn keep_baselines(&self) {
+        let shared = Arc::clone(&self.shared);
+        self.manifest.submit(move || {
+            if let Some(Opened::Origin(origin)) = shared.opened.get() {
+                origin.keep_baselines();
+            }
+        });
+    }
+
     pub(super) fn flush(&self) {
         self.submit(&self.manifest, |shared| Completion::Flushed(shared.sink().and_then(Sink::flush)));
     }

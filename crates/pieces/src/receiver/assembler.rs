@@ -2,7 +2,7 @@
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex, OnceLock};
 
 use dwcp_abi::disk::PieceMark;
 use dwcp_abi::wire::ErrorCode;
@@ -34,12 +34,23 @@ pub(super) struct Assembler {
     pub(super) tree: TreeWriter,
     /// The first piece of each large file that has failed.
     failed: Bitmap,
-    unpublished_bytes: usize,
+    /// The pieces whose files are staged, and their size.
+    staged: Vec<u32>,
+    staged_bytes: usize,
+    /// The batch that another thread is flushing and renaming, while the next one is staged.
+    publishing: Option<Publication>,
+}
+
+#[derive(Debug)]
+struct Publication {
+    pieces: Vec<u32>,
+    /// It is set when the other thread has finished.
+    done: Arc<OnceLock<()>>,
 }
 
 impl Assembler {
     pub(super) fn new(tree: TreeWriter) -> Self {
-        Self { tree, failed: Bitmap::default(), unpublished_bytes: 0 }
+        Self { tree, failed: Bitmap::default(), staged: Vec::new(), staged_bytes: 0, publishing: None }
     }
 
     /// Places a piece whose content has been verified.
@@ -116,11 +127,43 @@ impl Assembler {
 
     /// Gives the staged small files their names.
     pub(super) fn publish(&mut self, shared: &Shared) -> Result<(), Error> {
+        self.end_publish(shared)?;
         self.tree.publish()?;
-        self.unpublished_bytes = 0;
-        let published = std::mem::take(&mut lock(&shared.ledger).unpublished);
-        published.into_keys().for_each(|piece| shared.state.mark(piece..piece + 1, PieceMark::Placed));
+        mark_published(shared, &self.take_staged());
         Ok(())
+    }
+
+    /// Starts publishing the staged files, once the previous batch is done. Returns the signal that they are done too.
+    pub(super) fn begin_publish(&mut self, shared: &Shared) -> Result<Option<Arc<OnceLock<()>>>, Error> {
+        self.end_publish(shared)?;
+        let done = Arc::new(OnceLock::new());
+        let signal = Arc::clone(&done);
+        let pieces = self.take_staged();
+        if !self.tree.begin_publish(move || *signal.get_or_init(|| ())) {
+            mark_published(shared, &pieces);
+            return Ok(None);
+        }
+        self.publishing = Some(Publication { pieces, done: Arc::clone(&done) });
+        Ok(Some(done))
+    }
+
+    /// Completes the running publication if that needs no waiting.
+    pub(super) fn poll_publish(&mut self, shared: &Shared) -> Result<(), Error> {
+        let is_done = self.publishing.as_ref().is_some_and(|publication| publication.done.get().is_some());
+        if is_done { self.end_publish(shared) } else { Ok(()) }
+    }
+
+    fn end_publish(&mut self, shared: &Shared) -> Result<(), Error> {
+        if let Some(publication) = self.publishing.take() {
+            self.tree.end_publish()?;
+            mark_published(shared, &publication.pieces);
+        }
+        Ok(())
+    }
+
+    fn take_staged(&mut self) -> Vec<u32> {
+        self.staged_bytes = 0;
+        std::mem::take(&mut self.staged)
     }
 
     fn place_files(
@@ -149,10 +192,14 @@ impl Assembler {
         ledger.hold(piece.number, piece.length.into(), via);
         if is_staged {
             ledger.unpublished.insert(piece.number, plain.into());
-            self.unpublished_bytes += plain.len();
+            self.staged.push(piece.number);
+            self.staged_bytes += plain.len();
         }
         drop(ledger);
-        if self.unpublished_bytes >= UNPUBLISHED_BYTES_MAX { self.publish(shared) } else { Ok(()) }
+        if self.staged_bytes >= BATCH_BYTES_MAX || self.tree.should_publish() {
+            self.begin_publish(shared)?;
+        }
+        Ok(())
     }
 
     /// Holds a piece of a large file if `write` returns true, and commits the file if that completes it. Returns
@@ -213,6 +260,14 @@ fn object(pieces: &Range<u32>) -> u64 {
     u64::from(pieces.start) + 1
 }
 
+/// Records that the files of these pieces have their names.
+fn mark_published(shared: &Shared, pieces: &[u32]) {
+    for &piece in pieces {
+        lock(&shared.ledger).unpublished.remove(&piece);
+        shared.state.mark(piece..piece + 1, PieceMark::Placed);
+    }
+}
+
 /// Whether a small file's final name already has its size, mtime and content.
 fn is_unchanged(reader: &mut TreeReader, extent: &Extent<'_>, content: &[u8]) -> bool {
     let header = &extent.entry.header;
@@ -227,5 +282,5 @@ fn is_unchanged(reader: &mut TreeReader, extent: &Extent<'_>, content: &[u8]) ->
 }
 
 /// Pieces are served from memory until their files have their names.
-const UNPUBLISHED_BYTES_MAX: usize = 8 << 20;
+const BATCH_BYTES_MAX: usize = 8 << 20;
 const WITHDRAWALS_MAX: usize = 16_384;

@@ -216,9 +216,16 @@ impl Sink {
     /// # Errors
     /// The destination is full or has failed.
     pub fn flush(&self) -> Result<(), Error> {
+        let published = self.work(|work| {
+            work.assembler.as_mut().map_or(Ok(None), |assembler| assembler.begin_publish(&self.shared))
+        })?;
+        // The lock is free meanwhile, so pieces keep arriving while the disk flushes.
+        if let Some(published) = published {
+            published.wait();
+        }
         let written = self.work(|work| {
             let Some(assembler) = &mut work.assembler else { return Ok(Vec::new()) };
-            assembler.publish(&self.shared)?;
+            assembler.poll_publish(&self.shared)?;
             Ok(assembler.tree.take_written())
         })?;
         // This shortens the flush before the rename. Each open file description reports a writeback error separately

@@ -187,6 +187,23 @@ impl TreeWriter {
         self.receiver.leave_out(object);
     }
 
+    /// Whether a batch has as many files as it should.
+    pub(super) fn should_publish(&self) -> bool {
+        self.receiver.should_publish()
+    }
+
+    /// Starts [`TreeWriter::publish`] on another thread, which calls `notify` when it is done. Returns false if nothing
+    /// is staged. Otherwise [`TreeWriter::end_publish`] must follow.
+    pub(super) fn begin_publish(&mut self, notify: impl Fn() + Send + Sync + 'static) -> bool {
+        self.receiver.begin_publish(notify)
+    }
+
+    /// Waits for the files of [`TreeWriter::begin_publish`].
+    pub(super) fn end_publish(&mut self) -> Result<(), Error> {
+        let failures = self.receiver.end_publish()?;
+        self.report(&failures)
+    }
+
     /// Flushes and renames the staged files.
     pub(super) fn publish(&mut self) -> Result<(), Error> {
         let failures = self.receiver.publish()?;

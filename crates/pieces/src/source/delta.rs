@@ -1,6 +1,5 @@
 //! Encodes pieces against the previous version while the source hashes them, and records this version for the next.
 use std::fs::File;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::disk::HistorySlot;
@@ -9,8 +8,8 @@ use dwcp_abi::wire::{BaselineRef, BlockCodec, ContentId};
 use dwcp_baselines::{Chunk, PreparedBaseline, SearchCursor, SenderCache};
 use dwcp_fstree::FileStamp;
 use dwcp_hde::{Copied, Encoded, RemoteBaseline, WINDOW_BYTES, encoded_length_max};
-use dwcp_sys::identity::Fingerprint;
 
+use super::baselines::PendingBaselines;
 use super::history::History;
 use super::signature::{Search, Signer, find_copies};
 use crate::codec::with_encoder;
@@ -28,8 +27,7 @@ pub(super) struct Versions {
     pub(super) previous: Option<History>,
     pub(super) next: Option<History>,
     pub(super) baselines: Arc<SenderCache>,
-    /// The baseline store lists files by peer. Orders have no single peer, so they use the node's own fingerprint.
-    pub(super) node: Fingerprint,
+    pub(super) pending: Arc<PendingBaselines>,
 }
 
 /// A file whose content has been read completely.
@@ -85,10 +83,10 @@ impl Versions {
         Some(Matcher::Signature(Box::new(search)))
     }
 
-    /// Records a file that has its own pieces, and offers it to the baseline store.
-    pub(super) fn add_large(&mut self, version: &Version<'_>, signer: Signer, file: OwnedFd) {
+    /// Records a file that has its own pieces, also for the baseline store.
+    pub(super) fn add_large(&mut self, version: &Version<'_>, signer: Signer) {
         self.record(version, signer);
-        self.baselines.keep(self.node, Arc::new(file), version.stamp, version.content);
+        self.pending.push(version);
     }
 
     fn previous_of(&self, name: &[u8]) -> Option<(&History, HistorySlot)> {

@@ -99,7 +99,7 @@ impl Hasher {
         if size == 0 {
             builder.push_entry(&listed.entry(), [0; 16]);
         } else if is_packed(size, builder.head) {
-            self.add_small(listed, &file, stamp, builder);
+            self.add_small(listed, file, stamp, builder);
         } else {
             self.close_pack(builder);
             builder.push_entry(&listed.entry(), [0; 16]);
@@ -108,7 +108,7 @@ impl Hasher {
         }
     }
 
-    fn add_small(&mut self, listed: Listed, file: &OwnedFd, stamp: FileStamp, builder: &mut Builder<'_>) {
+    fn add_small(&mut self, listed: Listed, file: OwnedFd, stamp: FileStamp, builder: &mut Builder<'_>) {
         let (bytes, content) = match read_consistently(file, stamp) {
             Ok(Some(read)) => read,
             Ok(None) => {
@@ -163,14 +163,27 @@ fn stamp_of(file: &OwnedFd) -> Result<FileStamp, Errno> {
 }
 
 /// Reads a small file and returns it with its content ID, or `None` if it changed meanwhile.
-fn read_consistently(file: &OwnedFd, stamp: FileStamp) -> Result<Option<(Vec<u8>, ContentId)>, Errno> {
-    let (version, mut bytes) = (OpenedVersion::new(file, stamp), vec![0; stamp.size as usize]);
-    if !file.try_clone().and_then(|file| fill(&File::from(file), &mut bytes, 0)).map_err(errno_of)? {
-        return Ok(None);
-    }
+fn read_consistently(file: OwnedFd, stamp: FileStamp) -> Result<Option<(Vec<u8>, ContentId)>, Errno> {
+    let size = stamp.size as usize;
+    // As in a transfer, a tiny file is read twice, which costs less than testing for writers with a lease.
+    let version = (size > READ_TWICE_BYTES_MAX).then(|| OpenedVersion::new(&file, stamp));
+    let file = File::from(file);
+    let read = || {
+        let mut bytes = vec![0; size];
+        fill(&file, &mut bytes, 0).map(|is_complete| is_complete.then_some(bytes)).map_err(errno_of)
+    };
+    let Some(bytes) = read()? else { return Ok(None) };
+    let is_confirmed = version.is_none() && read()?.as_ref() == Some(&bytes);
+    let file = OwnedFd::from(file);
     let digest = *blake3::hash(&bytes).as_bytes();
-    Ok((version.check(file, DigestKind::Blake3, digest) == FinalCheck::Unchanged)
-        .then_some((bytes, id_of_digest(&digest))))
+    let is_unchanged =
+        |version: OpenedVersion| version.check(&file, DigestKind::Blake3, digest) == FinalCheck::Unchanged;
+    let is_consistent = match version {
+        Some(version) => is_unchanged(version),
+        // New timestamps need the full check, because a file that has only grown is still consistent.
+        None => is_confirmed && (stamp_of(&file)? == stamp || is_unchanged(OpenedVersion::new(&file, stamp))),
+    };
+    Ok(is_consistent.then_some((bytes, id_of_digest(&digest))))
 }
 
 fn errno_of(error: std::io::Error) -> Errno {
@@ -195,3 +208,4 @@ fn unreadable(listed: Listed, errno: Errno) -> Listed {
 }
 
 const CHANGED: &str = "changed while it was read; place the order again when nothing writes to it";
+const READ_TWICE_BYTES_MAX: usize = 16 << 10;

@@ -30,6 +30,8 @@ struct Reading {
     whole: Option<blake3::Hasher>,
     signer: Option<Signer>,
     matcher: Option<Matcher>,
+    /// The latest piece. It is empty for a hole that need not be hashed.
+    content: Vec<u8>,
 }
 
 impl LargeFile {
@@ -72,21 +74,22 @@ impl LargeFile {
         let is_last = self.offset == size;
         let read = self.reading.as_mut().and_then(|reading| reading.read(offset, length as usize));
         // No receiver completes the file without its last piece, so the check precedes that piece.
-        let (Some(content), Some(reading)) =
+        let (Some(()), Some(reading)) =
             (read, self.reading.as_mut().filter(|reading| !is_last || reading.is_unchanged()))
         else {
             builder.push_record(1, PieceContent::Withdrawn);
             return (!is_last).then_some(Self { reading: None, ..self });
         };
-        let encode = || reading.matcher.as_mut()?.encode(&reading.file, offset, &content);
-        builder.push_piece(&NewPiece { files: 1, offset, content: &content }, encode);
+        let content = &reading.content;
+        let encode = || reading.matcher.as_mut()?.encode(&reading.file, offset, content);
+        builder.push_piece(&NewPiece { files: 1, offset, content }, encode);
         if !is_last {
             return Some(self);
         }
-        let Reading { file, version, whole, signer, .. } = self.reading?;
+        let Reading { version, whole, signer, .. } = self.reading?;
         let content = dwcp_hde::id_of_digest(whole?.finalize().as_bytes());
         let version = Version { name: &self.listed.name, stamp: version.fingerprint, content };
-        versions?.add_large(&version, signer?, file.into());
+        versions?.add_large(&version, signer?);
         None
     }
 }
@@ -95,16 +98,25 @@ impl Reading {
     fn new(listed: &Listed, file: OwnedFd, stamp: FileStamp) -> Self {
         let version = OpenedVersion::new(&file, stamp);
         let is_sparse = data_bytes(&listed.entry()) < listed.header.size && !may_report_false_holes(&file);
-        Self { file: file.into(), version, is_sparse, whole: None, signer: None, matcher: None }
+        Self {
+            file: file.into(),
+            version,
+            is_sparse,
+            whole: None,
+            signer: None,
+            matcher: None,
+            content: Vec::new(),
+        }
     }
 
-    /// Reads a piece. The result is empty for a hole that need not be hashed, and `None` if the read fails.
-    fn read(&mut self, offset: u64, length: usize) -> Option<Vec<u8>> {
+    /// Reads a piece into `content`. Returns `None` if the read fails.
+    fn read(&mut self, offset: u64, length: usize) -> Option<()> {
         if self.is_sparse && self.whole.is_none() && self.is_hole(offset, length) {
-            return Some(Vec::new());
+            self.content.clear();
+            return Some(());
         }
-        let mut content = vec![0; length];
-        match fill(&self.file, &mut content, offset) {
+        self.content.resize(length, 0);
+        match fill(&self.file, &mut self.content, offset) {
             Ok(true) => {}
             Ok(false) => return None,
             Err(error) => {
@@ -113,12 +125,12 @@ impl Reading {
             }
         }
         if let Some(whole) = &mut self.whole {
-            whole.update(&content);
+            whole.update(&self.content);
         }
         if let Some(signer) = &mut self.signer {
-            signer.push(&content);
+            signer.push(&self.content);
         }
-        Some(content)
+        Some(())
     }
 
     fn is_hole(&self, offset: u64, length: usize) -> bool {

@@ -1,5 +1,6 @@
 //! The source of an order. It lists the tree, then hashes it and publishes the manifest segment by segment, and serves
 //! pieces from the source files. Its state in the part's directory survives a restart.
+mod baselines;
 mod builder;
 mod delta;
 mod estimate;
@@ -27,6 +28,7 @@ pub use history::Deltas;
 pub use list::list;
 pub use scan::Tree;
 
+use self::baselines::PendingBaselines;
 use self::builder::{Builder, End, head_segment};
 use self::delta::Versions;
 use self::hasher::Hasher;
@@ -62,6 +64,7 @@ pub struct Origin {
     /// The content ID of each packed file, by entry index. It shows which files of a piece have changed.
     content_ids: File,
     lineage: Option<Lineage>,
+    pending_baselines: Arc<PendingBaselines>,
     phase: Mutex<Phase>,
 }
 
@@ -90,6 +93,7 @@ impl Origin {
                 .deltas
                 .as_ref()
                 .map(|deltas| Lineage::new(deltas, &spec.tree.source, &spec.directory)),
+            pending_baselines: Arc::default(),
             phase: Mutex::new(Phase::Idle),
             spec,
         })
@@ -112,9 +116,21 @@ impl Origin {
         Ok(self.status())
     }
 
+    /// Offers the large files to the baseline store. Call it when a receiver has the data.
+    pub fn keep_baselines(&self) {
+        if let Some(deltas) = &self.spec.deltas {
+            self.pending_baselines.offer(
+                &deltas.baselines,
+                self.spec.identity.fingerprint(),
+                self.reader.clone(),
+            );
+        }
+    }
+
     /// Removes the part's directory after the order has ended.
     pub fn remove(&self) {
         *lock(&self.phase) = Phase::Failed(Error::removed());
+        self.keep_baselines();
         remove_state(&self.spec.directory);
     }
 
@@ -125,6 +141,7 @@ impl Origin {
         if let Some(lineage) = &self.lineage {
             lineage.revert();
         }
+        self.pending_baselines.clear();
         self.remove();
     }
 
@@ -204,8 +221,8 @@ impl Origin {
     fn versions(&self) -> Option<Versions> {
         let (lineage, baselines) =
             (self.lineage.as_ref()?, Arc::clone(&self.spec.deltas.as_ref()?.baselines));
-        let node = self.spec.identity.fingerprint();
-        Some(Versions { previous: lineage.previous(), next: lineage.next(), baselines, node })
+        let pending = Arc::clone(&self.pending_baselines);
+        Some(Versions { previous: lineage.previous(), next: lineage.next(), baselines, pending })
     }
 
     /// Whether a packed file's content is the one that was hashed.

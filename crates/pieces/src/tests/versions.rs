@@ -129,6 +129,7 @@ fn large_file_travels_as_deltas_also_through_a_forwarder() {
     for node in ["a", "b"] {
         deliver_all(&origin, &world.sink(node, ""));
     }
+    origin.keep_baselines();
     // Changes in place, then insertions that shift all later data.
     for (edits, inserted) in [(200, 100), (20, 3000)] {
         let (stored, start) =
@@ -144,6 +145,7 @@ fn large_file_travels_as_deltas_also_through_a_forwarder() {
         assert_within(&deliver_all(&origin, &forwarder), reference, 200);
         assert_within(&deliver_all(&forwarder, &world.sink("b", "")), reference, 200);
         world.assert_same("source", "b");
+        origin.keep_baselines();
         old = new;
     }
 }
