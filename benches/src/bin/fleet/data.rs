@@ -34,6 +34,19 @@ pub(crate) fn write_tree(root: &Path, bytes: u64) -> Result<u64> {
     Ok(total)
 }
 
+/// Writes files of 1 byte to 8 KiB, a hundred per directory, and returns their total size.
+pub(crate) fn write_small_files(root: &Path, files: u64) -> Result<u64> {
+    let mut content = random("small files");
+    let mut total = 0;
+    for number in 0..files {
+        let directory = root.join(format!("{:03}", number / 100));
+        fs::create_dir_all(&directory)?;
+        let mut file = File::create(directory.join(format!("{number:05}")))?;
+        total += io::copy(&mut content.by_ref().take(1 + number * 617 % 8_192), &mut file)?;
+    }
+    Ok(total)
+}
+
 /// Replaces a file by its next version, and returns the new size. A twentieth of the bytes are overwritten, and a few
 /// are inserted in the middle, which shifts the second half.
 pub(crate) fn write_next_version(path: &Path) -> Result<u64> {

@@ -40,6 +40,9 @@ pub(crate) trait Distributor {
 #[derive(Debug, Clone)]
 pub(crate) struct Network {
     pub(crate) sites: Vec<Site>,
+    pub(crate) rtt_ms: u64,
+    /// The share of packets that each direction loses at random.
+    pub(crate) loss_percent: u32,
     mtu_bytes: u16,
 }
 
@@ -57,8 +60,15 @@ pub(crate) struct Lab {
 }
 
 impl Network {
+    /// Two sites whose links all have one rate.
+    pub(crate) fn pair(mbit_per_s: u64, rtt_ms: u64, loss_percent: u32) -> Self {
+        let site = Site { uplink_mbit_per_s: mbit_per_s, downlink_mbit_per_s: mbit_per_s };
+        Self { rtt_ms, loss_percent, ..Self::new(vec![site; 2]) }
+    }
+
     pub(crate) fn new(sites: Vec<Site>) -> Self {
-        Self { sites, mtu_bytes: setting("DWCP_BENCH_MTU", 1_500).clamp(1_280, 9_000) as u16 }
+        let mtu_bytes = setting("DWCP_BENCH_MTU", 1_500).clamp(1_280, 9_000) as u16;
+        Self { sites, rtt_ms: RTT_MS, loss_percent: 0, mtu_bytes }
     }
 
     /// The TCP payload that a link carries, in bytes per second.
@@ -81,7 +91,7 @@ impl Lab {
     pub(crate) fn start(network: Network, directory: PathBuf) -> Result<Self> {
         let mut topology = Topology::new(network.sites.len())?;
         topology.mtu_bytes = network.mtu_bytes;
-        topology.apply("path", &format!("delay={}ms", RTT_MS / 2))?;
+        topology.apply("path", &format!("delay={}ms,loss={}%", network.rtt_ms / 2, network.loss_percent))?;
         for (number, site) in (1..).zip(&network.sites) {
             topology.apply("up", &format!("{number}:rate={}mbit", site.uplink_mbit_per_s))?;
             topology.apply("down", &format!("{number}:rate={}mbit", site.downlink_mbit_per_s))?;

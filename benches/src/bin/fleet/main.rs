@@ -107,8 +107,13 @@ impl Selection {
     fn trials(&self) -> Vec<Trial> {
         let any = |rows: &[&str]| rows.iter().any(|row| self.rows.contains(row));
         let mut wanted = Vec::new();
-        if any(&["update"]) || any(&["copy"]) && self.tools.contains(&Tool::Dwcp) {
+        if any(&["update"]) {
             wanted.push((Scenario::Pair, Tool::Send));
+        }
+        for (scenario, _) in Scenario::AGAINST_SEND {
+            if any(&["copy"]) && self.tools.contains(&Tool::Dwcp) {
+                wanted.extend([(scenario, Tool::Send), (scenario, Tool::Dwcp)]);
+            }
         }
         for &tool in &self.tools {
             let is_dwcp = tool == Tool::Dwcp;
@@ -122,7 +127,6 @@ impl Selection {
                 (Scenario::Slow, has_faults && any(&["slow"])),
                 (Scenario::Kill, has_faults && any(&["kill"])),
                 (Scenario::Mixed, is_dwcp && any(&["agreement"])),
-                (Scenario::Pair, is_dwcp && any(&["copy"])),
                 (Scenario::Join, is_dwcp && any(&["join"])),
                 (Scenario::Large, is_dwcp && any(&["peak"])),
             ];
@@ -137,7 +141,7 @@ impl Selection {
             // Fan-out takes N times as long, so a share of the data keeps the run as long as those of the other tools.
             let is_reduced = tool == Tool::Rsync && !self.is_thorough;
             let bytes = if is_reduced { self.bytes / self.receivers as u64 } else { self.bytes };
-            let has_update = any(&["update"]) && (scenario == Scenario::Single || tool == Tool::Send);
+            let has_update = any(&["update"]) && matches!(scenario, Scenario::Single | Scenario::Pair);
             Trial { scenario, tool, bytes, receivers: self.receivers, has_update }
         };
         wanted.into_iter().map(trial).collect()

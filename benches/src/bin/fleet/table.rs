@@ -21,7 +21,7 @@ enum Cell {
     Value { value: f64, is_void: bool },
 }
 
-/// The limits for DWCP in a row in which less is better.
+/// The limits for DWCP in a row. Less is better, unless the goal is above the floor.
 #[derive(Clone, Copy)]
 struct Targets {
     bound: Option<f64>,
@@ -126,11 +126,21 @@ fn emulator_rows(results: &Results, name: &str) -> Vec<Row> {
             unbounded(Some(15.0), Some(5.0)),
             each(Scenario::Join, seconds),
         )],
-        "copy" => vec![Row::new(
-            "one receiver: time of dwcp copy / dwcp send",
-            informative,
-            over_send(Scenario::Pair, seconds),
-        )],
+        "copy" => {
+            let cpu = |run: &Measured| counted(run.cpu_s);
+            let rows = Scenario::AGAINST_SEND.into_iter().flat_map(|(scenario, case)| {
+                let speed = over_send(scenario, |run| timed(run, 1.0 / run.seconds));
+                [
+                    Row::new(&format!("{case}: speed of copy / send"), Targets::ratio(0.9, 1.0), speed),
+                    Row::new(
+                        &format!("{case}: CPU time of copy / send"),
+                        Targets::ratio(1.3, 1.1),
+                        over_send(scenario, cpu),
+                    ),
+                ]
+            });
+            rows.collect()
+        }
         "peak" => {
             let mut usual = each(Scenario::Single, peak);
             // The rsync processes that moved the data have exited when the memory is read.
@@ -184,12 +194,14 @@ fn shown(target: Option<f64>) -> String {
 
 impl Row {
     fn new(measure: &str, targets: Targets, cells: [Cell; 4]) -> Self {
+        let is_more_better = targets.floor.zip(targets.goal).is_some_and(|(floor, goal)| goal > floor);
+        let meets = |value: f64, target: f64| if is_more_better { value >= target } else { value <= target };
         let verdict = match (cells[0], targets.floor) {
             (Cell::Failed, _) => "FAILED",
             (Cell::Value { is_void: true, .. }, _) => "void",
             (Cell::NotRun, _) | (Cell::Value { .. }, None) => "",
-            (Cell::Value { value, .. }, Some(floor)) if value > floor => "MISSES THE FLOOR",
-            (Cell::Value { value, .. }, _) if targets.goal.is_some_and(|goal| value <= goal) => {
+            (Cell::Value { value, .. }, Some(floor)) if !meets(value, floor) => "MISSES THE FLOOR",
+            (Cell::Value { value, .. }, _) if targets.goal.is_some_and(|goal| meets(value, goal)) => {
                 "meets the goal"
             }
             (Cell::Value { .. }, _) => "meets the floor",

@@ -6,7 +6,7 @@ use anyhow::{Result, anyhow, ensure};
 use dwcp_benches::reference_tools::installed;
 use dwcp_benches::scratch::Scratch;
 
-use crate::lab::{Distributor, Lab, Network, Site, payload_bytes};
+use crate::lab::{Distributor, Lab, Network, RTT_MS, Site, payload_bytes};
 use crate::process::CpuTicks;
 use crate::{bittorrent, data, dwcp, rsync, syncthing};
 
@@ -40,6 +40,12 @@ pub(crate) enum Scenario {
     Mixed,
     /// One file to one receiver.
     Pair,
+    /// A file of four times the size to one receiver, over a long and fast path.
+    Long,
+    /// One file to one receiver, over a long path with random loss.
+    Lossy,
+    /// Many small files to one receiver, over a fast path.
+    Files,
     /// The last site joins the cluster and receives a small file.
     Join,
     /// A tree of ten times the size to two receivers, over fast links. Only the memory counts.
@@ -63,6 +69,8 @@ pub(crate) struct Measured {
     /// The size of the data.
     pub(crate) bytes: u64,
     pub(crate) seconds: f64,
+    /// The CPU time of the daemons at all sites.
+    pub(crate) cpu_s: f64,
     /// TCP payload that left the source's site, including retransmissions.
     pub(crate) source_bytes: u64,
     /// The largest sum of the peak resident sizes of one site's processes.
@@ -99,6 +107,15 @@ impl Tool {
     }
 }
 
+impl Scenario {
+    /// The scenarios in which `dwcp copy` is compared with `dwcp send`, and their descriptions.
+    pub(crate) const AGAINST_SEND: [(Self, &str); 3] = [
+        (Self::Long, "1 Gbit/s, 100 ms"),
+        (Self::Lossy, "200 Mbit/s, 150 ms, 1 % loss"),
+        (Self::Files, "small files"),
+    ];
+}
+
 impl Trial {
     /// Whether only the source's uplink is busy, so that the trial needs little CPU time.
     pub(crate) fn is_light(&self) -> bool {
@@ -129,12 +146,15 @@ impl Trial {
         let bytes = match self.scenario {
             Scenario::Tree => data::write_tree(&source, self.bytes)?,
             Scenario::Large => data::write_tree(&source, 10 * self.bytes)?,
+            Scenario::Long => data::write_file(&source, 4 * self.bytes)?,
+            Scenario::Files => data::write_small_files(&source, SMALL_FILES * self.bytes / (256 << 20))?,
             Scenario::Join => data::write_file(&source, JOIN_BYTES)?,
             Scenario::Single
             | Scenario::Update
             | Scenario::Slow
             | Scenario::Kill
             | Scenario::Mixed
+            | Scenario::Lossy
             | Scenario::Pair => data::write_file(&source, self.bytes)?,
         };
         let mut measure =
@@ -175,9 +195,12 @@ impl Trial {
             | Scenario::Update
             | Scenario::Mixed
             | Scenario::Pair
+            | Scenario::Long
+            | Scenario::Lossy
+            | Scenario::Files
             | Scenario::Large => 1..last + 1,
         };
-        let limit = self.time_limit(scenario, bytes);
+        let limit = self.time_limit(bytes);
         let mut victim = (scenario == Scenario::Kill).then_some(last);
         let daemons_before_s = tool.cpu_s();
         let (before, cpu, started) = (lab.star.snapshot()?, CpuTicks::read()?, Instant::now());
@@ -215,8 +238,8 @@ impl Trial {
         let void =
             counters.void().or_else(|| (busy > BUSY_MAX).then(|| "void: the CPUs were saturated".to_owned()));
         println!(
-            "{}: {:.1} MiB in {seconds:.1} s, verified; {:.1} MiB left the source; CPU time of the \
-             running daemons {daemons_s:.1} s, of the emulator {:.1} s; CPUs {:.0} % busy; emulator {:.2} ms late{}",
+            "{}: {:.1} MiB in {seconds:.2} s, verified; {:.1} MiB left the source; CPU time of the \
+             running daemons {daemons_s:.2} s, of the emulator {:.1} s; CPUs {:.0} % busy; emulator {:.2} ms late{}",
             self.label(scenario),
             bytes as f64 / MIB,
             source_bytes as f64 / MIB,
@@ -225,7 +248,15 @@ impl Trial {
             counters.lateness_mean_ns() as f64 / 1e6,
             void.as_ref().map_or(String::new(), |reason| format!("; {reason}")),
         );
-        Ok(Measured { network: lab.network.clone(), bytes, seconds, source_bytes, peak_bytes, void })
+        Ok(Measured {
+            network: lab.network.clone(),
+            bytes,
+            seconds,
+            cpu_s: daemons_s,
+            source_bytes,
+            peak_bytes,
+            void,
+        })
     }
 
     fn network(&self) -> Network {
@@ -239,17 +270,20 @@ impl Trial {
                 sites[1..].iter_mut().zip(mixed.iter().cycle()).for_each(|(site, mixed)| *site = *mixed);
             }
             Scenario::Pair => sites.truncate(2),
+            Scenario::Long => return Network::pair(1_000, 100, 0),
+            Scenario::Lossy => return Network::pair(200, 150, 1),
+            Scenario::Files => return Network::pair(1_000, RTT_MS, 0),
             Scenario::Large => sites = vec![site(1_000, 1_000); 3],
         }
         Network::new(sites)
     }
 
     /// Ends a run that is stuck, after several times as long as the tool should need.
-    fn time_limit(&self, scenario: Scenario, bytes: u64) -> Duration {
+    fn time_limit(&self, bytes: u64) -> Duration {
         let network = self.network();
         let copies = if self.tool == Tool::Rsync { 2 * self.receivers } else { 5 };
-        // The large run may be limited by the CPUs instead of the links.
-        let factor = if scenario == Scenario::Large { 20 } else { copies };
+        // Runs on fast links may be limited by the CPUs instead of the links.
+        let factor = if network.sites[0].uplink_mbit_per_s >= 1_000 { 20 } else { copies };
         Duration::from_secs_f64(
             60.0 + factor as f64 * bytes as f64 / network.goodput(network.sites[0].uplink_mbit_per_s),
         )
@@ -273,7 +307,9 @@ impl Measured {
 }
 
 pub(crate) const MIB: f64 = 1024.0 * 1024.0;
+/// The number of files in [`Scenario::Files`], at the default size.
+const SMALL_FILES: u64 = 20_000;
 const JOIN_BYTES: u64 = 64 << 10;
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Above this share of busy time, the machine limits the run instead of the emulated links.
 const BUSY_MAX: f64 = 0.95;
