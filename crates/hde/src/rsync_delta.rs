@@ -18,10 +18,15 @@ use crate::baseline::content_id;
 #[must_use]
 pub fn block_sums(file: &[u8], factor: u64) -> Vec<u8> {
     let (polynomial, bytes) = (Polynomial::new(factor), block_bytes(file.len()));
-    let whole = file.chunks_exact(bytes);
+    let groups = file.chunks_exact(GROUP_BLOCKS * bytes);
+    let whole = groups.remainder().chunks_exact(bytes);
     let last = (!whole.remainder().is_empty()).then(|| &file[file.len().saturating_sub(bytes)..]);
-    let sums = whole.chain(last).map(|block| sum(polynomial.hash(block)));
-    sums.flat_map(|sum| sum.to_le_bytes().into_iter().take(BLOCK_SUM_BYTES)).collect()
+    let grouped = groups.flat_map(|group| polynomial.hash_group(group));
+    let mut sums = Vec::with_capacity(block_sums_bytes(file.len()));
+    for hash in grouped.chain(whole.chain(last).map(|block| polynomial.hash(block))) {
+        sums.extend_from_slice(&sum(hash).to_le_bytes()[..BLOCK_SUM_BYTES]);
+    }
+    sums
 }
 
 /// Total size of the checksums for a file of `length` bytes.
@@ -196,6 +201,7 @@ fn block_bytes(length: usize) -> usize {
 }
 
 const BLOCK_BYTES_MIN: usize = 256;
+const GROUP_BLOCKS: usize = 4;
 
 /// A polynomial hash with a factor below 2⁶⁰, modulo [`PRIME`]. Values are only partly reduced; [`sum`] completes the
 /// reduction.
@@ -211,6 +217,20 @@ impl Polynomial {
 
     fn hash(&self, block: &[u8]) -> u64 {
         block.iter().fold(0, |hash, byte| self.next(hash, u64::from(*byte)))
+    }
+
+    /// Hashes [`GROUP_BLOCKS`] adjacent blocks. Each step of one hash waits for the previous multiplication, so the CPU
+    /// computes several hashes in the same time.
+    fn hash_group(&self, group: &[u8]) -> [u64; GROUP_BLOCKS] {
+        let length = group.len() / GROUP_BLOCKS;
+        let blocks: [&[u8]; GROUP_BLOCKS] = std::array::from_fn(|index| &group[index * length..][..length]);
+        let mut hashes = [0; GROUP_BLOCKS];
+        for position in 0..length {
+            for (hash, block) in hashes.iter_mut().zip(blocks) {
+                *hash = self.next(*hash, u64::from(block[position]));
+            }
+        }
+        hashes
     }
 
     /// Multiplies by the factor and adds `term`. With terms up to [`PRIME`] plus a byte, no value exceeds 2⁶³ + 2⁹: the

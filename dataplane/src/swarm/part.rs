@@ -245,7 +245,7 @@ impl Part {
             self.has_delivered = true;
             self.storage.keep_baselines();
         }
-        self.storage.handle_tick();
+        self.storage.handle_tick(cx.now);
         self.serving.handle_tick();
         self.tick_core(cx);
     }

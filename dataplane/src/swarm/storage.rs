@@ -2,6 +2,7 @@
 //! arrives in the swarm thread's inbox. Reads have their own threads, so that serving never waits for a write.
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Instant;
 
 use dwcp_abi::ipc::swarm::{self as ipc, Role};
 use dwcp_abi::wire::TreeOptions;
@@ -132,7 +133,7 @@ impl Spec {
         verify_root(&directory, &source_root(0, &tree.source), self.options.has(TreeOptions::DELETE))
             .map_err(failed)?;
         let spec = OriginSpec { order: self.order, identity, directory, tree, deltas };
-        Ok(Opened::Origin(Box::new(Origin::open(spec)?)))
+        Ok(Opened::Origin(Box::new(Origin::open(spec)?.with_cache())))
     }
 
     fn sink(self, directory: PathBuf) -> Result<Opened, Error> {
@@ -318,8 +319,11 @@ impl Storage {
         self.submit(&self.manifest, |shared| Completion::Finished(shared.sink().and_then(Sink::finish)));
     }
 
-    /// Starts threads that could not be started earlier.
-    pub(super) fn handle_tick(&self) {
+    /// Starts threads that could not be started earlier, and frees cached pieces. Does not block.
+    pub(super) fn handle_tick(&self, now: Instant) {
+        if let Some(Opened::Origin(origin)) = self.shared.opened.get() {
+            origin.expire_cache(now);
+        }
         [&self.manifest, &self.writers, &self.readers].into_iter().for_each(Pool::start_thread);
     }
 

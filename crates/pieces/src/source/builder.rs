@@ -5,6 +5,7 @@ use dwcp_hde::{BlockCodec, Choice};
 use dwcp_sys::identity::Identity;
 
 use super::delta::Delta;
+use super::pack_cache::PackCache;
 use crate::codec::{append_block, append_record, is_zero};
 use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
@@ -20,6 +21,7 @@ pub(super) fn head_segment(identity: &Identity, head: &ManifestHead<'_>) -> Resu
 /// The segment that follows the manifest's current end.
 pub(super) struct Builder<'a> {
     pub(super) head: &'a Head,
+    pub(super) pack_cache: Option<&'a PackCache>,
     spool: &'a DeltaSpool,
     tail: Tail,
     entries: Vec<u8>,
@@ -41,7 +43,7 @@ pub(super) struct NewPiece<'a> {
 impl<'a> Builder<'a> {
     pub(super) fn new(head: &'a Head, spool: &'a DeltaSpool, tail: Tail) -> Self {
         let (entries, records, content_ids) = Default::default();
-        Self { head, spool, tail, entries, records, pieces: 0, delta_bytes: 0, content_ids }
+        Self { head, pack_cache: None, spool, tail, entries, records, pieces: 0, delta_bytes: 0, content_ids }
     }
 
     /// Whether the segment should end. The first segments are short, so that sending starts early.
@@ -85,6 +87,13 @@ impl<'a> Builder<'a> {
             Some(Delta::Same(_) | Delta::Block(_)) | None => PieceContent::Plain(digest),
         };
         self.push_record(piece.files, content);
+    }
+
+    /// Caches the content of the piece that was added last.
+    pub(super) fn cache_last_piece(&self, content: Vec<u8>) {
+        if let Some(cache) = self.pack_cache {
+            cache.insert(self.tail.position.pieces + self.pieces - 1, content);
+        }
     }
 
     /// Encodes and signs the segment.

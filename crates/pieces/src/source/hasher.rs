@@ -134,6 +134,7 @@ impl Hasher {
             );
         }
         builder.push_entry(&listed.entry(), content.0);
+        pack.content.reserve_exact(builder.head.piece_bytes as usize - pack.content.len());
         pack.content.extend_from_slice(&bytes);
         pack.files += 1;
     }
@@ -148,6 +149,7 @@ impl Hasher {
             builder.push_piece(&NewPiece { files, offset: 0, content: &content }, || {
                 encode_copies(0, &content, &copied)
             });
+            builder.cache_last_piece(content);
         }
     }
 }

@@ -8,6 +8,7 @@ mod hasher;
 mod history;
 mod large_file;
 mod list;
+mod pack_cache;
 mod scan;
 mod signature;
 
@@ -16,6 +17,7 @@ use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use dwcp_abi::wire::manifest::{MANIFEST_VERSION, ManifestHead, PIECE_BYTES_MAX, PIECE_BYTES_MIN};
 use dwcp_fstree::TreeReader;
@@ -33,6 +35,7 @@ use self::builder::{Builder, End, head_segment};
 use self::delta::Versions;
 use self::hasher::Hasher;
 use self::history::Lineage;
+use self::pack_cache::PackCache;
 use self::scan::{Listing, Scan, Totals};
 use crate::block::{self, Withdrawn};
 use crate::delta_spool::DeltaSpool;
@@ -65,6 +68,7 @@ pub struct Origin {
     content_ids: File,
     lineage: Option<Lineage>,
     pending_baselines: Arc<PendingBaselines>,
+    pack_cache: Option<PackCache>,
     phase: Mutex<Phase>,
 }
 
@@ -94,9 +98,24 @@ impl Origin {
                 .as_ref()
                 .map(|deltas| Lineage::new(deltas, &spec.tree.source, &spec.directory)),
             pending_baselines: Arc::default(),
+            pack_cache: None,
             phase: Mutex::new(Phase::Idle),
             spec,
         })
+    }
+
+    /// Serves the pieces of small files from memory if they are requested soon after they were hashed. The caller must
+    /// then call [`Origin::expire_cache`] regularly.
+    #[must_use]
+    pub fn with_cache(self) -> Self {
+        Self { pack_cache: Some(PackCache::default()), ..self }
+    }
+
+    /// Frees the cached pieces that were not requested in time. This call performs no I/O.
+    pub fn expire_cache(&self, now: Instant) {
+        if let Some(cache) = &self.pack_cache {
+            cache.expire(now);
+        }
     }
 
     /// Lists a few thousand entries or publishes one segment. Call it until [`Status::is_final`] is set.
@@ -207,6 +226,7 @@ impl Origin {
     fn hash(&self, mut hasher: Box<Hasher>) -> Result<Phase, Error> {
         let tail = self.manifest.tail();
         let mut builder = Builder::new(self.manifest.head()?, &self.spool, tail);
+        builder.pack_cache = self.pack_cache.as_ref();
         let end = hasher.fill(&mut builder)?;
         let at = tail.position.entries * CONTENT_ID_BYTES;
         self.content_ids.write_all_at(builder.content_ids.as_flattened(), at).map_err(Error::state)?;
@@ -258,6 +278,12 @@ impl Holder for Origin {
         }
         let mut reader = self.reader.clone();
         let plain = block::content_of(out, &piece);
+        // The digest was computed from these very bytes, so they need no verification.
+        if let Some(cached) = self.pack_cache.as_ref().and_then(|cache| cache.take(piece.number)) {
+            plain.copy_from_slice(&cached.content);
+            block::finish_uncompressed(out);
+            return Ok(());
+        }
         for extent in &piece.extents {
             read_extent(&mut reader, extent, &mut plain[extent.range.clone()])?;
         }

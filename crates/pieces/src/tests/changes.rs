@@ -117,3 +117,20 @@ fn a_source_without_files_deletes_nothing() {
     assert_fails(sink.add_segment(&origin.segment(1).unwrap()), ErrorCode::Changed, "no files");
     assert_eq!(world.read("a/tree/kept"), b"kept");
 }
+
+#[test]
+fn small_files_are_served_from_memory_until_they_expire() {
+    for (waited_s, failed) in [(0, 0), (60, 1)] {
+        let world = World::new();
+        write_tree(&world, "source");
+        let origin = Origin::open(world.origin_spec("")).unwrap().with_cache();
+        let before_hashing = std::time::Instant::now();
+        while !origin.step().unwrap().is_final {}
+        let hashed = world.read("source/d1/small5");
+        world.write("source/d1/small5", &random(hashed.len(), 7));
+        let now = if waited_s == 0 { before_hashing } else { std::time::Instant::now() };
+        origin.expire_cache(now + std::time::Duration::from_secs(waited_s));
+        assert_eq!(deliver(&origin, &world.sink("a", "")).0.failed, failed);
+        assert_eq!(fs::read(world.path("a/d1/small5")).ok(), (failed == 0).then_some(hashed));
+    }
+}

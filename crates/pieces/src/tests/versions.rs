@@ -264,3 +264,27 @@ fn existing_files_of_a_write_only_export_have_no_effect() {
     assert!(deltas > 0 && sink.finish().unwrap().failed == 0 && sink.status().bytes_reused == 0);
     world.assert_same("source", "a");
 }
+
+#[test]
+fn baselines_are_stored_only_after_delivery() {
+    let world = World::new();
+    let baselines = Arc::new(SenderCache::open(&world.path("state")).unwrap());
+    baselines.limit(VersionRules { chain_max: 4, interval: Duration::ZERO, bytes_max: 1 << 30 });
+    let [cancelled, delivered] = [1, 2].map(|seed| {
+        let content = random(300_000, seed);
+        world.write(&format!("source/{seed}"), &content);
+        let origin = versioned(&world, &seed.to_string(), &baselines);
+        if seed == 1 {
+            origin.cancel()
+        } else {
+            origin.remove()
+        }
+        BaselineRef { content: content_id(&content), length: content.len() as u64 }
+    });
+    let start = Instant::now();
+    while baselines.find(delivered).is_none() {
+        assert!(start.elapsed() < Duration::from_secs(60), "the baseline is not stored");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    assert!(baselines.find(cancelled).is_none());
+}
