@@ -2,7 +2,7 @@
 
 use burn::tensor::Device;
 use dwcp_evaluate::allocator::CapacityTrace;
-use dwcp_learn::allocator::{ACTIONS, OBSERVATIONS, Observation};
+use dwcp_learn::allocator::{ACTIONS, COEFFICIENTS, OBSERVATIONS, Observation};
 use rand::RngExt;
 
 use super::experience::Batch;
@@ -58,14 +58,14 @@ fn maddpg_finds_the_rewarded_action_and_inference_agrees_with_burn() {
 #[test]
 fn a_small_search_improves_on_its_starting_rule() {
     let (corpus, mut rng) = (corpus(400), StdRng::seed_from_u64(1));
-    // A path yields only if it has a reachable deadline.
-    let start = YieldRule([-1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 1.0]);
-    let found = Search { start, generations: 2, population: 8, scenarios: 2 }.run(
+    // Every path yields as much as it may.
+    let start = YieldRule([0.0; COEFFICIENTS]);
+    let found = Search { start, generations: 3, population: 8, scenarios: 3 }.run(
         &corpus,
         &mut rng,
         Budget::new(None),
     );
-    let unseen = scenarios::draw_many(&corpus, 3, &mut rng);
+    let unseen = scenarios::draw_many(&corpus, 9, &mut rng);
     let [before, after] = [start, found].map(|rule| scenarios::score(&unseen, Policy::Searched(rule)));
     assert!(after > before, "{after} is not above {before}");
 }
