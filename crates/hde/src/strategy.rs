@@ -1,5 +1,6 @@
 //! Decides from the estimate of a network path whether compression, deltas and unpacking archives are faster than
-//! sending the bytes. An unmeasured path counts as slow if it is long, and as fast if it is short. The codec of each
+//! sending the bytes. An unmeasured path counts as slow whatever its RTT, unless something shows that it is fast: needless
+//! encoding costs a fraction of a second, but uncompressed data can fill a slow path for minutes. The codec of each
 //! block is then chosen by a [`CodecSelector`](crate::selector::CodecSelector).
 use std::time::Duration;
 
@@ -12,6 +13,8 @@ use crate::Choice;
 pub struct PathEstimate {
     /// Whether the RTT is longer than on a LAN.
     pub is_long: bool,
+    /// Whether there is a sign other than a measured rate that a short path is fast.
+    pub seems_fast: bool,
     /// The highest recent rate, over all lanes and workers.
     pub bytes_per_s: Option<u64>,
     /// The bottleneck rate or the configured limit, if either is known.
@@ -25,22 +28,23 @@ impl PathEstimate {
     #[must_use]
     pub fn compression_is_worthwhile(self, choice: Choice, workers: u16) -> bool {
         let share = self.bytes_per_s.map(|rate| rate / u64::from(workers.max(1)));
-        share.map_or(self.is_long, |share| share < rate_cutoff(choice))
+        share.map_or(self.is_presumed_slow(), |share| share < rate_cutoff(choice))
     }
 
     /// Whether computing deltas on this many workers is faster than sending everything.
     #[must_use]
     pub fn delta_is_worthwhile(self, workers: u16) -> bool {
         let encoding_rate = DELTA_BYTES_PER_S.saturating_mul(u64::from(workers.max(1)));
-        self.bytes_per_s.map_or(self.is_long, |rate| rate < encoding_rate)
+        self.bytes_per_s.map_or(self.is_presumed_slow(), |rate| rate < encoding_rate)
     }
 
     /// Whether unpacking archives for deltas is worthwhile. Only a known limit is reliable, because unpacking makes the
     /// path app-limited, so that it looks slow. Until a limit is known, a small number of bytes may be unpacked on a
-    /// long path that has not proved fast. `unpacked_bytes` is the number unpacked so far.
+    /// path that has not proved fast. `unpacked_bytes` is the number unpacked so far.
     #[must_use]
     pub fn unpacking_is_worthwhile(self, unpacked_bytes: usize) -> bool {
-        let may_be_slow = self.is_long && self.bytes_per_s.is_none_or(|rate| rate < UNPACKED_BYTES_PER_S);
+        let may_be_slow =
+            self.bytes_per_s.map_or(self.is_presumed_slow(), |rate| rate < UNPACKED_BYTES_PER_S);
         let has_allowance = unpacked_bytes < OPTIMISTIC_BYTES;
         self.limit_bytes_per_s.map_or(has_allowance && may_be_slow, |limit| limit < UNPACKED_BYTES_PER_S)
     }
@@ -60,6 +64,10 @@ impl PathEstimate {
             120..240 => 6,
             240.. => 9,
         }
+    }
+
+    const fn is_presumed_slow(self) -> bool {
+        self.is_long || !self.seems_fast
     }
 }
 

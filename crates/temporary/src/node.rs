@@ -231,6 +231,8 @@ fn transport(route: Route) -> Transport {
             config.transport.min_streams = 1;
             config.transport.initial_streams = 1;
             config.transport.max_streams = 1;
+            // The relay has a loopback address, which would count as a fast path.
+            config.compression.enable_adaptive = false;
         }
     }
     dwcp_job::transport::transport(&config, 0)

@@ -113,7 +113,13 @@ mod tests {
     fn an_overdue_operation_holds_up_only_its_own_file() {
         let (mut queue, start) = (DeltaQueue::new(), Instant::now());
         for (lane, file) in [(0, 1), (1, 1), (2, 2)] {
-            let lane = LaneInfo { id: LaneId(lane), peer: dwcp_engine::PeerId(0), features: 0, holder: None };
+            let lane = LaneInfo {
+                id: LaneId(lane),
+                peer: dwcp_engine::PeerId(0),
+                features: 0,
+                holder: None,
+                is_loopback: false,
+            };
             queue.push(Request { lane, file: FileId(file), chunk: () });
         }
         let first = queue.pop_startable().unwrap();

@@ -59,6 +59,8 @@ pub(super) struct LaneInfo {
     pub(super) features: u64,
     /// The peer process that holds dictionaries; `None` if it does not support them.
     pub(super) holder: Option<Holder>,
+    /// Whether the peer has a loopback address.
+    pub(super) is_loopback: bool,
 }
 
 /// A chunk that was queued for delta encoding and can now be sent.

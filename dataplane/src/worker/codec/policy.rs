@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::ipc::Transport;
+use dwcp_abi::ipc::{PathClassification, Transport};
 use dwcp_abi::wire::BlockCodec;
 use dwcp_abi::wire::hello::{FEATURE_ARCHIVES, FEATURE_REPEATS};
 use dwcp_engine::PeerId;
@@ -19,6 +19,10 @@ pub(in crate::worker) struct CodecPolicy {
     paths: HashMap<PeerId, PathEstimate>,
     /// When each path will have carried the chunks that this worker has encoded for it.
     drained_at: HashMap<PeerId, Instant>,
+    /// How quickly each unmeasured path has accepted this worker's chunks.
+    intake: HashMap<PeerId, Intake>,
+    /// Whether the operator has declared that all paths are local.
+    is_datacenter: bool,
     configured: Option<Choice>,
     is_adaptive: bool,
     has_portfolio: bool,
@@ -27,6 +31,14 @@ pub(in crate::worker) struct CodecPolicy {
     workers: u16,
     /// Bytes of archives unpacked since this worker was last idle.
     unpacked_bytes: usize,
+}
+
+/// The wire bytes of one period. Rate control measures only a path whose lanes have a backlog, which a fast path never has
+/// while the encoder is its bottleneck. Such a path shows itself by accepting more than a slow path could buffer.
+#[derive(Clone, Copy)]
+struct Intake {
+    since: Instant,
+    bytes: usize,
 }
 
 impl CodecPolicy {
@@ -38,6 +50,8 @@ impl CodecPolicy {
         Self {
             paths: HashMap::new(),
             drained_at: HashMap::new(),
+            intake: HashMap::new(),
+            is_datacenter: transport.links == PathClassification::Datacenter,
             configured,
             is_adaptive: transport.codec_adaptive,
             has_portfolio: transport.delta_portfolio,
@@ -49,10 +63,21 @@ impl CodecPolicy {
 
     /// Applies a new configuration. The path estimates are kept.
     pub(super) fn configure(&mut self, transport: &Transport, workers: u16) {
-        *self = Self { paths: std::mem::take(&mut self.paths), ..Self::new(transport, workers) };
+        let paths = std::mem::take(&mut self.paths);
+        *self = Self { paths, intake: std::mem::take(&mut self.intake), ..Self::new(transport, workers) };
     }
 
-    pub(in crate::worker) fn set_path(&mut self, peer: PeerId, estimate: PathEstimate) {
+    /// `estimate.seems_fast` says whether the peer has a loopback address.
+    pub(in crate::worker) fn set_path(&mut self, peer: PeerId, mut estimate: PathEstimate) {
+        // A loopback address may lead to a relay, so a fixed codec turns that assumption off for deltas too.
+        let is_declared_fast = self.is_adaptive && (estimate.seems_fast || self.is_datacenter);
+        let is_proven_fast = self.intake.get(&peer).is_some_and(|intake| intake.bytes >= FAST_BYTES);
+        estimate.seems_fast = is_declared_fast || is_proven_fast;
+        // Rate control seeks no bottleneck on a short path. Its peak was measured with a backlog, so that is the limit.
+        if !estimate.is_long {
+            estimate.limit_bytes_per_s =
+                estimate.limit_bytes_per_s.into_iter().chain(estimate.bytes_per_s).min();
+        }
         self.paths.insert(peer, estimate);
     }
 
@@ -80,11 +105,21 @@ impl CodecPolicy {
     /// Adds a chunk of `wire_bytes` to the backlog of the path to a peer. The workers share the path's rate equally.
     pub(super) fn record_chunk(&mut self, peer: PeerId, wire_bytes: usize, now: Instant) {
         let path = self.path(peer);
-        let Some(rate) = path.bytes_per_s else { return };
+        let Some(rate) = path.bytes_per_s else { return self.record_intake(peer, wire_bytes, now) };
         let senders = if path.at_home { 1 } else { u64::from(self.workers) };
         let duration = Duration::from_nanos(wire_bytes as u64 * senders * 1_000_000 / rate.max(1) * 1000);
         let backlog = (self.backlog(peer, now) + duration).min(BACKLOG_MAX);
         self.drained_at.insert(peer, now + backlog);
+    }
+
+    fn record_intake(&mut self, peer: PeerId, wire_bytes: usize, now: Instant) {
+        let Some(path) = self.paths.get_mut(&peer).filter(|path| !path.seems_fast) else { return };
+        let intake = self.intake.entry(peer).or_insert(Intake { since: now, bytes: 0 });
+        if now.saturating_duration_since(intake.since) > FAST_PERIOD {
+            *intake = Intake { since: now, bytes: 0 };
+        }
+        intake.bytes += wire_bytes;
+        path.seems_fast = intake.bytes >= FAST_BYTES;
     }
 
     /// The time that the path to a peer still needs for the chunks that this worker has encoded.
@@ -133,6 +168,9 @@ fn configured(transport: &Transport) -> Option<Choice> {
     }
 }
 
+/// A worker's lanes and their sockets hold about half of this.
+const FAST_BYTES: usize = 16 << 20;
+const FAST_PERIOD: Duration = Duration::from_millis(500);
 /// Limits how long a rate estimate that was too low can affect the level.
 const BACKLOG_MAX: Duration = Duration::from_millis(500);
 
@@ -148,8 +186,13 @@ mod tests {
 
     const FAST: PathEstimate = PathEstimate { bytes_per_s: Some(2_000_000_000), ..UNKNOWN_SHORT };
     const SLOW: PathEstimate = PathEstimate { bytes_per_s: Some(10_000_000), ..UNKNOWN_LONG };
-    const UNKNOWN_SHORT: PathEstimate =
-        PathEstimate { is_long: false, bytes_per_s: None, limit_bytes_per_s: None, at_home: false };
+    const UNKNOWN_SHORT: PathEstimate = PathEstimate {
+        is_long: false,
+        seems_fast: false,
+        bytes_per_s: None,
+        limit_bytes_per_s: None,
+        at_home: false,
+    };
     const UNKNOWN_LONG: PathEstimate = PathEstimate { is_long: true, ..UNKNOWN_SHORT };
 
     fn policy(codec: u8, codec_adaptive: bool) -> CodecPolicy {
@@ -169,12 +212,40 @@ mod tests {
     fn adaptive_compression_depends_on_the_path_rate() {
         let adaptive = policy(3, true);
         let on = [FAST, SLOW, UNKNOWN_SHORT, UNKNOWN_LONG].map(|path| adaptive.compresses(path));
-        assert_eq!(on, [false, true, false, true]);
+        assert_eq!(on, [false, true, true, true]);
         assert!(
             [FAST, SLOW].into_iter().all(|path| policy(3, false).compresses(path)),
             "a fixed codec is always used"
         );
         assert!([FAST, SLOW].into_iter().all(|path| !policy(0, true).compresses(path)));
+    }
+
+    #[test]
+    fn a_short_path_is_encoded_for_until_it_shows_that_it_is_fast() {
+        let mut policy = policy(3, true);
+        let start = Instant::now();
+        let mut encodes_after = |peer: PeerId, path: PathEstimate, chunk_ms: u64| {
+            policy.set_path(peer, path);
+            for chunk in 0..64 {
+                policy.record_chunk(
+                    peer,
+                    CHUNK_BYTES as usize,
+                    start + Duration::from_millis(chunk * chunk_ms),
+                );
+            }
+            policy.set_path(peer, path);
+            [policy.compresses(policy.path(peer)), policy.delta_may_be_worthwhile(peer, 1)]
+        };
+        assert_eq!(encodes_after(PeerId(1), UNKNOWN_SHORT, 100), [true; 2]);
+        assert_eq!(encodes_after(PeerId(2), UNKNOWN_SHORT, 2), [false; 2]);
+        assert_eq!(
+            encodes_after(PeerId(3), PathEstimate { seems_fast: true, ..UNKNOWN_SHORT }, 100),
+            [false; 2]
+        );
+        // A measured rate overrides every sign.
+        let measured = PathEstimate { bytes_per_s: Some(1_000_000), ..UNKNOWN_SHORT };
+        assert_eq!(encodes_after(PeerId(2), measured, 2), [true; 2]);
+        assert_eq!(policy.path(PeerId(2)).delta_level(Duration::ZERO), 9);
     }
 
     #[test]
@@ -187,7 +258,7 @@ mod tests {
         let (auto, all) = (&mut policy(3, true), FEATURE_REPEATS | FEATURE_ARCHIVES);
         assert_eq!(options(auto, limited(10_000_000), all), (true, true));
         assert_eq!(options(auto, limited(100_000_000), all), (true, false));
-        assert_eq!([SLOW, UNKNOWN_SHORT].map(|path| options(auto, path, all).1), [true, false]);
+        assert_eq!([SLOW, UNKNOWN_SHORT, FAST].map(|path| options(auto, path, all).1), [true, true, false]);
         auto.unpacked_bytes = usize::MAX;
         assert_eq!(options(auto, SLOW, all), (true, false), "the path may be app-limited");
         assert_eq!(options(auto, limited(10_000_000), 0), (false, false), "an older peer");

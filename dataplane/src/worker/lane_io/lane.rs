@@ -159,6 +159,7 @@ impl Lane {
                 id: slot.id,
                 peer: cx.node.peer_id(&ready.peer),
                 features: ready.features,
+                is_loopback: ready.remote.ip().to_canonical().is_loopback(),
                 holder,
             },
             end,

@@ -118,6 +118,7 @@ impl Pacer {
         cx.input(Input::LaneRate { peer, bytes_per_s });
         let estimate = PathEstimate {
             is_long: decision.is_long,
+            seems_fast: lanes.of_peer(peer).any(|lane| lane.info.is_loopback),
             bytes_per_s: capped(decision.peak_bytes_per_s, &limits),
             limit_bytes_per_s: capped(decision.bottleneck_bytes_per_s, &limits),
             at_home: cx.engine.sends_at_home(peer),
