@@ -26,6 +26,8 @@ pub(crate) enum Code {
     Permission = 7,
     /// An order, or a change of one, has no result and may still take effect.
     InDoubt = 8,
+    /// `--strict-deadline`: everything has arrived, but after the deadline.
+    DeadlineMissed = 9,
     /// `sync` under the name `rsync`: the destination cannot be written.
     FileIo = 11,
     /// The remote command has run, but has not started a temporary node.

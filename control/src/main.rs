@@ -32,6 +32,7 @@ mod rollout;
 mod roots;
 mod selector;
 mod settings;
+mod source_sample;
 mod state;
 mod stats;
 mod store;

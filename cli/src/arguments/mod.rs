@@ -385,6 +385,7 @@ Exit codes:
   6 some entries failed   7 not permitted   78 wrong configuration   130 Ctrl-C   143 SIGTERM
   sync: 23 some entries failed   24 source files vanished   25 --max-delete   30 timed out
   orders: 6 also if some receivers failed   8 in doubt: it may still run
+  --strict-deadline: 9 the deadline was missed
   status: 0 healthy   1 degraded   2 unhealthy   3 unreachable";
 
 #[cfg(test)]

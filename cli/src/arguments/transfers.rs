@@ -25,10 +25,6 @@ pub(crate) struct Send {
     /// were complete
     #[arg(last = true, value_name = "PROGRAM", value_hint = clap::ValueHint::CommandWithArguments)]
     rest: Vec<OsString>,
-    /// Deadline, in local time: 06:00, 'tomorrow 6am', '2026-12-27 06:00', or a duration such as 90m. Reports whether
-    /// it is feasible, and gives the transfer the bandwidth that it needs. A late transfer continues
-    #[arg(long, visible_alias = "deadline", value_name = "WHEN", value_parser = crate::deadline::parse)]
-    pub(crate) by: Option<dwcp_api::Timestamp>,
     #[command(flatten)]
     pub(crate) job: Job,
 }
@@ -76,6 +72,11 @@ pub(crate) struct Job {
     /// Number of lanes, 1 to 1024 [default: as configured]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) streams: Option<u16>,
+    /// Deadline, in local time: 06:00, 'tomorrow 6am', '2026-12-27 06:00', or a duration such as 90m. Reports whether
+    /// it is feasible, and gives the transfer the bandwidth that it needs. A late transfer continues. With --dry-run, only
+    /// prints the verdict
+    #[arg(long, visible_alias = "deadline", value_name = "WHEN", value_parser = crate::deadline::parse)]
+    pub(crate) by: Option<dwcp_api::Timestamp>,
     /// Priority relative to the other transfers that share a link; `dwcp priority` changes it
     #[arg(long, value_name = "PRIORITY", default_value = "normal", value_parser = priority_parser())]
     pub(crate) priority: Priority,
@@ -105,6 +106,10 @@ pub(crate) struct Following {
     /// Cancel the transfer on Ctrl-C or SIGTERM instead of leaving it running
     #[arg(long)]
     pub(crate) cancel_on_interrupt: bool,
+    /// Exit with 9 if the deadline is missed. `send` and `fetch` also cancel a new transfer whose deadline is
+    /// infeasible, and exit with 5
+    #[arg(long)]
+    pub(crate) strict_deadline: bool,
 }
 
 /// How progress is shown.

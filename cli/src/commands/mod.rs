@@ -37,6 +37,7 @@ mod send_fetch;
 mod stats;
 mod status;
 mod stream;
+mod strict_deadline;
 mod transfers;
 mod tunnel;
 mod version;

@@ -9,6 +9,7 @@ use dwcp_api::{
 };
 
 use super::stream::{self, Source};
+use super::strict_deadline;
 use crate::arguments::{Fetch, Job, Send};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -19,22 +20,13 @@ use crate::view::DataplaneView;
 use crate::{bwlimit, deadline, deletion_limit, output, progress};
 
 pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, CliError> {
-    let mut request = send_request(arguments)?;
+    let request = send_request(arguments)?;
     bwlimit::warn_if_unitless(context, &arguments.job.bwlimit);
     if !is_stream(&request) {
-        if let Some(at) = arguments.by {
-            request.deadline = Some(at.to_string());
-            let is_whole = request.sync.is_empty();
-            request.expected_bytes =
-                is_whole.then(|| deadline::expected_bytes(&request.sources, &request.options)).flatten();
-        }
         return start(context, request, &arguments.job).await;
     }
     let (request, _) = request.into_parts();
-    if arguments.by.is_some() {
-        return Err(CliError::usage("--by does not apply to a stream, because its size is not known")
-            .with_hint("use --priority high, or write the data to a file first"));
-    }
+    refuse_deadline(&arguments.job)?;
     let places = arguments.places();
     let source = match arguments.program().split_first() {
         Some((program, arguments)) => Some(Source::Program(program, arguments)),
@@ -50,9 +42,18 @@ pub(super) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
     let request = fetch_request(arguments)?;
     bwlimit::warn_if_unitless(context, &arguments.job.bwlimit);
     if is_stream(&request) {
+        refuse_deadline(&arguments.job)?;
         return stream::run(context, &request.into_parts().0, &arguments.job, None).await;
     }
     start(context, request, &arguments.job).await
+}
+
+fn refuse_deadline(job: &Job) -> Result<(), CliError> {
+    if job.by.is_some() || job.following.strict_deadline {
+        return Err(CliError::usage("--by does not apply to a stream, because its size is not known")
+            .with_hint("use --priority high, or write the data to a file first"));
+    }
+    Ok(())
 }
 
 fn is_stream(request: &SafeguardedRequest) -> bool {
@@ -162,6 +163,8 @@ fn options(job: &Job) -> TransferOptions {
 }
 
 async fn start(context: &Context, mut request: SafeguardedRequest, job: &Job) -> Result<Code, CliError> {
+    strict_deadline::check_options(job, request.options.dry_run)?;
+    request.deadline = job.by.map(|at| at.to_string());
     let client = context.client()?;
     let (paths, safeguards) = request.clone().into_parts();
     DataplaneView::open(context).check(&paths, safeguards.backup_dir.as_ref().map(PathText::as_path))?;
@@ -182,7 +185,10 @@ async fn start(context: &Context, mut request: SafeguardedRequest, job: &Job) ->
         deletion_limit::deduct(context, &mut request, &client.transfer(id).await?);
     }
     let created = client.create_safeguarded_transfer(&request, job.idempotency_key.as_deref()).await;
-    let transfer = created.map_err(uncertain)?;
+    let mut transfer = created.map_err(uncertain)?;
+    if job.following.strict_deadline {
+        transfer = strict_deadline::cancel_if_infeasible(&client, transfer).await?;
+    }
     if let Some(deadline) = &transfer.deadline {
         context.note(&format!("deadline {}", deadline::describe(deadline)));
     }
@@ -209,7 +215,7 @@ async fn follow(
     printer: &Printer,
 ) -> Result<Code, CliError> {
     let client = context.client()?;
-    let code = progress::run(context, client.clone(), id, job.following, progress::Owner::Daemon).await?;
+    let code = progress::run_with_quote(context, id, job.following, strict_deadline::quoted(request)).await?;
     if request.sync.has(SyncFlag::Report) && matches!(code, Code::Ok | Code::Partial | Code::General) {
         let transfer = client.transfer(id).await?;
         printer.print_report(context, &mut Ended::of(&client, transfer, request).await?)?;

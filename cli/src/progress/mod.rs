@@ -6,7 +6,10 @@ mod display;
 use std::time::Duration;
 
 use dwcp_api::client::{Client, ClientError, TransferEvent};
-use dwcp_api::{DeadlineState, Direction, Problem, Transfer, TransferFailure, TransferId, TransferState};
+use dwcp_api::{
+    DeadlineState, Direction, Problem, SafeguardedRequest, Transfer, TransferFailure, TransferId,
+    TransferState,
+};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
@@ -39,11 +42,21 @@ pub(crate) async fn run(
     following: Following,
     owner: Owner,
 ) -> Result<Code, CliError> {
-    let interrupts = Interrupts::new()?;
     let reports = reports(&client, id, context.return_timeout());
-    let display = Display::new(context, following.progress);
-    let cancelled = None;
-    Follower { context, client, id, following, owner, interrupts, display, cancelled }.run(reports).await
+    Follower::new(context, client, id, following, owner)?.run(reports).await
+}
+
+/// Like [`run`] for a transfer of the daemon. If it is a dry run with a deadline, `quoted` is its request, and the outcome
+/// includes the verdict.
+pub(crate) async fn run_with_quote(
+    context: &Context,
+    id: TransferId,
+    following: Following,
+    quoted: Option<SafeguardedRequest>,
+) -> Result<Code, CliError> {
+    let client = context.client()?;
+    let reports = reports(&client, id, context.return_timeout());
+    Follower { quoted, ..Follower::new(context, client, id, following, Owner::Daemon)? }.run(reports).await
 }
 
 /// Delivers reports until the transfer finishes or an error occurs. A separate task reads them, so that the consumer's
@@ -73,9 +86,33 @@ struct Follower<'a> {
     display: Display,
     /// The exit code to use if an interrupt cancelled the transfer.
     cancelled: Option<Code>,
+    quoted: Option<SafeguardedRequest>,
 }
 
-impl Follower<'_> {
+impl<'a> Follower<'a> {
+    fn new(
+        context: &'a Context,
+        client: Client,
+        id: TransferId,
+        following: Following,
+        owner: Owner,
+    ) -> Result<Self, CliError> {
+        let interrupts = Interrupts::new()?;
+        let display = Display::new(context, following.progress);
+        Ok(Self { context, client, id, following, owner, interrupts, display, cancelled: None, quoted: None })
+    }
+
+    /// Gives a dry run the verdict on the bytes that it would send.
+    async fn add_verdict(&mut self, transfer: &mut Transfer) -> Result<(), CliError> {
+        let has_result = matches!(transfer.state, TransferState::Done | TransferState::Partial);
+        if let Some(mut request) = self.quoted.take().filter(|_| has_result) {
+            request.expected_bytes = transfer.changes.as_ref().map(|changes| changes.bytes);
+            let client = self.context.client_with_timeout(QUOTE_TIMEOUT)?;
+            transfer.deadline = Some(client.quote_transfer(&request).await?.deadline);
+        }
+        Ok(())
+    }
+
     async fn run(mut self, mut reports: mpsc::Receiver<Report>) -> Result<Code, CliError> {
         let mut ticks = tokio::time::interval(LINE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -83,7 +120,10 @@ impl Follower<'_> {
             tokio::select! {
                 report = reports.recv() => match report {
                     Some(Ok(Some(TransferEvent::Progress(transfer)))) => self.display.progress(&transfer).map_err(unread)?,
-                    Some(Ok(Some(TransferEvent::Finished(transfer)))) => return self.finish(&transfer),
+                    Some(Ok(Some(TransferEvent::Finished(mut transfer)))) => {
+                        self.add_verdict(&mut transfer).await?;
+                        return self.finish(&transfer);
+                    }
                     Some(Ok(None)) => self.display.away(self.context, AWAY),
                     Some(Err(error)) => return Err(self.give_up(error)),
                     None => return Err(CliError::general("following ended without a report")),
@@ -146,6 +186,22 @@ impl Follower<'_> {
         };
         let cancelled = self.cancelled.filter(|_| is_interrupted);
         let code = cancelled.unwrap_or_else(|| Code::of_transfer(transfer.state));
+        if let Some(deadline) =
+            transfer.deadline.as_ref().filter(|_| self.following.strict_deadline && code == Code::Ok)
+        {
+            let message = if self.context.json {
+                format!("deadline {}", crate::deadline::describe(deadline))
+            } else {
+                String::new()
+            };
+            // Only a dry run ends as infeasible.
+            if deadline.state == DeadlineState::Infeasible {
+                return Err(CliError::new(Code::Refused, message));
+            }
+            if deadline.state == DeadlineState::Missed {
+                return Err(CliError::new(Code::DeadlineMissed, message));
+            }
+        }
         if self.context.json && code != Code::Ok {
             let hint = format!("`dwcp transfers show {}` shows it again", transfer.id);
             return Err(CliError::new(code, describe_outcome(transfer)).with_hint(hint));
@@ -159,6 +215,9 @@ impl Follower<'_> {
         }
         if let Some(deadline) = transfer.deadline.as_ref().filter(|it| it.state == DeadlineState::Missed) {
             output::error(&format!("dwcp: deadline {}", crate::deadline::describe(deadline)));
+        }
+        if let Some(deadline) = transfer.deadline.as_ref().filter(|_| transfer.options.dry_run) {
+            self.context.result(&format!("deadline {}\n", crate::deadline::describe(deadline)))?;
         }
         for (outcome, entry) in failures(transfer) {
             output::error(&format!("dwcp: {}: {entry}", outcome.word()));
@@ -331,6 +390,8 @@ pub(crate) fn resumed_reason(transfer: &Transfer) -> &'static str {
 pub(crate) const AWAY: &str = "the connection to the daemon was lost; reconnecting";
 /// Queue capacity. A full queue applies backpressure to the daemon, so that a slow terminal cannot exhaust memory.
 const REPORTS_MAX: usize = 16;
+/// The node walks and samples the sources before it answers.
+const QUOTE_TIMEOUT: Duration = Duration::from_secs(60);
 const LINE_INTERVAL: Duration = Duration::from_secs(1);
 /// Rate and ratio are shown if at least 1/N of the bytes were transferred.
 const PACE_SHARE: u64 = 10;

@@ -8,6 +8,7 @@ mod planner;
 mod recorder;
 #[cfg(test)]
 pub(crate) mod tests;
+mod verdict;
 
 use std::sync::Mutex;
 
@@ -19,6 +20,7 @@ use tokio::sync::Notify;
 pub(crate) use arrivals::{ARRIVALS_MAX, arrivals_csv};
 pub(crate) use links::{Estimate, Links, OrderLoad};
 pub(crate) use planner::Planner;
+pub(crate) use verdict::Circumstances;
 
 use crate::util::{Histogram, lock};
 

@@ -1,9 +1,9 @@
 //! Judges one deadline against the forecasts and the earlier promises, and explains the verdict.
 use std::time::Duration;
 
-use dwcp_api::{DeadlineState, TransferState};
+use dwcp_api::{DeadlineState, Direction, TransferState};
 use dwcp_learn::allocator::steering::Steering;
-use dwcp_learn::allocator::{Bottleneck, Feasibility, check_deadline};
+use dwcp_learn::allocator::{Bottleneck, Feasibility, Queue, Quote, check_deadline};
 
 use super::links::Links;
 use crate::jobs::{Outgoing, Outlook};
@@ -11,60 +11,50 @@ use crate::jobs::{Outgoing, Outlook};
 /// One deadline and its circumstances.
 pub(super) struct Question<'a> {
     pub(super) job: &'a Outgoing,
-    /// All jobs, including `job`.
+    /// The jobs of the same direction. They may include `job`.
     pub(super) jobs: &'a [Outgoing],
     /// The time until the deadline. It is positive.
     pub(super) due_in_s: f64,
-    /// The job's recent rate on the wire, if it has run for long enough and no earlier deadline is ahead of it.
-    pub(super) rate: Option<f64>,
 }
 
 pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> Outlook {
-    let Question { job, jobs, due_in_s, rate } = *question;
-    let (peer, horizon) = (&job.request.peer, Duration::from_secs_f64(due_in_s));
-    let is_reserved =
-        |other: &&Outgoing| other.is_promised && other.id != job.id && other.state != TransferState::Paused;
-    let planned: Vec<&Outgoing> = jobs.iter().filter(is_reserved).chain([job]).collect();
-    let mut queue = links.queue(&planned, horizon, steering).queue;
-    for (outgoing, job) in planned.iter().zip(&mut queue.jobs) {
-        // A job's own schedule counts with its mean until that job's deadline.
-        let Some(deadline) = job.deadline.filter(|_| !outgoing.request.options.bandwidth_limit.is_empty())
-        else {
-            continue;
-        };
-        let capacity = queue.paths[job.path].link.forecast.map_or(f64::INFINITY, |forecast| forecast.median);
-        job.rate_max = links.mean_limit(outgoing, Duration::from_secs_f64(deadline.due_in_s), capacity);
-    }
-    let candidate = queue.jobs.swap_remove(planned.len() - 1);
-    let quote = check_deadline(&queue, &candidate, due_in_s);
+    let Question { job, jobs, due_in_s } = *question;
+    let horizon = Duration::from_secs_f64(due_in_s);
+    let (quote, queue) = check(question, links, steering);
+    let (path, site) = match job.request.direction {
+        Direction::Send => (format!("the path to {}", job.request.peer), "this node's uplink"),
+        Direction::Fetch => (format!("the path from {}", job.request.peer), "this node's downlink"),
+    };
     let bottleneck = match quote.bottleneck {
-        Bottleneck::EarlierPromises => "the bandwidth that earlier deadlines leave".to_owned(),
-        Bottleneck::RateLimit => "the transfer's bandwidth limit".to_owned(),
-        Bottleneck::Uplink if queue.uplink.rate.is_finite() || queue.paths.len() > 1 => {
-            "this node's uplink".to_owned()
-        }
-        Bottleneck::Uplink | Bottleneck::Path => format!("the path to {peer}"),
+        Bottleneck::EarlierPromises => "the bandwidth that earlier deadlines leave",
+        Bottleneck::RateLimit => "the transfer's bandwidth limit",
+        Bottleneck::Uplink if queue.uplink.rate.is_finite() || queue.paths.len() > 1 => site,
+        Bottleneck::Uplink | Bottleneck::Path => &path,
     };
     let need = format!("it needs {}", megabits(job.bytes_left / due_in_s));
     let limit = links.mean_limit(job, horizon, f64::INFINITY);
+    let is_over_limit = job.bytes_left > limit * due_in_s;
     let was_never_full =
-        (links.forecast)(Some(peer), horizon).is_some_and(|estimate| estimate.is_lower_bound);
-    let slow_rate = rate.filter(|rate| job.bytes_left > rate * due_in_s);
-    let too_slow = |rate| (DeadlineState::AtRisk, format!("{need}, but is running at {}", megabits(rate)));
+        (links.forecast)(Some(&job.request.peer), horizon).is_some_and(|it| it.is_lower_bound);
+    // A job that waits for an earlier deadline will become faster, so its present rate says little.
+    let is_earlier = |other: &Outgoing| links.due_in_s(other).is_some_and(|due| 0.0 < due && due < due_in_s);
+    let slow_s = job.ends_after_s.filter(|&end_s| end_s > due_in_s && !jobs.iter().any(is_earlier));
+    let too_slow = slow_s.map(|end_s| {
+        (DeadlineState::AtRisk, format!("{need}, but is running at {}", megabits(job.bytes_left / end_s)))
+    });
+    let is_refused =
+        is_over_limit || matches!(quote.feasibility, Feasibility::AtRisk | Feasibility::Infeasible);
     let (state, reason) = match quote.feasibility {
-        _ if job.bytes_left > limit * due_in_s => {
+        _ if is_refused && !job.size.is_ratio_known => {
+            (DeadlineState::Unknown, "it is not known yet how well its data compresses".to_owned())
+        }
+        _ if is_over_limit => {
             (DeadlineState::Infeasible, format!("{need}, but the bandwidth limits allow {}", megabits(limit)))
         }
         Feasibility::Infeasible if was_never_full && quote.bottleneck != Bottleneck::EarlierPromises => {
-            slow_rate.map_or_else(
-                || {
-                    (
-                        DeadlineState::Unknown,
-                        format!("{need}, and the path to {peer} has not been measured at that rate yet"),
-                    )
-                },
-                too_slow,
-            )
+            too_slow.unwrap_or_else(|| {
+                (DeadlineState::Unknown, format!("{need}, and {path} has not been measured at that rate yet"))
+            })
         }
         Feasibility::Infeasible => {
             (DeadlineState::Infeasible, format!("{need}, which is too much for {bottleneck}"))
@@ -72,9 +62,7 @@ pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> 
         _ if !job.is_size_known => {
             (DeadlineState::Unknown, "its size is not known until the scan ends".to_owned())
         }
-        Feasibility::Unknown => {
-            (DeadlineState::Unknown, format!("the path to {peer} has not been measured yet"))
-        }
+        Feasibility::Unknown => (DeadlineState::Unknown, format!("{path} has not been measured yet")),
         _ if matches!(job.state, TransferState::Paused | TransferState::Interrupted) => {
             (DeadlineState::AtRisk, format!("the transfer is {}", job.state.name()))
         }
@@ -84,18 +72,66 @@ pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> 
         Feasibility::AtRisk => {
             (DeadlineState::AtRisk, format!("{need}, which may be too much for {bottleneck}"))
         }
-        Feasibility::Promised => slow_rate.map_or((DeadlineState::Feasible, String::new()), too_slow),
+        Feasibility::Promised => too_slow.unwrap_or((DeadlineState::Feasible, String::new())),
     };
     let earliest_s = quote.earliest_s.filter(|_| job.is_size_known && state != DeadlineState::Unknown);
     Outlook {
         state,
-        is_size_known: job.is_size_known,
+        is_size_known: job.is_size_known && (job.size.is_ratio_known || state == DeadlineState::Feasible),
         earliest_ms: earliest_s.map(|in_s| links.now.unix_ms.saturating_add((in_s * 1000.0).ceil() as u64)),
         reason: Some(reason).filter(|reason| !reason.is_empty()),
     }
+}
+
+/// Checks the deadline beside the earlier promises, and returns their queue too. A new promise must hold at the
+/// pessimistic sizes, and a deadline is infeasible only at the expected ones.
+fn check(question: &Question, links: &Links, steering: &Steering) -> (Quote, Queue) {
+    let Question { job, jobs, due_in_s } = *question;
+    let is_reserved =
+        |other: &&Outgoing| other.is_promised && other.id != job.id && other.state != TransferState::Paused;
+    let planned: Vec<&Outgoing> = jobs.iter().filter(is_reserved).chain([job]).collect();
+    let mut expected = links.queue(&planned, Duration::from_secs_f64(due_in_s), steering).queue;
+    for (outgoing, job) in planned.iter().zip(&mut expected.jobs) {
+        // A job's own schedule counts with its mean until that job's deadline.
+        let Some(deadline) = job.deadline.filter(|_| !outgoing.request.options.bandwidth_limit.is_empty())
+        else {
+            continue;
+        };
+        let capacity =
+            expected.paths[job.path].link.forecast.map_or(f64::INFINITY, |forecast| forecast.median);
+        job.rate_max = links.mean_limit(outgoing, Duration::from_secs_f64(deadline.due_in_s), capacity);
+    }
+    let mut worst = expected.clone();
+    for (outgoing, job) in planned.iter().zip(&mut worst.jobs) {
+        // Compression saves time only as long as the encoder keeps up with the link.
+        let capacity = worst.paths[job.path].link.forecast.map_or(0.0, |forecast| forecast.low);
+        let encoding_bytes = outgoing.size.payload_left * (capacity / ENCODING_BYTES_PER_S).min(1.0);
+        job.bytes_left = job.bytes_left.max(outgoing.size.left_high).max(encoding_bytes);
+    }
+    let check_last = |queue: &mut Queue| {
+        let candidate = queue.jobs.swap_remove(planned.len() - 1);
+        check_deadline(queue, &candidate, due_in_s)
+    };
+    let likely = check_last(&mut expected);
+    // An existing promise needs no margin for its size.
+    if job.is_promised && likely.feasibility == Feasibility::Promised {
+        return (likely, expected);
+    }
+    let safe = check_last(&mut worst);
+    let quote = match (likely.feasibility, safe.feasibility) {
+        (_, Feasibility::Promised) => safe,
+        (Feasibility::Promised, _) => Quote { feasibility: Feasibility::AtRisk, ..safe },
+        (Feasibility::AtRisk | Feasibility::Infeasible | Feasibility::Unknown, _) => {
+            Quote { earliest_s: safe.earliest_s, ..likely }
+        }
+    };
+    (quote, expected)
 }
 
 fn megabits(bytes_per_s: f64) -> String {
     let megabits = bytes_per_s * 8e-6;
     format!("{megabits:.*} Mbit/s", if megabits < 1.0 { 3 } else { 1 })
 }
+
+/// A promise counts on no more than this from reading and compressing, which one slow core achieves.
+const ENCODING_BYTES_PER_S: f64 = 100e6;

@@ -9,7 +9,7 @@ use dwcp_learn::allocator::{History, Job, Queue, Rule, Weights, allocate};
 use super::links::{Links, NamedQueue, OrderLoad};
 use super::outlook::{Question, judge};
 use super::recorder::Recorder;
-use crate::jobs::{Outgoing, Outlook, RateMeter};
+use crate::jobs::{Outgoing, Outlook};
 use crate::util::Now;
 
 /// The state that lasts from round to round.
@@ -19,16 +19,10 @@ pub(crate) struct Planner {
     recorder: Recorder,
     /// The time of the last report of each path.
     reported_ms: BTreeMap<String, u64>,
-    deadlines: BTreeMap<u64, Watched>,
+    /// When each open deadline was last judged.
+    judged_at: BTreeMap<u64, Duration>,
     /// The most that all jobs to a peer may send together, for each path that yields.
     path_caps: BTreeMap<String, f64>,
-}
-
-/// A job with a deadline.
-struct Watched {
-    judged_at: Option<Duration>,
-    running_since: Duration,
-    meter: RateMeter,
 }
 
 impl Planner {
@@ -79,37 +73,21 @@ impl Planner {
         let due =
             |at: usize| links.due_in_s(&jobs[at]).filter(|due_in_s| *due_in_s > 0.0).map(|due| (at, due));
         let mut open: Vec<(usize, f64)> = (0..jobs.len()).filter_map(due).collect();
-        let first_due_s = open.iter().map(|(_, due_in_s)| *due_in_s).fold(f64::INFINITY, f64::min);
-        self.watch(open.iter().map(|(at, _)| &jobs[*at]), now);
-        open.sort_by_key(|(at, _)| self.deadlines[&jobs[*at].id].judged_at);
+        let before = std::mem::take(&mut self.judged_at);
+        self.judged_at.extend(open.iter().filter_map(|(at, _)| before.get_key_value(&jobs[*at].id)));
+        open.sort_by_key(|(at, _)| before.get(&jobs[*at].id));
         let mut outlooks = Vec::new();
         for (at, due_in_s) in open {
-            let Some(watched) = self.deadlines.get_mut(&jobs[at].id) else { continue };
             if !outlooks.is_empty() && start.elapsed() > JUDGING_TIME_MAX {
                 break;
             }
-            watched.judged_at = Some(now);
-            let is_telling = due_in_s <= first_due_s && now >= watched.running_since + RATE_WINDOW;
-            let rate = watched.meter.per_second().filter(|_| is_telling);
-            let outlook = judge(&Question { job: &jobs[at], jobs, due_in_s, rate }, links, &self.steering);
+            self.judged_at.insert(jobs[at].id, now);
+            let outlook = judge(&Question { job: &jobs[at], jobs, due_in_s }, links, &self.steering);
             // The next deadline of this round must respect the promise.
             jobs[at].is_promised |= outlook.state == dwcp_api::DeadlineState::Feasible;
             outlooks.push((jobs[at].id, outlook));
         }
         outlooks
-    }
-
-    fn watch<'a>(&mut self, jobs: impl Iterator<Item = &'a Outgoing>, now: Duration) {
-        let mut before = std::mem::take(&mut self.deadlines);
-        for job in jobs {
-            let new = || Watched { judged_at: None, running_since: now, meter: RateMeter::new(RATE_WINDOW) };
-            let mut watched = before.remove(&job.id).unwrap_or_else(new);
-            if job.state != dwcp_api::TransferState::Running {
-                watched.running_since = now;
-            }
-            watched.meter.observe(now, job.bytes_sent);
-            self.deadlines.insert(job.id, watched);
-        }
     }
 
     /// The jobs and capacities of the last hour, once an hour.
@@ -153,5 +131,3 @@ fn at_expected_rates(queue: &Queue) -> Queue {
 /// The horizon of the forecasts if no job has a deadline.
 const HORIZON: Duration = Duration::from_secs(300);
 const JUDGING_TIME_MAX: Duration = Duration::from_millis(20);
-/// A job's own rate is averaged over this time, which is much longer than a steering probe.
-const RATE_WINDOW: Duration = Duration::from_secs(30);

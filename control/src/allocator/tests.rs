@@ -9,7 +9,7 @@ use dwcp_learn::allocator::{Model, SHIPPED, replay};
 use dwcp_learn::model::ModelFile;
 
 use super::*;
-use crate::jobs::{Deadline, JobRequest, Outgoing, Outlook};
+use crate::jobs::{Deadline, JobRequest, Outgoing, Outlook, WireBytes};
 use crate::util::Now;
 
 const START_MS: u64 = 1_800_000_000_000;
@@ -37,6 +37,8 @@ pub(crate) fn job(id: u64, megabytes: f64, due_in_s: u64) -> Outgoing {
         bytes_total: megabytes * 1e6,
         bytes_left: megabytes * 1e6,
         bytes_sent: 0,
+        size: WireBytes::exact(megabytes * 1e6),
+        ends_after_s: None,
     }
 }
 
@@ -105,21 +107,25 @@ fn limits_and_their_schedules_count_even_without_a_forecast() {
 
 #[test]
 fn a_job_that_is_slower_than_its_link_is_at_risk() {
-    let (config, mut planner) = (Config::default(), Planner::default());
-    let mut state_at = |seconds| {
-        let links = Links {
-            config: &config,
-            now: at(seconds),
-            orders: OrderLoad::default(),
-            forecast: &|_, _| Some(MEASURED),
-        };
-        planner
-            .judge(&mut [Outgoing { bytes_sent: 1000 * seconds, ..job(1, 100.0, 100) }], &links)
-            .remove(0)
-            .1
+    let state = |ends_after_s| {
+        judge(&Config::default(), Some(MEASURED), vec![Outgoing { ends_after_s, ..job(1, 100.0, 100) }])[0]
             .state
     };
-    assert_eq!([state_at(0), state_at(10), state_at(31)], [Feasible, Feasible, AtRisk]);
+    assert_eq!([None, Some(90.0), Some(110.0)].map(state), [Feasible, Feasible, AtRisk]);
+}
+
+#[test]
+fn a_promise_needs_the_pessimistic_size_and_a_refusal_needs_a_sample() {
+    let state = |estimate, megabytes: f64, change: fn(&mut WireBytes)| {
+        let mut job = job(1, megabytes, 100);
+        change(&mut job.size);
+        judge(&Config::default(), Some(estimate), vec![job])[0].state
+    };
+    assert_eq!(state(MEASURED, 400.0, |size| size.left_high = 2e9), AtRisk);
+    assert_eq!(state(MEASURED, 1900.0, |size| size.is_ratio_known = false), Unknown);
+    assert_eq!(state(MEASURED, 400.0, |size| size.is_ratio_known = false), Feasible);
+    // The link would carry the compressed data in time, but no core compresses a terabyte in 100 s.
+    assert_eq!(state(MEASURED, 400.0, |size| size.payload_left = 1e12), AtRisk);
 }
 
 #[test]

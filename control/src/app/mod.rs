@@ -89,6 +89,8 @@ pub(crate) struct App {
     pub(crate) rollouts: Rollouts,
     pub(crate) swarms: Swarms,
     pub(crate) predictions: Predictions,
+    /// Makes the sampler look for new jobs before its next tick.
+    pub(crate) sampler_wake: tokio::sync::Notify,
     pub(crate) log_buffer: Arc<LogBuffer>,
     pub(crate) validator: Validator,
     /// This node's cluster membership, if any.
@@ -161,6 +163,7 @@ impl App {
             rollouts: Rollouts::open(&files.state_dir),
             swarms: Swarms::default(),
             predictions: Predictions::open(&files.state_dir, &settings.config.prediction),
+            sampler_wake: tokio::sync::Notify::new(),
             log_buffer,
             cluster: Cluster::new(&files.state_dir, dwcp_cluster::Timeouts::of(&settings.config)),
             validator: Validator::default(),

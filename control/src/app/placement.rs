@@ -5,6 +5,15 @@ use super::App;
 use crate::allocator::sla_compliance_ratio;
 
 impl App {
+    /// What the verdict on a transfer's deadline rests on now.
+    pub(crate) fn circumstances<'a>(
+        &'a self,
+        config: &'a dwcp_config::Config,
+    ) -> crate::allocator::Circumstances<'a> {
+        let orders = self.deadlines.order_load();
+        crate::allocator::Circumstances { config, now: self.now(), orders, predictions: &self.predictions }
+    }
+
     /// The statistics for the API and the metrics. The caller must not hold the state's lock.
     pub(crate) fn placement_stats(&self) -> PlacementStats {
         let state = self.lock();

@@ -249,6 +249,7 @@ fn timeout_of(path: &str) -> Duration {
         paths::CLUSTER_PURGE,
         paths::ORDERS,
         paths::ORDER_QUOTE,
+        paths::TRANSFER_QUOTE,
         paths::VALIDATION,
         paths::VALIDATION_STORE,
         paths::DATASETS,

@@ -238,6 +238,7 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(attachments::report))
         .routes(routes!(watches::list, watches::create))
         .routes(routes!(watches::remove))
+        .routes(routes!(deadlines::quote))
         .routes(routes!(transfers::pause))
         .routes(routes!(transfers::resume))
         .routes(routes!(events::follow))

@@ -87,7 +87,7 @@ pub(super) async fn create(
     created(&app, id).await
 }
 
-/// Validates a send of files without creating it. Returns the peer's name in the dataplane.
+/// Validates a transfer of files without creating it. Returns the peer's name in the dataplane.
 pub(super) fn check_send(app: &App, request: &SafeguardedRequest) -> Result<String, ApiError> {
     request.check_sync().map_err(ApiError::unprocessable)?;
     let (sync, _) = SyncRecord::encode(&request.sync).map_err(ApiError::unprocessable)?;

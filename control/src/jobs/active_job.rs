@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use super::eta::DatedEta;
 use super::persist::AfterCommit;
 use super::slots::FullSide;
+use super::wire_bytes::Sampling;
 use super::{JobRecord, LiveStats, RateMeter};
 
 pub(super) struct ActiveJob {
@@ -16,6 +17,9 @@ pub(super) struct ActiveJob {
     pub(super) phase: Phase,
     pub(super) rate: RateMeter,
     pub(super) eta: Option<DatedEta>,
+    /// The predictor's ticks for which the job has been running without interruption.
+    pub(super) ticks_running: u32,
+    pub(super) sampling: Sampling,
     /// The file that the dataplane last worked on, and the attempt in which it did.
     pub(super) current_file: Option<(u32, PathText)>,
     pub(super) changed: watch::Sender<()>,
@@ -86,6 +90,8 @@ impl ActiveJob {
             phase,
             rate: RateMeter::new(RATE_WINDOW),
             eta: None,
+            ticks_running: 0,
+            sampling: Sampling::default(),
             current_file: None,
             changed: watch::Sender::new(()),
             counted: ipc::Counts::NOTHING,

@@ -11,7 +11,7 @@ use dwcp_learn::allocator::steering::Share;
 use super::active_job::{ActiveJob, Phase};
 use super::persist::AfterCommit;
 use super::priority::share_at;
-use super::{JobRecord, JobRequest, Jobs};
+use super::{JobRecord, JobRequest, Jobs, WireBytes};
 use crate::util::Now;
 
 /// A requested deadline.
@@ -32,7 +32,7 @@ pub(crate) struct Outlook {
     pub(crate) reason: Option<String>,
 }
 
-/// A send that is running or has a deadline. Sizes are estimates of bytes on the wire.
+/// A send that is running or has a deadline, or a fetch that has one. Sizes are estimates of bytes on the wire.
 #[derive(Debug, Clone)]
 pub(crate) struct Outgoing {
     pub(crate) id: u64,
@@ -47,6 +47,10 @@ pub(crate) struct Outgoing {
     pub(crate) bytes_left: f64,
     /// The bytes that have been sent on the wire.
     pub(crate) bytes_sent: u64,
+    /// The estimates behind the sizes, with their pessimistic end.
+    pub(crate) size: WireBytes,
+    /// The early end of the ETA, once the job has run for long enough to show its own rate.
+    pub(crate) ends_after_s: Option<f64>,
 }
 
 /// The share that the allocator has currently leased to a job in the dataplane.
@@ -66,7 +70,19 @@ impl Lease {
 impl Jobs {
     /// The jobs that the allocator plans for, oldest first.
     pub(crate) fn outgoing(&self) -> Vec<Outgoing> {
-        self.active.values().filter_map(ActiveJob::outgoing).collect()
+        let sends = self.active.values().filter(|job| job.record.request.direction == Direction::Send);
+        sends.filter_map(ActiveJob::outgoing).collect()
+    }
+
+    /// The fetches that have a deadline, oldest first.
+    pub(crate) fn due_fetches(&self) -> Vec<Outgoing> {
+        let is_due =
+            |request: &JobRequest| request.direction == Direction::Fetch && request.deadline.is_some();
+        self.active
+            .values()
+            .filter(|job| is_due(&job.record.request))
+            .filter_map(ActiveJob::outgoing)
+            .collect()
     }
 
     /// The outcomes of deadlines since control started.
@@ -142,31 +158,48 @@ impl Jobs {
     }
 }
 
+impl Outgoing {
+    /// A job that does not exist yet. No real job has the ID 0.
+    pub(crate) fn planned(request: Arc<JobRequest>, size: WireBytes) -> Self {
+        Self {
+            id: 0,
+            request,
+            state: TransferState::Running,
+            is_running: true,
+            is_promised: false,
+            is_size_known: size.is_size_known,
+            bytes_total: size.total,
+            bytes_left: size.left,
+            bytes_sent: 0,
+            size,
+            ends_after_s: None,
+        }
+    }
+}
+
 impl ActiveJob {
     fn outgoing(&self) -> Option<Outgoing> {
-        let JobRecord { id, request, state, counts, is_scanned, .. } = &self.record;
+        let JobRecord { id, request, state, counts, .. } = &self.record;
         let is_running = self.phase == Phase::Submitted
             && matches!(state, TransferState::Queued | TransferState::Connecting | TransferState::Running);
         let is_open = !matches!(self.phase, Phase::Creating | Phase::Ending) && !self.record.is_cancelled;
-        if request.direction != Direction::Send || !is_open || !is_running && request.deadline.is_none() {
+        if !is_open || !is_running && request.deadline.is_none() {
             return None;
         }
-        let expected = request.deadline.and_then(|deadline| deadline.expected_bytes).filter(|_| !is_scanned);
-        let total = counts.bytes_total.max(expected.unwrap_or(0));
-        let wire_ratio = match counts.bytes_moved {
-            0..RATIO_BYTES_MIN => 1.0,
-            moved => (counts.bytes_wire as f64 / moved as f64).clamp(1e-3, 1.1),
-        };
+        let size = self.wire_bytes();
+        let eta = self.eta.filter(|_| self.ticks_running >= TELLING_TICKS);
         Some(Outgoing {
             id: *id,
             request: Arc::clone(request),
             state: *state,
             is_running,
             is_promised: self.record.is_promised,
-            is_size_known: *is_scanned || expected.is_some_and(|expected| expected >= counts.bytes_total),
-            bytes_total: total as f64 * wire_ratio,
-            bytes_left: total.saturating_sub(counts.bytes_done) as f64 * wire_ratio,
+            is_size_known: size.is_size_known,
+            bytes_total: size.total,
+            bytes_left: size.left,
             bytes_sent: counts.bytes_wire,
+            size,
+            ends_after_s: eta.map(|eta| eta.original().low_seconds),
         })
     }
 }
@@ -208,5 +241,5 @@ const RENEWAL: Duration = Duration::from_millis(1500);
 const CAP_MIN_BYTES_PER_S: u64 = 16 * 1024;
 /// A change of a cap is ignored if it is smaller than the new cap divided by this number.
 const CAP_STEPS: u64 = 10;
-/// The compression ratio is not trusted before this many bytes were sent.
-const RATIO_BYTES_MIN: u64 = 8 << 20;
+/// A job that has run for fewer seconds may still be waiting for its share of the link.
+const TELLING_TICKS: u32 = 10;

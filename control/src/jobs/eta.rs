@@ -6,7 +6,7 @@ use std::time::Duration;
 use dwcp_api::{Counts, TransferEta, TransferState};
 
 use super::active_job::Phase;
-use super::{JobRequest, Jobs};
+use super::{JobRequest, Jobs, WireBytes};
 use crate::util::Now;
 
 /// A job that is moving data or finishing.
@@ -16,7 +16,7 @@ pub(crate) struct RunningJob {
     pub(crate) attempt: u32,
     pub(crate) request: Arc<JobRequest>,
     pub(crate) counts: Counts,
-    pub(crate) is_scanned: bool,
+    pub(crate) size: WireBytes,
     pub(crate) is_finishing: bool,
     /// Whether the dataplane applies a rate limit to this job.
     pub(crate) is_capped: bool,
@@ -48,7 +48,7 @@ impl Jobs {
                 attempt: job.record.attempt,
                 request: Arc::clone(&job.record.request),
                 counts: job.record.counts,
-                is_scanned: job.record.is_scanned,
+                size: job.wire_bytes(),
                 is_finishing: job.record.state == TransferState::Finishing,
                 is_capped: job.sent_share.bytes_per_s > 0
                     || job.lease.is_some_and(super::deadline::Lease::is_capped),
@@ -65,6 +65,8 @@ impl Jobs {
     pub(crate) fn set_etas(&mut self, etas: &BTreeMap<u64, TransferEta>, now: Now) {
         for (id, job) in &mut self.active {
             job.eta = etas.get(id).map(|&eta| DatedEta { eta, unix_ms: now.unix_ms });
+            let is_running = job.record.state == TransferState::Running;
+            job.ticks_running = if is_running { job.ticks_running.saturating_add(1) } else { 0 };
         }
     }
 
@@ -76,6 +78,11 @@ impl Jobs {
 }
 
 impl DatedEta {
+    /// The ETA as it was made.
+    pub(super) fn original(self) -> TransferEta {
+        self.eta
+    }
+
     /// The ETA as seen from `now_ms`, in tenths of a second.
     pub(super) fn at(self, now_ms: u64) -> TransferEta {
         let age_s = now_ms.saturating_sub(self.unix_ms).min(AGE_MS_MAX) as f64 / 1000.0;

@@ -27,6 +27,7 @@ mod retry;
 mod slots;
 mod timestamps;
 mod waits;
+mod wire_bytes;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -49,6 +50,7 @@ pub(crate) use persist::{AfterCommit, Effect};
 pub(crate) use reconcile::AttachedDataplane;
 pub(crate) use record::{JobRecord, JobRequest, LiveStats};
 pub(crate) use retry::FinishedCounts;
+pub(crate) use wire_bytes::{SampledSource, WireBytes};
 
 use crate::util::Now;
 

@@ -1,15 +1,12 @@
-//! Stores the predictor's state below `prediction/` in the state directory: one JSON file for each link, and one for the
-//! calibration of ETAs. The state can be measured again, so a file that cannot be used is reported and ignored.
+//! Stores the predictor's state below `prediction/` in the state directory, with one JSON file for each link. The state
+//! can be measured again, so a file that cannot be used is reported and ignored.
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use dwcp_sys::fs::{Durability, PRIVATE};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use super::eta::Calibrations;
 use super::link::{Link, LinkHistory};
 
 /// The directory of the files.
@@ -28,10 +25,6 @@ impl Files {
         fs::read_dir(&self.0).into_iter().flatten().flatten().filter_map(read).collect()
     }
 
-    pub(super) fn read_calibrations(&self) -> Calibrations {
-        read(&self.0.join(CALIBRATIONS)).unwrap_or_default()
-    }
-
     /// Replaces a link's file, or removes it if the link has no history.
     pub(super) fn write_link(&self, link: &Link, history: Option<&LinkHistory>) -> io::Result<()> {
         let name = format!("{link}.json");
@@ -44,17 +37,13 @@ impl Files {
         }
     }
 
-    pub(super) fn write_calibrations(&self, calibrations: &Calibrations) -> io::Result<()> {
-        self.write(CALIBRATIONS, calibrations)
-    }
-
-    fn write(&self, name: &str, value: &impl Serialize) -> io::Result<()> {
+    fn write(&self, name: &str, value: &LinkHistory) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         dwcp_sys::fs::replace(&self.0.join(name), &serde_json::to_vec(value)?, PRIVATE, Durability::Synced)
     }
 }
 
-fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
+fn read(path: &Path) -> Option<LinkHistory> {
     let parse = |file: File| Ok(serde_json::from_reader(BufReader::new(file.take(FILE_BYTES_MAX)))?);
     match File::open(path).and_then(parse) {
         Ok(value) => Some(value),
@@ -67,6 +56,5 @@ fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     }
 }
 
-const CALIBRATIONS: &str = "eta.json";
 /// The largest state of a link is about 1.2 MiB.
 const FILE_BYTES_MAX: u64 = 4 << 20;

@@ -51,7 +51,7 @@ pub(super) struct Update {
 
 impl Link {
     /// The path that a job's payload takes.
-    pub(super) fn of_job(direction: Direction, peer: &str) -> Self {
+    pub(crate) fn of_job(direction: Direction, peer: &str) -> Self {
         match direction {
             Direction::Send => Self::ToPeer(peer.to_owned()),
             Direction::Fetch => Self::FromPeer(peer.to_owned()),
@@ -77,7 +77,7 @@ impl Link {
     }
 
     /// The site's link in the same direction.
-    pub(super) fn site(&self) -> Self {
+    pub(crate) fn site(&self) -> Self {
         match self {
             Self::Uplink | Self::ToPeer(_) => Self::Uplink,
             Self::Downlink | Self::FromPeer(_) => Self::Downlink,

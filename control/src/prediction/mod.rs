@@ -1,6 +1,7 @@
 //! Bandwidth forecasts for each peer and for the site, and the ETAs of running jobs. The prediction task calls
 //! [`Predictions::handle_tick`] once a second; all other methods only read, and none of them runs the model.
 //! `docs/design/predictor.md` explains the method.
+mod busy;
 mod eta;
 mod files;
 mod link;
@@ -37,7 +38,7 @@ impl Predictions {
     /// Reads the stored state.
     pub(crate) fn open(state_dir: &Path, config: &dwcp_config::Prediction) -> Self {
         let (files, latency) = (Files::new(state_dir), Histogram::new(LATENCY_BOUNDS_US));
-        let table = Table::new(config, files.read_links(), files.read_calibrations(), latency.clone());
+        let table = Table::new(config, files.read_links(), latency.clone());
         Self { latency, table: Mutex::new(table), files: Mutex::new(files) }
     }
 
@@ -58,7 +59,7 @@ impl Predictions {
     /// Like [`Self::forecast`], but only if it rests on several bins in which the link was full.
     pub(crate) fn measured_capacity(&self, link: &Link, horizon: Duration, now: Now) -> Option<RateForecast> {
         let table = lock(&self.table);
-        table.history(link).filter(|history| history.trace_bins() >= table::ETA_BINS_MIN)?;
+        table.history(link).filter(|history| history.trace_bins() >= MEASURED_BINS_MIN)?;
         table.forecast(link, horizon, now).filter(|forecast| !forecast.lower_bound)
     }
 
@@ -94,22 +95,17 @@ impl Predictions {
     pub(crate) fn save(&self) -> io::Result<()> {
         let files = lock(&self.files);
         let unsaved = std::mem::take(&mut lock(&self.table).unsaved);
-        let result = (|| {
-            for link in &unsaved.links {
-                let history = lock(&self.table).history(link).cloned();
-                files.write_link(link, history.as_ref())?;
-            }
-            let calibrations = unsaved.calibrations.then(|| lock(&self.table).calibrations().clone());
-            calibrations.map_or(Ok(()), |calibrations| files.write_calibrations(&calibrations))
-        })();
+        let result = unsaved.iter().try_for_each(|link| {
+            let history = lock(&self.table).history(link).cloned();
+            files.write_link(link, history.as_ref())
+        });
         if result.is_err() {
-            let mut table = lock(&self.table);
-            table.unsaved.links.extend(unsaved.links);
-            table.unsaved.calibrations |= unsaved.calibrations;
+            lock(&self.table).unsaved.extend(unsaved);
         }
         result
     }
 }
 
+const MEASURED_BINS_MIN: usize = 4;
 const LATENCY_BOUNDS_US: &[u64] =
     &[25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 100_000, 1_000_000];

@@ -20,16 +20,18 @@ pub(super) struct Progress {
 pub(super) struct JobProgress {
     pub(super) job: RunningJob,
     pub(super) link: Link,
-    /// Bytes per second before compression. It restarts with each attempt and each change of the job's options.
+    /// Bytes per second on the wire. It restarts with each attempt and each change of the job's options.
     pub(super) rate: RecentRate,
+    /// The same before compression.
+    pub(super) plain_rate: RecentRate,
 }
 
 /// A transfer that a peer has started.
 #[derive(Debug, Clone)]
 pub(crate) struct IncomingFlow {
     pub(super) link: Link,
+    /// Bytes per second on the wire.
     pub(super) bytes_per_s: f64,
-    pub(super) wire_ratio: f64,
 }
 
 impl Progress {
@@ -40,27 +42,31 @@ impl Progress {
         let mut traffic = Vec::new();
         for job in jobs {
             let link = Link::of_job(job.request.direction, &job.request.peer);
-            let before = previous.remove(&job.id).filter(|before| {
+            let mut before = previous.remove(&job.id).filter(|before| {
                 before.job.attempt == job.attempt && Arc::ptr_eq(&before.job.request, &job.request)
             });
-            let mut rate = before.as_ref().map(|before| before.rate).unwrap_or_default();
+            let mut rate = before.as_mut().map(|before| std::mem::take(&mut before.rate)).unwrap_or_default();
+            let mut plain_rate =
+                before.as_mut().map(|before| std::mem::take(&mut before.plain_rate)).unwrap_or_default();
             if let Some(before) = before.filter(|_| elapsed_s > 0.0 && !job.is_finishing) {
                 let per_second = |now: u64, before: u64| now.saturating_sub(before) as f64 / elapsed_s;
                 let plain = per_second(job.counts.bytes_moved, before.job.counts.bytes_moved);
                 let wire = per_second(job.counts.bytes_wire, before.job.counts.bytes_wire);
-                let is_greedy = rate.samples() >= STARTUP_SAMPLES
+                rate.push(wire);
+                plain_rate.push(plain);
+                // On a slow path a job completes no chunk in some seconds, so its means decide.
+                let is_greedy = rate.samples() > STARTUP_SAMPLES
                     && !job.request.is_stream()
-                    && plain > 0.0
-                    && wire >= GREEDY_WIRE_RATIO_MIN * plain;
+                    && plain_rate.mean() > 0.0
+                    && rate.mean() >= GREEDY_WIRE_RATIO_MIN * plain_rate.mean();
                 let load = match job.is_capped {
                     false if is_greedy => Load::Full,
                     true if job.request.options.bandwidth_limit.is_empty() => Load::SiteCapped,
                     false | true => Load::Partial,
                 };
-                rate.push(plain);
-                traffic.push(Traffic { link: link.clone(), plain, wire, load });
+                traffic.push(Traffic { link: link.clone(), wire, bytes_left: bytes_left(&job), load });
             }
-            self.jobs.insert(job.id, JobProgress { job, link, rate });
+            self.jobs.insert(job.id, JobProgress { job, link, rate, plain_rate });
         }
         traffic
     }
@@ -76,18 +82,27 @@ impl IncomingFlow {
             IncomingDirection::Receive => Link::FromPeer(transfer.peer.clone()),
             IncomingDirection::Serve => Link::ToPeer(transfer.peer.clone()),
         };
-        Self { link, bytes_per_s: transfer.rate_bytes_per_s as f64, wire_ratio: wire_ratio(&transfer.counts) }
+        Self { link, bytes_per_s: transfer.rate_bytes_per_s as f64 * wire_ratio(&transfer.counts) }
     }
 
     /// The peer may have set a rate limit, so the flow never counts as greedy (limited only by the network).
     pub(super) fn traffic(&self) -> Traffic {
-        let (plain, wire) = (self.bytes_per_s, self.bytes_per_s * self.wire_ratio);
-        Traffic { link: self.link.clone(), plain, wire, load: Load::Partial }
+        Traffic {
+            link: self.link.clone(),
+            wire: self.bytes_per_s,
+            bytes_left: f64::INFINITY,
+            load: Load::Partial,
+        }
     }
 }
 
-/// Bytes on the wire per byte of payload. Bytes in flight are counted only on the wire, hence the upper limit.
-pub(super) fn wire_ratio(counts: &Counts) -> f64 {
+/// The wire bytes that a job has left; infinite if its size is unknown.
+pub(super) fn bytes_left(job: &RunningJob) -> f64 {
+    if job.size.is_size_known { job.size.left } else { f64::INFINITY }
+}
+
+/// Bytes on the wire per byte of payload so far. Metadata counts only on the wire, hence the upper limit.
+fn wire_ratio(counts: &Counts) -> f64 {
     if counts.bytes_moved == 0 {
         1.0
     } else {
@@ -98,4 +113,4 @@ pub(super) fn wire_ratio(counts: &Counts) -> f64 {
 /// A job is taken to be in slow start for this many seconds.
 pub(super) const STARTUP_SAMPLES: u32 = 2;
 /// A job that compresses better than this is probably limited by a disk or a CPU.
-const GREEDY_WIRE_RATIO_MIN: f64 = 1.0 / 8.0;
+pub(super) const GREEDY_WIRE_RATIO_MIN: f64 = 1.0 / 8.0;

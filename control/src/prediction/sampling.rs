@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use dwcp_api::{PathLimit, PathMode, PeerPath};
 use dwcp_config::{Config, Schedule};
-use dwcp_learn::predictor::Sample;
 
 use super::link::Link;
 use crate::util::{Now, week_time};
@@ -16,8 +15,9 @@ use crate::util::{Now, week_time};
 #[derive(Debug, Clone)]
 pub(super) struct Traffic {
     pub(super) link: Link,
-    pub(super) plain: f64,
     pub(super) wire: f64,
+    /// Wire bytes; infinite if the size is unknown.
+    pub(super) bytes_left: f64,
     /// `Full` if the transfer is greedy, which means that this node knows of no limit but the network.
     pub(super) load: Load,
 }
@@ -25,15 +25,25 @@ pub(super) struct Traffic {
 /// The state of one busy link in the last second.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(super) struct Reading {
-    /// Bytes per second before compression.
-    pub(super) plain: f64,
+    /// The transfers' bytes per second on the wire.
     pub(super) wire: f64,
     pub(super) load: Load,
     /// The mode in the dataplane's last report on the path, if there is one.
     pub(super) is_datacenter: Option<bool>,
-    rtt_min_us: Option<u32>,
+    pub(super) rtt_min_us: Option<u32>,
     /// The rate of orders on a site's link. It is part of the link's samples, but not of `wire`, on which ETAs rest.
-    orders: f64,
+    pub(super) orders: f64,
+    /// Whether `wire` comes from the rate controller, and not from the transfers' counters.
+    pub(super) is_reported: bool,
+    /// The wire rate according to those counters.
+    pub(super) counted: f64,
+    /// Whether the link was full, and this node did nothing that could have lowered its rate.
+    pub(super) may_be_capacity: bool,
+    /// The site's traffic that does not fill this link: that of other paths, or of the paths that are not full.
+    pub(super) others: f64,
+    /// The number of full paths behind a site's link.
+    pub(super) full_paths: usize,
+    bytes_left: f64,
 }
 
 /// The factor that limits a link's rate, ordered from the most to the least informative.
@@ -66,16 +76,22 @@ pub(super) fn read(traffic: &[Traffic], context: &Context<'_>) -> BTreeMap<Link,
     let mut readings: BTreeMap<Link, Reading> = BTreeMap::new();
     for transfer in traffic {
         let reading = readings.entry(transfer.link.clone()).or_default();
-        reading.plain += transfer.plain;
         reading.wire += transfer.wire;
+        reading.counted += transfer.wire;
+        reading.bytes_left += transfer.bytes_left;
         reading.load = reading.load.min(transfer.load);
     }
     for (link, reading) in &mut readings {
         let path = link.peer().and_then(|peer| context.paths.get(peer));
         reading.is_datacenter = path.map(|path| path.mode == PathMode::Datacenter);
+        let is_capped = reading.load == Load::SiteCapped;
         if let Link::ToPeer(peer) = link {
             reading.apply_report(path, peer, context);
         }
+        // The lanes run dry one after another while the last transfer ends.
+        let is_ending = reading.bytes_left < TAIL_S * reading.wire;
+        reading.may_be_capacity =
+            reading.load == Load::Full && reading.wire > 0.0 && !is_capped && !is_ending;
     }
     for site in [Link::Uplink, Link::Downlink] {
         let reading = read_site(&site, &mut readings, context);
@@ -89,33 +105,38 @@ pub(super) fn read(traffic: &[Traffic], context: &Context<'_>) -> BTreeMap<Link,
 fn read_site(site: &Link, paths: &mut BTreeMap<Link, Reading>, context: &Context<'_>) -> Option<Reading> {
     let mut paths: Vec<_> = paths.iter_mut().filter(|(link, _)| link.site() == *site).collect();
     let mut total = Reading {
-        plain: paths.iter().map(|(_, path)| path.plain).sum(),
         wire: paths.iter().map(|(_, path)| path.wire).sum(),
         is_datacenter: (!paths.is_empty())
             .then(|| paths.iter().all(|(_, path)| path.is_datacenter == Some(true))),
         orders: context.order_rates[usize::from(*site == Link::Downlink)],
+        counted: paths.iter().map(|(_, path)| path.counted).sum(),
+        is_reported: paths.iter().all(|(_, path)| path.is_reported),
         ..Reading::default()
     };
-    for (link, path) in paths.iter_mut().filter(|(_, path)| path.load == Load::Full) {
-        let is_alone = path.wire >= ALONE_SHARE * (total.wire + total.orders);
-        if !is_alone && (context.capacity)(link).is_none_or(|own| path.wire < REACHED_SHARE * own) {
-            (path.load, total.load) = (Load::SiteFull, Load::Full);
+    total.others = total.total();
+    for (link, path) in &mut paths {
+        path.others = total.total() - path.total();
+        if path.load != Load::Full {
+            continue;
         }
+        let is_alone = path.total() >= ALONE_SHARE * total.total();
+        if !is_alone && (context.capacity)(link).is_none_or(|own| path.total() < REACHED_SHARE * own) {
+            path.load = Load::SiteFull;
+            total.load = Load::Full;
+            total.may_be_capacity |= path.may_be_capacity;
+        }
+        total.others -= path.total();
+        total.full_paths += usize::from(path.may_be_capacity);
+        // A path that is close to its forecast may still lose a little to the others, and must not record that.
+        path.may_be_capacity &= is_alone;
     }
     (!paths.is_empty() || total.orders > 0.0).then_some(total)
 }
 
 impl Reading {
-    /// The samples for the link's series.
-    pub(super) fn samples(&self) -> Vec<Sample> {
-        let rate = self.wire + self.orders;
-        let rate = match self.load {
-            Load::Full => Some(Sample::Capacity(rate)),
-            Load::SiteFull | Load::SiteCapped | Load::Partial => {
-                (rate > 0.0).then_some(Sample::LowerBound(rate))
-            }
-        };
-        rate.into_iter().chain(self.rtt_min_us.map(|rtt_us| Sample::Rtt(rtt_us.into()))).collect()
+    /// The rate of transfers and orders together.
+    pub(super) fn total(&self) -> f64 {
+        self.wire + self.orders
     }
 
     /// Replaces the transfers' own view with the rate controller's, which knows whether the path is full. Short paths
@@ -136,6 +157,7 @@ impl Reading {
             return;
         };
         self.wire = path.delivered_bytes_per_s as f64;
+        self.is_reported = true;
         self.rtt_min_us = (path.mode == PathMode::Internet).then_some(path.rtt_min_us);
         self.load = match path.limit {
             PathLimit::Queue | PathLimit::Loss | PathLimit::Room | PathLimit::Losses => Load::Full,
@@ -154,7 +176,8 @@ impl Reading {
 }
 
 /// A path with this share of the site's traffic counts as the only busy one.
-const ALONE_SHARE: f64 = 0.9;
+const ALONE_SHARE: f64 = 0.98;
+const TAIL_S: f64 = 1.5;
 /// A path with this share of its expected capacity is not held back by the others.
 const REACHED_SHARE: f64 = 0.85;
 /// The dataplane reports a busy path about once a second, and a silent one every two seconds.

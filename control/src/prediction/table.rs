@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use dwcp_api::{ForecastScores, LinkForecast, PeerPath, PredictionStats, RateForecast, TransferEta};
 use dwcp_config::Config;
 use dwcp_learn::gate::{Fallback, Losses, Source};
-use dwcp_learn::predictor::{Event, Evidence, Forecast, Model, Prediction, Scores, Signal, Summary};
+use dwcp_learn::predictor::{Event, Evidence, Forecast, Model, Prediction, Sample, Scores, Signal, Summary};
 
-use super::eta::{self, Calibrations, Etas};
+use super::busy::BusyLink;
+use super::eta::{self, Etas};
 use super::link::{Link, LinkHistory, Trace};
 use super::progress::{IncomingFlow, Progress};
 use super::sampling::{self, Reading};
@@ -47,21 +48,16 @@ pub(crate) struct TickResult {
     pub(crate) has_drifted: bool,
 }
 
-/// The state that differs from the files.
-#[derive(Default)]
-pub(super) struct Unsaved {
-    pub(super) links: BTreeSet<Link>,
-    pub(super) calibrations: bool,
-}
-
 pub(super) struct Table {
-    pub(super) unsaved: Unsaved,
+    /// The links that differ from their files.
+    pub(super) unsaved: BTreeSet<Link>,
     config: dwcp_config::Prediction,
     links: Links,
     model_id: Option<String>,
     /// Whether a link has taken new settings in this tick.
     has_reconfigured: bool,
     progress: Progress,
+    busy: BTreeMap<Link, BusyLink>,
     etas: Etas,
     scores: Scores,
     datacenter_predictions: u64,
@@ -80,17 +76,17 @@ impl Table {
     pub(super) fn new(
         config: &dwcp_config::Prediction,
         histories: BTreeMap<Link, LinkHistory>,
-        calibrations: Calibrations,
         latency: Histogram,
     ) -> Self {
         Self {
-            unsaved: Unsaved::default(),
+            unsaved: BTreeSet::new(),
             config: config.clone(),
             links: Links { histories, source: Source::Heuristic },
             model_id: None,
             has_reconfigured: false,
             progress: Progress::default(),
-            etas: Etas::new(calibrations),
+            busy: BTreeMap::new(),
+            etas: Etas::default(),
             scores: Scores::default(),
             datacenter_predictions: 0,
             internet_predictions: 0,
@@ -109,7 +105,7 @@ impl Table {
         self.links.source = active.map_or(Source::Heuristic, |active| active.source);
         self.model_id = active.map(|active| active.id.to_owned());
         for completion in completions {
-            self.unsaved.calibrations |= self.etas.handle_completion(completion);
+            self.etas.handle_completion(completion);
         }
         let mut traffic = self.progress.update(jobs, now.uptime);
         traffic.extend(incoming.iter().map(IncomingFlow::traffic));
@@ -118,21 +114,18 @@ impl Table {
             &traffic,
             &sampling::Context { paths: &paths, order_rates, config, now, capacity: &capacity },
         );
-        self.etas.handle_readings(&readings);
+        self.busy.retain(|link, _| readings.contains_key(link));
         self.add_and_remove_links(&readings, config);
         let mut result = TickResult::default();
         self.has_reconfigured = false;
         for link in self.links.histories.keys().cloned().collect::<Vec<_>>() {
             self.update_link(&link, readings.get(&link), now, active.map(|active| active.model), &mut result);
         }
-        let links = &self.links;
-        let capacity = |link: &Link, horizon_s| {
-            links.histories.get(link).filter(|history| history.trace_bins() >= ETA_BINS_MIN)?;
-            links.capacity(link, horizon_s, now)
-        };
+        let capacity = |link: &Link, horizon_s| self.links.capacity(link, horizon_s, now);
         result.etas = self.etas.issue(&eta::Context {
             progress: &self.progress,
             incoming: &incoming,
+            busy: &self.busy,
             uptime: now.uptime,
             confidence: self.config.confidence_level.0,
             capacity: &capacity,
@@ -148,7 +141,7 @@ impl Table {
         let peers: BTreeSet<&str> = config.peers.iter().map(|peer| peer.name.as_str()).collect();
         let is_removed =
             |link: &Link, _: &mut LinkHistory| link.peer().is_some_and(|peer| !peers.contains(peer));
-        self.unsaved.links.extend(self.links.histories.extract_if(.., is_removed).map(|(link, _)| link));
+        self.unsaved.extend(self.links.histories.extract_if(.., is_removed).map(|(link, _)| link));
     }
 
     fn update_link(
@@ -166,10 +159,12 @@ impl Table {
         let is_reconfigured =
             (reading.is_some() || !self.has_reconfigured) && history.configure(&self.config, model);
         self.has_reconfigured |= is_reconfigured;
+        let handle = |reading| self.busy.entry(link.clone()).or_default().handle_reading(reading);
+        let samples: Vec<Sample> = reading.map(handle).unwrap_or_default();
         let started = Instant::now();
-        let update = history.update(seconds(now), &reading.map(Reading::samples).unwrap_or_default(), model);
+        let update = history.update(seconds(now), &samples, model);
         if is_reconfigured || reading.is_some() || update.has_new_bin {
-            self.unsaved.links.insert(link.clone());
+            self.unsaved.insert(link.clone());
         }
         if update.has_new_bin {
             self.latency.observe(started.elapsed());
@@ -225,7 +220,7 @@ impl Table {
         };
         let link = |(link, history): (&Link, &LinkHistory)| LinkForecast {
             name: link.to_string(),
-            measured_bytes_per_s: self.etas.measured(link).map(|rate| rate as u64),
+            measured_bytes_per_s: self.busy.get(link).map(|busy| busy.wire.mean() as u64),
             bins: history.trace_bins() as u64,
             forecast: self.forecast(link, self.config.prediction_horizon, now),
         };
@@ -252,10 +247,6 @@ impl Table {
 
     pub(super) fn history(&self, link: &Link) -> Option<&LinkHistory> {
         self.links.histories.get(link)
-    }
-
-    pub(super) fn calibrations(&self) -> &Calibrations {
-        &self.etas.calibrations
     }
 }
 
@@ -288,8 +279,6 @@ fn seconds(now: Now) -> f64 {
     now.unix_ms as f64 / 1000.0
 }
 
-/// ETAs use a link's forecast only if it has this many bins. With fewer, the recent rate gives a narrower interval.
-pub(super) const ETA_BINS_MIN: usize = 4;
 /// If a link's update takes longer than this, the heuristic forecasts that link until its next bin.
 const UPDATE_TIME_MAX: Duration = Duration::from_millis(100);
 /// This keeps a response with all traces below the client's limit of 64 MiB.

@@ -12,7 +12,7 @@ use dwcp_learn::predictor::{Model, SHIPPED};
 use tempfile::TempDir;
 
 use super::*;
-use crate::jobs::{Completion, JobRequest, RunningJob};
+use crate::jobs::{Completion, JobRequest, RunningJob, WireBytes};
 
 const MB: f64 = 1e6;
 
@@ -74,7 +74,7 @@ impl Node {
             attempt: 1,
             request,
             counts,
-            is_scanned: true,
+            size: WireBytes::exact(bytes * self.wire_ratio),
             is_finishing: false,
             is_capped: false,
         });
@@ -90,6 +90,8 @@ impl Node {
             job.counts.bytes_wire += each as u64;
             job.counts.bytes_done += (each / self.wire_ratio) as u64;
             job.counts.bytes_moved = job.counts.bytes_done;
+            job.size.payload_left = job.counts.bytes_total.saturating_sub(job.counts.bytes_done) as f64;
+            job.size.left = job.size.payload_left * self.wire_ratio;
             if job.request.direction == Direction::Send {
                 let path = paths.entry(job.request.peer.clone()).or_insert_with(|| report(self.limit, now));
                 path.delivered_bytes_per_s += each as u64;
@@ -195,6 +197,44 @@ fn paths_that_are_full_together_measure_the_uplink() {
 }
 
 #[test]
+fn sharing_caps_and_ramp_up_do_not_lower_the_forecast_of_a_path() {
+    let mut node = Node::new();
+    node.start(Direction::Send, "paris", 1e6 * MB);
+    node.run(10, 10.0 * MB);
+    for _ in 0..5 {
+        node.start(Direction::Send, "rome", 1e6 * MB);
+        node.run(8, 10.0 * MB);
+        node.jobs.pop();
+        // The rate controller already reports a full path while it takes up the freed bandwidth.
+        for rate in [5.0, 5.5, 6.5, 8.0, 9.5, 10.0, 10.0] {
+            node.tick(rate * MB);
+        }
+        node.jobs[0].is_capped = true;
+        node.run(5, 2.0 * MB);
+        node.jobs[0].is_capped = false;
+        for rate in [2.0, 4.0, 8.0, 10.0, 10.0] {
+            node.tick(rate * MB);
+        }
+        let forecast = node.forecast("to-paris").unwrap();
+        assert!(forecast.low_bytes_per_s as f64 > 9.0 * MB && !forecast.lower_bound, "{forecast:?}");
+    }
+}
+
+#[test]
+fn the_first_chunks_of_a_slow_fetch_do_not_raise_the_forecast() {
+    let mut node = Node::new();
+    node.start(Direction::Fetch, "paris", 1e6 * MB);
+    // The path carries 0.6 MB/s, but all lanes complete their first chunks at about the same time.
+    let first = [0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 1.835, 0.0, 0.131, 0.0, 3.67, 1.704, 0.393];
+    for rate in first.into_iter().chain([0.655, 0.524].repeat(8)) {
+        node.tick(rate * MB);
+        let forecast = node.forecast("from-paris");
+        assert!(forecast.as_ref().is_none_or(|it| (it.low_bytes_per_s as f64) < 0.6 * MB), "{forecast:?}");
+    }
+    node.assert_forecast("from-paris", 0.59 * MB, false);
+}
+
+#[test]
 fn without_a_verdict_only_a_job_without_a_cap_shows_the_capacity() {
     for (direction, link, limit) in [
         (Direction::Fetch, "from-paris", PathLimit::Unknown),
@@ -236,7 +276,7 @@ fn a_new_job_starts_from_the_forecast_and_follows_its_rate_if_the_link_is_not_th
     node.limit = PathLimit::Receiver;
     assert_eta(node.run(1, MB)[&id], 100.0, EtaBasis::Forecast);
     assert_eta(node.run(19, MB)[&id], 980.0, EtaBasis::RecentRate);
-    node.jobs[0].is_scanned = false;
+    node.jobs[0].size.is_size_known = false;
     assert_eq!(node.run(1, MB), BTreeMap::new());
 }
 
@@ -309,7 +349,6 @@ fn measurements_survive_a_restart_unless_their_file_is_damaged_or_their_peer_rem
     node.assert_forecast("to-paris", 10.0 * MB, false);
     assert_eq!(node.predictions.traces(), traces);
     let files = node.directory.path().join("prediction");
-    assert!(files.join("eta.json").exists());
     std::fs::write(files.join("to-paris.json"), "{\"series\":").unwrap();
     node.config.peers.pop();
     node.tick(0.0);

@@ -2,6 +2,7 @@
 //! HTTP layer.
 mod allocator;
 mod cluster;
+mod fetch_deadlines;
 mod fleet;
 mod gossip;
 pub(crate) mod ipc;
@@ -10,6 +11,7 @@ pub(crate) mod monitor;
 pub(crate) mod prediction;
 mod rollout;
 mod selector_log;
+mod source_samples;
 mod swarm;
 mod trace_export;
 mod traffic;
@@ -35,6 +37,8 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(cluster::auto_approve::run(Arc::clone(app)));
     tokio::spawn(cluster::validation::run(Arc::clone(app)));
     tokio::spawn(allocator::run(Arc::clone(app)));
+    tokio::spawn(fetch_deadlines::run(Arc::clone(app)));
+    tokio::spawn(source_samples::run(Arc::clone(app)));
     tokio::spawn(selector_log::run(Arc::clone(app)));
     tokio::spawn(rollout::run(Arc::clone(app)));
     tokio::spawn(trace_export::run(Arc::clone(app)));

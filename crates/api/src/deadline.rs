@@ -2,7 +2,21 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::Timestamp;
+use crate::schema::documents;
+use crate::{SchemaName, Timestamp};
+
+documents!(TransferQuote = "dwcp.transfer-quote/1");
+
+/// The response of `POST /api/v1/dwcp/transfers/quote`. It reserves nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TransferQuote {
+    /// `dwcp.transfer-quote/1`.
+    pub schema: SchemaName,
+    /// The verdict that the deadline would get now.
+    pub deadline: TransferDeadline,
+    /// The expected size on the wire, without any gain from deltas.
+    pub bytes_wire: u64,
+}
 
 /// A transfer's deadline and its outlook.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

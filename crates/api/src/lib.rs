@@ -105,7 +105,7 @@ pub use config::{
     ConfigChange, ConfigChangeQuery, ConfigCheck, ConfigDocument, ConfigQuery, ConfigSection, ConfigText,
     KeyChange,
 };
-pub use deadline::{DeadlineState, TransferDeadline};
+pub use deadline::{DeadlineState, TransferDeadline, TransferQuote};
 pub use dwcp_abi::wire::{FILTER_LIST_BYTES_MAX, FILTERS_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX};
 pub use fleet::deadlines::{
     ExplainedParticipant, LinkCapacity, OrderDeletions, OrderEta, OrderExplanation, OrderOutlook, OrderQuote,

@@ -135,6 +135,8 @@ pub const BREAKER_STATE: &str = "/circuit-breaker/state";
 pub const BREAKER_RESET: &str = "/circuit-breaker/reset";
 /// List (GET) and create (POST) transfers.
 pub const TRANSFERS: &str = "/api/v1/dwcp/transfers";
+/// `POST` a transfer request with a deadline: its verdict, without a transfer.
+pub const TRANSFER_QUOTE: &str = "/api/v1/dwcp/transfers/quote";
 /// Route pattern of one transfer: show (GET) and cancel (DELETE).
 pub const TRANSFER_PATTERN: &str = "/api/v1/dwcp/transfers/{id}";
 /// Route pattern that pauses a transfer (POST).
@@ -227,7 +229,7 @@ pub const PING_PATTERN: &str = "/api/v1/dwcp/peers/{name}/ping";
 
 /// The parameterless routes that version 0.1.0 had. The length of the array is part of its public type, so newer routes
 /// are added only to [`fixed`].
-pub const ALL: [&str; 42] = [
+pub const ALL: [&str; 43] = [
     HISTORY_PERFORMANCE,
     HISTORY_ALLOCATIONS,
     FLOWS,
@@ -256,6 +258,7 @@ pub const ALL: [&str; 42] = [
     LOGS,
     BREAKERS,
     TRANSFERS,
+    TRANSFER_QUOTE,
     TUNNELS,
     VERSION,
     OPENAPI,

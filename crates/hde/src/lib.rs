@@ -22,6 +22,7 @@ mod retention;
 mod rsync_delta;
 pub mod selector;
 mod signature;
+mod size_sample;
 mod strategy;
 
 pub use archive::block::ArchiveBaseline;
@@ -44,6 +45,7 @@ pub use page_sums::PageHasher;
 pub use retention::{ChainError, Discard, Eviction, ObjectStats, VersionRecord, VersionRules, Versions};
 pub use rsync_delta::{apply_patch, block_sums, block_sums_bytes, make_patch};
 pub use signature::{Chunker, Copied, Copies, ENTRY_BYTES, SIGNATURE_BYTES_MAX, SignedChunk};
+pub use size_sample::{SizeSample, WireRatio};
 pub use strategy::PathEstimate;
 
 /// Incompressible test data. Different seeds share no anchors.

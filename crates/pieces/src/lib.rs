@@ -28,7 +28,7 @@ pub use holder::{Encoding, Holder, ManifestId, Status};
 pub use listing::LISTING_BYTES_MAX;
 pub use pool::{CopyInfo, Damage, Fault, Pool, RULE_BYTES_MAX, StoredCopy};
 pub use receiver::{Destination, DryRun, Sink, SinkSpec, Summary, dry_run};
-pub use source::{Deltas, Estimate, Origin, OriginSpec, Tree, estimate, list};
+pub use source::{Deltas, Estimate, Origin, OriginSpec, Tree, estimate, estimate_all, list};
 
 /// Locks a mutex. A panic ends the process, so a poisoned lock can occur only in tests.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

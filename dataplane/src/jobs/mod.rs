@@ -10,6 +10,7 @@ mod job_files;
 mod mailbox;
 mod path_server;
 pub(crate) mod pins;
+mod source_sample;
 mod sources;
 mod stream_checkpoint;
 mod stream_fsync;

@@ -1,6 +1,6 @@
-//! Serves [`PATHS_SOCKET`]. Control uses it to pin the roots of an accepted job and to run a watcher, and the CLI to
-//! compare its view of a path with the dataplane's. Each connection has its own thread, because a file system may
-//! hang.
+//! Serves [`PATHS_SOCKET`]. Control uses it to pin the roots of an accepted job, to sample its sources and to run a
+//! watcher, and the CLI to compare its view of a path with the dataplane's. Each connection has its own thread, because
+//! a file system may hang.
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Read, Write};
@@ -72,12 +72,17 @@ fn serve(mut connection: UnixStream, state: &Path) -> io::Result<()> {
         connection.read_exact(&mut length)?;
         let request = buffer.get_mut(..u32::from_le_bytes(length) as usize).ok_or(Errno::EMSGSIZE)?;
         connection.read_exact(request)?;
+        let mut body = None;
         let result =
             match PathRequest::decode(request).map_err(io::Error::other)? {
                 PathRequest::Stat(stat) => fs::metadata(OsStr::from_bytes(stat.path))
                     .map(|found| PathStatus { device: found.dev(), inode: found.ino(), ..SUCCESS }),
                 PathRequest::Pin(paths) => pin(&paths, state).map(|()| SUCCESS),
                 PathRequest::Watch(id) => return watch(connection, id),
+                PathRequest::Sample(paths) => super::source_sample::sample(&paths).map(|sampled| {
+                    body = Some(sampled);
+                    SUCCESS
+                }),
             };
         let status = result.unwrap_or_else(|error| PathStatus {
             errno: error.raw_os_error().unwrap_or(Errno::EIO as i32).cast_unsigned(),
@@ -86,6 +91,10 @@ fn serve(mut connection: UnixStream, state: &Path) -> io::Result<()> {
         let mut response = [0; PATH_STATUS_BYTES];
         status.encode(&mut response).map_err(io::Error::other)?;
         connection.write_all(&response)?;
+        if let Some(body) = body {
+            connection.write_all(&(body.len() as u32).to_le_bytes())?;
+            connection.write_all(&body)?;
+        }
     }
 }
 

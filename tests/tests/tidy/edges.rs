@@ -63,7 +63,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/crdt", &["abi", "crdt"]),
     ("crates/engine", &["abi"]),
     ("crates/evaluate", &["abi", "hde", "learn"]),
-    ("crates/fleet", &[]),
+    ("crates/fleet", &["learn"]),
     ("crates/fleetsim", &["evaluate", "fleet", "swarm"]),
     ("crates/fstree", &["abi", "engine", "hde", "sys"]),
     ("crates/hde", &["abi"]),

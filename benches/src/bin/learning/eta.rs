@@ -136,7 +136,7 @@ fn seconds() -> u64 {
     setting("DWCP_BENCH_SECONDS", 170).max(1)
 }
 
-/// With the default bins of 30 s, a new node has no forecast for its ETAs during the first two minutes.
+/// With the default bins of 30 s, a new node's ETAs rest on the last seconds alone for the first five minutes.
 const PREDICTORS: [(&str, &str); 2] =
     [("default", ""), ("short-bins", "prediction: {update_interval: 2s, prediction_horizon: 20s}\n")];
 const RTT_MS: u64 = 40;

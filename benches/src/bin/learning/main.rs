@@ -1,5 +1,5 @@
 //! `bench learning`: the predictor and the allocator end to end, with full nodes on emulated links. `eta` scores ETAs on
-//! links that follow a trace, and `deadline` compares the allocator with fair sharing on a shared uplink. Arguments
+//! links that follow a trace, `step` on a link whose rate halves, and `deadline` compares the allocator with fair sharing on a shared uplink. Arguments
 //! select the rows whose label contains all of them.
 //!
 //! The links are slow, so several rows of a case run concurrently, each with its own link and nodes.
@@ -7,6 +7,7 @@ mod deadline;
 mod eta;
 mod network;
 mod scores;
+mod step;
 mod traces;
 
 use anyhow::{Result, ensure};
@@ -21,6 +22,8 @@ fn main() -> Result<()> {
     let is_selected = |label: &str| words.iter().all(|word| label.contains(word.as_str()));
     let (mut eta_rows, mut deadline_rows) = (eta::rows()?, deadline::rows()?);
     let labels = eta_rows.iter().map(|row| &row.label).chain(deadline_rows.iter().map(|row| &row.label));
+    let mut step_rows = step::rows();
+    let labels = labels.chain(step_rows.iter().map(|row| &row.label));
     let labels: Vec<&str> = labels.map(String::as_str).collect();
     ensure!(
         labels.iter().any(|label| is_selected(label)),
@@ -29,6 +32,10 @@ fn main() -> Result<()> {
     );
     eta_rows.retain(|row| is_selected(&row.label));
     deadline_rows.retain(|row| is_selected(&row.label));
+    step_rows.retain(|row| is_selected(&row.label));
+    if !step_rows.is_empty() {
+        step::run(&Scratch::new()?, &step_rows)?;
+    }
     if !eta_rows.is_empty() {
         eta::run(&Scratch::new()?, &eta_rows)?;
     }

@@ -8,12 +8,12 @@ use dwcp_api::{OrderQuote, QuoteVerdict, Timestamp};
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite};
 use dwcp_config::LocalClock;
 use dwcp_fleet::calendar::Demand;
-use dwcp_fleet::order::{Ledger, Order, Quoted, Terms};
+use dwcp_fleet::order::{Ledger, Order, Purpose, Quoted, Terms};
 use dwcp_fleet::quote::{Quote, Verdict, quote};
 
 use super::describe;
-use super::probe::probe_links;
-use super::snapshot::{Snapshot, demand, remaining};
+use super::probe::{needs_probes, probe_links};
+use super::snapshot::{Snapshot, demand, remaining, remaining_at_worst};
 use crate::app::App;
 use crate::fleet::orders::{self, OrderError};
 
@@ -30,25 +30,59 @@ struct Offer {
     reservations_version: u64,
 }
 
-/// Quotes a prepared order. It is refused if its deadline cannot be promised, unless it is best effort.
+/// Which forecasts a quote may use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Forecasts {
+    /// Those that a probe or traffic has confirmed in the last minutes.
+    Recent,
+    All,
+}
+
+/// Quotes a prepared order. It is refused if its deadline cannot be promised, unless it is best effort. If the verdict
+/// depends on unmeasured links, the order is admitted on [probation](super::probation).
 pub(crate) async fn admit(app: &Arc<App>, order: &Order) -> Result<Admission, OrderError> {
-    accept(app, demand(0, order, &order.terms), &order.terms).await
+    let local = app.cluster.member()?;
+    let demand = demand(0, order, &order.terms);
+    if demand.deadline_ms.is_none() && demand.is_worth_probing() {
+        // These probes serve only the planner, which follows their results while the order runs.
+        let (app, local, demand) = (Arc::clone(app), Arc::clone(&local), demand.clone());
+        tokio::spawn(async move { probe_links(&app, &local, &demand).await });
+    }
+    // A refused `store` must leave no data set behind, so it gets its verdict before it starts.
+    if demand.deadline_ms.is_some() && order.purpose == Purpose::Copy && needs_probes(app, &demand) {
+        let offer = offer(app, &local, demand.clone(), Forecasts::Recent).await?;
+        // Configured limits or an unreachable participant refuse an order whatever its links carry.
+        let is_hopeless = offer.quote.verdict == Some(Verdict::Infeasible) || offer.unreachable.is_some();
+        if !is_hopeless || order.terms.best_effort {
+            return Ok(offer.admission(&local));
+        }
+    }
+    accept(app, demand, &order.terms).await
 }
 
 /// Quotes the rest of a running order under new terms.
 pub(crate) async fn requote(app: &Arc<App>, ledger: &Ledger, terms: Terms) -> Result<Admission, OrderError> {
     let changed = Ledger { terms, ..orders::with_unrecorded_ends(app, ledger) };
-    match remaining(app, &changed) {
+    let is_on_probation = terms.deadline_ms == ledger.terms.deadline_ms;
+    match if is_on_probation { remaining_at_worst(app, &changed) } else { remaining(app, &changed) } {
         Some(demand) => accept(app, demand, &terms).await,
         None => Ok(Admission { quoted: Quoted::default(), write: RecordWrite::default() }),
     }
 }
 
-/// Quotes a prepared order without submitting it. Its links are probed even if it has no deadline.
+/// Whether the rest of an order on probation can be promised without a probe.
+pub(super) async fn can_promise(app: &Arc<App>, ledger: &Ledger) -> bool {
+    let (Ok(local), Some(demand)) = (app.cluster.member(), remaining_at_worst(app, ledger)) else {
+        return false;
+    };
+    offer(app, &local, demand, Forecasts::Recent).await.is_ok_and(|offer| offer.is_promised())
+}
+
+/// Quotes a prepared order without submitting it. It sends no data that could measure its links, so they are probed.
 pub(crate) async fn dry_run(app: &Arc<App>, order: &Order) -> Result<OrderQuote, OrderError> {
     let (local, demand) = (app.cluster.member()?, demand(0, order, &order.terms));
     probe_links(app, &local, &demand).await;
-    let offer = offer(app, &local, demand).await?;
+    let offer = offer(app, &local, demand, Forecasts::All).await?;
     let quote = &offer.quote;
     Ok(OrderQuote {
         schema: OrderQuote::SCHEMA,
@@ -73,27 +107,29 @@ pub(crate) async fn dry_run(app: &Arc<App>, order: &Order) -> Result<OrderQuote,
     })
 }
 
+/// Probes the links only if what is known about them does not suffice for a promise.
 async fn accept(app: &Arc<App>, demand: Demand, terms: &Terms) -> Result<Admission, OrderError> {
     let local = app.cluster.member()?;
-    if demand.is_worth_probing() {
+    if demand.deadline_ms.is_some() {
+        let recent = offer(app, &local, demand.clone(), Forecasts::Recent).await?;
+        if recent.is_promised() {
+            return Ok(recent.admission(&local));
+        }
         probe_links(app, &local, &demand).await;
     }
-    let offer = offer(app, &local, demand).await?;
-    let is_promised = offer.quote.verdict == Some(Verdict::Promised);
-    if offer.quote.verdict.is_some() && !is_promised && !terms.best_effort {
+    let offer = offer(app, &local, demand, Forecasts::All).await?;
+    if offer.quote.verdict.is_some() && !offer.is_promised() && !terms.best_effort {
         return Err(OrderError::Deadline(offer.explain_refusal(app.now().unix_ms), offer.quote.bottleneck));
     }
-    let mut write = RecordWrite::default();
-    if is_promised {
-        let version = offer.reservations_version;
-        write.conditions.push(Condition::Table { table: RESERVATIONS, version });
-        let id = RecordId::new(RESERVATIONS, local.fingerprint(), "last");
-        write.puts.push(RecordPut { id, value: version.to_string().into_bytes() });
-    }
-    Ok(Admission { quoted: Quoted { is_promised, eta: offer.quote.eta }, write })
+    Ok(offer.admission(&local))
 }
 
-async fn offer(app: &Arc<App>, local: &LocalMember, demand: Demand) -> Result<Offer, OrderError> {
+async fn offer(
+    app: &Arc<App>,
+    local: &LocalMember,
+    demand: Demand,
+    forecasts: Forecasts,
+) -> Result<Offer, OrderError> {
     // The version is read first, so the ledgers include at least the promises that it counts.
     let reservations_version = local.records().table_version(RESERVATIONS);
     if !orders::refresh(app, local).await {
@@ -103,7 +139,13 @@ async fn offer(app: &Arc<App>, local: &LocalMember, demand: Demand) -> Result<Of
     }
     let app = Arc::clone(app);
     let quoting = tokio::task::spawn_blocking(move || {
-        let snapshot = Snapshot::take(&app);
+        let mut snapshot = Snapshot::take(&app);
+        let links =
+            snapshot.members.iter_mut().flat_map(|it| [&mut it.report.uplink, &mut it.report.downlink]);
+        // A lower bound asks for a probe too, but is published only while it is recent.
+        for link in links.filter(|link| forecasts == Forecasts::Recent && link.needs_probe) {
+            link.forecast = link.forecast.filter(|forecast| forecast.is_lower_bound);
+        }
         let mut quote = quote(&snapshot.calendar(), &snapshot.demands, &demand);
         let is_silent = |name: &&String| snapshot.silent.contains(*name);
         let needs_source = demand.sources.iter().all(|name| is_silent(&name));
@@ -123,6 +165,21 @@ async fn offer(app: &Arc<App>, local: &LocalMember, demand: Demand) -> Result<Of
 }
 
 impl Offer {
+    fn is_promised(&self) -> bool {
+        self.quote.verdict == Some(Verdict::Promised)
+    }
+
+    fn admission(&self, local: &LocalMember) -> Admission {
+        let mut write = RecordWrite::default();
+        if self.is_promised() {
+            let version = self.reservations_version;
+            write.conditions.push(Condition::Table { table: RESERVATIONS, version });
+            let id = RecordId::new(RESERVATIONS, local.fingerprint(), "last");
+            write.puts.push(RecordPut { id, value: version.to_string().into_bytes() });
+        }
+        Admission { quoted: Quoted { is_promised: self.is_promised(), eta: self.quote.eta }, write }
+    }
+
     /// Why a deadline whose links are known is not promised.
     fn refusal(&self) -> Option<&'static str> {
         match self.quote.verdict? {

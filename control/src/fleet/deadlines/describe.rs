@@ -6,6 +6,7 @@ use dwcp_fleet::calendar::Bottleneck;
 use dwcp_fleet::order::{Intent, Ledger, OrderId, Outcome};
 use dwcp_fleet::quote::Eta;
 
+use super::probation::lacks_promise;
 use crate::app::App;
 
 /// The outlook of an order whose ledger includes the unrecorded ends.
@@ -20,7 +21,7 @@ pub(crate) fn outlook(app: &App, ledger: &Ledger) -> OrderOutlook {
         promise: outcome.or(is_open.then_some(open)),
         risk,
         eta: live.eta.map(eta),
-        first_eta: ledger.order.terms.quote.eta.map(eta),
+        first_eta: ledger.order.terms.quote.eta.or(ledger.terms.quote.eta).map(eta),
         bottleneck: live
             .bottleneck
             .filter(|_| live.is_measured)
@@ -38,13 +39,19 @@ pub(crate) fn receiver_etas(app: &App, id: OrderId) -> BTreeMap<String, OrderEta
 /// `Kept` or `Broken`, once that is decided. A receiver that has withdrawn does not count, and an order that is
 /// cancelled on request has no outcome.
 pub(crate) fn promise_outcome(ledger: &Ledger, now_ms: u64) -> Option<PromiseState> {
-    let deadline_ms = ledger.terms.deadline_ms.filter(|_| ledger.terms.quote.is_promised)?;
+    // An order that ends in time during its probation has kept the promise that it asked for.
+    let is_on_probation = lacks_promise(ledger) && !ledger.terms.best_effort;
+    let deadline_ms =
+        ledger.terms.deadline_ms.filter(|_| ledger.terms.quote.is_promised || is_on_probation)?;
     let ends = ledger.order.receivers.iter().map(|name| ledger.ends.get(name));
     let ends: Vec<_> = ends.filter(|end| end.is_none_or(|end| end.outcome != Outcome::Withdrawn)).collect();
     let is_in_time = |end: &&dwcp_fleet::order::End| end.outcome == Outcome::Done && end.at_ms <= deadline_ms;
     let in_time = ends.iter().flatten().copied().filter(is_in_time).count();
     if in_time == ends.len() {
         return (in_time > 0).then_some(PromiseState::Kept);
+    }
+    if is_on_probation {
+        return None;
     }
     let has_failed = in_time < ends.iter().flatten().count();
     let is_over = ledger.state().is_final() || now_ms > deadline_ms.saturating_add(GOSSIP_DELAY_MS);

@@ -5,6 +5,7 @@ mod describe;
 mod explain;
 mod links;
 mod outlooks;
+mod probation;
 mod probe;
 mod snapshot;
 
@@ -13,5 +14,6 @@ pub(crate) use describe::{outlook, promise_outcome, receiver_etas};
 pub(crate) use explain::{capacity, explain};
 pub(crate) use links::{limits, members, publish_report};
 pub(crate) use outlooks::{refresh_outlooks, update_outlooks};
+pub(crate) use probation::await_verdict;
 pub(crate) use probe::{PROBE_SERVICE, answer_probe};
 pub(crate) use snapshot::{Snapshot, order_rates, rank};

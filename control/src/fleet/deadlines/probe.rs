@@ -24,6 +24,13 @@ struct Request {
     partners: Vec<String>,
 }
 
+/// Whether a link of `demand` has no recent measurement of its capacity.
+pub(super) fn needs_probes(app: &App, demand: &Demand) -> bool {
+    let members = Snapshot::without_orders(app).members;
+    let directions = [Direction::Uplink, Direction::Downlink];
+    directions.into_iter().any(|direction| !probe_rounds(&members, demand, direction).is_empty())
+}
+
 /// Has the participants of `demand` probe the links that need it. A link whose probe fails stays unknown.
 pub(super) async fn probe_links(app: &App, local: &Arc<LocalMember>, demand: &Demand) {
     let mut reports = Vec::new();

@@ -141,6 +141,18 @@ pub(super) fn remaining(app: &App, ledger: &Ledger) -> Option<Demand> {
     })
 }
 
+/// Like [`remaining`], but the data that has arrived may have been the part that compresses best.
+pub(super) fn remaining_at_worst(app: &App, ledger: &Ledger) -> Option<Demand> {
+    let mut demand = remaining(app, ledger)?;
+    let whole = coded(&ledger.order, ledger.order.bytes);
+    let thousandths = u64::from(ledger.order.coded_thousandths.clamp(1, 1000));
+    for bytes in demand.bytes_left.values_mut() {
+        let uncompressed = bytes.saturating_mul(1000) / thousandths;
+        *bytes = uncompressed.min(whole).max(*bytes);
+    }
+    Some(demand)
+}
+
 /// At least one byte, because only a receiver's end makes it complete.
 fn coded(order: &Order, bytes: u64) -> u64 {
     ((bytes as f64 * f64::from(order.coded_thousandths.min(1000)) / 1000.0) as u64).max(1)

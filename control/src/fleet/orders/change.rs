@@ -31,7 +31,8 @@ pub(crate) async fn change(
             return Err(OrderError::Denied(vec![needs_owner_key(&ledger)]));
         }
         let mut write = RecordWrite::default();
-        if terms.deadline_ms != ledger.terms.deadline_ms {
+        let asks_for_promise = terms.quote.is_promised && !ledger.terms.quote.is_promised;
+        if terms.deadline_ms != ledger.terms.deadline_ms || asks_for_promise {
             Admission { quoted: terms.quote, write } = deadlines::requote(app, &ledger, terms).await?;
         }
         let change = Change::new(ledger.revision.saturating_add(1), terms);

@@ -44,6 +44,7 @@ pub(in crate::http) async fn create(
     let key = idempotency_key(&headers)?;
     let request: SafeguardedOrderRequest = read_json(&headers, body, "an order").await?;
     let Submitted { id, is_replay } = submit(&app, &request, key.as_deref()).await?;
+    crate::fleet::deadlines::await_verdict(&app, id).await?;
     let mut response = json(StatusCode::CREATED, &find(&app, id)?);
     if let Ok(location) = HeaderValue::from_str(&paths::order(id)) {
         response.headers_mut().insert(header::LOCATION, location);

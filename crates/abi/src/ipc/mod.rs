@@ -29,7 +29,8 @@ pub use event::{
 };
 pub use incoming::{ForgetIncoming, IncomingEnded, IncomingJob};
 pub use paths::{
-    PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, StatPath,
+    PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, SamplePaths,
+    SampledPaths, StatPath,
 };
 pub use setup::{
     ALL_PEERS, ATTACH_ERROR_TEXT_MAX, Access, Admission, Attach, AttachError, Attached, CONGESTION_AUTO,

@@ -3,6 +3,7 @@
 //!
 //! A request is a `u32` length and a [`PathRequest`]; its response is one [`PathStatus`].
 use crate::codec::{messages, records};
+use crate::wire::TreeOptions;
 
 messages! {
     /// One request.
@@ -14,6 +15,9 @@ messages! {
         /// Turn the connection into that of a watcher, which expects a [`super::WatchStart`] and sends no status. The
         /// number is the ID of the watch, for the log.
         Watch(u64) = 3,
+        /// Walk and sample the sources of a send. A status of success is followed by a `u32` length and a
+        /// [`SampledPaths`].
+        Sample(SamplePaths<'a>) = 4,
     }
 }
 
@@ -36,6 +40,34 @@ records! {
         pub paths: &'a [u8],
     }
 
+    /// The sources of a send, and how to sample them.
+    pub struct SamplePaths<'a> {
+        /// The request fails if the walk takes longer than this.
+        pub walk_ms_max: u32,
+        /// 0 = compression is off, so no file is read.
+        pub compresses: bool,
+        /// 1 = Zstandard, 0 = LZ4.
+        pub uses_zstd: bool,
+        /// The job's options.
+        pub options: TreeOptions,
+        /// Its filter rules, as in [`crate::wire::filter_rules`].
+        pub filters: &'a [u8],
+        /// Absolute paths, each prefixed with a `u16` length.
+        pub paths: &'a [u8],
+    }
+
+    /// The size of the sources of a send.
+    pub struct SampledPaths<'a> {
+        /// The total size of the regular files.
+        pub bytes: u64,
+        /// Their size without holes.
+        pub data_bytes: u64,
+        /// The number of entries of all kinds.
+        pub entries: u64,
+        /// For each sampled place, its compressed size in thousandths as a `u16`.
+        pub thousandths: &'a [u8],
+    }
+
     /// The response to a request.
     pub struct PathStatus {
         /// The system's error number; 0 = success.
@@ -51,7 +83,7 @@ records! {
 pub const PATH_STATUS_BYTES: usize = 20;
 
 /// Maximum size of a [`PathRequest`].
-pub const PATH_REQUEST_BYTES_MAX: usize = crate::codec::SHORT_BYTES_MAX + 16;
+pub const PATH_REQUEST_BYTES_MAX: usize = 2 * crate::codec::SHORT_BYTES_MAX + 32;
 
 /// Name of the socket in the runtime directory.
 pub const PATHS_SOCKET: &str = "paths.sock";

@@ -212,6 +212,19 @@ impl Client {
         self.submit(request, key).await
     }
 
+    /// `POST /api/v1/dwcp/transfers/quote`: the verdict that the request's deadline would get now. Nothing is sent or
+    /// promised. The node samples the sources first, so the client's timeout must allow half a minute.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn quote_transfer(
+        &self,
+        request: &crate::SafeguardedRequest,
+    ) -> Result<crate::TransferQuote, ClientError> {
+        let reply = self.exchange(Method::POST, paths::TRANSFER_QUOTE, Some(to_json(request)?)).await?;
+        check(reply.parse_with(&[StatusCode::OK])?)
+    }
+
     async fn submit(
         &self,
         request: &impl serde::Serialize,

@@ -1,8 +1,10 @@
 //! Estimates one direction of a site's connection from probes and from the traffic of orders.
 //!
-//! The predictor needs many measurements of a full link, which a node that only takes part in orders does not have: a
-//! forwarder cannot tell whether its link or its partners limit it. Traffic is therefore a lower bound, which can raise
-//! or confirm the estimate but never lowers it. Only a probe can lower it.
+//! A forwarder cannot tell whether its link or its partners limit it. Traffic is therefore a lower bound, which can raise
+//! or confirm the estimate but never lowers it. Only a probe can lower it. A few seconds of traffic give the first lower
+//! bound, so an order on an unmeasured link needs no probe if its own rate meets its deadline.
+use dwcp_learn::predictor::RecentRate;
+
 use super::report::{Forecast, Limit, Link};
 
 /// The estimate of one link. Times are seconds on any monotonic clock, and rates are bytes per second.
@@ -10,6 +12,9 @@ use super::report::{Forecast, Limit, Link};
 pub struct Meter {
     estimate: Option<Estimate>,
     window: Option<Window>,
+    /// The traffic since the link was last idle, and the time of its last sample.
+    recent: RecentRate,
+    sampled_s: f64,
     planning_rate: Option<f64>,
     /// A moving average of the traffic.
     mean_rate: f64,
@@ -36,6 +41,7 @@ struct Window {
 impl Meter {
     /// Adds the bytes that have crossed the link since the last call.
     pub fn handle_traffic(&mut self, now_s: f64, bytes: f64) {
+        self.raise_lower_bound(now_s, bytes);
         let Some(window) = &mut self.window else {
             self.window = Some(Window { start_s: now_s, bytes: 0.0 });
             return;
@@ -47,15 +53,34 @@ impl Meter {
         let rate = window.bytes / (now_s - window.start_s);
         self.mean_rate += (rate - self.mean_rate) * ((now_s - window.start_s) / MEAN_RATE_S).min(1.0);
         *window = Window { start_s: now_s, bytes: 0.0 };
-        match &mut self.estimate {
-            None if rate >= TRAFFIC_MIN_BYTES_PER_S => self.estimate = Some(Estimate::new(now_s, rate, 0)),
-            Some(estimate) if estimate.probes == 0 && rate > estimate.rate => {
-                *estimate = Estimate::new(now_s, rate, 0);
-            }
-            Some(estimate) if rate >= CONFIRMING_SHARE * estimate.rate => {
-                estimate.update(now_s, rate.max(estimate.rate), TRAFFIC_GAIN);
-            }
-            Some(_) | None => {}
+        let is_confirmed =
+            |estimate: &&mut Estimate| estimate.probes > 0 && rate >= CONFIRMING_SHARE * estimate.rate;
+        if let Some(estimate) = self.estimate.as_mut().filter(is_confirmed) {
+            estimate.update(now_s, rate.max(estimate.rate), TRAFFIC_GAIN);
+        }
+    }
+
+    /// Keeps the best lower bound that the traffic has shown, unless a probe has measured the link.
+    fn raise_lower_bound(&mut self, now_s: f64, bytes: f64) {
+        let elapsed_s = now_s - std::mem::replace(&mut self.sampled_s, now_s);
+        let rate = bytes / elapsed_s.max(SAMPLE_MIN_S);
+        if rate < TRAFFIC_MIN_BYTES_PER_S {
+            self.recent = RecentRate::default();
+            return;
+        }
+        self.recent.push(rate);
+        let Some(seen) = self.recent.forecast(0.95).filter(|_| self.recent.samples() >= BOUND_SAMPLES_MIN)
+        else {
+            return;
+        };
+        let deviation = (seen.median / seen.low.max(1.0)).ln() / Z_95;
+        let bound =
+            Estimate { rate: seen.median, variance: deviation.powi(2), probes: 0, confirmed_s: now_s };
+        let is_replaced = |old: Estimate| {
+            old.probes == 0 && (!old.is_recent(now_s) || bound.forecast().low >= old.forecast().low)
+        };
+        if self.estimate.is_none_or(is_replaced) {
+            self.estimate = Some(bound);
         }
     }
 
@@ -67,7 +92,7 @@ impl Meter {
                 estimate.update(now_s, rate, PROBE_GAIN);
                 estimate.probes = estimate.probes.saturating_add(1);
             }
-            Some(_) | None => self.estimate = Some(Estimate::new(now_s, rate, 1)),
+            Some(_) | None => self.estimate = Some(Estimate::probed(now_s, rate)),
         }
     }
 
@@ -80,12 +105,14 @@ impl Meter {
         limits: Vec<Limit>,
         unix_s: u64,
     ) -> Link {
-        let is_recent = |estimate: &Estimate| now_s - estimate.confirmed_s <= PROBE_AFTER_S;
+        let is_recent = |estimate: &Estimate| estimate.is_recent(now_s);
         let needs_probe =
             predicted.is_none() && !self.estimate.is_some_and(|it| it.probes > 0 && is_recent(&it));
         let is_outdone =
             |it: &Forecast| self.estimate.is_some_and(|own| is_recent(&own) && own.rate > it.high as f64);
-        let forecast = predicted.filter(|it| !is_outdone(it)).or(self.estimate.map(Estimate::forecast));
+        // Other members promise on a lower bound without a probe, so an old one is not published.
+        let own = self.estimate.filter(|own| own.probes > 0 || is_recent(own));
+        let forecast = predicted.filter(|it| !is_outdone(it)).or(own.map(Estimate::forecast));
         let busy_percent =
             forecast.map_or(0.0, |it| 100.0 * self.mean_rate / it.median.max(1) as f64).min(100.0) as u8;
         let link = Link { forecast, limits, planning_bytes_per_s: None, busy_percent, needs_probe };
@@ -100,8 +127,12 @@ impl Meter {
 }
 
 impl Estimate {
-    fn new(now_s: f64, rate: f64, probes: u32) -> Self {
-        Self { rate, variance: FIRST_DEVIATION.powi(2), probes, confirmed_s: now_s }
+    fn probed(now_s: f64, rate: f64) -> Self {
+        Self { rate, variance: FIRST_DEVIATION.powi(2), probes: 1, confirmed_s: now_s }
+    }
+
+    fn is_recent(&self, now_s: f64) -> bool {
+        now_s - self.confirmed_s <= PROBE_AFTER_S
     }
 
     fn update(&mut self, now_s: f64, rate: f64, gain: f64) {
@@ -112,7 +143,9 @@ impl Estimate {
     }
 
     fn forecast(self) -> Forecast {
-        let spread = (1.96 * self.variance.sqrt().max(DEVIATION_MIN)).exp();
+        // The noise of traffic is measured, but that of a few probes is not.
+        let deviation_min = if self.probes == 0 { 0.0 } else { DEVIATION_MIN };
+        let spread = (Z_95 * self.variance.sqrt().max(deviation_min)).exp();
         Forecast {
             low: (self.rate / spread) as u64,
             median: self.rate as u64,
@@ -122,8 +155,12 @@ impl Estimate {
     }
 }
 
-/// Traffic is averaged over this time, so that a burst into empty buffers does not count.
+/// Traffic is averaged over this time before it confirms a probe.
 const WINDOW_S: f64 = 10.0;
+/// The first second of traffic may be a burst into empty buffers.
+const BOUND_SAMPLES_MIN: u32 = 3;
+const SAMPLE_MIN_S: f64 = 0.5;
+const Z_95: f64 = 1.96;
 const MEAN_RATE_S: f64 = 3600.0;
 /// Less traffic than this shows nothing about a link.
 const TRAFFIC_MIN_BYTES_PER_S: f64 = 16_384.0;
@@ -133,7 +170,7 @@ const TRAFFIC_GAIN: f64 = 0.1;
 const PROBE_GAIN: f64 = 0.5;
 /// The variance moves this much more slowly than the rate.
 const VARIANCE_GAIN: f64 = 0.3;
-/// After one measurement, the low forecast is two thirds of it.
+/// After one probe, the low forecast is two thirds of it.
 const FIRST_DEVIATION: f64 = 0.2;
 const DEVIATION_MIN: f64 = 0.05;
 /// An estimate that nothing has confirmed for this long is probed again before a quote.

@@ -100,6 +100,17 @@ fn merged_limits_and_transfers_never_allow_more_and_fit_into_a_fact() {
 }
 
 #[test]
+fn a_few_seconds_of_traffic_give_a_close_lower_bound_that_expires() {
+    let mut meter = Meter::default();
+    for (now_s, rate) in [0.0, 0.3, 1.01, 0.99, 1.0, 1.0, 0.2, 0.2, 0.2].into_iter().enumerate() {
+        meter.handle_traffic(now_s as f64, rate * MB);
+    }
+    let bound = meter.report(9.0, None, Vec::new(), 0).forecast.unwrap();
+    assert!(bound.is_lower_bound && (900_000..1_000_000).contains(&bound.low), "{bound:?}");
+    assert_eq!(meter.report(700.0, None, Vec::new(), 0).forecast, None);
+}
+
+#[test]
 fn traffic_raises_an_estimate_and_only_a_probe_lowers_it() {
     let mut meter = Meter::default();
     let run = |meter: &mut Meter, from_s: u32, rate: f64| {

@@ -319,7 +319,7 @@ fn after(now_ms: u64, seconds: f64) -> u64 {
 }
 
 /// The time for connecting and for storing the last files, which does not depend on the links.
-const START: Span = Span { low_s: 0.0, median_s: 2.0, high_s: 8.0 };
+const START: Span = Span { low_s: 0.0, median_s: 2.0, high_s: 4.0 };
 /// Promises leave this margin for forwarders that fail and for caps that lag behind the traffic.
 const MARGIN: f64 = 1.1;
 /// The interval of the time that an order loses to others, as factors.

@@ -44,8 +44,8 @@ impl LinkReport {
 }
 
 impl Demand {
-    /// Whether unknown links are probed before the order is quoted. Without a deadline, that is worth its time only if
-    /// the order is large and the planner has to choose among the receivers.
+    /// Whether probes of unknown links can help the order. Without a deadline, they can only if the order is large and
+    /// the planner has to choose among the receivers.
     pub fn is_worth_probing(&self) -> bool {
         let is_large = self.bytes_left.values().any(|&bytes| bytes >= LARGE_BYTES);
         self.deadline_ms.is_some() || is_large && self.bytes_left.len() > PARTNERS_MAX

@@ -113,6 +113,24 @@ fn a_promise_is_at_risk_as_soon_as_the_progress_shows_it() {
 }
 
 #[test]
+fn the_eta_of_an_order_narrows_on_a_steady_link_and_follows_a_step() {
+    let mut watch = Watch::default();
+    let mut demand = order(1, 1, 9000);
+    let mut left = 100_000;
+    for now_s in 0..=30 {
+        let rate = if now_s <= 20 { 1000 } else { 500 };
+        left -= rate;
+        demand.bytes_left.insert("n1".into(), left);
+        let outlook = outlooks(&Calendar::new(now_s * 1000, &members(2)), &[demand.clone()]).remove(0);
+        let eta = watch.update(now_s * 1000, &demand, outlook, |_| false).eta.unwrap();
+        let left_ms = 1000 * left / rate;
+        let is_close = eta.expected_ms.abs_diff(1000 * now_s + left_ms) < left_ms / 50;
+        let is_narrow = eta.high_ms - eta.low_ms < left_ms / 12;
+        assert!(![20, 30].contains(&now_s) || is_close && is_narrow, "{now_s} s: {eta:?}");
+    }
+}
+
+#[test]
 fn extreme_reports_and_orders_give_ordered_intervals() {
     for seed in 0..300 {
         let mut random = StdRng::seed_from_u64(seed);

@@ -1,7 +1,9 @@
 //! Watches one running order. It corrects the outlook with the receivers' measured progress, which also reflects limits
 //! that no forecast knows, such as a slow disk, and decides whether the promise is at risk.
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
+
+use dwcp_learn::predictor::{self, Backlog, RecentRate};
 
 use super::{Eta, Outlook, Span};
 use crate::calendar::Demand;
@@ -9,8 +11,14 @@ use crate::calendar::Demand;
 /// The recent progress of one order.
 #[derive(Debug, Clone, Default)]
 pub struct Watch {
-    /// From the oldest.
-    samples: VecDeque<Sample>,
+    /// When the progress was last sampled.
+    sampled_ms: Option<u64>,
+    receivers: BTreeMap<String, Progress>,
+    /// The sum over the receivers.
+    all: Progress,
+    /// When the samples began, and when they last showed progress.
+    started_ms: u64,
+    progressed_ms: u64,
     /// When the order last had to share a link.
     contended_ms: u64,
     risk: Option<Risk>,
@@ -18,10 +26,10 @@ pub struct Watch {
     contradicted_ms: Option<u64>,
 }
 
-#[derive(Debug, Clone)]
-struct Sample {
-    at_ms: u64,
-    bytes_left: BTreeMap<String, u64>,
+#[derive(Debug, Clone, Default)]
+struct Progress {
+    bytes_left: Option<f64>,
+    rate: RecentRate,
 }
 
 /// The reason why a promise is at risk.
@@ -53,7 +61,11 @@ impl Watch {
         if outlook.is_contended {
             self.contended_ms = now_ms;
         }
-        let is_stalled = self.correct(now_ms, demand, &mut outlook);
+        // An order that waited for others, or has only just begun, may yet become faster.
+        let undisturbed_ms = now_ms.saturating_sub(self.contended_ms.max(self.started_ms));
+        self.correct(now_ms, undisturbed_ms >= SETTLING_MS, &mut outlook);
+        let is_stalled = undisturbed_ms.min(now_ms.saturating_sub(self.progressed_ms)) >= STALL_MS
+            && demand.bytes_left.values().any(|&bytes| bytes > 0);
         let risk = demand.deadline_ms.filter(|_| demand.is_promised).and_then(|deadline_ms| {
             let open = demand.bytes_left.iter().filter(|(_, bytes)| **bytes > 0).map(|(name, _)| name);
             let needs_source = demand.bytes_left.values().all(|&bytes| bytes > 0)
@@ -72,54 +84,50 @@ impl Watch {
     }
 
     fn record(&mut self, now_ms: u64, demand: &Demand) {
-        if demand.is_paused || self.samples.back().is_some_and(|last| last.at_ms > now_ms) {
-            self.samples.clear();
+        let last_ms = self.sampled_ms.filter(|&last_ms| last_ms <= now_ms && !demand.is_paused);
+        if last_ms.is_none() {
+            self.receivers.clear();
+            self.all = Progress::default();
+            self.started_ms = now_ms;
+            self.progressed_ms = now_ms;
         }
-        while self.samples.get(1).is_some_and(|next| next.at_ms + WINDOW_MS <= now_ms) {
-            self.samples.pop_front();
+        // A request may ask for the outlook between two rounds.
+        if last_ms.is_some_and(|last_ms| now_ms - last_ms < SAMPLE_MIN_MS) {
+            return;
         }
-        if self.samples.back().is_none_or(|last| last.at_ms + SAMPLE_INTERVAL_MS <= now_ms) {
-            self.samples.push_back(Sample { at_ms: now_ms, bytes_left: demand.bytes_left.clone() });
+        let elapsed_s = last_ms.map_or(0.0, |last_ms| (now_ms - last_ms) as f64 / 1000.0);
+        self.sampled_ms = Some(now_ms);
+        self.receivers.retain(|name, _| demand.bytes_left.get(name).is_some_and(|&bytes| bytes > 0));
+        for (name, &bytes_left) in demand.bytes_left.iter().filter(|(_, bytes)| **bytes > 0) {
+            self.receivers.entry(name.clone()).or_default().record(bytes_left as f64, elapsed_s);
         }
+        let all_left = demand.bytes_left.values().map(|&bytes| bytes as f64).sum();
+        if self.all.bytes_left.is_some_and(|before| all_left < before) {
+            self.progressed_ms = now_ms;
+        }
+        self.all.record(all_left, elapsed_s);
     }
 
-    /// Replaces the ETAs that the measured progress contradicts. Returns whether the order is stalled.
-    fn correct(&self, now_ms: u64, demand: &Demand, outlook: &mut Outlook) -> bool {
-        let Some(first) = self.samples.front().filter(|first| first.at_ms + SAMPLE_INTERVAL_MS <= now_ms)
-        else {
-            return false;
-        };
-        let elapsed_ms = now_ms - first.at_ms;
-        // An order that waited for others, or has only just begun, may yet become faster.
-        let may_speed_up = self.contended_ms >= first.at_ms || elapsed_ms < WINDOW_MS / 2;
-        let measured = |left: f64, done: f64| {
-            let median_s = left / done * elapsed_ms as f64 / 1000.0;
-            let span =
-                Span { low_s: median_s / MEASURED_SPREAD, median_s, high_s: median_s * MEASURED_SPREAD };
-            (done > 0.0).then(|| span.eta(now_ms))
-        };
+    /// Replaces the ETAs from the forecasts with measured ones, if those contradict them or are more precise.
+    fn correct(&self, now_ms: u64, is_settled: bool, outlook: &mut Outlook) {
+        let now_ms = self.sampled_ms.unwrap_or(now_ms);
+        let width = |eta: Eta| eta.high_ms - eta.low_ms;
         let choose = |forecast: Option<Eta>, measured: Option<Eta>| match (forecast, measured) {
             (Some(forecast), Some(measured)) => {
                 let is_faster = measured.expected_ms < forecast.low_ms;
-                let is_slower = measured.expected_ms > forecast.high_ms && !may_speed_up;
-                Some(if is_faster || is_slower { measured } else { forecast })
+                let is_better = measured.expected_ms > forecast.high_ms || width(measured) < width(forecast);
+                Some(if is_faster || is_settled && is_better { measured } else { forecast })
             }
             _ => forecast.or(measured),
         };
-        let (mut all_left, mut all_done, mut last) = (0.0, 0.0, None);
-        for (name, &left) in &demand.bytes_left {
-            let done = first.bytes_left.get(name).map_or(0, |before| before.saturating_sub(left)) as f64;
-            (all_left, all_done) = (all_left + left as f64, all_done + done);
-            let forecast = outlook.receivers.get(name).copied();
-            if let Some(eta) = choose(forecast, measured(left as f64, done)).filter(|_| left > 0) {
-                outlook.receivers.insert(name.clone(), eta);
-                last = last.into_iter().chain([eta]).max_by_key(|eta: &Eta| eta.expected_ms);
-            }
+        for (name, progress) in &self.receivers {
+            let eta = choose(outlook.receivers.get(name).copied(), progress.eta(now_ms));
+            outlook.receivers.extend(eta.map(|eta| (name.clone(), eta)));
         }
         // Receivers that wait for their turn have no rate, but count in the total.
-        let all = choose(outlook.eta, measured(all_left, all_done)).filter(|eta| Some(*eta) != outlook.eta);
-        outlook.eta = last.into_iter().chain(all).max_by_key(|eta| eta.expected_ms).or(outlook.eta);
-        all_left > 0.0 && all_done == 0.0 && !may_speed_up && elapsed_ms >= WINDOW_MS
+        let all = choose(outlook.eta, self.all.eta(now_ms)).filter(|eta| Some(*eta) != outlook.eta);
+        let etas = outlook.receivers.values().copied().chain(all);
+        outlook.eta = etas.max_by_key(|eta| eta.expected_ms).or(outlook.eta);
     }
 
     /// A risk is reported almost immediately, but withdrawn only after a while, so that the alert does not flap.
@@ -130,6 +138,26 @@ impl Watch {
             (self.risk, self.contradicted_ms) = (risk, None);
         }
         self.risk.clone()
+    }
+}
+
+impl Progress {
+    fn record(&mut self, bytes_left: f64, elapsed_s: f64) {
+        let Some(before) = self.bytes_left.replace(bytes_left) else { return };
+        let rate = (before - bytes_left).max(0.0) / elapsed_s;
+        // The time before the first byte is not part of the rate.
+        if rate > 0.0 || self.rate.samples() > 0 {
+            self.rate.push(rate);
+        }
+    }
+
+    fn eta(&self, now_ms: u64) -> Option<Eta> {
+        let forecast = self.rate.forecast(0.95).filter(|_| self.rate.samples() >= SAMPLES_MIN);
+        let eta = predictor::Eta::new(Backlog { bytes: self.bytes_left?, error: 0.0 }, |_| forecast)?;
+        Some(
+            Span { low_s: (eta.low_s - GOSSIP_DELAY_S).max(0.0), median_s: eta.median_s, high_s: eta.high_s }
+                .eta(now_ms),
+        )
     }
 }
 
@@ -145,10 +173,11 @@ impl fmt::Display for Risk {
     }
 }
 
-/// Progress is measured over this time.
-const WINDOW_MS: u64 = 30_000;
-const SAMPLE_INTERVAL_MS: u64 = 5000;
-/// The interval of an ETA that rests on measured progress, as a factor.
-const MEASURED_SPREAD: f64 = 1.3;
+const SAMPLE_MIN_MS: u64 = 900;
+const SAMPLES_MIN: u32 = 3;
+/// Progress may be this old when it arrives.
+const GOSSIP_DELAY_S: f64 = 1.0;
+const SETTLING_MS: u64 = 15_000;
+const STALL_MS: u64 = 30_000;
 const RAISE_MS: u64 = 2000;
 const CLEAR_MS: u64 = 10_000;

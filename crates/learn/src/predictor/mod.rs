@@ -1,7 +1,7 @@
 //! The bandwidth predictor: forecasts of a path's mean rate with calibrated intervals, and ETAs.
 //!
 //! A [`Series`] holds the state of one path and makes a heuristic and a learned forecast. The caller owns the
-//! [`Model`], the gate that chooses between the two, the [`Scores`] and the [`EtaCalibration`]. Times are Unix seconds,
+//! [`Model`], the gate that chooses between the two, and the [`Scores`]. Times are Unix seconds,
 //! and rates may have any unit. `docs/design/predictor.md` explains the method.
 mod conformal;
 mod cusum;
@@ -11,6 +11,7 @@ pub mod features;
 mod forecast;
 mod horizon;
 pub mod model;
+mod present;
 mod profile;
 mod recent;
 mod scores;
@@ -23,7 +24,7 @@ mod tracker;
 mod weights;
 
 pub use cusum::{Cusum, Shift, Signal};
-pub use eta::{Eta, EtaCalibration};
+pub use eta::{Backlog, Eta};
 pub use forecast::{Evidence, Forecast, Prediction};
 pub use model::Model;
 pub use recent::RecentRate;

@@ -6,6 +6,8 @@ use super::{
     cusum::{Cusum, Signal},
     forecast::{Estimate, Evidence, Prediction},
     model::Model,
+    present::Present,
+    recent::FIRST_WIDTH,
     settings::{InvalidSettings, Settings},
     statistics::{Ewma, is_amount},
     tracker::{Bin, Estimates, Event, Tracker},
@@ -22,7 +24,14 @@ const REVERSION_S: f64 = 3600.0;
 const AGEING_WIDTH: f64 = 0.25;
 const AGEING_S: f64 = 300.0;
 /// A lower bound above this share of the forecast keeps the forecast from ageing.
-const CONFIRMING_SHARE: f64 = 0.98;
+pub(super) const CONFIRMING_SHARE: f64 = 0.98;
+/// With fewer bins, the experts' weights and widths are still their priors, so the last seconds alone give the forecast.
+const HISTORY_BINS_MIN: usize = 10;
+/// The last seconds alone do not age during a pause or over a horizon of up to these lengths.
+const PAUSE_FREE_S: f64 = 60.0;
+const HORIZON_FREE_S: f64 = 1800.0;
+/// The capacity may exceed a lower bound by this factor.
+const BOUND_RATIO: f64 = 10.0;
 /// A smaller shift of the RTT is not taken for a new route.
 const RTT_RATIO_MIN: f64 = 1.2;
 
@@ -55,6 +64,8 @@ struct Stored {
     bound: Option<Bin>,
     rtt_drift: Cusum,
     tracker: Tracker,
+    #[serde(skip)]
+    present: Present,
 }
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -73,7 +84,15 @@ impl Series {
     pub fn new(settings: Settings) -> Result<Self, InvalidSettings> {
         settings.check()?;
         let tracker = Tracker::new(&settings);
-        Ok(Self(Stored { settings, open: None, bound: None, rtt_drift: Cusum::new(Signal::Rtt), tracker }))
+        let rtt_drift = Cusum::new(Signal::Rtt);
+        Ok(Self(Stored {
+            settings,
+            open: None,
+            bound: None,
+            rtt_drift,
+            tracker,
+            present: Present::default(),
+        }))
     }
 
     /// Builds a series with other settings by replaying the stored bins. The new series keeps the weekly profile. If
@@ -97,6 +116,7 @@ impl Series {
             );
         }
         series.0.tracker.experts.profile = self.0.tracker.experts.profile.clone();
+        series.0.present = self.0.present.clone();
         Ok(series)
     }
 
@@ -117,10 +137,17 @@ impl Series {
         if let Some(number) = self.0.bin_at(now_s).filter(|_| is_amount(value)) {
             let open = self.0.open.get_or_insert(OpenBin { number, ..OpenBin::default() });
             match sample {
-                Sample::Capacity(rate) => open.capacity.push(rate, 0.0),
-                Sample::LowerBound(rate) => open.lower_bound.push(rate, 0.0),
+                Sample::Capacity(rate) => {
+                    open.capacity.push(rate, 0.0);
+                    self.0.present.push_capacity(now_s, rate);
+                }
+                Sample::LowerBound(rate) => {
+                    open.lower_bound.push(rate, 0.0);
+                    self.0.present.push_bound(now_s, rate, &self.0.settings);
+                }
                 Sample::Rtt(rtt) => open.rtt_min = Some(open.rtt_min.map_or(rtt, |least| least.min(rtt))),
             }
+            self.0.present.is_finer_than_bins |= open.capacity.weight + open.lower_bound.weight > 1.0;
         }
         events
     }
@@ -148,21 +175,25 @@ impl Series {
         let state = &self.0;
         state.bin_at(now_s).filter(|_| horizon_s >= 0.0)?;
         let horizon_s = horizon_s.clamp(1e-3, TIME_MAX_S);
-        let last = state.tracker.bins.back().filter(|last| state.age_s(last.number, now_s) <= AGE_MAX_S);
-        let Some((last, estimates)) = last.zip(state.tracker.estimates(horizon_s / state.settings.bin_s))
-        else {
-            return state.first_guess(now_s, horizon_s);
+        let binned = state.binned(now_s, horizon_s);
+        let Some(present) = state.present.capacity(now_s, &state.settings) else {
+            return binned.map(Capacity::prediction).or_else(|| state.first_guess(now_s, horizon_s));
         };
-        let Estimates { heuristic, learned, tracked_bins } = estimates;
-        let age_s = state.age_s(last.number, now_s);
-        let span = Span { now_s, horizon_s, age_s, tracked_s: tracked_bins * state.settings.bin_s };
-        let adapt = |estimate| state.with_recent_samples(state.aged(estimate, &span), &span).forecast();
-        Some(Prediction {
-            heuristic: adapt(heuristic),
-            learned: learned.map(adapt),
-            evidence: Evidence::Capacity,
-            age_s: state.open_capacity().map_or(age_s, |open| state.age_s(open.number, now_s)),
-        })
+        let age_s = (now_s - present.at_s).max(0.0);
+        let alone = state.extrapolated(present.estimate, age_s, horizon_s);
+        let Some(binned) = binned else {
+            return Some(
+                Capacity { heuristic: alone, learned: Err(Fallback::OutOfRange), age_s }.prediction(),
+            );
+        };
+        let has_history = state.tracker.bins.len() >= HISTORY_BINS_MIN;
+        let next_bin = state.tracker.estimates(1.0).filter(|_| has_history).map(|next| next.heuristic.median);
+        let combine =
+            |estimate| next_bin.map_or(alone, |next| present.combined(estimate, next, age_s + horizon_s));
+        Some(
+            Capacity { heuristic: combine(binned.heuristic), learned: binned.learned.map(combine), age_s }
+                .prediction(),
+        )
     }
 
     /// The LSTM's own median over [`Settings::horizon_s`] after the last bin, before it is mixed with the experts.
@@ -181,7 +212,40 @@ struct Span {
     tracked_s: f64,
 }
 
+/// Both estimates of a measured capacity.
+struct Capacity {
+    heuristic: Estimate,
+    learned: Result<Estimate, Fallback>,
+    age_s: f64,
+}
+
+impl Capacity {
+    fn prediction(self) -> Prediction {
+        Prediction {
+            heuristic: self.heuristic.forecast(),
+            learned: self.learned.map(|learned| learned.forecast()),
+            evidence: Evidence::Capacity,
+            age_s: self.age_s,
+        }
+    }
+}
+
 impl Stored {
+    /// The estimates from the bins, if there is a recent one.
+    fn binned(&self, now_s: f64, horizon_s: f64) -> Option<Capacity> {
+        let age_s =
+            Some(self.age_s(self.tracker.bins.back()?.number, now_s)).filter(|&age_s| age_s <= AGE_MAX_S)?;
+        let Estimates { heuristic, learned, tracked_bins } =
+            self.tracker.estimates(horizon_s / self.settings.bin_s)?;
+        let span = Span { now_s, horizon_s, age_s, tracked_s: tracked_bins * self.settings.bin_s };
+        let adapt = |estimate| self.with_recent_samples(self.aged(estimate, &span), &span);
+        Some(Capacity {
+            heuristic: adapt(heuristic),
+            learned: learned.map(adapt),
+            age_s: self.open_capacity().map_or(age_s, |open| self.age_s(open.number, now_s)),
+        })
+    }
+
     fn bin_at(&self, time_s: f64) -> Option<i64> {
         (time_s.abs() <= TIME_MAX_S).then(|| (time_s / self.settings.bin_s).floor() as i64)
     }
@@ -222,17 +286,36 @@ impl Stored {
         self.bound.filter(|old| old.rate > new.rate && is_recent(old)).or(Some(new))
     }
 
-    /// The forecast before any bin with a measured capacity is complete.
+    /// The forecast from a single capacity, or from lower bounds alone.
     fn first_guess(&self, now_s: f64, horizon_s: f64) -> Option<Prediction> {
-        let measured = self.open_capacity().map(|bin| (bin, Evidence::Capacity, 2.5_f64));
-        let bound = self.highest_bound(self.open.as_ref()).map(|bin| (bin, Evidence::LowerBound, 10.0));
-        let (bin, evidence, rise) = measured.or(bound.filter(|(bin, ..)| bin.rate > 0.0))?;
-        let age_s = Some(self.age_s(bin.number, now_s)).filter(|&age_s| age_s <= AGE_MAX_S)?;
-        let estimate =
-            Estimate { median: bin.rate, offset: f64::MIN_POSITIVE, below: 2.5_f64.ln(), above: rise.ln() };
-        let estimate = estimate.scaled(relative_width(self.settings.confidence));
-        let heuristic = estimate.widened(self.ageing(age_s + horizon_s)).forecast();
+        // The noise within a bin is not stored, so a bin counts as one sample.
+        let of_bin = |bin: Bin| {
+            let estimate = Estimate {
+                median: bin.rate,
+                offset: f64::MIN_POSITIVE,
+                below: FIRST_WIDTH,
+                above: FIRST_WIDTH,
+            };
+            (estimate.scaled(relative_width(self.settings.confidence)), self.age_s(bin.number, now_s))
+        };
+        let capacity = self.open_capacity().map(of_bin);
+        let seen = self.present.lower_bound().map(|bound| (bound.estimate, (now_s - bound.at_s).max(0.0)));
+        let stored = self.highest_bound(self.open.as_ref()).filter(|bin| bin.rate > 0.0).map(of_bin);
+        let low = |(estimate, _): &(Estimate, f64)| estimate.forecast().low;
+        let bound = seen.into_iter().chain(stored).max_by(|a, b| low(a).total_cmp(&low(b)));
+        let (estimate, age_s) = capacity.or(bound).filter(|&(_, age_s)| age_s <= AGE_MAX_S)?;
+        let (evidence, above) = match capacity {
+            Some(_) => (Evidence::Capacity, estimate.above),
+            None => (Evidence::LowerBound, BOUND_RATIO.ln()),
+        };
+        let heuristic = self.extrapolated(Estimate { above, ..estimate }, age_s, horizon_s).forecast();
         Some(Prediction { heuristic, learned: Err(Fallback::OutOfRange), evidence, age_s })
+    }
+
+    /// Widens an estimate that has no history behind it, as far as the forecast is beyond the near future.
+    fn extrapolated(&self, estimate: Estimate, age_s: f64, horizon_s: f64) -> Estimate {
+        let beyond_s = (age_s - PAUSE_FREE_S).max(0.0) + (horizon_s - HORIZON_FREE_S).max(0.0) / 2.0;
+        estimate.widened(self.ageing(beyond_s))
     }
 
     fn ageing(&self, age_s: f64) -> f64 {

@@ -1,4 +1,6 @@
-//! Tests of a series and of ETAs on generated rates.
+//! Tests of a series on generated rates.
+mod steps;
+
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
@@ -238,49 +240,6 @@ fn new_settings_keep_the_measurements() {
     assert_eq!(path.series.bins().count(), 19);
     assert_near(path.predict().heuristic.median, 100.0, 0.05);
     assert!(path.series.with_settings(Settings { confidence: 1.0, ..Settings::default() }, None).is_err());
-}
-
-#[test]
-fn etas_learn_the_bias_and_the_spread_of_finished_transfers() {
-    let (mut calibration, mut rng) = (EtaCalibration::default(), StdRng::seed_from_u64(1));
-    let rate = |_| Some(Forecast { median: 100.0, low: 95.0, high: 105.0 });
-    assert_eq!(calibration.estimate(1, 0.95, |_| None), None);
-    assert_near(calibration.estimate(100_000, 0.95, rate).unwrap().median_s, 1000.0, 1e-9);
-    let mut covered = Vec::new();
-    for _ in 0..600 {
-        let eta = calibration.estimate(100_000, 0.95, rate).unwrap();
-        let actual_s = 1500.0 * (0.3 * rng.sample::<f64, _>(StandardNormal)).exp();
-        covered.push(eta.contains(actual_s));
-        calibration.record(&eta, actual_s);
-    }
-    let coverage = covered[100..].iter().filter(|&&is_covered| is_covered).count() as f64 / 500.0;
-    assert!((0.92..=0.98).contains(&coverage), "{coverage}");
-    assert_near(calibration.estimate(100_000, 0.95, rate).unwrap().median_s, 1500.0, 0.12);
-}
-
-#[test]
-fn a_recent_rate_forgets_slow_start_and_widens_after_a_change() {
-    let mut recent = RecentRate::default();
-    recent.push(0.0);
-    assert_eq!(recent.forecast(60.0, 0.95), None);
-    [20.0, 50.0].into_iter().chain([100.0; 30]).for_each(|rate| recent.push(rate));
-    let steady = recent.forecast(60.0, 0.95).unwrap();
-    assert!(steady.median > 98.0 && steady.low > 70.0, "{steady:?}");
-    [50.0; 5].into_iter().for_each(|rate| recent.push(rate));
-    assert!(recent.forecast(60.0, 0.95).unwrap().contains(50.0));
-}
-
-#[test]
-fn an_erratic_recent_rate_has_a_wide_interval_from_its_first_seconds() {
-    let forecast = |rates: [f64; 6]| {
-        let mut recent = RecentRate::default();
-        rates.into_iter().for_each(|rate| recent.push(rate));
-        recent.forecast(20.0, 0.95).unwrap()
-    };
-    let erratic = forecast([40.0, 160.0, 160.0, 40.0, 40.0, 160.0]);
-    assert!(erratic.contains(40.0) && erratic.contains(160.0), "{erratic:?}");
-    let steady = forecast([100.0; 6]);
-    assert!(steady.low > 70.0 && steady.high < 140.0, "{steady:?}");
 }
 
 proptest! {

@@ -1,106 +1,213 @@
-//! The scan for a quote: counts a tree, and estimates its compressed size from evenly spaced samples.
+//! The scan before a verdict, for orders and transfers alike: counts the sources, and compresses a sample that is spread
+//! over all their data.
 use std::fs::File;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::{Entry, EntryKind, ErrorCode, Pack};
 use dwcp_fstree::TreeReader;
-use dwcp_hde::Choice;
+use dwcp_hde::{Choice, SizeSample};
 
-use super::scan::{Scan, Totals, Tree, data_bytes};
+use super::scan::{Scan, Tree, data_bytes};
 use crate::block;
 use crate::codec::is_zero;
 use crate::error::Error;
 
-/// The size of a source.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// The size of some sources.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Estimate {
     /// The total size of the regular files.
     pub bytes: u64,
     /// Their size without holes.
     pub data_bytes: u64,
-    /// The expected size of that data after compression. Small files are sampled one by one, although they are
-    /// compressed together, so this tends to be too high.
+    /// A pessimistic size of that data after compression.
     pub coded_bytes: u64,
+    /// How that data compresses, from its start to its end.
+    pub sample: SizeSample,
     /// The number of regular files.
     pub files: u64,
     /// The number of files, directories, links and special files.
     pub entries: u64,
     /// The number of entries that cannot be read.
     pub unreadable: u64,
-    /// The source is a directory.
+    /// A source is a directory.
     pub is_directory: bool,
 }
 
-/// Walks a tree and reads at most 8 MiB of it.
+/// Walks the tree of an order.
 ///
 /// # Errors
 /// The source cannot be read, or `stop` was set.
 pub fn estimate(tree: &Tree, stop: &AtomicBool) -> Result<Estimate, Error> {
-    let mut reader = tree.source.reader().map_err(|(code, text)| Error::new(code, text))?;
-    let (mut scan, mut samples, mut is_directory) = (Scan::new(tree, None)?, Samples::default(), false);
-    while let Some(entries) = scan.next_entries()? {
-        if stop.load(Ordering::Relaxed) {
-            return Err(Error::new(ErrorCode::Cancelled, "the scan was cancelled"));
-        }
-        for entry in Pack::new(entries).map_while(Result::ok) {
-            is_directory |= entry.header.kind == EntryKind::Directory;
-            if entry.header.kind == EntryKind::Object {
-                samples.add(&entry);
-            }
-        }
-    }
-    let Totals { files, bytes, data_bytes, entries, unreadable } = scan.totals;
-    let ratios: Vec<f64> = samples.chosen.iter().filter_map(|sample| sample.ratio(&mut reader)).collect();
-    let ratio = if ratios.is_empty() { 1.0 } else { ratios.iter().sum::<f64>() / ratios.len() as f64 };
-    let coded_bytes = ((data_bytes as f64 * ratio) as u64).min(data_bytes);
-    Ok(Estimate { bytes, data_bytes, coded_bytes, files, entries, unreadable, is_directory })
+    estimate_all(std::slice::from_ref(tree), Some(Choice::ZSTD_3), || stop.load(Ordering::Relaxed))
 }
 
-/// A systematic sample of a byte stream of unknown length. When it is full, it drops every second position.
+/// Walks `trees`, and compresses at most 16 MiB of them with `codec`. Without a codec, it reads no file.
+///
+/// # Errors
+/// A source cannot be read, or `is_stopped` returned true during the walk.
+pub fn estimate_all(
+    trees: &[Tree],
+    codec: Option<Choice>,
+    is_stopped: impl Fn() -> bool,
+) -> Result<Estimate, Error> {
+    let mut found = Estimate::default();
+    let mut places = Places::default();
+    for (index, tree) in trees.iter().enumerate() {
+        let mut scan = Scan::new(tree, None)?;
+        while let Some(entries) = scan.next_entries()? {
+            if is_stopped() {
+                return Err(Error::new(ErrorCode::Cancelled, "the scan was cancelled"));
+            }
+            for entry in Pack::new(entries).map_while(Result::ok) {
+                found.is_directory |= entry.header.kind == EntryKind::Directory;
+                if entry.header.kind == EntryKind::Object {
+                    places.add(index, &entry);
+                }
+            }
+        }
+        found.bytes = found.bytes.saturating_add(scan.totals.bytes);
+        found.data_bytes = found.data_bytes.saturating_add(scan.totals.data_bytes);
+        found.files += scan.totals.files;
+        found.entries += scan.totals.entries;
+        found.unreadable += scan.totals.unreadable;
+    }
+    found.sample = codec.map(|codec| places.compress(trees, codec)).unwrap_or_default();
+    let ratio = found.sample.ratio_after(0.0, None).high;
+    found.coded_bytes = ((found.data_bytes as f64 * ratio) as u64).min(found.data_bytes);
+    Ok(found)
+}
+
+/// A stratified sample of a byte stream of unknown length: one random place in each stratum. When it is full, the strata
+/// double in size. Places at fixed distances could all hit the same part of data that repeats a pattern.
 #[derive(Default)]
-struct Samples {
-    chosen: Vec<Sample>,
+struct Places {
+    chosen: Vec<Place>,
     doublings: u32,
+    /// The length of the stream so far.
     bytes: u128,
 }
 
-struct Sample {
-    name: Vec<u8>,
-    offset: u64,
-    length: usize,
+/// The ranges that are compressed together: a part of a large file, or consecutive small files as in a pack.
+#[derive(Clone)]
+struct Place {
+    tree: usize,
+    ranges: Vec<Range>,
+    /// Whether the next small file of the walk follows this place.
+    is_open: bool,
 }
 
-impl Samples {
-    fn add(&mut self, entry: &Entry<'_>) {
-        let (size, data) = (entry.header.size, u128::from(data_bytes(entry)));
-        loop {
-            let next = (self.chosen.len() as u128 * u128::from(SAMPLE_BYTES)) << self.doublings;
-            if next >= self.bytes + data {
-                break;
+#[derive(Clone)]
+struct Range {
+    name: Vec<u8>,
+    offset: u64,
+    length: u64,
+    is_sparse: bool,
+}
+
+impl Places {
+    fn add(&mut self, tree: usize, entry: &Entry<'_>) {
+        let size = entry.header.size;
+        let data = u128::from(data_bytes(entry));
+        let is_small = size < PLACE_BYTES;
+        let range = |offset: u64| Range {
+            name: entry.name.to_vec(),
+            offset: offset.min(size.saturating_sub(PLACE_BYTES)),
+            length: size.min(PLACE_BYTES),
+            is_sparse: data < u128::from(size),
+        };
+        if let Some(last) = self.chosen.last_mut().filter(|last| last.is_open) {
+            let length: u64 = last.ranges.iter().map(|range| range.length).sum();
+            last.is_open = is_small
+                && last.tree == tree
+                && length + size <= PLACE_BYTES
+                && last.ranges.len() < FILES_MAX;
+            if last.is_open {
+                last.ranges.push(range(0));
             }
-            let offset = ((next - self.bytes) * u128::from(size) / data) as u64;
-            let (offset, length) =
-                (offset.min(size.saturating_sub(SAMPLE_BYTES)), size.min(SAMPLE_BYTES) as usize);
-            self.chosen.push(Sample { name: entry.name.to_vec(), offset, length });
-            if self.chosen.len() == SAMPLES_MAX {
-                self.chosen = std::mem::take(&mut self.chosen).into_iter().step_by(2).collect();
+        }
+        while self.next() < self.bytes + data {
+            let offset = ((self.next() - self.bytes) * u128::from(size) / data) as u64;
+            self.chosen.push(Place { tree, ranges: vec![range(offset)], is_open: is_small });
+            if self.chosen.len() == PLACES_MAX {
+                let pairs = self.chosen.chunks(2).enumerate();
+                let kept =
+                    pairs.map(|(index, pair)| pair[usize::from(self.random(index) >> 63 == 1)].clone());
+                self.chosen = kept.map(|place| Place { is_open: false, ..place }).collect();
                 self.doublings += 1;
             }
         }
         self.bytes += data;
     }
-}
 
-impl Sample {
-    /// The compressed size over the plain size. Zeros give no result, because they may be a hole.
-    fn ratio(&self, reader: &mut TreeReader) -> Option<f64> {
-        let mut content = vec![0; self.length];
-        File::from(reader.open(&self.name, 0).ok()?).read_exact_at(&mut content, self.offset).ok()?;
-        let coded = block::plain(&content, Choice::ZSTD_3).len().min(self.length);
-        (!is_zero(&content)).then(|| coded as f64 / self.length as f64)
+    /// The position of the next place in the stream. The first strata are read in full.
+    fn next(&self) -> u128 {
+        let stratum = u128::from(PLACE_BYTES) << self.doublings;
+        let choices = 1 << self.doublings;
+        let within = u128::from(self.random(self.chosen.len())) % choices * u128::from(PLACE_BYTES);
+        self.chosen.len() as u128 * stratum + within
+    }
+
+    /// The same source always gets the same places, so a dry run and the transfer after it agree.
+    fn random(&self, index: usize) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one((self.doublings, index))
+    }
+
+    /// A place that is not read gets the ratio of the closest earlier one.
+    fn compress(&self, trees: &[Tree], codec: Choice) -> SizeSample {
+        let start = Instant::now();
+        let mut ratios = vec![None; self.chosen.len()];
+        let mut reader: Option<(usize, Option<TreeReader>)> = None;
+        // Every pass spreads over the whole source, so slow storage gives a coarser sample and not only its start.
+        let passes = (0..PASSES)
+            .flat_map(|first| (first..self.chosen.len()).step_by(PASSES).map(move |at| (first, at)));
+        for (pass, index) in passes {
+            if pass > 0 && start.elapsed() > READING_TIME_MAX {
+                break;
+            }
+            let place = &self.chosen[index];
+            if reader.as_ref().is_none_or(|(tree, _)| *tree != place.tree) {
+                reader = Some((place.tree, trees[place.tree].source.reader().ok()));
+            }
+            let opened = reader.as_mut().and_then(|(_, reader)| reader.as_mut());
+            ratios[index] = opened.and_then(|reader| place.thousandths(reader, codec));
+        }
+        let Some(mut previous) = ratios.iter().copied().flatten().next() else {
+            return SizeSample::default();
+        };
+        let fill = |ratio: Option<u16>| {
+            previous = ratio.unwrap_or(previous);
+            previous
+        };
+        SizeSample { thousandths: ratios.into_iter().map(fill).collect() }
     }
 }
 
-const SAMPLE_BYTES: u64 = 64 << 10;
-const SAMPLES_MAX: usize = 128;
+impl Place {
+    /// The compressed size over the plain size.
+    fn thousandths(&self, reader: &mut TreeReader, codec: Choice) -> Option<u16> {
+        let mut content = Vec::new();
+        for range in &self.ranges {
+            let start = content.len();
+            content.resize(start + range.length as usize, 0);
+            File::from(reader.open(&range.name, 0).ok()?)
+                .read_exact_at(&mut content[start..], range.offset)
+                .ok()?;
+        }
+        // A hole is not part of the data that the sample describes.
+        if content.is_empty() || self.ranges[0].is_sparse && is_zero(&content) {
+            return None;
+        }
+        let coded = block::plain(&content, codec).len().min(content.len());
+        Some((coded * 1000).div_ceil(content.len()) as u16)
+    }
+}
+
+const PLACE_BYTES: u64 = 64 << 10;
+/// A large source gets between half this many and this many places.
+const PLACES_MAX: usize = 256;
+const FILES_MAX: usize = 16;
+const PASSES: usize = 8;
+const READING_TIME_MAX: Duration = Duration::from_secs(3);

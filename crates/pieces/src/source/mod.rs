@@ -25,7 +25,7 @@ use dwcp_hde::content_id;
 use dwcp_sys::identity::Identity;
 use nix::errno::Errno;
 
-pub use estimate::{Estimate, estimate};
+pub use estimate::{Estimate, estimate, estimate_all};
 pub use history::Deltas;
 pub use list::list;
 pub use scan::Tree;

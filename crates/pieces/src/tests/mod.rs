@@ -4,6 +4,7 @@ mod hostile;
 mod pools;
 mod reports;
 mod resuming;
+mod samples;
 mod trees;
 mod versions;
 

@@ -206,7 +206,7 @@ fn estimate_counts_and_samples() {
     world.write("source/tree/pattern", &b"pattern ".repeat(3 << 17));
     let found = estimate(&world.tree("tree"), &AtomicBool::new(false)).unwrap();
     assert_eq!((found.files, found.entries, found.bytes, found.is_directory), (2, 3, 12 << 20, true));
-    assert!(found.coded_bytes.abs_diff(9 << 20) < 400_000, "{found:?}");
+    assert!((9 << 20..10 << 20).contains(&found.coded_bytes), "{found:?}");
     assert!(!estimate(&world.tree("tree/random"), &AtomicBool::new(false)).unwrap().is_directory);
     assert_fails(estimate(&world.tree("tree"), &AtomicBool::new(true)), ErrorCode::Cancelled, "cancelled");
 }

@@ -4,9 +4,10 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use dwcp_abi::codec::Encoded;
+use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::{
-    PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, StatPath,
+    PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, SamplePaths,
+    StatPath,
 };
 use nix::errno::Errno;
 
@@ -48,6 +49,22 @@ impl PathClient {
             0 => Ok(()),
             errno => Err(io::Error::from_raw_os_error(errno.cast_signed())),
         }
+    }
+
+    /// Asks the dataplane to sample the sources of a send. Returns an encoded [`dwcp_abi::ipc::SampledPaths`].
+    ///
+    /// # Errors
+    /// The system's error if the dataplane does not respond, or `EIO` if its walk has failed.
+    pub fn sample(&mut self, paths: SamplePaths<'_>) -> io::Result<Vec<u8>> {
+        let errno = self.request(&PathRequest::Sample(paths))?.errno;
+        if errno != 0 {
+            return Err(io::Error::from_raw_os_error(errno.cast_signed()));
+        }
+        let mut length = [0; 4];
+        self.0.read_exact(&mut length)?;
+        let mut response = vec![0; (u32::from_le_bytes(length) as usize).min(SHORT_BYTES_MAX)];
+        self.0.read_exact(&mut response)?;
+        Ok(response)
     }
 
     fn request(&mut self, request: &PathRequest<'_>) -> io::Result<PathStatus> {

@@ -17,3 +17,4 @@ mod resources;
 mod rollout;
 mod setup;
 mod validation;
+mod verdicts;

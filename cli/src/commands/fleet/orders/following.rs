@@ -66,6 +66,10 @@ pub(crate) async fn follow(context: &Context, id: u64, following: Following) -> 
     };
     // A closed stdout must not change the exit code.
     printed.or_else(|error| if error.code == Code::Ok { Ok(()) } else { Err(error) })?;
+    let is_late = order.deadline.zip(order.ended_at).is_some_and(|(deadline, end)| end > deadline);
+    if code == Code::Ok && following.strict_deadline && is_late {
+        return Err(CliError::new(Code::DeadlineMissed, format!("order {id} has missed its deadline")));
+    }
     if code == Code::Ok {
         return Ok(code);
     }

@@ -131,7 +131,8 @@ pub(crate) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
     let ([source, destination], job) = (&arguments.places[..], &arguments.job) else {
         return Err(CliError::usage("a data set is fetched alone: write `dwcp fetch @NAME DEST`"));
     };
-    let is_plain = job.rsync.0.is_default() && job.streams.is_none() && job.bwlimit.is_empty();
+    let is_plain =
+        job.rsync.0.is_default() && job.streams.is_none() && job.bwlimit.is_empty() && job.by.is_none();
     if !is_plain || job.idempotency_key.is_some() || destination == "-" {
         return Err(CliError::usage("a data set is fetched whole, into a directory")
             .with_hint("only --priority, --detach, --progress and --cancel-on-interrupt apply"));

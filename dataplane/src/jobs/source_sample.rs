@@ -1,0 +1,37 @@
+//! Walks and samples the sources of a send for control, which estimates its size on the wire from the result.
+use std::io;
+use std::time::{Duration, Instant};
+
+use dwcp_abi::codec::{Encoded as _, SHORT_BYTES_MAX};
+use dwcp_abi::ipc::{SamplePaths, SampledPaths, strings};
+use dwcp_fstree::{Base, Source};
+use dwcp_hde::Choice;
+use dwcp_pieces::{Tree, estimate_all};
+
+/// Returns an encoded [`SampledPaths`].
+pub(super) fn sample(request: &SamplePaths<'_>) -> io::Result<Vec<u8>> {
+    let tree = |path: &[u8]| Tree {
+        source: Source { base: Base::Local, path: path.to_vec() },
+        options: request.options,
+        filters: request.filters.to_vec(),
+    };
+    let trees: Result<Vec<Tree>, _> = strings(request.paths).map(|path| path.map(tree)).collect();
+    let codec = if request.uses_zstd { Choice::ZSTD_3 } else { Choice::LZ4 };
+    let end = Instant::now() + Duration::from_millis(request.walk_ms_max.into());
+    let found = estimate_all(&trees.map_err(io::Error::other)?, request.compresses.then_some(codec), || {
+        Instant::now() > end
+    })
+    .map_err(io::Error::other)?;
+    let thousandths: Vec<u8> =
+        found.sample.thousandths.iter().flat_map(|ratio| ratio.to_le_bytes()).collect();
+    let sampled = SampledPaths {
+        bytes: found.bytes,
+        data_bytes: found.data_bytes,
+        entries: found.entries,
+        thousandths: &thousandths,
+    };
+    let mut response = vec![0; SHORT_BYTES_MAX];
+    let length = sampled.encode(&mut response).map_err(io::Error::other)?;
+    response.truncate(length);
+    Ok(response)
+}
