@@ -31,7 +31,7 @@ pub(super) struct Reading {
     /// The mode in the dataplane's last report on the path, if there is one.
     pub(super) is_datacenter: Option<bool>,
     pub(super) rtt_min_us: Option<u32>,
-    /// The rate of orders on a site's link. It is part of the link's samples, but not of `wire`, on which ETAs rest.
+    /// The rate of orders on the link. It is part of the link's samples, but not of `wire`, on which ETAs rest.
     pub(super) orders: f64,
     /// Whether `wire` comes from the rate controller, and not from the transfers' counters.
     pub(super) is_reported: bool,
@@ -65,6 +65,8 @@ pub(super) struct Context<'a> {
     pub(super) paths: &'a BTreeMap<String, PeerPath>,
     /// The rates of orders on the uplink and on the downlink.
     pub(super) order_rates: [f64; 2],
+    /// The rate at which orders send to each peer.
+    pub(super) order_sends: &'a BTreeMap<String, f64>,
     pub(super) config: &'a Config,
     pub(super) now: Now,
     /// The expected capacity of a link, if it was ever measured.
@@ -115,7 +117,7 @@ fn read_site(site: &Link, paths: &mut BTreeMap<Link, Reading>, context: &Context
     };
     total.others = total.total();
     for (link, path) in &mut paths {
-        path.others = total.total() - path.total();
+        path.others = (total.total() - path.total()).max(0.0);
         if path.load != Load::Full {
             continue;
         }
@@ -156,7 +158,10 @@ impl Reading {
             }
             return;
         };
-        self.wire = path.delivered_bytes_per_s as f64;
+        // The report covers the pieces of orders too.
+        let delivered = path.delivered_bytes_per_s as f64;
+        self.orders = context.order_sends.get(peer).map_or(0.0, |rate| rate.min(delivered));
+        self.wire = delivered - self.orders;
         self.is_reported = true;
         self.rtt_min_us = (path.mode == PathMode::Internet).then_some(path.rtt_min_us);
         self.load = match path.limit {

@@ -27,6 +27,8 @@ pub(crate) struct Observation<'a> {
     pub(crate) paths: BTreeMap<String, PeerPath>,
     /// The rates at which orders send to and receive from other sites, in bytes per second.
     pub(crate) order_rates: [f64; 2],
+    /// The rate at which orders send to each peer.
+    pub(crate) order_sends: BTreeMap<String, f64>,
 }
 
 /// The model that runs, and the gate's choice.
@@ -100,7 +102,8 @@ impl Table {
         observation: Observation<'_>,
         active: Option<ActiveModel<'_>>,
     ) -> TickResult {
-        let Observation { now, config, jobs, completions, incoming, paths, order_rates } = observation;
+        let Observation { now, config, jobs, completions, incoming, paths, order_rates, order_sends } =
+            observation;
         self.config.clone_from(&config.prediction);
         self.links.source = active.map_or(Source::Heuristic, |active| active.source);
         self.model_id = active.map(|active| active.id.to_owned());
@@ -112,7 +115,14 @@ impl Table {
         let capacity = |link: &Link| Some(self.links.capacity(link, 0.0, now)?.median);
         let readings = sampling::read(
             &traffic,
-            &sampling::Context { paths: &paths, order_rates, config, now, capacity: &capacity },
+            &sampling::Context {
+                paths: &paths,
+                order_rates,
+                order_sends: &order_sends,
+                config,
+                now,
+                capacity: &capacity,
+            },
         );
         self.busy.retain(|link, _| readings.contains_key(link));
         self.add_and_remove_links(&readings, config);

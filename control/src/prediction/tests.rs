@@ -28,6 +28,7 @@ struct Node {
     limit: PathLimit,
     wire_ratio: f64,
     order_rates: [f64; 2],
+    order_sends: BTreeMap<String, f64>,
 }
 
 impl Node {
@@ -48,6 +49,7 @@ impl Node {
             limit: PathLimit::Queue,
             wire_ratio: 1.0,
             order_rates: [0.0; 2],
+            order_sends: BTreeMap::new(),
         }
     }
 
@@ -97,6 +99,9 @@ impl Node {
                 path.delivered_bytes_per_s += each as u64;
             }
         }
+        for (peer, path) in &mut paths {
+            path.delivered_bytes_per_s += self.order_sends.get(peer).map_or(0, |rate| *rate as u64);
+        }
         let done = self.jobs.extract_if(.., |job| job.counts.bytes_done >= job.counts.bytes_total);
         let completions = done.map(|job| Completion { id: job.id, attempt: 1, uptime: now.uptime }).collect();
         let (jobs, config) = (self.jobs.clone(), &self.config);
@@ -111,6 +116,7 @@ impl Node {
                 incoming: Vec::new(),
                 paths,
                 order_rates: self.order_rates,
+                order_sends: self.order_sends.clone(),
             },
             model,
         )
@@ -383,4 +389,14 @@ fn the_traffic_of_orders_counts_for_the_site_and_does_not_make_a_path_look_slow(
     node.assert_forecast("downlink", 3.0 * MB, true);
     let measured = |link| node.predictions.measured_capacity(&link, Duration::from_secs(10), node.now());
     assert!(measured(Link::Uplink).is_some() && measured(Link::Downlink).is_none());
+}
+
+#[test]
+fn an_order_on_the_same_path_counts_for_its_capacity_but_not_for_the_eta() {
+    let mut node = Node::new();
+    node.order_rates = [6.0 * MB, 0.0];
+    node.order_sends.insert("paris".into(), 6.0 * MB);
+    let id = node.start(Direction::Send, "paris", 480.0 * MB);
+    assert_eta(node.run(20, 4.0 * MB)[&id], 100.0, EtaBasis::RecentRate);
+    node.assert_forecast("to-paris", 10.0 * MB, false);
 }

@@ -8,7 +8,7 @@ use dwcp_learn::model::Component;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::app::App;
-use crate::fleet::deadlines::order_rates;
+use crate::fleet::deadlines::{order_rates, order_sends};
 use crate::prediction::{ActiveModel, IncomingFlow, Observation, TickResult};
 
 /// Runs until the process ends.
@@ -33,6 +33,7 @@ async fn repeat(app: &Arc<App>, period: Duration, work: fn(&App)) {
 fn tick(app: &App) {
     let (mesh, choice) = (app.mesh(), app.models.predictor());
     let order_rates = order_rates(app);
+    let order_sends = order_sends(app);
     let mut state = app.lock();
     let now = app.now();
     let observation = Observation {
@@ -43,6 +44,7 @@ fn tick(app: &App) {
         incoming: state.incoming.running().map(IncomingFlow::new).collect(),
         paths: state.peers.paths(),
         order_rates,
+        order_sends,
     };
     drop(state);
     let choice = choice.for_jobs(observation.jobs.iter().map(|job| job.id));

@@ -16,4 +16,4 @@ pub(crate) use links::{limits, members, publish_report};
 pub(crate) use outlooks::{refresh_outlooks, update_outlooks};
 pub(crate) use probation::await_verdict;
 pub(crate) use probe::{PROBE_SERVICE, answer_probe};
-pub(crate) use snapshot::{Snapshot, order_rates, rank};
+pub(crate) use snapshot::{Snapshot, order_rates, order_sends, rank};

@@ -172,3 +172,14 @@ pub(crate) fn order_rates(app: &App) -> [f64; 2] {
         [sum[0] + partner.send_bytes_per_s as f64, sum[1] + partner.receive_bytes_per_s as f64]
     })
 }
+
+/// The rate at which orders send to each peer.
+pub(crate) fn order_sends(app: &App) -> BTreeMap<String, f64> {
+    let statuses = app.swarms.statuses();
+    let recent = statuses.iter().filter(|(_, status)| status.age < SILENT_AFTER);
+    let mut rates = BTreeMap::<String, f64>::new();
+    for partner in recent.flat_map(|(_, status)| &status.partners) {
+        *rates.entry(partner.name.clone()).or_default() += partner.send_bytes_per_s as f64;
+    }
+    rates
+}
