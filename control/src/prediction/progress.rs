@@ -71,6 +71,12 @@ impl Progress {
         traffic
     }
 
+    /// The paths of the jobs that are in slow start.
+    pub(super) fn starting(&self) -> Vec<Link> {
+        let is_starting = |it: &&JobProgress| it.rate.samples() <= STARTUP_SAMPLES && !it.job.is_finishing;
+        self.jobs().filter(is_starting).map(|it| it.link.clone()).collect()
+    }
+
     pub(super) fn jobs(&self) -> impl Iterator<Item = &JobProgress> {
         self.jobs.values()
     }

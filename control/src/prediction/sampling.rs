@@ -67,6 +67,8 @@ pub(super) struct Context<'a> {
     pub(super) order_rates: [f64; 2],
     /// The rate at which orders send to each peer.
     pub(super) order_sends: &'a BTreeMap<String, f64>,
+    /// The paths with a job that has just started. Its traffic may not have been reported yet.
+    pub(super) starting: &'a [Link],
     pub(super) config: &'a Config,
     pub(super) now: Now,
     /// The expected capacity of a link, if it was ever measured.
@@ -130,7 +132,8 @@ fn read_site(site: &Link, paths: &mut BTreeMap<Link, Reading>, context: &Context
         total.others -= path.total();
         total.full_paths += usize::from(path.may_be_capacity);
         // A path that is close to its forecast may still lose a little to the others, and must not record that.
-        path.may_be_capacity &= is_alone;
+        let is_rival = |other: &Link| other != *link && other.site() == *site;
+        path.may_be_capacity &= is_alone && !context.starting.iter().any(is_rival);
     }
     (!paths.is_empty() || total.orders > 0.0).then_some(total)
 }

@@ -119,6 +119,7 @@ impl Table {
                 paths: &paths,
                 order_rates,
                 order_sends: &order_sends,
+                starting: &self.progress.starting(),
                 config,
                 now,
                 capacity: &capacity,

@@ -51,8 +51,11 @@ impl Present {
                 self.best_bound = Some(measured);
             }
             match &mut self.capacity {
-                // The path carries more than its capacity, so the capacity has grown.
-                Some(capacity) if low > capacity.rate.mean() => *capacity = run.clone(),
+                // The path carries more than its capacity, so the sample counts as one.
+                Some(capacity) if low > capacity.rate.mean() => {
+                    capacity.rate.push(rate);
+                    capacity.at_s = now_s;
+                }
                 // The path still carries its capacity, so that measurement does not age.
                 Some(capacity) if run.rate.mean() > CONFIRMING_SHARE * capacity.rate.mean() => {
                     capacity.at_s = now_s;
