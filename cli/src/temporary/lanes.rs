@@ -5,7 +5,8 @@
 //!                           └─ it is not ─────────────► a long transfer adds ssh connections
 //! ```
 //!
-//! A far end of release 0.2.0 has no attached lanes. Its port is tried first, and one TLS lane inside ssh is the fallback.
+//! A far end of release 0.2.0 has no attached lanes. Its port is tried first, and one TLS lane inside ssh is the
+//! fallback.
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;

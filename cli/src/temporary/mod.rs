@@ -180,8 +180,8 @@ impl Pair {
 
 const REPORTS_MAX: usize = 8;
 
-/// The thread that serves the near node and the link. It is separate, so that heartbeats and relayed data continue while the
-/// command blocks on its output.
+/// The thread that serves the near node and the link. It is separate, so that heartbeats and relayed data continue
+/// while the command blocks on its output.
 struct SessionThread {
     failure: watch::Receiver<Option<Arc<CliError>>>,
     running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
