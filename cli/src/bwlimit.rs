@@ -1,15 +1,17 @@
 //! Warns about rates without a unit in `--bwlimit` and `dwcp limit`. DWCP reads `100000` and `10M` as bits per second,
 //! but rsync reads them as KiB/s and MiB/s.
-use crate::context::Context;
 
-/// Warns about the first rate without a unit in a valid rate or schedule.
-pub(crate) fn warn_if_unitless(context: &Context, limit: &str) {
-    if let Some(warning) = warning(limit) {
-        context.note(&warning);
+/// Parses the limit of an order, which must have its units.
+pub(crate) fn parse_with_units(limit: &str) -> Result<String, String> {
+    limit.parse::<dwcp_config::Schedule>()?;
+    match entries(limit).into_iter().find_map(unitless) {
+        Some(rate) => Err(format!("the rate {rate} needs a unit, as in 10Mbps or 10MB/s")),
+        None => Ok(limit.to_owned()),
     }
 }
 
-fn warning(limit: &str) -> Option<String> {
+/// The warning about the first rate without a unit in a valid rate or schedule.
+pub(crate) fn warning(limit: &str) -> Option<String> {
     limit.parse::<dwcp_config::Schedule>().ok()?;
     let rate = entries(limit).into_iter().find_map(unitless)?;
     let (meaning, in_rsync) = match rate.ends_with(char::is_alphabetic) {
@@ -58,6 +60,15 @@ mod tests {
         assert!(warning("1.5m").unwrap().ends_with("means 1500kbps; rsync's --bwlimit=1.5m is 1.5MiB/s"));
         assert_eq!(with_units("10M"), "10Mbit/s");
         assert_eq!(["10Mbit", "10MB/s", "off", "1000"].map(warning), [None, None, None, None]);
+    }
+
+    #[test]
+    fn the_limit_of_an_order_needs_its_units() {
+        for (limit, is_valid) in
+            [("10Mbps", true), ("1000", false), ("10M", false), ("08:00,5 18:00,off", false)]
+        {
+            assert_eq!(parse_with_units(limit).is_ok(), is_valid, "{limit}");
+        }
     }
 
     #[test]

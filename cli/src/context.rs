@@ -132,6 +132,13 @@ impl Context {
             output::error(line);
         }
     }
+
+    /// Warns if a rate or schedule has a rate without a unit.
+    pub(crate) fn warn_if_unitless(&self, limit: &str) {
+        if let Some(warning) = crate::bwlimit::warning(limit) {
+            self.note(&warning);
+        }
+    }
 }
 
 /// Variables that name the daemon's socket directory: one for users, and one set by systemd (systemd.exec(5)).

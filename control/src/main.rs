@@ -11,6 +11,7 @@ mod fleet;
 mod gossip;
 mod health;
 mod history;
+mod hooks;
 mod http;
 mod http_post;
 mod incoming;

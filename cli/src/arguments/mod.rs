@@ -43,7 +43,7 @@ pub(crate) use node::{
     Report, Stats, StatsSubject, StatusArguments, Top, TransportMode, WaitFor,
 };
 pub(crate) use orders::{
-    ChangeOrder, CopyOrder, OrderOptions, Orders, OrdersCommand, OrdersList, OwnedOrder, Replicate,
+    ChangeOrder, CopyOrder, FollowUp, OrderOptions, Orders, OrdersCommand, OrdersList, OwnedOrder, Replicate,
 };
 pub(crate) use peers::{Exports, NewExport, NewPeer, Peers, Ping, Tunnel};
 pub(crate) use placement::{Datasets, Evacuate, Rebalance, Store};

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use dwcp_api::{OnMiss, OrderQuery, OrderState, PathText, Priority, Timestamp};
+use dwcp_api::{OnMiss, OrderQuery, OrderState, Priority, Timestamp};
 
 use super::transfers::{Following, priority_parser};
+use crate::rsync_options::{COPY, OrderRsyncOptions};
 
 /// Arguments of `copy`.
 #[derive(Debug, Args)]
@@ -53,29 +54,31 @@ pub(crate) struct OrderOptions {
     /// Priority relative to the other orders and transfers that share a link
     #[arg(long, value_name = "PRIORITY", default_value = "normal", value_parser = priority_parser())]
     pub(crate) priority: Priority,
-    /// After everything has arrived, delete entries of the transferred directories that the source does not have
+    /// Send deltas against this earlier version at the receivers, such as data/releases/41 [default: derived from
+    /// earlier orders]
+    #[arg(long, value_name = "PATH", conflicts_with = "atomic")]
+    pub(crate) base: Option<String>,
+    /// Build the new tree beside the old one and switch in one step; `dwcp orders revert` switches back
     #[arg(long)]
-    pub(crate) delete: bool,
-    /// A receiver deletes nothing, and fails, if --delete would delete more than N entries there
-    #[arg(long, value_name = "N", requires = "delete")]
-    pub(crate) max_delete: Option<u64>,
-    /// Keep replaced and deleted entries in DIR at each receiver, under their relative paths. A relative DIR starts at
-    /// the destination directory; DIR must be in the same export
-    #[arg(long, value_name = "DIR", value_parser = |text: &str| PathText::new(text))]
-    pub(crate) backup_dir: Option<PathText>,
+    pub(crate) atomic: bool,
+    /// With --atomic: no receiver switches until this share of them has the whole tree: all, or a percentage such as 80%
+    #[arg(long, value_name = "SHARE", requires = "atomic", value_parser = parse_share)]
+    pub(crate) ready: Option<u8>,
+    /// Limit the rate at which each participant sends: a rate with its unit, such as 10Mbps, or a schedule such as
+    /// '08:00,10Mbps 18:00,off'
+    #[arg(long, value_name = "RATE|SCHEDULE", value_parser = crate::bwlimit::parse_with_units, conflicts_with = "by")]
+    pub(crate) bwlimit: Option<String>,
     /// If this node has already submitted an order with this KEY, follow it instead of submitting another. Up to 64
     /// letters, digits, `-`, `_` or `.`
     #[arg(long, value_name = "KEY")]
     pub(crate) idempotency_key: Option<String>,
-    /// Print the quote, with the ETA, whether the deadline can be promised and what --delete would delete, but submit
-    /// nothing
-    #[arg(long, conflicts_with_all = ["detach", "idempotency_key", "progress", "cancel_on_interrupt"])]
-    pub(crate) dry_run: bool,
     /// Print the order's ID and exit; the order continues in the cluster
     #[arg(long, conflicts_with_all = ["progress", "cancel_on_interrupt"])]
     pub(crate) detach: bool,
     #[command(flatten)]
     pub(crate) following: Following,
+    #[command(flatten)]
+    pub(crate) rsync: OrderRsyncOptions<COPY>,
 }
 
 /// Arguments of `orders`.
@@ -117,11 +120,27 @@ pub(crate) enum OrdersCommand {
     Resume(OwnedOrder),
     /// Cancel an order; completed files stay at the receivers
     Cancel(OwnedOrder),
+    /// Submit an ended order again, for the receivers at which it has failed
+    Retry(FollowUp),
+    /// Return the receivers of an order with --atomic to their previous release
+    Revert(FollowUp),
     /// End this node's part of an order, even without a quorum; the other participants continue
     Withdraw {
         /// Order ID
         id: u64,
     },
+}
+
+/// Arguments of `orders retry` and `orders revert`.
+#[derive(Debug, Args)]
+pub(crate) struct FollowUp {
+    /// ID of the order that has ended
+    pub(crate) id: u64,
+    /// Print the new order's ID and exit; the order continues in the cluster
+    #[arg(long, conflicts_with_all = ["progress", "cancel_on_interrupt"])]
+    pub(crate) detach: bool,
+    #[command(flatten)]
+    pub(crate) following: Following,
 }
 
 /// An order to change, and the authority to do so.
@@ -175,6 +194,14 @@ pub(crate) struct OrdersList {
     /// Maximum number of orders [default: 50]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(OrderQuery::LIMIT_MAX)))]
     pub(crate) limit: Option<u16>,
+}
+
+fn parse_share(text: &str) -> Result<u8, &'static str> {
+    let percent =
+        if text == "all" { Some(100) } else { text.strip_suffix('%').and_then(|number| number.parse().ok()) };
+    percent
+        .filter(|percent| (1..=100).contains(percent))
+        .ok_or("expected `all`, or a percentage from 1% to 100%")
 }
 
 fn on_miss_parser() -> impl TypedValueParser<Value = OnMiss> {

@@ -71,6 +71,12 @@ pub(crate) struct NewExport {
     /// Use the directory as a pool of this size, such as 2TB, in which --members may store data sets
     #[arg(long, value_name = "SIZE", value_parser = parse_pool, conflicts_with_all = ["access", "peers", "within"])]
     pub(crate) pool: Option<ByteSize>,
+    /// Run this program, given by its absolute path, after each transfer or order that has arrived here
+    #[arg(long, value_name = "PROGRAM", conflicts_with = "pool")]
+    pub(crate) hook: Option<String>,
+    /// Kill the hook after this time [default: 1m]
+    #[arg(long, value_name = "DURATION", requires = "hook")]
+    pub(crate) hook_timeout: Option<String>,
 }
 
 fn parse_pool(text: &str) -> Result<ByteSize, String> {

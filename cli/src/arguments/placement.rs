@@ -9,6 +9,7 @@ use dwcp_api::{Priority, RebalanceStrategy, Spread, Timestamp};
 use dwcp_config::MemberSelector;
 
 use super::transfers::{Progress, priority_parser};
+use crate::rsync_options::{OrderRsyncOptions, STORE};
 use crate::units::parse_age;
 
 /// Arguments of `store`.
@@ -45,12 +46,17 @@ pub(crate) struct Store {
     /// Priority relative to the other orders and transfers that share a link
     #[arg(long, value_name = "PRIORITY", default_value = "normal", value_parser = priority_parser())]
     pub(crate) priority: Priority,
+    /// Limit the rate at which the first copies are sent, as in `dwcp replicate`
+    #[arg(long, value_name = "RATE|SCHEDULE", value_parser = crate::bwlimit::parse_with_units, conflicts_with = "by")]
+    pub(crate) bwlimit: Option<String>,
     /// Exit once the first copies are in transfer
     #[arg(long, conflicts_with = "progress")]
     pub(crate) detach: bool,
     /// How to show progress
     #[arg(long, value_enum, default_value_t = Progress::Auto)]
     pub(crate) progress: Progress,
+    #[command(flatten)]
+    pub(crate) rsync: OrderRsyncOptions<STORE>,
 }
 
 /// Subcommands of `datasets`.

@@ -24,7 +24,7 @@ pub(super) async fn run(context: &Context, command: Option<Exports>) -> Result<C
 }
 
 async fn add(context: &Context, export: &NewExport) -> Result<Code, CliError> {
-    let NewExport { name, path, access, peers, members, within, pool } = export;
+    let NewExport { name, path, access, peers, members, within, pool, hook, hook_timeout } = export;
     let path = &if context.has_address() { path.clone() } else { absolute(path)? };
     // The node applies its default to an absent list.
     let peers = Some(peers).filter(|peers| !peers.is_empty());
@@ -32,6 +32,11 @@ async fn add(context: &Context, export: &NewExport) -> Result<Code, CliError> {
     for (key, selector) in [("members", members), ("within", within)] {
         if let Some(selector) = selector {
             entry[key] = selector.to_string().into();
+        }
+    }
+    for (key, value) in [("hook", hook), ("hook_timeout", hook_timeout)] {
+        if let Some(value) = value {
+            entry[key] = value.as_str().into();
         }
     }
     if let Some(size) = pool {

@@ -21,7 +21,7 @@ use crate::{bwlimit, deadline, deletion_limit, output, progress};
 
 pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, CliError> {
     let request = send_request(arguments)?;
-    bwlimit::warn_if_unitless(context, &arguments.job.bwlimit);
+    context.warn_if_unitless(&arguments.job.bwlimit);
     if !is_stream(&request) {
         return start(context, request, &arguments.job).await;
     }
@@ -40,7 +40,7 @@ pub(super) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
         return super::fleet::placement::fetch(context, arguments).await;
     }
     let request = fetch_request(arguments)?;
-    bwlimit::warn_if_unitless(context, &arguments.job.bwlimit);
+    context.warn_if_unitless(&arguments.job.bwlimit);
     if is_stream(&request) {
         refuse_deadline(&arguments.job)?;
         return stream::run(context, &request.into_parts().0, &arguments.job, None).await;

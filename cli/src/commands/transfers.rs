@@ -146,7 +146,7 @@ pub(super) async fn change(
     id: TransferId,
     change: TransferChange,
 ) -> Result<Code, CliError> {
-    bwlimit::warn_if_unitless(context, change.bandwidth_limit.as_deref().unwrap_or_default());
+    context.warn_if_unitless(change.bandwidth_limit.as_deref().unwrap_or_default());
     let change = TransferChange {
         bandwidth_limit: change.bandwidth_limit.as_deref().map(bwlimit::portable),
         ..change

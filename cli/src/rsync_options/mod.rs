@@ -3,6 +3,7 @@
 //! options are defined by a [table](table).
 mod extra;
 mod lists;
+mod orders;
 mod prepare;
 mod request;
 mod rules;
@@ -17,6 +18,7 @@ use clap::builder::OsStringValueParser;
 use clap::error::{Error, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
+pub(crate) use orders::{COPY, FETCH_DATASET, OrderRsyncOptions, STORE};
 pub(crate) use prepare::{prepare, subcommand};
 pub(crate) use request::{Resolved, deletion_pass};
 use table::{Effect, OPTIONS, REFUSED, Row};
@@ -71,11 +73,6 @@ impl Settings {
     pub(crate) fn with(mut self, switches: &[Switch]) -> Self {
         self.switches.extend(switches);
         self
-    }
-
-    /// Whether any option with an effect was given.
-    pub(crate) fn is_default(&self) -> bool {
-        self.values.is_empty() && self.switches.iter().eq(Switch::SEND_DEFAULTS)
     }
 }
 

@@ -37,6 +37,7 @@ use crate::draining::DrainMark;
 use crate::gossip::Gossip;
 use crate::health::HealthCache;
 use crate::history::RecentRates;
+use crate::hooks::Arrivals;
 use crate::log_buffer::LogBuffer;
 use crate::mesh::ActiveMesh;
 use crate::models::Models;
@@ -74,6 +75,7 @@ pub(crate) struct App {
     pub(crate) ipc: IpcSignals,
     pub(crate) pings: PendingPings,
     pub(crate) baseline_lists: PendingBaselineLists,
+    pub(crate) arrivals: Arrivals,
     pub(crate) health: HealthCache,
     /// Wakes the monitor before its next tick.
     pub(crate) monitor_wake: tokio::sync::Notify,
@@ -149,6 +151,7 @@ impl App {
             ipc: IpcSignals::new(doorbell),
             pings: PendingPings::default(),
             baseline_lists: PendingBaselineLists::default(),
+            arrivals: Arrivals::default(),
             health: HealthCache::default(),
             monitor_wake: tokio::sync::Notify::new(),
             allocator: Allocator::default(),

@@ -44,6 +44,12 @@ impl App {
         keys: &[AttemptKey],
         result: Result<Vec<Written>, StoreError>,
     ) {
+        let mesh = self.mesh();
+        // The store recognises a repeated final report, so a hook runs at most once for each transfer.
+        for written in result.iter().flatten().filter(|written| written.is_new && written.record.has_ended())
+        {
+            self.arrivals.handle_end(&written.record.transfer, &mesh.config.exports);
+        }
         let is_changed = self.change(|state, _| {
             match &result {
                 Ok(written) => {

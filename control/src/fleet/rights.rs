@@ -50,20 +50,18 @@ pub(crate) fn resolve(
     };
     let node = &local.name;
     let refuse = |reason: String| Err(Refusal(format!("{node}:{}: {reason}", clean(path))));
-    let covering = mesh.config.exports.iter().filter_map(|export| Some((export, below(export, path)?)));
-    // The most specific export decides.
-    let covering = covering.min_by_key(|(_, relative)| relative.len());
+    let covering = covering(mesh, path);
     if let Some((pool, _)) = covering.filter(|(export, _)| export.pool.is_some()) {
         return refuse(format!(
             "the export {} is a pool; use `dwcp store` and `dwcp fetch @NAME`",
             pool.name
         ));
     }
-    // An operator of this node can use any local path with `send` and `fetch`.
+    // An operator of this node can use any local path with `send` and `fetch`, and preserve owners there.
     let is_own = author.fingerprint == local.fingerprint;
     if is_own && path.starts_with(b"/") {
         let within = confinements(mesh, Path::new(OsStr::from_bytes(path)));
-        return Ok(Grant { root: None, path: path.to_vec(), may_read: true, privileged: false, within });
+        return Ok(Grant { root: None, path: path.to_vec(), may_read: true, privileged: true, within });
     }
     let (verb, denied) = match operation {
         Operation::Read => ("read", Access::Write),
@@ -101,6 +99,12 @@ pub(crate) fn resolve(
         // A symlink can lead from any path in the export to any other.
         within: confinements(mesh, &export.path),
     })
+}
+
+/// The most specific export that has `path`, and the part of the path below it.
+pub(crate) fn covering<'a>(mesh: &'a Mesh, path: &'a [u8]) -> Option<(&'a Export, &'a [u8])> {
+    let all = mesh.config.exports.iter().filter_map(|export| Some((export, below(export, path)?)));
+    all.min_by_key(|(_, relative)| relative.len())
 }
 
 impl Grant {

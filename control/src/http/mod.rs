@@ -247,6 +247,8 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(fleet::orders::list, fleet::orders::create))
         .routes(routes!(fleet::orders::show, fleet::orders::change, fleet::orders::cancel))
         .routes(routes!(fleet::orders::withdraw))
+        .routes(routes!(fleet::orders::retry))
+        .routes(routes!(fleet::orders::revert))
         .routes(routes!(fleet::orders::follow))
         .routes(routes!(fleet::deadlines::quote))
         .routes(routes!(fleet::deadlines::explain))

@@ -15,6 +15,7 @@ fn ledger(id: OrderId, receiver: &str) -> (OrderId, Arc<Ledger>) {
         dataset: None,
         delete: false,
         safeguards: Default::default(),
+        options: Default::default(),
         bytes: 1,
         entries: 1,
         coded_thousandths: 1000,

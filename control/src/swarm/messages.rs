@@ -47,6 +47,12 @@ pub(super) fn declare(part: &Part) -> Result<Vec<u8>, SwarmError> {
         forwards: part.forwards,
         is_paused: part.paused,
         weight: part.weight,
+        versions: ipc::Versions {
+            own: part.versions.own,
+            base: part.versions.base,
+            base_path: part.versions.base_path.as_ref().map_or(ipc::LocalPath::NONE, local_path),
+            release: &part.versions.release,
+        },
     }))
 }
 

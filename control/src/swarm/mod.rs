@@ -1,6 +1,7 @@
 //! Control's interface to the dataplane's swarm thread, which moves the data of orders. Callers declare the parts that
 //! this node runs, read their statuses, and make queries that need the dataplane's view of files or peers.
 mod connection;
+mod leases;
 mod messages;
 mod pool;
 mod table;
@@ -80,7 +81,7 @@ impl Swarms {
     }
 
     /// The absolute path of a destination, without symbolic links. The destination need not exist yet. The query fails
-    /// if the backup directory in `options` cannot be used.
+    /// if the destination does not accept `options`.
     pub(crate) async fn locate(
         &self,
         destination: &LocalPath,
@@ -120,6 +121,27 @@ impl Swarms {
             Command::DryRun(ipc::ListingPage { tree, listing, offset, bytes: LongBytes(page) })
         };
         self.query(TREE_TIMEOUT, command).await?.bytes.ok_or_else(no_result)
+    }
+
+    /// Switches to the release that the order `key` has built, or back to the one that the order `reverted` has
+    /// replaced. A repeated call changes nothing.
+    pub(crate) async fn switch(
+        &self,
+        release: &Release,
+        key: OrderKey,
+        reverted: Option<OrderKey>,
+    ) -> Result<(), SwarmError> {
+        let command = |token| {
+            Command::Switch(ipc::Switch {
+                token,
+                directory: local_path(&release.directory),
+                name: &release.name,
+                source_path: &release.source_path,
+                order: key,
+                reverted: reverted.unwrap_or_default(),
+            })
+        };
+        self.query(TREE_TIMEOUT, command).await.map(drop)
     }
 
     /// Measures the goodput to or from a member for 1 to 10 s.

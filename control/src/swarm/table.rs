@@ -8,6 +8,7 @@ use dwcp_abi::ipc::swarm::{Command, PARTNER_REPORTS_MAX, QUERIES_MAX, Report};
 use dwcp_abi::wire::ErrorCode;
 use tokio::sync::oneshot;
 
+use super::leases::Leases;
 use super::messages::{self, encode};
 use super::pool::{VerifyResult, damage};
 use super::{
@@ -40,8 +41,7 @@ struct Entry {
     is_waiting: bool,
     upstream: Vec<String>,
     is_upstream_sent: bool,
-    /// A lease that has not been sent yet.
-    lease: Option<Lease>,
+    leases: Leases,
     status: Option<(PartStatus, Instant)>,
 }
 
@@ -96,7 +96,7 @@ impl Table {
 
     pub(super) fn set_lease(&mut self, key: OrderKey, lease: Lease) {
         if let Some(entry) = self.parts.get_mut(&key).filter(|_| self.is_connected) {
-            entry.lease = Some(lease);
+            entry.leases.handle_lease(lease, Instant::now());
         }
     }
 
@@ -252,7 +252,7 @@ impl Entry {
             is_waiting: true,
             upstream,
             is_upstream_sent: true,
-            lease: None,
+            leases: Leases::default(),
             status: None,
         }
     }
@@ -260,11 +260,12 @@ impl Entry {
     fn take_commands(&mut self, bytes: &mut Vec<u8>) -> Result<(), SwarmError> {
         if !std::mem::replace(&mut self.is_sent, true) {
             bytes.extend(messages::declare(&self.part)?);
+            self.leases.handle_declared(self.part.rate_limit);
         }
         if !std::mem::replace(&mut self.is_upstream_sent, true) {
             bytes.extend(messages::partners(self.part.key, &self.upstream)?);
         }
-        if let Some(lease) = self.lease.take() {
+        if let Some(lease) = self.leases.poll(self.part.rate_limit, Instant::now()) {
             bytes.extend(messages::lease(self.part.key, &lease)?);
         }
         Ok(())

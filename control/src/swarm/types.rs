@@ -33,9 +33,30 @@ pub(crate) struct Part {
     pub(crate) stored: Option<Stored>,
     /// Whether a receiver or a holder serves pieces to others.
     pub(crate) forwards: bool,
+    /// The most bytes per second that the part sends, whatever a [`Lease`] allows.
+    pub(crate) rate_limit: Option<u64>,
     pub(crate) paused: bool,
     /// The part's share relative to other parts, from 1 to 16.
     pub(crate) weight: u8,
+    pub(crate) versions: Versions,
+}
+
+/// How a part's tree relates to the trees of other orders; see [`dwcp_abi::ipc::swarm::Versions`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Versions {
+    pub(crate) own: [u8; 16],
+    pub(crate) base: [u8; 16],
+    pub(crate) base_path: Option<LocalPath>,
+    pub(crate) release: Vec<u8>,
+}
+
+/// The entry that an atomic order replaces.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Release {
+    pub(crate) directory: LocalPath,
+    pub(crate) name: Vec<u8>,
+    /// The order's source path.
+    pub(crate) source_path: Vec<u8>,
 }
 
 /// The manifest that receivers accept.
@@ -70,12 +91,12 @@ pub(crate) struct LocalPath {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct PartOptions {
     pub(crate) tree: TreeOptions,
-    /// Filter rules, as in [`dwcp_abi::wire::filter_rules`].
+    /// The options with values and the filter rules, as in a job's `filters` field.
     pub(crate) filters: Vec<u8>,
 }
 
 /// Rate limits of a part. They expire, so that they do not survive control.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Lease {
     pub(crate) send_bytes_per_s: Option<u64>,
     pub(crate) receive_bytes_per_s: Option<u64>,

@@ -5,6 +5,7 @@ mod cluster;
 mod fetch_deadlines;
 mod fleet;
 mod gossip;
+mod hooks;
 pub(crate) mod ipc;
 mod models;
 pub(crate) mod monitor;
@@ -45,6 +46,7 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(traffic::run(Arc::clone(app)));
     tokio::spawn(swarm::run(Arc::clone(app)));
     tokio::spawn(watches::run(Arc::clone(app)));
+    tokio::spawn(hooks::run(Arc::clone(app)));
     tokio::spawn(gossip::run(Arc::clone(app)));
     tokio::spawn(fleet::orders::run(Arc::clone(app)));
     tokio::spawn(fleet::deadlines::run(Arc::clone(app)));

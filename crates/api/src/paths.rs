@@ -186,6 +186,10 @@ pub const ORDER_EXPLANATION_PATTERN: &str = "/api/v1/dwcp/orders/{id}/explanatio
 pub const ORDER_PATTERN: &str = "/api/v1/dwcp/orders/{id}";
 /// Route pattern that ends this node's part of an order (POST).
 pub const ORDER_WITHDRAW_PATTERN: &str = "/api/v1/dwcp/orders/{id}/withdraw";
+/// Route pattern that repeats an order for the receivers that have failed (POST).
+pub const ORDER_RETRY_PATTERN: &str = "/api/v1/dwcp/orders/{id}/retry";
+/// Route pattern that returns the receivers of an atomic order to their previous release (POST).
+pub const ORDER_REVERT_PATTERN: &str = "/api/v1/dwcp/orders/{id}/revert";
 /// Route pattern of one order's server-sent events.
 pub const ORDER_EVENTS_PATTERN: &str = "/api/v1/dwcp/orders/{id}/events";
 

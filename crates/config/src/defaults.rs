@@ -175,6 +175,8 @@ impl Default for Export {
             members: None,
             within: None,
             pool: None,
+            hook: PathBuf::new(),
+            hook_timeout: None,
         }
     }
 }

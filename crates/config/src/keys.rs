@@ -267,6 +267,8 @@ pub const EXPORT_KEYS: &[Key<Export>] = keys! { Export;
     "members" => members, Any, Reload, "Cluster members that have the same access as `peers`, also as authors of orders: `all`, names, or terms such as `tier=core,region=eu` that must all hold. Empty: none. For a pool, the other members that may store data sets in it.";
     "within" => within, Any, Reload, "Orders deliver this export's data only to these members. Other members cannot `fetch` from it, nor `send` to it if it is `read-write`. Empty: no restriction.";
     "pool" => pool, Any, Reload, "Makes the export a pool, which holds copies of data sets up to this total size. A pool is closed to `send`, `fetch` and ordinary orders, and must not overlap another export. A node has at most one pool.";
+    "hook" => hook, Any, Reload, "Absolute path of a program that runs after a transfer or an order has arrived in this export. It gets no arguments, and the details in `DWCP_HOOK_*` variables. Empty: none.";
+    "hook_timeout" => hook_timeout, Any, Reload, "The hook is killed, and counts as failed, after this time: at most 1h. Empty: 1m.";
 };
 
 /// The top-level lists, which are not in [`KEYS`].

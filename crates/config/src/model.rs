@@ -331,9 +331,16 @@ pub struct Export {
     pub within: Option<MemberSelector>,
     /// If set, the export is a pool that holds copies of data sets up to this size.
     pub pool: Option<ByteSize>,
+    /// The program that runs after each arrival; empty if there is none.
+    pub hook: PathBuf,
+    /// How long the hook may run; `None` selects [`Export::HOOK_TIMEOUT`].
+    pub hook_timeout: Option<Duration>,
 }
 
 impl Export {
+    /// The default of `hook_timeout`.
+    pub const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
+
     /// Applies the default of an absent `peers` key. An export that was created for members or as a pool must not also
     /// open to every configured peer.
     pub(crate) fn apply_default_peers(&mut self) {

@@ -2,9 +2,12 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::Component;
+use std::time::Duration;
 
 use crate::address::is_host;
-use crate::model::{Config, Cores, Export, ExportPeers, Identity, Peer, State, StateBackend, Workers};
+use crate::model::{
+    Access, Config, Cores, Export, ExportPeers, Identity, Peer, State, StateBackend, Workers,
+};
 use crate::postgres::PostgresUrl;
 use crate::secrets::shorten;
 use crate::suggest::nearest;
@@ -25,6 +28,7 @@ pub(crate) fn check(config: &Config) -> Vec<(String, String)> {
         one_export(number, export, &names, &mut violations);
     }
     pools(&config.exports, &mut violations);
+    hooks(&config.exports, &mut violations);
     if !config.fleet.data_address.is_empty() {
         address("fleet.data_address".into(), &config.fleet.data_address, &mut violations);
     }
@@ -198,6 +202,36 @@ fn one_export(number: usize, export: &Export, names: &[&str], violations: &mut V
     }
     for name in wanted.iter().filter(|name| !names.contains(&name.as_str())) {
         violations.push((format!("exports[{number}].peers"), no_peer(name, names)));
+    }
+}
+
+/// Only the node's own configuration may decide what runs on it.
+fn hooks(exports: &[Export], violations: &mut Violations) {
+    for (number, export) in exports.iter().enumerate() {
+        let mut report =
+            |key: &str, message: String| violations.push((format!("exports[{number}].{key}"), message));
+        if export.hook_timeout.is_some_and(|timeout| timeout.is_zero() || timeout > Duration::from_secs(3600))
+        {
+            report("hook_timeout", "must be above 0 and at most 1h".into());
+        }
+        let hook = &export.hook;
+        if hook.as_os_str().is_empty() {
+            continue;
+        }
+        if !hook.is_absolute() || hook.components().any(|component| component == Component::ParentDir) {
+            report("hook", "must be the absolute path of a program, without `..` or arguments".into());
+        }
+        if export.pool.is_some() {
+            report("hook", "cannot be set for a pool".into());
+        }
+        let is_writable = |other: &&Export| other.access != Access::Read || other.pool.is_some();
+        if let Some(other) = exports.iter().filter(is_writable).find(|other| hook.starts_with(&other.path)) {
+            let name = shorten(&other.name);
+            report(
+                "hook",
+                format!("lies in the export `{name}`, so a peer could replace it; move it elsewhere"),
+            );
+        }
     }
 }
 

@@ -259,6 +259,9 @@ fn a_pool_cannot_be_reached_through_another_export() {
         ("{name: p, path: /p, pool: 1GB, peers: all}", "cannot be set for a pool"),
         ("{name: p, path: /p, pool: 1GB}, {name: q, path: /q, pool: 1GB}", "at most one pool"),
         ("{name: e, path: /e, within: []}", "omit the key"),
+        ("{name: e, path: /e, hook: reload}", "absolute path"),
+        ("{name: e, path: /e, access: write, hook: /e/bin/reload}", "a peer could replace it"),
+        ("{name: e, path: /e, hook: /bin/true, hook_timeout: 2h}", "at most 1h"),
     ] {
         let found = findings(&format!("exports: [{exports}]"));
         assert!(matches!(&found[..], [only] if only.contains(finding)), "{exports}: {found:?}");

@@ -64,8 +64,8 @@ impl Error {
     }
 
     pub(crate) fn empty_source() -> Self {
-        let text =
-            "the source has no files, so --delete would empty the destination; check that it is mounted";
+        let text = "the source has no files, so the order would empty the destination; check that the source is \
+            mounted, and that the filters select a file";
         Self::new(ErrorCode::Changed, text)
     }
 

@@ -9,12 +9,14 @@ mod codec;
 mod content;
 mod delta_spool;
 mod error;
-mod filters;
 mod holder;
 mod listing;
 mod manifest;
+mod options;
 mod pool;
 mod receiver;
+mod release;
+mod retention;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -27,7 +29,8 @@ pub use error::Error;
 pub use holder::{Encoding, Holder, ManifestId, Status};
 pub use listing::LISTING_BYTES_MAX;
 pub use pool::{CopyInfo, Damage, Fault, Pool, RULE_BYTES_MAX, StoredCopy};
-pub use receiver::{Destination, DryRun, Sink, SinkSpec, Summary, dry_run};
+pub use receiver::{Base, Destination, DryRun, Receipts, Sink, SinkSpec, Summary, dry_run};
+pub use release::Release;
 pub use source::{Deltas, Estimate, Origin, OriginSpec, Tree, estimate, estimate_all, list};
 
 /// Locks a mutex. A panic ends the process, so a poisoned lock can occur only in tests.

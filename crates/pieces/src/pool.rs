@@ -306,7 +306,7 @@ fn remove_contents(directory: &OwnedFd, spared: &str, depth: usize) -> Result<()
 }
 
 /// Removes a file or tree. rmdir(2) fails with `EBUSY` on a mount point, so no other file system is entered.
-fn remove_entry(parent: &OwnedFd, name: &[u8], depth: usize) -> Result<(), Errno> {
+pub(crate) fn remove_entry(parent: &OwnedFd, name: &[u8], depth: usize) -> Result<(), Errno> {
     match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
         Err(Errno::EISDIR) => {}
         Err(Errno::ENOENT) => return Ok(()),

@@ -9,7 +9,7 @@ use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{JobKey, Owner};
 use dwcp_sys::roots::{JobRoot, Role};
 
-use super::pins::destination_root;
+use super::backup_rules::{BackupCandidate, refused};
 use crate::runtime_config::{Refusal, RuntimeConfig};
 use crate::shared::SharedState;
 use dwcp_fstree::{BackupDir, Escaped, Root};
@@ -31,32 +31,22 @@ impl BackupRequest<'_> {
             Some(_) => self.in_export(node)?,
             None => Root::Local { destination: bytes(self.joined_to(&self.destination.path)) },
         };
-        let backups = self.canonical(&destination_root(self.path, &root)?)?;
-        let destination = self.canonical(self.destination)?;
-        let base =
-            if self.replaces_file { destination.parent().unwrap_or(&destination) } else { &destination };
-        // A backup would overwrite an entry of the destination.
-        if backups == base || !self.replaces_file && base.starts_with(&backups) {
-            return Err(
-                self.refused("it is the destination or contains it; choose a directory inside or next to it")
-            );
-        }
-        // Backups must not land in another export, whose access rules would then apply to them. A symbolic link may
-        // lead into such an export.
         let config = node.config();
-        if self.is_unnamed(&config, &backups) {
+        let name = self.destination.export.as_ref().and_then(|_| config.export_name(&self.destination.name));
+        let export = name.and_then(|name| config.exports.iter().find(|export| export.name == name));
+        let candidate = BackupCandidate {
+            given: self.path,
+            root,
+            destination: self.destination,
+            export: export.map(|export| &export.path[..]),
+            replaces_file: self.replaces_file,
+            journal: self.journal.clone(),
+        };
+        let backups = candidate.admit(&config)?;
+        if self.is_unnamed(&config, &backups.canonical) {
             return Err(self.refused(UNNAMED));
         }
-        let mut exports =
-            config.exports.iter().flat_map(|export| self.canonical_if_nested(&config, &export.path));
-        let is_entered = |export: &Path| export.starts_with(&backups) || backups.starts_with(export);
-        if self.destination.export.is_some()
-            && exports.any(|export| is_entered(&export) && !destination.starts_with(&export))
-        {
-            return Err(self.refused("it contains or lies in another export; choose another directory"));
-        }
-        let inside = backups.strip_prefix(&destination).ok().map(|inside| bytes(inside.to_owned()));
-        Ok(BackupDir { root, canonical: backups, inside, journal: self.journal })
+        Ok(backups)
     }
 
     /// Resolves the path as a directory of `--link-dest`. A peer must be allowed to read and write there, because a link
@@ -103,16 +93,6 @@ impl BackupRequest<'_> {
         Some([export.strip_suffix(b"/").unwrap_or(export), b"/", &below].concat())
     }
 
-    /// Unrelated exports are not examined: their storage may hang.
-    fn canonical_if_nested(&self, config: &RuntimeConfig, export: &[u8]) -> Option<PathBuf> {
-        let own = config.export_name(&self.destination.name)?;
-        let own = config.exports.iter().find(|export| export.name == own)?;
-        let export = as_path(export);
-        export
-            .starts_with(as_path(&own.path))
-            .then(|| export.canonicalize().unwrap_or_else(|_| export.to_owned()))
-    }
-
     fn in_export(&self, node: &SharedState) -> Result<Root, Refusal> {
         let outside = || self.refused("it lies outside the export of the destination");
         let (name, path) = (&self.destination.name, self.as_peer_path().ok_or_else(outside)?);
@@ -133,13 +113,8 @@ impl BackupRequest<'_> {
         base.join(as_path(self.path))
     }
 
-    fn canonical(&self, root: &JobRoot) -> Result<PathBuf, Refusal> {
-        root.canonical()
-            .map_err(|error| (ErrorCode::Io, format!("--backup-dir {}: {error}", Escaped(self.path))))
-    }
-
     fn refused(&self, why: &str) -> Refusal {
-        (ErrorCode::Forbidden, format!("--backup-dir {}: {why}", Escaped(self.path)))
+        refused(self.path, why)
     }
 }
 

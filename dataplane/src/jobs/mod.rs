@@ -3,6 +3,7 @@
 //! commands that refer to files by descriptor or number, and get replies in their inbox. The payload of large objects
 //! does not pass through these threads.
 mod backup_dir;
+pub(crate) mod backup_rules;
 mod baseline_access;
 mod early_report;
 mod failure_log;

@@ -6,23 +6,48 @@ use std::path::{Component, Path, PathBuf};
 
 use dwcp_abi::ipc::swarm::Scan;
 use dwcp_abi::wire::{ErrorCode, Safeguards, TreeOptions};
-use dwcp_fstree::{BackupDir, Escaped, Options, Receiver, Root};
+use dwcp_fstree::{BackupDir, Options, Receiver, Root};
+use dwcp_pieces::DryRun;
 
 use super::context::Context;
-use super::locations::Location;
+use super::locations::{Location, refusal_of};
 use super::queries::{Answer, Queries};
+use crate::jobs::backup_rules::{BackupCandidate, refused};
 use crate::jobs::pins::destination_root;
 use crate::runtime_config::Refusal;
 
-/// Checks the backup directory, and answers with the destination's canonical path.
+/// Checks that the destination accepts the options, and answers with the destination's canonical path.
 pub(super) fn locate(queries: &Queries, query: &Scan<'_>, cx: &Context) {
     let location = Location::new(&query.path, &cx.config);
     let options = query.options;
     let filters = query.filters.to_vec();
+    let spill = cx.state_directory.clone();
     queries.start(query.token, cx, move || {
-        backup_dir(&location, options, &filters, PathBuf::new())?;
+        if options != TreeOptions::NONE {
+            let spec = dry_run_at(&location, options, &filters, &spill)?;
+            dwcp_pieces::dry_run(spec, &[]).map_err(|error| refusal_of(&error))?;
+        }
         Ok(Answer::Bytes(canonical(&location.root()?)?.into_os_string().into_encoded_bytes()))
     });
+}
+
+/// The parameters of a dry run at a destination.
+pub(super) fn dry_run_at<'a>(
+    location: &Location,
+    options: TreeOptions,
+    filters: &'a [u8],
+    spill: &'a Path,
+) -> Result<DryRun<'a>, Refusal> {
+    Ok(DryRun {
+        root: location.root()?,
+        options,
+        filters,
+        may_read: location.may_read,
+        privileged: location.privileged,
+        // A dry run does not open the journal.
+        backup_dir: backup_dir(location, options, filters, PathBuf::new())?,
+        spill,
+    })
 }
 
 /// The backup directory that the safeguards in `filters` name, if any.
@@ -38,29 +63,18 @@ pub(super) fn backup_dir(
     if safeguards.backup_dir.is_empty() {
         return Ok(None);
     }
-    let refused =
-        |why| (ErrorCode::Forbidden, format!("--backup-dir {}: {why}", Escaped(safeguards.backup_dir)));
+    let given = safeguards.backup_dir;
     let replaces_file = is_file(location)?;
-    let root = backup_root(location, as_path(safeguards.backup_dir), replaces_file)?;
-    let root = root.ok_or_else(|| refused("it lies outside the export of the destination"))?;
-    let backups = canonical(&root)?;
-    let destination = canonical(&location.root()?)?;
-    // A backup would overwrite an entry of the destination.
-    let collides = if replaces_file {
-        destination.parent() == Some(&backups)
-    } else {
-        destination.starts_with(&backups)
+    let root = backup_root(location, as_path(given), replaces_file)?;
+    let candidate = BackupCandidate {
+        given,
+        root: root.ok_or_else(|| refused(given, "it lies outside the export of the destination"))?,
+        destination: &destination_root(b"the destination", &location.root()?)?,
+        export: Some(&location.export[..]).filter(|export| !export.is_empty()),
+        replaces_file,
+        journal,
     };
-    if collides {
-        return Err(refused("it is the destination or contains it; choose a directory inside or next to it"));
-    }
-    // The access rules of another export would apply to the backups.
-    let is_entered = |export: &PathBuf| export.starts_with(&backups) || backups.starts_with(export);
-    if nested_exports(location).any(|export| is_entered(&export) && !destination.starts_with(&export)) {
-        return Err(refused("it contains or lies in another export; choose another directory"));
-    }
-    let inside = backups.strip_prefix(&destination).ok().map(|inside| inside.as_os_str().as_bytes().to_vec());
-    Ok(Some(BackupDir { root, canonical: backups, inside, journal }))
+    candidate.admit(&location.config).map(Some)
 }
 
 /// The backup directory under the destination's confinement, or `None` if its path leaves the export.
@@ -86,14 +100,6 @@ fn backup_root(location: &Location, given: &Path, replaces_file: bool) -> Result
             path.strip_prefix(&export).ok().map(|below| Root::Export { directory, destination: bytes(below) })
         }
     })
-}
-
-/// The canonical paths of the exports inside the location's export. The storage of other exports may hang.
-fn nested_exports(location: &Location) -> impl Iterator<Item = PathBuf> {
-    let paths = location.config.exports.iter().map(|export| as_path(&export.path));
-    let nested =
-        paths.filter(|path| !location.export.is_empty() && path.starts_with(as_path(&location.export)));
-    nested.map(|path| path.canonicalize().unwrap_or_else(|_| path.to_owned()))
 }
 
 /// Whether the destination exists and is not a directory.

@@ -1,15 +1,14 @@
 //! The queries of an order's dry run. The source's listing travels to each receiver in pages, so both ends keep it in
 //! memory until its last page.
 use std::collections::VecDeque;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use dwcp_abi::ipc::swarm::{LISTING_PAGE_BYTES, ListingPage};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_pieces::{DryRun, LISTING_BYTES_MAX, Tree};
+use dwcp_pieces::{LISTING_BYTES_MAX, Tree};
 
 use super::context::Context;
-use super::destination::backup_dir;
+use super::destination::dry_run_at;
 use super::locations::{Location, refusal_of};
 use super::queries::{Answer, Queries};
 use crate::runtime_config::Refusal;
@@ -61,15 +60,7 @@ pub(super) fn compare(queries: &Queries, page: &ListingPage<'_>, cx: &Context) {
             listings.put(id, listing);
             return Ok(Answer::Bytes(Vec::new()));
         }
-        let spec = DryRun {
-            root: location.root()?,
-            options,
-            filters: &filters,
-            may_read: location.may_read,
-            // A dry run does not open the journal.
-            backup_dir: backup_dir(&location, options, &filters, PathBuf::new())?,
-            spill: &spill,
-        };
+        let spec = dry_run_at(&location, options, &filters, &spill)?;
         let changes = dwcp_pieces::dry_run(spec, &listing).map_err(|error| refusal_of(&error))?;
         Ok(Answer::Bytes(changes.to_bytes()))
     });

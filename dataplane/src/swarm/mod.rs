@@ -23,6 +23,7 @@ mod storage;
 mod stream;
 mod upstream;
 mod verify;
+mod versions;
 
 use std::io;
 use std::path::Path;

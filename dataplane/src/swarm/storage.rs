@@ -8,8 +8,8 @@ use dwcp_abi::ipc::swarm::{self as ipc, Role};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_abi::wire::swarm::Item;
 use dwcp_pieces::{
-    Damage, Deltas, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin, OriginSpec, Sink,
-    SinkSpec, Status, StoredCopy, Summary, Tree, block_bytes,
+    Damage, Deltas, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin, OriginSpec, Release,
+    Sink, SinkSpec, Status, StoredCopy, Summary, Tree, block_bytes,
 };
 use dwcp_swarm::Member;
 
@@ -18,6 +18,7 @@ use super::destination::backup_dir;
 use super::inbox::{Message, Swarms};
 use super::locations::{Location, verify_root};
 use super::pool::Pool;
+use super::versions::Versions;
 use crate::identity::Fingerprint;
 use crate::jobs::pins::{destination_root, source_root};
 use crate::shared::{PieceBuffer, SharedState};
@@ -79,6 +80,7 @@ pub(super) struct Spec {
     trust_anchor: [u8; 32],
     rule: Option<Vec<u8>>,
     bytes_max: u64,
+    versions: Versions,
     /// This node, which must own the pool of a stored copy.
     node: Fingerprint,
 }
@@ -115,6 +117,7 @@ impl Spec {
             trust_anchor: part.trust_anchor,
             rule: part.is_stored.then(|| part.rule.to_vec()),
             bytes_max: part.bytes_max,
+            versions: Versions::new(&part.versions, cx),
             node: cx.identity.fingerprint(),
         }
     }
@@ -151,7 +154,10 @@ impl Spec {
                 name: location.name(),
                 rule,
             },
-            None => Destination::Path(root),
+            None => match &self.versions.release {
+                Some(name) => Destination::Release(Release::new(root, name, &self.remote_path, self.order)?),
+                None => Destination::Path(root),
+            },
         };
         Ok(Opened::Sink(Box::new(Sink::open(SinkSpec {
             manifest: self.manifest,
@@ -162,6 +168,8 @@ impl Spec {
             filters: self.filters,
             may_read: location.may_read,
             privileged: location.privileged,
+            base: self.versions.open_base(),
+            receipts: self.versions.receipts(),
             backup_dir,
             bytes_max: self.bytes_max,
         })?)))
@@ -236,6 +244,8 @@ impl Storage {
         let deltas = cx.config.transport.deltas.then(|| Deltas {
             history: cx.state_directory.join("order-history"),
             destination: spec.remote_path.clone(),
+            version: spec.versions.own,
+            base: spec.versions.base,
             baselines: Arc::clone(&cx.node.sender_cache),
         });
         self.submit(&self.manifest, move |shared| {

@@ -86,6 +86,7 @@ pub(crate) async fn dry_run(app: &Arc<App>, order: &Order) -> Result<OrderQuote,
     let quote = &offer.quote;
     Ok(OrderQuote {
         schema: OrderQuote::SCHEMA,
+        warnings: Vec::new(),
         bytes_total: order.bytes,
         entries_total: order.entries,
         receivers: order.receivers.clone(),

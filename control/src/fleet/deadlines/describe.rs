@@ -90,6 +90,7 @@ mod tests {
             dataset: None,
             delete: false,
             safeguards: Default::default(),
+            options: Default::default(),
             bytes: 1,
             entries: 1,
             coded_thousandths: 1000,

@@ -1,28 +1,31 @@
 //! Checks the author's right to this node's part of an order, and finds the part's local paths. The same check runs at
 //! submission and for as long as the part does.
-use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{Safeguards, TreeOptions};
-use dwcp_fleet::order::{Location, Order, OrderId, PATH_BYTES_MAX, Role};
+use dwcp_fleet::order::{Location, Order, OrderId, Role};
 
+use super::options::part_options;
+use super::versions::{resolve_base, resolve_release};
 use crate::app::App;
 use crate::fleet::placement;
 use crate::fleet::rights::{self, Grant, Operation};
 use crate::mesh::Member;
-use crate::swarm::{LocalPath, PartOptions, Stored};
+use crate::swarm::{LocalPath, PartOptions, Release, Stored};
 
-/// The local paths of a part.
+/// The local paths and the options of a part.
 #[derive(Debug, Clone)]
 pub(crate) struct Access {
     /// The source or the destination.
     pub(crate) data: LocalPath,
     /// Set if `data` is a copy in a pool.
     pub(crate) stored: Option<Stored>,
+    pub(crate) options: PartOptions,
+    /// Set at the receiver of an atomic order.
+    pub(crate) release: Option<Release>,
 }
 
 /// Resolves this node's part with the author's rights. `id` is `None` while the order is being submitted.
 ///
 /// # Errors
-/// The author lacks a right. The text names the command that grants it.
+/// The author lacks a right, and the text names the command that grants it. Or this node cannot honour an option.
 pub(crate) fn access(
     app: &App,
     author: &Member,
@@ -31,6 +34,7 @@ pub(crate) fn access(
     role: Role,
 ) -> Result<Access, String> {
     let mesh = &app.mesh();
+    let options = part_options(order, role)?;
     let (location, operation) = match role {
         Role::Source => (&order.from, Operation::Read),
         Role::Receiver => (&order.into, Operation::Write),
@@ -44,29 +48,22 @@ pub(crate) fn access(
                     grant.check_within(receiver).map_err(|refusal| refusal.0)?;
                 }
             }
+            if let Some(base) = order.options.base.as_ref().filter(|_| role == Role::Receiver) {
+                resolve_base(mesh, author, order, base)?;
+            }
+            let replaces = role == Role::Receiver && order.options.atomic.is_some();
+            let release = replaces.then(|| resolve_release(mesh, author, order)).transpose()?;
             let Grant { root, path, may_read, privileged, .. } = grant;
-            Ok(Access { data: LocalPath { export: root, path, privileged, may_read }, stored: None })
+            Ok(Access {
+                data: LocalPath { export: root, path, privileged, may_read },
+                stored: None,
+                options,
+                release,
+            })
         }
         Location::Pool => {
             let (data, stored) = placement::pool_access(app, &author.name, id, order, role)?;
-            Ok(Access { data, stored: Some(stored) })
+            Ok(Access { data, stored: Some(stored), options, release: None })
         }
     }
-}
-
-/// The options that the source and the receivers use.
-pub(crate) fn part_options(order: &Order) -> PartOptions {
-    let tree = TreeOptions::NONE.with(TreeOptions::DELETE, order.delete);
-    if order.safeguards.is_empty() {
-        return PartOptions { tree, filters: Vec::new() };
-    }
-    let safeguards = Safeguards {
-        max_delete: order.safeguards.max_delete.unwrap_or(Safeguards::NONE.max_delete),
-        backup_dir: order.safeguards.backup_dir.as_deref().unwrap_or_default().as_bytes(),
-    };
-    let mut filters = vec![0; 2 * PATH_BYTES_MAX];
-    // A valid order's safeguards fit. The dataplane would refuse an empty record.
-    let length = safeguards.encode(&mut filters).unwrap_or(0);
-    filters.truncate(length);
-    PartOptions { tree: tree.with(TreeOptions::SAFEGUARDS, true), filters }
 }

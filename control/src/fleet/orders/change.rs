@@ -6,6 +6,7 @@ use dwcp_fleet::order::{Change, End, Ledger, OrderId, Outcome, PARTS, SIGNATURE_
 
 use super::audit::audit_end;
 use super::error::OrderError;
+use super::options::check_deadline;
 use super::progress::{progress, with_unrecorded_ends};
 use super::records::{refresh, writable_member};
 use crate::app::App;
@@ -33,6 +34,7 @@ pub(crate) async fn change(
         let mut write = RecordWrite::default();
         let asks_for_promise = terms.quote.is_promised && !ledger.terms.quote.is_promised;
         if terms.deadline_ms != ledger.terms.deadline_ms || asks_for_promise {
+            check_deadline(&ledger.order, &terms)?;
             Admission { quoted: terms.quote, write } = deadlines::requote(app, &ledger, terms).await?;
         }
         let change = Change::new(ledger.revision.saturating_add(1), terms);

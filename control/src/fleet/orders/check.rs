@@ -9,10 +9,10 @@ use dwcp_consensus::ReplicaId;
 use dwcp_fleet::order::{Location, Order, Role};
 use serde::{Deserialize, Serialize};
 
-use super::access::{access, part_options};
+use super::access::access;
 use super::audit::audit;
 use crate::app::App;
-use crate::swarm::{LocalPath, SwarmError};
+use crate::swarm::{LocalPath, PartOptions, SwarmError};
 use crate::util::clean;
 
 /// The name of the service. A request is an [`Order`] in JSON, and the caller is its author.
@@ -80,6 +80,7 @@ pub(super) struct Admitted {
     pub(super) order: Order,
     pub(super) role: Role,
     pub(super) path: LocalPath,
+    pub(super) options: PartOptions,
     /// This node's name.
     pub(super) node: String,
 }
@@ -108,23 +109,23 @@ pub(super) fn admit(
     if !mesh.config.enabled || app.lock().jobs.is_draining() {
         return Err(Answer::Unavailable(format!("{node} is draining or disabled")));
     }
-    Ok(Admitted { order, role, path: access.data, node: node.clone() })
+    Ok(Admitted { order, role, path: access.data, options: access.options, node: node.clone() })
 }
 
 async fn check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Answer {
-    let Admitted { order, role, path, node } = match admit(app, local, from, request) {
+    let Admitted { order, role, path, options, node } = match admit(app, local, from, request) {
         Ok(admitted) => admitted,
         Err(refusal) => return refusal,
     };
     let location = if role == Role::Source { &order.from } else { &order.into };
     let result = match role {
         Role::Source if *location == Location::Pool => Ok(Answer::Holds),
-        Role::Source => app.swarms.scan(&path, &part_options(&order)).await.map(|scan| Answer::Scanned {
+        Role::Source => app.swarms.scan(&path, &options).await.map(|scan| Answer::Scanned {
             bytes: scan.bytes,
             files: scan.files,
             coded_thousandths: scan.coded_thousandths,
         }),
-        Role::Receiver => check_destination(app, &order, &path).await,
+        Role::Receiver => check_destination(app, &path, &options).await,
     };
     result.unwrap_or_else(|error: SwarmError| {
         let reason = format!("{node}:{}: {error}", location.path().unwrap_or("pool"));
@@ -136,9 +137,10 @@ async fn check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) 
     })
 }
 
-async fn check_destination(app: &App, order: &Order, path: &LocalPath) -> Result<Answer, SwarmError> {
-    if order.safeguards.backup_dir.is_some() {
-        app.swarms.locate(path, &part_options(order)).await?;
+async fn check_destination(app: &App, path: &LocalPath, options: &PartOptions) -> Result<Answer, SwarmError> {
+    // Only the options with values depend on the destination.
+    if !options.filters.is_empty() {
+        app.swarms.locate(path, options).await?;
     }
     Ok(Answer::Accepts { free_bytes: app.swarms.space(path).await?.free_bytes })
 }

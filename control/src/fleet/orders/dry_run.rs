@@ -16,7 +16,6 @@ use dwcp_fleet::order::{Order, Role};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use super::access::part_options;
 use super::check::{Admitted, Answer, SCAN_TIMEOUT, admit, silence};
 use super::error::OrderError;
 use super::submit::random_key;
@@ -132,7 +131,7 @@ async fn handle(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8])
     let fields: Vec<&[u8]> = request.splitn(3, |byte| *byte == b'\n').collect();
     let [cursor, order_json, page] = fields[..] else { return Err(malformed()) };
     let cursor: Cursor = serde_json::from_slice(cursor).map_err(|_| malformed())?;
-    let Admitted { order, role, path, node } =
+    let Admitted { order, role, path, options, node } =
         admit(app, local, from, order_json).map_err(|refusal| match refusal {
             Answer::Denied(reason) | Answer::Invalid(reason) | Answer::Unavailable(reason) => reason,
             Answer::Scanned { .. } | Answer::Holds | Answer::Accepts { .. } => malformed(),
@@ -145,7 +144,6 @@ async fn handle(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8])
     hasher.update(format!("{from:?} {:?} ", cursor.run).as_bytes()).update(order_json);
     let mut position = ListingPosition { listing: [0; 16], offset: cursor.offset };
     hasher.finalize_xof().fill(&mut position.listing);
-    let options = part_options(&order);
     let result = match role {
         Role::Source => app.swarms.list(&path, &options, position).await,
         Role::Receiver if path.may_read => app.swarms.dry_run(&path, &options, position, page).await,

@@ -2,9 +2,10 @@
 use dwcp_api::SafeguardedOrderRequest;
 use dwcp_cluster::{Roster, RosterMember};
 use dwcp_config::{LocalClock, MemberSelector};
-use dwcp_fleet::order::{Intent, Location, OnMiss, Order, Priority, Purpose, Quoted, Safeguards, Terms};
+use dwcp_fleet::order::{Atomic, Intent, Location, OnMiss, Options, Order, Priority, Purpose, Quoted, Terms};
 
 use super::error::OrderError;
+use super::options::{recorded_options, recorded_safeguards};
 use crate::app::App;
 use crate::util::clean;
 
@@ -15,6 +16,16 @@ pub(crate) fn resolve(app: &App, request: &SafeguardedOrderRequest) -> Result<Or
     let deadline_ms = request.by.as_deref().map(|text| parse_deadline(app, text)).transpose()?;
     let roster = app.cluster.member()?.roster();
     check_name(&roster, &request.source)?;
+    if request.ready_percent.is_some() && !request.atomic {
+        return Err(OrderError::Invalid("ready_percent needs atomic".into()));
+    }
+    let options = Options {
+        base: request.base.clone(),
+        atomic: request
+            .atomic
+            .then_some(Atomic { ready_percent: request.ready_percent.unwrap_or(0), reverts: None }),
+        ..recorded_options(Purpose::Copy, &request.options, &request.sync)?
+    };
     Ok(Order {
         purpose: Purpose::Copy,
         sources: vec![request.source.clone()],
@@ -22,8 +33,9 @@ pub(crate) fn resolve(app: &App, request: &SafeguardedOrderRequest) -> Result<Or
         receivers: receivers(&roster, &selector, &request.source)?,
         into: Location::Export(request.into.clone()),
         dataset: None,
-        delete: request.delete,
-        safeguards: safeguards(&request.safeguards)?,
+        delete: request.delete || request.options.delete,
+        safeguards: recorded_safeguards(&request.safeguards)?,
+        options,
         bytes: 0,
         entries: 0,
         coded_thousandths: 1000,
@@ -37,14 +49,6 @@ pub(crate) fn resolve(app: &App, request: &SafeguardedOrderRequest) -> Result<Or
             quote: Quoted::default(),
         },
     })
-}
-
-fn safeguards(requested: &dwcp_api::Safeguards) -> Result<Safeguards, OrderError> {
-    let backup_dir = requested.backup_dir.as_ref().map(|path| String::from_utf8(path.as_bytes().to_vec()));
-    let backup_dir = backup_dir
-        .transpose()
-        .map_err(|_| OrderError::Invalid("the --backup-dir of an order must be UTF-8".into()))?;
-    Ok(Safeguards { max_delete: requested.max_delete, backup_dir })
 }
 
 fn receivers(roster: &Roster, selector: &MemberSelector, source: &str) -> Result<Vec<String>, OrderError> {

@@ -82,6 +82,16 @@ impl View<'_> {
             delete: order.delete,
             max_delete: order.safeguards.max_delete,
             backup_dir: order.safeguards.backup_dir.clone(),
+            options: order.options.transfer.clone(),
+            sync: order.options.sync.clone(),
+            base: order.options.base.clone(),
+            atomic: order.options.atomic.is_some(),
+            ready_percent: order
+                .options
+                .atomic
+                .map(|atomic| atomic.ready_percent)
+                .filter(|percent| *percent > 0),
+            reverts: order.options.reverted().map(|reverted| reverted.id),
             priority: match terms.priority {
                 Priority::High => dwcp_api::Priority::High,
                 Priority::Normal => dwcp_api::Priority::Normal,
@@ -167,6 +177,10 @@ impl View<'_> {
         let waiting = |reason: &str| (OrderPartState::Waiting, Some(reason.to_owned()));
         if let Some(earlier) = self.progress.get(name).and_then(|progress| progress.waits_for) {
             return waiting(&format!("order {earlier} writes to the same destination, and must end first"));
+        }
+        let has_barrier = self.ledger.order.options.atomic.is_some_and(|atomic| atomic.ready_percent > 0);
+        if has_barrier && self.progress.get(name).is_some_and(|progress| progress.is_ready) {
+            return waiting("it is ready, and switches when enough receivers are");
         }
         match self.progress.get(name).map(|progress| progress.phase).unwrap_or_default() {
             Phase::Starting => (OrderPartState::Pending, None),

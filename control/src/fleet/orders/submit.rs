@@ -2,13 +2,14 @@
 use std::sync::Arc;
 
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite, Roster, WriteError};
-use dwcp_fleet::order::{Invalid, Location, ORDERS, Order, OrderId, RUNNING_PER_AUTHOR_MAX, Terms};
+use dwcp_fleet::order::{Invalid, Location, ORDERS, Order, OrderId, RUNNING_PER_AUTHOR_MAX, Role, Terms};
 use ring::rand::SecureRandom;
 
 use super::check::{Answer, ask};
 use super::error::OrderError;
+use super::options::{check_deadline, part_options};
 use super::records::{refresh, writable_member};
-use super::safeguards::{announcers, check_safeguards};
+use super::support::{announcers, check_understood};
 use crate::app::App;
 use crate::fleet::deadlines::{self, Admission};
 
@@ -152,22 +153,50 @@ pub(super) fn random_key() -> Result<String, OrderError> {
 }
 
 /// Validates an order, asks all participants for rights and disk space, and fills in its size and time.
-pub(crate) async fn prepare(app: &Arc<App>, order: Order) -> Result<Order, OrderError> {
+async fn prepare(app: &Arc<App>, order: Order) -> Result<Order, OrderError> {
+    prepare_with_warnings(app, order).await.map(|(order, _)| order)
+}
+
+/// As [`prepare`], and also returns what would make receivers wait.
+pub(crate) async fn prepare_with_warnings(
+    app: &Arc<App>,
+    order: Order,
+) -> Result<(Order, Vec<String>), OrderError> {
     let local = app.cluster.member()?;
     let roster = local.roster();
     check_support(&roster)?;
     order.check(roster.by_replica(local.me).map_or("", |member| &member.name))?;
+    part_options(&order, Role::Receiver).map_err(OrderError::Invalid)?;
+    check_deadline(&order, &order.terms)?;
     let shared = Arc::new(order);
     let mut calls = tokio::task::JoinSet::new();
     for (index, name) in shared.participants().enumerate() {
         let call = ask(Arc::clone(app), Arc::clone(&local), name.to_owned(), Arc::clone(&shared));
-        calls.spawn(async move { (index, call.await) });
+        // A revert moves no data, so it works while the source is down.
+        let is_idle = shared.options.reverted().is_some() && index < shared.sources.len();
+        calls.spawn(async move { (index, if is_idle { Answer::Holds } else { call.await }) });
     }
     let mut answers = calls.join_all().await;
     answers.sort_by_key(|answer| answer.0);
     let answers: Vec<Answer> = answers.into_iter().map(|answer| answer.1).collect();
-    check_safeguards(&shared, &answers, &announcers(app))?;
-    evaluate(Order { created_ms: app.now().unix_ms, ..Order::clone(&shared) }, &answers)
+    check_understood(&shared, &answers, &announcers(app))?;
+    let order = evaluate(Order { created_ms: app.now().unix_ms, ..Order::clone(&shared) }, &answers)?;
+    let warnings = warnings(&order, &answers[order.sources.len()..]);
+    Ok((order, warnings))
+}
+
+/// A lack of space is only a warning, because a receiver may already have most of the files.
+fn warnings(order: &Order, answers: &[Answer]) -> Vec<String> {
+    let warning = |(name, answer): (&String, &Answer)| match answer {
+        Answer::Accepts { free_bytes } if *free_bytes < order.bytes => Some(format!(
+            "{name} has only {free_bytes} bytes of free space for an order of {} bytes; unless it has most of the \
+             files already, it would wait for space",
+            order.bytes
+        )),
+        Answer::Unavailable(reason) => Some(format!("{reason}; the order would wait for {name} for a day")),
+        _ => None,
+    };
+    order.receivers.iter().zip(answers).filter_map(warning).collect()
 }
 
 fn check_support(roster: &Roster) -> Result<(), OrderError> {
@@ -253,6 +282,7 @@ mod tests {
             dataset: None,
             delete: false,
             safeguards: Default::default(),
+            options: Default::default(),
             bytes: 0,
             entries: 0,
             coded_thousandths: 1000,
@@ -281,14 +311,18 @@ mod tests {
     }
 
     #[test]
-    fn safeguards_are_refused_unless_every_participant_is_known_to_support_them() {
+    fn options_are_refused_unless_every_participant_is_known_to_support_them() {
         let mut limited = order(Terms::default());
         limited.safeguards.max_delete = Some(1);
         let older = Answer::Invalid("lima: the record is not an order that this version understands".into());
-        let error = check_safeguards(&limited, &[SCANNED, older, down()], &[]).unwrap_err().to_string();
+        let error = check_understood(&limited, &[SCANNED, older, down()], &[]).unwrap_err().to_string();
         assert!(error.contains("--max-delete") && error.contains("upgrade lima; start oslo"), "{error}");
-        assert!(check_safeguards(&limited, &[SCANNED, FULL, down()], &["oslo".into()]).is_ok());
-        assert!(check_safeguards(&order(Terms::default()), &[SCANNED, FULL, down()], &[]).is_ok());
+        let mut filtered = order(Terms::default());
+        filtered.options.transfer.insert("xattrs".into(), true.into());
+        let error = check_understood(&filtered, &[SCANNED, FULL, down()], &[]).unwrap_err().to_string();
+        assert!(error.contains("with xattrs") && error.contains("start oslo"), "{error}");
+        assert!(check_understood(&limited, &[SCANNED, FULL, down()], &["oslo".into()]).is_ok());
+        assert!(check_understood(&order(Terms::default()), &[SCANNED, FULL, down()], &[]).is_ok());
     }
 
     #[test]
@@ -296,6 +330,14 @@ mod tests {
         assert_eq!(evaluate(order(Terms::default()), &[SCANNED, FULL, down()]).unwrap().bytes, 100);
         let result = evaluate(order(Terms::default()), &[down(), FULL, FULL]);
         assert!(matches!(result, Err(OrderError::Unavailable(_))));
+    }
+
+    #[test]
+    fn a_dry_run_warns_of_receivers_that_would_wait() {
+        let order = Order { bytes: 100, ..order(Terms::default()) };
+        let [full, absent] = &warnings(&order, &[FULL, down()])[..] else { panic!("not two warnings") };
+        assert!(full.starts_with("lima has only 99 bytes") && absent.contains("wait for oslo"));
+        assert!(warnings(&order, &[Answer::Accepts { free_bytes: 100 }]).is_empty());
     }
 
     #[test]

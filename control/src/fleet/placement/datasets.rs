@@ -1,7 +1,7 @@
 //! Fetches and removes data sets.
 use std::sync::Arc;
 
-use dwcp_api::DatasetFetch;
+use dwcp_api::ExtendedDatasetFetch;
 use dwcp_cluster::{LocalMember, RecordId, RecordPut, RecordWrite};
 use dwcp_fleet::order::{Dataset, Ledger, Location, Order, OrderId, Purpose, Terms};
 use dwcp_fleet::placement::{COPIES_MAX, DATASETS, DataSet, Entry, Node, Obstacle, View, hex};
@@ -16,7 +16,7 @@ use crate::util::clean;
 pub(crate) async fn fetch(
     app: &Arc<App>,
     set: &DataSet,
-    request: &DatasetFetch,
+    request: &ExtendedDatasetFetch,
 ) -> Result<OrderId, OrderError> {
     let local = orders::writable_member(app).await?;
     let view = view(app, &local);
@@ -31,6 +31,9 @@ pub(crate) async fn fetch(
     let terms = Terms { priority: orders::priority(request.priority), ..Terms::default() };
     let order = Order {
         into: Location::Local(request.into.clone()),
+        delete: request.options.delete,
+        safeguards: orders::recorded_safeguards(&request.safeguards)?,
+        options: orders::recorded_options(Purpose::Fetch, &request.options, &request.sync)?,
         ..dataset_order(set, Purpose::Fetch, sources, vec![node], terms)
     };
     Ok(orders::submit(app, Submission { order, key: None }).await?.id)
@@ -114,6 +117,7 @@ pub(super) fn dataset_order(
         }),
         delete: false,
         safeguards: Default::default(),
+        options: Default::default(),
         bytes: set.rule.bytes,
         entries: set.rule.files,
         coded_thousandths: 1000,

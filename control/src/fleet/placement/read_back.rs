@@ -111,6 +111,8 @@ fn part(app: &App, set: &DataSet, key: OrderKey, other: &RosterMember) -> Option
         rank: 0,
         stored: Some(Stored { rule: set.rule.to_bytes(), bytes_max: set.rule.bytes }),
         forwards: true,
+        rate_limit: None,
+        versions: Default::default(),
         paused: false,
         weight: 4,
     })

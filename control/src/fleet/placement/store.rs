@@ -1,11 +1,11 @@
 //! Creates copies: the first ones of a new data set, and those that a holder passes on.
 use std::sync::Arc;
 
-use dwcp_api::StoreRequest;
+use dwcp_api::ExtendedStoreRequest;
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordWrite, WriteError};
 use dwcp_config::MemberSelector;
 use dwcp_fleet::calendar::Bottleneck;
-use dwcp_fleet::order::{Location, Order, OrderId, Priority, Purpose, Terms};
+use dwcp_fleet::order::{Location, Options, Order, OrderId, Priority, Purpose, Terms};
 use dwcp_fleet::placement::{
     COPIES_MAX, DATASETS, DataSet, Entry, Names, Outcome, Rule, Spread, View, hex, is_valid_name,
 };
@@ -19,12 +19,13 @@ use crate::fleet::orders::{self, OrderError, Submission};
 use crate::fleet::rights::{self, Grant, Operation};
 use crate::mesh::Mesh;
 use crate::pools::Choice;
-use crate::swarm::{LocalPath, PartOptions};
+use crate::swarm::LocalPath;
 use crate::util::clean;
 
 /// Lists a new data set and submits the order for its first copies. Returns the data set's ID.
-pub(crate) async fn store(app: &Arc<App>, request: &StoreRequest) -> Result<String, OrderError> {
+pub(crate) async fn store(app: &Arc<App>, request: &ExtendedStoreRequest) -> Result<String, OrderError> {
     let mut rule = parse_rule(app, request)?;
+    let options = orders::recorded_options(Purpose::Store, &request.options, &request.sync)?;
     let deadline_ms = request.by.as_deref().map(|text| orders::parse_deadline(app, text)).transpose()?;
     let priority = orders::priority(request.priority);
     let terms = Terms { priority, deadline_ms, best_effort: request.best_effort, ..Terms::default() };
@@ -38,9 +39,9 @@ pub(crate) async fn store(app: &Arc<App>, request: &StoreRequest) -> Result<Stri
     if request.holders.is_none() {
         rule.holders = current_pools(&view(app, &local))?;
     }
-    let rule = measure(app, &local, request, rule).await?;
+    let rule = measure(app, &local, &request.path, &options, rule).await?;
     let id = list(app, &local, &rule).await?;
-    let result = place_first_copies(app, &local, &id, &request.path, terms).await;
+    let result = place_first_copies(app, &local, &id, &request.path, &options, terms).await;
     // An order in doubt may still appear. The task deletes an entry that remains without one.
     if result.as_ref().is_err_and(|error| !matches!(error, OrderError::InDoubt(_))) {
         let deletes = vec![RecordId::new(DATASETS, local.fingerprint(), &id)];
@@ -50,7 +51,7 @@ pub(crate) async fn store(app: &Arc<App>, request: &StoreRequest) -> Result<Stri
 }
 
 /// The rule that a request asks for, without its author and size.
-fn parse_rule(app: &App, request: &StoreRequest) -> Result<Rule, OrderError> {
+fn parse_rule(app: &App, request: &ExtendedStoreRequest) -> Result<Rule, OrderError> {
     let invalid = |text: &str| Err(OrderError::Invalid(text.to_owned()));
     let copies = request.copies.unwrap_or(2);
     if !is_valid_name(&request.name) {
@@ -107,11 +108,12 @@ fn selector(field: &str, text: &str) -> Result<MemberSelector, OrderError> {
 async fn measure(
     app: &App,
     local: &LocalMember,
-    request: &StoreRequest,
+    path: &str,
+    options: &Options,
     rule: Rule,
 ) -> Result<Rule, OrderError> {
     let (mesh, author) = (app.mesh(), local.fingerprint());
-    let grant = rights::resolve(&mesh, &author, request.path.as_bytes(), Operation::Read);
+    let grant = rights::resolve(&mesh, &author, path.as_bytes(), Operation::Read);
     let grant = grant.map_err(|refusal| OrderError::Denied(vec![refusal.0]))?;
     for (flag, text) in [("where", &rule.holders), ("readers", &rule.readers)] {
         if !text.is_empty() {
@@ -121,7 +123,7 @@ async fn measure(
     let Grant { root, path, may_read, privileged, .. } = grant;
     let scan = app
         .swarms
-        .scan(&LocalPath { export: root, path, privileged, may_read }, &PartOptions::default())
+        .scan(&LocalPath { export: root, path, privileged, may_read }, &orders::store_options(options)?)
         .await;
     let scan = scan.map_err(|error| match error.code {
         dwcp_abi::wire::ErrorCode::Again => OrderError::Unavailable(error.text),
@@ -182,6 +184,7 @@ async fn place_first_copies(
     local: &Arc<LocalMember>,
     id: &str,
     path: &str,
+    options: &Options,
     terms: Terms,
 ) -> Result<(), OrderError> {
     let name = app.orders.lock().name.clone();
@@ -209,6 +212,7 @@ async fn place_first_copies(
         let first = first.get_or_insert_with(|| targets.iter().cloned().collect());
         let order = Order {
             from: Location::Local(path.to_owned()),
+            options: options.clone(),
             ..dataset_order(set, Purpose::Store, vec![name.clone()], targets, terms)
         };
         let refused = ask_targets(local, &order).await;

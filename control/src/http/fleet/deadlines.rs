@@ -27,8 +27,8 @@ pub(in crate::http) async fn quote(
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: SafeguardedOrderRequest = read_json(&headers, body, "an order").await?;
-    let order = orders::prepare(&app, orders::resolve(&app, &request)?).await?;
-    let response = json(StatusCode::OK, &deadlines::dry_run(&app, &order).await?);
+    let (order, warnings) = orders::prepare_with_warnings(&app, orders::resolve(&app, &request)?).await?;
+    let response = json(StatusCode::OK, &OrderQuote { warnings, ..deadlines::dry_run(&app, &order).await? });
     Ok(changed(response, format!("quote for {}:{} to {}", request.source, request.path, request.to)))
 }
 

@@ -1,4 +1,4 @@
-//! Routes to submit, list, show, change, cancel and follow orders, and to withdraw from one.
+//! Routes to submit, list, show, change, cancel, retry, revert and follow orders, and to withdraw from one.
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -207,6 +207,43 @@ pub(in crate::http) async fn withdraw(
     let id = parse_id(&id)?;
     orders::withdraw(&app, id).await?;
     Ok(json(StatusCode::OK, &find(&app, id)?))
+}
+
+/// Submits a new order, with this node as its author, for the receivers at which an ended order has failed. A receiver
+/// to which a later order has written the same paths is left out.
+#[utoipa::path(post, path = paths::ORDER_RETRY_PATTERN, tag = "orders", operation_id = "retry_order",
+    params(("id" = u64, Path, description = "Order ID")),
+    responses((status = 201, body = Order), (status = 403, body = Problem), (status = 404, body = Problem),
+        (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(in crate::http) async fn retry(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let id = parse_id(&id)?;
+    follow_up(&app, orders::retry(&app, id)?, &format!("retry of order {id}")).await
+}
+
+/// Submits a new order, with this node as its author, that returns the receivers of an ended atomic order to their
+/// previous release.
+#[utoipa::path(post, path = paths::ORDER_REVERT_PATTERN, tag = "orders", operation_id = "revert_order",
+    params(("id" = u64, Path, description = "Order ID")),
+    responses((status = 201, body = Order), (status = 403, body = Problem), (status = 404, body = Problem),
+        (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(in crate::http) async fn revert(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let id = parse_id(&id)?;
+    follow_up(&app, orders::revert(&app, id)?, &format!("revert of order {id}")).await
+}
+
+async fn follow_up(
+    app: &Arc<App>,
+    order: dwcp_fleet::order::Order,
+    what: &str,
+) -> Result<Response, ApiError> {
+    let id = orders::submit(app, Submission { order, key: None }).await?.id;
+    Ok(changed(json(StatusCode::CREATED, &find(app, id)?), format!("order {id}: {what}")))
 }
 
 /// Streams server-sent events for an order: `progress` whenever it changes and `finished` when it ends.

@@ -6,8 +6,8 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{
-    Dataset, DatasetFetch, DatasetList, DatasetRemoval, DatasetVerification, DatasetVerifyRequest, Order,
-    PoolList, PoolRescan, Problem, Rebalance, RebalanceRequest, StoreRequest, paths,
+    Dataset, DatasetList, DatasetRemoval, DatasetVerification, DatasetVerifyRequest, ExtendedDatasetFetch,
+    ExtendedStoreRequest, Order, PoolList, PoolRescan, Problem, Rebalance, RebalanceRequest, paths,
 };
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::placement::{DataSet, View};
@@ -23,7 +23,7 @@ use crate::util::clean;
 
 /// Stores a file or directory of this node as a data set. The response follows the scan of the source and the
 /// submission of the order for the first copies.
-#[utoipa::path(post, path = paths::DATASETS, tag = "placement", operation_id = "store_dataset", request_body = StoreRequest,
+#[utoipa::path(post, path = paths::DATASETS, tag = "placement", operation_id = "store_dataset", request_body = ExtendedStoreRequest,
     responses((status = 201, body = Dataset), (status = 400, body = Problem), (status = 403, body = Problem),
         (status = 404, body = Problem), (status = 409, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
@@ -32,7 +32,7 @@ pub(in crate::http) async fn store(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    let request: StoreRequest = read_json(&headers, body, "a request to store").await?;
+    let request: ExtendedStoreRequest = read_json(&headers, body, "a request to store").await?;
     let detail = serde_json::to_string(&request).unwrap_or_default();
     // A client that disconnects must not leave a name reserved without an order.
     let owner = Arc::clone(&app);
@@ -63,7 +63,7 @@ pub(in crate::http) async fn show(
 
 /// Submits an order that fetches a data set from its holders to this node.
 #[utoipa::path(post, path = paths::DATASET_FETCH_PATTERN, tag = "placement", operation_id = "fetch_dataset",
-    request_body = DatasetFetch, params(("name" = String, Path, description = "Name or ID of the data set")),
+    request_body = ExtendedDatasetFetch, params(("name" = String, Path, description = "Name or ID of the data set")),
     responses((status = 201, body = Order), (status = 400, body = Problem), (status = 403, body = Problem),
         (status = 404, body = Problem), (status = 409, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
@@ -73,7 +73,7 @@ pub(in crate::http) async fn fetch(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    let request: DatasetFetch = read_json(&headers, body, "a request to fetch").await?;
+    let request: ExtendedDatasetFetch = read_json(&headers, body, "a request to fetch").await?;
     let id = placement::fetch(&app, &find(&app, &name)?.1, &request).await?;
     let order = orders::status(&app, id).ok_or(OrderError::Unknown(id))?;
     Ok(changed(json(StatusCode::CREATED, &order), format!("order {id} into {}", request.into)))

@@ -18,6 +18,8 @@ fn part(number: u8) -> Part {
         rank: 0,
         stored: None,
         forwards: true,
+        rate_limit: None,
+        versions: Default::default(),
         paused: false,
         weight: 1,
     }

@@ -37,13 +37,15 @@ messages! {
         /// Records that a whole copy has just been verified.
         MarkVerified(PathQuery<'a>) = 18,
         /// Asks for a [`Report::Bytes`] with a destination's absolute path without symbolic links. The query fails if
-        /// the backup directory cannot be used.
+        /// the destination does not accept the options.
         Locate(Scan<'a>) = 32,
         /// Asks for a [`Report::Bytes`] with a page of a source's listing. Offset 0 scans the source.
         List(ListingPage<'a>) = 33,
         /// Adds a page to a listing at a receiver, and asks for a [`Report::Bytes`]. After the last page, that has the
         /// [`crate::wire::JobChanges`] of a dry run.
         DryRun(ListingPage<'a>) = 34,
+        /// Puts a complete release in the place of the current one. Repeating it changes nothing.
+        Switch(Switch<'a>) = 35,
     }
 }
 
@@ -112,6 +114,34 @@ records! {
         pub may_read: bool,
     }
 
+    /// How a part's tree relates to the trees of other orders.
+    pub struct Versions<'a> {
+        /// Identifies the tree for later orders; zero = it is not recorded.
+        pub own: [u8; 16],
+        /// The same for the previous version; zero = there is none.
+        pub base: [u8; 16],
+        /// At a receiver, the previous version; [`LocalPath::NONE`] = it is at the destination, or there is none.
+        pub base_path: LocalPath<'a>,
+        /// At the receiver of a release, the name that a [`Switch`] gives the tree in the part's `path`; otherwise empty.
+        pub release: &'a [u8],
+    }
+
+    /// The switch to the release that an order has built, or back to the one that an earlier order has replaced.
+    pub struct Switch<'a> {
+        /// Echoed in the reports.
+        pub token: u64,
+        /// The directory that holds the release.
+        pub directory: LocalPath<'a>,
+        /// The release's name there.
+        pub name: &'a [u8],
+        /// The order's source path.
+        pub source_path: &'a [u8],
+        /// The order's key.
+        pub order: [u8; 16],
+        /// The key of the order whose switch is undone; zero = none.
+        pub reverted: [u8; 16],
+    }
+
     /// This node's part in an order. Only `participants`, `is_paused` and `weight` can change within an attempt.
     pub struct Part<'a> {
         /// The order's key, which is the same at every participant.
@@ -148,6 +178,8 @@ records! {
         pub is_paused: bool,
         /// The part's share of a rate limit, relative to other parts.
         pub weight: u8,
+        /// The previous version, and the name of a release.
+        pub versions: Versions<'a>,
     }
 
     /// The members that a part pulls from.
@@ -376,6 +408,16 @@ records! {
         /// The number of files.
         pub files: u64,
     }
+}
+
+impl LocalPath<'_> {
+    /// No path.
+    pub const NONE: Self = Self { export: &[], path: &[], privileged: false, may_read: false };
+}
+
+impl Versions<'_> {
+    /// The tree is unrelated to others.
+    pub const NONE: Self = Self { own: [0; 16], base: [0; 16], base_path: LocalPath::NONE, release: &[] };
 }
 
 /// Maximum length of a message.

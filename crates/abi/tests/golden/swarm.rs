@@ -82,6 +82,7 @@ fn swarm_messages() {
             forwards: true,
             is_paused: false,
             weight: 4,
+            versions: ipc::Versions { own: [0x51; 16], base: [0x52; 16], base_path: path, release: b"n" },
         }),
         ipc::Command::Retain(&ORDER),
         ipc::Command::Partners(ipc::Partners { order, names }),
@@ -111,6 +112,14 @@ fn swarm_messages() {
             bytes_per_s: 3,
         }),
         ipc::Command::MarkVerified(ipc::PathQuery { token, path }),
+        ipc::Command::Switch(ipc::Switch {
+            token,
+            directory: path,
+            name: b"n",
+            source_path: b"r",
+            order,
+            reverted: [0x53; 16],
+        }),
     ];
     let traffic =
         ipc::Traffic { sent_bytes: 1, received_bytes: 2, send_bytes_per_s: 3, receive_bytes_per_s: 4 };

@@ -5,7 +5,8 @@ use super::{Client, ClientError, check, to_json};
 use crate::paths::{self, percent_encode};
 use crate::{
     Dataset, DatasetFetch, DatasetList, DatasetRemoval, DatasetVerification, DatasetVerifyRequest, Document,
-    Order, PoolList, PoolRescan, Rebalance, RebalanceRequest, StoreRequest,
+    ExtendedDatasetFetch, ExtendedStoreRequest, Order, PoolList, PoolRescan, Rebalance, RebalanceRequest,
+    StoreRequest,
 };
 
 impl Client {
@@ -15,6 +16,14 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`]; after a timeout, a lost connection or status 503 the data set may exist.
     pub async fn store(&self, request: &StoreRequest) -> Result<Dataset, ClientError> {
+        self.store_with_options(&request.clone().into()).await
+    }
+
+    /// As [`Client::store`], with options. A daemon of release 0.2.0 refuses a request that has any.
+    ///
+    /// # Errors
+    /// As [`Client::store`].
+    pub async fn store_with_options(&self, request: &ExtendedStoreRequest) -> Result<Dataset, ClientError> {
         self.post_json(paths::DATASETS, request, StatusCode::CREATED).await
     }
 
@@ -39,6 +48,18 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn fetch_dataset(&self, name: &str, request: &DatasetFetch) -> Result<Order, ClientError> {
+        self.fetch_dataset_with_options(name, &request.clone().into()).await
+    }
+
+    /// As [`Client::fetch_dataset`], with options. A daemon of release 0.2.0 refuses a request that has any.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn fetch_dataset_with_options(
+        &self,
+        name: &str,
+        request: &ExtendedDatasetFetch,
+    ) -> Result<Order, ClientError> {
         self.post_json(&named(paths::DATASET_FETCH_PATTERN, name), request, StatusCode::CREATED).await
     }
 

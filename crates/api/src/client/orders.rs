@@ -117,6 +117,24 @@ impl Client {
         check(reply.parse_with(&[StatusCode::OK])?)
     }
 
+    /// `POST …/{id}/retry`: submits a new order for the receivers at which this one has failed, and returns it.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn retry_order(&self, id: u64) -> Result<Order, ClientError> {
+        let reply = self.exchange(Method::POST, &format!("{}/retry", paths::order(id)), None).await?;
+        check(reply.parse_with(&[StatusCode::CREATED])?)
+    }
+
+    /// `POST …/{id}/revert`: submits a new order that undoes the switch of this atomic one, and returns it.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn revert_order(&self, id: u64) -> Result<Order, ClientError> {
+        let reply = self.exchange(Method::POST, &format!("{}/revert", paths::order(id)), None).await?;
+        check(reply.parse_with(&[StatusCode::CREATED])?)
+    }
+
     /// `GET …/{id}/events`: streams the order's state until it ends.
     ///
     /// # Errors

@@ -33,6 +33,9 @@ pub struct OrderQuote {
     /// What each receiver would delete, if the order deletes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deletions: Vec<OrderDeletions>,
+    /// What would make receivers wait, such as a lack of disk space.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The entries that one receiver of an order would delete.

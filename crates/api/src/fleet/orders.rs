@@ -3,10 +3,14 @@ use std::fmt;
 use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::schema::documents;
-use crate::{OrderEta, OrderOutlook, Priority, Safeguards, SchemaName, Timestamp, TransferFailure};
+use crate::{
+    OrderEta, OrderOutlook, Priority, Safeguards, SchemaName, SyncOptions, Timestamp, TransferFailure,
+    TransferOptions,
+};
 
 documents!(Order = "dwcp.order/1", OrderList = "dwcp.orders/1");
 
@@ -73,6 +77,27 @@ pub struct SafeguardedOrderRequest {
     /// Limits on what the order may destroy at each receiver. Every participant needs a release after 0.2.0.
     #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
     pub safeguards: Safeguards,
+    /// Filters, preserved metadata and the bandwidth limit, as in a transfer. Every participant needs a release after
+    /// 0.2.0. An option that does not apply to an order is refused.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub options: TransferOptions,
+    /// Further options of rsync, under the same conditions.
+    #[serde(default, skip_serializing_if = "SyncOptions::is_empty")]
+    pub sync: SyncOptions,
+    /// The previous version of the source at each receiver, in the same form as `into`. By default, the participants
+    /// derive it from earlier orders.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base: Option<String>,
+    /// Each receiver builds the tree beside the current one, switches to it in one step, and keeps the previous one.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub atomic: bool,
+    /// With `atomic`: no receiver switches before this percentage of them has the whole tree.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ready_percent: Option<u8>,
+}
+
+pub(super) fn is_default(options: &TransferOptions) -> bool {
+    *options == TransferOptions::default()
 }
 
 impl OrderRequest {
@@ -91,6 +116,11 @@ impl OrderRequest {
             on_miss,
             delete,
             safeguards,
+            options: TransferOptions::default(),
+            sync: SyncOptions::default(),
+            base: None,
+            atomic: false,
+            ready_percent: None,
         }
     }
 }
@@ -188,6 +218,26 @@ pub struct Order {
     /// The directory in which receivers keep replaced and deleted entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_dir: Option<String>,
+    /// The fields of the request's `options` that differ from their defaults.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    #[schema(value_type = Object)]
+    pub options: Map<String, Value>,
+    /// The same for the request's `sync`.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    #[schema(value_type = Object)]
+    pub sync: Map<String, Value>,
+    /// The previous version at each receiver, if the request has named it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base: Option<String>,
+    /// Whether each receiver switches to the new tree in one step.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub atomic: bool,
+    /// The percentage of the receivers that must have the whole tree before any switches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ready_percent: Option<u8>,
+    /// The order whose switch this one undoes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reverts: Option<u64>,
     /// Priority relative to other orders and transfers.
     pub priority: Priority,
     /// When every receiver should have finished.

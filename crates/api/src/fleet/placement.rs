@@ -22,7 +22,7 @@ impl Problem {
     pub const VERIFYING: &'static str = "urn:dwcp:problem:verifying";
 }
 
-/// Body of `POST /api/v1/dwcp/datasets`.
+/// A request to store, without options. It converts into an [`crate::ExtendedStoreRequest`], which has them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StoreRequest {
@@ -56,7 +56,7 @@ pub struct StoreRequest {
     pub priority: Priority,
 }
 
-/// Body of `POST /api/v1/dwcp/datasets/{name}/fetch`.
+/// A request to fetch, without options. It converts into an [`crate::ExtendedDatasetFetch`], which has them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DatasetFetch {

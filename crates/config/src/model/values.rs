@@ -1,4 +1,6 @@
 //! Parses and formats the model's types that are neither plain values nor choices.
+use std::time::Duration;
+
 use super::{Cores, ExportPeers, Identity, Level, Workers};
 use crate::units::ByteSize;
 use crate::value::{LIST_MAX, Value, parse_hex, read_joined};
@@ -171,6 +173,21 @@ impl Value for Option<ByteSize> {
     }
     fn json(&self) -> serde_json::Value {
         self.map_or(0, |size| size.0).into()
+    }
+}
+
+/// An absent value is not written, so a release that does not know the key can still read the configuration.
+impl Value for Option<Duration> {
+    const MAY_BE_EMPTY: bool = true;
+
+    fn kind() -> String {
+        Duration::kind()
+    }
+    fn parse(text: &str) -> Result<Self, String> {
+        if text.is_empty() { Ok(None) } else { Duration::parse(text).map(Some) }
+    }
+    fn show(&self) -> String {
+        self.as_ref().map(Value::show).unwrap_or_default()
     }
 }
 

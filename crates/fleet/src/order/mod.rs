@@ -4,24 +4,30 @@
 //! records and derives each order's state with the same rules. docs/design/orders.md describes them.
 mod change;
 mod ledger;
+mod options;
 mod participant;
 mod progress;
 mod record;
+mod release;
 mod report;
 mod retention;
 mod sequence;
 mod swarm_key;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 pub use change::{Change, SIGNATURE_DOMAIN, change_key};
 pub use ledger::{Ledger, Ledgers, Membership, RawRecord, Rejected, State, read_ledgers};
+pub use options::{Atomic, Options, Reverted};
 pub use participant::{Action, Observation, WAIT_MS_MAX, expired_receivers, next_action};
 pub use progress::{END_DOMAIN, Phase, Progress, SignedEnd};
 pub use record::{
     Dataset, End, Intent, Invalid, Location, ORDERS, OnMiss, Order, OrderId, Outcome, PARTICIPANTS_MAX,
     PARTS, PATH_BYTES_MAX, Part, Priority, Purpose, Quoted, Role, Safeguards, Terms, part_key,
 };
+pub use release::{Readiness, readiness, revertible_receivers};
 pub use report::{Omission, Report};
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};
 pub use sequence::{Claim, Clearance, Footprint, Stage, clearance};
+pub use versions::{base_path, retryable_receivers};

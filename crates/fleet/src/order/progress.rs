@@ -33,6 +33,9 @@ pub struct Progress {
     /// The earlier order for which a queued part waits.
     #[serde(rename = "w", skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<OrderId>,
+    /// The receiver has the whole tree of a release, and may switch to it.
+    #[serde(rename = "y", skip_serializing_if = "std::ops::Not::not")]
+    pub is_ready: bool,
     /// The end of the part. It lets the other members see an end that cannot be recorded without a quorum.
     #[serde(rename = "e", skip_serializing_if = "Option::is_none")]
     pub end: Option<End>,

@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::options::{OPTIONS_BYTES_MAX, Options};
 use super::report::Report;
 use crate::quote::Eta;
 
@@ -42,6 +43,9 @@ pub struct Order {
     /// Limits on what the order may destroy. Release 0.2.0 ignores an order that has any.
     #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
     pub safeguards: Safeguards,
+    /// Filters, metadata and other options.
+    #[serde(default, skip_serializing_if = "Options::is_empty")]
+    pub options: Options,
     /// The size of one copy at submission.
     pub bytes: u64,
     /// The number of files at submission.
@@ -272,6 +276,20 @@ pub enum Invalid {
          does not apply to a pool"
     )]
     BackupDir,
+    /// The base is malformed, or the order is not a plain copy.
+    #[error(
+        "--base must be a path as for the destination, and cannot be combined with --atomic, whose base is the current release"
+    )]
+    Base,
+    /// The order cannot be a release, for this reason.
+    #[error("--atomic {0}")]
+    Atomic(&'static str),
+    /// The options are too long.
+    #[error(
+        "the filter rules and listed paths exceed an order's limit of {OPTIONS_BYTES_MAX} bytes; use fewer, more \
+         general patterns, or several orders"
+    )]
+    OptionsLength,
     /// The data set is missing or malformed.
     #[error("an order names a data set if and only if it uses a pool")]
     Dataset,
@@ -313,6 +331,15 @@ impl Order {
         {
             return Err(Invalid::BackupDir);
         }
+        if self.options.to_json().len() > OPTIONS_BYTES_MAX {
+            return Err(Invalid::OptionsLength);
+        }
+        let is_base_usable =
+            |path: &String| self.purpose == Purpose::Copy && self.options.atomic.is_none() && is_path(path);
+        if !self.options.base.as_ref().is_none_or(is_base_usable) {
+            return Err(Invalid::Base);
+        }
+        super::release::check(self, author).map_err(Invalid::Atomic)?;
         let uses_pool = self.from == Location::Pool || self.into == Location::Pool;
         match &self.dataset {
             Some(dataset) if uses_pool && dataset.is_valid() => Ok(()),
@@ -359,7 +386,7 @@ impl Location {
 
     fn check(&self, members: &[String], author: &str) -> Result<(), Invalid> {
         let Some(path) = self.path() else { return Ok(()) };
-        if !is_text(path, PATH_BYTES_MAX) || path.split('/').any(|component| component == "..") {
+        if !is_path(path) {
             return Err(Invalid::Path);
         }
         if matches!(self, Self::Local(_)) && (!path.starts_with('/') || members != [author]) {
@@ -376,6 +403,11 @@ impl Dataset {
 }
 
 impl End {
+    /// Whether the whole tree is in place at the receiver.
+    pub fn has_arrived(&self) -> bool {
+        self.outcome == Outcome::Done || self.report.has_hook_failed
+    }
+
     /// A successful end, without its counters.
     pub fn done(at_ms: u64) -> Self {
         Self {
@@ -418,6 +450,10 @@ pub(super) fn printable(text: &str, bytes_max: usize) -> String {
         result.push(character);
     }
     result
+}
+
+fn is_path(path: &str) -> bool {
+    is_text(path, PATH_BYTES_MAX) && path.split('/').all(|component| component != "..")
 }
 
 fn is_text(text: &str, bytes_max: usize) -> bool {

@@ -18,6 +18,9 @@ pub struct Report {
     /// The first warnings, such as about metadata that could not be applied.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The part has failed only because the export's hook has, so the whole tree is in place.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_hook_failed: bool,
 }
 
 /// An entry that was left out without an error, such as a named pipe or a file that vanished.

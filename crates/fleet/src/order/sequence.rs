@@ -106,14 +106,14 @@ impl Footprint {
 }
 
 /// The only name that an order creates in its destination, if the order itself tells it.
-fn arriving_name<'a>(order: &'a Order, author: &str) -> Option<&'a str> {
-    let path = order.from.path().filter(|path| !names_directory(path))?;
+pub(super) fn arriving_name<'a>(order: &'a Order, author: &str) -> Option<&'a str> {
     // An export arrives as its contents. Any absolute path may be an export, except at the author's own node.
-    let (_, name) = path.rsplit_once('/')?;
-    (!path.starts_with('/') || order.sources == [author]).then_some(name)
+    order
+        .source_name()
+        .filter(|_| !order.from.path().is_some_and(|path| path.starts_with('/')) || order.sources == [author])
 }
 
-fn names_directory(path: &str) -> bool {
+pub(super) fn names_directory(path: &str) -> bool {
     path.ends_with('/') || path.ends_with("/.")
 }
 

@@ -19,10 +19,13 @@ pub(super) fn swarm_key(id: OrderId, author: &str, order: &Order) -> [u8; 16] {
     let fields = (id, author, created_ms, sources, from, receivers, into, dataset, delete);
     let mut hasher = blake3::Hasher::new_derive_key("dwcp order key");
     hasher.update(&serde_json::to_vec(&fields).unwrap_or_default());
-    // An order without safeguards must have the key that release 0.2.0 computes.
+    // An order without safeguards and options must have the key that release 0.2.0 computes.
     if !order.safeguards.is_empty() {
         let fields = (order.safeguards.max_delete, &order.safeguards.backup_dir);
         hasher.update(&serde_json::to_vec(&fields).unwrap_or_default());
+    }
+    if !order.options.is_empty() {
+        hasher.update(&order.options.to_json());
     }
     let mut key = [0; 16];
     hasher.finalize_xof().fill(&mut key);

@@ -21,6 +21,7 @@ pub(super) fn order() -> Order {
         dataset: None,
         delete: false,
         safeguards: Default::default(),
+        options: Default::default(),
         bytes: 1000,
         entries: 3,
         coded_thousandths: 1000,

@@ -1,5 +1,5 @@
 //! Opens the files of a source or destination by their entry names, in any order. `crates/pieces` reads the pieces of
-//! an order with it. No symlink inside the tree is followed, and only regular files are opened.
+//! an order with it. It opens only regular files, and follows a symlink inside the tree only if an option asks for that.
 use super::beneath::{self, Links};
 use super::export::{Cursor, ExportDirectory};
 use super::regular::is_regular;
@@ -20,23 +20,41 @@ use std::sync::Arc;
 pub struct TreeReader {
     top: Arc<Top>,
     last: Option<(Vec<u8>, Arc<OwnedFd>)>,
+    /// The destination's symlinks to directories are followed.
+    keeps_dirlinks: bool,
 }
 
 #[derive(Debug)]
 enum Top {
     /// The directory that a source's entry names are relative to.
     Source(OwnedFd),
+    /// The path of that directory, if the scan follows symlinks. `last` decides about a symlink that has an entry's name.
+    LinkedSource { export: Option<Arc<ExportDirectory>>, path: Vec<u8>, last: Links },
     /// A destination is resolved for each use, because the receiver may create it later.
     Destination { export: Option<ExportDirectory>, path: Vec<u8>, names: TemporaryNames },
 }
 
 impl TreeReader {
     pub(crate) fn of_source(directory: OwnedFd) -> Self {
-        Self { top: Arc::new(Top::Source(directory)), last: None }
+        Self::new(Top::Source(directory))
+    }
+
+    pub(crate) fn of_linked_source(export: Option<Arc<ExportDirectory>>, path: Vec<u8>, last: Links) -> Self {
+        Self::new(Top::LinkedSource { export, path, last })
     }
 
     pub(crate) fn of_destination(export: Option<ExportDirectory>, path: Vec<u8>, tag: [u8; 8]) -> Self {
-        Self { top: Arc::new(Top::Destination { export, path, names: TemporaryNames::new(tag) }), last: None }
+        Self::new(Top::Destination { export, path, names: TemporaryNames::new(tag) })
+    }
+
+    fn new(top: Top) -> Self {
+        Self { top: Arc::new(top), last: None, keeps_dirlinks: false }
+    }
+
+    /// Follows a destination's symlinks to directories, as its receiver does under `--keep-dirlinks`.
+    #[must_use]
+    pub fn keeping_dirlinks(self) -> Self {
+        Self { keeps_dirlinks: true, ..self }
     }
 
     /// Opens the file that has the entry's final name.
@@ -94,6 +112,11 @@ impl TreeReader {
         if check_name(name).is_err() || has_temporary(name) {
             return Err(Errno::EINVAL);
         }
+        if let Top::LinkedSource { export, path, last } = &*self.top {
+            let components = joined(export.as_deref(), path, name)?;
+            let (directory, leaf) = Cursor::new(export.as_deref())?.locate(&components, *last)?;
+            return Ok((Arc::new(directory), leaf));
+        }
         let (parent, leaf) = split(name);
         if let Some((_, directory)) = self.last.as_ref().filter(|(path, _)| path == parent) {
             return Ok((Arc::clone(directory), leaf.to_vec()));
@@ -109,7 +132,12 @@ impl TreeReader {
             }
             (top, _) => top?,
         };
-        let directory = Arc::new(beneath::open_inside(top, parent)?);
+        let directory = Arc::new(match &*self.top {
+            Top::Destination { export, path, .. } if self.keeps_dirlinks => {
+                Cursor::new(export.as_ref())?.walk(&joined(export.as_ref(), path, parent)?)?
+            }
+            _ => beneath::open_inside(top, parent)?,
+        });
         self.last = Some((parent.to_vec(), Arc::clone(&directory)));
         Ok((directory, leaf.to_vec()))
     }
@@ -119,6 +147,9 @@ impl Top {
     fn open(&self) -> Result<OwnedFd, Errno> {
         match self {
             Self::Source(directory) => beneath::walk(directory, &[], Links::Refuse),
+            Self::LinkedSource { export, path, .. } => {
+                Cursor::new(export.as_deref())?.walk(&components(export.as_deref(), path)?)
+            }
             Self::Destination { export, path, .. } => {
                 Cursor::new(export.as_ref())?.walk(&components(export.as_ref(), path)?)
             }
@@ -129,6 +160,17 @@ impl Top {
 fn components<'a>(export: Option<&ExportDirectory>, path: &'a [u8]) -> Result<Vec<&'a [u8]>, Errno> {
     beneath::components(path, if export.is_some() { Links::Refuse } else { Links::Follow })
         .ok_or(Errno::EINVAL)
+}
+
+/// The components of a tree's path, followed by those of a path inside the tree.
+fn joined<'a>(
+    export: Option<&ExportDirectory>,
+    path: &'a [u8],
+    inside: &'a [u8],
+) -> Result<Vec<&'a [u8]>, Errno> {
+    let mut all = components(export, path)?;
+    all.extend(beneath::components(inside, Links::Refuse).ok_or(Errno::EINVAL)?);
+    Ok(all)
 }
 
 /// The type is checked first, because opening a FIFO or device has side effects.

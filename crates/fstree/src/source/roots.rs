@@ -7,7 +7,8 @@ use crate::paths::export::{Cursor, ExportDirectory};
 use crate::paths::regular::regular_file;
 use crate::paths::temp_name::{Escaped, split};
 use crate::paths::tree_reader::TreeReader;
-use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode};
+use crate::sync_spec::SyncSpec;
+use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode, ListRecord, SyncFlag, list_records};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::sys::stat::fstat;
@@ -53,14 +54,25 @@ impl Source {
         }
     }
 
-    /// Creates a reader for the files that a scan of this source lists.
+    /// Creates a reader for the files that a scan of this source lists with these options.
     ///
     /// # Errors
     /// The code and message for the requester.
-    pub fn reader(&self) -> Result<TreeReader, (ErrorCode, String)> {
+    pub fn reader(&self, sync: &SyncSpec) -> Result<TreeReader, (ErrorCode, String)> {
         let (OpenedSource::Contents(directory) | OpenedSource::Entry(directory, _)) =
             self.open().map_err(|entry_error| (entry_error.code, entry_error.text))?;
-        Ok(TreeReader::of_source(directory))
+        // The scan also follows the symlinks on the way to a listed path.
+        let has_list = list_records(&sync.lists).any(|record| matches!(record, Ok(ListRecord::Selection(_))));
+        if !has_list && !sync.flags.has_any(&[SyncFlag::CopyLinks, SyncFlag::CopyDirlinks]) {
+            return Ok(TreeReader::of_source(directory));
+        }
+        let export = match &self.base {
+            Base::Local => None,
+            Base::Export(export) | Base::PrivilegedExport(export) => Some(Arc::clone(export)),
+        };
+        let path = if self.arrives_as().is_empty() { &self.path[..] } else { split(&self.path).0 };
+        let last = if sync.has(SyncFlag::CopyLinks) { Links::Follow } else { Links::Refuse };
+        Ok(TreeReader::of_linked_source(export, path.to_vec(), last))
     }
 
     /// Opens the source's parent directory, or the source itself if its contents are meant.

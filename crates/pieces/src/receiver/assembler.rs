@@ -9,6 +9,7 @@ use dwcp_abi::wire::ErrorCode;
 use dwcp_fstree::{Escaped, TreeReader};
 
 use super::ledger::{Ledger, Via};
+use super::old_files::OldFiles;
 use super::state::State;
 use super::tree::{PartialFile, TreeWriter};
 use crate::bitmap::Bitmap;
@@ -24,8 +25,7 @@ pub(super) struct Shared {
     pub(super) state: State,
     pub(super) reader: TreeReader,
     pub(super) ledger: Mutex<Ledger>,
-    /// The author may read the destination, so its existing files may be compared with pieces.
-    pub(super) may_read: bool,
+    pub(super) old: OldFiles,
 }
 
 /// Writes pieces. One thread uses it at a time.
@@ -181,8 +181,7 @@ impl Assembler {
                 self.tree.withdraw(&extent.entry)?;
                 continue;
             }
-            let is_there =
-                via == Via::FinalFiles || shared.may_read && is_unchanged(&mut reader, extent, content);
+            let is_there = via == Via::FinalFiles || is_unchanged(&shared.old, &mut reader, extent, content);
             if !(is_there && self.tree.keep_file(&extent.entry)?) {
                 self.tree.add_file(&extent.entry, content)?;
                 is_staged = true;
@@ -269,11 +268,10 @@ fn mark_published(shared: &Shared, pieces: &[u32]) {
 }
 
 /// Whether a small file's final name already has its size, mtime and content.
-fn is_unchanged(reader: &mut TreeReader, extent: &Extent<'_>, content: &[u8]) -> bool {
+fn is_unchanged(old: &OldFiles, reader: &mut TreeReader, extent: &Extent<'_>, content: &[u8]) -> bool {
     let header = &extent.entry.header;
-    let file = reader
-        .open(extent.entry.name, header.flags)
-        .ok()
+    let file = old
+        .open(reader, extent.entry.name, header.flags)
         .filter(|file| content::has_size_and_time(file, header));
     file.is_some_and(|file| {
         let mut existing = vec![0; content.len()];

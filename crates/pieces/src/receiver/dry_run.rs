@@ -2,11 +2,10 @@
 use std::path::Path;
 
 use dwcp_abi::wire::{ErrorCode, PACK_DIGEST_BYTES, Pack, PackWriter, TreeOptions};
-use dwcp_fstree::{BackupDir, Changes, Options, Receiver, Root, TreeError};
+use dwcp_fstree::{BackupDir, Changes, Root, TreeError};
 
-use super::tree::DIGEST;
+use super::opening::{DIGEST, Mode, Rules, open_receiver};
 use crate::error::Error;
-use crate::filters::parse_filters;
 use crate::listing::take_run;
 
 /// The parameters of [`dry_run`]. They mean the same as those of a [`super::SinkSpec`].
@@ -16,29 +15,27 @@ pub struct DryRun<'a> {
     pub root: Root,
     /// The order's options.
     pub options: TreeOptions,
-    /// The filter rules and safeguards.
+    /// The options with values and the filter rules.
     pub filters: &'a [u8],
     /// The author may read the destination. Otherwise no deletion is listed.
     pub may_read: bool,
+    /// The author may set owners and create devices.
+    pub privileged: bool,
     /// The backup directory, which `--delete` spares.
     pub backup_dir: Option<BackupDir>,
     /// The directory for records that exceed their memory limit.
     pub spill: &'a Path,
 }
 
-/// Compares the result of [`crate::list`] with a destination, and changes nothing.
+/// Compares the result of [`crate::list`] with a destination, and changes nothing. With an empty listing, it only
+/// checks that the destination accepts the options.
 ///
 /// # Errors
 /// The listing is malformed, or the destination cannot be used.
 pub fn dry_run(spec: DryRun<'_>, mut listing: &[u8]) -> Result<Changes, Error> {
-    let (_, filters) = parse_filters(spec.options, spec.filters)?;
-    let wanted = Options::of(spec.options).unprivileged();
-    let options = Options { dry_run: true, write_only: !spec.may_read, digest_kind: DIGEST, ..wanted };
-    let mut receiver =
-        Receiver::open(spec.root, [0; 8], options)?.with_filters(filters).spilling_to(spec.spill);
-    if let Some(backup_dir) = spec.backup_dir {
-        receiver = receiver.backing_up(backup_dir)?;
-    }
+    let DryRun { root, options, filters, may_read, privileged, backup_dir, spill } = spec;
+    let rules = Rules { options, filters, source_path: None, may_read, privileged, backup_dir };
+    let mut receiver = open_receiver(root, rules, Mode::DryRun, spill)?;
     while !listing.is_empty() {
         let malformed = || Error::new(ErrorCode::Protocol, "the source's listing is malformed");
         let entries = take_run(&mut listing).ok_or_else(malformed)?;

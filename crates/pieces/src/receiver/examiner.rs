@@ -72,7 +72,11 @@ impl Examiner {
         for entry in segment.entries().filter(|entry| !has_pieces(entry)) {
             if entry.header.kind != EntryKind::Object {
                 assembler.tree.add(&entry)?;
-            } else if !(shared.may_read && assembler.tree.keep_file(&entry)?) {
+                continue;
+            }
+            let is_known =
+                shared.old.open(&mut shared.reader.clone(), entry.name, entry.header.flags).is_some();
+            if !(is_known && assembler.tree.keep_file(&entry)?) {
                 assembler.tree.add_file(&entry, &[])?;
             }
         }
@@ -85,13 +89,10 @@ impl Examiner {
         assembler: &mut Assembler,
         piece: &Piece<'_>,
     ) -> Result<(), Error> {
-        let (existing, mark) = (
-            Existing::new(shared.manifest.head()?, piece, &shared.reader),
-            shared.state.mark_of(piece.number),
-        );
-        // If the author may only write, only the files that this order has placed are compared.
-        let may_compare = shared.may_read || mark == PieceMark::Placed;
-        if may_compare && self.starts_comparison(piece, &existing) {
+        let mark = shared.state.mark_of(piece.number);
+        let mut existing = Existing::new(shared, piece)?;
+        existing.is_placed = mark == PieceMark::Placed;
+        if self.starts_comparison(piece, &existing) {
             self.comparing = Some(piece.number);
         }
         if self.comparing.is_some() {
@@ -106,16 +107,14 @@ impl Examiner {
         if mark == PieceMark::Written && assembler.resume(shared, piece)? {
             return Ok(());
         }
-        if may_compare && let Some(plain) = existing.in_final_files() {
+        if let Some(plain) = existing.in_final_files() {
             return assembler.place(shared, piece, &plain, Via::FinalFiles);
         }
-        if shared.may_read {
-            if let Some(plain) = existing.in_previous_version() {
-                return assembler.place(shared, piece, &plain, Via::OtherFiles);
-            }
-            if existing.may_have_baseline() {
-                lock(&shared.ledger).has_baseline.insert(piece.number);
-            }
+        if let Some(plain) = existing.in_previous_version() {
+            return assembler.place(shared, piece, &plain, Via::OtherFiles);
+        }
+        if existing.may_have_baseline() {
+            lock(&shared.ledger).has_baseline.insert(piece.number);
         }
         Ok(())
     }

@@ -9,24 +9,42 @@ use dwcp_abi::wire::manifest::{OLD_FILE_SHIFT, PieceContent};
 use dwcp_fstree::TreeReader;
 use dwcp_hde::{Baseline, BaselineError, ContentId};
 
+use super::assembler::Shared;
+use super::old_files::OldFiles;
+use crate::error::Error;
 use crate::manifest::{Extent, Head, Piece};
 use crate::{codec, content};
 
-/// Reads one piece's files at the destination. Every result has been verified against the manifest.
+/// Reads one piece's files at the destination and in the base. Every result has been verified against the manifest.
 pub(super) struct Existing<'a> {
     head: &'a Head,
     piece: &'a Piece<'a>,
+    old: &'a OldFiles,
     reader: RefCell<TreeReader>,
+    base: Option<RefCell<TreeReader>>,
+    /// This order has given the piece's files their final names, so they may be compared whatever the author's rights.
+    pub(super) is_placed: bool,
 }
 
 impl<'a> Existing<'a> {
-    pub(super) fn new(head: &'a Head, piece: &'a Piece<'a>, reader: &TreeReader) -> Self {
-        Self { head, piece, reader: RefCell::new(reader.clone()) }
+    pub(super) fn new(shared: &'a Shared, piece: &'a Piece<'a>) -> Result<Self, Error> {
+        Ok(Self {
+            head: shared.manifest.head()?,
+            piece,
+            old: &shared.old,
+            reader: RefCell::new(shared.reader.clone()),
+            base: shared.old.base_reader().map(RefCell::new),
+            is_placed: false,
+        })
     }
 
     /// Opens the file that has an entry's final name.
     pub(super) fn open_final(&self, entry: &Entry<'_>) -> Option<OwnedFd> {
-        self.reader.borrow_mut().open(entry.name, entry.header.flags).ok()
+        let mut reader = self.reader.borrow_mut();
+        if self.is_placed {
+            return reader.open(entry.name, entry.header.flags).ok();
+        }
+        self.old.open(&mut reader, entry.name, entry.header.flags)
     }
 
     /// Reads the piece from its final names. A small file must also have the right size.
@@ -39,11 +57,13 @@ impl<'a> Existing<'a> {
         }))
     }
 
-    /// Reads the piece from the previous version, if the manifest places it at another name or offset there.
+    /// Reads the piece from the previous version, if it is at another path or offset there.
     pub(super) fn in_previous_version(&self) -> Option<Vec<u8>> {
         let first = &self.piece.extents[0];
         let PieceContent::Moved { shift, .. } = self.piece.content else {
-            self.head.previous_path(first.entry.name)?;
+            if self.base.is_none() {
+                self.head.previous_path(first.entry.name)?;
+            }
             return self.verified(content::read(self.piece, |extent| self.open_previous(extent)));
         };
         let mut plain = vec![0; self.piece.length as usize];
@@ -70,10 +90,13 @@ impl<'a> Existing<'a> {
 
     fn open_previous(&self, extent: &Extent<'_>) -> Option<OwnedFd> {
         let Entry { name, header, .. } = extent.entry;
-        self.reader
-            .borrow_mut()
-            .open(self.head.previous_path(name).as_deref().unwrap_or(name), header.flags)
-            .ok()
+        let in_base =
+            self.base.as_ref().and_then(|base| self.old.open_in_base(&mut base.borrow_mut(), &extent.entry));
+        // A receiver that has missed the base may still have an older version at the destination.
+        in_base.or_else(|| {
+            let previous = self.head.previous_path(name);
+            self.old.open(&mut self.reader.borrow_mut(), previous.as_deref().unwrap_or(name), header.flags)
+        })
     }
 
     /// Reads as much of `out` as the old file has. The decoder also reads the gaps between nearby copies, and these may

@@ -4,6 +4,9 @@ mod dry_run;
 mod examiner;
 mod existing;
 mod ledger;
+mod old_files;
+mod opening;
+mod receipt;
 mod state;
 mod tree;
 
@@ -11,18 +14,22 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-use dwcp_abi::wire::{EntryKind, ErrorCode, TreeOptions};
+use dwcp_abi::wire::{EntryKind, ErrorCode, SyncFlag, TreeOptions};
 use dwcp_fstree::{BackupDir, Escaped, FetchScope, Root};
 
 pub use dry_run::{DryRun, dry_run};
+pub use old_files::Base;
+pub use receipt::Receipts;
 pub use state::Summary;
 
 use self::assembler::{Assembler, Shared};
 use self::examiner::Examiner;
 use self::existing::Existing;
 use self::ledger::Via;
+use self::old_files::OldFiles;
+use self::opening::{Mode, Rules, open_receiver};
 use self::state::State;
-use self::tree::{Rules, TreeWriter};
+use self::tree::TreeWriter;
 use crate::block::{self, Verified, Withdrawn};
 use crate::content;
 use crate::delta_spool::DeltaSpool;
@@ -30,13 +37,17 @@ use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};
 use crate::lock;
 use crate::manifest::{Manifest, Piece, Segment, remove_state};
+use crate::options::ParsedOptions;
 use crate::pool::{IncomingCopy, Pool};
+use crate::release::{Release, has_name};
 
 /// Where a receiver puts the tree.
 #[derive(Debug)]
 pub enum Destination {
     /// A path, with the same rules as the destination of `dwcp send`.
     Path(Root),
+    /// The hidden directory of a release, which [`Release::switch`] later puts in place.
+    Release(Release),
     /// A stored copy.
     Pool {
         /// The pool that holds it.
@@ -61,10 +72,14 @@ pub struct SinkSpec {
     pub source_path: Option<Vec<u8>>,
     /// The order's options. Content is always compared, so `--checksum` and `--skip-unchanged` have no effect.
     pub options: TreeOptions,
-    /// The filter rules and safeguards, in the format of a job's `filters` field.
+    /// The options with values and the filter rules, in the format of a job's `filters` field.
     pub filters: Vec<u8>,
-    /// The author may read the destination. Otherwise existing files are not compared, announced or served.
+    /// The author may read the destination. Otherwise only the existing files on `receipts` are reused.
     pub may_read: bool,
+    /// The previous version, if it is not at the destination. For a release, it must be the current release.
+    pub base: Option<Base>,
+    /// The record of the files that the author's orders have delivered.
+    pub receipts: Option<Receipts>,
     /// The author may set owners, set-ID bits and privileged attributes, and create devices.
     pub privileged: bool,
     /// The backup directory that the safeguards name, as the caller has resolved it.
@@ -81,6 +96,9 @@ pub struct Sink {
     work: Mutex<Work>,
     directory: PathBuf,
     copy: Option<IncomingCopy>,
+    release: Option<Release>,
+    /// Set if the order must leave a receipt, because its author may not read the destination.
+    receipts: Option<Receipts>,
     scope: FetchScope,
     bytes_max: u64,
     deletes: bool,
@@ -107,21 +125,34 @@ impl Sink {
         let manifest = Manifest::open_in(&directory, spec.manifest)?;
         let state = State::open(&directory)?;
         let summary = state.result().filter(|_| manifest.tail().is_complete);
+        let mut release = None;
         let (root, copy) = match spec.destination {
             Destination::Path(root) => (root, None),
+            Destination::Release(new) => (release.insert(new).destination()?, None),
             Destination::Pool { pool, name, rule } => {
                 let copy = pool.begin(&name, &rule)?;
                 (copy.destination()?, Some(copy))
             }
         };
-        let reader =
+        let mut reader =
             root.reader(state.tag).map_err(|errno| Error::system(errno, "open it", b"the destination"))?;
-        let rules =
-            Rules { options, filters: &spec.filters, may_read, privileged, backup_dir: spec.backup_dir };
-        let tree =
-            summary.is_none().then(|| TreeWriter::open(root, rules, &state, &directory)).transpose()?;
+        if ParsedOptions::parse(options, &spec.filters)?.sync.has(SyncFlag::KeepDirlinks) {
+            reader = reader.keeping_dirlinks();
+        }
+        let rules = Rules {
+            options,
+            filters: &spec.filters,
+            source_path: spec.source_path.as_deref(),
+            may_read,
+            privileged,
+            backup_dir: spec.backup_dir,
+        };
+        let receiver = summary.is_none().then(|| open_receiver(root, rules, Mode::Write(&state), &directory));
+        let tree = receiver.transpose()?.map(TreeWriter::new);
+        let is_named = spec.source_path.as_deref().is_some_and(has_name);
+        let old = OldFiles::new(may_read, spec.base, is_named, spec.receipts.as_ref())?;
         Ok(Self {
-            shared: Shared { manifest, state, reader, ledger: Mutex::default(), may_read },
+            shared: Shared { manifest, state, reader, ledger: Mutex::default(), old },
             spool: DeltaSpool::open(&directory)?,
             work: Mutex::new(Work {
                 examiner: Examiner::new(),
@@ -131,6 +162,8 @@ impl Sink {
             }),
             directory,
             copy,
+            release,
+            receipts: spec.receipts.filter(|_| !may_read),
             scope: spec.source_path.map_or_else(FetchScope::default, |path| FetchScope::of(&[path])),
             bytes_max,
             deletes: options.has(TreeOptions::DELETE),
@@ -262,6 +295,9 @@ impl Sink {
                 if let Some(copy) = self.copy.as_ref().filter(|_| summary.failed == 0) {
                     copy.complete(&self.shared.manifest)?;
                 }
+                if let Some(receipts) = self.receipts.as_ref().filter(|_| summary.failed == 0) {
+                    receipts.store(&self.shared.manifest, self.shared.reader.clone());
+                }
                 self.shared.manifest.sync()?;
                 self.shared.state.store_result(&summary)?;
                 work.summary = Some(summary);
@@ -273,8 +309,8 @@ impl Sink {
         })
     }
 
-    /// Ends the part. It removes the partial files, an incomplete stored copy, and the part's directory. Files that
-    /// have their final names stay.
+    /// Ends the part. It removes the partial files, an incomplete stored copy, a release that was not switched to, and
+    /// the part's directory. Other files that have their final names stay.
     pub fn remove(&self) {
         let mut work = lock(&self.work);
         work.failure = Some(Error::removed());
@@ -286,6 +322,9 @@ impl Sink {
         }
         if let Some(copy) = &self.copy {
             copy.remove_if_incomplete();
+        }
+        if let Some(release) = &self.release {
+            release.discard();
         }
         remove_state(&self.directory);
     }
@@ -333,9 +372,7 @@ impl Sink {
     /// Stores a genuine delta for partners, and applies it.
     fn apply(&self, piece: &Piece<'_>, delta: &[u8]) -> Result<Vec<u8>, Error> {
         self.spool.store(piece.delta_offset, delta);
-        let existing = Existing::new(self.shared.manifest.head()?, piece, &self.shared.reader);
-        let plain = if self.shared.may_read { existing.apply(delta) } else { None };
-        plain.ok_or_else(|| {
+        Existing::new(&self.shared, piece)?.apply(delta).ok_or_else(|| {
             lock(&self.shared.ledger).has_baseline.remove(piece.number);
             Error::NeedsPlain
         })
@@ -352,6 +389,9 @@ impl Sink {
     /// Reads a held piece from its partial or final files, with zeros for withdrawn files. The result is not verified.
     fn read(&self, piece: &Piece<'_>, withdrawn: Option<&Withdrawn>, plain: &mut [u8]) -> Option<()> {
         let mut reader = self.shared.reader.clone();
+        // After the switch, the tree is the current release, and the hidden directory has the previous one.
+        let is_switched = self.is_complete() && self.release.as_ref().is_some_and(Release::is_current);
+        let mut current = self.shared.old.base_reader().filter(|_| is_switched);
         for (index, extent) in piece.extents.iter().enumerate() {
             if withdrawn.is_some_and(|withdrawn| withdrawn.contains(index)) {
                 plain[extent.range.clone()].fill(0);
@@ -359,7 +399,10 @@ impl Sink {
             }
             let (name, flags) = (extent.entry.name, extent.entry.header.flags);
             let partial = piece.large_file.as_ref().and_then(|_| reader.open_partial(name, flags).ok());
-            let file = partial.or_else(|| reader.open(name, flags).ok())?;
+            let file = match &mut current {
+                Some(current) => current.open(self.shared.old.name_in_base(name), flags).ok()?,
+                None => partial.or_else(|| reader.open(name, flags).ok())?,
+            };
             content::fill(&file.into(), &mut plain[extent.range.clone()], extent.offset).ok()?;
         }
         Some(())

@@ -3,28 +3,15 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
 
 use dwcp_abi::wire::{
-    ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryKind, ErrorCode, PACK_DIGEST_BYTES, PackWriter, TreeOptions,
+    ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryKind, ErrorCode, PACK_DIGEST_BYTES, PackWriter,
 };
-use dwcp_fstree::{
-    BackupDir, DigestKind, Escaped, Failure, Opening, Options, Receiver, Root, TreeError, Unpacked, Zeros,
-    next_data,
-};
+use dwcp_fstree::{Escaped, Failure, Opening, Receiver, TreeError, Unpacked, Zeros, next_data};
 
-use super::state::{State, Summary};
+use super::opening::DIGEST;
+use super::state::Summary;
 use crate::error::Error;
-use crate::filters::parse_filters;
-
-/// What the order asks for, and what its author may do at the destination.
-pub(super) struct Rules<'a> {
-    pub(super) options: TreeOptions,
-    pub(super) filters: &'a [u8],
-    pub(super) may_read: bool,
-    pub(super) privileged: bool,
-    pub(super) backup_dir: Option<BackupDir>,
-}
 
 /// The tree that is being built.
 #[derive(Debug)]
@@ -55,52 +42,15 @@ pub(super) struct PartialFile {
 }
 
 impl TreeWriter {
-    /// Opens the destination. Records that exceed their memory limit spill to a file in `directory`.
-    pub(super) fn open(root: Root, rules: Rules<'_>, state: &State, directory: &Path) -> Result<Self, Error> {
-        let (safeguards, filters) = parse_filters(rules.options, rules.filters)?;
-        let forbidden = |text| Err(Error::new(ErrorCode::Forbidden, text));
-        if rules.options.has(TreeOptions::DRY_RUN) || rules.options.has(TreeOptions::STREAM) {
-            return forbidden("an order cannot be a dry run or a stream; use `dwcp send`");
-        }
-        if !safeguards.backup_dir.is_empty() && rules.backup_dir.is_none() {
-            return forbidden("--backup-dir cannot be used at this destination");
-        }
-        // The author could test whether any name matches its patterns by checking whether the limit is exceeded.
-        if !rules.may_read && safeguards.limit().is_some() && !filters.is_empty() {
-            return forbidden(
-                "a write-only export does not accept --max-delete together with --include or --exclude",
-            );
-        }
-        let wanted = Options::of(rules.options);
-        let options = Options {
-            caller_verifies: true,
-            skip_unchanged: false,
-            checksum: false,
-            digest_kind: DIGEST,
-            write_only: !rules.may_read,
-            max_delete: safeguards.limit(),
-            placed_since: Some(state.started),
-            dir_metadata_memory_max: DIRECTORY_MEMORY_MAX,
-            ..if rules.privileged { wanted } else { wanted.unprivileged() }
-        };
-        let mut receiver =
-            Receiver::open(root, state.tag, options)?.with_filters(filters).spilling_to(directory);
-        if let Some(backup_dir) = rules.backup_dir {
-            receiver = receiver.backing_up(backup_dir)?;
-        }
-        if rules.privileged {
-            receiver.allow_privileged_attributes();
-        } else if wanted.needs_privilege() {
-            receiver.note(UNPRIVILEGED);
-        }
-        Ok(Self {
+    pub(super) fn new(receiver: Receiver) -> Self {
+        Self {
             receiver,
             open: VecDeque::new(),
             pack: Vec::new(),
             lines: Vec::new(),
             omitted: 0,
             omissions: Vec::new(),
-        })
+        }
     }
 
     /// Stages an entry that is not a regular file.
@@ -290,23 +240,18 @@ impl PartialFile {
     }
 }
 
-/// The line of an omitted entry, without the scanner's advice, which names options that orders do not have.
+/// The line of an omitted entry, without the scanner's advice, which would crowd out names in the order's report.
 fn omission_line(failure: &Failure) -> String {
     let mut line = failure.line();
     line.truncate(line.rfind("; it is left out unless").unwrap_or(line.len()));
     line
 }
 
-/// These packs never leave the process, so the cheapest digest suffices.
-pub(super) const DIGEST: DigestKind = DigestKind::Crc32c;
 /// Each open file takes up to three descriptors.
 const OPEN_MAX: usize = 64;
 const LINES_MAX: usize = 100;
 const OMISSIONS_MAX: usize = 10;
 /// An escaped byte takes four characters, and the text of an entry is limited to 4,095 bytes.
 const NAME_SHOWN_MAX: usize = 900;
-const DIRECTORY_MEMORY_MAX: u32 = 16 << 20;
 const WITHDRAWN: &str =
     "changed or became unreadable during the order; place the order again when nothing writes to it";
-const UNPRIVILEGED: &str = "owners, set-user-ID bits and devices are not preserved: the export is not `privileged` (see \
-    `exports` at the receiver)";

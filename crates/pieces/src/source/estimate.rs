@@ -169,7 +169,7 @@ impl Places {
             }
             let place = &self.chosen[index];
             if reader.as_ref().is_none_or(|(tree, _)| *tree != place.tree) {
-                reader = Some((place.tree, trees[place.tree].source.reader().ok()));
+                reader = Some((place.tree, trees[place.tree].reader().ok()));
             }
             let opened = reader.as_mut().and_then(|(_, reader)| reader.as_mut());
             ratios[index] = opened.and_then(|reader| place.thousandths(reader, codec));

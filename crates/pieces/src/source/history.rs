@@ -1,8 +1,8 @@
 //! The source's record of the files in its earlier orders, against which it encodes the next version.
 //!
 //! Each order writes one file: a hash table from path to content ID and signature. When the order's manifest is
-//! complete, that file is linked into the node's history directory under three keys, from which later orders choose the
-//! most specific one. A wrong or damaged history only causes more data to be sent, so errors here never fail an order.
+//! complete, that file is linked into the node's history directory under several keys, from which later orders choose
+//! the most specific one. A wrong or damaged history only causes more data to be sent, so errors here never fail an order.
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
@@ -19,14 +19,19 @@ use nix::sys::statvfs::statvfs;
 use super::scan::Totals;
 use crate::codec::{append_record, half};
 use crate::manifest::{split_top, without_digits};
+use crate::retention::{evict, remove};
 
 /// What a source needs to send next versions as deltas.
 #[derive(Clone)]
 pub struct Deltas {
     /// The node's history directory. It must be on the same file system as the part's directory.
     pub history: PathBuf,
-    /// The order's destination. Only orders with the same destination are versions of each other.
+    /// The order's destination. If `base` finds no history, an earlier order to this destination is the previous version.
     pub destination: Vec<u8>,
+    /// Identifies this version for later orders.
+    pub version: Option<[u8; 16]>,
+    /// The `version` of the order whose files the receivers are expected to have.
+    pub base: Option<[u8; 16]>,
     /// The node's baseline store. Without a stored baseline, a delta is made from a signature and is larger.
     pub baselines: Arc<SenderCache>,
 }
@@ -35,8 +40,10 @@ pub struct Deltas {
 #[derive(Debug, Clone)]
 pub(super) struct Lineage {
     directory: PathBuf,
-    /// Paths in `directory` for the same source name, the same name without digits, and any name.
-    keys: [PathBuf; 3],
+    /// Paths in `directory` for the same source name, the same name without digits, any name, and this version.
+    keys: Vec<PathBuf>,
+    /// The path in `directory` of the expected previous version.
+    base: Option<PathBuf>,
     name: Vec<u8>,
     /// The source arrives under its name, as opposed to its contents.
     is_named: bool,
@@ -52,9 +59,13 @@ impl Lineage {
             let hash = blake3::hash(&[&[kind, u8::from(is_named)], name, b"/", &deltas.destination].concat());
             deltas.history.join(&hash.to_hex()[..32])
         };
-        let keys = [key(0, &name), key(1, &without_digits(&name)), key(2, b"")];
+        let of_version =
+            |version| deltas.history.join(format!("version-{:032x}", u128::from_be_bytes(version)));
+        let mut keys = vec![key(0, &name), key(1, &without_digits(&name)), key(2, b"")];
+        keys.extend(deltas.version.map(of_version));
+        let base = deltas.base.map(of_version);
         let (previous, next) = (part.join("previous-history"), part.join("history"));
-        Self { directory: deltas.history.clone(), keys, name, is_named, previous, next }
+        Self { directory: deltas.history.clone(), keys, base, name, is_named, previous, next }
     }
 
     /// Chooses the previous version, and creates this order's file. Returns the previous version's name if it differs from
@@ -66,7 +77,7 @@ impl Lineage {
             tracing::warn!(%error, "cannot record an order's files; its next version may send more data");
             remove(&self.next);
         }
-        self.keys.iter().find(|key| fs::hard_link(key, &self.previous).is_ok())?;
+        self.base.iter().chain(&self.keys).find(|key| fs::hard_link(key, &self.previous).is_ok())?;
         Some(self.previous()?.name).filter(|name| without_digits(name) == without_digits(&self.name))
     }
 
@@ -139,8 +150,9 @@ impl History {
 
     /// Looks up a file by its entry's name.
     pub(super) fn find(&self, name: &[u8]) -> Option<HistorySlot> {
-        let key = self.key(name);
-        self.probe(key).map(|(_, slot)| slot).filter(|slot| slot.key == key)
+        let find = |key| self.probe(key).map(|(_, slot)| slot).filter(|slot| slot.key == key);
+        // One version may have been sent as a directory, and the other as a directory's contents.
+        find(self.key(name)).or_else(|| find(self.key_of_other_form(name)))
     }
 
     /// Reads a file's signature, if it has one.
@@ -168,6 +180,15 @@ impl History {
         half(blake3::hash(if self.is_named { split_top(name).1 } else { name }))
     }
 
+    fn key_of_other_form(&self, name: &[u8]) -> [u8; 16] {
+        let path = if self.is_named {
+            split_top(name).1.get(1..).unwrap_or_default().to_vec()
+        } else {
+            [b"/", name].concat()
+        };
+        half(blake3::hash(&path))
+    }
+
     /// Returns the offset and content of the slot that has this key, or of the first free slot.
     fn probe(&self, key: [u8; 16]) -> Option<(u64, HistorySlot)> {
         let first = u128::from_le_bytes(key) as u64 % self.slots;
@@ -190,34 +211,6 @@ fn relink(file: &Path, key: &Path) -> io::Result<()> {
     fs::hard_link(file, key)
 }
 
-fn remove(path: &Path) {
-    if let Err(error) = fs::remove_file(path)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        tracing::debug!(%error, "cannot remove a history file");
-    }
-}
-
-/// Removes the oldest files beyond the limits. The newest file always stays.
-fn evict(directory: &Path) -> io::Result<()> {
-    let listed = fs::read_dir(directory)?.filter_map(|entry| {
-        let entry = entry.ok()?;
-        Some((entry.metadata().ok()?, entry.path()))
-    });
-    let mut files: Vec<_> = listed.collect();
-    files.sort_by_key(|(found, _)| std::cmp::Reverse((found.mtime(), found.mtime_nsec(), found.ino())));
-    let mut bytes = 0;
-    for (index, links) in files.chunk_by(|one, other| one.0.ino() == other.0.ino()).enumerate() {
-        bytes += links[0].0.len();
-        if index >= FILES_MAX || index > 0 && bytes > BYTES_MAX {
-            links.iter().for_each(|(_, path)| remove(path));
-        }
-    }
-    Ok(())
-}
-
 const SLOT_BYTES: u64 = HISTORY_SLOT_BYTES as u64;
 /// The table is at most half full, so a longer run is practically impossible.
 const PROBES_MAX: u64 = 128;
-const FILES_MAX: usize = 256;
-const BYTES_MAX: u64 = 4 << 30;

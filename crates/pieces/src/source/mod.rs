@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use dwcp_abi::wire::SyncFlag;
 use dwcp_abi::wire::manifest::{MANIFEST_VERSION, ManifestHead, PIECE_BYTES_MAX, PIECE_BYTES_MIN};
 use dwcp_fstree::TreeReader;
 use dwcp_hde::content_id;
@@ -42,6 +43,7 @@ use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};
 use crate::manifest::{Extent, Manifest, open_state_file, remove_state, sign};
+use crate::options::ParsedOptions;
 use crate::{content, lock};
 
 /// The parameters of an [`Origin`].
@@ -85,8 +87,11 @@ impl Origin {
     ///
     /// # Errors
     /// The source's directory or the part's directory cannot be opened.
-    pub fn open(spec: OriginSpec) -> Result<Self, Error> {
-        let reader = spec.tree.source.reader().map_err(|(code, text)| Error::new(code, text))?;
+    pub fn open(mut spec: OriginSpec) -> Result<Self, Error> {
+        let reader = spec.tree.reader()?;
+        if ParsedOptions::parse(spec.tree.options, &spec.tree.filters)?.sync.has(SyncFlag::WholeFile) {
+            spec.deltas = None;
+        }
         let id = ManifestId::Signed { order: spec.order, source: spec.identity.fingerprint() };
         Ok(Self {
             manifest: Manifest::open_in(&spec.directory, id)?,
@@ -305,7 +310,9 @@ impl Holder for Origin {
 fn read_extent(reader: &mut TreeReader, extent: &Extent<'_>, out: &mut [u8]) -> Result<(), Error> {
     let read = match reader.open(extent.entry.name, 0) {
         Ok(file) => content::fill(&file.into(), out, extent.offset).map(drop),
-        Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP | Errno::ENXIO | Errno::EACCES) => Ok(()),
+        Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP | Errno::ENXIO | Errno::EACCES | Errno::EXDEV) => {
+            Ok(())
+        }
         // The piece may be readable later.
         Err(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM) => return Err(Error::Unavailable),
         Err(errno) => Err(errno.into()),

@@ -5,14 +5,15 @@ use std::path::Path;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{
-    Entry, EntryExtension, EntryHeader, EntryKind, ErrorCode, FLAG_OMITTED, Pack, TEXT_BYTES_MAX,
-    TreeOptions, extension_records, open_pack,
+    Entry, EntryExtension, EntryHeader, EntryKind, ErrorCode, FLAG_OMITTED, Pack, SkipReason, TEXT_BYTES_MAX,
+    TreeOptions, WARNING_NAME, extension_records, open_pack,
 };
-use dwcp_fstree::{Failure, Limits, Scanner, Source};
+use dwcp_fstree::{Failure, Limits, Scanner, Side, Source, TreeReader};
 
+use crate::codec::append_record;
 use crate::error::Error;
-use crate::filters::parse_filters;
 use crate::listing::PACK_BYTES;
+use crate::options::{ParsedOptions, invalid};
 
 /// The source of an order.
 #[derive(Debug, Clone)]
@@ -21,8 +22,16 @@ pub struct Tree {
     pub source: Source,
     /// The order's options.
     pub options: TreeOptions,
-    /// The filter rules, in the format of a job's `filters` field.
+    /// The options with values and the filter rules, in the format of a job's `filters` field.
     pub filters: Vec<u8>,
+}
+
+impl Tree {
+    /// Creates a reader for the files that a scan lists.
+    pub(super) fn reader(&self) -> Result<TreeReader, Error> {
+        let parsed = ParsedOptions::parse(self.options, &self.filters)?;
+        self.source.reader(&parsed.sync).map_err(|(code, text)| Error::new(code, text))
+    }
 }
 
 /// The counts of a scan.
@@ -41,6 +50,9 @@ pub(super) struct Totals {
 pub(super) struct Scan {
     scanner: Scanner,
     pack: Vec<u8>,
+    /// The entries of the last pack that belong in the listing.
+    entries: Vec<u8>,
+    deletes: bool,
     phase: Phase,
     after_walk: Phase,
     first_failure: Option<Failure>,
@@ -58,11 +70,13 @@ impl Scan {
     /// Starts a scan. Records that exceed their memory limit spill to a file in `spill`. Without that
     /// directory, the scan omits the final metadata of directories.
     pub(super) fn new(tree: &Tree, spill: Option<&Path>) -> Result<Self, Error> {
-        let (_, filters) = parse_filters(tree.options, &tree.filters)?;
+        let parsed = ParsedOptions::parse(tree.options, &tree.filters)?;
+        let filters = parsed.filters(Side::Sender)?;
         // In a dry run, the scanner announces every file as an object and reads none.
         let options = tree.options.with(TreeOptions::DRY_RUN, true).without(TreeOptions::CHECKSUM);
         let limits = Limits { dir_metadata_memory_max: DIRECTORY_MEMORY_MAX, ..Limits::default() };
         let scanner = Scanner::new(vec![tree.source.clone()], filters, limits).with_options(options);
+        let scanner = scanner.with_sync(&parsed.sync).map_err(invalid)?;
         let (scanner, after_walk) = match spill {
             Some(spill) => (scanner.spilling_to(spill), Phase::DirectoryMetadata),
             None => (scanner, Phase::Done),
@@ -70,6 +84,8 @@ impl Scan {
         Ok(Self {
             scanner,
             pack: vec![0; PACK_BYTES],
+            entries: Vec::new(),
+            deletes: tree.options.has(TreeOptions::DELETE),
             phase: Phase::Walk,
             after_walk,
             first_failure: None,
@@ -93,7 +109,18 @@ impl Scan {
         self.totals.unreadable += filled.failures.iter().filter(|failure| !failure.omitted).count() as u64;
         self.first_failure = self.first_failure.take().or(filled.failures.into_iter().next());
         let entries = open_pack(&self.pack[..filled.length]).map_or(&[][..], |(_, entries)| entries);
+        self.entries.clear();
         for entry in Pack::new(entries).map_while(Result::ok) {
+            // The notice of a skipped entry only protects its name from deletion. A stored manifest must not have one,
+            // because later orders use that manifest without the options, and would count the notice as a failure.
+            if is_skip_notice(&entry) && !self.deletes {
+                continue;
+            }
+            append_record(
+                &mut self.entries,
+                &entry,
+                entry.name.len() + entry.extra.len() + entry.content.len(),
+            );
             let totals = &mut self.totals;
             totals.entries +=
                 u64::from(!matches!(entry.header.kind, EntryKind::Failed | EntryKind::DirectoryFinal));
@@ -103,8 +130,13 @@ impl Scan {
                 totals.data_bytes = totals.data_bytes.saturating_add(data_bytes(&entry));
             }
         }
-        Ok(Some(entries))
+        Ok(Some(&self.entries))
     }
+}
+
+fn is_skip_notice(entry: &Entry<'_>) -> bool {
+    let has_reason = SkipReason::ALL.iter().any(|reason| *reason as u32 == entry.header.mode);
+    entry.header.kind == EntryKind::Failed && entry.name != WARNING_NAME && has_reason
 }
 
 /// The size of a file without its holes.

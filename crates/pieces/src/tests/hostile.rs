@@ -129,8 +129,13 @@ fn altered_segments_and_blocks_are_rejected() {
     let world = World::new();
     let order = || {
         world.next_order();
-        let deltas =
-            Deltas { history: world.path("history"), destination: Vec::new(), baselines: Arc::default() };
+        let deltas = Deltas {
+            history: world.path("history"),
+            destination: Vec::new(),
+            version: None,
+            base: None,
+            baselines: Arc::default(),
+        };
         (hashed(OriginSpec { deltas: Some(deltas), ..world.origin_spec("") }), world.sink("a", ""))
     };
     let mut content = random(5 * PIECE, 1);

@@ -2,6 +2,7 @@
 mod changes;
 mod hostile;
 mod pools;
+mod releases;
 mod reports;
 mod resuming;
 mod samples;
@@ -107,6 +108,8 @@ impl World {
             may_read: true,
             privileged: false,
             backup_dir: None,
+            base: None,
+            receipts: None,
             bytes_max: u64::MAX,
         }
     }

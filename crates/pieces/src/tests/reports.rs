@@ -33,8 +33,15 @@ fn a_dry_run_lists_the_deletions_and_changes_nothing() {
     let deleted = |may_read, listing: &[u8]| {
         let root = Root::Export { directory: world.export("a"), destination: Vec::new() };
         let spill = world.space.path();
-        let spec =
-            DryRun { root, options: TreeOptions::DELETE, filters: &[], may_read, backup_dir: None, spill };
+        let spec = DryRun {
+            root,
+            options: TreeOptions::DELETE,
+            filters: &[],
+            may_read,
+            privileged: false,
+            backup_dir: None,
+            spill,
+        };
         let changes = dry_run(spec, listing)?.to_bytes();
         let names = changed_names(JobChanges::decode(&changes).unwrap().names).map(Result::unwrap);
         let names = names.filter(|name| name.change == Change::Deleted);

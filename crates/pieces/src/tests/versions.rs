@@ -18,6 +18,8 @@ fn versioned(world: &World, path: &str, baselines: &Arc<SenderCache>) -> Origin 
     let deltas = Deltas {
         history: world.path("history"),
         destination: b"data/".into(),
+        version: None,
+        base: None,
         baselines: Arc::clone(baselines),
     };
     hashed(OriginSpec { deltas: Some(deltas), ..world.origin_spec(path) })

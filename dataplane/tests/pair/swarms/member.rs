@@ -7,7 +7,7 @@ use std::time::Instant;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::IPC_VERSION;
 use dwcp_abi::ipc::swarm::{
-    Command, Lease, LocalPath, Part, PartReport, PartState, Report, Role, SOCKET, Totals,
+    Command, Lease, LocalPath, Part, PartReport, PartState, Report, Role, SOCKET, Totals, Versions,
 };
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
 use dwcp_sys::ipc::{receive_message, send_message};
@@ -165,6 +165,7 @@ impl Member {
             forwards,
             is_paused,
             weight,
+            versions: Versions::NONE,
         }));
     }
 

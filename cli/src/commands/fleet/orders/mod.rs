@@ -1,4 +1,4 @@
-//! `dwcp orders`: list, show, follow, change, pause, resume, cancel and withdraw. `copy` and `replicate` are in `submit`.
+//! `dwcp orders`: list, show, follow, change, pause, resume, cancel and withdraw. `submit` has the commands that create an order.
 mod deadlines;
 mod doubt;
 mod entries;
@@ -16,7 +16,7 @@ use crate::{output, units};
 pub(crate) use doubt::submission_error;
 pub(crate) use entries::check_omissions;
 pub(crate) use following::follow;
-pub(crate) use submit::{copy, replicate};
+pub(crate) use submit::{copy, replicate, select};
 
 pub(crate) async fn run(context: &Context, arguments: Orders) -> Result<Code, CliError> {
     // Checked here because clap's check would also reject global options before a subcommand.
@@ -54,6 +54,8 @@ pub(crate) async fn run(context: &Context, arguments: Orders) -> Result<Code, Cl
             )
             .await
         }
+        OrdersCommand::Retry(arguments) => submit::retry(context, &arguments).await,
+        OrdersCommand::Revert(arguments) => submit::revert(context, &arguments).await,
         OrdersCommand::Withdraw { id } => {
             let order = context.client()?.withdraw_order(id).await?;
             report(context, &order, &format!("this node has withdrawn from order {id}"))

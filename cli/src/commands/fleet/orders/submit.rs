@@ -1,27 +1,41 @@
-//! `dwcp copy` and `dwcp replicate`: submit an order, then follow it.
+//! `dwcp copy`, `dwcp replicate`, `dwcp orders retry` and `dwcp orders revert`: submit an order, then follow it.
 use std::ffi::OsStr;
 use std::time::Duration;
 
-use dwcp_api::{OrderRequest, SafeguardedOrderRequest, Safeguards};
+use dwcp_api::{Order, OrderRequest, SafeguardedOrderRequest, TransferOptions};
 
 use super::doubt::{random_key, refusal, submission_error};
 use super::following::follow;
 use super::{deadlines, entries, text};
-use crate::arguments::{CopyOrder, OrderOptions, Replicate};
+use crate::arguments::{CopyOrder, FollowUp, Following, OrderOptions, Replicate};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
 use crate::remote_path::Remote;
+use crate::rsync_options::{COPY, Resolved, Switch};
+use crate::sync::Origin;
 
 pub(crate) async fn copy(context: &Context, arguments: &CopyOrder) -> Result<Code, CliError> {
     let Place { member, path } = Place::parse(&arguments.destination)?;
-    let request = request(Place::parse(&arguments.source)?, member, path, &arguments.options);
+    let request = request(Place::parse(&arguments.source)?, member, path, &arguments.options)?;
     submit(context, &request, &arguments.options).await
 }
 
 pub(crate) async fn replicate(context: &Context, arguments: &Replicate) -> Result<Code, CliError> {
     let Replicate { source, to, into, options } = arguments;
-    submit(context, &request(Place::parse(source)?, to.clone(), into.clone(), options), options).await
+    submit(context, &request(Place::parse(source)?, to.clone(), into.clone(), options)?, options).await
+}
+
+pub(super) async fn retry(context: &Context, arguments: &FollowUp) -> Result<Code, CliError> {
+    let created = context.client_with_timeout(SUBMIT_TIMEOUT)?.retry_order(arguments.id).await;
+    let order = created.map_err(|error| submission_error(error, FOLLOW_UP_RECOVERY))?;
+    show(context, &order, (!arguments.detach).then_some(arguments.following)).await
+}
+
+pub(super) async fn revert(context: &Context, arguments: &FollowUp) -> Result<Code, CliError> {
+    let created = context.client_with_timeout(SUBMIT_TIMEOUT)?.revert_order(arguments.id).await;
+    let order = created.map_err(|error| submission_error(error, FOLLOW_UP_RECOVERY))?;
+    show(context, &order, (!arguments.detach).then_some(arguments.following)).await
 }
 
 /// A `MEMBER:PATH` argument.
@@ -43,22 +57,43 @@ impl Place {
     }
 }
 
-fn request(source: Place, to: String, into: String, options: &OrderOptions) -> SafeguardedOrderRequest {
-    let mut safeguards = Safeguards::default();
-    safeguards.max_delete = options.max_delete;
-    safeguards.backup_dir.clone_from(&options.backup_dir);
-    OrderRequest {
+fn request(
+    source: Place,
+    to: String,
+    into: String,
+    options: &OrderOptions,
+) -> Result<SafeguardedOrderRequest, CliError> {
+    let mut resolved = options.rsync.0.resolve_for_order(COPY)?;
+    let path = select(&mut resolved, source.path.into_bytes(), Origin::Export)?;
+    let Resolved { options: transfer, safeguards, sync, .. } = resolved;
+    let request = OrderRequest {
         source: source.member,
-        path: source.path,
+        path: String::from_utf8_lossy(&path).into_owned(),
         to,
         into,
         by: options.by.map(|by| by.to_string()),
         priority: options.priority,
         best_effort: options.best_effort,
         on_miss: options.on_miss.unwrap_or_default(),
-        delete: options.delete,
-    }
-    .with_safeguards(safeguards)
+        delete: transfer.delete,
+    };
+    let mut request = request.with_safeguards(safeguards);
+    let bandwidth_limit = options.bwlimit.clone().unwrap_or_default();
+    request.options = TransferOptions { delete: false, dry_run: false, bandwidth_limit, ..transfer };
+    request.sync = sync;
+    request.base.clone_from(&options.base);
+    request.atomic = options.atomic;
+    request.ready_percent = options.ready;
+    Ok(request)
+}
+
+/// Applies `--files-from` and `--relative` to an order's only source, and returns the path that the order names.
+pub(crate) fn select(resolved: &mut Resolved, source: Vec<u8>, origin: Origin) -> Result<Vec<u8>, CliError> {
+    let directories = crate::sync::select(resolved, vec![source], origin)?;
+    let [directory] = <[Vec<u8>; 1]>::try_from(directories).map_err(|_| {
+        CliError::usage("an order has one source directory, so the list must have paths, and none with `/./`")
+    })?;
+    Ok(directory)
 }
 
 async fn submit(
@@ -67,9 +102,12 @@ async fn submit(
     options: &OrderOptions,
 ) -> Result<Code, CliError> {
     let client = context.client_with_timeout(SUBMIT_TIMEOUT)?;
-    if options.dry_run {
+    if options.rsync.0.has(Switch::DryRun) {
         let quote = client.quote_safeguarded_order(request).await.map_err(refusal)?;
         let code = deadlines::report_quote(context, &quote, request.best_effort)?;
+        for warning in quote.warnings.iter().filter(|_| !context.json) {
+            output::error(&format!("dwcp: warning: {}", output::plain(warning)));
+        }
         return entries::report_deletions(context, &quote.deletions, code);
     }
     let key = options.idempotency_key.clone().unwrap_or_else(random_key);
@@ -79,12 +117,17 @@ async fn submit(
     );
     let created = client.create_safeguarded_order(request, Some(&key)).await;
     let order = created.map_err(|error| submission_error(error, &recovery))?;
-    context.note(&text::accepted(&order));
-    if !options.detach {
-        return follow(context, order.id, options.following).await;
+    show(context, &order, (!options.detach).then_some(options.following)).await
+}
+
+/// Follows a new order, or prints its ID if there is no `following`.
+async fn show(context: &Context, order: &Order, following: Option<Following>) -> Result<Code, CliError> {
+    context.note(&text::accepted(order));
+    if let Some(following) = following {
+        return follow(context, order.id, following).await;
     }
     if context.json {
-        output::json(&order)?;
+        output::json(order)?;
     } else {
         output::result(&format!("{}\n", order.id))?;
         context.note(&format!("  follow it at any member: dwcp orders follow {}", order.id));
@@ -92,5 +135,6 @@ async fn submit(
     Ok(Code::Ok)
 }
 
+const FOLLOW_UP_RECOVERY: &str = "the new order may still run: see `dwcp orders` once there is a quorum";
 /// The source scans the data before the daemon responds.
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(600);

@@ -1,5 +1,6 @@
 //! Orders as text. Names, paths and errors come from other members, so their control characters are escaped.
 use dwcp_api::{OnMiss, Order, OrderPart, OrderPartState, OrderState};
+use serde_json::Value;
 
 use super::{deadlines, entries};
 use crate::output::plain;
@@ -8,6 +9,9 @@ use crate::{deadline, units};
 
 /// `order 17: 186 GiB in 1200 files to 12 nodes`
 pub(super) fn accepted(order: &Order) -> String {
+    if let Some(reverted) = order.reverts {
+        return format!("order {}: revert order {reverted} at {}", order.id, receivers(order));
+    }
     let files = units::count(order.entries_total, "file", "files");
     let (size, quote) = (units::bytes(order.bytes_total), deadlines::accepted(order));
     format!("order {}: {size} in {files} to {}{quote}", order.id, receivers(order))
@@ -44,6 +48,9 @@ pub(super) fn outcome(order: &Order) -> String {
     let (id, done) = (order.id, count(order, OrderPartState::Done));
     let counts = entries::omissions(order).into_iter().chain(entries::deletions(order));
     let counts: String = counts.map(|count| format!("; {count}")).collect();
+    if let Some(reverted) = order.reverts.filter(|_| order.state == OrderState::Done) {
+        return format!("order {id} done: order {reverted} is reverted at {}", receivers(order));
+    }
     if order.state == OrderState::Done {
         let elapsed_ms =
             order.ended_at.map_or(0, |at| at.unix_ms().saturating_sub(order.created_at.unix_ms()));
@@ -121,6 +128,7 @@ pub(super) fn details(order: &Order) -> String {
             )),
         ),
         ("Backups", order.backup_dir.as_deref().map(plain)),
+        ("Options", options(order)),
         ("Priority", Some(order.priority.name().to_owned())),
         ("Deadline", order.deadline.map(|at| format!("{}{on_miss}", time(at)))),
         ("Submitted", Some(format!("{} at {}", time(order.created_at), plain(&order.author)))),
@@ -130,6 +138,28 @@ pub(super) fn details(order: &Order) -> String {
     let lines = deadlines::labelled(lines.into_iter().chain(deadlines::lines(&order.outlook)));
     let entries: String = entries::lines(order).iter().map(|line| format!("{line}\n")).collect();
     format!("{lines}\n{}{entries}", parts_table(order))
+}
+
+/// `chmod=go-w, filters (2), no_times, owner`
+fn options(order: &Order) -> Option<String> {
+    let mut words = Vec::new();
+    for (name, value) in order.options.iter().chain(&order.sync) {
+        match value {
+            Value::Bool(true) => words.push(name.clone()),
+            Value::Array(flags) if name == "flags" => {
+                words.extend(flags.iter().filter_map(Value::as_str).map(str::to_owned))
+            }
+            // Lists of rules and paths may be long; `--json` shows them.
+            Value::Array(list) => words.push(format!("{name} ({})", list.len())),
+            Value::String(text) => words.push(format!("{name}={text}")),
+            other => words.push(format!("{name}={other}")),
+        }
+    }
+    words.extend(order.base.as_ref().map(|base| format!("base={base}")));
+    words.extend(order.atomic.then(|| "atomic".to_owned()));
+    words.extend(order.ready_percent.map(|percent| format!("ready={percent}%")));
+    words.extend(order.reverts.map(|reverted| format!("reverts order {reverted}")));
+    (!words.is_empty()).then(|| plain(&words.join(", ")))
 }
 
 fn parts_table(order: &Order) -> String {

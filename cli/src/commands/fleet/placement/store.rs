@@ -1,10 +1,12 @@
 //! `dwcp store` and `dwcp fetch @NAME`.
 use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::time::{Duration, Instant};
 
 use dwcp_api::client::{Client, ClientError};
 use dwcp_api::{
-    CopyState, Dataset, DatasetFetch, DatasetState, OrderPartState, OrderState, Problem, StoreRequest,
+    CopyState, Dataset, DatasetState, ExtendedDatasetFetch, ExtendedStoreRequest, OrderPartState, OrderState,
+    Problem, StoreRequest,
 };
 
 use super::{CHANGE_TIMEOUT, POLL_INTERVAL, SCAN_TIMEOUT, print, text};
@@ -15,12 +17,16 @@ use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::progress::Display;
 use crate::remote_path::local;
+use crate::rsync_options::{FETCH_DATASET, STORE};
 use crate::signals::Interrupts;
-use crate::units;
+use crate::sync::Origin;
+use crate::{bwlimit, units};
 
 pub(crate) async fn store(context: &Context, arguments: &Store) -> Result<Code, CliError> {
+    let mut resolved = arguments.rsync.0.resolve_for_order(STORE)?;
+    let path = orders::select(&mut resolved, arguments.path.as_bytes().to_vec(), Origin::FileSystem)?;
     let request = StoreRequest {
-        path: absolute(&arguments.path)?,
+        path: absolute(OsStr::from_bytes(&path))?,
         name: arguments.name.clone(),
         holders: arguments.holders.as_ref().map(ToString::to_string),
         copies: Some(arguments.copies),
@@ -31,16 +37,26 @@ pub(crate) async fn store(context: &Context, arguments: &Store) -> Result<Code, 
         best_effort: arguments.best_effort,
         priority: arguments.priority,
     };
+    let mut request = ExtendedStoreRequest::from(request);
+    request.options = resolved.options;
+    request.options.bandwidth_limit = arguments.bwlimit.clone().unwrap_or_default();
+    request.sync = resolved.sync;
     let recovery = format!(
         "the data may still be stored, so keep the source. Once there is a quorum, see `dwcp datasets show {0}`; if \
          it stays unavailable, run `dwcp datasets remove {0}` and repeat this command",
         request.name
     );
-    let stored = context.client_with_timeout(SCAN_TIMEOUT)?.store(&request).await;
+    let stored = context.client_with_timeout(SCAN_TIMEOUT)?.store_with_options(&request).await;
     let dataset = stored.map_err(|error| orders::submission_error(error, &recovery))?;
     let (name, size) = (plain(&dataset.name), units::bytes(dataset.bytes));
     let order = dataset.order.map(|id| format!(" (order {id})")).unwrap_or_default();
     context.note(&format!("storing {name}: {size} to {}{order}", text::holders(&dataset)));
+    if arguments.holders.is_none() {
+        context.note(
+            "  only today's pools can ever hold its copies, so a lost copy may not be repairable; to allow later pools, \
+             store it with `--where all` or a label",
+        );
+    }
     if arguments.detach {
         context.note(&format!("  keep the source until `dwcp datasets show {name}` reports it as healthy"));
         return print(context, &dataset, String::new);
@@ -131,18 +147,24 @@ pub(crate) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
     let ([source, destination], job) = (&arguments.places[..], &arguments.job) else {
         return Err(CliError::usage("a data set is fetched alone: write `dwcp fetch @NAME DEST`"));
     };
-    let is_plain =
-        job.rsync.0.is_default() && job.streams.is_none() && job.bwlimit.is_empty() && job.by.is_none();
-    if !is_plain || job.idempotency_key.is_some() || destination == "-" {
+    if job.streams.is_some() || job.by.is_some() || job.idempotency_key.is_some() || destination == "-" {
         return Err(CliError::usage("a data set is fetched whole, into a directory")
-            .with_hint("only --priority, --detach, --progress and --cancel-on-interrupt apply"));
+            .with_hint("omit --streams, --by and --idempotency-key, and name a directory"));
     }
-    let request = DatasetFetch { into: absolute(destination)?, priority: job.priority };
+    let resolved = job.rsync.0.resolve_for_order(FETCH_DATASET)?;
+    let mut request = ExtendedDatasetFetch::default();
+    request.into = absolute(destination)?;
+    request.priority = job.priority;
+    request.options = resolved.options;
+    request.options.bandwidth_limit = bwlimit::parse_with_units(&job.bwlimit)
+        .map_err(|why| CliError::usage(format!("--bwlimit: {why}")))?;
+    request.safeguards = resolved.safeguards;
+    request.sync = resolved.sync;
     let client = context.client_with_timeout(CHANGE_TIMEOUT)?;
     let name = &source.to_string_lossy()[1..];
     let in_doubt =
         |error| orders::submission_error(error, "the fetch may still run: see `dwcp orders --local`");
-    let mut order = client.fetch_dataset(name, &request).await.map_err(in_doubt)?;
+    let mut order = client.fetch_dataset_with_options(name, &request).await.map_err(in_doubt)?;
     if job.detach {
         return print(context, &order, || format!("{}\n", order.id));
     }
@@ -152,7 +174,7 @@ pub(crate) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
             return result;
         }
         context.note("fetching the rest from a holder that has received its copy since");
-        order = client.fetch_dataset(name, &request).await.map_err(in_doubt)?;
+        order = client.fetch_dataset_with_options(name, &request).await.map_err(in_doubt)?;
     }
     orders::follow(context, order.id, job.following).await
 }

@@ -1,5 +1,6 @@
 //! Runs this node's parts of the cluster's orders for as long as it is a member. Three loops share the work, so that
 //! waiting for the quorum or for a scan never delays a revoked right or a withdrawal.
+mod arrival;
 mod claims;
 mod parts;
 mod recorder;
@@ -17,7 +18,7 @@ use crate::fleet::orders::{self, CHECK_SERVICE, DRY_RUN_SERVICE};
 use parts::Parts;
 
 pub(crate) async fn run(app: Arc<App>) {
-    orders::announce_safeguards(&app);
+    orders::announce_support(&app);
     let mut membership = app.cluster.watch_member();
     loop {
         membership.mark_unchanged();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::order::{
     Action, Claim, Clearance, Intent, Ledger, Location, Observation, OrderId, Outcome, Phase, Priority,
-    Progress, Role, State, clearance, next_action,
+    Progress, Role, State, base_path, clearance, next_action,
 };
 
 use super::claims::Claims;
@@ -124,6 +124,10 @@ impl<'a> Parts<'a> {
             self.is_undecided |= run.is_some() && !round.is_caught_up;
             return Progress::default();
         };
+        let is_revert = ledger.order.options.reverted().is_some();
+        if is_revert && role == Role::Source {
+            return Progress { phase: Phase::Running, ..Progress::default() };
+        }
         let access = orders::access(app, author, Some(id), &ledger.order, role);
         if access.is_err() && ledger.order.dataset.is_some() && !round.is_caught_up {
             // The data set's record may not have been read yet.
@@ -150,7 +154,15 @@ impl<'a> Parts<'a> {
         }
         observation.denial = access.as_ref().err().cloned();
         observation.clearance = clearance(&round.claims, id);
+        let is_receiving = role == Role::Receiver && !ledger.ends.contains_key(round.name);
+        if let Some(run) = run.as_mut().filter(|_| is_receiving) {
+            observation.result =
+                run.arrival.advance(app, &ledger, round.name, access.as_ref().ok(), &observation);
+        }
         let mut action = next_action(&ledger, round.name, &observation);
+        if is_receiving && run.as_ref().is_some_and(|run| run.arrival.is_running()) {
+            action = Action::Run;
+        }
         let has_served =
             role == Role::Source && matches!(&action, Action::End(end) if end.outcome == Outcome::Done);
         if has_served && run.as_mut().is_some_and(|run| !run.has_final_counters(round.now)) {
@@ -190,7 +202,13 @@ impl<'a> Parts<'a> {
         if ledger.state() == State::Paused {
             run.handle_pause(round.now);
         }
-        declared.extend(part(round, &ledger, role, access).map(|part| Part { attempt: run.attempt, ..part }));
+        if !is_revert {
+            let base = run.base.get_or_init(|| base_path(&ledger, &app.orders.all()));
+            let versions =
+                orders::part_versions(round.mesh, author, &ledger.order, role, base.as_deref(), &access);
+            let part = part(round, &ledger, role, access);
+            declared.extend(part.map(|part| Part { attempt: run.attempt, versions, ..part }));
+        }
         self.runs.insert(id, run);
         progress
     }
@@ -225,20 +243,22 @@ fn part(round: &Round<'_>, ledger: &Ledger, role: Role, access: Access) -> Optio
         key: ledger.swarm_key(),
         attempt: 0,
         role,
-        path: access.data,
+        path: access.release.map_or(access.data, |release| release.directory),
         remote_path: remote.path().filter(|_| order.dataset.is_none()).unwrap_or_default().into(),
-        options: orders::part_options(order),
+        options: access.options,
         origin,
         participants: ledger.swarm().filter(|name| *name != round.name).filter_map(peer_name).collect(),
         rank: rank.unwrap_or(0) as u16,
         stored: access.stored,
         forwards: rank.is_none() || (mesh.config.fleet.forward && !round.is_held),
+        rate_limit: orders::rate_limit(order, round.now_ms),
         paused: ledger.state() == State::Paused,
         weight: match ledger.terms.priority {
             Priority::High => 16,
             Priority::Normal => 4,
             Priority::Low => 1,
         },
+        versions: swarm::Versions::default(),
     })
 }
 

@@ -1,6 +1,7 @@
 //! Follows one part that the dataplane runs: retries transient failures, and converts its status to the terms of the
 //! order rules.
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
@@ -8,6 +9,7 @@ use dwcp_fleet::order::{
     Clearance, End, Ledger, Location, Observation, Outcome, Phase, Progress, Report, Role, Terms,
 };
 
+use super::arrival::Arrival;
 use crate::swarm::{PartState, PartStatus};
 
 /// The state of one part since control declared it.
@@ -29,6 +31,9 @@ pub(super) struct Run {
     served_at: Option<Instant>,
     /// The partners whose ban is in the audit log.
     banned: BTreeSet<String>,
+    /// The path of the previous version. It is derived once, because that searches the archive.
+    pub(super) base: OnceLock<Option<String>>,
+    pub(super) arrival: Arrival,
 }
 
 impl Run {
@@ -46,6 +51,8 @@ impl Run {
             progress_at: now,
             served_at: None,
             banned: BTreeSet::new(),
+            base: OnceLock::new(),
+            arrival: Arrival::default(),
         }
     }
 
@@ -117,20 +124,32 @@ impl Run {
         let bytes = if self.role == Role::Source { status.total_bytes } else { status.verified_bytes };
         let root = status.root.filter(|_| end.outcome == Outcome::Done && ledger.order.dataset.is_some());
         let manifest = root.map(|root| blake3::Hash::from_bytes(root).to_hex().to_string());
-        let report = self.report(ledger, status);
+        let report = Report { has_hook_failed: end.report.has_hook_failed, ..self.report(ledger, status) };
         let error = end.error.or_else(|| report.describe_omissions());
         End { bytes, bytes_sent: status.sent_bytes, manifest, error, report, ..end }.sanitized()
     }
 
     fn report(&self, ledger: &Ledger, status: &PartStatus) -> Report {
-        // A data set is what was stored. The order that stored it has reported its omissions.
-        if self.role == Role::Source || ledger.order.from == Location::Pool {
+        if self.role == Role::Source {
             return Report::default();
         }
-        Report { deleted: status.report.deleted.filter(|_| ledger.order.delete), ..status.report.clone() }
+        let report = Report {
+            deleted: status.report.deleted.filter(|_| ledger.order.delete),
+            ..status.report.clone()
+        };
+        // A data set is what was stored. The order that stored it has reported its omissions.
+        if ledger.order.from == Location::Pool {
+            Report { omitted: 0, omissions: Vec::new(), ..report }
+        } else {
+            report
+        }
     }
 
     pub(super) fn progress(&self, ledger: &Ledger, now: Instant) -> Progress {
+        // A revert has no part in the dataplane.
+        if ledger.order.options.reverted().is_some() {
+            return Progress { phase: Phase::Running, ..Progress::default() };
+        }
         let Some(status) = &self.status else {
             let is_overdue = now.duration_since(self.declared_at) >= STATUS_AGE_MAX;
             return Progress {
@@ -152,6 +171,7 @@ impl Run {
             rate_bytes_per_s: if is_source { status.send_bytes_per_s } else { status.receive_bytes_per_s },
             bytes_sent: status.sent_bytes,
             available_permille: available_permille(status, ledger.order.bytes),
+            is_ready: ledger.order.options.atomic.is_some() && self.arrival.is_ready(),
             ..Progress::default()
         }
     }

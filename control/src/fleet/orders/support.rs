@@ -1,15 +1,16 @@
-//! Refuses an order with safeguards unless every participant understands them. Release 0.2.0 would ignore the order,
-//! which would then never end.
+//! Refuses an order with safeguards or options unless every participant understands them. Release 0.2.0 would ignore
+//! the order, which would then never end.
 use dwcp_fleet::order::Order;
 
 use super::check::Answer;
 use super::error::OrderError;
+use super::options::names;
 use crate::app::App;
 
-/// Tells the other members that this node understands safeguards. They still know it while this node is down.
-pub(crate) fn announce_safeguards(app: &App) {
+/// Tells the other members that this node understands such orders. They still know it while this node is down.
+pub(crate) fn announce_support(app: &App) {
     if let Err(error) = app.gossip.publish(TOPIC, &true) {
-        tracing::warn!(component = "fleet", %error, "cannot announce the support for safeguards");
+        tracing::warn!(component = "fleet", %error, "cannot announce the support for the options of orders");
     }
 }
 
@@ -19,17 +20,20 @@ pub(super) fn announcers(app: &App) -> Vec<String> {
 }
 
 /// Checks the answers of the order's sources and then its receivers.
-pub(super) fn check_safeguards(
+pub(super) fn check_understood(
     order: &Order,
     answers: &[Answer],
     announcers: &[String],
 ) -> Result<(), OrderError> {
-    let options = match (&order.safeguards.max_delete, &order.safeguards.backup_dir) {
-        (None, None) => return Ok(()),
-        (Some(_), None) => "--max-delete",
-        (None, Some(_)) => "--backup-dir",
-        (Some(_), Some(_)) => "--max-delete and --backup-dir",
-    };
+    let mut options: Vec<&str> = names(&order.options).collect();
+    options.extend(order.safeguards.max_delete.map(|_| "--max-delete"));
+    options.extend(order.safeguards.backup_dir.as_ref().map(|_| "--backup-dir"));
+    options.extend(order.options.base.as_ref().map(|_| "--base"));
+    options.extend(order.options.atomic.map(|_| "--atomic"));
+    if options.is_empty() {
+        return Ok(());
+    }
+    let options = options.join(", ");
     let fixes = order.participants().zip(answers).filter_map(|(name, answer)| match answer {
         Answer::Invalid(reason) if reason.ends_with(NOT_UNDERSTOOD) => Some(format!("upgrade {name}")),
         Answer::Unavailable(_) if !announcers.iter().any(|announcer| announcer == name) => {

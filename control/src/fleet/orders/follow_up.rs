@@ -1,0 +1,66 @@
+//! Derives a new order from one that has ended: a retry for its failed receivers, or the revert of its release. The new
+//! order is this node's, and runs with this node's rights.
+use dwcp_fleet::order::{
+    Atomic, Ledger, Options, Order, OrderId, Purpose, Reverted, Terms, retryable_receivers,
+    revertible_receivers,
+};
+
+use super::error::OrderError;
+use super::progress::with_unrecorded_ends;
+use crate::app::App;
+
+/// The order that repeats the order `id` for the receivers that lack its data.
+pub(crate) fn retry(app: &App, id: OrderId) -> Result<Order, OrderError> {
+    let ledger = ended(app, id)?;
+    if ledger.order.purpose != Purpose::Copy {
+        let text = format!("order {id} moves a data set; repeat its command, or let the holders repair it");
+        return Err(OrderError::Invalid(text));
+    }
+    let receivers = members(app, retryable_receivers(&ledger, &app.orders.all()))?;
+    if receivers.is_empty() {
+        return Err(OrderError::Finished(format!(
+            "order {id} has no receiver to retry: each is done, was withdrawn, has left, or has a later order to the \
+             same destination"
+        )));
+    }
+    Ok(Order {
+        receivers,
+        terms: Terms { priority: ledger.terms.priority, ..Terms::default() },
+        ..ledger.order
+    })
+}
+
+/// The order that returns the receivers of the order `id` to the release that it has replaced.
+pub(crate) fn revert(app: &App, id: OrderId) -> Result<Order, OrderError> {
+    let ledger = ended(app, id)?;
+    if ledger.order.options.atomic.is_none() {
+        return Err(OrderError::Invalid(format!(
+            "order {id} has kept no previous release, because it had no --atomic"
+        )));
+    }
+    let receivers = members(app, revertible_receivers(&ledger))?;
+    if receivers.is_empty() {
+        return Err(OrderError::Finished(format!("no receiver has switched to the release of order {id}")));
+    }
+    let atomic = Atomic { ready_percent: 0, reverts: Some(Reverted { id, key: ledger.swarm_key() }) };
+    let options = Options { atomic: Some(atomic), ..Options::default() };
+    Ok(Order { receivers, options, bytes: 0, entries: 0, terms: Terms::default(), ..ledger.order })
+}
+
+fn ended(app: &App, id: OrderId) -> Result<Ledger, OrderError> {
+    let recorded = app.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
+    let ledger = with_unrecorded_ends(app, &recorded);
+    if !ledger.state().is_final() {
+        return Err(OrderError::Conflict(format!(
+            "order {id} has not ended; wait for it, or `dwcp orders cancel {id}`"
+        )));
+    }
+    Ok(ledger)
+}
+
+/// The names that are still members.
+fn members(app: &App, mut names: Vec<String>) -> Result<Vec<String>, OrderError> {
+    let roster = app.cluster.member()?.roster();
+    names.retain(|name| roster.by_name(name).is_some());
+    Ok(names)
+}
