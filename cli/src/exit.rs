@@ -77,7 +77,7 @@ impl Code {
         match self {
             Self::Usage | Self::Configuration => 1,
             Self::Permission => 5,
-            Self::General | Self::Unreachable | Self::Refused | Self::InDoubt => 12,
+            Self::General | Self::Unreachable | Self::Refused | Self::InDoubt | Self::DeadlineMissed => 12,
             Self::Interrupted | Self::Terminated => 20,
             Self::Partial => Self::SyncPartial as u8,
             Self::Timeout => Self::SyncTimeout as u8,
