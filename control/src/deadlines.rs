@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use dwcp_fleet::calendar::{Limit, LinkReport, Meter};
+use dwcp_fleet::calendar::{Limit, LinkReport, Meter, PromisedTransfer};
 use dwcp_fleet::order::OrderId;
 use dwcp_fleet::quote::{Outlook, Watch};
 
@@ -33,8 +33,12 @@ pub(crate) struct Board {
     pub(crate) reserved_bytes_per_s: f64,
     /// The share of each site's downlink that orders need in the next hour.
     pub(crate) booked_downlinks: BTreeMap<String, f64>,
-    /// The caps of the promised and of the other plain transfers.
-    pub(crate) transfer_caps: Option<Dated<[Option<f64>; 2]>>,
+    /// The wire bytes that this site's uplink still has to send for each order.
+    pub(crate) uplink_bytes: BTreeMap<OrderId, f64>,
+    /// The promised transfers that this node receives.
+    pub(crate) promised_incoming: Vec<PromisedTransfer>,
+    /// The rate of the incoming transfers that the scheduler cannot slow down, because their senders are older.
+    pub(crate) unscheduled_bytes_per_s: f64,
 }
 
 /// A value that expires.
@@ -60,10 +64,7 @@ impl Deadlines {
 
     /// What the orders leave for the allocator of plain transfers.
     pub(crate) fn order_load(&self) -> OrderLoad {
-        let board = self.lock();
-        let [promised_cap, other_cap] =
-            board.transfer_caps.as_ref().and_then(Dated::fresh).copied().unwrap_or_default();
-        OrderLoad { reserved_bytes_per_s: board.reserved_bytes_per_s, promised_cap, other_cap }
+        OrderLoad { reserved_bytes_per_s: self.lock().reserved_bytes_per_s }
     }
 }
 
@@ -73,9 +74,9 @@ impl<T> Dated<T> {
     }
 
     pub(crate) fn fresh(&self) -> Option<&T> {
-        (self.at.elapsed() < LEASE).then_some(&self.value)
+        (self.at.elapsed() < FRESH).then_some(&self.value)
     }
 }
 
-/// A cap ends after this time unless it is renewed.
-pub(crate) const LEASE: Duration = Duration::from_secs(5);
+/// Gossip has replaced a value after this time.
+const FRESH: Duration = Duration::from_secs(5);

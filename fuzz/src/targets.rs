@@ -81,6 +81,8 @@ const WIRE: &[Check] = values![
     wire::PackHead,
     wire::JobOpen<'_>,
     wire::JobShare,
+    wire::Urgency,
+    wire::RateGrant,
     wire::FetchRequest<'_>,
     wire::FilterRule<'_>,
     wire::JobAccept,

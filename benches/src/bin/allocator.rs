@@ -3,7 +3,7 @@ use std::hint::black_box;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use dwcp_learn::allocator::steering::{Sample, Steering};
+use dwcp_learn::allocator::steering::Steering;
 use dwcp_learn::allocator::{
     Deadline, Job, Link, Model, Path, Priority, Queue, Rule, SHIPPED, Weights, allocate, check_deadline,
     observe,
@@ -29,8 +29,7 @@ fn main() -> Result<()> {
     let (mut steering, mut now_s) = (Steering::default(), 0.0);
     time("round with weights and caps, 250 promises", || {
         now_s += 1.0;
-        let sample = Sample { at_s: now_s, rate: UPLINK / PEERS as f64, is_starting: false };
-        peers.iter().for_each(|peer| steering.observe(peer, sample));
+        peers.iter().for_each(|peer| steering.record(peer, UPLINK / PEERS as f64));
         steering.step(now_s, &promised, &peers, &rule)
     });
     time("admission of one deadline, 250 promises", || check_deadline(&promised, &promised.jobs[0], 3600.0));

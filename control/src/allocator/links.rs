@@ -5,6 +5,7 @@ use dwcp_config::{Config, Schedule, WeekTime};
 use dwcp_learn::allocator::steering::Steering;
 use dwcp_learn::allocator::{Deadline, FLOOR_SHARE, Forecast, Job, Link, Path, Priority, Queue};
 
+use super::claims::as_limit;
 use crate::jobs::Outgoing;
 use crate::util::{Now, week_time};
 
@@ -22,9 +23,6 @@ pub(crate) struct Estimate {
 pub(crate) struct OrderLoad {
     /// The rate that promised orders need. It cannot be promised again.
     pub(crate) reserved_bytes_per_s: f64,
-    /// The most that all promised jobs together, and all other jobs together, may send now.
-    pub(crate) promised_cap: Option<f64>,
-    pub(crate) other_cap: Option<f64>,
 }
 
 /// What is known about the node's links.
@@ -124,6 +122,11 @@ impl Links<'_> {
         Link { rate: self.limit(peer, times[0]), forecast }
     }
 
+    /// The limit of a peer or of the node at this moment.
+    pub(super) fn present_limit(&self, peer: Option<&str>) -> f64 {
+        self.limit(peer, week_time(self.now.unix_ms / 1000))
+    }
+
     /// The configured limit of a peer, or of the node if `peer` is `None`; infinity if there is none.
     fn limit(&self, peer: Option<&str>, time: WeekTime) -> f64 {
         let transport = &self.config.transport;
@@ -151,10 +154,6 @@ fn own_schedule(job: &Outgoing) -> Schedule {
 
 fn limit_at(schedule: &Schedule, time: WeekTime) -> f64 {
     as_limit(schedule.limit_at(time).map_or(0, dwcp_config::Rate::bytes_per_s))
-}
-
-fn as_limit(bytes_per_s: u64) -> f64 {
-    if bytes_per_s == 0 { f64::INFINITY } else { bytes_per_s as f64 }
 }
 
 fn mean(times: &[WeekTime], rate: impl Fn(WeekTime) -> f64) -> f64 {

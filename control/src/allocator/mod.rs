@@ -1,15 +1,23 @@
-//! Shares the uplink among outgoing jobs by deadline and priority, and judges deadlines. The rules are in
-//! `dwcp_learn::allocator`; this module feeds them with the node's jobs, limits and forecasts. `tasks::allocator` owns
-//! the [`Planner`], and publishes its results in [`Allocator`].
+//! The node's scheduler. It divides the uplink and the downlink among all claims by deadline and priority, and judges
+//! deadlines. The rules are in `dwcp_learn::allocator`; this module feeds them with the node's jobs, limits and
+//! forecasts. `tasks::allocator` owns the [`Planner`], and publishes its results in [`Allocator`].
+mod arbiter;
 mod arrivals;
+mod claims;
+mod direction;
 mod links;
+mod node;
+#[cfg(test)]
+mod node_tests;
 mod outlook;
 mod planner;
 mod recorder;
+mod statements;
 #[cfg(test)]
 pub(crate) mod tests;
 mod verdict;
 
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use dwcp_api::{DeadlineCounts, TransferAllocation};
@@ -18,7 +26,9 @@ use dwcp_learn::gate::SCORED_MIN;
 use tokio::sync::Notify;
 
 pub(crate) use arrivals::{ARRIVALS_MAX, arrivals_csv};
+pub(crate) use claims::{OrderPart, PartLoad, PeerJob, Traffic};
 pub(crate) use links::{Estimate, Links, OrderLoad};
+pub(crate) use node::Decisions;
 pub(crate) use planner::Planner;
 pub(crate) use verdict::Circumstances;
 
@@ -31,6 +41,7 @@ pub(crate) struct Allocator {
     pub(crate) allocation_times: Histogram,
     pub(crate) inference_times: Histogram,
     status: Mutex<Status>,
+    finish_in_s: Mutex<BTreeMap<u64, f64>>,
 }
 
 /// The result of the last round, and the scores of all replays.
@@ -51,6 +62,7 @@ impl Default for Allocator {
             allocation_times: Histogram::new(TIME_BOUNDS_US),
             inference_times: Histogram::new(TIME_BOUNDS_US),
             status: Mutex::default(),
+            finish_in_s: Mutex::default(),
         }
     }
 }
@@ -63,6 +75,16 @@ impl Allocator {
     pub(crate) fn publish(&self, transfers: Vec<TransferAllocation>, shared_bottleneck: Vec<String>) {
         let mut status = lock(&self.status);
         (status.transfers, status.shared_bottleneck) = (transfers, shared_bottleneck);
+    }
+
+    /// The time that a job still needed in the schedule of the last round, if it shares a measured link.
+    #[expect(dead_code, reason = "the ETA does not use the schedule yet")]
+    pub(crate) fn finish_in_s(&self, job: u64) -> Option<f64> {
+        lock(&self.finish_in_s).get(&job).copied()
+    }
+
+    pub(crate) fn publish_finish_times(&self, finish_in_s: BTreeMap<u64, f64>) {
+        *lock(&self.finish_in_s) = finish_in_s;
     }
 
     /// Adds a replay in which the acting rule scored `acting`.

@@ -129,15 +129,13 @@ fn a_promise_needs_the_pessimistic_size_and_a_refusal_needs_a_sample() {
 }
 
 #[test]
-fn jobs_get_only_what_orders_leave() {
+fn jobs_are_promised_only_what_orders_leave() {
     let (config, mut planner) = (Config::default(), Planner::default());
-    let orders = OrderLoad { reserved_bytes_per_s: 4e6, promised_cap: None, other_cap: Some(1e6) };
+    let orders = OrderLoad { reserved_bytes_per_s: 4e6 };
     let links = Links { config: &config, now: at(0), orders, forecast: &|_, _| Some(MEASURED) };
     let mut jobs = [job(1, 50.0, 100), job(2, 300.0, 100)];
     let states: Vec<DeadlineState> = planner.judge(&mut jobs, &links).iter().map(|it| it.1.state).collect();
     assert_eq!(states, [Feasible, AtRisk]);
-    let caps: Vec<Option<f64>> = planner.share(&jobs, &links).iter().map(|it| it.1.cap).collect();
-    assert_eq!(caps, [None, Some(1e6)]);
 }
 
 #[test]
@@ -145,7 +143,7 @@ fn an_hour_is_replayed_once_and_shows_the_gain_over_fair_sharing() {
     let (config, mut planner) = (Config::default(), Planner::default());
     let links =
         Links { config: &config, now: at(0), orders: OrderLoad::default(), forecast: &|_, _| Some(MEASURED) };
-    planner.share(&[job(1, 4000.0, 500), job(2, 4000.0, 1000)], &links);
+    planner.share(&[job(1, 4000.0, 500), job(2, 4000.0, 1000)], &Traffic::default(), &links, Vec::new());
     assert!(planner.poll_history(at(3599)).is_none());
     let model = Model::from_file(&ModelFile::parse(SHIPPED).unwrap()).unwrap();
     let score = replay(&planner.poll_history(at(3600)).unwrap(), &model).unwrap();

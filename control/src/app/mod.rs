@@ -226,7 +226,12 @@ impl App {
             self.write_job(effect.record, effect.then);
         }
         if let Some(batch) = state.incoming.poll_batch() {
+            // So is a job that a peer starts.
+            self.allocator.wake.notify_one();
             self.write_incoming(batch);
+        }
+        if state.peer_messages.take_news() {
+            self.allocator.wake.notify_one();
         }
         let has_commands = state.jobs.has_commands();
         drop(state);

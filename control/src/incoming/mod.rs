@@ -214,6 +214,17 @@ impl Incoming {
         self.active.values().filter(|active| !active.record.has_ended()).map(|active| &active.record.transfer)
     }
 
+    /// The attempts that move data in the attached dataplane, with their serial numbers.
+    pub(crate) fn moving(&self) -> impl Iterator<Item = (u64, &IncomingTransfer)> {
+        let records = self.active.values().map(|active| &active.record);
+        records
+            .filter(|record| record.key.instance == self.instance)
+            .filter(|record| {
+                matches!(record.transfer.state, TransferState::Connecting | TransferState::Running)
+            })
+            .map(|record| (record.key.serial, &record.transfer))
+    }
+
     pub(crate) fn totals(&self, peer: &str, direction: IncomingDirection) -> PeerTotals {
         self.totals.get(&(peer.to_owned(), direction)).copied().unwrap_or_default()
     }

@@ -57,7 +57,7 @@ pub(super) struct ActiveJob {
     /// The bandwidth share that was last sent to the dataplane.
     pub(super) sent_share: JobShare,
     /// The share from the allocator that overrides `sent_share`.
-    pub(super) lease: Option<super::deadline::Lease>,
+    pub(super) lease: Option<super::lease::Lease>,
     /// Control stopped this attempt, so its interruption counts against neither the job nor the peer.
     pub(super) is_halted: bool,
     /// This attempt only makes the receiver delete the partial files of earlier attempts.

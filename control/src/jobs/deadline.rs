@@ -1,16 +1,11 @@
-//! A job's deadline, and the job table's interface to the allocator: the jobs that it plans for, and the outlooks and
-//! shares that it returns. Part of the jobs' state machine.
+//! A job's deadline, and the job table's interface to the allocator: the sends that it plans for, and the outlooks
+//! that it returns. Part of the jobs' state machine.
 use std::sync::Arc;
-use std::time::Duration;
 
-use dwcp_abi::ipc::LeaseShare;
-use dwcp_abi::wire::JobShare;
 use dwcp_api::{DeadlineCounts, DeadlineState, Direction, Timestamp, TransferDeadline, TransferState};
-use dwcp_learn::allocator::steering::Share;
 
 use super::active_job::{ActiveJob, Phase};
 use super::persist::AfterCommit;
-use super::priority::share_at;
 use super::{JobRecord, JobRequest, Jobs, WireBytes};
 use crate::util::Now;
 
@@ -51,20 +46,6 @@ pub(crate) struct Outgoing {
     pub(crate) size: WireBytes,
     /// The early end of the ETA, once the job has run for long enough to show its own rate.
     pub(crate) ends_after_s: Option<f64>,
-}
-
-/// The share that the allocator has currently leased to a job in the dataplane.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Lease {
-    share: JobShare,
-    sent_at: Duration,
-}
-
-impl Lease {
-    /// Whether the lease limits the job's rate.
-    pub(super) fn is_capped(self) -> bool {
-        self.share.bytes_per_s > 0
-    }
 }
 
 impl Jobs {
@@ -114,30 +95,6 @@ impl Jobs {
             job.record.is_promised = true;
             tracing::info!(component = "itp", job = id, "deadline promised");
             self.store(id, AfterCommit::Change(None));
-        }
-    }
-
-    /// Leases `share` to a running job, renews its lease, or returns the job to its own share.
-    pub(crate) fn lease(&mut self, id: u64, share: Share, now: Now) {
-        let Some(job) = self.active.get_mut(&id).filter(|job| job.phase == Phase::Submitted) else { return };
-        if share == Share::default() && job.lease.is_none() {
-            return;
-        }
-        let own = share_at(&job.record.request.options, now.unix_ms / 1000);
-        if share == Share::default() {
-            job.lease = None;
-            return self.command_share(id, own);
-        }
-        // The dataplane resets the token bucket when the rate changes, which lets an extra chunk through.
-        let leased_rate = job.lease.map_or(0, |lease| lease.share.bytes_per_s);
-        let cap = share.cap.map(|cap| (cap as u64).max(CAP_MIN_BYTES_PER_S));
-        let cap = cap.map(|cap| if cap.abs_diff(leased_rate) < cap / CAP_STEPS { leased_rate } else { cap });
-        let limits = cap.into_iter().chain(Some(own.bytes_per_s).filter(|limit| *limit > 0));
-        let share =
-            JobShare { weight: share.weight.unwrap_or(own.weight), bytes_per_s: limits.min().unwrap_or(0) };
-        if job.lease.is_none_or(|lease| lease.share != share || now.uptime >= lease.sent_at + RENEWAL) {
-            job.lease = Some(Lease { share, sent_at: now.uptime });
-            self.command_lease(LeaseShare { job: id, share, duration_ms: LEASE_MS });
         }
     }
 
@@ -234,12 +191,5 @@ impl JobRecord {
     }
 }
 
-/// The dataplane drops the allocator's share this long after the last renewal.
-const LEASE_MS: u32 = 5000;
-const RENEWAL: Duration = Duration::from_millis(1500);
-/// The lowest cap. At this rate a job still sends a chunk about twice a minute.
-const CAP_MIN_BYTES_PER_S: u64 = 16 * 1024;
-/// A change of a cap is ignored if it is smaller than the new cap divided by this number.
-const CAP_STEPS: u64 = 10;
 /// A job that has run for fewer seconds may still be waiting for its share of the link.
 const TELLING_TICKS: u32 = 10;

@@ -51,7 +51,7 @@ impl Jobs {
                 size: job.wire_bytes(),
                 is_finishing: job.record.state == TransferState::Finishing,
                 is_capped: job.sent_share.bytes_per_s > 0
-                    || job.lease.is_some_and(super::deadline::Lease::is_capped),
+                    || job.lease.is_some_and(super::lease::Lease::is_capped),
             })
             .collect()
     }

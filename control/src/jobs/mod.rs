@@ -15,6 +15,7 @@ mod breakers;
 mod changed_root;
 mod deadline;
 mod eta;
+mod lease;
 mod no_space;
 mod operations;
 mod persist;
@@ -45,8 +46,10 @@ pub(crate) use dwcp_job::encode::{
 pub(crate) use dwcp_job::progress::api_counts;
 pub(crate) use dwcp_job::{RateMeter, SyncRecord};
 pub(crate) use eta::{Completion, RunningJob};
+pub(crate) use lease::{Fetching, LEASE, RENEWAL, leased_rate, wire_bytes};
 pub(crate) use operations::CommandResult;
 pub(crate) use persist::{AfterCommit, Effect};
+pub(crate) use priority::priority_class;
 pub(crate) use reconcile::AttachedDataplane;
 pub(crate) use record::{JobRecord, JobRequest, LiveStats};
 pub(crate) use retry::FinishedCounts;

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use dwcp_abi::wire::JobShare;
-use dwcp_api::TransferChange;
+use dwcp_api::{Priority, TransferChange};
 pub(super) use dwcp_job::share::share_at;
+use dwcp_learn::allocator;
 use tokio::sync::oneshot;
 
 use super::active_job::{ActiveJob, Phase};
@@ -63,5 +64,14 @@ impl Jobs {
         for id in limited {
             self.send_share(id);
         }
+    }
+}
+
+/// The scheduler's class for a priority.
+pub(crate) fn priority_class(priority: Priority) -> allocator::Priority {
+    match priority {
+        Priority::High => allocator::Priority::High,
+        Priority::Normal => allocator::Priority::Normal,
+        Priority::Low => allocator::Priority::Low,
     }
 }

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use dwcp_abi::ipc::{
-    BaselinesQuery, CancelJob, Command, Event, ForgetIncoming, ForgetJob, JobFinished, JobProgress, JobState,
-    LeaseShare, Outcome, PauseJob, Ping, ShareJob, Snapshot,
+    BaselinesQuery, CancelJob, Command, Event, ForgetIncoming, ForgetJob, IncomingLease, JobFinished,
+    JobProgress, JobState, LeaseShare, LocalUrgency, Outcome, PauseJob, Ping, ShareJob, Snapshot,
 };
 use dwcp_abi::wire::{JobShare, ROOT_CHANGED};
 use dwcp_api::{PathText, TransferState};
@@ -154,6 +154,8 @@ impl Jobs {
             | Event::CodecTrial(_)
             | Event::SelectorCounts(_)
             | Event::Decision(_)
+            | Event::Urgency(_)
+            | Event::Grant(_)
             | Event::Incoming(_)
             | Event::IncomingEnded(_) => Ok(()),
         }
@@ -393,6 +395,15 @@ impl Jobs {
 
     pub(super) fn command_lease(&mut self, lease: LeaseShare) {
         self.command(self.home_of(lease.job), &Command::Lease(lease));
+    }
+
+    pub(crate) fn command_urgency(&mut self, statement: LocalUrgency) {
+        self.command(self.home_of(statement.job), &Command::Urgency(statement));
+    }
+
+    /// Leases a share to the job that a peer knows as `peer_job`.
+    pub(crate) fn command_lease_incoming(&mut self, peer_job: u64, lease: IncomingLease) {
+        self.command(self.home_of(peer_job), &Command::LeaseIncoming(lease));
     }
 
     pub(super) fn command_forget(&mut self, id: u64) {

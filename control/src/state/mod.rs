@@ -6,6 +6,7 @@
 mod dataplane;
 mod events;
 mod faults;
+mod peer_messages;
 
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_config::Config;
@@ -22,12 +23,14 @@ use crate::tunnels::Tunnels;
 use crate::util::Now;
 use dataplane::Dataplane;
 use faults::Faults;
+use peer_messages::PeerMessages;
 
 /// The state behind `App::lock`.
 pub(crate) struct NodeState {
     pub(crate) jobs: Jobs,
     /// Transfers that peers start on this node.
     pub(crate) incoming: Incoming,
+    pub(crate) peer_messages: PeerMessages,
     pub(crate) peers: Peers,
     pub(crate) tunnels: Tunnels,
     pub(crate) dataplane: Dataplane,
@@ -63,6 +66,7 @@ impl NodeState {
         Self {
             jobs: Jobs::new(config),
             incoming: Incoming::default(),
+            peer_messages: PeerMessages::default(),
             peers,
             tunnels: Tunnels::default(),
             dataplane: Dataplane::default(),
@@ -99,6 +103,7 @@ impl NodeState {
     pub(crate) fn handle_tick(&mut self, now: Now) {
         self.jobs.handle_tick(now);
         self.incoming.handle_tick();
+        self.peer_messages.expire(now);
         let finished = self.jobs.finished();
         self.dataplane.sample(now, finished, self.jobs.request_errors());
         if self.dataplane.is_attached() {

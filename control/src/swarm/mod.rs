@@ -50,6 +50,12 @@ impl Swarms {
         self.wake.notify_one();
     }
 
+    /// Overrides the weight of a part's priority, or with `None` restores it.
+    pub(crate) fn set_weight(&self, key: OrderKey, weight: Option<u8>) {
+        lock(&self.table).set_weight(key, weight);
+        self.wake.notify_one();
+    }
+
     /// `None` until the dataplane has reported on the part's current attempt.
     pub(crate) fn status(&self, key: OrderKey) -> Option<PartStatus> {
         lock(&self.table).status(key)

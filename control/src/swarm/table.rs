@@ -43,6 +43,8 @@ struct Entry {
     is_upstream_sent: bool,
     leases: Leases,
     status: Option<(PartStatus, Instant)>,
+    /// The scheduler's weight, which replaces that of the part's priority.
+    weight: Option<u8>,
 }
 
 struct Query {
@@ -97,6 +99,13 @@ impl Table {
     pub(super) fn set_lease(&mut self, key: OrderKey, lease: Lease) {
         if let Some(entry) = self.parts.get_mut(&key).filter(|_| self.is_connected) {
             entry.leases.handle_lease(lease, Instant::now());
+        }
+    }
+
+    pub(super) fn set_weight(&mut self, key: OrderKey, weight: Option<u8>) {
+        if let Some(entry) = self.parts.get_mut(&key).filter(|entry| entry.weight != weight) {
+            entry.weight = weight;
+            entry.is_sent = false;
         }
     }
 
@@ -254,12 +263,14 @@ impl Entry {
             is_upstream_sent: true,
             leases: Leases::default(),
             status: None,
+            weight: None,
         }
     }
 
     fn take_commands(&mut self, bytes: &mut Vec<u8>) -> Result<(), SwarmError> {
         if !std::mem::replace(&mut self.is_sent, true) {
-            bytes.extend(messages::declare(&self.part)?);
+            let weight = self.weight.unwrap_or(self.part.weight);
+            bytes.extend(messages::declare(&Part { weight, ..self.part.clone() })?);
             self.leases.handle_declared(self.part.rate_limit);
         }
         if !std::mem::replace(&mut self.is_upstream_sent, true) {

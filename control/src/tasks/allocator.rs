@@ -1,29 +1,34 @@
-//! Runs the allocator every second, and whenever a job begins, changes or ends. Once an hour it replays that hour's jobs
-//! under the heuristic and the model, which gives the gate its evidence.
+//! Runs the scheduler every second, four times a second while claims compete, and whenever a job begins, changes or
+//! ends. Once an hour it replays that hour's jobs under the heuristic and the model, which gives the gate its evidence.
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dwcp_api::{TransferAllocation, TransferId};
-use dwcp_learn::allocator::{History, replay};
+use dwcp_api::{Direction, IncomingDirection, IncomingTransfer, TransferAllocation, TransferId};
+use dwcp_fleet::calendar::PromisedTransfer;
+use dwcp_learn::allocator::steering::Share;
+use dwcp_learn::allocator::{History, Job, replay};
 use dwcp_learn::gate::{Losses, Source};
 use dwcp_learn::model::Component;
 
 use super::yielding::Yielding;
-use crate::allocator::{ARRIVALS_MAX, Estimate, Links, Planner, arrivals_csv};
+use crate::allocator::{ARRIVALS_MAX, Decisions, Estimate, Links, PeerJob, Planner, Traffic, arrivals_csv};
 use crate::app::App;
+use crate::fleet::deadlines::running_parts;
+use crate::jobs::Outgoing;
 use crate::prediction::Link;
+use crate::state::NodeState;
 use crate::store::PageQuery;
+use crate::util::Now;
 
 /// Runs until the process ends.
 pub(crate) async fn run(app: Arc<App>) {
-    let mut tick = tokio::time::interval(TICK);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut rounds = Rounds::default();
     loop {
+        let tick = if rounds.is_busy { BUSY_TICK } else { TICK };
         tokio::select! {
-            _ = tick.tick() => {}
+            () = tokio::time::sleep(tick - ROUND_GAP) => {}
             () = app.allocator.wake.notified() => {}
         }
         let app = Arc::clone(&app);
@@ -42,16 +47,22 @@ pub(crate) async fn run(app: Arc<App>) {
 #[derive(Default)]
 struct Rounds {
     planner: Planner,
+    /// Judges the deadlines of fetches, which rest on the forecasts of the downlink.
+    fetch_judge: Planner,
     yielding: Yielding,
+    is_busy: bool,
 }
 
 impl Rounds {
     fn run(&mut self, app: &Arc<App>) {
         let (settings, now) = (app.settings(), app.now());
         let state = app.lock();
-        let (mut jobs, paths) = (state.jobs.outgoing(), state.peers.paths());
+        let jobs = state.jobs.outgoing();
+        let mut fetches = state.jobs.due_fetches();
+        let paths = state.peers.paths();
+        let mut traffic = traffic(&state, now);
         drop(state);
-        self.planner.observe(&paths, now);
+        traffic.parts = running_parts(app);
         let forecast = |peer: Option<&str>, horizon| {
             let link = peer.map_or(Link::Uplink, |peer| Link::ToPeer(peer.to_owned()));
             app.predictions.forecast(&link, horizon, now).map(|forecast| Estimate {
@@ -62,28 +73,76 @@ impl Rounds {
         };
         let links =
             Links { config: &settings.config, now, orders: app.deadlines.order_load(), forecast: &forecast };
-        let outlooks = self.planner.judge(&mut jobs, &links);
+        let mut outlooks = self.planner.judge(&mut jobs.clone(), &links);
+        if !fetches.is_empty() {
+            let circumstances = app.circumstances(&settings.config);
+            let judge = &mut self.fetch_judge;
+            outlooks
+                .extend(circumstances.with_links(Direction::Fetch, |links| judge.judge(&mut fetches, links)));
+        }
         self.planner.set_path_caps(self.yielding.poll(app, &jobs, &paths));
         let start = Instant::now();
-        let shares = self.planner.share(&jobs, &links);
-        if !shares.is_empty() {
+        let decisions = self.planner.share(&jobs, &traffic, &links, outlooks);
+        if !decisions.shares.is_empty() {
             app.allocator.allocation_times.observe(start.elapsed());
         }
-        app.change(|state, now| {
-            outlooks.into_iter().for_each(|(id, outlook)| state.jobs.set_outlook(id, outlook));
-            shares.iter().for_each(|(job, share)| state.jobs.lease(job.id, *share, now));
-        });
-        let transfers = shares.iter().map(|(job, share)| TransferAllocation {
-            id: TransferId(job.id),
-            peer: job.request.peer.clone(),
-            weight: share.weight,
-            cap_bytes_per_s: share.cap.map(|cap| cap as u64),
-        });
-        app.allocator.publish(transfers.collect(), self.planner.sharing_peers());
+        self.is_busy = decisions.is_busy;
+        app.allocator.publish(allocations(&jobs, &decisions), self.planner.sharing_peers());
+        apply(app, decisions, now);
         if let Some(history) = self.planner.poll_history(now) {
             score(app, &history);
         }
     }
+}
+
+/// Everything that the state knows about traffic other than the node's sends.
+fn traffic(state: &NodeState, now: Now) -> Traffic {
+    let peer_job = |(serial, transfer): (u64, &IncomingTransfer)| PeerJob {
+        serial,
+        peer_job: transfer.peer_transfer,
+        peer: transfer.peer.clone(),
+        is_fetch: transfer.direction == IncomingDirection::Serve,
+        counts: transfer.counts,
+        urgency: state.peer_messages.urgency(serial, now),
+    };
+    Traffic {
+        fetches: state.jobs.fetches(),
+        peer_jobs: state.incoming.moving().map(peer_job).collect(),
+        parts: Vec::new(),
+        grants: state.peer_messages.grants(),
+    }
+}
+
+/// The shares of the node's sends, as the API shows them.
+fn allocations(jobs: &[Outgoing], decisions: &Decisions) -> Vec<TransferAllocation> {
+    let allocation = |(id, share): &(u64, Share)| {
+        Some(TransferAllocation {
+            id: TransferId(*id),
+            peer: jobs.iter().find(|job| job.id == *id)?.request.peer.clone(),
+            weight: share.weight,
+            cap_bytes_per_s: share.cap.map(|cap| cap as u64),
+        })
+    };
+    decisions.shares.iter().filter_map(allocation).collect()
+}
+
+fn apply(app: &Arc<App>, decisions: Decisions, now: Now) {
+    let Decisions { outlooks, shares, statements, incoming_leases, part_leases, .. } = decisions;
+    app.change(|state, now| {
+        outlooks.into_iter().for_each(|(id, outlook)| state.jobs.set_outlook(id, outlook));
+        shares.into_iter().for_each(|(id, share)| state.jobs.lease(id, share, now));
+        statements.into_iter().for_each(|statement| state.jobs.command_urgency(statement));
+        incoming_leases.into_iter().for_each(|(job, lease)| state.jobs.command_lease_incoming(job, lease));
+    });
+    part_leases.into_iter().for_each(|(key, lease)| app.swarms.set_lease(key, lease));
+    decisions.part_weights.into_iter().for_each(|(key, weight)| app.swarms.set_weight(key, weight));
+    app.allocator.publish_finish_times(decisions.finish_in_s);
+    let promised = |job: &Job| {
+        let deadline_ms = now.unix_ms.saturating_add((job.deadline?.due_in_s * 1000.0) as u64);
+        Some(PromisedTransfer { bytes_left: job.bytes_left as u64, deadline_ms })
+    };
+    app.deadlines.lock().promised_incoming =
+        decisions.promised_incoming.iter().filter_map(promised).collect();
 }
 
 fn score(app: &App, history: &History) {
@@ -106,5 +165,6 @@ pub(super) fn write_training_data(app: &App, directory: &Path) -> io::Result<()>
 }
 
 const TICK: Duration = Duration::from_secs(1);
+const BUSY_TICK: Duration = Duration::from_millis(250);
 /// The least time between two rounds, which bounds their cost while many short jobs come and go.
 const ROUND_GAP: Duration = Duration::from_millis(100);

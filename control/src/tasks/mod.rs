@@ -2,7 +2,6 @@
 //! HTTP layer.
 mod allocator;
 mod cluster;
-mod fetch_deadlines;
 mod fleet;
 mod gossip;
 mod hooks;
@@ -38,7 +37,6 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(cluster::auto_approve::run(Arc::clone(app)));
     tokio::spawn(cluster::validation::run(Arc::clone(app)));
     tokio::spawn(allocator::run(Arc::clone(app)));
-    tokio::spawn(fetch_deadlines::run(Arc::clone(app)));
     tokio::spawn(source_samples::run(Arc::clone(app)));
     tokio::spawn(selector_log::run(Arc::clone(app)));
     tokio::spawn(rollout::run(Arc::clone(app)));

@@ -234,7 +234,7 @@ impl FakeDataplane {
                         ));
                     }
                     // The allocator renews its leases every second, at times that no test can predict.
-                    Command::Lease(_) => {}
+                    Command::Lease(_) | Command::Urgency(_) | Command::LeaseIncoming(_) => {}
                     Command::Forget(forget) => {
                         self.known.remove(&forget.job);
                         return Some(Received::Forget(forget.job));

@@ -7,6 +7,8 @@ mod cluster_fleet;
 mod compare;
 #[path = "golden/manifest.rs"]
 mod manifest;
+#[path = "golden/schedule.rs"]
+mod schedule;
 #[path = "golden/shm.rs"]
 mod shm;
 #[path = "golden/swarm.rs"]
@@ -23,6 +25,7 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::disk::*;
 use dwcp_abi::ipc::{self, *};
 use dwcp_abi::wire::*;
+use dwcp_abi::wire::{Consent, Promise, RateGrant, Urgency};
 
 fn assert_golden(name: &str, rendered: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
@@ -32,6 +35,8 @@ fn assert_golden(name: &str, rendered: &str) {
     let golden = std::fs::read_to_string(&path).unwrap_or_default();
     assert_eq!(golden, rendered, "\n{name} differs: raise the version, then see the top of this file");
 }
+
+const URGENCY: Urgency = Urgency { weight: 4, due_in_ms: 5, bytes_left: 6, promise: Promise::Wanted };
 
 #[test]
 fn commands() {
@@ -60,6 +65,13 @@ fn commands() {
             share: JobShare { weight: 200, bytes_per_s: 1 << 20 },
             duration_ms: 5000,
         }),
+        Command::Urgency(ipc::LocalUrgency { job, urgency: URGENCY }),
+        Command::LeaseIncoming(ipc::IncomingLease {
+            serial: 9,
+            share: JobShare { weight: 200, bytes_per_s: 1 << 20 },
+            consent: Consent::Given,
+            duration_ms: 5000,
+        }),
     ];
     let mut text = format!("version {IPC_VERSION}\n");
     for command in all {
@@ -76,6 +88,8 @@ fn commands() {
             Command::Share(_) => "Share",
             Command::Lease(_) => "Lease",
             Command::ForgetIncoming(_) => "ForgetIncoming",
+            Command::Urgency(_) => "Urgency",
+            Command::LeaseIncoming(_) => "LeaseIncoming",
         };
         writeln!(text, "{name} {}", hex(&command)).unwrap();
     }
@@ -201,6 +215,8 @@ fn events() {
             slowdown_thousandths: 6,
         }),
         Event::CurrentFile(ipc::CurrentFile { job, attempt, name: b"a/b" }),
+        Event::Urgency(ipc::IncomingUrgency { serial: 9, urgency: URGENCY }),
+        Event::Grant(ipc::LocalGrant { job, grant: RateGrant { bytes_per_s: 7, consent: Consent::Refused } }),
     ];
     let mut rendered = format!("version {IPC_VERSION}\n");
     for event in all {
@@ -222,6 +238,8 @@ fn events() {
             Event::CodecTrial(_) => "CodecTrial",
             Event::SelectorCounts(_) => "SelectorCounts",
             Event::CurrentFile(_) => "CurrentFile",
+            Event::Urgency(_) => "Urgency",
+            Event::Grant(_) => "Grant",
         };
         writeln!(rendered, "{name} {}", hex(&event)).unwrap();
     }

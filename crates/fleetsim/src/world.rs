@@ -1,8 +1,10 @@
 //! The sites and their running orders, advanced in steps. Once a second it does what each node's control does: it
-//! meters the links, plans the partners and divides the links. All nodes see the same facts without delay.
-use dwcp_fleet::calendar::{Claim, Demand, Divider, LinkReport, Member, Meter, Rank};
+//! meters the links, plans the partners and schedules the links. All nodes see the same facts without delay.
+use dwcp_fleet::calendar::{Calendar, Demand, LinkReport, Member, Meter};
 use dwcp_fleet::planner::Node;
 use dwcp_fleet::quote::{Direction, Probe, probe_rounds};
+use dwcp_learn::allocator::steering::{CAP_MIN_BYTES_PER_S, Steering};
+use dwcp_learn::allocator::{self, Deadline, Job, Path, Priority, Queue, Rule, Weights};
 
 use crate::network::{Connection, fair_rates};
 use crate::swarm::{Link, OrderSwarm, Shape, Timing, name};
@@ -24,7 +26,7 @@ pub(crate) struct Order {
 struct Control {
     connection: Connection,
     meters: [Meter; 2],
-    dividers: [Divider; 2],
+    schedulers: [Steering; 2],
     report: LinkReport,
 }
 
@@ -40,7 +42,7 @@ impl World {
             report: LinkReport { forwards: connection.site.forwards, ..LinkReport::default() },
             connection,
             meters: Default::default(),
-            dividers: Default::default(),
+            schedulers: Default::default(),
         };
         Self { orders: Vec::new(), nodes: connections.into_iter().map(control).collect(), timing, now_ns: 0 }
     }
@@ -132,7 +134,7 @@ impl World {
         }
         self.now_ns = end_ns;
         if controls {
-            self.divide();
+            self.schedule();
             self.plan();
         }
     }
@@ -162,8 +164,8 @@ impl World {
         (owners, flows, capacities)
     }
 
-    /// Meters and divides every link, and checks that no cap takes bandwidth from the first promise.
-    fn divide(&mut self) {
+    /// Meters and schedules every link.
+    fn schedule(&mut self) {
         let (now_s, now_ms) = (self.now_s(), self.now_ms());
         let mut parts: Vec<Vec<(usize, usize)>> = vec![Vec::new(); self.nodes.len()];
         for (index, Order { demand, swarm }) in self.orders.iter_mut().enumerate() {
@@ -172,19 +174,38 @@ impl World {
                 demand.bytes_left.insert(name(part.site), swarm.bytes_left(part));
             }
         }
-        for (node, parts) in self.nodes.iter_mut().zip(parts) {
+        let calendar = Calendar::new(now_ms, &self.members());
+        for (site, (node, parts)) in self.nodes.iter_mut().zip(parts).enumerate() {
             for direction in 0..2 {
+                let mut queue = Queue { uplink: UNLIMITED, ..Queue::default() };
                 let mut claims = Vec::new();
+                let mut paths = Vec::new();
+                let mut total_bytes = 0.0;
                 for &(order, member) in &parts {
                     let Order { demand, swarm } = &mut self.orders[order];
-                    let rate = std::mem::take(&mut swarm.parts[member].recent_bytes[direction]);
-                    claims.push(Claim { key: demand.id, rank: demand.rank(now_ms), rate });
+                    let part = &mut swarm.parts[member];
+                    let bytes = std::mem::take(&mut part.recent_bytes[direction]);
+                    let was_capped = part.caps[direction].take().is_some();
+                    total_bytes += bytes;
+                    // Control leaves out a part that could move data and does not.
+                    if bytes == 0.0 && !was_capped {
+                        continue;
+                    }
+                    let bytes_left = match direction {
+                        0 => calendar.uplink_bytes(&name(site), demand),
+                        _ => demand.bytes_left.get(&name(site)).map_or(0.0, |bytes| *bytes as f64),
+                    };
+                    node.schedulers[direction].record(&demand.id.to_string(), bytes);
+                    queue.jobs.push(claim(demand, paths.len(), bytes_left, now_ms));
+                    queue.paths.push(Path { link: UNLIMITED, contention: 0.0 });
+                    paths.push(demand.id.to_string());
+                    claims.push((order, member));
                 }
-                node.meters[direction].handle_traffic(now_s, claims.iter().map(|claim| claim.rate).sum());
-                let caps = node.dividers[direction].divide(&claims);
-                let first = claims.iter().zip(&caps).min_by_key(|(claim, _)| claim.rank);
-                assert!(first.is_none_or(|(claim, cap)| matches!(claim.rank, Rank::Shared { .. }) || cap.is_none()));
-                for (&(order, member), cap) in parts.iter().zip(caps) {
+                node.meters[direction].handle_traffic(now_s, total_bytes);
+                let shares =
+                    node.schedulers[direction].step(now_s, &queue, &paths, &Rule::Index(Weights::HEURISTIC));
+                for ((order, member), share) in claims.into_iter().zip(shares) {
+                    let cap = share.cap.map(|cap| cap.max(CAP_MIN_BYTES_PER_S as f64));
                     self.orders[order].swarm.parts[member].caps[direction] = cap;
                 }
             }
@@ -221,13 +242,29 @@ impl Control {
     }
 }
 
+/// An order's part as a job on its own path.
+fn claim(demand: &Demand, path: usize, bytes_left: f64, now_ms: u64) -> Job {
+    let deadline = |at_ms: u64| Deadline {
+        due_in_s: (at_ms as f64 - now_ms as f64) / 1000.0,
+        is_promised: demand.is_promised,
+    };
+    Job {
+        path,
+        priority: Priority::from_weight(demand.weight),
+        bytes_left,
+        bytes_total: bytes_left,
+        rate_max: f64::INFINITY,
+        deadline: demand.deadline_ms.map(deadline),
+    }
+}
+
 /// A new order without a deadline.
 pub(crate) fn demand(id: u64, shape: &Shape) -> Demand {
     Demand {
         id,
         sources: vec![name(shape.sites[0])],
         bytes_left: shape.sites[1..].iter().map(|&site| (name(site), shape.bytes)).collect(),
-        weight: 4,
+        weight: Priority::Normal.weight(),
         deadline_ms: None,
         is_promised: false,
         is_paused: false,
@@ -238,6 +275,7 @@ fn site_of(member: &str) -> usize {
     member[1..].parse().expect("every name comes from `name`")
 }
 
+const UNLIMITED: allocator::Link = allocator::Link { rate: f64::INFINITY, forecast: None };
 const SECOND_NS: u64 = 1_000_000_000;
 const TICK_NS: u64 = SECOND_NS / 10;
 const LINK_TIMEOUT_S: f64 = 4.0;

@@ -114,6 +114,8 @@ impl Parts {
             Output::CloseReceiver { job, partial_files } => jobs.close_receiver(cx, job, partial_files),
 
             Output::OnAttachment { job, payload } => jobs.on_attachment(cx, job, payload),
+            Output::OnUrgency { job, urgency } => jobs.on_urgency(cx, job, urgency),
+            Output::OnGrant { job, grant } => jobs.on_grant(cx, job, grant),
 
             // `track_incoming` has reported these.
             Output::Progress { job, .. } | Output::Ended { job, .. } if job.owner == Owner::Remote => {}

@@ -149,6 +149,8 @@ impl Worker {
             Command::Pause(pause) => jobs.pause(cx, pause.job),
             Command::Share(spec) => jobs.set_share(cx, spec),
             Command::Lease(lease) => jobs.lease_share(cx, lease),
+            Command::Urgency(statement) => jobs.state_urgency(cx, statement),
+            Command::LeaseIncoming(lease) => jobs.lease_incoming(cx, lease),
             Command::Forget(forget) => cx.control.forget(forget.job),
             Command::ForgetIncoming(forget) => jobs.forget_incoming(&mut cx.control, forget.serial),
             Command::Snapshot(snapshot) => {

@@ -278,7 +278,7 @@ impl ControlChannel {
         self.retry();
     }
 
-    fn send_or_drop(&mut self, event: &Event<'_>) {
+    pub(super) fn send_or_drop(&mut self, event: &Event<'_>) {
         self.dropped += u64::from(!self.try_send(event));
     }
 

@@ -129,7 +129,9 @@ impl Node {
             Event::Lane(lane) => ObservedEvent::Lane(String::from_utf8_lossy(lane.text).into_owned()),
             Event::Path(_) | Event::Decision(_) | Event::CurrentFile(_) => ObservedEvent::Path,
             Event::CodecTrial(_) | Event::SelectorCounts(_) => ObservedEvent::Selector,
-            Event::Incoming(_) | Event::IncomingEnded(_) => ObservedEvent::Incoming,
+            Event::Incoming(_) | Event::IncomingEnded(_) | Event::Urgency(_) | Event::Grant(_) => {
+                ObservedEvent::Incoming
+            }
             Event::Tunnel(tunnel) => ObservedEvent::Tunnel {
                 listen: String::from_utf8_lossy(tunnel.listen).into_owned(),
                 state: tunnel.state,

@@ -1,4 +1,4 @@
-//! `dwcp send --by`: three transfers to two peers share one uplink, and the one with a deadline arrives in time.
+//! `dwcp send --by`: transfers share an uplink or a downlink, and the one with a deadline gets the rate that it needs.
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
@@ -43,6 +43,25 @@ fn a_deadline_is_met_on_a_shared_link() {
     });
     let urgent = race(directory.path(), &nodes, "");
     assert_met(&nodes[0], &urgent);
+}
+
+/// A node never caps its only transfer, so the cap must come from the hub.
+#[test]
+fn a_hub_slows_one_sender_down_for_the_deadline_of_another() {
+    let directory = TempDir::new().unwrap();
+    let [hub, bulk, urgent] =
+        ["hub", "bulk", "urgent"].map(|name| Node::start(name, &directory.path().join(name), &address()));
+    hub.add_peers(&[(&bulk, bulk.listen()), (&urgent, urgent.listen())], "");
+    let source = random_file(directory.path(), "source", 8_000_000);
+    for (sender, options) in [(&bulk, &["hub:incoming/a"][..]), (&urgent, &["hub:incoming/b", "--by=80s"])] {
+        sender.add_peer_with(&hub, hub.listen(), "transport: {bandwidth_limit: 1Mbps}\n");
+        let status = sender.spawn(&[&["send", "--detach", &source], options].concat()).wait().unwrap();
+        assert!(status.success(), "{}", sender.log());
+    }
+    bulk.until("the hub has capped the transfer", || {
+        let stats: Value = serde_json::from_str(&bulk.get("/api/v1/dwcp/stats/placement")?).ok()?;
+        stats["transfers"][0]["cap_bytes_per_s"].as_u64()
+    });
 }
 
 #[test]

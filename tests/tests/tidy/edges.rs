@@ -64,7 +64,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/engine", &["abi"]),
     ("crates/evaluate", &["abi", "hde", "learn"]),
     ("crates/fleet", &["learn"]),
-    ("crates/fleetsim", &["evaluate", "fleet", "swarm"]),
+    ("crates/fleetsim", &["evaluate", "fleet", "learn", "swarm"]),
     ("crates/fstree", &["abi", "engine", "hde", "sys"]),
     ("crates/hde", &["abi"]),
     ("crates/job", &["abi", "api", "config", "sys"]),

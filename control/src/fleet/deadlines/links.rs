@@ -30,7 +30,7 @@ pub(crate) fn publish_report(app: &App) -> LinkReport {
             is_lower_bound: false,
         })
     });
-    let [uplink, downlink] = {
+    let [uplink, mut downlink] = {
         let board = &mut *app.deadlines.lock();
         [0, 1].map(|direction| {
             let limits = board.limits[direction].clone();
@@ -43,8 +43,12 @@ pub(crate) fn publish_report(app: &App) -> LinkReport {
         })
     };
     let forwards = settings.config.fleet.forward && settings.config.enabled && !is_draining;
-    let report =
-        LinkReport { uplink, downlink, forwards, transfers: PromisedTransfer::merge(transfers.collect()) };
+    let board = app.deadlines.lock();
+    downlink.subtract_cross_traffic(board.unscheduled_bytes_per_s as u64);
+    let incoming = PromisedTransfer::merge(board.promised_incoming.clone());
+    drop(board);
+    let transfers = PromisedTransfer::merge(transfers.collect());
+    let report = LinkReport { uplink, downlink, forwards, transfers, incoming };
     if let Err(error) = app.gossip.publish(TOPIC, &report) {
         tracing::debug!(component = "fleet", %error, "cannot publish the capacities of this node's links");
     }

@@ -32,10 +32,12 @@ pub(crate) fn update_outlooks(app: &App) -> Snapshot {
     }
     let name = app.orders.lock().name.clone();
     let reserved_bytes_per_s = calendar.reserved_uplink_bytes_per_s(&name, &snapshot.demands);
+    let uplink_bytes = snapshot.demands.iter().map(|it| (it.id, calendar.uplink_bytes(&name, it))).collect();
     let booked_downlinks = snapshot.booked_downlinks();
     let previous = {
         let mut board = app.deadlines.lock();
         board.booked_downlinks = booked_downlinks;
+        board.uplink_bytes = uplink_bytes;
         board.reserved_bytes_per_s = reserved_bytes_per_s;
         std::mem::replace(&mut board.outlooks, current.clone())
     };

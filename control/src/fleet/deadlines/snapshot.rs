@@ -1,8 +1,8 @@
 //! One consistent view of the members and the unfinished orders, in the form that the planner and the calendar take.
 use std::collections::{BTreeMap, BTreeSet};
 
-use dwcp_fleet::calendar::{Calendar, Demand, Member, Rank};
-use dwcp_fleet::order::{Intent, Ledger, Order, OrderId, Outcome, Priority, Terms};
+use dwcp_fleet::calendar::{Calendar, Demand, Member};
+use dwcp_fleet::order::{Intent, Ledger, Order, OrderId, Outcome, Terms};
 use dwcp_fleet::planner::{self, Node, Plan};
 use dwcp_fleet::quote::Direction;
 
@@ -99,20 +99,11 @@ pub(super) fn demand(id: OrderId, order: &Order, terms: &Terms) -> Demand {
         id,
         sources: order.sources.clone(),
         bytes_left: order.receivers.iter().map(|name| (name.clone(), coded(order, order.bytes))).collect(),
-        weight: match terms.priority {
-            Priority::High => 16,
-            Priority::Normal => 4,
-            Priority::Low => 1,
-        },
+        weight: terms.priority.weight(),
         deadline_ms: terms.deadline_ms,
         is_promised: terms.quote.is_promised,
         is_paused: terms.intent == Intent::Pause,
     }
-}
-
-/// An order's turn on the links.
-pub(crate) fn rank(ledger: &Ledger, now_ms: u64) -> Rank {
-    demand(ledger.id, &ledger.order, &ledger.terms).rank(now_ms)
 }
 
 /// The work that remains of an order, unless it has ended.
@@ -154,7 +145,7 @@ pub(super) fn remaining_at_worst(app: &App, ledger: &Ledger) -> Option<Demand> {
 }
 
 /// At least one byte, because only a receiver's end makes it complete.
-fn coded(order: &Order, bytes: u64) -> u64 {
+pub(super) fn coded(order: &Order, bytes: u64) -> u64 {
     ((bytes as f64 * f64::from(order.coded_thousandths.min(1000)) / 1000.0) as u64).max(1)
 }
 

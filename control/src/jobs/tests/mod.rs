@@ -108,6 +108,7 @@ impl Fixture {
                     format!("share {} {}", create_job.share.weight, create_job.share.bytes_per_s)
                 }
                 Command::Lease(lease) => format!("lease {} {}", lease.share.weight, lease.share.bytes_per_s),
+                Command::Urgency(_) | Command::LeaseIncoming(_) => "scheduler".into(),
                 Command::Forget(_) => "forget".into(),
                 Command::ForgetIncoming(_) => "forget incoming".into(),
                 Command::Snapshot(_) => "snapshot".into(),

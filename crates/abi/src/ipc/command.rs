@@ -1,5 +1,5 @@
 //! Commands: control to one worker, through that worker's command ring.
-use super::ForgetIncoming;
+use super::{ForgetIncoming, IncomingLease, LocalUrgency};
 use crate::codec::{messages, records};
 use crate::wire::{JobShare, TreeOptions};
 
@@ -28,6 +28,10 @@ messages! {
         ForgetIncoming(ForgetIncoming) = 10,
         /// Replace a job's share for a limited time. Afterwards, the share from the last `Share` command applies again.
         Lease(LeaseShare) = 11,
+        /// State a job's urgency to its peer. Results in a `Grant` event if the peer answers.
+        Urgency(LocalUrgency) = 40,
+        /// Set the share of a job that a peer started, for a limited time.
+        LeaseIncoming(IncomingLease) = 41,
     }
 }
 

@@ -1,5 +1,5 @@
 //! Events: one worker to control, through that worker's event ring.
-use super::{CodecTrial, IncomingEnded, IncomingJob, SelectorCounts};
+use super::{CodecTrial, IncomingEnded, IncomingJob, IncomingUrgency, LocalGrant, SelectorCounts};
 use crate::codec::{codes, messages, records};
 
 messages! {
@@ -38,6 +38,10 @@ messages! {
         SelectorCounts(SelectorCounts) = 15,
         /// The file that a job is working on, sent before its `Progress`. May be dropped.
         CurrentFile(CurrentFile<'a>) = 20,
+        /// A peer has stated the urgency of a job that it started. May be dropped.
+        Urgency(IncomingUrgency) = 40,
+        /// A peer has answered the urgency of a local job. May be dropped.
+        Grant(LocalGrant) = 41,
     }
 }
 

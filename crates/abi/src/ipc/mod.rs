@@ -10,6 +10,7 @@ mod event;
 mod incoming;
 mod paths;
 pub mod pool;
+mod schedule;
 mod setup;
 mod stream;
 pub mod swarm;
@@ -32,6 +33,7 @@ pub use paths::{
     PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, SamplePaths,
     SampledPaths, StatPath,
 };
+pub use schedule::{IncomingLease, IncomingUrgency, LocalGrant, LocalUrgency};
 pub use setup::{
     ALL_PEERS, ATTACH_ERROR_TEXT_MAX, Access, Admission, Attach, AttachError, Attached, CONGESTION_AUTO,
     Class, ConfigEnd, ENVELOPE_MAX, Ebpf, Export, Fairness, GuardMode, LogLevel, PathClassification, Peer,
@@ -44,7 +46,7 @@ pub use watch::{
 };
 
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.
-pub const IPC_VERSION: u32 = 23;
+pub const IPC_VERSION: u32 = 24;
 
 /// The DSCP that marks the connections that the dataplane makes to its own host on behalf of peers. It is from the
 /// local-use pool (RFC 2474 §6). These connections belong to the dataplane's fully privileged user, so control needs

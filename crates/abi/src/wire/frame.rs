@@ -60,6 +60,10 @@ codes! {
         CompareReply = 25,
         /// A part of a job's attachment, or its acknowledgement (`AttachmentMessage`).
         Attachment = 29,
+        /// The owner of a job states what the job needs (`Urgency`).
+        Urgency = 40,
+        /// The other node's answer (`RateGrant`).
+        RateGrant = 41,
     }
 }
 

@@ -158,6 +158,9 @@ pub const FEATURE_SYNC: u64 = 1 << 27;
 /// Feature bit: as a receiver, this end pins the destination of a [watch](super::WatchJob).
 pub const FEATURE_WATCH: u64 = 1 << 30;
 
+/// Feature bit: this end accepts [`super::Urgency`] and [`super::RateGrant`].
+pub const FEATURE_SCHEDULE: u64 = 1 << 40;
+
 /// Feature bit: this end honours the [`super::SyncFlag`]s from 32 on, and [`super::EntryExtension::FirstName`].
 /// As a receiver, it does not clean a destination that only leads to listed paths, even if it gets its entry.
 pub const FEATURE_SYNC_2: u64 = 1 << 44;

@@ -41,6 +41,7 @@ pub mod rdma;
 mod report;
 mod rule_text;
 mod safeguards;
+mod schedule;
 mod stream;
 pub mod swarm;
 mod sync;
@@ -126,6 +127,7 @@ pub use report::{
 };
 pub use rule_text::{CVS_IGNORED, Modifier, Modifiers, RuleError, RuleKind, RuleText};
 pub use safeguards::{ROOT_CHANGED, Safeguards};
+pub use schedule::{Consent, Promise, RateGrant, Urgency};
 pub use stream::{PART_BYTES, PARTS_MAX, STREAM_CHECKPOINT, StreamPart};
 pub use sync::{
     INLINE_LISTS_BYTES_MAX, LINK_DEST_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX, ListRecord, ListedPath,

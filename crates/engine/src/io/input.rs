@@ -2,7 +2,8 @@
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::{
-    BaselineRef, ChunkHead, ErrorCode, FrameHeader, FrameKind, JobShare, PackHead, TreeOptions,
+    BaselineRef, ChunkHead, ErrorCode, FrameHeader, FrameKind, JobShare, PackHead, RateGrant, TreeOptions,
+    Urgency,
 };
 
 use super::{
@@ -39,6 +40,13 @@ pub enum Input<'a> {
     Pause { job: JobKey },
     /// Sets a job's scheduling weight and rate limit. Both may change at any time.
     Share { job: JobKey, share: JobShare },
+    /// Restricts a fetch that a peer started, whatever share the peer requests. A weight of 0 keeps the peer's weight,
+    /// and a rate of 0 its limit.
+    Lease { job: JobKey, share: JobShare },
+    /// States the urgency of a local job to its peer.
+    SendUrgency { job: JobKey, urgency: Urgency },
+    /// Answers the urgency of a job that a peer started.
+    SendGrant { job: JobKey, grant: RateGrant },
     /// Applies the runtime configuration: the default lane count of a job, the lane limit of a session, and how long a
     /// job waits for an unreachable peer.
     Settings { initial_streams: u16, max_streams: u16, timeout: Time },

@@ -2,7 +2,7 @@
 use alloc::{string::String, vec::Vec};
 
 use dwcp_abi::ipc::{Counts, JobState, Outcome};
-use dwcp_abi::wire::{BaselineRef, ChunkHead, ErrorCode, PackHead, TreeOptions};
+use dwcp_abi::wire::{BaselineRef, ChunkHead, ErrorCode, PackHead, RateGrant, TreeOptions, Urgency};
 
 use super::{
     BufferId, Digest, FetchSpec, FileId, Hash, JobKey, LaneId, PackId, PartialFilePolicy, PeerId,
@@ -111,6 +111,11 @@ pub enum Output {
     /// Pass an encoded [`dwcp_abi::wire::AttachmentMessage`] to the thread of a running job.
     OnAttachment { job: JobKey, payload: Vec<u8> },
 
+    /// The peer has stated the urgency of a job that it started.
+    OnUrgency { job: JobKey, urgency: Urgency },
+    /// The peer has answered the urgency of a local job.
+    OnGrant { job: JobKey, grant: RateGrant },
+
     /// Progress of a job, whichever node started it.
     Progress { job: JobKey, attempt: u32, state: JobState, scanned: bool, lanes: u16, counts: Counts },
     /// A job has finished, whichever node started it. `elapsed_ns` is the time since its start. This is not output for
@@ -164,6 +169,8 @@ impl Output {
             | Self::Finish { .. }
             | Self::CloseReceiver { .. }
             | Self::OnAttachment { .. }
+            | Self::OnUrgency { .. }
+            | Self::OnGrant { .. }
             | Self::Progress { .. }
             | Self::Ended { .. }
             | Self::ToWorker { .. } => None,

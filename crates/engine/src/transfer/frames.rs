@@ -6,12 +6,12 @@ use dwcp_abi::codec::{CodecError, Encoded};
 use dwcp_abi::wire::{
     Ack, Close, CompareReply, CompareRequest, ErrorCode, FLAG_URGENT, FetchRequest, FrameHeader, FrameKind,
     JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened,
-    ObjectPlain, OfferReply, Signature, SignatureRequest,
+    ObjectPlain, OfferReply, RateGrant, Signature, SignatureRequest, Urgency,
 };
 
 use super::Engine;
 use super::outcome::outcome_of;
-use crate::io::{AttemptId, JobKey, LaneId, Owner, WorkerMessage};
+use crate::io::{AttemptId, JobKey, LaneId, Output, Owner, WorkerMessage};
 
 impl Engine {
     pub(super) fn handle_frame(&mut self, lane: LaneId, header: FrameHeader, payload: &[u8]) {
@@ -57,6 +57,8 @@ impl Engine {
             | FrameKind::JobDone
             | FrameKind::JobAbort
             | FrameKind::JobShare
+            | FrameKind::Urgency
+            | FrameKind::RateGrant
             | FrameKind::Attachment
             | FrameKind::Fetch => {
                 if let Some(job) = self.cx.lanes.key_of(lane, &header) {
@@ -106,9 +108,15 @@ impl Engine {
     fn is_current(&mut self, job: JobKey, header: &FrameHeader) -> bool {
         let Ok(attempt) = u32::try_from(header.sequence) else { return false };
         let current = self.send.attempt_of(job).or_else(|| self.receive.attempt_of(job));
-        // A part of an attachment can overtake the frame that opens its job, and is repeated.
-        let needs_no_reply =
-            matches!(header.kind, FrameKind::JobAbort | FrameKind::JobDone | FrameKind::Attachment);
+        // A part of an attachment, an urgency or a grant can overtake the frame that opens its job, and is repeated.
+        let needs_no_reply = matches!(
+            header.kind,
+            FrameKind::JobAbort
+                | FrameKind::JobDone
+                | FrameKind::Attachment
+                | FrameKind::Urgency
+                | FrameKind::RateGrant
+        );
         if current.is_none() && !needs_no_reply {
             self.cx.reply_to_unknown(job, attempt);
         }
@@ -172,6 +180,12 @@ impl Engine {
                 let share = JobShare::decode(payload)?;
                 send.set_share(cx, job, share);
             }
+            FrameKind::Urgency if job.owner == Owner::Remote => {
+                cx.outputs.push(Output::OnUrgency { job, urgency: Urgency::decode(payload)? });
+            }
+            FrameKind::RateGrant if job.owner == Owner::Local => {
+                cx.outputs.push(Output::OnGrant { job, grant: RateGrant::decode(payload)? });
+            }
             FrameKind::Fetch => {
                 let fetch = FetchRequest::decode(payload)?;
                 send.serve_fetch(cx, job, fetch);
@@ -183,6 +197,8 @@ impl Engine {
             | FrameKind::Pong
             | FrameKind::TaskReturn
             | FrameKind::JobShare
+            | FrameKind::Urgency
+            | FrameKind::RateGrant
             | FrameKind::Dictionary
             | FrameKind::Close => {
                 return Err(CodecError::Unknown { field: "job frame", value: kind as u64 });

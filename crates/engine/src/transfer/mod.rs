@@ -22,6 +22,7 @@ mod outcome;
 mod outputs;
 mod peers;
 mod receive;
+mod schedule;
 mod send;
 mod storage_queue;
 mod task;
@@ -81,6 +82,9 @@ impl Engine {
             Input::Pause { job } => self.stop(job, ErrorCode::Again, "paused by the operator"),
             Input::Share { job, share } if send.contains(job) => send.set_share(cx, job, share),
             Input::Share { job, share } => receive.set_share(cx, job, share),
+            Input::Lease { job, share } => send.set_lease(cx, job, share),
+            Input::SendUrgency { job, urgency } => self.send_urgency(job, urgency),
+            Input::SendGrant { job, grant } => self.send_grant(job, grant),
             Input::Settings { initial_streams, max_streams, timeout } => {
                 cx.config.timeout = timeout;
                 send.set_lane_limits(cx, initial_streams, max_streams);

@@ -2,7 +2,9 @@
 //! jobs share the rest by weight. Rates are constant between two events, which are the end of a job or of a slot.
 //!
 //! A job advances on all its links together. A real order lets its fast receivers run ahead, so it ends no later.
-use super::{Calendar, Constraint, FLOOR_SHARE, Job, Level, Rank};
+use dwcp_learn::allocator::FLOOR_SHARE;
+
+use super::{Calendar, Constraint, Job, Level, Rank};
 
 /// The end of one job.
 #[derive(Debug, Clone, Copy)]
@@ -114,6 +116,10 @@ fn speed(job: &Job, available: impl Fn(usize) -> f64) -> (f64, Constraint) {
         if rate < limit.0 * load.bytes {
             limit = (rate / load.bytes, Constraint::Link(load.link));
         }
+    }
+    // An incoming transfer loads only a downlink.
+    if job.is_incoming() {
+        return limit;
     }
     let pool_rate = origin_rate + job.forwarders.iter().map(|&link| available(link)).sum::<f64>();
     if pool_rate < limit.0 * job.total_bytes { (pool_rate / job.total_bytes, job.pool()) } else { limit }

@@ -103,6 +103,30 @@ impl Job {
         }
     }
 
+    /// A promised transfer into a site. Its sender reports the load on its own uplink, if it is a member.
+    pub(super) fn of_incoming(site: usize, transfer: PromisedTransfer) -> Self {
+        Self {
+            origins: Vec::new(),
+            origin_bytes: 0.0,
+            downlinks: vec![Load { link: downlink(site), bytes: transfer.bytes_left as f64 }],
+            ..Self::of_transfer(site, transfer)
+        }
+    }
+
+    /// Whether the job is a transfer that only its receiver reports.
+    pub(super) fn is_incoming(&self) -> bool {
+        self.senders().next().is_none() && matches!(self.rank, Rank::Promised { id: 0, .. })
+    }
+
+    /// The part of the job that an uplink carries if the senders share it equally.
+    pub(super) fn bytes_on_uplink(&self, link: usize) -> f64 {
+        let share = |links: &[usize], bytes: f64| {
+            if links.contains(&link) { bytes / links.len() as f64 } else { 0.0 }
+        };
+        let senders: Vec<usize> = self.senders().collect();
+        share(&self.origins, self.origin_bytes).max(share(&senders, self.total_bytes))
+    }
+
     /// The uplinks that can send the job's pieces.
     pub(crate) fn senders(&self) -> impl Iterator<Item = usize> {
         self.origins.iter().chain(&self.forwarders).copied()

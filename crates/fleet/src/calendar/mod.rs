@@ -1,9 +1,9 @@
 //! The calendar: the capacity of every site's uplink and downlink in each time slot, and the times at which orders end
-//! if they share that capacity by the rules of [`Divider`]. docs/design/planner.md has the design.
+//! if promises go first. It admits orders across sites; each node's scheduler divides that node's links.
+//! docs/design/planner.md has the design.
 //!
 //! A calendar stores no bookings. It is rebuilt from the members' reports and filled with the bytes that the orders
 //! still need, so earlier promises move whenever an earlier deadline is added or a forecast changes.
-mod division;
 mod fill;
 mod job;
 mod meter;
@@ -16,14 +16,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use division::{Claim, Divider};
 pub(crate) use fill::End;
 pub(crate) use job::{Constraint, Job};
 pub use meter::Meter;
 pub use report::{Forecast, LIMITS_MAX, Limit, Link, LinkReport, PromisedTransfer, TRANSFERS_MAX};
-
-/// The share of each link that is kept for the lowest priority.
-pub const FLOOR_SHARE: f64 = 0.05;
 
 /// A member, and its report if it has published one.
 #[derive(Debug, Clone)]
@@ -138,6 +134,8 @@ impl Calendar {
             links[downlink(site)].push(report.downlink.clone());
             let open = report.transfers.iter().filter(|transfer| transfer.deadline_ms > now_ms);
             transfers.extend(open.take(TRANSFERS_MAX).map(|transfer| Job::of_transfer(site, *transfer)));
+            let open = report.incoming.iter().filter(|transfer| transfer.deadline_ms > now_ms);
+            transfers.extend(open.take(TRANSFERS_MAX).map(|transfer| Job::of_incoming(site, *transfer)));
         }
         links.iter_mut().flatten().for_each(|link| link.limits.sort_by_key(|limit| limit.from_s));
         let best = |links: &Vec<Link>| {
@@ -161,11 +159,7 @@ impl Calendar {
         let mut due: Vec<(f64, f64)> = Vec::new();
         for job in demands.iter().map(|demand| self.job(demand)) {
             let Some(due_s) = self.due_s(&job) else { continue };
-            let share = |links: &[usize], bytes: f64| {
-                if links.contains(&link) { bytes / links.len() as f64 } else { 0.0 }
-            };
-            let senders = [job.origins.as_slice(), &job.forwarders].concat();
-            due.push((due_s, share(&job.origins, job.origin_bytes).max(share(&senders, job.total_bytes))));
+            due.push((due_s, job.bytes_on_uplink(link)));
         }
         due.sort_by(|a, b| a.0.total_cmp(&b.0));
         let mut bytes = 0.0;
@@ -174,6 +168,13 @@ impl Calendar {
             bytes / due_s.max(1.0)
         });
         rates.fold(0.0, f64::max)
+    }
+
+    /// The bytes that the uplink of a member's site still has to send for an order.
+    pub fn uplink_bytes(&self, member: &str, demand: &Demand) -> f64 {
+        self.members
+            .get(member)
+            .map_or(0.0, |location| self.job(demand).bytes_on_uplink(uplink(location.site)))
     }
 
     /// The time until a job's promised deadline.

@@ -1,4 +1,5 @@
 //! What a member publishes about its links. Reports come from other members, so readers accept any values.
+use dwcp_learn::allocator::FLOOR_SHARE;
 use serde::{Deserialize, Serialize};
 
 /// A member's view of its site's connection.
@@ -12,6 +13,9 @@ pub struct LinkReport {
     pub forwards: bool,
     /// The member's plain transfers that have a promised deadline, at most [`TRANSFERS_MAX`].
     pub transfers: Vec<PromisedTransfer>,
+    /// The same for the transfers that the member receives. Version 0.2.0 does not report them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub incoming: Vec<PromisedTransfer>,
 }
 
 /// One direction of a site's connection.
@@ -102,6 +106,15 @@ impl PromisedTransfer {
 }
 
 impl Link {
+    /// Takes traffic that does not yield to promises off the forecast. Orders still get a small part of a full link.
+    pub fn subtract_cross_traffic(&mut self, bytes_per_s: u64) {
+        let rest = |rate: u64| rate.saturating_sub(bytes_per_s).max((FLOOR_SHARE * rate as f64) as u64);
+        if let Some(forecast) = &mut self.forecast {
+            forecast.low = rest(forecast.low);
+            forecast.median = rest(forecast.median);
+        }
+    }
+
     /// The lowest limit between two Unix times, or infinity. The limits must be in the order of time.
     pub fn lowest_limit(&self, from_s: f64, until_s: f64) -> f64 {
         let first = self.limits.partition_point(|limit| limit.from_s as f64 <= from_s).saturating_sub(1);

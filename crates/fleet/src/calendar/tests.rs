@@ -1,4 +1,4 @@
-//! Tests of the calendar's schedule, the meter and the division of a link.
+//! Tests of the calendar's schedule and of the meter.
 use super::*;
 
 const MB: f64 = 1e6;
@@ -17,7 +17,7 @@ fn members(rates: &[[u64; 2]]) -> Vec<Member> {
             uplink: link(rates[0]),
             downlink: link(rates[1]),
             forwards: true,
-            transfers: Vec::new(),
+            ..LinkReport::default()
         },
     };
     rates.iter().zip('a'..).map(|(rates, name)| member(rates, name)).collect()
@@ -95,7 +95,13 @@ fn merged_limits_and_transfers_never_allow_more_and_fit_into_a_fact() {
     let transfers = PromisedTransfer::merge(transfers.collect());
     assert_eq!(transfers.iter().map(|transfer| transfer.bytes_left).sum::<u64>(), 20 << 44);
     let link = Link { limits, planning_bytes_per_s: Some(1 << 37), ..link(1 << 37) };
-    let report = LinkReport { uplink: link.clone(), downlink: link, forwards: false, transfers };
+    let report = LinkReport {
+        uplink: link.clone(),
+        downlink: link,
+        forwards: false,
+        incoming: transfers.clone(),
+        transfers,
+    };
     assert!(serde_json::to_vec(&report).unwrap().len() <= 2048);
 }
 
@@ -130,41 +136,4 @@ fn traffic_raises_an_estimate_and_only_a_probe_lowers_it() {
     assert_eq!(busy.planning_bytes_per_s, Some(10_000_000));
     meter.handle_probe(1600.0, MB);
     assert!(run(&mut meter, 1600, 0.0).planning_bytes_per_s.unwrap() < 4_000_000);
-}
-
-/// The mean rates of claims that want `wanted` and share 100 MB/s fairly within their caps.
-fn divided(ranks: &[Rank], wanted: &[f64]) -> Vec<f64> {
-    let (mut divider, mut sums) = (Divider::default(), vec![0.0; ranks.len()]);
-    let mut caps = vec![None; ranks.len()];
-    for round in 0..360 {
-        let limit = |claim: usize| caps[claim].unwrap_or(f64::INFINITY).min(wanted[claim] * MB);
-        let mut line: Vec<usize> = (0..ranks.len()).collect();
-        line.sort_by(|&a, &b| limit(a).total_cmp(&limit(b)));
-        let (mut free, mut claims) = (100.0 * MB, Vec::new());
-        for (position, &claim) in line.iter().enumerate() {
-            let rate = limit(claim).min(free / (line.len() - position) as f64);
-            free -= rate;
-            sums[claim] += if round >= 60 { rate / 300.0 / MB } else { 0.0 };
-            claims.push(Claim { key: claim as u64, rank: ranks[claim], rate });
-        }
-        claims.sort_by_key(|claim| claim.key);
-        caps = divider.divide(&claims);
-    }
-    sums
-}
-
-#[test]
-fn a_link_is_divided_by_rank_and_does_not_idle() {
-    let promised = |deadline_ms| Rank::Promised { deadline_ms, id: 1 };
-    let shared = |weight| Rank::Shared { weight };
-    let rates = divided(&[shared(1), promised(2), promised(1)], &[999.0; 3]);
-    assert!(rates[0] >= 5.0 && rates[2] > 85.0 && rates.iter().sum::<f64>() > 99.9, "{rates:?}");
-    let rates = divided(&[promised(1), shared(4)], &[20.0, 999.0]);
-    assert!(rates[0] > 19.9 && rates[1] > 74.0, "{rates:?}");
-    assert!(divided(&[promised(1), shared(4)], &[0.0, 999.0])[1] > 99.9);
-    let rates = divided(&[shared(16), shared(4)], &[999.0; 2]);
-    assert!((75.0..85.0).contains(&rates[0]) && rates[0] + rates[1] > 99.9, "{rates:?}");
-    let rates = divided(&[shared(16), shared(1)], &[10.0, 999.0]);
-    assert!(rates[1] > 84.0, "{rates:?}");
-    assert!(divided(&[shared(4), shared(4)], &[999.0; 2]).iter().all(|rate| *rate > 49.9));
 }

@@ -159,6 +159,18 @@ pub enum Priority {
     Low,
 }
 
+impl Priority {
+    /// The order's weight in a node's scheduler.
+    pub fn weight(self) -> u8 {
+        use dwcp_learn::allocator::Priority as Class;
+        match self {
+            Self::High => Class::High.weight(),
+            Self::Normal => Class::Normal.weight(),
+            Self::Low => Class::Low.weight(),
+        }
+    }
+}
+
 /// What happens to an order when its deadline passes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -9,7 +9,7 @@ use crate::calendar::{Forecast, Limit, Link, LinkReport, Member, PromisedTransfe
 fn members(count: usize) -> Vec<Member> {
     let forecast = Some(Forecast { low: 800, median: 1000, high: 1250, is_lower_bound: false });
     let link = Link { forecast, ..Link::default() };
-    let report = LinkReport { uplink: link.clone(), downlink: link, forwards: true, transfers: Vec::new() };
+    let report = LinkReport { uplink: link.clone(), downlink: link, forwards: true, ..LinkReport::default() };
     (0..count)
         .map(|n| Member { name: format!("n{n}"), site: format!("n{n}"), report: report.clone() })
         .collect()

@@ -4,6 +4,7 @@
 
 use super::queue::{Capacities, Job, Link, Queue};
 use super::reservation::{Schedule, due_s, promised_jobs};
+use super::selection::ROUNDING;
 
 /// The answer to a requested deadline.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -134,8 +135,6 @@ impl Calendar {
     }
 }
 
-/// The relative error that is tolerated when two schedules are compared.
-const ROUNDING: f64 = 1e-9;
 /// The relative precision of the earliest deadline.
 const PRECISION: f64 = 1e-3;
 const BISECTIONS_MAX: usize = 48;

@@ -1,10 +1,11 @@
-//! Computes one allocation. It grants reservations, then the floor (a minimum share for the lowest priority), then jobs
-//! with deadlines in rank order. The rest is shared fairly.
+//! Computes one allocation. It grants the reservations of deadlines, then the floor (a minimum share for the lowest
+//! priority), then the fair shares of jobs without a deadline. Deadlines take the rest, the earliest first.
 
 use super::index::Weights;
 use super::ledger::Ledger;
 use super::queue::{FLOOR_SHARE, Job, Link, Queue};
 use super::reservation::{due_s, reserve};
+use super::selection::{Selection, rank};
 
 /// How the links are divided. Nodes use [`Rule::Index`]; the others are baselines, which have no reservations or floor.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -15,7 +16,7 @@ pub enum Rule {
     EarliestDeadline,
     /// The highest class weight per remaining byte first.
     WeightPerByte,
-    /// The full allocator, which ranks jobs with these weights.
+    /// The full scheduler. If not all deadlines fit, an index with these weights decides which ones are given up.
     Index(Weights),
 }
 
@@ -36,63 +37,94 @@ pub fn allocate(queue: &Queue, rule: &Rule) -> Vec<f64> {
     ledger.rates
 }
 
+/// Returns the time at which each job in `queue.jobs` ends if the links keep their present rates, or infinity if it
+/// never does.
+pub fn finish_times(queue: &Queue, rule: &Rule) -> Vec<f64> {
+    let mut finish_s = vec![f64::INFINITY; queue.jobs.len()];
+    let mut rest = queue.clone();
+    let mut positions: Vec<usize> = (0..queue.jobs.len()).collect();
+    let mut now_s = 0.0;
+    for step in 1..=STEPS_MAX {
+        let rates = allocate(&rest, rule);
+        let needed_s: Vec<f64> = rest.jobs.iter().zip(&rates).map(|(job, rate)| job.left() / rate).collect();
+        let wait_s = needed_s.iter().copied().fold(f64::INFINITY, f64::min);
+        if wait_s.is_infinite() {
+            break;
+        }
+        if step == STEPS_MAX {
+            // The remaining jobs keep their rates, but none ends after the link has carried all of them.
+            let all_s = rest.jobs.iter().map(Job::left).sum::<f64>() / rates.iter().sum::<f64>();
+            for (position, needed_s) in positions.iter().zip(needed_s) {
+                finish_s[*position] = now_s + needed_s.min(all_s);
+            }
+            break;
+        }
+        now_s += wait_s;
+        for at in (0..rest.jobs.len()).rev() {
+            if needed_s[at] <= wait_s {
+                rest.jobs.remove(at);
+                finish_s[positions.remove(at)] = now_s;
+                continue;
+            }
+            let job = &mut rest.jobs[at];
+            job.bytes_left = job.left() - rates[at] * wait_s;
+            job.deadline.iter_mut().for_each(|deadline| deadline.due_in_s -= wait_s);
+        }
+    }
+    finish_s
+}
+
 fn allocate_by_index(queue: &Queue, weights: &Weights, ledger: &mut Ledger) {
-    let ranked = rank(queue, |job| job.due_in_s().map(|due| weights.index(queue, job, due)));
+    let selection = Selection::new(queue, weights);
     let plain: Vec<usize> =
         (0..queue.jobs.len()).filter(|job| queue.jobs[*job].due_in_s().is_none()).collect();
-    if !ranked.is_empty() {
-        reserve(queue, ledger);
-        grant_floor(queue, &ranked, &plain, ledger);
-        grant_plain_shares(queue, &ranked, &plain, ledger);
-        ledger.fill(ranked);
+    if plain.len() < queue.jobs.len() {
+        reserve(queue, protected(queue, &selection.served, &plain), ledger);
+        grant_floor(queue, &selection, &plain, ledger);
+        grant_plain_shares(queue, &plain, ledger);
+        ledger.fill(selection.served);
+        ledger.fill(selection.given_up);
     }
     ledger.share(plain, priority_share);
 }
 
-/// The jobs that have a key, the highest first.
-fn rank(queue: &Queue, key: impl Fn(&Job) -> Option<f64>) -> Vec<usize> {
-    let mut keyed: Vec<(f64, usize)> =
-        queue.jobs.iter().enumerate().filter_map(|(at, job)| Some((key(job)?, at))).collect();
-    keyed.sort_by(|a, b| b.0.total_cmp(&a.0));
-    keyed.into_iter().map(|(_, job)| job).collect()
+/// The served deadlines that get their rates before the jobs without a deadline do: the promises, those whose priority
+/// is not lower than any such job's, and all that go before them.
+fn protected<'a>(queue: &Queue, served: &'a [usize], plain: &[usize]) -> &'a [usize] {
+    let highest = plain.iter().map(|job| queue.jobs[*job].priority).max();
+    let is_protected = |job: &usize| {
+        let job = &queue.jobs[*job];
+        job.deadline.is_some_and(|deadline| deadline.is_promised) || Some(job.priority) >= highest
+    };
+    &served[..served.iter().rposition(is_protected).map_or(0, |last| last + 1)]
 }
 
-/// Grants the floor to the jobs of the lowest priority among those without a promise. Jobs without a deadline come
-/// first.
-fn grant_floor(queue: &Queue, ranked: &[usize], plain: &[usize], ledger: &mut Ledger) {
-    let is_promised = |job: &Job| job.due_in_s().is_some() && job.deadline.is_some_and(|d| d.is_promised);
-    let Some(lowest) = queue.jobs.iter().filter(|job| !is_promised(job)).map(|job| job.priority).min() else {
-        return;
-    };
-    let is_entitled = |job: &Job| job.priority == lowest && !is_promised(job);
-    // On a path that other jobs use too, the floor is a share of that path.
+/// Grants the floor to the lowest priority among the jobs that could otherwise starve. A served deadline cannot,
+/// because it finishes in time. Jobs without a deadline come first.
+fn grant_floor(queue: &Queue, selection: &Selection, plain: &[usize], ledger: &mut Ledger) {
+    let priority = |job: &usize| queue.jobs[*job].priority;
+    let Some(lowest) = plain.iter().chain(&selection.given_up).map(priority).min() else { return };
+    let lowest_of = |jobs: &[usize]| jobs.iter().copied().filter(|job| priority(job) == lowest).collect();
+    let entitled_plain: Vec<usize> = lowest_of(plain);
+    let entitled_late: Vec<usize> = lowest_of(&selection.given_up);
     let mut floor = queue.capacities(Link::current);
     floor.uplink *= FLOOR_SHARE;
-    let mut has_plain = vec![false; queue.paths.len()];
-    plain.iter().for_each(|job| has_plain[queue.jobs[*job].path] = true);
-    let is_other = |job: &&Job| !is_entitled(job) || job.due_in_s().is_some() && has_plain[job.path];
-    for other in queue.jobs.iter().filter(is_other) {
-        floor.paths[other.path] = FLOOR_SHARE * queue.paths[other.path].link.current();
+    // On a path that other jobs use too, the floor is a share of that path.
+    let higher = plain.iter().chain(&selection.given_up).filter(|job| priority(job) > lowest);
+    for other in selection.served.iter().chain(higher) {
+        let path = queue.jobs[*other].path;
+        floor.paths[path] = FLOOR_SHARE * queue.paths[path].link.current();
     }
     ledger.within(floor, |ledger| {
-        ledger.share(plain.iter().copied().filter(|job| is_entitled(&queue.jobs[*job])), priority_share);
-        ledger.fill(ranked.iter().copied().filter(|job| is_entitled(&queue.jobs[*job])));
+        ledger.share(entitled_plain, priority_share);
+        ledger.fill(entitled_late);
     });
 }
 
-/// Grants jobs without a deadline their fair share, so that a distant deadline does not starve them. A reachable
-/// deadline of the same or a higher priority first gets the rate that it requires.
-fn grant_plain_shares(queue: &Queue, ranked: &[usize], plain: &[usize], ledger: &mut Ledger) {
-    let Some(highest) = plain.iter().map(|job| queue.jobs[*job].priority).max() else {
-        return;
-    };
+/// Grants jobs without a deadline their fair share of what the reservations leave, so that a distant deadline does not
+/// starve them.
+fn grant_plain_shares(queue: &Queue, plain: &[usize], ledger: &mut Ledger) {
     let mut trial = ledger.clone();
-    for at in ranked {
-        let job = &queue.jobs[*at];
-        if job.priority >= highest && queue.time_alone_s(job) <= due_s(job) {
-            trial.raise(*at, REQUIRED_RATE_MARGIN * job.left() / due_s(job));
-        }
-    }
     trial.share(0..queue.jobs.len(), priority_share);
     for job in plain {
         ledger.raise(*job, trial.rates[*job]);
@@ -103,5 +135,5 @@ fn priority_share(job: &Job) -> f64 {
     job.priority.share()
 }
 
-/// The margin on the rate that a deadline requires, when it competes with jobs without a deadline.
-const REQUIRED_RATE_MARGIN: f64 = 1.25;
+/// The most allocations that [`finish_times`] computes.
+const STEPS_MAX: usize = 16;

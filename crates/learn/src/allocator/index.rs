@@ -1,4 +1,4 @@
-//! The index rule: a weighted sum of eight features by which jobs with deadlines are ranked, the highest first.
+//! The index rule: a weighted sum of eight features that ranks deadlines in overload, the most valuable first.
 
 use super::queue::{Job, Queue, bounded};
 

@@ -1,4 +1,5 @@
-//! Divides one node's uplink among its transfers by deadline and priority. docs/design/allocator.md has the design.
+//! The scheduler: divides one direction of a node's connection by deadline and priority. docs/design/scheduling.md has
+//! the design.
 //!
 //! Everything here is pure: callers pass the queue and the capacities, and apply the rates. Rates are in bytes per
 //! second and times in seconds from now. Control and the simulator call the same functions.
@@ -12,13 +13,14 @@ mod observation;
 mod queue;
 mod replay;
 mod reservation;
+mod selection;
 pub mod simulator;
 pub mod steering;
 mod yielding;
 
 pub use actor::{ACTIONS, Action, COEFFICIENTS, HIDDEN, Model, SCHEMA, SHIPPED, YieldRule};
 pub use admission::{Bottleneck, Feasibility, Quote, check_deadline};
-pub use allocation::{Rule, allocate};
+pub use allocation::{Rule, allocate, finish_times};
 pub use index::{FEATURES, Weights};
 pub use observation::{Measurement, OBSERVATION_NAMES, OBSERVATIONS, Observation};
 pub use queue::{Deadline, FLOOR_SHARE, Forecast, Job, Link, Path, Priority, Queue};

@@ -1,9 +1,11 @@
-//! The allocator's input: one node's jobs and the links that they share.
+//! The scheduler's input: the jobs in one direction of a node, and the links that they share.
+
+use dwcp_abi::wire::JobShare;
 
 /// One node's running jobs and its links.
 #[derive(Clone, Debug, Default)]
 pub struct Queue {
-    /// The link that all jobs share.
+    /// The link that all jobs share. If the jobs are incoming, this is the node's downlink.
     pub uplink: Link,
     /// One path for each peer.
     pub paths: Vec<Path>,
@@ -60,7 +62,7 @@ pub struct Job {
 pub struct Deadline {
     /// The time until the deadline.
     pub due_in_s: f64,
-    /// Whether admission promised the deadline. Only promised jobs get a reservation.
+    /// Whether admission promised the deadline.
     pub is_promised: bool,
 }
 
@@ -76,13 +78,23 @@ pub enum Priority {
 }
 
 impl Priority {
+    /// The weight in the dataplane's fair queue.
+    pub fn weight(self) -> u8 {
+        match self {
+            Self::Low => 1,
+            Self::Normal => JobShare::default().weight,
+            Self::High => JobShare::WEIGHT_MAX,
+        }
+    }
+
+    /// The highest priority whose weight is at most `weight`, or else the lowest.
+    pub fn from_weight(weight: u8) -> Self {
+        [Self::High, Self::Normal].into_iter().find(|it| it.weight() <= weight).unwrap_or(Self::Low)
+    }
+
     /// The weight in fair sharing.
     pub fn share(self) -> f64 {
-        match self {
-            Self::Low => 1.0,
-            Self::Normal => 4.0,
-            Self::High => 16.0,
-        }
+        f64::from(self.weight())
     }
 
     /// The value of meeting a deadline of this class, in the index and in scores.
@@ -118,6 +130,11 @@ impl Link {
 
     pub(super) fn median(&self) -> f64 {
         bounded(self.forecast.map_or(self.rate, |forecast| forecast.median))
+    }
+
+    /// The rate that the link has now and is also expected to keep.
+    pub(super) fn sustained(&self) -> f64 {
+        self.current().min(self.median())
     }
 
     pub(super) fn low(&self) -> f64 {

@@ -1,39 +1,54 @@
-//! Reserves rates for promised jobs, from an earliest-deadline-first (EDF) schedule at the low forecast.
+//! Reserves the rates that deadlines need, from an earliest-deadline-first (EDF) schedule.
 //!
-//! Two properties make a promise hold for as long as the links deliver the low forecast. First, scaling every rate by a
-//! factor divides every finish time by that factor, so one schedule gives the smallest reservation that meets all
-//! deadlines. Second, a job that gets more than its reservation never delays another, because a job's rate can only
-//! grow when an earlier job leaves the schedule.
+//! Two properties make a reservation hold for as long as the links deliver the schedule's capacities. First, scaling
+//! every rate by a factor divides every finish time by that factor, so one schedule gives the smallest reservation that
+//! meets all deadlines. Second, a job that gets more than its reservation never delays another, because a job's rate
+//! can only grow when an earlier job leaves the schedule.
 
 use super::ledger::Ledger;
 use super::queue::{Capacities, Job, Link, Queue};
 
-/// Grants the reservations of `queue`. They never take the floor.
-pub(super) fn reserve(queue: &Queue, ledger: &mut Ledger) {
-    let order = promised_jobs(queue);
-    if order.is_empty() {
-        return;
-    }
-    let jobs: Vec<Job> = order.iter().map(|job| queue.jobs[*job]).collect();
-    let schedule = Schedule::new(&jobs, &queue.reservable(Link::low));
-    let needed = jobs.iter().zip(&schedule.finish_s).map(|(job, finish)| finish / due_s(job));
-    let scale = HEADROOM * needed.fold(0.0, f64::max);
+/// Grants the jobs in `order` the rates at which all of them finish in good time. They never take the floor.
+pub(super) fn reserve(queue: &Queue, order: &[usize], ledger: &mut Ledger) {
+    let schedule = Schedule::of(queue, order, &queue.reservable(Link::sustained));
+    // A job that is paced for its deadline would end exactly on it, with no time to flush its files or to recover from
+    // a stall.
+    let target_s = |job: &Job| (due_s(job) - MARGIN_S).max(TARGET_SHARE_MIN * due_s(job));
+    let scale = HEADROOM * schedule.load(queue, order, target_s);
     ledger.within(queue.reservable(Link::current), |ledger| {
-        for (job, rate) in order.iter().zip(&schedule.first_rates) {
-            ledger.raise(*job, rate * scale.min(1.0));
-        }
+        preempt(queue, ledger);
+        schedule.grant(order, scale, ledger);
         if scale > 1.0 {
             ledger.fill(order.iter().copied());
         }
     });
 }
 
+/// Gives the promises the schedule on which they were admitted, ahead of all other jobs, if their slack has run out.
+/// Until then they wait for earlier deadlines like any other job.
+fn preempt(queue: &Queue, ledger: &mut Ledger) {
+    let order = promised_jobs(queue);
+    let admitted = Schedule::of(queue, &order, &queue.reservable(Link::low));
+    let scale = SLACK_FACTOR * admitted.load(queue, &order, due_s);
+    // More capacity can make a promise late: an earlier job then takes the uplink from one whose own path is slow.
+    let is_late_when_faster = || {
+        let faster = Schedule::of(queue, &order, &queue.reservable(Link::sustained));
+        SLACK_FACTOR * faster.load(queue, &order, due_s) >= 1.0
+    };
+    if scale >= 1.0 || is_late_when_faster() {
+        admitted.grant(&order, scale, ledger);
+    }
+}
+
 /// The promised jobs in EDF order. A job that would be clearly late even with the links to itself is left out, because
 /// its reservation would only make the jobs behind it late as well.
 pub(super) fn promised_jobs(queue: &Queue) -> Vec<usize> {
+    // The last fraction of a byte counts as a whole one, which must not make a job look late.
     let is_reserved = |job: &Job| {
         job.deadline.is_some_and(|deadline| deadline.is_promised)
-            && job.due_in_s().is_some_and(|due| queue.time_alone_s(job) <= HOPELESS * due)
+            && job
+                .due_in_s()
+                .is_some_and(|due| job.bytes_left < 1.0 || queue.time_alone_s(job) <= HOPELESS * due)
     };
     let mut order: Vec<usize> = (0..queue.jobs.len()).filter(|job| is_reserved(&queue.jobs[*job])).collect();
     order.sort_by(|a, b| due_s(&queue.jobs[*a]).total_cmp(&due_s(&queue.jobs[*b])));
@@ -54,6 +69,26 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
+    /// The schedule of the jobs of `queue` that `order` lists.
+    pub(super) fn of(queue: &Queue, order: &[usize], capacities: &Capacities) -> Self {
+        let jobs: Vec<Job> = order.iter().map(|job| queue.jobs[*job]).collect();
+        Self::new(&jobs, capacities)
+    }
+
+    /// Grants the jobs in `order` the fraction `scale` of their first rates, or those rates if it is more than 1.
+    fn grant(&self, order: &[usize], scale: f64, ledger: &mut Ledger) {
+        for (job, rate) in order.iter().zip(&self.first_rates) {
+            ledger.raise(*job, rate * scale.min(1.0));
+        }
+    }
+
+    /// The least fraction of the schedule's rates at which each job in `order` finishes within its `target_s`.
+    fn load(&self, queue: &Queue, order: &[usize], target_s: impl Fn(&Job) -> f64) -> f64 {
+        let loads =
+            order.iter().zip(&self.finish_s).map(|(job, finish_s)| finish_s / target_s(&queue.jobs[*job]));
+        loads.fold(0.0, f64::max)
+    }
+
     /// Takes time quadratic in the number of jobs.
     pub(super) fn new(jobs: &[Job], capacities: &Capacities) -> Self {
         let mut schedule = Self { finish_s: vec![f64::INFINITY; jobs.len()], first_rates: Vec::new() };
@@ -62,7 +97,8 @@ impl Schedule {
             .enumerate()
             .map(|(at, job)| Running { at, path: job.path, limit: job.limit(), left: job.left(), rate: 0.0 })
             .collect();
-        let (mut spare, mut now_s) = (capacities.clone(), 0.0);
+        let mut spare = capacities.clone();
+        let mut now_s = 0.0;
         while !running.is_empty() {
             spare.uplink = capacities.uplink;
             spare.paths.copy_from_slice(&capacities.paths);
@@ -97,7 +133,12 @@ struct Running {
     rate: f64,
 }
 
-/// Reservations run this much faster than the deadlines require, so that a dip below the low forecast can be absorbed.
+/// Reservations run this much faster than the deadlines require, so that a dip in the rate can be absorbed.
 const HEADROOM: f64 = 1.25;
+/// A reservation aims to finish this long before the deadline, but not before the given share of the time until then.
+const MARGIN_S: f64 = 10.0;
+const TARGET_SHARE_MIN: f64 = 0.1;
+/// A promise has slack while the time until its deadline exceeds this multiple of the time that it needs.
+pub(super) const SLACK_FACTOR: f64 = 1.05;
 /// A job loses its reservation if it needs more than this multiple of the time until its deadline.
 const HOPELESS: f64 = 1.1;

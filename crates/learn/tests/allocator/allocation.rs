@@ -1,7 +1,7 @@
 //! Tests of one allocation.
 
 use dwcp_learn::allocator::Priority::{High, Low, Normal};
-use dwcp_learn::allocator::{Job, Link, Queue, Rule, Weights, allocate};
+use dwcp_learn::allocator::{Forecast, Job, Link, Queue, Rule, Weights, allocate, finish_times};
 use proptest::prelude::*;
 
 use crate::queues::{any_queue, any_weights, assert_close, config, due, job, promised, queue};
@@ -32,15 +32,48 @@ fn the_lowest_priority_keeps_its_floor_on_the_uplink_and_on_a_shared_path() {
 
 #[test]
 fn a_distant_promise_reserves_only_what_it_needs() {
-    let jobs = vec![promised(job(0, Low, 1e5), 1e4), job(0, High, 1e6)];
+    let jobs = vec![promised(job(0, Low, 1e5), 1e4 + 10.0), job(0, High, 1e6)];
     assert_close(&rates(&queue(100.0, &[500.0], jobs)), &[12.5, 87.5]);
 }
 
 #[test]
 fn a_best_effort_deadline_takes_its_required_rate_or_its_fair_share() {
     let with_deadline = |due_in_s| vec![due(job(0, Normal, 6_400.0), due_in_s), job(0, Normal, 1e6)];
-    assert_close(&rates(&queue(100.0, &[500.0], with_deadline(100.0))), &[80.0, 20.0]);
+    assert_close(&rates(&queue(100.0, &[500.0], with_deadline(110.0))), &[80.0, 20.0]);
     assert_close(&rates(&queue(100.0, &[500.0], with_deadline(1e4))), &[50.0, 50.0]);
+}
+
+#[test]
+fn deadlines_that_fit_are_served_earliest_first_whatever_their_priority_or_promise() {
+    let jobs = vec![
+        promised(job(0, High, 1_500.0), 62.0),
+        due(job(1, Low, 1_500.0), 23.0),
+        due(job(0, Normal, 100.0), 42.0),
+    ];
+    let queue = queue(100.0, &[500.0; 2], jobs);
+    assert_close(&rates(&queue), &[0.0, 100.0, 0.0]);
+    assert_close(&finish_times(&queue, &Rule::Index(Weights::HEURISTIC)), &[31.0, 15.0, 16.0]);
+}
+
+#[test]
+fn a_promise_preempts_only_when_its_slack_runs_out() {
+    let rates_if_due_in = |due_in_s| {
+        let jobs = vec![promised(job(0, Normal, 1_900.0), due_in_s), due(job(0, Normal, 500.0), 10.0)];
+        let mut queue = queue(100.0, &[500.0], jobs);
+        queue.uplink.forecast = Some(Forecast { low: 40.0, median: 100.0 });
+        rates(&queue)
+    };
+    assert_close(&rates_if_due_in(60.0), &[0.0, 100.0]);
+    // The promise needs 50 s at the low forecast, and takes only that rate.
+    assert_close(&rates_if_due_in(50.0), &[38.0, 62.0]);
+    // Both jobs no longer fit even at the present rate.
+    assert!(rates_if_due_in(22.0)[0] >= 95.0);
+}
+
+#[test]
+fn a_deadline_that_cannot_be_met_does_not_make_the_others_late() {
+    let jobs = vec![due(job(0, Normal, 1e4), 20.0), due(job(0, Normal, 2_500.0), 30.0)];
+    assert_close(&rates(&queue(100.0, &[500.0], jobs)), &[5.0, 95.0]);
 }
 
 #[test]

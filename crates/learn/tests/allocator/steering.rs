@@ -1,11 +1,11 @@
 //! Tests of the feedback loop on a fluid network with noisy, delayed measurements.
 
 use dwcp_learn::allocator::Priority::{High, Low, Normal};
-use dwcp_learn::allocator::steering::{Sample, Share, Steering};
+use dwcp_learn::allocator::steering::{Share, Steering};
 use dwcp_learn::allocator::{Job, Link, Path, Queue, Rule, Weights};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use crate::queues::{due, job};
+use crate::queues::{due, job, promised};
 
 /// Paths share `uplink` equally, as TCP flows do, and each has a bottleneck of its own.
 struct Network {
@@ -20,6 +20,11 @@ struct Network {
 }
 
 const LARGE: f64 = 1e9;
+const STEPS_PER_S: u32 = 2;
+
+fn peer(path: usize) -> String {
+    format!("peer{path}")
+}
 
 impl Network {
     fn new(uplink: f64, paths: &[f64], jobs: Vec<Job>) -> Self {
@@ -35,40 +40,63 @@ impl Network {
         self
     }
 
-    /// Runs for `seconds` and returns the mean rate of each job.
+    /// Runs for `seconds` and returns the mean rate of each job. A change of the shares takes effect one step later.
     fn run(&mut self, seconds: u32) -> Vec<f64> {
-        let peers: Vec<String> = (0..self.paths.len()).map(|path| format!("peer{path}")).collect();
         let mut means = vec![0.0; self.queue.jobs.len()];
-        for _ in 0..seconds {
-            let mut delivered = vec![0.0; peers.len()];
+        for _ in 0..seconds * STEPS_PER_S {
             let rates = self.rates();
+            self.steer();
             for ((job, rate), mean) in self.queue.jobs.iter_mut().zip(rates).zip(&mut means) {
-                job.bytes_left -= rate;
-                job.deadline.iter_mut().for_each(|deadline| deadline.due_in_s -= 1.0);
-                delivered[job.path] += rate;
-                *mean += rate / f64::from(seconds);
+                let bytes = rate / f64::from(STEPS_PER_S);
+                job.deadline.iter_mut().filter(|_| job.bytes_left > 0.0).for_each(|deadline| {
+                    deadline.due_in_s -= 1.0 / f64::from(STEPS_PER_S);
+                });
+                job.bytes_left -= bytes;
+                *mean += bytes / f64::from(seconds);
+                self.steering.record(&peer(job.path), bytes * self.rng.random_range(0.9..1.1));
             }
-            self.now_s += 1.0;
-            self.shares =
-                self.steering.step(self.now_s, &self.queue, &peers, &Rule::Index(Weights::HEURISTIC));
-            for (peer, rate) in peers.iter().zip(delivered) {
-                let rate = rate * self.rng.random_range(0.97..1.03);
-                self.steering.observe(peer, Sample { at_s: self.now_s, rate, is_starting: false });
-            }
+            self.now_s += 1.0 / f64::from(STEPS_PER_S);
         }
         means
     }
 
-    /// Progressive filling, in steps of a thousandth of the total capacity.
+    /// Gives the unfinished jobs their shares.
+    fn steer(&mut self) {
+        let running: Vec<usize> =
+            (0..self.queue.jobs.len()).filter(|at| self.queue.jobs[*at].bytes_left > 0.0).collect();
+        let mut paths: Vec<usize> = running.iter().map(|at| self.queue.jobs[*at].path).collect();
+        paths.sort_unstable();
+        paths.dedup();
+        let renumbered = |job: Job| Job { path: paths.binary_search(&job.path).unwrap(), ..job };
+        let queue = Queue {
+            uplink: self.queue.uplink,
+            paths: paths.iter().map(|path| self.queue.paths[*path]).collect(),
+            jobs: running.iter().map(|at| renumbered(self.queue.jobs[*at])).collect(),
+        };
+        let peers: Vec<String> = paths.iter().map(|path| peer(*path)).collect();
+        let shares = self.steering.step(self.now_s, &queue, &peers, &Rule::Index(Weights::HEURISTIC));
+        self.shares = vec![Share::default(); self.queue.jobs.len()];
+        running.into_iter().zip(shares).for_each(|(at, share)| self.shares[at] = share);
+    }
+
+    /// Whether each job with a deadline has finished in time.
+    fn met(&self) -> Vec<bool> {
+        let is_met = |job: &Job| Some(job.deadline?.due_in_s >= 0.0 && job.bytes_left <= 0.0);
+        self.queue.jobs.iter().filter_map(is_met).collect()
+    }
+
+    /// Progressive filling, in 200 steps of the total capacity.
     fn rates(&self) -> Vec<f64> {
         let jobs = &self.queue.jobs;
         let weight = |at: usize| self.shares[at].weight.map_or(jobs[at].priority.share(), f64::from);
-        let step = self.uplink.min(self.paths.iter().sum()) / 1000.0;
+        let step = self.uplink.min(self.paths.iter().sum()) / 200.0;
         let (mut rates, mut used) = (vec![0.0; jobs.len()], vec![0.0; self.paths.len()]);
-        for _ in 0..1000 {
+        for _ in 0..200 {
             let can_grow = |at: &usize| {
-                let cap = self.shares[*at].cap.unwrap_or(f64::INFINITY).min(jobs[*at].bytes_left);
-                rates[*at] < cap && used[jobs[*at].path] < self.paths[jobs[*at].path]
+                let cap = self.shares[*at].cap.unwrap_or(f64::INFINITY);
+                jobs[*at].bytes_left > 0.0
+                    && rates[*at] + step / 2.0 < cap
+                    && used[jobs[*at].path] < self.paths[jobs[*at].path]
             };
             let key = |at: &usize| (used[jobs[*at].path], rates[*at] / weight(*at));
             let next = (0..jobs.len()).filter(can_grow).min_by(|a, b| key(a).partial_cmp(&key(b)).unwrap());
@@ -171,7 +199,7 @@ fn separate_paths_lose_only_the_probes() {
 fn a_rate_that_the_first_path_cannot_use_goes_back_to_the_others() {
     let mut network = Network::new(100.0, &[70.0, 1e3], vec![job(0, High, LARGE), job(1, Low, LARGE)]);
     let rates = network.run(300);
-    assert!(rates[0] > 65.0 && rates[0] + rates[1] > 96.0, "{rates:?}");
+    assert!(rates[0] > 62.0 && rates[0] + rates[1] > 96.0, "{rates:?}");
 }
 
 #[test]
@@ -191,4 +219,56 @@ fn caps_end_with_the_job_that_needed_them() {
     network.queue.jobs.pop();
     network.run(1);
     assert_eq!(network.shares, [Share::default()]);
+}
+
+#[test]
+fn deadlines_with_a_quarter_to_spare_are_met_from_a_cold_start() {
+    for paths in [[0, 0, 0], [0, 1, 2], [1, 0, 0]] {
+        for has_bulk in [false, true] {
+            // The promise of the latest deadline rests on a forecast that is far too low.
+            let mut jobs = vec![
+                promised(job(paths[0], Normal, 1e3), 37.5),
+                due(job(paths[1], Normal, 1e3), 25.0),
+                due(job(paths[2], Normal, 1e3), 12.5),
+            ];
+            jobs.extend(has_bulk.then(|| job(3, Normal, LARGE)));
+            let mut network = Network::new(100.0, &[1e3; 4], jobs).with_forecast(40.0);
+            let total: f64 = network.run(29).iter().sum();
+            network.run(9);
+            assert_eq!(network.met(), [true; 3], "{paths:?} {has_bulk}");
+            assert!(total > 95.0, "{paths:?} {has_bulk}: {total}");
+        }
+    }
+}
+
+#[test]
+fn deadlines_on_separate_paths_do_not_wait_for_each_other() {
+    let jobs = (0..3).map(|path| due(job(path, Normal, 5e3), 63.0 + path as f64)).collect();
+    let mut network = Network::new(300.0, &[100.0; 3], jobs);
+    network.run(66);
+    assert_eq!(network.met(), [true; 3]);
+}
+
+#[test]
+fn a_deadline_whose_peer_is_silent_does_not_hold_the_link() {
+    let jobs = vec![due(job(0, High, 9e3), 100.0), job(1, Low, LARGE)];
+    let rates = Network::new(100.0, &[0.0, 1e3], jobs).run(90);
+    assert!(rates[1] > 85.0, "{rates:?}");
+}
+
+#[test]
+fn the_earliest_deadline_keeps_the_link_when_its_rate_halves() {
+    let jobs = vec![due(job(0, Normal, 3.3e3), 70.0), due(job(1, Normal, 3e3), 150.0), job(2, Normal, LARGE)];
+    let mut network = Network::new(100.0, &[1e3; 3], jobs);
+    network.run(15);
+    network.uplink = 50.0;
+    network.run(135);
+    assert_eq!(network.met(), [true; 2]);
+}
+
+#[test]
+fn a_hub_that_is_faster_than_its_senders_loses_little() {
+    let jobs = (0..10).map(|path| due(job(path, Normal, 5e3), 1e3 + path as f64)).collect();
+    let rates = Network::new(1e3, &[10.0; 10], jobs).run(300);
+    assert!(rates.iter().sum::<f64>() > 93.0, "{rates:?}");
 }

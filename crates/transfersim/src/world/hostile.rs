@@ -2,10 +2,10 @@
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     Ack, AttachmentKind, AttachmentMessage, AttachmentPart, BaselineRef, CHUNK_BYTES, ChunkRanges, Close,
-    CompareReply, CompareRequest, ContentId, DictionaryMessage, ErrorCode, FLAG_OWNER, FLAG_SPECULATIVE,
-    FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare,
-    ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Signature, SignatureRequest, TreeOptions,
-    checksum,
+    CompareReply, CompareRequest, Consent, ContentId, DictionaryMessage, ErrorCode, FLAG_OWNER,
+    FLAG_SPECULATIVE, FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen,
+    JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Promise, RateGrant, Signature,
+    SignatureRequest, TreeOptions, Urgency, checksum,
 };
 use dwcp_engine::{LaneId, PeerId};
 
@@ -258,6 +258,11 @@ impl World {
             FrameKind::JobAbort => JobAbort { code, text }.encode(&mut bytes),
             FrameKind::Close => Close { code, text }.encode(&mut bytes),
             FrameKind::JobShare => JobShare { weight: a as u8, bytes_per_s: b }.encode(&mut bytes),
+            FrameKind::Urgency => {
+                Urgency { weight: a as u8, due_in_ms: b, bytes_left: c, promise: Promise::Wanted }
+                    .encode(&mut bytes)
+            }
+            FrameKind::RateGrant => RateGrant { bytes_per_s: a, consent: Consent::Given }.encode(&mut bytes),
             FrameKind::Ping | FrameKind::Pong => Ok(8),
             FrameKind::JobAccept => JobAccept { is_query: flag }.encode(&mut bytes),
             FrameKind::Chunk | FrameKind::Pack => Ok(0),

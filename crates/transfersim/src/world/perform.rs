@@ -79,6 +79,8 @@ impl World {
             }
             // Simulated jobs have no attachments, so only a hostile peer sends one.
             Output::OnAttachment { .. } => {}
+            // The simulator has no scheduler.
+            Output::OnUrgency { .. } | Output::OnGrant { .. } => {}
             Output::Sign { job, object, .. } => {
                 let serial = self.nodes[node].trees.get(&job).map(|tree| tree.serial);
                 let serial = serial.expect("an object is signed while its tree is open");

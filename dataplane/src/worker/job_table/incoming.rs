@@ -12,6 +12,7 @@ use dwcp_abi::wire::{Change, JobChanges, TreeOptions, changed_names};
 use dwcp_engine::{JobKey, Output, Owner};
 
 use super::AttemptId;
+use super::shares::IncomingShare;
 use crate::connector::PeerName;
 use crate::worker::context::Context;
 
@@ -43,6 +44,15 @@ struct Attempt {
     deleted_names: Vec<u8>,
     outcome: Outcome,
     text: String,
+    share: IncomingShare,
+}
+
+/// A running attempt, as the scheduler's messages address it.
+pub(super) struct Scheduled<'a> {
+    pub(super) job: JobKey,
+    pub(super) serial: u64,
+    pub(super) is_fetch: bool,
+    pub(super) share: &'a mut IncomingShare,
 }
 
 /// What a peer requested.
@@ -102,6 +112,15 @@ impl IncomingJobs {
         }
     }
 
+    pub(super) fn shares(&mut self) -> impl Iterator<Item = Scheduled<'_>> {
+        self.running.iter_mut().map(|(job, Attempt { request, share, .. })| Scheduled {
+            job: *job,
+            serial: request.serial,
+            is_fetch: request.is_fetch,
+            share,
+        })
+    }
+
     fn start_unless_draining(&mut self, cx: &Context, job: JobKey, request: Request) {
         // A draining node postpones every new job, and the peer retries for a day. None of those attempts does
         // anything.
@@ -124,6 +143,7 @@ impl IncomingJobs {
             deleted_names: Vec::new(),
             outcome: Outcome::Interrupted,
             text: String::new(),
+            share: IncomingShare::default(),
         };
         self.running.insert(job, attempt);
     }

@@ -1,6 +1,6 @@
-//! The periodic work for the fleet's deadlines: it meters and divides this node's links, plans its partners, watches the
+//! The periodic work for the fleet's deadlines: it meters this node's links, plans its partners, watches the
 //! orders' promises, and answers requests for probes.
-mod division;
+mod metering;
 mod watch;
 
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use tokio::task::JoinSet;
 
 use crate::app::App;
 use crate::fleet::deadlines::{PROBE_SERVICE, answer_probe};
-use division::Division;
+use metering::Metering;
 use watch::Watcher;
 
 /// Runs until the process ends.
 pub(crate) async fn run(app: Arc<App>) {
-    tokio::join!(repeat(&app, Division::run), repeat(&app, Watcher::run), serve(&app));
+    tokio::join!(repeat(&app, Metering::run), repeat(&app, Watcher::run), serve(&app));
 }
 
 /// Runs `round` on a blocking thread once a second while this node is a member, but for at most a tenth of the time.
@@ -62,5 +62,4 @@ async fn serve(app: &Arc<App>) {
 }
 
 const TICK: Duration = Duration::from_secs(1);
-/// Shorter than a lease.
 const PAUSE_MAX: Duration = Duration::from_secs(4);

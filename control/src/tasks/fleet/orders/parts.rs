@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::order::{
-    Action, Claim, Clearance, Intent, Ledger, Location, Observation, OrderId, Outcome, Phase, Priority,
-    Progress, Role, State, base_path, clearance, next_action,
+    Action, Claim, Clearance, Intent, Ledger, Location, Observation, OrderId, Outcome, Phase, Progress, Role,
+    State, base_path, clearance, next_action,
 };
 
 use super::claims::Claims;
@@ -253,11 +253,7 @@ fn part(round: &Round<'_>, ledger: &Ledger, role: Role, access: Access) -> Optio
         forwards: rank.is_none() || (mesh.config.fleet.forward && !round.is_held),
         rate_limit: orders::rate_limit(order, round.now_ms),
         paused: ledger.state() == State::Paused,
-        weight: match ledger.terms.priority {
-            Priority::High => 16,
-            Priority::Normal => 4,
-            Priority::Low => 1,
-        },
+        weight: ledger.terms.priority.weight(),
         versions: swarm::Versions::default(),
     })
 }

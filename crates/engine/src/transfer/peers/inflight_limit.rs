@@ -4,12 +4,39 @@
 //! chunks on each of sixteen lanes take a minute and a half. The bytes queued on a worker's lanes are therefore limited
 //! to one bandwidth-delay product plus a margin. The margin is what the path carries in half a second or in one RTT,
 //! whichever is longer. Chunks are split into pieces small enough for every lane to get one. Paths that drain whole
-//! chunks quickly have no limit.
+//! chunks quickly have no limit. If the rate is not known, the [`AckWindow`] takes its place.
 use dwcp_abi::wire::{CHUNK_BYTES, PIECE_BYTES};
 
+use super::ack_window::AckWindow;
 use crate::io::Time;
 use crate::transfer::lanes::LANE_TASKS_MAX;
 use crate::transfer::task::floor_power_of_two;
+
+/// What the driver has last reported about a path, and the lanes that it had then.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct PathFacts {
+    pub(crate) bytes_per_s: Option<u64>,
+    /// 0 if it was not measured yet.
+    pub(crate) rtt_ns: Time,
+    /// The lanes that would be filled without a limit.
+    pub(crate) expected_lanes: u16,
+    pub(crate) active_lanes: u16,
+    pub(crate) workers: u16,
+}
+
+impl PathFacts {
+    /// The limit, or `None` if the path is fast or nothing is known about it.
+    pub(crate) fn inflight_limit(&self, window: &AckWindow) -> Option<InflightLimit> {
+        let Some(rate) = self.bytes_per_s else {
+            // The rate at which a known path would get this window as its limit.
+            let bytes = window.bytes(self.rtt_ns, self.workers);
+            let rate = bytes.saturating_mul(NS_PER_S) / queue_time(self.rtt_ns);
+            let is_limited = self.rtt_ns > 0 && is_slow(bytes * (NS_PER_S / DRAIN_TIME), self.expected_lanes);
+            return is_limited.then(|| InflightLimit::new(rate, self.rtt_ns, self.expected_lanes));
+        };
+        is_slow(rate, self.expected_lanes).then(|| InflightLimit::new(rate, self.rtt_ns, self.active_lanes))
+    }
+}
 
 /// The in-flight limit of a slow path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,8 +51,7 @@ pub(crate) struct InflightLimit {
 impl InflightLimit {
     pub(crate) fn new(bytes_per_s: u64, rtt_ns: Time, lanes: u16) -> Self {
         let bytes_per_s = bytes_per_s.max(1);
-        let duration = rtt_ns.saturating_add(rtt_ns.max(DRAIN_TIME));
-        let bytes_max = (bytes_per_s.saturating_mul(duration) / NS_PER_S).max(PIECE);
+        let bytes_max = (bytes_per_s.saturating_mul(queue_time(rtt_ns)) / NS_PER_S).max(PIECE);
         let piece = floor_power_of_two(bytes_max / u64::from(lanes.max(2))).clamp(PIECE, CHUNK);
         Self { bytes_per_s, bytes_max, piece }
     }
@@ -37,8 +63,13 @@ impl InflightLimit {
     }
 }
 
+/// The time for which the limit keeps a path busy.
+fn queue_time(rtt_ns: Time) -> Time {
+    rtt_ns.saturating_add(rtt_ns.max(DRAIN_TIME))
+}
+
 /// Whether a path needs a limit, because it would drain `lanes` full lanes too slowly.
-pub(crate) fn is_slow(bytes_per_s: u64, lanes: u16) -> bool {
+fn is_slow(bytes_per_s: u64, lanes: u16) -> bool {
     bytes_per_s.saturating_mul(UNLIMITED_DRAIN_S) < u64::from(lanes) * u64::from(LANE_TASKS_MAX) * CHUNK
 }
 

@@ -1,5 +1,6 @@
 //! The table of peers, and the state of each: its incarnation, its lanes on all workers, its path and its last dial
 //! error.
+mod ack_window;
 pub(super) mod inflight_limit;
 pub(super) mod latency;
 pub(super) mod pacing_delay;
@@ -12,7 +13,8 @@ use core::ops::Bound;
 use dwcp_abi::wire::{CHUNK_BYTES, EARLY_PACKS_MAX, EARLY_PACKS_MIN};
 
 use crate::io::{LaneId, PeerId, Time};
-use inflight_limit::InflightLimit;
+use ack_window::AckWindow;
+use inflight_limit::{InflightLimit, PathFacts};
 use latency::LatencyEstimator;
 use pacing_delay::PacingDelay;
 
@@ -141,6 +143,8 @@ pub(super) struct Peer {
     pub(super) pacing_delay: PacingDelay,
     /// The bandwidth-delay product in bytes, or 0 if unknown.
     pub(super) window: u64,
+    pub(super) path: PathFacts,
+    pub(super) ack_window: AckWindow,
     /// The in-flight limit, if the path is slow.
     pub(super) inflight_limit: Option<InflightLimit>,
     /// The time from sending a chunk to its acknowledgement.

@@ -1,14 +1,15 @@
 //! Shares a peer's lanes among its jobs in proportion to their weights, and enforces each job's rate limit.
 //!
-//! This is start-time fair queueing (P. Goyal, H. Vin, H. Cheng, SIGCOMM 1996). Virtual time counts bytes divided by
-//! weight. A job's next task starts at the finish tag of its last one, and the earliest start tag goes first. An idle
-//! job accumulates no credit. Each worker schedules its own lanes. A rate-limited job is sent only by its home worker,
-//! if that worker has lanes, so that one token bucket enforces the limit.
+//! This is start-time fair queueing (P. Goyal, H. Vin, H. Cheng, SIGCOMM 1996). Virtual time counts wire bytes divided
+//! by weight. A job's next task starts at the finish tag of its last one, and the earliest start tag goes first. An
+//! idle job accumulates no credit. Each worker schedules its own lanes. A rate-limited job is sent only by its home
+//! worker, if that worker has lanes, so that one token bucket enforces the limit.
 use alloc::collections::{BTreeMap, VecDeque};
 
-use dwcp_abi::wire::{CHUNK_BYTES, JobShare};
+use dwcp_abi::wire::{CHUNK_BYTES, JobShare, PIECE_BYTES};
 
 use crate::io::{JobKey, Owner, PeerId, Time};
+use crate::transfer::task::floor_power_of_two;
 
 /// The run queues of all peers, and the scheduling state of the jobs in them.
 #[derive(Debug, Default)]
@@ -72,14 +73,45 @@ impl FairQueue {
         self.due.take_if(|due| *due <= now).is_some()
     }
 
-    pub(super) fn set_share(&mut self, job: JobKey, share: JobShare, now: Time) {
-        let entry = self.jobs.entry(job).or_default();
-        if entry.share.bytes_per_s != share.bytes_per_s {
-            (entry.allowance, entry.counted) = (0, now);
-        }
+    /// Records the share that the owner of a job requests, and returns the one that should apply.
+    pub(super) fn request_share(&mut self, job: JobKey, share: JobShare) -> JobShare {
         // A peer's weight is untrusted, and its fetches share the lanes with our own jobs.
         let weight_max = if job.owner == Owner::Local { u8::MAX } else { JobShare::WEIGHT_MAX };
-        entry.share = JobShare { weight: share.weight.clamp(1, weight_max), ..share };
+        let entry = self.jobs.entry(job).or_default();
+        entry.requested = JobShare { weight: share.weight.min(weight_max), ..share };
+        entry.combined_share()
+    }
+
+    /// Records this node's lease for a peer's fetch, and returns the share that should apply.
+    pub(super) fn lease_share(&mut self, job: JobKey, lease: JobShare) -> JobShare {
+        let entry = self.jobs.entry(job).or_default();
+        entry.lease = Some(lease);
+        entry.combined_share()
+    }
+
+    pub(super) fn set_share(&mut self, job: JobKey, share: JobShare, now: Time) {
+        let clock = self.peers.get(&job.peer).map_or(0, |queue| queue.clock);
+        let entry = self.jobs.entry(job).or_default();
+        if entry.share.bytes_per_s == 0 {
+            entry.allowance = 0;
+            entry.counted = now;
+        } else {
+            // The debt stays, or each change of a cap would let another task through.
+            entry.ready_at(now);
+        }
+        let weight = share.weight.max(1);
+        // The last task is charged again at the new weight, so that a job that becomes urgent need not wait for it.
+        let lead = entry.finish.saturating_sub(clock);
+        entry.finish = clock + lead * u64::from(entry.share.weight) / u64::from(weight);
+        entry.share = JobShare { weight, ..share };
+    }
+
+    /// The longest piece for a job. A whole chunk of a tightly limited job would be a burst that delays the others.
+    pub(super) fn piece_max(&self, job: JobKey) -> u64 {
+        match self.jobs.get(&job).map_or(0, |entry| entry.share.bytes_per_s) {
+            0 => u64::from(CHUNK_BYTES),
+            rate => floor_power_of_two((rate / PIECES_PER_S).max(u64::from(PIECE_BYTES))),
+        }
     }
 
     /// A job's scheduling weight.
@@ -95,11 +127,14 @@ impl FairQueue {
         }
     }
 
-    /// The queued bytes of all jobs to the same peer whose weight is at least this job's, including its own.
-    pub(super) fn competing_queued_bytes(&self, job: JobKey) -> u64 {
-        let (weight, of_peer) = (self.weight(job), |owner, id| JobKey { peer: job.peer, owner, id });
+    /// The queued bytes of all jobs to the same peer whose weight is at least this job's, including its own, but
+    /// without those that `is_exempt` selects.
+    pub(super) fn competing_queued_bytes(&self, job: JobKey, is_exempt: impl Fn(JobKey) -> bool) -> u64 {
+        let weight = self.weight(job);
+        let of_peer = |owner, id| JobKey { peer: job.peer, owner, id };
         let entries = self.jobs.range(of_peer(Owner::Local, 0)..=of_peer(Owner::Remote, u64::MAX));
-        entries.filter(|(_, entry)| entry.share.weight >= weight).map(|(_, entry)| entry.queued_bytes).sum()
+        let competing = entries.filter(|(other, entry)| entry.share.weight >= weight && !is_exempt(**other));
+        competing.map(|(_, entry)| entry.queued_bytes).sum()
     }
 
     /// Whether a job has its own rate limit, which keeps it on its home worker.
@@ -137,7 +172,8 @@ impl FairQueue {
         self.jobs.get(&job).map_or(clock, |entry| entry.finish.max(clock))
     }
 
-    /// Charges a job for a task of `bytes`.
+    /// Charges a job for a task with `bytes` of payload. The task is not encoded yet, so its size on the wire is
+    /// estimated from the job's recent tasks.
     pub(super) fn charge(&mut self, job: JobKey, bytes: u64, now: Time) {
         let start = self.start_tag(job);
         self.peers.entry(job.peer).or_default().clock = start;
@@ -147,22 +183,46 @@ impl FairQueue {
         }
         let weight = u64::from(entry.share.weight);
         // A hole costs at least its frame, so that a sparse file cannot starve the other jobs.
-        entry.finish = start + bytes.max(FRAME_COST) * WEIGHT_SCALE / weight;
+        entry.finish = start + entry.wire_ratio.apply(bytes).max(FRAME_COST) * WEIGHT_SCALE / weight;
         entry.allowance = entry.allowance.saturating_sub(bytes as i64);
     }
 
-    /// Refunds tokens for bytes that did not go over the wire.
-    pub(super) fn refund(&mut self, job: JobKey, bytes: u64) {
+    /// Records the size on the wire of a task that was charged for `payload_bytes`, and refunds the tokens that it saved.
+    pub(super) fn sent(&mut self, job: JobKey, payload_bytes: u64, wire_bytes: u64) {
         if let Some(entry) = self.jobs.get_mut(&job) {
-            entry.allowance = entry.allowance.saturating_add(bytes as i64);
+            entry.wire_ratio.add(payload_bytes, wire_bytes);
+            entry.allowance = entry.allowance.saturating_add(payload_bytes.saturating_sub(wire_bytes) as i64);
         }
+    }
+}
+
+/// The ratio of wire bytes to payload, as two sums that decay with each task.
+#[derive(Debug, Default)]
+struct WireRatio {
+    payload_bytes: u64,
+    wire_bytes: u64,
+}
+
+impl WireRatio {
+    fn add(&mut self, payload_bytes: u64, wire_bytes: u64) {
+        self.payload_bytes = self.payload_bytes - self.payload_bytes / RATIO_TASKS + payload_bytes;
+        self.wire_bytes = self.wire_bytes - self.wire_bytes / RATIO_TASKS + wire_bytes.min(payload_bytes);
+    }
+
+    fn apply(&self, payload_bytes: u64) -> u64 {
+        payload_bytes.saturating_mul(self.wire_bytes).checked_div(self.payload_bytes).unwrap_or(payload_bytes)
     }
 }
 
 /// A job's fair-queueing and token bucket state.
 #[derive(Debug, Default)]
 pub(super) struct FairQueueEntry {
+    /// The share that applies.
     share: JobShare,
+    /// On the home worker: the share that the job's owner has requested, and this node's lease if a peer owns the job.
+    requested: JobShare,
+    lease: Option<JobShare>,
+    wire_ratio: WireRatio,
     /// The finish tag of the job's last task.
     finish: u64,
     /// The token bucket, in bytes. The job waits while it is negative.
@@ -176,6 +236,16 @@ pub(super) struct FairQueueEntry {
 }
 
 impl FairQueueEntry {
+    /// The leased weight if there is one, and the lower of the two rate limits.
+    fn combined_share(&self) -> JobShare {
+        let Some(lease) = self.lease else { return self.requested };
+        let limits = [self.requested.bytes_per_s, lease.bytes_per_s];
+        JobShare {
+            weight: if lease.weight > 0 { lease.weight } else { self.requested.weight },
+            bytes_per_s: limits.into_iter().filter(|limit| *limit > 0).min().unwrap_or(0),
+        }
+    }
+
     /// The earliest time at which the job may send its next task.
     fn ready_at(&mut self, now: Time) -> Time {
         let rate = self.share.bytes_per_s;
@@ -223,12 +293,63 @@ const BURST_DIVISOR: u64 = 10;
 /// Scales virtual time, so that small tasks of high-weight jobs do not round to zero.
 const WEIGHT_SCALE: u64 = 16;
 const FRAME_COST: u64 = CHUNK_BYTES as u64 / 512;
+/// The number of tasks over which a job's compression ratio is averaged.
+const RATIO_TASKS: u64 = 4;
+/// A limited job sends at least this many pieces a second, unless they would be smaller than [`PIECE_BYTES`].
+const PIECES_PER_S: u64 = 2;
 const PROBE_INTERVAL_MIN: Time = 1_000_000_000;
 const PROBE_INTERVAL_MAX: Time = 4_000_000_000;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const JOBS: [JobKey; 2] = [
+        JobKey { peer: PeerId(1), owner: Owner::Local, id: 1 },
+        JobKey { peer: PeerId(1), owner: Owner::Remote, id: 1 },
+    ];
+
+    /// Sends `tasks` chunks, and returns the wire bytes of each of [`JOBS`], which compress by `ratios`.
+    fn serve(queue: &mut FairQueue, ratios: [u64; 2], tasks: usize) -> [u64; 2] {
+        let mut wire_bytes = [0; 2];
+        for _ in 0..tasks {
+            let next = usize::from(queue.start_tag(JOBS[1]) < queue.start_tag(JOBS[0]));
+            let chunk = u64::from(CHUNK_BYTES);
+            queue.charge(JOBS[next], chunk, 0);
+            queue.sent(JOBS[next], chunk, chunk / ratios[next]);
+            wire_bytes[next] += chunk / ratios[next];
+        }
+        wire_bytes
+    }
+
+    #[test]
+    fn jobs_of_equal_weight_get_equal_wire_bytes_however_they_compress() {
+        let [compressible, incompressible] = serve(&mut FairQueue::default(), [60, 1], 6000);
+        assert!(
+            compressible.abs_diff(incompressible) < incompressible / 20,
+            "{compressible} {incompressible}"
+        );
+    }
+
+    #[test]
+    fn job_that_becomes_urgent_is_served_next() {
+        let mut queue = FairQueue::default();
+        queue.set_share(JOBS[0], JobShare { weight: 1, bytes_per_s: 0 }, 0);
+        queue.set_share(JOBS[1], JobShare { weight: 16, bytes_per_s: 0 }, 0);
+        serve(&mut queue, [1, 1], 2);
+        queue.set_share(JOBS[0], JobShare { weight: 200, bytes_per_s: 0 }, 0);
+        assert_eq!(serve(&mut queue, [1, 1], 8)[1], 0);
+    }
+
+    #[test]
+    fn peer_cannot_override_the_lease_of_its_fetch() {
+        let share = |weight, bytes_per_s| JobShare { weight, bytes_per_s };
+        let mut queue = FairQueue::default();
+        assert_eq!(queue.request_share(JOBS[1], share(200, 500)), share(16, 500));
+        assert_eq!(queue.lease_share(JOBS[1], share(1, 900)), share(1, 500));
+        assert_eq!(queue.request_share(JOBS[1], share(16, 0)), share(1, 900));
+        assert_eq!(queue.lease_share(JOBS[1], share(0, 0)), share(16, 0));
+    }
 
     #[test]
     fn frequent_refills_lose_no_tokens() {

@@ -13,17 +13,30 @@ use super::SendSide;
 use crate::io::{JobKey, PeerId, Time, WorkerMessage};
 use crate::transfer::context::Context;
 use crate::transfer::peers::Peer;
-use crate::transfer::peers::inflight_limit::{InflightLimit, is_slow};
+use crate::transfer::peers::inflight_limit::PathFacts;
 
 impl SendSide {
-    /// Sets a job's weight and rate limit.
+    /// Sets the weight and rate limit that the owner of a job requests.
     pub(crate) fn set_share(&mut self, cx: &mut Context, job: JobKey, share: JobShare) {
         if self.jobs.contains_key(&job) {
-            self.fair_queue.set_share(job, share, cx.now);
-            cx.outputs.broadcast(&WorkerMessage::Share { job, share });
-            self.schedule(cx, job);
-            self.announce_work(cx, job);
+            let share = self.fair_queue.request_share(job, share);
+            self.apply_share(cx, job, share);
         }
+    }
+
+    /// Restricts a fetch that a peer started.
+    pub(crate) fn set_lease(&mut self, cx: &mut Context, job: JobKey, lease: JobShare) {
+        if self.jobs.contains_key(&job) {
+            let share = self.fair_queue.lease_share(job, lease);
+            self.apply_share(cx, job, share);
+        }
+    }
+
+    fn apply_share(&mut self, cx: &mut Context, job: JobKey, share: JobShare) {
+        self.fair_queue.set_share(job, share, cx.now);
+        cx.outputs.broadcast(&WorkerMessage::Share { job, share });
+        self.schedule(cx, job);
+        self.announce_work(cx, job);
     }
 
     /// Wakes the rate-limited jobs. If a job's home has no lanes, the other workers may request work again.
@@ -70,15 +83,26 @@ impl SendSide {
         rtt_ns: Time,
     ) {
         self.fit_lanes(cx, peer, bytes_per_s, rtt_ns);
-        let (most, lanes) = (self.active_lanes_max(cx, peer), cx.peers.lanes_of(peer));
+        let most = self.active_lanes_max(cx, peer);
+        let lanes = cx.peers.lanes_of(peer);
         // Each worker uses at least one lane, however few the path needs.
         let workers = cx.peers.get(peer).map_or(0, Peer::workers);
         // The rate may be known before all lanes are up.
-        let expected = lanes.max(cx.config.initial_streams).min(most).max(workers);
-        cx.peers.get_or_insert(peer).inflight_limit = bytes_per_s
-            .filter(|&rate| is_slow(rate, expected))
-            .map(|rate| InflightLimit::new(rate, rtt_ns, lanes.min(most)));
+        let expected_lanes = lanes.max(cx.config.initial_streams).min(most).max(workers);
+        let state = cx.peers.get_or_insert(peer);
+        state.path =
+            PathFacts { bytes_per_s, rtt_ns, expected_lanes, active_lanes: lanes.min(most), workers };
+        state.inflight_limit = state.path.inflight_limit(&state.ack_window);
         self.pump(cx, peer);
+    }
+
+    /// Feeds an acknowledged task to the window that limits a path of unknown rate.
+    pub(super) fn clock_window(cx: &mut Context, peer: PeerId, wire_bytes: u64) {
+        let now = cx.now;
+        if let Some(state) = cx.peers.get_mut(peer).filter(|state| state.path.bytes_per_s.is_none()) {
+            state.ack_window.on_acknowledged(wire_bytes, state.path.rtt_ns, now);
+            state.inflight_limit = state.path.inflight_limit(&state.ack_window);
+        }
     }
 
     /// Computes how many lanes a rate limit can keep busy. Long paths have no such bursts, and rate control sets their

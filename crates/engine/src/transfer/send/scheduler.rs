@@ -49,6 +49,7 @@ impl SendSide {
         let inflight_limit = cx.peers.get(peer).and_then(|state| state.inflight_limit);
         let (lanes, is_busy) =
             (cx.peers.lanes_that_share(peer), cx.lanes.resolve(lane).is_some_and(|lane| lane.load() > 0));
+        let piece_max = self.fair_queue.piece_max(job);
         let Some((attempt, work)) = self.work_of(job) else { return false };
         if no_buffer && work.needs_buffer() {
             return false;
@@ -59,7 +60,7 @@ impl SendSide {
             return false;
         }
         let piece = inflight_limit.map_or(share, |inflight_limit| share.min(inflight_limit.piece));
-        let Some(next) = work.next(piece) else { return false };
+        let Some(next) = work.next(piece.min(piece_max)) else { return false };
         work.is_started = true;
         self.take_lane(cx, job, lane, next.bytes());
         self.served = Some(peer);
@@ -129,7 +130,11 @@ impl SendSide {
             }
         }
         let (_, job) = first?;
-        (self.may_commit(cx, job) || self.is_hedged(job)).then_some(job)
+        if self.may_commit(cx, job) || self.is_hedged(job) {
+            return Some(job);
+        }
+        cx.peers.get_or_insert(peer).ack_window.on_limiting();
+        None
     }
 
     /// Whether a job's next task is a hedge for a late lane. The in-flight limit does not apply to it.
@@ -160,8 +165,12 @@ impl SendSide {
     fn may_commit(&self, cx: &Context, job: JobKey) -> bool {
         let Some(state) = cx.peers.get(job.peer) else { return true };
         let Some(inflight_limit) = state.inflight_limit else { return true };
-        self.fair_queue.competing_queued_bytes(job) <= inflight_limit.bytes_max
-            || state.lanes.iter().any(|&id| is_overdue(cx, id, inflight_limit))
+        // Reads that hang occupy no part of the path.
+        let queued = self.fair_queue.competing_queued_bytes(job, |other| self.reads.is_stalled(other));
+        let Some(excess) = queued.checked_sub(inflight_limit.bytes_max) else { return true };
+        // Only the overdue tasks are exempt. If one of them lifted the whole limit, the resulting queue would make
+        // every later task overdue too.
+        excess <= state.lanes.iter().map(|&id| overdue_bytes(cx, id, inflight_limit)).sum()
     }
 
     /// Whether work for the peer is queued here, or may be queued on another worker.
@@ -170,11 +179,19 @@ impl SendSide {
     }
 }
 
-fn is_overdue(cx: &Context, id: LaneId, inflight_limit: InflightLimit) -> bool {
-    cx.lanes.get(id).and_then(|lane| lane.unacknowledged.front()).is_some_and(|unacked| {
-        let bytes = cx.tasks.get(unacked.task.0).map_or(0, |task| task.bytes().1);
-        cx.now.saturating_sub(unacked.since) > inflight_limit.overdue_after(bytes)
-    })
+/// The queued bytes of a lane's tasks that something other than the path holds up: the lane is slow, or they have
+/// arrived and wait for the peer's disk.
+fn overdue_bytes(cx: &Context, id: LaneId, inflight_limit: InflightLimit) -> u64 {
+    let Some(lane) = cx.lanes.get(id) else { return 0 };
+    let overdue = lane.unacknowledged.iter().map_while(|unacked| {
+        let task = cx.tasks.get(unacked.task.0)?;
+        let is_overdue = cx.now.saturating_sub(unacked.since) > inflight_limit.overdue_after(task.bytes().1);
+        is_overdue.then(|| task.queued_bytes().1)
+    });
+    let bytes: u64 = overdue.sum();
+    // The tasks that the lane has not started to send wait behind the overdue ones.
+    let waiting = lane.ready.iter().filter_map(|task| cx.tasks.get(task.0)).map(|task| task.queued_bytes().1);
+    if bytes > 0 { bytes + waiting.sum::<u64>() } else { 0 }
 }
 
 #[cfg(test)]
@@ -251,15 +268,15 @@ mod tests {
         engine.send.schedule(&mut engine.cx, JOB);
         let (mut sent, mut most) = (0, 0);
         while let Some(output) = engine.poll_output() {
-            most = most.max(engine.send.fair_queue.competing_queued_bytes(JOB));
+            most = most.max(engine.send.fair_queue.competing_queued_bytes(JOB, |_| false));
             if let Output::SendPack { lane, .. } = output {
                 sent += 1;
                 engine.handle(MS, Input::Sent { lane, bytes: CHUNK });
             }
         }
-        assert_eq!((sent, engine.send.fair_queue.competing_queued_bytes(JOB)), (6, 6 * PIECE));
+        assert_eq!((sent, engine.send.fair_queue.competing_queued_bytes(JOB, |_| false)), (6, 6 * PIECE));
         assert!(most <= 2 * CHUNK, "{most} bytes at once");
         (0..4).map(LaneId).for_each(|lane| engine.handle(MS, Input::LaneDown { lane }));
-        assert_eq!(engine.send.fair_queue.competing_queued_bytes(JOB), 0);
+        assert_eq!(engine.send.fair_queue.competing_queued_bytes(JOB, |_| false), 0);
     }
 }

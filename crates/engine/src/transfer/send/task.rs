@@ -142,6 +142,10 @@ impl SendSide {
     pub(crate) fn task_sent(&mut self, cx: &mut Context, task: TaskId, bytes: u64) {
         let Some(task) = cx.tasks.get_mut(task.0) else { return };
         let (job, before) = task.queued_bytes();
+        // A lane that has failed reports no bytes, which says nothing about compression.
+        if bytes > 0 {
+            self.fair_queue.sent(job, task.bytes().1, bytes);
+        }
         let mut freed = None;
         match task {
             Task::Chunk { buffer, wire, .. } | Task::Pack { buffer, wire, .. } => {
@@ -158,11 +162,13 @@ impl SendSide {
         if let Some((job, _)) = cx.tasks.get(task.0).map(Task::bytes) {
             self.fair_queue.stop_probing(job);
         }
+        if let Some(&Task::Chunk { job, wire, .. } | &Task::Pack { job, wire, .. }) = cx.tasks.get(task.0) {
+            Self::clock_window(cx, job.peer, wire);
+        }
         match self.remove_task(cx, task) {
             Some(Task::Chunk { job, attempt, piece, wire, .. }) => {
                 let Piece { object, length, .. } = piece;
                 if cx.config.is_home(job) {
-                    self.fair_queue.refund(job, piece.bytes().saturating_sub(wire));
                     self.part_done(cx, job, attempt, object, length, wire);
                 } else {
                     cx.outputs.send_home(job, WorkerMessage::PartDone { job, attempt, object, length, wire });
@@ -179,7 +185,6 @@ impl SendSide {
                 if hedged == Some(true) {
                     self.report_resent(cx, job, attempt, wire);
                 } else if cx.config.is_home(job) {
-                    self.fair_queue.refund(job, pack.weight.saturating_sub(wire));
                     self.pack_counted(cx, AttemptId { job, attempt }, pack.entries, pack.bytes, wire);
                 } else {
                     let FullPack { entries, bytes, .. } = pack;

@@ -1,132 +1,147 @@
-//! What steering has measured and learned about the path to one peer.
+//! What steering has measured and concluded about the path to one peer.
 
-use std::collections::{BTreeSet, VecDeque};
-
-/// One report of the rate that a peer acknowledges.
-#[derive(Clone, Copy, Debug)]
-pub struct Sample {
-    /// The end of the interval, which is about a second long.
-    pub at_s: f64,
-    /// The delivery rate.
-    pub rate: f64,
-    /// Whether rate control is still in startup.
-    pub is_starting: bool,
-}
-
-/// Whether a path competes with the other active paths.
-#[derive(Clone, Debug, Default)]
-enum Coupling {
-    #[default]
-    Unknown,
-    Shared {
-        until_s: f64,
-    },
-    /// The path does not compete with `others`. It may compete with a path that becomes active later.
-    Separate {
-        until_s: f64,
-        others: BTreeSet<String>,
-    },
-}
+use super::SETTLE_S;
+use super::meter::Meter;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct PathState {
-    samples: VecDeque<Sample>,
-    coupling: Coupling,
-    /// The number of consecutive probes that found the path separate.
-    separate_verdicts: i32,
+    pub(super) meter: Meter,
+    /// The rate when nothing was capped, if the path took part in the last such period.
+    pub(super) open_rate: Option<f64>,
+    /// When the path last had a job.
+    pub(super) used_s: f64,
+    /// The lowest rate at which the path meets its deadlines.
+    pub(super) required_rate: f64,
     ceiling: Option<Ceiling>,
+    /// The number of consecutive tests that found a ceiling.
+    ceilings: i32,
+    shortfall: Option<Shortfall>,
 }
 
-/// A rate that the path did not exceed although the uplink had spare capacity.
+/// A rate that the path did not exceed although the link had spare capacity: the path has its own bottleneck.
 #[derive(Clone, Copy, Debug)]
 struct Ceiling {
     rate: f64,
     until_s: f64,
 }
 
+/// A period in which the path stays below its allocation and does not speed up.
+#[derive(Clone, Copy, Debug)]
+struct Shortfall {
+    since_s: f64,
+    first_rate: f64,
+}
+
+/// How a path follows its allocation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// The path has its allocation, or may still reach it.
+    Normal,
+    /// The path does not speed up.
+    Stuck,
+    /// The path has lost a rate that it had.
+    Fallen,
+}
+
 impl PathState {
-    /// Adds a sample, unless it is already known.
-    pub(super) fn observe(&mut self, sample: Sample) {
-        if self.samples.back().is_none_or(|last| sample.at_s > last.at_s) {
-            self.samples.retain(|old| sample.at_s - old.at_s <= ACTIVE_WINDOW_S);
-            self.samples.push_back(sample);
-        }
+    pub(super) fn rate(&self) -> f64 {
+        self.meter.rate()
     }
 
-    /// Drops the samples and the conclusions that no longer hold.
-    pub(super) fn expire(&mut self, now_s: f64, active: &BTreeSet<String>) {
-        self.samples.retain(|sample| now_s - sample.at_s <= ACTIVE_WINDOW_S);
-        self.ceiling = self.ceiling.filter(|ceiling| now_s < ceiling.until_s);
-        let holds = match &self.coupling {
-            Coupling::Unknown => true,
-            Coupling::Shared { until_s } => now_s < *until_s,
-            Coupling::Separate { until_s, others } => now_s < *until_s && active.is_subset(others),
-        };
-        if !holds {
-            self.coupling = Coupling::Unknown;
-        }
-    }
-
-    /// Whether the path has carried data for long enough to be compared. Short transfers never make it active.
-    pub(super) fn is_active(&self, now_s: f64) -> bool {
-        self.recent(now_s, ACTIVE_WINDOW_S).filter(|sample| sample.rate > 0.0).count() >= 2
-    }
-
-    pub(super) fn is_starting(&self, now_s: f64) -> bool {
-        self.recent(now_s, RATE_WINDOW_S).any(|sample| sample.is_starting)
-    }
-
-    /// The mean of the last two samples or so. A path that sends very little reports nothing, which counts as zero.
-    pub(super) fn rate(&self, now_s: f64) -> f64 {
-        let recent = || self.recent(now_s, RATE_WINDOW_S);
-        recent().map(|sample| sample.rate).sum::<f64>() / recent().count().max(1) as f64
-    }
-
-    fn recent(&self, now_s: f64, window_s: f64) -> impl Iterator<Item = &Sample> {
-        self.samples.iter().filter(move |sample| now_s - sample.at_s <= window_s)
+    /// Whether the path would meet its deadlines at its rate without caps.
+    pub(super) fn is_content(&self) -> bool {
+        self.required_rate <= self.open_rate.unwrap_or(0.0)
     }
 
     /// The most that the path is believed to carry, or infinity.
-    pub(super) fn ceiling(&self, now_s: f64) -> f64 {
-        self.ceiling.map_or(f64::INFINITY, |ceiling| ceiling.rate.max(self.rate(now_s)))
+    pub(super) fn ceiling(&self) -> f64 {
+        self.ceiling.map_or(f64::INFINITY, |ceiling| ceiling.rate.max(self.rate()))
     }
 
+    /// Drops a ceiling that is due for another test, or that the path has disproved.
+    pub(super) fn expire_ceiling(&mut self, now_s: f64) {
+        let Some(ceiling) = self.ceiling else { return };
+        // A test costs the later deadlines time, and gains nothing while this path's own are safe.
+        let is_safe = self.required_rate > 0.0 && SAFE * self.required_rate <= ceiling.rate;
+        if self.rate() > DISPROOF * ceiling.rate {
+            self.forget_ceiling();
+        } else if now_s >= ceiling.until_s && !is_safe {
+            self.ceiling = None;
+        }
+    }
+
+    /// Compares the path's rate with `planned`. A shortfall counts once it has lasted for long enough to conclude that
+    /// the path cannot get there.
+    pub(super) fn check(&mut self, now_s: f64, planned: f64) -> Progress {
+        let rate = self.rate();
+        if rate >= SHORT * planned {
+            self.shortfall = None;
+            return Progress::Normal;
+        }
+        // Rate control needs seconds to fill freed capacity, so a path that still grows gets more time.
+        let unchanged = self.shortfall.filter(|shortfall| rate <= GROWTH * shortfall.first_rate);
+        let shortfall = unchanged.unwrap_or(Shortfall { since_s: now_s, first_rate: rate });
+        self.shortfall = Some(shortfall);
+        if now_s - shortfall.since_s < SETTLE_S {
+            Progress::Normal
+        } else if self.ceiling.is_some() || rate < SHORT * shortfall.first_rate {
+            Progress::Fallen
+        } else {
+            Progress::Stuck
+        }
+    }
+
+    pub(super) fn clear_shortfall(&mut self) {
+        self.shortfall = None;
+    }
+
+    /// Limits the path's allocation to its present rate.
     pub(super) fn set_ceiling(&mut self, now_s: f64) {
-        self.ceiling = Some(Ceiling { rate: self.rate(now_s), until_s: now_s + CEILING_S });
+        self.hold(self.rate(), now_s + self.hold_s());
     }
 
-    pub(super) fn is_shared(&self) -> bool {
-        matches!(self.coupling, Coupling::Shared { .. })
+    /// Limits the path's allocation to its rate without caps, because another path has shown that there is no common
+    /// bottleneck. This ends before that path's ceiling does, so that this path gets a test of its own.
+    pub(super) fn infer_ceiling(&mut self, now_s: f64) {
+        if let Some(rate) = self.open_rate.filter(|_| self.ceiling.is_none()) {
+            self.hold(rate, now_s + INFERRED_SHARE * self.hold_s());
+        }
     }
 
-    pub(super) fn is_separate(&self) -> bool {
-        matches!(self.coupling, Coupling::Separate { .. })
+    /// The first verdict holds only briefly, because rates are erratic after a start. Later ones hold twice as long each
+    /// time, because each test idles a part of the link.
+    fn hold_s(&self) -> f64 {
+        match self.ceilings {
+            0 => FIRST_CEILING_S,
+            count => CEILING_S * 2_f64.powi((count - 1).min(CEILING_DOUBLINGS_MAX)),
+        }
     }
 
-    pub(super) fn set_shared(&mut self, now_s: f64) {
-        (self.coupling, self.separate_verdicts) = (Coupling::Shared { until_s: now_s + SHARED_S }, 0);
+    fn hold(&mut self, rate: f64, until_s: f64) {
+        self.ceiling = Some(Ceiling { rate, until_s });
+        self.ceilings = self.ceilings.saturating_add(1);
+        self.shortfall = None;
     }
 
-    /// The first verdict holds only briefly, because rates are erratic just after paths have started. Later verdicts hold
-    /// twice as long each time, so that probes become less frequent.
-    pub(super) fn set_separate(&mut self, now_s: f64, others: &BTreeSet<String>) {
-        let holds_s = match self.separate_verdicts {
-            0 => UNCONFIRMED_S,
-            verdicts => SEPARATE_S * 2_f64.powi((verdicts - 1).min(SEPARATE_DOUBLINGS_MAX)),
-        };
-        self.coupling = Coupling::Separate { until_s: now_s + holds_s, others: others.clone() };
-        self.separate_verdicts = self.separate_verdicts.saturating_add(1);
+    pub(super) fn forget_rates(&mut self) {
+        self.open_rate = None;
+        self.forget_ceiling();
     }
 
-    pub(super) fn forget_conclusions(&mut self) {
-        (self.coupling, self.ceiling) = (Coupling::Unknown, None);
+    fn forget_ceiling(&mut self) {
+        self.ceiling = None;
+        self.ceilings = 0;
+        self.shortfall = None;
     }
 }
 
-const RATE_WINDOW_S: f64 = 2.2;
-const ACTIVE_WINDOW_S: f64 = 3.5;
-const CEILING_S: f64 = 60.0;
-const SHARED_S: f64 = 600.0;
-const UNCONFIRMED_S: f64 = 4.0;
-const SEPARATE_S: f64 = 30.0;
-const SEPARATE_DOUBLINGS_MAX: i32 = 5;
+/// A path is short of its allocation below this share of it.
+const SHORT: f64 = 0.8;
+const GROWTH: f64 = 1.1;
+/// A path that exceeds its ceiling by this factor has none.
+const DISPROOF: f64 = 1.25;
+const SAFE: f64 = 1.05;
+const FIRST_CEILING_S: f64 = 10.0;
+const CEILING_S: f64 = 30.0;
+const INFERRED_SHARE: f64 = 0.75;
+const CEILING_DOUBLINGS_MAX: i32 = 4;

@@ -1,127 +1,178 @@
-//! Applies the allocator to measured rates, and converts its result into the weights of the dataplane's fair queue.
+//! Applies the allocation to measured rates, and converts its result into weights and caps.
 
 use super::path::PathState;
 use crate::allocator::allocation::{Rule, allocate};
-use crate::allocator::queue::{Deadline, Forecast, Job, Link, Queue};
+use crate::allocator::index::Weights;
+use crate::allocator::queue::{Forecast, Job, Link, Queue, bounded};
+use crate::allocator::selection::Selection;
 
-/// The inputs of one step. `peers` is parallel to `queue.paths`.
-pub(super) struct Inputs<'a> {
-    pub(super) now_s: f64,
-    pub(super) queue: &'a Queue,
-    pub(super) peers: &'a [String],
-    pub(super) rule: &'a Rule,
-}
-
-/// The rates that some paths and their jobs should get. The other entries are zero.
+/// A queue at measured rates, and its allocation.
 pub(super) struct Plan {
+    pub(super) queue: Queue,
+    /// The rate of each job.
     pub(super) jobs: Vec<f64>,
+    /// The sum for each path.
     pub(super) paths: Vec<f64>,
+    /// For each path, whether it gets all that its ceiling and the limits allow.
+    is_bounded: Vec<bool>,
+    /// For each path, how much more it gets than it would without caps.
+    gains: Vec<f64>,
 }
 
-impl Inputs<'_> {
-    /// Divides `total` among the jobs on the paths `members`, as if those paths had one bottleneck.
-    pub(super) fn plan_shared(&self, states: &[PathState], members: &[usize], total: f64) -> Plan {
-        let mut queue = self.queue.clone();
-        queue.uplink = Link { rate: total, forecast: hopeful(queue.uplink, total) };
-        for path in members {
-            let (link, state) = (&mut queue.paths[*path].link, &states[*path]);
-            let most = link.rate.min(total).min(state.ceiling(self.now_s));
-            let forecast = hopeful(*link, most);
-            *link = Link { rate: most.min(within_reach(state.rate(self.now_s), total)), forecast };
+impl Plan {
+    /// Allocates `capacity`. The `rate` of each link in `configured` is its limit, and `states` describes its paths.
+    pub(super) fn new(configured: &Queue, states: &[&PathState], capacity: f64, rule: &Rule) -> Self {
+        let mut queue = at_capacity(configured, capacity);
+        let mut demands = vec![0.0; states.len()];
+        queue.jobs.iter().for_each(|job| demands[job.path] += job.limit());
+        for (at, state) in states.iter().enumerate() {
+            let open_rate = state.open_rate.unwrap_or(0.0);
+            let link = &mut queue.paths[at].link;
+            link.rate = link.rate.min(state.ceiling());
+            demands[at] = demands[at].min(link.rate);
+            // A path that is in no hurry can grow step by step, so little is set aside for it at a time.
+            if state.is_content() {
+                link.rate = link.rate.min(within_reach(state.rate().max(open_rate), capacity));
+            }
         }
-        let on_members = |job: &usize| members.contains(&self.queue.jobs[*job].path);
-        let chosen: Vec<usize> = (0..self.queue.jobs.len()).filter(on_members).collect();
-        queue.jobs = chosen.iter().map(|job| self.queue.jobs[*job]).collect();
-        self.to_plan(chosen.into_iter().zip(allocate(&with_margins(queue), self.rule)))
+        let jobs = allocate(&queue, rule);
+        let mut paths = vec![0.0; states.len()];
+        queue.jobs.iter().zip(&jobs).for_each(|(job, rate)| paths[job.path] += rate);
+        let is_bounded = paths.iter().zip(demands).map(|(rate, demand)| *rate >= AT_BOUND * demand).collect();
+        let gains =
+            paths.iter().zip(states).map(|(rate, state)| rate - state.open_rate.unwrap_or(0.0)).collect();
+        Self { queue, jobs, paths, is_bounded, gains }
     }
 
-    /// Divides the present rate of each path among its own jobs.
-    pub(super) fn plan_separate(&self, states: &[PathState]) -> Plan {
-        let mut queue = Queue { uplink: Link::steady(f64::INFINITY), ..self.queue.clone() };
-        for (path, state) in queue.paths.iter_mut().zip(states) {
-            let guess = path.link.forecast.map_or(UNMEASURED_RATE, |forecast| forecast.median);
-            let known = [state.rate(self.now_s), guess].into_iter().find(|rate| *rate > 0.0);
-            let rate = known.unwrap_or(UNMEASURED_RATE).min(path.link.rate);
-            path.link = Link { rate, forecast: hopeful(path.link, rate) };
+    /// The cap of each job. One path is left uncapped if possible, so that it takes whatever the others leave.
+    pub(super) fn caps(&self) -> Vec<Option<f64>> {
+        let mut deadline_rates = vec![0.0; self.paths.len()];
+        for (job, rate) in self.queue.jobs.iter().zip(&self.jobs).filter(|(job, _)| job.due_in_s().is_some())
+        {
+            deadline_rates[job.path] += rate;
         }
-        self.to_plan(allocate(&with_margins(queue), self.rule).into_iter().enumerate())
-    }
-
-    fn to_plan(&self, rates: impl Iterator<Item = (usize, f64)>) -> Plan {
-        let mut plan = Plan { jobs: vec![0.0; self.queue.jobs.len()], paths: vec![0.0; self.peers.len()] };
-        for (job, rate) in rates {
-            plan.jobs[job] = rate;
-            plan.paths[self.queue.jobs[job].path] += rate;
-        }
-        plan
-    }
-
-    /// Whether the jobs on `paths` differ in a way that fair sharing between the paths ignores.
-    pub(super) fn needs_ranking(&self, paths: &[usize]) -> bool {
-        let jobs = || self.queue.jobs.iter().filter(|job| paths.contains(&job.path));
-        let highest = jobs().map(|job| job.priority).max();
-        jobs().any(|job| job.due_in_s().is_some() || Some(job.priority) != highest)
-    }
-
-    /// Weights in proportion to `rates`, for the jobs on paths where a deadline competes with another job.
-    pub(super) fn weights(&self, rates: &[f64]) -> Vec<Option<u8>> {
-        let mut paths = vec![PathLoad::default(); self.peers.len()];
-        for (job, rate) in self.queue.jobs.iter().zip(rates) {
-            let path = &mut paths[job.path];
-            path.jobs += 1.0;
-            path.rate_max = path.rate_max.max(*rate);
-            path.has_deadline |= job.due_in_s().is_some();
-        }
-        let weight = |path: &PathLoad, rate: f64| {
-            // Every job has a weight of at least 1, so the scale must grow with their number.
-            let scale = (WEIGHT_PER_COMPETITOR * (path.jobs - 1.0)).min(f64::from(u8::MAX));
-            let is_ranked = path.has_deadline && path.jobs > 1.0 && path.rate_max > 0.0;
-            is_ranked.then(|| (scale * rate / path.rate_max).round().max(1.0) as u8)
+        let by_claim = |a: &usize, b: &usize| {
+            deadline_rates[*a].total_cmp(&deadline_rates[*b]).then(self.gains[*a].total_cmp(&self.gains[*b]))
         };
-        self.queue.jobs.iter().zip(rates).map(|(job, rate)| weight(&paths[job.path], *rate)).collect()
+        let all = || 0..self.paths.len();
+        let fastest_bounded =
+            all().filter(|at| self.is_bounded[*at]).map(|at| self.paths[at]).fold(0.0, f64::max);
+        // TCP shares about equally, so without a cap this path would take bandwidth from a faster bounded one.
+        let uncapped = all().filter(|at| !self.is_bounded[*at]).max_by(by_claim);
+        let uncapped = uncapped.filter(|at| self.paths[*at] >= fastest_bounded);
+        // A capped job sends slightly less than its cap. If all are capped, the measured capacity would keep falling.
+        let gain = if uncapped.is_some() { 1.0 } else { ALL_CAPPED_GAIN };
+        let cap = |(job, rate): (&Job, &f64)| {
+            (!self.is_bounded[job.path] && uncapped != Some(job.path)).then_some(gain * rate)
+        };
+        self.queue.jobs.iter().zip(&self.jobs).map(cap).collect()
+    }
+
+    /// Weights in proportion to the rates, for the jobs that share a fair queue with a deadline. Each path has its own
+    /// queue, unless `is_one_queue`.
+    pub(super) fn weights(&self, is_one_queue: bool) -> Vec<Option<u8>> {
+        let group_of = |job: &Job| if is_one_queue { 0 } else { job.path };
+        let mut groups = vec![Group::default(); self.paths.len()];
+        for (job, rate) in self.queue.jobs.iter().zip(&self.jobs) {
+            let group = &mut groups[group_of(job)];
+            group.jobs += 1.0;
+            group.rate_max = group.rate_max.max(*rate);
+            group.has_deadline |= job.due_in_s().is_some();
+        }
+        let weight = |(job, rate): (&Job, &f64)| {
+            let group = groups[group_of(job)];
+            // Every job has a weight of at least 1, so the scale must grow with their number.
+            let scale = (WEIGHT_PER_COMPETITOR * (group.jobs - 1.0)).min(f64::from(u8::MAX));
+            let is_ranked = group.has_deadline && group.jobs > 1.0 && group.rate_max > 0.0;
+            is_ranked.then(|| (scale * rate / group.rate_max).round().max(1.0) as u8)
+        };
+        self.queue.jobs.iter().zip(&self.jobs).map(weight).collect()
+    }
+
+    /// Whether the deadlines can afford a probe, during which they get only their share under TCP. Each near one needs
+    /// `slack_min_s`.
+    pub(super) fn affords_probe(&self, slack_min_s: f64, is_first: bool) -> bool {
+        let selection = Selection::new(&self.queue, &Weights::HEURISTIC);
+        let mut bytes = 0.0;
+        let mut endangered = 0;
+        for job in selection.served.iter().map(|job| &self.queue.jobs[*job]) {
+            bytes += job.left();
+            let due_in_s = job.due_in_s().unwrap_or(f64::INFINITY);
+            let slack_s = due_in_s - bytes / self.queue.uplink.current();
+            if slack_s >= slack_min_s || due_in_s >= DISTANT_S {
+                continue;
+            }
+            if job.deadline.is_some_and(|deadline| deadline.is_promised) {
+                return false;
+            }
+            endangered += 1;
+        }
+        // The deadlines that were given up may have their own bottlenecks, which only a probe can show.
+        endangered == 0 || is_first && selection.given_up.len() > endangered
     }
 }
 
 #[derive(Clone, Copy, Default)]
-struct PathLoad {
+struct Group {
     jobs: f64,
     rate_max: f64,
     has_deadline: bool,
 }
 
-/// The link's forecast, with its median raised above the measured `rate`. The allocator gives up on a deadline that is
-/// out of reach at the median. This must not happen because of a pessimistic forecast or measurement noise.
-fn hopeful(link: Link, rate: f64) -> Option<Forecast> {
-    let forecast = link.expecting_at_least(rate).forecast.unwrap_or(Forecast { low: rate, median: rate });
-    Some(Forecast { median: forecast.median.max(OPTIMISM * rate), ..forecast })
-}
-
-/// Makes each deadline earlier, as long as it stays reachable. A job that is paced for its deadline would otherwise end
-/// exactly on it, with no time to flush its files or to recover from a stall.
-fn with_margins(mut queue: Queue) -> Queue {
-    for at in 0..queue.jobs.len() {
-        let job = queue.jobs[at];
-        let whole_s = queue.time_alone_s(&Job { bytes_left: job.bytes_total, ..job });
-        let earliest_s = REACHABLE * queue.time_alone_s(&job);
-        if let Some(Deadline { due_in_s, .. }) = &mut queue.jobs[at].deadline {
-            *due_in_s = (*due_in_s - MARGIN_S - MARGIN_SHARE * whole_s).max(earliest_s).min(*due_in_s);
-        }
+/// The queue on a link of `capacity`. Forecasts only set how much lower than that the rate may turn out to be.
+fn at_capacity(configured: &Queue, capacity: f64) -> Queue {
+    let ratio = configured.uplink.forecast.map_or(1.0, |forecast| forecast.low / forecast.median);
+    let low = capacity * bounded(ratio).clamp(LOW_SHARE_MIN, 1.0);
+    // A deadline must not be given up because of noise in the measurement.
+    let forecast = Some(Forecast { low, median: OPTIMISM * capacity });
+    let mut queue = configured.clone();
+    queue.uplink = Link { rate: capacity, forecast };
+    for path in &mut queue.paths {
+        let limit = path.link.rate;
+        path.link.forecast = Some(Forecast { low: low.min(limit), median: (OPTIMISM * capacity).min(limit) });
+    }
+    for job in &mut queue.jobs {
+        // Bytes count as sent only once they are acknowledged and reported. A job would look late in its last seconds.
+        let unreported = (UNREPORTED_S * capacity).min(job.left() / 2.0);
+        job.bytes_left -= unreported.min(bounded(job.bytes_total - job.bytes_left));
     }
     queue
 }
 
-/// The most that is set aside for a path that now carries `rate`. It bounds the waste while rate control
-/// speeds the path up, and if the path cannot grow.
-pub(super) fn within_reach(rate: f64, total: f64) -> f64 {
-    1.5 * rate + 0.1 * total
+/// The rate at which a link meets all deadlines of `queue` with room to spare, or 0 if there are none.
+pub(super) fn sufficient_rate(queue: &Queue) -> f64 {
+    SUFFICIENT * required_rate(queue.jobs.iter())
 }
 
-/// The rate that is assumed until a path is measured: 100 Mbit/s. It affects only weights.
-const UNMEASURED_RATE: f64 = 12.5e6;
-const WEIGHT_PER_COMPETITOR: f64 = 19.0;
-/// A job aims to finish early by this time, plus a fraction of the time that the whole job would need alone.
-const MARGIN_S: f64 = 10.0;
-const MARGIN_SHARE: f64 = 0.1;
-/// A deadline is not moved closer than this multiple of the time that the job needs alone.
-const REACHABLE: f64 = 1.06;
-const OPTIMISM: f64 = 1.25;
+/// The lowest rate at which the deadlines of `jobs` are met one after the other.
+pub(super) fn required_rate<'a>(jobs: impl Iterator<Item = &'a Job>) -> f64 {
+    let mut due: Vec<(f64, f64)> = jobs.filter_map(|job| Some((job.due_in_s()?, job.left()))).collect();
+    due.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let mut bytes = 0.0;
+    let rates = due.into_iter().map(|(due_in_s, more)| {
+        bytes += more;
+        bytes / due_in_s
+    });
+    rates.fold(0.0, f64::max)
+}
+
+/// The most that is set aside for a path that now carries `rate`. It bounds the waste while rate control speeds the
+/// path up, and if the path cannot grow.
+pub(super) fn within_reach(rate: f64, capacity: f64) -> f64 {
+    1.5 * rate + 0.1 * capacity
+}
+
+/// A deadline this far away loses too little by a probe to object to it.
+pub(super) const DISTANT_S: f64 = 120.0;
+/// The slack that a nearer deadline needs for a probe, which costs it about 2 s.
+pub(super) const PROBE_SLACK_S: f64 = 8.0;
+const WEIGHT_PER_COMPETITOR: f64 = 57.0;
+const AT_BOUND: f64 = 0.97;
+const ALL_CAPPED_GAIN: f64 = 1.03;
+const OPTIMISM: f64 = 1.2;
+/// A wide forecast reflects a lack of history more than the present measurement does, and must not make promises
+/// pre-empt deadlines that fit.
+const LOW_SHARE_MIN: f64 = 0.9;
+const UNREPORTED_S: f64 = 1.0;
+/// Covers the floor, the low forecast and the slack of promises, so that no promise pre-empts.
+const SUFFICIENT: f64 = 1.3;

@@ -1,0 +1,168 @@
+//! Answers the urgencies of the jobs that peers start: consents to their promises, bounds the share of the link that
+//! their statements can win, and issues their leases.
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dwcp_abi::ipc::IncomingLease;
+use dwcp_abi::wire::{Consent, JobShare, Promise};
+use dwcp_learn::allocator::Priority;
+use dwcp_learn::allocator::steering::Share;
+
+use super::claims::{Claim, Key, PeerJob};
+use super::direction::Direction;
+use crate::jobs::{LEASE, RENEWAL, leased_rate};
+
+/// The state of the peers' jobs in one direction.
+#[derive(Default)]
+pub(super) struct Arbiter {
+    answers: BTreeMap<u64, Answer>,
+    /// For each peer, the seconds of the whole link that it has taken beyond [`PEER_SHARE`] while others waited.
+    debts_s: BTreeMap<String, f64>,
+    last_round: Option<Duration>,
+}
+
+/// The last lease of a job.
+#[derive(Clone, Copy)]
+struct Answer {
+    share: JobShare,
+    consent: Consent,
+    sent_at: Option<Duration>,
+}
+
+impl Arbiter {
+    /// The claim of a peer's job, as far as this node honours the peer's statement.
+    pub(super) fn claim(&self, incoming: &PeerJob) -> Claim {
+        let mut claim = Claim::of_peer_job(incoming);
+        if self.debt_s(&incoming.peer) >= DEBT_MAX_S {
+            claim.job.deadline = None;
+            claim.job.priority = claim.job.priority.min(Priority::Normal);
+        }
+        let has_consent = self.answers.get(&incoming.serial).is_some_and(|it| it.consent == Consent::Given);
+        claim
+            .job
+            .deadline
+            .iter_mut()
+            .for_each(|deadline| deadline.is_promised = has_consent && wants_promise(incoming));
+        claim
+    }
+
+    /// Returns the leases that are new or due for renewal. `shares` is parallel to `claims`, which include `jobs`.
+    pub(super) fn answer<'a>(
+        &mut self,
+        jobs: &[&'a PeerJob],
+        round: &Round,
+    ) -> Vec<(&'a PeerJob, IncomingLease)> {
+        self.charge(round);
+        let before = std::mem::take(&mut self.answers);
+        let mut admitted = Vec::new();
+        let mut leases = Vec::new();
+        for &incoming in jobs {
+            let key = Key::Incoming(incoming.serial);
+            let Some(at) = round.claims.iter().position(|claim| claim.key == key) else { continue };
+            let consent = self.consent(incoming, &round.claims[at], round, &admitted);
+            admitted.extend((consent == Consent::Given).then_some(key));
+            let last = before.get(&incoming.serial).copied().unwrap_or(UNRESTRICTED);
+            let Share { weight, cap } = round.shares[at];
+            let share = JobShare {
+                // The sender of an incoming job sets the weights in its own fair queue.
+                weight: weight.filter(|_| incoming.is_fetch).unwrap_or(0),
+                bytes_per_s: cap.map_or(0, |cap| leased_rate(cap, last.share.bytes_per_s)),
+            };
+            // The owner of a deadline waits for an answer, even for one that restricts nothing.
+            let has_deadline = incoming.urgency.is_some_and(|urgency| urgency.due_in_ms > 0);
+            let is_renewed = (has_deadline || share != UNRESTRICTED.share)
+                && last.sent_at.is_none_or(|sent_at| round.now >= sent_at + RENEWAL);
+            let is_sent = is_renewed || share != last.share || consent != last.consent;
+            if is_sent {
+                let duration_ms = LEASE.as_millis() as u32;
+                leases
+                    .push((incoming, IncomingLease { serial: incoming.serial, share, consent, duration_ms }));
+            }
+            let sent_at = if is_sent { Some(round.now) } else { last.sent_at };
+            self.answers.insert(incoming.serial, Answer { share, consent, sent_at });
+        }
+        leases
+    }
+
+    fn consent(&self, incoming: &PeerJob, claim: &Claim, round: &Round, admitted: &[Key]) -> Consent {
+        if !wants_promise(incoming) {
+            return Consent::Undecided;
+        }
+        if claim.is_promised() {
+            return Consent::Given;
+        }
+        let Some(deadline) = claim.job.deadline else { return Consent::Refused };
+        let others = || round.claims.iter().filter(|other| other.peer != claim.peer);
+        // The peer's debt must not reach its limit before the deadline, or this node would break the promise.
+        if let Some(capacity) = round.direction.capacity().filter(|_| others().next().is_some()) {
+            let excess_s = claim.job.bytes_left / capacity - PEER_SHARE * deadline.due_in_s;
+            if self.debt_s(&incoming.peer) + excess_s > DEBT_MAX_S {
+                return Consent::Refused;
+            }
+        }
+        // The peer has checked the path and its own promises, so only those of others can be in the way.
+        if !others().any(|other| other.is_promised() || admitted.contains(&other.key)) {
+            return Consent::Given;
+        }
+        match round.direction.admits(claim.key, admitted) {
+            Some(true) => Consent::Given,
+            Some(false) => Consent::Refused,
+            None => Consent::Undecided,
+        }
+    }
+
+    /// Charges each peer for what its urgent jobs took beyond its share while other claims were capped.
+    fn charge(&mut self, round: &Round) {
+        let last_round = self.last_round.replace(round.now).unwrap_or(round.now);
+        let allowed_s = PEER_SHARE * round.now.saturating_sub(last_round).as_secs_f64();
+        let capped = round.claims.iter().zip(round.shares).filter(|(_, share)| share.cap.is_some());
+        let waiting: BTreeSet<&Option<String>> = capped.map(|(claim, _)| &claim.peer).collect();
+        for claim in round.claims.iter().filter(|claim| matches!(claim.key, Key::Incoming(_))) {
+            let is_urgent = claim.job.deadline.is_some() || claim.job.priority > Priority::Normal;
+            if is_urgent
+                && waiting.iter().any(|peer| **peer != claim.peer)
+                && let Some(peer) = &claim.peer
+                && let Some(capacity) = round.direction.capacity()
+            {
+                *self.debts_s.entry(peer.clone()).or_default() +=
+                    round.direction.recent_bytes(claim.key) / capacity;
+            }
+        }
+        self.debts_s.values_mut().for_each(|debt_s| *debt_s -= allowed_s);
+        self.debts_s.retain(|_, debt_s| *debt_s > 0.0);
+    }
+
+    fn debt_s(&self, peer: &str) -> f64 {
+        self.debts_s.get(peer).copied().unwrap_or(0.0)
+    }
+}
+
+/// The result of scheduling one direction.
+pub(super) struct Round<'a> {
+    pub(super) now: Duration,
+    pub(super) direction: &'a Direction,
+    pub(super) claims: &'a [Claim],
+    /// Parallel to `claims`.
+    pub(super) shares: &'a [Share],
+}
+
+impl Round<'_> {
+    /// The share of a claim, or the default if this direction has no such claim.
+    pub(super) fn share(&self, key: Key) -> Share {
+        self.claims
+            .iter()
+            .position(|claim| claim.key == key)
+            .map_or_else(Share::default, |at| self.shares[at])
+    }
+}
+
+fn wants_promise(incoming: &PeerJob) -> bool {
+    incoming.urgency.is_some_and(|urgency| urgency.promise == Promise::Wanted)
+}
+
+const UNRESTRICTED: Answer =
+    Answer { share: JobShare { weight: 0, bytes_per_s: 0 }, consent: Consent::Undecided, sent_at: None };
+/// The share of a contested link that a peer's statements can win in the long run.
+const PEER_SHARE: f64 = 0.5;
+/// A peer can have the whole link for about twice this time before its statements are ignored.
+const DEBT_MAX_S: f64 = 1800.0;
