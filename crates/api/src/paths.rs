@@ -233,7 +233,7 @@ pub const PING_PATTERN: &str = "/api/v1/dwcp/peers/{name}/ping";
 
 /// The parameterless routes that version 0.1.0 had. The length of the array is part of its public type, so newer routes
 /// are added only to [`fixed`].
-pub const ALL: [&str; 43] = [
+pub const ALL: [&str; 42] = [
     HISTORY_PERFORMANCE,
     HISTORY_ALLOCATIONS,
     FLOWS,
@@ -262,7 +262,6 @@ pub const ALL: [&str; 43] = [
     LOGS,
     BREAKERS,
     TRANSFERS,
-    TRANSFER_QUOTE,
     TUNNELS,
     VERSION,
     OPENAPI,
@@ -280,6 +279,7 @@ pub const ALL: [&str; 43] = [
 ];
 
 const NEWER: &[&str] = &[
+    TRANSFER_QUOTE,
     CLUSTER_ROSTER,
     CLUSTER_INVITATIONS,
     CLUSTER_CONTACT,
