@@ -5,8 +5,8 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use dwcp_learn::allocator::steering::Steering;
 use dwcp_learn::allocator::{
-    Deadline, Job, Link, Model, Path, Priority, Queue, Rule, SHIPPED, Weights, allocate, check_deadline,
-    observe,
+    Deadline, Job, Link, Model, OBSERVATIONS, Path, Priority, Queue, Rule, SHIPPED, Weights, allocate,
+    check_deadline,
 };
 use dwcp_learn::model::ModelFile;
 
@@ -33,7 +33,7 @@ fn main() -> Result<()> {
         steering.step(now_s, &promised, &peers, &rule)
     });
     time("admission of one deadline, 250 promises", || check_deadline(&promised, &promised.jobs[0], 3600.0));
-    time("decision of the actor", || model.action(&observe(black_box(&promised))));
+    time("decision of the actor", || model.action(black_box(&[0.5; OBSERVATIONS])));
     println!("{}", dwcp_benches::report::load());
     ensure!(
         allocations.iter().all(|p99_ms| *p99_ms <= FLOOR_MS),

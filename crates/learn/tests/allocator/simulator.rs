@@ -101,3 +101,19 @@ fn a_replay_scores_the_deadlines_within_its_period() {
     assert_eq!((score.heuristic, score.model, score.deadlines), (0.5, 0.5, 2));
     assert_eq!(replay(&History { step_s: 0.0, ..history }, &model), None);
 }
+/// The first forecast is uncertain, so admission can promise only the distant deadlines. Their reservations must not
+/// take the link from the urgent one.
+#[test]
+fn on_first_contact_a_distant_promise_does_not_delay_an_urgent_deadline() {
+    for paths in [[0, 0, 0], [0, 1, 0]] {
+        let mut requests = [23.0, 42.0, 62.0].map(|deadline_s| request(1_500.0, deadline_s));
+        requests.iter_mut().zip(paths).for_each(|(request, path)| request.path = path);
+        let scenario = scenario(&requests);
+        let outcome = simulate(&scenario, Policy::HEURISTIC);
+        let finished = finish_times(&scenario, Policy::HEURISTIC);
+        assert!(
+            outcome.deadlines_met() == 1.0 && outcome.promises > 0,
+            "{outcome:?}, finished at {finished:?}"
+        );
+    }
+}

@@ -46,6 +46,9 @@ fn next_request(line: &mut Line) -> Option<Request> {
 fn a_forwarder_that_serves_a_wrong_piece_is_dropped_and_reported() {
     let (_directory, [mut a, mut b]) = members(CLEAR);
     let hostile = HostilePeer::new();
+    // The test answers on one lane only, and a request may use any lane of the link.
+    b.node.transport.min_streams = 1;
+    b.node.transport.max_streams = 1;
     introduce(&hostile, &mut b, hostile.address());
     tree(&a.node.export().join("tree"), &[4 << 20]);
     a.declare(TO_B);
