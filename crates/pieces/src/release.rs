@@ -127,7 +127,10 @@ impl Release {
     /// Removes the order's tree, unless it was switched to.
     pub(crate) fn discard(&self) {
         let Ok(parent) = self.open() else { return };
-        if self.has_exchanged(&parent) {
+        // After an exchange the hidden directory holds the previous release, so it stays if that is in doubt.
+        let Ok(marked) = self.marked_inode(&parent, &self.hidden) else { return };
+        let hidden = self.tree(&parent, &self.hidden).map(|tree| tree.stat.st_ino);
+        if marked.is_some() && marked != hidden {
             return;
         }
         // Under another name, a concurrent switch cannot publish the tree while it is being removed.

@@ -16,11 +16,18 @@ pub(crate) fn retry(app: &App, id: OrderId) -> Result<Order, OrderError> {
         let text = format!("order {id} moves a data set; repeat its command, or let the holders repair it");
         return Err(OrderError::Invalid(text));
     }
+    // No export confines an author's own absolute paths, so a new author could gain rights that the first one lacked.
+    let paths = [ledger.order.from.path(), ledger.order.into.path(), ledger.order.options.base.as_deref()];
+    let is_author = app.orders.lock().name == ledger.author;
+    if !is_author && paths.into_iter().flatten().any(|path| path.starts_with('/')) {
+        let text = format!("order {id} has an absolute path; retry it at its author, {}", ledger.author);
+        return Err(OrderError::Invalid(text));
+    }
     let receivers = members(app, retryable_receivers(&ledger, &app.orders.all()))?;
     if receivers.is_empty() {
         return Err(OrderError::Finished(format!(
-            "order {id} has no receiver to retry: each is done, was withdrawn, has left, or has a later order to the \
-             same destination"
+            "order {id} has no receiver to retry: each is done, has switched, was withdrawn, has left, or has a later \
+             order to the same destination"
         )));
     }
     Ok(Order {

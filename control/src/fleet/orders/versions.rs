@@ -73,6 +73,10 @@ pub(super) fn resolve_release(mesh: &Mesh, author: &Member, order: &Order) -> Re
         ));
     }
     let name = path.split_off(path.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1));
+    // The dataplane reads an empty name as a plain order, which would delete in place.
+    if name.is_empty() {
+        return Err("--atomic cannot replace the root directory; name a directory inside it".into());
+    }
     let source_path = order.from.path().unwrap_or_default().into();
     Ok(Release { directory: LocalPath { export: root, path, privileged, may_read }, name, source_path })
 }

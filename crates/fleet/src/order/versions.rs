@@ -74,7 +74,12 @@ fn relation(one: &Order, other: &Order) -> Option<Relation> {
 pub fn retryable_receivers(ledger: &Ledger, known: &Ledgers) -> Vec<String> {
     let own = footprint(ledger);
     let later = known.range(ledger.id + 1..).map(|(_, later)| &**later);
-    let overlapping: Vec<&Ledger> = later.filter(|later| footprint(later).overlaps(&own)).collect();
+    // Only the receiver knows whether an absolute path and a path in an export are the same.
+    let is_absolute = |ledger: &Ledger| ledger.order.into.path().map(|path| path.starts_with('/'));
+    let may_be_same =
+        |later: &Ledger| is_absolute(later).is_some() && is_absolute(later) != is_absolute(ledger);
+    let overlapping: Vec<&Ledger> =
+        later.filter(|later| may_be_same(later) || footprint(later).overlaps(&own)).collect();
     let is_retryable = |name: &&String| {
         let outcome = ledger.ends.get(*name).map(|end| end.outcome);
         let is_superseded = |later: &&Ledger| {
@@ -82,7 +87,12 @@ pub fn retryable_receivers(ledger: &Ledger, known: &Ledgers) -> Vec<String> {
             let has_failed = later.ends.get(*name).is_some_and(|end| end.outcome != Outcome::Done);
             has_or_gets(later, name) && !(has_failed && later.order.from == ledger.order.from)
         };
-        !matches!(outcome, Some(Outcome::Done | Outcome::Withdrawn)) && !overlapping.iter().any(is_superseded)
+        // A second switch to the same release would remove the previous one.
+        let has_switched =
+            ledger.order.options.atomic.is_some() && ledger.ends.get(*name).is_some_and(End::has_arrived);
+        !has_switched
+            && !matches!(outcome, Some(Outcome::Done | Outcome::Withdrawn))
+            && !overlapping.iter().any(is_superseded)
     };
     ledger.order.receivers.iter().filter(is_retryable).cloned().collect()
 }
@@ -170,5 +180,7 @@ mod tests {
     fn a_retry_never_replaces_the_data_of_a_later_order() {
         let known = ledgers(&["e/v1/ d/live/ aBCD", "e/v2/ d/live/ bD", "e/x d/other/ c"]);
         assert_eq!(retryable_receivers(&known[&1], &known), ["c", "d"]);
+        let known = ledgers(&["e/v1/ d/live/ AB", "e/v2/ /srv/d/live/ a"]);
+        assert_eq!(retryable_receivers(&known[&1], &known), ["b"], "the absolute path may lie in the export");
     }
 }
