@@ -5,10 +5,13 @@
 //! which only the near end knows. Another client of the same account therefore cannot join, even if a forced command
 //! confines that client.
 use std::io;
+use std::os::fd::IntoRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use nix::fcntl::{OFlag, open};
+use nix::sys::stat::Mode;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 
@@ -41,15 +44,19 @@ pub(super) fn listen(path: &Path, lanes: mpsc::Sender<UnixStream>) -> io::Result
 pub(super) fn target(path: &Path) -> Result<Target, Failure> {
     let name = path.file_name().unwrap_or_default().as_bytes();
     let is_named = name.len() == NAME_BYTES && name.iter().all(u8::is_ascii_hexdigit);
-    // A client that can write files could otherwise lead the path elsewhere with a symbolic link.
-    let is_of_node = is_named
-        && path.canonicalize().is_ok_and(|real| {
+    // A client that can write files could lead the path elsewhere with a symbolic link, also after this check. The
+    // descriptor pins the file until the process ends.
+    let opened = open(path, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()).ok();
+    let pinned = opened.map(|file| PathBuf::from(format!("/proc/self/fd/{}", file.into_raw_fd())));
+    let is_of_node = |pinned: &PathBuf| {
+        pinned.read_link().is_ok_and(|real| {
             real.file_name() == path.file_name() && real.parent().is_some_and(is_node_directory)
-        });
-    if !is_of_node {
+        })
+    };
+    let Some(pinned) = pinned.filter(|pinned| is_named && is_of_node(pinned)) else {
         return Err(Failure::general("this host does not run the temporary node that the connection is for"));
-    }
-    Ok(Target::Socket(path.to_owned()))
+    };
+    Ok(Target::Socket(pinned))
 }
 
 const NAME_BYTES: usize = 16;
@@ -73,9 +80,12 @@ mod tests {
         }
         let link = node.join(socket_name(2));
         symlink(&outside, &link).unwrap();
-        assert!(target(&own).is_ok());
-        for path in [outside, other, link, node.join(socket_name(3))] {
-            assert!(target(&path).is_err(), "{path:?}");
+        for path in [&outside, &other, &link, &node.join(socket_name(3))] {
+            assert!(target(path).is_err(), "{path:?}");
         }
+        let Ok(Target::Socket(pinned)) = target(&own) else { panic!("the node's own socket is refused") };
+        fs::write(&outside, "outside").unwrap();
+        fs::rename(&link, &own).unwrap();
+        assert_eq!(fs::read(pinned).unwrap(), b"", "a link that replaces the path later has no effect");
     }
 }
