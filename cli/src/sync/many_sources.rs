@@ -3,7 +3,8 @@
 use std::collections::HashSet;
 
 use dwcp_api::{
-    Direction, PathText, ReportSummary, SOURCES_MAX, SafeguardedRequest, SyncFlag, TransferState,
+    Direction, PathText, ReportSummary, SOURCES_MAX, SafeguardedRequest, SyncExtraFlag, SyncFlag,
+    TransferState,
 };
 
 use super::follow::{self, Ended, Following};
@@ -49,7 +50,10 @@ pub(super) fn split(mut request: SafeguardedRequest) -> Result<Vec<SafeguardedRe
     // A far end serves the directories of its sources only if there are more than the limit.
     let may_name_directories = request.direction == Direction::Send || is_numerous;
     // With -x, the file system of the directory would decide instead of that of each source.
-    if request.sync.paths.is_empty() && may_name_directories && !request.options.one_file_system {
+    let may_fold = may_name_directories && !request.options.one_file_system;
+    // With a dir-merge rule, the directory's own rule file would apply to the sources.
+    let has_merges = request.sync.rule_texts.iter().any(|rule| rule.as_bytes().starts_with(b":"));
+    if request.sync.paths.is_empty() && may_fold && !has_merges {
         fold(&mut request);
     }
     match obstacle {
@@ -84,6 +88,7 @@ fn obstacle(request: &SafeguardedRequest) -> Option<&'static str> {
         (may_overlap && request.options.delete, "--delete"),
         (may_overlap && request.sync.has(SyncFlag::RemoveSourceFiles), "--remove-source-files"),
         (may_overlap && backs_up, "--backup"),
+        (may_overlap && request.sync.has_extra(SyncExtraFlag::Force), "--force"),
     ];
     obstacles.into_iter().find_map(|(applies, option)| applies.then_some(option))
 }
@@ -234,6 +239,16 @@ mod tests {
         let [only] = &parts[..] else { panic!("{} transfers", parts.len()) };
         assert_eq!(Vec::from_iter(only.sources.iter().map(PathText::as_bytes)), [b"/s0/", b"/s1/"]);
         assert_eq!(Vec::from_iter(only.sync.paths.iter().map(Vec::len)), [300, 300]);
+    }
+
+    #[test]
+    fn force_and_rule_files_act_as_in_one_transfer() {
+        let mut forcing = request(|number| format!("/s{number}/"), TransferOptions::default());
+        forcing.sync.extra_flags.insert(SyncExtraFlag::Force);
+        assert!(split(forcing).unwrap_err().message.contains("--force"));
+        let mut merging = request(|number| format!("/s/f{number}"), TransferOptions::default());
+        merging.sync.rule_texts.push(PathText::new(":- .gitignore").unwrap());
+        assert!(split(merging).unwrap().iter().all(|part| part.sync.paths.is_empty()));
     }
 
     #[test]

@@ -116,6 +116,16 @@ fn an_unusable_file_stops_its_directory_even_if_errors_are_ignored() {
 }
 
 #[test]
+fn a_directory_that_one_of_two_sources_could_not_send_keeps_its_files() {
+    let space = Space::new();
+    create(&space, "a/d/new b/d/old to/d/old to/old");
+    space.put("b/d/f", "private words\n");
+    let job = Job { rules: &[": f"], flags: &[SyncFlag::IgnoreErrors], ..Job::default() };
+    assert!(!job.run(&space, &["a/", "b/"]).is_empty());
+    assert!(space.path("to/d/old").exists() && !space.path("to/old").exists());
+}
+
+#[test]
 fn the_files_of_a_peer_cannot_override_what_a_fetch_excludes() {
     let run = |flags, fetching| {
         let space = Space::new();

@@ -159,7 +159,9 @@ impl Receiver {
         let mut sweep = Sweep { root, protection, cache: RuleCache::default() };
         let start = dir_metadata_list.position();
         while let Some((header, path, _)) = dir_metadata_list.last() {
-            if header.flags & FLAG_MOUNTED == 0 {
+            // The names of a directory that the sender could not read completely would look removed.
+            let is_unread = options.ignores_errors && deleter.sent.has_failure(path);
+            if header.flags & FLAG_MOUNTED == 0 && !is_unread {
                 match directories.open(root, path, MkdirPolicy::Refuse) {
                     Ok(directory) => sweep.directory(&mut deleter, directories, &directory, path),
                     Err(entry_error) if delete_mode == Some(DeleteMode::Delete) => {

@@ -90,9 +90,18 @@ impl SeenNames {
         if self.hashes.len() - self.sorted > UNSORTED_MAX {
             self.sort();
         }
+        self.is_full || self.has(path, sent_as)
+    }
+
+    /// Whether the sender has reported a failure for a name, or has skipped it.
+    pub(crate) fn has_failure(&self, path: &[u8]) -> bool {
+        self.has(path, SeenAs::Failure)
+    }
+
+    fn has(&self, path: &[u8], sent_as: SeenAs) -> bool {
         let hash = self.hash(path) | sent_as as u64;
         let (sorted, others) = self.hashes.split_at(self.sorted);
-        self.is_full || sorted.binary_search(&hash).is_ok() || others.contains(&hash)
+        sorted.binary_search(&hash).is_ok() || others.contains(&hash)
     }
 
     /// Sorts the set, which makes [`SeenNames::contains`] fast. Returns false if it has overflowed.
