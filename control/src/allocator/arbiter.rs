@@ -117,16 +117,23 @@ impl Arbiter {
         let allowed_s = PEER_SHARE * round.now.saturating_sub(last_round).as_secs_f64();
         let capped = round.claims.iter().zip(round.shares).filter(|(_, share)| share.cap.is_some());
         let waiting: BTreeSet<&Option<String>> = capped.map(|(claim, _)| &claim.peer).collect();
+        let mut used_s: BTreeMap<&String, f64> = BTreeMap::new();
         for claim in round.claims.iter().filter(|claim| matches!(claim.key, Key::Incoming(_))) {
+            let (Some(peer), Some(capacity)) = (&claim.peer, round.direction.capacity()) else { continue };
             let is_urgent = claim.job.deadline.is_some() || claim.job.priority > Priority::Normal;
-            if is_urgent
-                && waiting.iter().any(|peer| **peer != claim.peer)
-                && let Some(peer) = &claim.peer
-                && let Some(capacity) = round.direction.capacity()
-            {
-                *self.debts_s.entry(peer.clone()).or_default() +=
-                    round.direction.recent_bytes(claim.key) / capacity;
+            let holds_others_back = is_urgent && waiting.iter().any(|other| **other != claim.peer);
+            // A peer whose statements are ignored still gets a fair share. If that repaid its debt, it would alternate
+            // between the whole link and that share.
+            let is_ignored = self.debt_s(peer) >= DEBT_MAX_S;
+            let has_rival = round.claims.iter().any(|other| other.peer != claim.peer);
+            if holds_others_back || (is_ignored && has_rival) {
+                *used_s.entry(peer).or_default() += round.direction.recent_bytes(claim.key) / capacity;
             }
+        }
+        for (peer, used_s) in used_s {
+            let debt_s = self.debts_s.entry(peer.clone()).or_default();
+            // An ignored peer takes nothing from others, so its debt does not grow.
+            *debt_s += if *debt_s >= DEBT_MAX_S { used_s.min(allowed_s) } else { used_s };
         }
         self.debts_s.values_mut().for_each(|debt_s| *debt_s -= allowed_s);
         self.debts_s.retain(|_, debt_s| *debt_s > 0.0);
