@@ -69,7 +69,10 @@ fn each_kind_of_traffic_is_counted_in_its_class_at_both_ends() {
     }
 
     let file = directory.path().join("file");
-    fs::write(&file, vec![7; FILE_BYTES]).unwrap();
+    // The classifier counts bytes on the wire, so the file must not compress.
+    let mut content = vec![0; FILE_BYTES];
+    blake3::Hasher::new().finalize_xof().fill(&mut content);
+    fs::write(&file, content).unwrap();
     run(&west, &format!("send {} east:incoming/", Path::display(&file)));
     run(&west, "ping east --count 2 --interval 10ms");
     run(&west, "cluster init");

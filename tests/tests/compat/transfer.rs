@@ -119,6 +119,8 @@ fn start_sender(binaries: &Path, peer: &Identity) -> Node {
     node.run("config set transport.min_streams=1 transport.initial_streams=1 transport.max_streams=1");
     // Fixed compression keeps the recording small.
     node.run("config set compression.enable_adaptive=false");
+    // The recorded receiver was not asked for its baselines, so it sends no answer about them.
+    node.run("config set compression.enable_delta_encoding=false");
     node.run(&format!("peers add b {RELAY} {}", peer.fingerprint()));
     files().iter().for_each(|(name, content)| write(name, content));
     node.run("send --detach tree b:data/");

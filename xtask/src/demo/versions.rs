@@ -28,6 +28,7 @@ pub(super) fn show(
     let program = File::open(programs.join("dwcp-control")).context("the demo's own program")?;
     program.take(bytes_max).read_to_end(&mut content).context("the demo's own program")?;
     berlin.change("config set transport.pacing_rate=200Mbps")?;
+    let stored = || berlin.query(&["stats", "compression"]).map(|stats| stats.number("baselines_synced"));
     let mut jobs = Vec::new();
     let mut equal = Equal::default();
     for (title, content) in
@@ -37,12 +38,11 @@ pub(super) fn show(
         let destination = format!("paris:{EXPORT}/program");
         let command = format!("send {} {destination}", source.display());
         let arguments = ["send".into(), source.clone().into_os_string(), destination.into()];
+        // Earlier transfers may have stored baselines too.
+        let stored_before = stored()?;
         jobs.push(super::make(title, &command, &arguments, nodes)?);
         equal = equal.and(verify::compare(&source, &paris.data().join("program"))?);
-        berlin.wait_until("to store the baseline", || {
-            let stats = berlin.query(&["stats", "compression"])?;
-            Ok((stats.text("baselines_synced") == jobs.len().to_string()).then_some(()))
-        })?;
+        berlin.wait_until("to store the baseline", || Ok((stored()? > stored_before).then_some(())))?;
     }
     berlin.show("stats compression --detailed", &["stats", "compression", "--detailed"].map(OsStr::new))?;
     berlin.change("config unset transport.pacing_rate")?;
