@@ -42,6 +42,8 @@ pub struct Steering {
     /// When the rates without caps were last measured on several paths.
     probed_s: Option<f64>,
     is_probing: bool,
+    /// The number of deadlines in the last step.
+    deadlines: usize,
     /// The paths whose caps demonstrably move bandwidth between them.
     sharing: Vec<String>,
     /// The queue of the last step at the measured rates.
@@ -94,9 +96,12 @@ impl Steering {
             self.is_probing = true;
             self.open_since_s = None;
         }
-        // An urgent deadline that arrives during a probe ends it.
-        self.is_probing =
-            self.is_probing && is_contested && self.affords_probe(queue, &plan, PROBE_SLACK_S / 2.0);
+        // An urgent deadline that arrives during a probe ends it. The others are not judged again, because a probe that
+        // finds more capacity makes more of them fit, with little slack until the new rate is fully measured.
+        let deadlines = queue.jobs.iter().filter_map(Job::due_in_s).count();
+        let has_arrival = deadlines > std::mem::replace(&mut self.deadlines, deadlines);
+        let is_interrupted = has_arrival && !self.affords_probe(queue, &plan, PROBE_SLACK_S / 2.0);
+        self.is_probing = self.is_probing && is_contested && !is_interrupted;
         let is_capping = is_contested && !self.is_probing && !self.is_allocated_anyway(peers, &plan);
         let caps = if is_capping {
             self.check_caps(now_s, peers, &plan);
