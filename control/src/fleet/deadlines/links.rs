@@ -3,7 +3,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dwcp_config::{Config, Rate, Schedule};
-use dwcp_fleet::calendar::{Forecast, Limit, LinkReport, Member, PromisedTransfer};
+use dwcp_fleet::calendar::{
+    Forecast, INCOMING_MAX, Limit, LinkReport, Member, PromisedTransfer, TRANSFERS_MAX,
+};
 
 use crate::app::App;
 use crate::prediction::Link;
@@ -45,9 +47,9 @@ pub(crate) fn publish_report(app: &App) -> LinkReport {
     let forwards = settings.config.fleet.forward && settings.config.enabled && !is_draining;
     let board = app.deadlines.lock();
     downlink.subtract_cross_traffic(board.unscheduled_bytes_per_s as u64);
-    let incoming = PromisedTransfer::merge(board.promised_incoming.clone());
+    let incoming = PromisedTransfer::merge(board.promised_incoming.clone(), INCOMING_MAX);
     drop(board);
-    let transfers = PromisedTransfer::merge(transfers.collect());
+    let transfers = PromisedTransfer::merge(transfers.collect(), TRANSFERS_MAX);
     let report = LinkReport { uplink, downlink, forwards, transfers, incoming };
     if let Err(error) = app.gossip.publish(TOPIC, &report) {
         tracing::debug!(component = "fleet", %error, "cannot publish the capacities of this node's links");

@@ -19,7 +19,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) use fill::End;
 pub(crate) use job::{Constraint, Job};
 pub use meter::Meter;
-pub use report::{Forecast, LIMITS_MAX, Limit, Link, LinkReport, PromisedTransfer, TRANSFERS_MAX};
+pub use report::{
+    Forecast, INCOMING_MAX, LIMITS_MAX, Limit, Link, LinkReport, PromisedTransfer, TRANSFERS_MAX,
+};
 
 /// A member, and its report if it has published one.
 #[derive(Debug, Clone)]
@@ -135,7 +137,7 @@ impl Calendar {
             let open = report.transfers.iter().filter(|transfer| transfer.deadline_ms > now_ms);
             transfers.extend(open.take(TRANSFERS_MAX).map(|transfer| Job::of_transfer(site, *transfer)));
             let open = report.incoming.iter().filter(|transfer| transfer.deadline_ms > now_ms);
-            transfers.extend(open.take(TRANSFERS_MAX).map(|transfer| Job::of_incoming(site, *transfer)));
+            transfers.extend(open.take(INCOMING_MAX).map(|transfer| Job::of_incoming(site, *transfer)));
         }
         links.iter_mut().flatten().for_each(|link| link.limits.sort_by_key(|limit| limit.from_s));
         let best = |links: &Vec<Link>| {

@@ -13,7 +13,7 @@ pub struct LinkReport {
     pub forwards: bool,
     /// The member's plain transfers that have a promised deadline, at most [`TRANSFERS_MAX`].
     pub transfers: Vec<PromisedTransfer>,
-    /// The same for the transfers that the member receives. Version 0.2.0 does not report them.
+    /// The same for the transfers that the member receives, at most [`INCOMING_MAX`]. Version 0.2.0 does not report them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub incoming: Vec<PromisedTransfer>,
 }
@@ -72,6 +72,8 @@ pub struct PromisedTransfer {
 pub const LIMITS_MAX: usize = 16;
 /// The most transfers in a report.
 pub const TRANSFERS_MAX: usize = 8;
+/// The most incoming transfers in a report. More would not fit into a fact, which 0.2.0 limits to 2 KiB.
+pub const INCOMING_MAX: usize = 4;
 
 impl Limit {
     /// Merges samples of a schedule, which are in the order of time, into at most [`LIMITS_MAX`] limits. The last limit
@@ -94,11 +96,12 @@ impl Limit {
 }
 
 impl PromisedTransfer {
-    /// Reduces `transfers` to [`TRANSFERS_MAX`]. The latest ones become one that has the earliest of their deadlines.
-    pub fn merge(mut transfers: Vec<Self>) -> Vec<Self> {
+    /// Reduces `transfers` to `count_max`, which is positive. The latest ones become one that has the earliest of their
+    /// deadlines.
+    pub fn merge(mut transfers: Vec<Self>, count_max: usize) -> Vec<Self> {
         transfers.sort_by_key(|transfer| transfer.deadline_ms);
-        for later in transfers.split_off(transfers.len().min(TRANSFERS_MAX)) {
-            let last = &mut transfers[TRANSFERS_MAX - 1];
+        for later in transfers.split_off(transfers.len().min(count_max)) {
+            let last = &mut transfers[count_max - 1];
             last.bytes_left = last.bytes_left.saturating_add(later.bytes_left);
         }
         transfers

@@ -92,14 +92,14 @@ fn merged_limits_and_transfers_never_allow_more_and_fit_into_a_fact() {
     let limits = Limit::merge(hours);
     assert_eq!((limits.len(), limits[LIMITS_MAX - 1].bytes_per_s), (LIMITS_MAX, Some((1 << 37) - 167)));
     let transfers = (0..20).map(|at| PromisedTransfer { bytes_left: 1 << 44, deadline_ms: (1 << 41) + at });
-    let transfers = PromisedTransfer::merge(transfers.collect());
+    let transfers = PromisedTransfer::merge(transfers.collect(), TRANSFERS_MAX);
     assert_eq!(transfers.iter().map(|transfer| transfer.bytes_left).sum::<u64>(), 20 << 44);
     let link = Link { limits, planning_bytes_per_s: Some(1 << 37), ..link(1 << 37) };
     let report = LinkReport {
         uplink: link.clone(),
         downlink: link,
         forwards: false,
-        incoming: transfers.clone(),
+        incoming: PromisedTransfer::merge(transfers.clone(), INCOMING_MAX),
         transfers,
     };
     assert!(serde_json::to_vec(&report).unwrap().len() <= 2048);
