@@ -11,9 +11,8 @@ const ROLLOUT: &str = "/api/v1/dwcp/rollout";
 const KEY: &str = "resources.network.bandwidth_limit";
 
 /// Sends a small file to the next node. `dwcp send` would cost more than the transfer.
-fn send(from: &Member, to: &Member, options: &Value) {
-    let request = json!({"direction": "send", "peer": to.name, "sources": [from.home.join("file")],
-                         "destination": "data/", "options": options});
+fn send(from: &Member, to: &Member) {
+    let request = json!({"direction": "send", "peer": to.name, "sources": [from.home.join("file")], "destination": "data/"});
     let (status, created) = from.request("POST", "/api/v1/dwcp/transfers", Some(&request)).unwrap();
     assert_eq!(status, 201, "{created}");
     let route = format!("/api/v1/dwcp/transfers/{}", serde_json::from_str::<Value>(&created).unwrap()["id"]);
@@ -21,7 +20,7 @@ fn send(from: &Member, to: &Member, options: &Value) {
 }
 
 /// Keeps all of `nodes` sending until the first one's rollout ends or pauses, and returns it.
-fn work_until_the_end(nodes: &[Member], options: &Value) -> Value {
+fn work_until_the_end(nodes: &[Member]) -> Value {
     let ended = |node: &Member| {
         let rollout = node.get(ROLLOUT)?["rollout"].take();
         ["complete", "rolled_back", "paused"].contains(&rollout["state"].as_str()?).then_some(rollout)
@@ -30,7 +29,7 @@ fn work_until_the_end(nodes: &[Member], options: &Value) -> Value {
         for (index, node) in nodes.iter().enumerate() {
             scope.spawn(move || {
                 node.until("the rollout ends", || {
-                    send(node, &nodes[(index + 1) % nodes.len()], options);
+                    send(node, &nodes[(index + 1) % nodes.len()]);
                     ended(node)
                 })
             });
@@ -48,7 +47,7 @@ fn a_harmful_change_is_rolled_back_and_a_harmless_one_completes() {
     let (url, messages) = collector();
     // The pacing rate keeps the usual goodput steady on a busy host.
     let fleet = Fleet::form_with(4, |index| {
-        json!({"transport": {"pacing_rate": "8Mbps"}, "compression": {"enable_delta_encoding": false},
+        json!({"transport": {"pacing_rate": "4Mbps"}, "compression": {"enable_delta_encoding": false},
              "rollout": {"webhook": if index == 2 { &url } else { "" }}})
     });
     for node in fleet.iter() {
@@ -62,7 +61,7 @@ fn a_harmful_change_is_rolled_back_and_a_harmless_one_completes() {
                 node.until("the member is a peer", || {
                     (node.run(&format!("ping {}", next.name)).code == 0).then_some(())
                 });
-                (0..12).for_each(|_| send(node, next, &json!({})));
+                (0..12).for_each(|_| send(node, next));
             });
         }
     });
@@ -70,7 +69,7 @@ fn a_harmful_change_is_rolled_back_and_a_harmless_one_completes() {
     assert!(refused.code != 0 && refused.stderr.contains("owner key"), "{}", refused.stderr);
 
     fleet[0].ok(&format!("rollout start {KEY}=800kbps --steps 25:1h,100:1h --interval 1s"));
-    let rollout = work_until_the_end(&fleet, &json!({}));
+    let rollout = work_until_the_end(&fleet);
     assert_eq!((&rollout["state"], &rollout["percent"]), (&json!("rolled_back"), &json!(25)), "{rollout}");
     let message = messages.recv_timeout(std::time::Duration::from_secs(120)).unwrap();
     assert!(message["text"].as_str().unwrap().contains("rolled back from 25 %: goodput is"), "{message}");
@@ -82,9 +81,7 @@ fn a_harmful_change_is_rolled_back_and_a_harmless_one_completes() {
     let started = |node: &Member| (node.get(ROLLOUT)?["rollout"]["id"] == 2).then_some(());
     fleet.iter().for_each(|node| node.until("it has started", || started(node)));
     fleet[0].restart();
-    // An overloaded host really slows some nodes more than others, which would be a breach. The analysis ignores the
-    // goodput of a transfer with its own limit. The rollout's simulation checks the rate of false alarms.
-    let rollout = work_until_the_end(&fleet, &json!({"bandwidth_limit": "8Mbps"}));
+    let rollout = work_until_the_end(&fleet);
     assert_eq!(rollout["state"], "complete", "{rollout}");
     for node in fleet.iter() {
         node.until("the report", || node.get(&format!("{ROLLOUT}/reports/2")));
