@@ -20,7 +20,7 @@ pub(crate) struct Row {
 }
 
 /// Both are fractions of the time left.
-struct Figures {
+struct Accuracy {
     width: f64,
     error: f64,
 }
@@ -48,19 +48,19 @@ pub(crate) fn run(scratch: &Scratch, rows: &[Row]) -> Result<()> {
     })?;
     println!("{:<12} {:>22} {:>26}", "", "width after 20 s", "error 10 s after the step");
     let mut json = serde_json::Map::new();
-    for (row, Measured { result: Figures { width, error }, void }) in rows.iter().zip(&measured) {
+    for (row, Measured { result: Accuracy { width, error }, void }) in rows.iter().zip(&measured) {
         println!("{:<12} {width:>22.3} {error:>26.3} {}", row.label, void.as_deref().unwrap_or_default());
         json.insert(row.label.clone(), json!({ "width": width, "error": error, "void": void }));
     }
     println!("both are relative to the time left; load {}", load());
     println!("{}", json!({ "bench": "learning step", "rows": json }));
     let holds =
-        |row: &Measured<Figures>| row.void.is_some() || row.result.width.max(row.result.error) <= FLOOR;
+        |row: &Measured<Accuracy>| row.void.is_some() || row.result.width.max(row.result.error) <= FLOOR;
     ensure!(measured.iter().all(holds), "a figure is above the floor of {FLOOR}");
     Ok(())
 }
 
-fn send(network: &Network, source: &Path, step: Instant) -> Result<Figures> {
+fn send(network: &Network, source: &Path, step: Instant) -> Result<Accuracy> {
     let peer = &network.peers[0];
     let id = network.sender.submit(peer.name(), source, 0)?;
     sleep(STEADY);
@@ -81,7 +81,7 @@ fn send(network: &Network, source: &Path, step: Instant) -> Result<Figures> {
     // The first ETA cannot foresee the step, so its width is compared with its own median.
     let steady = Sample::new(&steady, 0.0).eta.context("no ETA on the steady link")?;
     let halved = Sample::new(&halved, true_s).eta.context("no ETA after the step")?;
-    Ok(Figures {
+    Ok(Accuracy {
         width: (steady.high_s - steady.low_s) / steady.median_s,
         error: (halved.median_s - true_s).abs() / true_s,
     })
