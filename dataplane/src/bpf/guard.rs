@@ -7,7 +7,8 @@ use nix::time::ClockId;
 
 /// Returns a one-line reason if the guard must not attach to `port`.
 pub(super) fn refusal(port: u16) -> Option<String> {
-    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"]
+    // `/proc/self` would show the network namespace of the main thread, which may not be the guarded one.
+    let tables = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"]
         .map(|path| fs::read_to_string(path).unwrap_or_default());
     check_port(port, tables.iter().flat_map(|table| table.lines().skip(1)), &own_sockets())
 }
