@@ -8,7 +8,7 @@ use dwcp_abi::wire::{
 };
 use tokio::time::Instant;
 
-use super::LocalMember;
+use super::{EPOCH_TIMEOUT, LocalMember};
 use crate::attributes::Attributes;
 use crate::encoding::to_vec;
 use crate::error::{SubmitError, WriteError};
@@ -169,7 +169,10 @@ impl LocalMember {
         let is_gone = |anchor: &dwcp_consensus::Anchor| {
             anchor.epoch_config.members.iter().all(|other| other.keys.0 != member.signing_key)
         };
-        self.epoch(is_gone).await.map(drop).ok_or_else(|| WriteError::InDoubt(self.timeout_error()))
+        self.epoch(EPOCH_TIMEOUT, is_gone)
+            .await
+            .map(drop)
+            .ok_or_else(|| WriteError::InDoubt(self.timeout_error()))
     }
 
     /// Signs an encoded action with the owner key or this member's key, and submits it.

@@ -316,7 +316,7 @@ impl LocalMember {
         let has = |anchor: &Anchor| {
             anchor.epoch_config.members.iter().any(|member| member.replica == replica && member.keys == keys)
         };
-        self.epoch(has).await
+        self.epoch(ADMISSION_TIMEOUT, has).await
     }
 
     /// Proposes to remove a member. The removal takes effect when the next epoch begins.
@@ -331,8 +331,8 @@ impl LocalMember {
         }
         let is_refused =
             matches!(response, CommandResponse::Outcome(Outcome::Rejected(_) | Outcome::NeedsApproval(_)));
-        let is_over =
-            is_refused || self.epoch(|anchor| !anchor.epoch_config.contains(replica)).await.is_some();
+        let is_without = |anchor: &Anchor| !anchor.epoch_config.contains(replica);
+        let is_over = is_refused || self.epoch(EPOCH_TIMEOUT, is_without).await.is_some();
         // If this member asked to leave and the others now reject it, the removal succeeded and it has only missed the
         // end of the epoch.
         let has_left = || {
@@ -342,9 +342,9 @@ impl LocalMember {
         if is_over || has_left() { Ok(response) } else { Err(SubmitError::Timeout) }
     }
 
-    async fn epoch(&self, wanted: impl Fn(&Anchor) -> bool) -> Option<Anchor> {
+    async fn epoch(&self, timeout: Duration, wanted: impl Fn(&Anchor) -> bool) -> Option<Anchor> {
         let mut anchor = self.anchor.clone();
-        let found = tokio::time::timeout(EPOCH_TIMEOUT, anchor.wait_for(|anchor| wanted(anchor))).await;
+        let found = tokio::time::timeout(timeout, anchor.wait_for(|anchor| wanted(anchor))).await;
         Some(found.ok()?.ok()?.clone())
     }
 
@@ -386,3 +386,6 @@ const COMMAND_BYTES_MAX: usize = 16 << 10;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 const EPOCH_TIMEOUT: Duration = Duration::from_secs(20);
+/// An epoch ends with a checkpoint of the whole state, which is slow on a busy host. The admitted node already counts
+/// towards the quorum, so the member waits almost as long as that node does.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(100);
