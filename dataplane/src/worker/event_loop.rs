@@ -94,7 +94,7 @@ impl Worker {
         let has_commands = self.accepts_commands() && !self.cx.control.may_sleep();
         let has_file_work = self.cx.io_threads.has_outcomes() || self.parts.files.has_evicted();
         let has_events = !self.inbox.is_empty() || !self.completions.is_empty();
-        if has_outputs || has_commands || has_file_work || has_events {
+        if has_outputs || has_commands || has_file_work || has_events || self.stopping {
             return Wait::Now;
         }
         let next = self.next_housekeeping.min(self.parts.lanes.next_timer());
