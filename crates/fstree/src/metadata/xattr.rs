@@ -73,6 +73,11 @@ impl AttributeReader {
         })
     }
 
+    /// Whether any attributes are read.
+    pub(crate) fn any(&self) -> bool {
+        self.kinds.any()
+    }
+
     /// The note for an older receiver to show. Such a receiver would otherwise ignore privileged attributes silently.
     pub(crate) fn note_for_old_receiver(&self) -> Option<&'static str> {
         self.has_sent_privileged.then_some(OLD_RECEIVER)

@@ -1,4 +1,5 @@
 //! The sending side: walks the sources, reads small files and fills packs.
+mod by_status;
 pub(crate) mod consistency;
 pub(crate) mod offers;
 pub(crate) mod old_version;

@@ -78,7 +78,8 @@ impl Scanner {
             }
             Some(Type::File | Type::Directory) if self.is_only_listed(kind) => self.visit_unopened(pack),
             Some(Type::Symlink) => self.visit_link(pack),
-            Some(Type::File | Type::Directory) => self.visit_opened(pack),
+            Some(Type::File) => self.visit_by_status(pack).map_or_else(|| self.visit_opened(pack), Ok),
+            Some(Type::Directory) => self.visit_opened(pack),
             Some(Type::Fifo | Type::CharacterDevice | Type::BlockDevice | Type::Socket) | None => {
                 self.visit_special(pack)
             }

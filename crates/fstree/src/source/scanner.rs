@@ -101,6 +101,8 @@ pub struct Scanner {
     pub(crate) links_nodes: bool,
     /// The receiver deletes nothing in the destination if that only leads to listed paths, even if it gets its entry.
     pub(crate) sends_implied_root: bool,
+    /// A dry run need not find out whether small files are readable.
+    pub(crate) defers_opening: bool,
     pub(crate) owners: OwnerNames,
     pub(crate) attributes: AttributeReader,
     /// An error to report for the current item, although the item is sent.
@@ -169,6 +171,7 @@ impl Scanner {
             objects: 0,
             seen: SeenFiles::new(SEEN_FILES_MAX, SEEN_MEMORY_MAX),
             links_nodes: false,
+            defers_opening: false,
             sends_implied_root: false,
             owners: OwnerNames::default(),
             pending_error: None,
@@ -257,6 +260,12 @@ impl Scanner {
     /// Sets whether the receiver replies to offers. Until this is enabled, all content is sent immediately.
     pub fn may_offer(&mut self, answers: bool) {
         self.offering.is_answered = answers;
+    }
+
+    /// Lets a dry run list small files without opening them, for a caller that opens them later.
+    #[must_use]
+    pub fn deferring_opens(self) -> Self {
+        Self { defers_opening: true, ..self }
     }
 
     /// Sets whether the receiver supports hard links between symbolic links or special files.
