@@ -52,8 +52,8 @@ pub(crate) fn content_of<'a>(block: &'a mut Vec<u8>, piece: &Piece<'_>) -> &'a m
     &mut block[CONTENT_START..]
 }
 
-/// Completes a block whose content was written to [`content_of`].
-pub(crate) fn finish_uncompressed(block: &mut [u8]) {
+/// Completes a block whose content was written to [`content_of`]. Returns the CRC-32C of that content.
+pub(crate) fn finish_uncompressed(block: &mut [u8]) -> u32 {
     let (head, content) = block.split_at_mut(CONTENT_START);
     let header = BlockHeader {
         codec: BlockCodec::Raw,
@@ -65,6 +65,7 @@ pub(crate) fn finish_uncompressed(block: &mut [u8]) {
     };
     head[..BLOCK_PREFIX.len()].copy_from_slice(&BLOCK_PREFIX);
     head[BLOCK_PREFIX.len()..].copy_from_slice(&header.to_bytes());
+    header.plain_crc
 }
 
 /// Encodes a piece as a worker does that has chosen this codec.

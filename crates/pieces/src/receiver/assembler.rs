@@ -32,6 +32,8 @@ pub(super) struct Shared {
 #[derive(Debug)]
 pub(super) struct Assembler {
     pub(super) tree: TreeWriter,
+    /// Nothing had the tree's name when the order began, so no small file can be kept.
+    pub(super) is_new_tree: bool,
     /// The first piece of each large file that has failed.
     failed: Bitmap,
     /// The pieces whose files are staged, and their size.
@@ -50,7 +52,14 @@ struct Publication {
 
 impl Assembler {
     pub(super) fn new(tree: TreeWriter) -> Self {
-        Self { tree, failed: Bitmap::default(), staged: Vec::new(), staged_bytes: 0, publishing: None }
+        Self {
+            tree,
+            is_new_tree: false,
+            failed: Bitmap::default(),
+            staged: Vec::new(),
+            staged_bytes: 0,
+            publishing: None,
+        }
     }
 
     /// Places a piece whose content has been verified.
@@ -174,18 +183,23 @@ impl Assembler {
         via: Via,
         is_withdrawn: impl Fn(usize) -> bool,
     ) -> Result<(), Error> {
-        let (mut reader, mut is_staged) = (shared.reader.clone(), false);
+        let mut reader = shared.reader.clone();
+        let mut written = Vec::new();
         for (index, extent) in piece.extents.iter().enumerate() {
             let content = &plain[extent.range.clone()];
             if is_withdrawn(index) {
                 self.tree.withdraw(&extent.entry)?;
                 continue;
             }
-            let is_there = via == Via::FinalFiles || is_unchanged(&shared.old, &mut reader, extent, content);
+            let is_there = via == Via::FinalFiles
+                || !self.is_new_tree && is_unchanged(&shared.old, &mut reader, extent, content);
             if !(is_there && self.tree.keep_file(&extent.entry)?) {
-                self.tree.add_file(&extent.entry, content)?;
-                is_staged = true;
+                written.push((extent.entry, content));
             }
+        }
+        let is_staged = !written.is_empty();
+        if is_staged {
+            self.tree.add_files(&written)?;
         }
         let mut ledger = lock(&shared.ledger);
         ledger.hold(piece.number, piece.length.into(), via);

@@ -67,7 +67,10 @@ impl Examiner {
 
     fn begin(&self, shared: &Shared, assembler: &mut Assembler, segment: &Segment) -> Result<(), Error> {
         if self.segment == 1 {
-            check_space(shared, segment)?;
+            assembler.is_new_tree = is_new_tree(shared, segment);
+            if assembler.is_new_tree {
+                check_space(shared)?;
+            }
         }
         for entry in segment.entries().filter(|entry| !has_pieces(entry)) {
             if entry.header.kind != EntryKind::Object {
@@ -77,7 +80,7 @@ impl Examiner {
             let is_known =
                 shared.old.open(&mut shared.reader.clone(), entry.name, entry.header.flags).is_some();
             if !(is_known && assembler.tree.keep_file(&entry)?) {
-                assembler.tree.add_file(&entry, &[])?;
+                assembler.tree.add_files(&[(entry, &[])])?;
             }
         }
         Ok(())
@@ -153,13 +156,16 @@ impl Examiner {
     }
 }
 
+fn is_new_tree(shared: &Shared, first: &Segment) -> bool {
+    let mut reader = shared.reader.clone();
+    !shared.state.is_resumed
+        && first.entries().next().is_some_and(|top| reader.is_vacant(top.name, top.header.flags))
+}
+
 /// Refuses a new tree that certainly does not fit. If the tree exists, its files may be kept or replaced one by one, so
 /// only each large file is checked, when it is created.
-fn check_space(shared: &Shared, first: &Segment) -> Result<(), Error> {
-    let mut reader = shared.reader.clone();
-    let is_new = !shared.state.is_resumed
-        && first.entries().next().is_some_and(|top| reader.is_vacant(top.name, top.header.flags));
-    let lack = if is_new { lacks_space(&reader, shared.manifest.head()?.data_bytes) } else { None };
+fn check_space(shared: &Shared) -> Result<(), Error> {
+    let lack = lacks_space(&shared.reader, shared.manifest.head()?.data_bytes);
     lack.map_or(Ok(()), |lack| Err(Error::NoSpace(format!("the order {lack}"))))
 }
 

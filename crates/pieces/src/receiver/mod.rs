@@ -468,7 +468,7 @@ impl Holder for Sink {
         }
         match withdrawn {
             Some(withdrawn) if withdrawn.matches(head, plain) => *out = withdrawn.block(plain),
-            None if head.matches(&piece, plain) => block::finish_uncompressed(out),
+            None if head.matches(&piece, plain) => _ = block::finish_uncompressed(out),
             Some(_) | None => return Err(Error::Unavailable),
         }
         Ok(())

@@ -58,10 +58,13 @@ impl TreeWriter {
         self.stage(entry).map(drop)
     }
 
-    /// Stages a small file. It gets its name in [`TreeWriter::publish`].
-    pub(super) fn add_file(&mut self, entry: &Entry<'_>, content: &[u8]) -> Result<(), Error> {
-        let header = EntryHeader { kind: EntryKind::InlineFile, object: 0, ..entry.header };
-        self.add(&Entry { header, content, ..*entry })
+    /// Stages small files, each with its content. They get their names in [`TreeWriter::publish`].
+    pub(super) fn add_files(&mut self, files: &[(Entry<'_>, &[u8])]) -> Result<(), Error> {
+        let inline = files.iter().map(|&(entry, content)| {
+            let header = EntryHeader { kind: EntryKind::InlineFile, object: 0, ..entry.header };
+            Entry { header, content, ..entry }
+        });
+        self.stage_all(&inline.collect::<Vec<_>>()).map(drop)
     }
 
     /// Keeps an existing file whose content the caller has verified, and updates its metadata. Returns false if the
@@ -190,11 +193,20 @@ impl TreeWriter {
     }
 
     fn stage(&mut self, entry: &Entry<'_>) -> Result<Unpacked, Error> {
-        let Entry { header, name, extra, content } = *entry;
-        let bytes = PACK_DIGEST_BYTES + ENTRY_HEADER_BYTES + name.len() + 4 + extra.len() + content.len();
+        self.stage_all(std::slice::from_ref(entry))
+    }
+
+    /// The receiver checks the destination and resolves directories once per pack, so the entries share one.
+    fn stage_all(&mut self, entries: &[Entry<'_>]) -> Result<Unpacked, Error> {
+        let size = |entry: &Entry<'_>| {
+            ENTRY_HEADER_BYTES + entry.name.len() + 4 + entry.extra.len() + entry.content.len()
+        };
+        let bytes = PACK_DIGEST_BYTES + entries.iter().map(size).sum::<usize>();
         self.pack.resize(self.pack.len().max(bytes), 0);
         let mut pack = PackWriter::new(&mut self.pack);
-        pack.append_with(header, name, extra, content).map_err(TreeError::Malformed)?;
+        for &Entry { header, name, extra, content } in entries {
+            pack.append_with(header, name, extra, content).map_err(TreeError::Malformed)?;
+        }
         let length = pack.finish(|entries| DIGEST.of_pack(entries));
         let unpacked = self.receiver.stage(&self.pack[..length], None)?;
         self.omitted += unpacked.omitted;

@@ -2,6 +2,7 @@
 use dwcp_abi::wire::Entry;
 use dwcp_abi::wire::manifest::{ManifestHead, PieceContent, PieceRecord, SEGMENT_DOMAIN, SegmentHeader};
 use dwcp_hde::{BlockCodec, Choice};
+use dwcp_sys::checksum::crc32c;
 use dwcp_sys::identity::Identity;
 
 use super::delta::Delta;
@@ -30,6 +31,8 @@ pub(super) struct Builder<'a> {
     delta_bytes: u64,
     /// One value per entry: the content ID of a packed file, otherwise zeros.
     pub(super) content_ids: Vec<[u8; 16]>,
+    /// One value per piece.
+    pub(super) checksums: Vec<Option<u32>>,
 }
 
 /// The content of a piece to add.
@@ -42,8 +45,19 @@ pub(super) struct NewPiece<'a> {
 
 impl<'a> Builder<'a> {
     pub(super) fn new(head: &'a Head, spool: &'a DeltaSpool, tail: Tail) -> Self {
-        let (entries, records, content_ids) = Default::default();
-        Self { head, pack_cache: None, spool, tail, entries, records, pieces: 0, delta_bytes: 0, content_ids }
+        let (entries, records, content_ids, checksums) = Default::default();
+        Self {
+            head,
+            pack_cache: None,
+            spool,
+            tail,
+            entries,
+            records,
+            pieces: 0,
+            delta_bytes: 0,
+            content_ids,
+            checksums,
+        }
     }
 
     /// Whether the segment should end. The first segments are short, so that sending starts early.
@@ -61,6 +75,7 @@ impl<'a> Builder<'a> {
     pub(super) fn push_record(&mut self, files: u16, content: PieceContent) {
         append_record(&mut self.records, &PieceRecord { files, content }, 0);
         self.pieces += 1;
+        self.checksums.push(None);
     }
 
     /// Hashes and adds a piece, and stores the delta that `encode` returns.
@@ -87,6 +102,13 @@ impl<'a> Builder<'a> {
             Some(Delta::Same(_) | Delta::Block(_)) | None => PieceContent::Plain(digest),
         };
         self.push_record(piece.files, content);
+    }
+
+    /// Records the checksum of the piece that was added last.
+    pub(super) fn sum_last_piece(&mut self, content: &[u8]) {
+        if let Some(checksum) = self.checksums.last_mut().filter(|_| !content.is_empty()) {
+            *checksum = Some(crc32c(content));
+        }
     }
 
     /// Caches the content of the piece that was added last.

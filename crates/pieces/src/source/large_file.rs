@@ -26,6 +26,8 @@ struct Reading {
     file: File,
     version: OpenedVersion,
     is_sparse: bool,
+    /// No process had the file open for writing, so a later change also changes its mtime.
+    is_quiet: bool,
     /// The hash of all bytes so far. It is missing after a restart, and for a file that is mostly holes.
     whole: Option<blake3::Hasher>,
     signer: Option<Signer>,
@@ -83,6 +85,9 @@ impl LargeFile {
         let content = &reading.content;
         let encode = || reading.matcher.as_mut()?.encode(&reading.file, offset, content);
         builder.push_piece(&NewPiece { files: 1, offset, content }, encode);
+        if reading.is_quiet {
+            builder.sum_last_piece(content);
+        }
         if !is_last {
             return Some(self);
         }
@@ -99,6 +104,7 @@ impl Reading {
         let version = OpenedVersion::new(&file, stamp);
         let is_sparse = data_bytes(&listed.entry()) < listed.header.size && !may_report_false_holes(&file);
         Self {
+            is_quiet: version.is_untouched(&file),
             file: file.into(),
             version,
             is_sparse,

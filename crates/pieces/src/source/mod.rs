@@ -2,6 +2,7 @@
 //! pieces from the source files. Its state in the part's directory survives a restart.
 mod baselines;
 mod builder;
+mod checksums;
 mod delta;
 mod estimate;
 mod hasher;
@@ -33,6 +34,7 @@ pub use scan::Tree;
 
 use self::baselines::PendingBaselines;
 use self::builder::{Builder, End, head_segment};
+use self::checksums::Checksums;
 use self::delta::Versions;
 use self::hasher::Hasher;
 use self::history::Lineage;
@@ -68,6 +70,7 @@ pub struct Origin {
     spool: DeltaSpool,
     /// The content ID of each packed file, by entry index. It shows which files of a piece have changed.
     content_ids: File,
+    checksums: Checksums,
     lineage: Option<Lineage>,
     pending_baselines: Arc<PendingBaselines>,
     pack_cache: Option<PackCache>,
@@ -98,6 +101,7 @@ impl Origin {
             reader,
             spool: DeltaSpool::open(&spec.directory)?,
             content_ids: open_state_file(&spec.directory.join("content-ids"))?,
+            checksums: Checksums::open(&spec.directory)?,
             lineage: spec
                 .deltas
                 .as_ref()
@@ -235,6 +239,7 @@ impl Origin {
         let end = hasher.fill(&mut builder)?;
         let at = tail.position.entries * CONTENT_ID_BYTES;
         self.content_ids.write_all_at(builder.content_ids.as_flattened(), at).map_err(Error::state)?;
+        self.checksums.store(tail.position.pieces, &builder.checksums)?;
         // The history is committed first, because the next order may follow as soon as this one is complete.
         if let Some(lineage) = self.lineage.as_ref().filter(|_| end == End::Last) {
             lineage.commit();
@@ -289,11 +294,16 @@ impl Holder for Origin {
             block::finish_uncompressed(out);
             return Ok(());
         }
+        let mut has_same_status = true;
         for extent in &piece.extents {
-            read_extent(&mut reader, extent, &mut plain[extent.range.clone()])?;
+            has_same_status &= read_extent(&mut reader, extent, &mut plain[extent.range.clone()])?;
         }
-        if head.matches(&piece, plain) {
-            block::finish_uncompressed(out);
+        let checksum = block::finish_uncompressed(out);
+        let plain = block::content_of(out, &piece);
+        // The checksum alone would not do: a page that contains its own CRC-32C can change without changing that of the
+        // piece.
+        let is_untouched = has_same_status && self.checksums.get(piece.number) == Some(checksum);
+        if is_untouched || head.matches(&piece, plain) {
             return Ok(());
         }
         let has_changed = |extent: &Extent<'_>| !self.is_unchanged(extent, &plain[extent.range.clone()]);
@@ -306,12 +316,14 @@ impl Holder for Origin {
     }
 }
 
-/// Reads an extent. If its file is gone or too short, `out` stays incomplete and the piece will not match.
-fn read_extent(reader: &mut TreeReader, extent: &Extent<'_>, out: &mut [u8]) -> Result<(), Error> {
-    let read = match reader.open(extent.entry.name, 0) {
-        Ok(file) => content::fill(&file.into(), out, extent.offset).map(drop),
+/// Reads an extent, and returns whether its file still has the entry's size and mtime. If the file is gone or too short,
+/// `out` stays incomplete and the piece will not match.
+fn read_extent(reader: &mut TreeReader, extent: &Extent<'_>, out: &mut [u8]) -> Result<bool, Error> {
+    let read = match reader.open(extent.entry.name, 0).map(File::from) {
+        Ok(file) => content::fill(&file, out, extent.offset)
+            .map(|is_complete| is_complete && content::has_size_and_time(&file, &extent.entry.header)),
         Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP | Errno::ENXIO | Errno::EACCES | Errno::EXDEV) => {
-            Ok(())
+            Ok(false)
         }
         // The piece may be readable later.
         Err(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM) => return Err(Error::Unavailable),

@@ -76,7 +76,7 @@ impl Scan {
         let options = tree.options.with(TreeOptions::DRY_RUN, true).without(TreeOptions::CHECKSUM);
         let limits = Limits { dir_metadata_memory_max: DIRECTORY_MEMORY_MAX, ..Limits::default() };
         let scanner = Scanner::new(vec![tree.source.clone()], filters, limits).with_options(options);
-        let scanner = scanner.with_sync(&parsed.sync).map_err(invalid)?;
+        let scanner = scanner.with_sync(&parsed.sync).map_err(invalid)?.deferring_opens();
         let (scanner, after_walk) = match spill {
             Some(spill) => (scanner.spilling_to(spill), Phase::DirectoryMetadata),
             None => (scanner, Phase::Done),

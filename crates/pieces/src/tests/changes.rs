@@ -134,3 +134,25 @@ fn small_files_are_served_from_memory_until_they_expire() {
         assert_eq!(fs::read(world.path("a/d1/small5")).ok(), (failed == 0).then_some(hashed));
     }
 }
+
+/// Databases end their pages with a CRC-32C. The checksum of such a page does not depend on its content.
+#[test]
+fn change_that_keeps_the_checksum_is_withdrawn() {
+    let page = |seed: u8| {
+        let content = vec![seed; PIECE - 4];
+        [&content[..], &dwcp_sys::checksum::crc32c(&content).to_le_bytes()].concat()
+    };
+    assert_eq!(dwcp_sys::checksum::crc32c(&page(1)), dwcp_sys::checksum::crc32c(&page(2)));
+    let world = World::new();
+    world.write("source/table", &[page(1), page(1)].concat());
+    let file = File::options().write(true).open(world.path("source/table")).unwrap();
+    file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    drop(file);
+    let origin = world.origin("");
+    world.write("source/table", &[page(1), page(2)].concat());
+    let sink = world.sink("a", "");
+    let pieces = missing(&origin, &sink, &mut Traffic::default());
+    carry(&origin, &sink, &pieces, &mut Traffic::default());
+    assert_eq!(sink.finish().unwrap().failed, 1);
+    assert!(!world.path("a/table").exists());
+}
