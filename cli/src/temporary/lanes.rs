@@ -8,7 +8,8 @@
 //! A far end of release 0.2.0 has no attached lanes. Its port is tried first, and one TLS lane inside ssh is the
 //! fallback.
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::time::Duration;
 
 use dwcp_temporary::Node;
@@ -68,7 +69,9 @@ impl Lanes<'_> {
             return Err(CliError::new(Code::Unreachable, message)
                 .with_hint("install the same version of dwcp at both ends"));
         }
-        self.node.set_peer(&self.peer)?;
+        // A transfer keeps the lanes that it has requested, so it starts with few until the path is known to be long.
+        let route = if lookup.is_some() { Route::Nearby } else { Route::Direct };
+        self.node.set_peer(&Peer { route, ..self.peer.clone() })?;
         self.attach(offer).await?;
         on_usable();
         tokio::select! {
@@ -137,27 +140,64 @@ impl Lanes<'_> {
         &self,
         lookup: JoinHandle<Vec<SocketAddr>>,
     ) -> Result<Result<(), String>, CliError> {
-        let Some(address) = self.probe(lookup).await else {
-            return Ok(Err("it is closed or filtered".to_owned()));
+        if !route::is_possible_port(self.listen, self.far.port) {
+            return Ok(Err(CLOSED.to_owned()));
+        }
+        let mut probe = pin!(self.probe(lookup));
+        let (found, early) = match timeout(NEARBY_RTT_MAX, &mut probe).await {
+            Ok(None) => (None, None),
+            Ok(Some(address)) => {
+                self.dial(address, Route::Nearby).await?;
+                return Ok(self.first_lane().await);
+            }
+            // On a long path, waiting for the probe would cost an RTT, and the address that ssh uses is usually right.
+            Err(_) => {
+                let early = self.ssh_address().map(|address| SocketAddr::new(address, self.far.port));
+                let dial = async {
+                    let Some(address) = early else { return Ok(()) };
+                    self.dial(address, Route::Direct).await
+                };
+                let (found, dialled) = tokio::join!(probe, dial);
+                dialled?;
+                (found, early)
+            }
         };
+        let Some(address) = found else { return Ok(Err(CLOSED.to_owned())) };
+        if early == found {
+            return Ok(self.first_lane().await);
+        }
+        self.dial(address, Route::Direct).await?;
+        // A failure may still be that of the other address.
+        let is_up = until(&self.activity, |activity| (activity.dialled == Some(Ok(()))).then_some(()));
+        if timeout(HANDSHAKE_TIMEOUT, is_up).await.is_ok() {
+            return Ok(Ok(()));
+        }
+        Ok(self.activity.borrow().dialled.clone().unwrap_or_else(|| Err(TIMED_OUT.to_owned())))
+    }
+
+    async fn dial(&self, address: SocketAddr, route: Route) -> Result<(), CliError> {
         until(&self.answers, |answers| answers.is_ready.then_some(())).await;
-        self.node.set_peer(&Peer { address: Some(address), ..self.peer.clone() })?;
-        let dialled =
-            timeout(HANDSHAKE_TIMEOUT, until(&self.activity, |activity| activity.dialled.clone())).await;
-        Ok(dialled.unwrap_or_else(|_| Err("the handshake has timed out".to_owned())))
+        Ok(self.node.set_peer(&Peer { address: Some(address), route, ..self.peer.clone() })?)
+    }
+
+    /// Waits for the result of the first dial.
+    async fn first_lane(&self) -> Result<(), String> {
+        let dialled = until(&self.activity, |activity| activity.dialled.clone());
+        timeout(HANDSHAKE_TIMEOUT, dialled).await.unwrap_or_else(|_| Err(TIMED_OUT.to_owned()))
+    }
+
+    /// The address at which the far host has accepted ssh, if it may be dialled.
+    fn ssh_address(&self) -> Option<IpAddr> {
+        self.far.ssh_address.filter(|address| route::is_other_host(*address))
     }
 
     /// Finds an address at which the far node's port is open. The deadline follows from the RTT of ssh.
     async fn probe(&self, lookup: JoinHandle<Vec<SocketAddr>>) -> Option<SocketAddr> {
-        if !route::is_possible_port(self.listen, self.far.port) {
-            return None;
-        }
-        let ssh_address = self.far.ssh_address.filter(|address| route::is_other_host(*address));
         let named = async { lookup.await.unwrap_or_default() };
         let deadline = async { sleep(route::grace(until(&self.answers, |answers| answers.rtt).await)).await };
         tokio::select! {
             biased;
-            address = route::first_reachable(self.far.port, ssh_address, named) => address,
+            address = route::first_reachable(self.far.port, self.ssh_address(), named) => address,
             () = deadline => None,
         }
     }
@@ -189,4 +229,8 @@ pub(super) async fn until<T, R>(channel: &watch::Receiver<T>, select: impl Fn(&T
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Rate control paces a path with a longer RTT.
+const NEARBY_RTT_MAX: Duration = Duration::from_millis(5);
+const CLOSED: &str = "it is closed or filtered";
+const TIMED_OUT: &str = "the handshake has timed out";
 const NOTABLE_BYTES: u64 = 1 << 20;

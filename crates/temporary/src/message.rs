@@ -131,6 +131,8 @@ pub enum Route {
     SameHost,
     /// Over the network, or as attached lanes inside ssh.
     Direct,
+    /// Over a network with a short RTT. Only the near node, which dials, is given this route.
+    Nearby,
     /// As one TLS connection inside ssh, for a far end without attached lanes.
     InsideSsh,
 }

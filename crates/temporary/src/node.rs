@@ -99,7 +99,7 @@ impl Node {
             stay_connected: peer.address.is_some(),
             is_configured: true,
         };
-        self.dataplane().set_peer(entry, transport(peer.route));
+        self.dataplane().set_peer(entry, transport(peer.route, self.dataplane().workers().len()));
         Ok(())
     }
 
@@ -216,12 +216,18 @@ fn access(paths: &NamedPaths) -> Temporary {
 }
 
 /// The default settings, without those that need state from earlier runs.
-fn transport(route: Route) -> Transport {
+fn transport(route: Route, workers: usize) -> Transport {
     let mut config = Config::default();
     config.compression.baseline_store_size = ByteSize(0);
     config.compression.enable_dictionary = false;
     match route {
         Route::Direct => {}
+        // A short path is not paced, so more lanes would only overflow the switch's buffer and cost handshakes.
+        Route::Nearby => {
+            let lanes = config.transport.initial_streams.min(NEARBY_LANES_PER_WORKER * workers as u16);
+            config.transport.initial_streams = lanes;
+            config.transport.min_streams = config.transport.min_streams.min(lanes);
+        }
         // The data does not leave the process.
         Route::SameHost => {
             config.security.enable_tls = false;
@@ -244,5 +250,6 @@ fn cannot_start(error: impl std::fmt::Display) -> Failure {
 
 const ADDRESS_SPACE_BYTES_MIN: u64 = 4 << 30;
 const LOCAL_BUFFER_BYTES: usize = 512 << 10;
+const NEARBY_LANES_PER_WORKER: u16 = 4;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -53,11 +53,15 @@ impl SendSide {
 
     /// Applies new lane limits, also to established lanes.
     pub(crate) fn set_lane_limits(&mut self, cx: &mut Context, initial: u16, max: u16) {
+        let has_risen = initial > cx.config.initial_streams;
         cx.config.initial_streams = initial.max(1);
         cx.config.max_streams = max.max(1);
         let peers: Vec<PeerId> = cx.peers.ids().collect();
         for peer in peers {
             self.update_standby_lanes(cx, peer);
+            if has_risen {
+                self.want_lanes_to(cx, peer);
+            }
         }
         self.pump_all(cx);
     }
@@ -157,6 +161,17 @@ mod tests {
             assert_eq!(used(&engine), expected, "{target_lanes:?}, {streams} asked, {max_streams} allowed");
             assert_eq!(engine.cx.lanes_for(PEER, 2), max_streams.min(2));
         }
+    }
+
+    #[test]
+    fn a_running_job_follows_a_higher_initial_count() {
+        let mut engine = engine();
+        let job = JobKey { peer: PEER, owner: Owner::Local, id: 4 };
+        let (destination, filters, options) = (&b"there"[..], &b""[..], TreeOptions::NONE);
+        engine.handle(1, Input::Send { job, attempt: 1, destination, filters, streams: 0, options });
+        engine.send.jobs.get_mut(&job).unwrap().counts.bytes_total = 1 << 30;
+        engine.handle(1, Input::Settings { initial_streams: 7, max_streams: 8, timeout: 1 });
+        assert_eq!(engine.cx.peers.get(PEER).unwrap().wanted, 7);
     }
 
     #[test]
