@@ -3,6 +3,8 @@
 //!
 //! DWCP flushes what it writes and rsync does not, so each row also compares with rsync followed by syncfs(2).
 //! `DWCP_BENCH_FILES` and `DWCP_BENCH_MIB` set the size of the tree and of the large file.
+mod peers;
+
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -37,6 +39,9 @@ fn main() -> Result<()> {
         let speeds = format!("{:.2} | {:.2}", theirs / ours, theirs_flushed / ours);
         println!("| {label} | {ours:.3} s | {theirs:.3} s | {speeds} | {floor} | {goal} | {} |", load());
         bench.close()?;
+    }
+    if is_selected("peers") {
+        peers::run(&scratch)?;
     }
     if is_selected("memory") {
         let bench = Bench::new(&scratch, &LOCAL)?.context("a local copy needs no server")?;
