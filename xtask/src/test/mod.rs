@@ -128,8 +128,13 @@ fn suite(session: &mut Session, scope: Scope) {
         let package =
             (scope >= Scope::Full).then(|| threads.spawn(|| package::test(&suites, System::fastest())));
         session.step("tests", || {
-            let variables = if scope == Scope::All { Vec::new() } else { seeds::tenth() };
-            Runner::from_environment(variables)?.run(Queues::new(suites.clone()), &mut std::io::stdout())
+            let (variables, suites) = match scope {
+                Scope::All => (Vec::new(), suites.clone()),
+                Scope::Quick | Scope::Default | Scope::Full => {
+                    (seeds::tenth(), suites::shortened(suites.clone()))
+                }
+            };
+            Runner::from_environment(variables)?.run(Queues::new(suites), &mut std::io::stdout())
         });
         if let Some(package) = package {
             session.step(PACKAGE_STEP, || joined(package));

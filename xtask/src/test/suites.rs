@@ -102,16 +102,29 @@ impl Queues {
     }
 }
 
+/// Leaves out the tests that only `--all` runs.
+pub(super) fn shortened(mut suites: Vec<Suite>) -> Vec<Suite> {
+    for suite in &mut suites {
+        let skipped = LONG_TESTS.iter().filter(|(name, _)| *name == suite.name);
+        suite.arguments.extend(skipped.map(|(_, filter)| format!("--skip={filter}")));
+    }
+    suites
+}
+
 /// Fails if a listed suite does not exist. Without this check, a renamed suite would silently lose its place.
 ///
 /// # Errors
 /// The error names the missing suites.
 pub(super) fn check_names(suites: &[Suite]) -> Result<()> {
-    let listed = LONGEST_FIRST.into_iter().chain(MOSTLY_IDLE);
+    let listed = LONGEST_FIRST.into_iter().chain(MOSTLY_IDLE).chain(LONG_TESTS.map(|(name, _)| name));
     let missing: Vec<_> = listed.filter(|name| !suites.iter().any(|suite| suite.name == *name)).collect();
     ensure!(missing.is_empty(), "xtask/src/test/suites.rs lists unknown suites: {}", missing.join(", "));
     Ok(())
 }
+
+/// Suites and filters of tests that take a minute of CPU time, and check the simulator or a published figure.
+const LONG_TESTS: [(&str, &str); 2] =
+    [("crates/consensus/simulation", "mutants::"), ("crates/consensus/simulation", "performance::")];
 
 /// These suites are long and wait for timers most of the time, so they run more than one test per core.
 const MOSTLY_IDLE: [&str; 2] = ["tests/appliance", "control/control"];
