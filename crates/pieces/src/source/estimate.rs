@@ -30,7 +30,7 @@ pub struct Estimate {
     pub files: u64,
     /// The number of files, directories, links and special files.
     pub entries: u64,
-    /// The number of entries that cannot be read.
+    /// The number of entries that cannot be read. Small files are not tried.
     pub unreadable: u64,
     /// A source is a directory.
     pub is_directory: bool,
@@ -56,7 +56,7 @@ pub fn estimate_all(
     let mut found = Estimate::default();
     let mut places = Places::default();
     for (index, tree) in trees.iter().enumerate() {
-        let mut scan = Scan::new(tree, None)?;
+        let mut scan = Scan::new(tree, None)?.deferring_opens();
         while let Some(entries) = scan.next_entries()? {
             if is_stopped() {
                 return Err(Error::new(ErrorCode::Cancelled, "the scan was cancelled"));

@@ -178,7 +178,7 @@ impl Origin {
         match phase {
             Phase::Idle if tail.is_complete => Ok(Phase::Idle),
             Phase::Idle if tail.segments == 0 => {
-                let scan = Scan::new(&self.spec.tree, Some(&self.spec.directory))?;
+                let scan = Scan::new(&self.spec.tree, Some(&self.spec.directory))?.deferring_opens();
                 Ok(Phase::Scanning(Box::new(scan), File::create(listing).map_err(Error::state)?))
             }
             Phase::Idle => {

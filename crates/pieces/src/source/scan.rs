@@ -76,7 +76,7 @@ impl Scan {
         let options = tree.options.with(TreeOptions::DRY_RUN, true).without(TreeOptions::CHECKSUM);
         let limits = Limits { dir_metadata_memory_max: DIRECTORY_MEMORY_MAX, ..Limits::default() };
         let scanner = Scanner::new(vec![tree.source.clone()], filters, limits).with_options(options);
-        let scanner = scanner.with_sync(&parsed.sync).map_err(invalid)?.deferring_opens();
+        let scanner = scanner.with_sync(&parsed.sync).map_err(invalid)?;
         let (scanner, after_walk) = match spill {
             Some(spill) => (scanner.spilling_to(spill), Phase::DirectoryMetadata),
             None => (scanner, Phase::Done),
@@ -91,6 +91,11 @@ impl Scan {
             first_failure: None,
             totals: Totals::default(),
         })
+    }
+
+    /// Leaves it to the caller to find unreadable small files.
+    pub(super) fn deferring_opens(self) -> Self {
+        Self { scanner: self.scanner.deferring_opens(), ..self }
     }
 
     /// Returns the next encoded entries, or `None` at the end. A source without any readable entry is an error.
