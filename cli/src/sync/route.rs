@@ -245,7 +245,11 @@ impl Plan<'_> {
     }
 
     async fn start_pair(&self, context: &Context, access: Access) -> Result<Pair, CliError> {
-        let access = Access { removes_sources: self.settings.has(Switch::RemoveSourceFiles), ..access };
+        let access = Access {
+            removes_sources: self.settings.has(Switch::RemoveSourceFiles),
+            has_lane_count: self.options.streams != 0,
+            ..access
+        };
         match self.operands.host.clone() {
             Some(host) => far_program::start(context, self.settings, host, &access).await,
             None => Pair::local(context, &access).await,

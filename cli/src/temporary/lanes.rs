@@ -35,6 +35,8 @@ pub(super) struct Lanes<'a> {
     pub(super) relay: Relay,
     /// The far node, without an address.
     pub(super) peer: Peer,
+    /// The route for a short path.
+    pub(super) short_route: Route,
     /// Where the far node was asked to listen.
     pub(super) listen: Listen,
     pub(super) far: Prepared,
@@ -70,7 +72,7 @@ impl Lanes<'_> {
                 .with_hint("install the same version of dwcp at both ends"));
         }
         // A transfer keeps the lanes that it has requested, so it starts with few until the path is known to be long.
-        let route = if lookup.is_some() { Route::Nearby } else { Route::Direct };
+        let route = if lookup.is_some() { self.short_route } else { Route::Direct };
         self.node.set_peer(&Peer { route, ..self.peer.clone() })?;
         self.attach(offer).await?;
         on_usable();
@@ -143,41 +145,49 @@ impl Lanes<'_> {
         if !route::is_possible_port(self.listen, self.far.port) {
             return Ok(Err(CLOSED.to_owned()));
         }
+        // The lookup has normally ended during the login.
+        let (certain, lookup) = if lookup.is_finished() {
+            let named = lookup.await.unwrap_or_default();
+            (self.only_address(&named), tokio::spawn(std::future::ready(named)))
+        } else {
+            (None, lookup)
+        };
         let mut probe = pin!(self.probe(lookup));
-        let (found, early) = match timeout(NEARBY_RTT_MAX, &mut probe).await {
-            Ok(None) => (None, None),
-            Ok(Some(address)) => {
-                self.dial(address, Route::Nearby).await?;
-                return Ok(self.first_lane().await);
+        let found = match (timeout(NEARBY_RTT_MAX, &mut probe).await, certain) {
+            (Ok(found), _) => {
+                self.dial(found, self.short_route).await?;
+                found
             }
-            // On a long path, waiting for the probe would cost an RTT, and the address that ssh uses is usually right.
-            Err(_) => {
-                let early = self.ssh_address().map(|address| SocketAddr::new(address, self.far.port));
-                let dial = async {
-                    let Some(address) = early else { return Ok(()) };
-                    self.dial(address, Route::Direct).await
-                };
-                let (found, dialled) = tokio::join!(probe, dial);
+            // On a long path, waiting for the probe would cost an RTT.
+            (Err(_), Some(address)) => {
+                let (found, dialled) = tokio::join!(probe, self.dial(Some(address), Route::Direct));
                 dialled?;
-                (found, early)
+                found
+            }
+            (Err(_), None) => {
+                let found = probe.await;
+                self.dial(found, Route::Direct).await?;
+                found
             }
         };
-        let Some(address) = found else { return Ok(Err(CLOSED.to_owned())) };
-        if early == found {
-            return Ok(self.first_lane().await);
-        }
-        self.dial(address, Route::Direct).await?;
-        // A failure may still be that of the other address.
-        let is_up = until(&self.activity, |activity| (activity.dialled == Some(Ok(()))).then_some(()));
-        if timeout(HANDSHAKE_TIMEOUT, is_up).await.is_ok() {
-            return Ok(Ok(()));
-        }
-        Ok(self.activity.borrow().dialled.clone().unwrap_or_else(|| Err(TIMED_OUT.to_owned())))
+        Ok(if found.is_some() { self.first_lane().await } else { Err(CLOSED.to_owned()) })
     }
 
-    async fn dial(&self, address: SocketAddr, route: Route) -> Result<(), CliError> {
+    /// The far port's address, if there is no other candidate. Dials to a wrong one, such as the private address of a
+    /// host behind NAT, would occupy the connector until they time out.
+    fn only_address(&self, named: &[SocketAddr]) -> Option<SocketAddr> {
+        let address = self.ssh_address()?;
+        let is_only = named.iter().all(|named| named.ip() == address);
+        is_only.then(|| SocketAddr::new(address, self.far.port))
+    }
+
+    /// Gives the near node the far node's address, if there is one.
+    async fn dial(&self, address: Option<SocketAddr>, route: Route) -> Result<(), CliError> {
+        if address.is_none() {
+            return Ok(());
+        }
         until(&self.answers, |answers| answers.is_ready.then_some(())).await;
-        Ok(self.node.set_peer(&Peer { address: Some(address), route, ..self.peer.clone() })?)
+        Ok(self.node.set_peer(&Peer { address, route, ..self.peer.clone() })?)
     }
 
     /// Waits for the result of the first dial.

@@ -62,6 +62,8 @@ pub(crate) struct Access {
     pub(crate) write: Vec<OsString>,
     /// The sources are writable too, for `--remove-source-files`.
     pub(crate) removes_sources: bool,
+    /// The user has chosen the number of lanes.
+    pub(crate) has_lane_count: bool,
 }
 
 /// Two running temporary nodes that are each other's only peer. Dropping it stops both.

@@ -25,6 +25,7 @@ pub(super) struct Plan {
     context: Context,
     shell: Option<RemoteShell>,
     far: Prepare,
+    has_lane_count: bool,
 }
 
 /// What the command needs to know about a running pair.
@@ -57,7 +58,8 @@ impl Plan {
             write: access.write.iter().map(text).collect::<Result<_, _>>()?,
             attached: None,
         };
-        Ok(Self { context: context.clone(), shell: login.map(RemoteShell::new).transpose()?, far })
+        let shell = login.map(RemoteShell::new).transpose()?;
+        Ok(Self { context: context.clone(), shell, far, has_lane_count: access.has_lane_count })
     }
 }
 
@@ -144,6 +146,8 @@ async fn serve_remote(
         shell,
         relay: far.link.relay.clone(),
         peer,
+        // In a pull, the lane count of `Nearby` would override the user's.
+        short_route: if plan.has_lane_count { Route::Direct } else { Route::Nearby },
         listen: plan.far.listen,
         far: prepared,
         login: login_started.elapsed(),
