@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 
-use super::{Settings, Switch};
+use super::{Field, Settings, Switch};
 use crate::output::plain;
 
 /// The lines of a file that are neither empty nor comments, each with its number. `-` is the standard input.
@@ -23,7 +23,10 @@ pub(super) fn lines_with_comments(
     path: &OsStr,
 ) -> Result<Vec<(usize, Vec<u8>)>, String> {
     let (mut text, shown) = (Vec::new(), plain(&path.to_string_lossy()));
+    let remote_list =
+        settings.remote_list.as_ref().filter(|_| settings.value(Field::FilesFrom) == Some(path));
     let read = match path.as_bytes() {
+        _ if let Some(list) = remote_list => list.as_slice().read_to_end(&mut text),
         b"-" => io::stdin().lock().take(FILE_BYTES_MAX + 1).read_to_end(&mut text),
         _ => File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text)),
     };
@@ -33,7 +36,9 @@ pub(super) fn lines_with_comments(
             FILE_BYTES_MAX >> 20
         ));
     }
-    crate::read_once::remember(path, &text);
+    if remote_list.is_none() {
+        crate::read_once::remember(path, &text);
+    }
     if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
         return Err(format!("{shown} is in UTF-16; save it as UTF-8"));
     }

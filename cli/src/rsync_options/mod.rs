@@ -47,6 +47,8 @@ pub(crate) struct Settings {
     values: Vec<(Field, OsString)>,
     /// Each switch, once for each time that it was given since its last `--no-OPTION`.
     repeats: Vec<Switch>,
+    /// The content of `--files-from`, if it names a file on another host.
+    pub(crate) remote_list: Option<Vec<u8>>,
 }
 
 impl Settings {

@@ -66,6 +66,8 @@ pub(crate) enum Switch {
     Ipv6,
     RsyncFallback,
     InstallRemote,
+    OldArgs,
+    SecludedArgs,
     Progress,
     Partial,
 }
@@ -109,6 +111,8 @@ pub(crate) enum Field {
     RsyncPath,
     Shell,
     Program,
+    StopAfter,
+    StopAt,
     /// A tuning value that DWCP chooses by itself.
     Unneeded,
 }
@@ -303,6 +307,9 @@ pub(super) const OPTIONS: &[Row] = {
             "First copy the far end's program into ~/.cache/dwcp there, unless it is current").of(SYNC | CHECK),
         sets("rsync-fallback", &[S::RsyncFallback],
             "Run the installed rsync if the far end has no DWCP, or if an operand names an rsync daemon").of(SYNC),
+        sets("old-args", &[S::OldArgs], "Split remote paths at spaces, and remove their quotes, as rsync did before 3.2.4").of(SYNC),
+        value("stop-after", "MINUTES", Field::StopAfter, "Stop the transfer with exit code 30 after this many minutes").of(SYNC),
+        value("stop-at", "TIME", Field::StopAt, "Stop it at this time, such as 06:00 or 2026-12-31T23:59").of(SYNC),
         sets("4 ipv4", &[S::Ipv4], "Let ssh use only IPv4").of(SYNC | CHECK),
         sets("6 ipv6", &[S::Ipv6], "Let ssh use only IPv6").of(SYNC | CHECK),
 
@@ -328,8 +335,8 @@ pub(super) const OPTIONS: &[Row] = {
         sets("qsort", &[], ""),
         value("outbuf", "MODE", Field::Unneeded, ""),
         sets("y fuzzy", &[], ""),
-        sets("s secluded-args", &[], ""),
-        sets("protect-args", &[], ""),
+        sets("s secluded-args", &[S::SecludedArgs], ""),
+        sets("protect-args", &[S::SecludedArgs], ""),
         sets("8 8-bit-output", &[], ""),
         sets("inc-recursive", &[], ""),
         sets("i-r", &[], ""),
@@ -358,6 +365,4 @@ pub(super) const REFUSED: &[(&str, Option<char>, &str)] = &[
     ("write-batch", None, "use `dwcp replicate` to update many hosts"),
     ("only-write-batch", None, "use `dwcp replicate` to update many hosts"),
     ("read-batch", None, "use `dwcp replicate` to update many hosts"),
-    ("stop-after", None, "run the command under timeout(1)"),
-    ("stop-at", None, "run the command under timeout(1)"),
 ];

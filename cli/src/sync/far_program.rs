@@ -12,6 +12,18 @@ use crate::rsync_options::{Field, Settings, Switch};
 use crate::signals::Interrupts;
 use crate::temporary::{Access, Login, Pair};
 
+/// How the options say that `host` is reached.
+pub(super) fn login(settings: &Settings, host: Host) -> Login {
+    let families = [(Switch::Ipv4, "-4"), (Switch::Ipv6, "-6")];
+    Login {
+        user: host.user,
+        host: host.name,
+        shell: settings.value(Field::Shell).map(OsString::from),
+        family: families.into_iter().find_map(|(switch, option)| settings.has(switch).then_some(option)),
+        program: None,
+    }
+}
+
 /// Starts a pair of temporary nodes whose far end is on `host`.
 pub(super) async fn start(
     context: &Context,
@@ -19,14 +31,7 @@ pub(super) async fn start(
     host: Host,
     access: &Access,
 ) -> Result<Pair, CliError> {
-    let families = [(Switch::Ipv4, "-4"), (Switch::Ipv6, "-6")];
-    let login = Login {
-        user: host.user,
-        host: host.name,
-        shell: settings.value(Field::Shell).map(OsString::from),
-        family: families.into_iter().find_map(|(switch, option)| settings.has(switch).then_some(option)),
-        program: None,
-    };
+    let login = login(settings, host);
     // The default action of a signal would leave no error in the log.
     let mut interrupts = Interrupts::new()?;
     tokio::select! {
@@ -100,7 +105,7 @@ fn replace_rsync(command: &OsStr, program: &OsStr) -> OsString {
 }
 
 /// Applies `--timeout` to a step that ends when the far end has answered.
-async fn within_timeout<T>(
+pub(super) async fn within_timeout<T>(
     context: &Context,
     login: &Login,
     step: impl Future<Output = Result<T, CliError>>,

@@ -22,6 +22,8 @@ pub(super) struct Following<'a> {
     pub(super) shows_progress: bool,
     /// An interrupt pauses the transfer of a configured node instead of cancelling it.
     pub(super) keeps_partial: bool,
+    /// The transfer is stopped at this time, as by an interrupt.
+    pub(super) stop_at: Option<Instant>,
 }
 
 /// A transfer that has ended.
@@ -103,6 +105,10 @@ pub(super) async fn run(
                     && let Err(failure) = tail.print(route, id, printer, &display).await
                 {
                     break failure;
+                }
+                if following.stop_at.is_some_and(|at| Instant::now() >= at) {
+                    break CliError::new(Code::SyncTimeout, "stopped at the time of --stop-after or --stop-at")
+                        .with_hint("run the command again to resume");
                 }
                 let timeout = context.timeout_or(Duration::MAX);
                 if waiting_since.is_some_and(|since| since.elapsed() > timeout) {

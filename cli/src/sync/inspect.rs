@@ -73,8 +73,11 @@ pub(super) async fn list_only(
 ) -> Result<Code, CliError> {
     let sources = places.split_last().map_or(places, |(_, rest)| if rest.is_empty() { places } else { rest });
     // A listing does not look at its destination.
-    let operands = Operands::parse(&[sources, &["/".into()]].concat())?;
-    let settings = &typed.clone().with(&LISTING);
+    let mut operands = Operands::parse(&[sources, &["/".into()]].concat())?;
+    super::old_args::apply(typed, &mut operands)?;
+    let mut settings = typed.clone().with(&LISTING);
+    settings.remote_list = super::remote_list::read(context, typed, operands.host.as_ref()).await?;
+    let settings = &settings;
     let peer = configured_peer(context, operands.host.as_ref()).await?;
     let mut resolved = settings.resolve()?;
     // The receiver must not examine or refuse anything because of the options that describe the destination.

@@ -12,9 +12,12 @@ mod items;
 mod live;
 mod log_file;
 mod many_sources;
+mod old_args;
 mod outcome;
 mod places;
+mod remote_list;
 mod route;
+mod stop_time;
 mod watch;
 
 use std::ffi::OsString;
@@ -24,6 +27,7 @@ use std::os::unix::fs::FileTypeExt as _;
 use dwcp_api::{
     Direction, ItemAction, SOURCES_MAX, SafeguardedRequest, SyncExtraFlag, SyncFlag, TransferOptions,
 };
+use tokio::time::Instant;
 
 use crate::arguments::Sync;
 use crate::context::Context;
@@ -56,13 +60,23 @@ pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, Cli
         }
         return inspect::list_only(context, settings, &arguments.places).await;
     }
-    let operands = Operands::parse(&arguments.places)?;
+    let mut operands = Operands::parse(&arguments.places)?;
+    old_args::apply(settings, &mut operands)?;
+    let stop_at = stop_time::of(settings)?;
+    if stop_at.is_some() && (arguments.watch || arguments.detach) {
+        return Err(CliError::usage(
+            "--stop-after and --stop-at cannot be combined with --watch or --detach",
+        ));
+    }
     let flow = match operands.host {
         Some(_) if operands.is_pull => Flow::Pull,
         Some(_) => Flow::Push,
         None => Flow::Local,
     };
     let mut printer = Printer::new(settings, context.verbosity, flow)?;
+    let mut settings = settings.clone();
+    settings.remote_list = remote_list::read(context, &settings, operands.host.as_ref()).await?;
+    let settings = &settings;
     let mut resolved = settings.resolve()?;
     resolved.sync.flags.extend(printer.needs_items().then_some(SyncFlag::Itemize));
     resolved
@@ -108,7 +122,7 @@ pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, Cli
             Ok(()) if arguments.detach => watch::store(route.context(), &request).await,
             Ok(()) => {
                 watch::run(&route, request, async |request| {
-                    run_once(&route, request, settings, &printer).await
+                    run_once(&route, request, settings, &printer, stop_at).await
                 })
                 .await
             }
@@ -116,7 +130,7 @@ pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, Cli
     } else if arguments.detach {
         detach(route.context(), request).await
     } else {
-        run_once(&route, request, settings, &printer).await
+        run_once(&route, request, settings, &printer, stop_at).await
     };
     route.close().await;
     result
@@ -145,6 +159,7 @@ async fn run_once(
     mut request: SafeguardedRequest,
     settings: &Settings,
     printer: &Printer,
+    stop_at: Option<Instant>,
 ) -> Result<Code, CliError> {
     let context = route.context();
     let following = Following {
@@ -152,11 +167,13 @@ async fn run_once(
         printer: Some(printer).filter(|_| printer.needs_items() && !request.options.dry_run),
         shows_progress: printer.shows_progress(),
         keeps_partial: settings.has(Switch::Partial),
+        stop_at,
     };
     let mut deleted = Vec::new();
     if let Some(pass) = deletion_pass(settings, &request) {
         // The main transfer meets the same failures, and reports them.
-        let Ended { transfer, report } = many_sources::run(route, &pass, Following::default()).await?;
+        let Ended { transfer, report } =
+            many_sources::run(route, &pass, Following { stop_at, ..Following::default() }).await?;
         deletion_limit::deduct(context, &mut request, &transfer);
         deleted.extend(
             report

@@ -198,3 +198,36 @@ fn an_installed_program_is_verified_and_found_again() {
            rm -r .cache; dwcp sync -a s/a far:f; cmp s/a far/f"#,
     );
 }
+
+#[test]
+fn list_of_files_may_be_on_the_other_host() {
+    run(
+        &host(),
+        r#"echo sub/b > "it's a list"
+           rsync -a "--files-from=:it's a list" far:s/ pulled/; test $(find pulled -type f) = pulled/sub/b
+           rsync -a "--files-from=far:it's a list" s/ far:pushed/; diff -r pulled pushed
+           exits 1 rsync -a --files-from=:missing far:s/ none/ 2> errors; grep -q 'cannot read missing' errors
+           exits 1 rsync -a --files-from=third:list far:s/ none/; test ! -e none"#,
+    );
+}
+
+#[test]
+fn old_args_split_remote_sources() {
+    run(
+        &host(),
+        "rsync -a --old-args 'far:s/a s/sub/b' d/; test -f d/a -a -f d/b
+         RSYNC_OLD_ARGS=1 rsync -a s/a 'far:with\\ space'; test -f 'with space'
+         RSYNC_OLD_ARGS=1 rsync -as 'far:with space' d/; test -f 'd/with space'",
+    );
+}
+
+#[test]
+fn stop_time_ends_a_transfer_that_is_too_slow() {
+    run(
+        &host(),
+        "rsync -a --stop-after=60 s/ d/; diff -r s d
+         exits 1 rsync -a --stop-at=2000-01-01T00:00 s/ d/
+         head -c 20M /dev/urandom > s/large
+         exits 30 rsync -a --bwlimit=20 --stop-at=2s s/ far:d/; test ! -e d/large",
+    );
+}

@@ -1,0 +1,93 @@
+//! `--files-from=HOST:PATH` and `--files-from=:PATH`: reads the list from the transfer's other host, with a login of its
+//! own.
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::process::Stdio;
+
+use dwcp_api::LISTS_BYTES_MAX;
+use tokio::io::AsyncReadExt as _;
+
+use super::far_program::{login, within_timeout};
+use super::places::{Host, Place};
+use super::route::configured_peer;
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::plain;
+use crate::rsync_options::{Field, Settings};
+use crate::temporary::RemoteShell;
+
+/// Returns the list if it is remote. `host` is that of the operands.
+pub(super) async fn read(
+    context: &Context,
+    settings: &Settings,
+    host: Option<&Host>,
+) -> Result<Option<Vec<u8>>, CliError> {
+    // Release 0.2.0 read any name as a local file, so an existing file with a colon in its name stays local.
+    let value =
+        settings.value(Field::FilesFrom).filter(|value| !value.is_empty() && !Path::new(value).exists());
+    let Some(Place { host: Some(named), path }) = value.map(Place::parse).transpose()? else {
+        return Ok(None);
+    };
+    let Some(host) = host.filter(|host| named.name.is_empty() || named.name == host.name) else {
+        return Err(CliError::usage(
+            "a remote --files-from must be on the host of the source or the destination",
+        )
+        .with_hint("write ./NAME for a local name with a colon"));
+    };
+    if configured_peer(context, Some(host)).await?.is_some() {
+        return Err(CliError::usage("--files-from cannot read a list from a configured peer")
+            .with_hint("fetch the list first"));
+    }
+    let login = login(settings, host.clone());
+    let mut shell = RemoteShell::new(&login)?;
+    shell.read_configuration().await;
+    within_timeout(context, &login, cat(&shell, &path)).await.map(Some)
+}
+
+async fn cat(shell: &RemoteShell, path: &[u8]) -> Result<Vec<u8>, CliError> {
+    let failed = |error| CliError::new(Code::NoRemoteShell, format!("cannot run {}: {error}", shell.name()));
+    // The marks exclude what the login prints, and show that no forced command has run instead.
+    let script = [b"printf ", MARK, b" && cat < ", &quoted(path)[..], b" && printf ", MARK].concat();
+    let mut command = shell.command_for(&[OsStr::from_bytes(&script)]);
+    let mut child =
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn().map_err(failed)?;
+    let mut output = Vec::new();
+    if let Some(stdout) = child.stdout.take() {
+        stdout.take(OUTPUT_BYTES_MAX).read_to_end(&mut output).await.map_err(failed)?;
+    }
+    let status = child.wait().await.map_err(failed)?;
+    if status.code() == Some(255) {
+        return Err(CliError::new(Code::LoginFailed, format!("cannot log in to {}", shell.host())));
+    }
+    // A forced command such as rrsync has refused the script. The installed rsync may still be allowed.
+    if !output.windows(MARK.len()).any(|window| window == MARK) {
+        return Err(CliError::new(
+            Code::NoFarNode,
+            format!("--files-from: cannot run cat on {}", shell.host()),
+        )
+        .with_hint("copy the list to this host first"));
+    }
+    between_marks(&output).map(<[u8]>::to_vec).ok_or_else(|| {
+        let shown = plain(&String::from_utf8_lossy(path));
+        CliError::usage(format!("--files-from: cannot read {shown} on {}", shell.host()))
+            .with_hint(format!("check the path; the list may have at most {} MiB", LISTS_BYTES_MAX >> 20))
+    })
+}
+
+/// Quotes a path for a POSIX shell. As in an operand, a leading `~/` means the home directory.
+fn quoted(path: &[u8]) -> Vec<u8> {
+    let (home, rest) = path.split_at(if path.starts_with(b"~/") { 2 } else { 0 });
+    let parts: Vec<&[u8]> = rest.split(|byte| *byte == b'\'').collect();
+    [home, b"'", &parts.join(&br"'\''"[..]), b"'"].concat()
+}
+
+fn between_marks(output: &[u8]) -> Option<&[u8]> {
+    let rest = output.strip_suffix(MARK)?;
+    let start = rest.windows(MARK.len()).position(|window| window == MARK)?;
+    Some(&rest[start + MARK.len()..])
+}
+
+const MARK: &[u8] = b"@dwcp-list@";
+/// The list, and room for the marks and for text of the login.
+const OUTPUT_BYTES_MAX: u64 = LISTS_BYTES_MAX as u64 + (1 << 16);
