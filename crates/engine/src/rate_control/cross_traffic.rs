@@ -74,7 +74,7 @@ impl RateController {
         self.cross_traffic.record(self.now, &interval, self.jitter.most_sent());
         let was_present = self.cross_traffic.is_present();
         let rate = if was_present {
-            self.cross_traffic.competing_rate(&interval)
+            self.cross_traffic.competing_rate(&interval, GAIN.max(self.gain_min()))
         } else if self.jitter.is_seen() {
             // Jitter can look like cross traffic.
             None
@@ -104,7 +104,7 @@ impl RateController {
     ) -> Interval {
         // Ambient delay learned since the detection may be the other flow's queue, so use the earlier value.
         let ambient_delay_ns = if self.cross_traffic.is_present() {
-            self.cross_traffic.ambient_delay_ns
+            self.cross_traffic.ambient_delay_ns.max(self.lane_delay_ns())
         } else {
             self.lane_delay_ns()
         };
@@ -191,8 +191,9 @@ impl CrossTraffic {
     }
 
     /// Returns the rate while cross traffic is present. Returns `None` if it has stopped or was misdetected: we have
-    /// nearly all of the link, there has been no loss for a long time, or loss is persistently heavy.
-    fn competing_rate(&mut self, interval: &Interval) -> Option<f64> {
+    /// nearly all of the link, there has been no loss for a long time, or loss is persistently heavy. Without a
+    /// queue, the rate rises by `gain`.
+    fn competing_rate(&mut self, interval: &Interval, gain: f64) -> Option<f64> {
         let capacity = self.capacity.value();
         let competing = self.competing.as_mut()?;
         competing.clean = if interval.lost > 0.0 { 0 } else { competing.clean + 1 };
@@ -205,7 +206,7 @@ impl CrossTraffic {
             return None;
         }
         Some(match interval.queue {
-            Queue::None => interval.rate * (1.0 + GAIN),
+            Queue::None => interval.rate * (1.0 + gain),
             Queue::Small => interval.rate * (1.0 + GAIN_SMALL_QUEUE),
             Queue::Large => interval.rate.min((interval.arrived * YIELD_FACTOR).max(capacity / 2.0)),
         })

@@ -1,6 +1,7 @@
 //! Detects delay variation that the path causes itself, as radio links do. Our queue can drain no faster than the
 //! bottleneck rate minus the sending rate. If the delay falls faster than that, our queue did not cause it. The
 //! controller then undoes its rate cut, and uses the minimum delay of several intervals.
+use super::INTERVAL_MIN_NS;
 use super::io::{Demand, PathSample};
 use crate::io::Time;
 
@@ -86,7 +87,9 @@ impl Jitter {
             },
         };
         self.intervals += 1;
-        if self.intervals < MERGED_INTERVALS {
+        // The intervals of a slow path are long, so fewer of them cover the same time.
+        let enough_ns = u64::from(MERGED_INTERVALS) * sample.rtt_min_ns.max(INTERVAL_MIN_NS);
+        if self.intervals < MERGED_INTERVALS && merged.interval_ns < enough_ns {
             self.merged = Some(merged);
             return None;
         }

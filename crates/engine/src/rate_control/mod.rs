@@ -252,6 +252,8 @@ impl RateController {
             return false;
         }
         self.phase = Phase::Starting;
+        // The limit of startup is far above the path's rate. With any other reason, it would count as measured.
+        self.reason = Reason::Startup;
         self.startup_resumed = true;
         (self.drain, self.draining) = (None, false);
         self.jitter.discard_merged();

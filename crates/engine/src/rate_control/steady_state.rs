@@ -69,7 +69,8 @@ impl RateController {
         } else if delivered > self.rate * USED {
             self.probe = Probe::default();
             let gain = if is_contended && self.scavenger.may_return() { GAIN_MODEST } else { self.gain() };
-            self.rate = (self.rate * (1.0 + gain)).min(self.delivered.value() * LEAD_MAX);
+            let lead = LEAD_MAX.max(1.0 + gain);
+            self.rate = (self.rate * (1.0 + gain)).min(self.delivered.value() * lead);
             self.reason = Reason::Headroom;
         }
     }
@@ -163,13 +164,30 @@ impl RateController {
     /// The next rate increase. It is small near the last known bottleneck rate. At any other rate, it doubles with each
     /// step.
     fn gain(&mut self) -> f64 {
+        let initial = GAIN_INITIAL.max(self.gain_min());
         if self.rate > self.bottleneck_rate * 0.94 && self.rate < self.bottleneck_rate * 1.06 {
             self.streak = 0;
-            return GAIN_INITIAL;
+            return initial;
         }
-        let gain = GAIN_INITIAL * f64::from(1u32 << self.streak.min(5));
+        let gain = initial * f64::from(1u32 << self.streak.min(5));
         self.streak += 1;
-        gain.min(GAIN_MAX)
+        // The intervals of a slow path are several RTTs long, so its steps must be larger to rise as fast.
+        gain.min(if initial > GAIN_INITIAL { SLOW_GAIN_MAX } else { GAIN_MAX })
+    }
+
+    /// The least rate increase that a sample can show. On a slow path, a smaller one adds less than a segment to an
+    /// interval, and the path would need many seconds to take up capacity that another sender has freed.
+    pub(super) fn gain_min(&self) -> f64 {
+        if !self.has_deep_buffer() {
+            return 0.0;
+        }
+        let interval_bytes = self.rate * self.feedback_ns() as f64 / 1e9;
+        STEP_SEGMENTS * SEGMENT_BYTES / interval_bytes.max(1.0)
+    }
+
+    /// Whether the bottleneck has shown that it can queue a few more segments of a slow path without loss.
+    fn has_deep_buffer(&self) -> bool {
+        self.deepest_queue_ns >= DEEP_BUFFER_NS
     }
 
     /// Updates the ambient delay. The delay comes from jitter or cross traffic if it persists while we send well below
@@ -192,8 +210,9 @@ impl RateController {
     /// (`tcp_min_tso_segs`), and lanes with equal rates send them at the same moment. A lane that sends single segments
     /// waits as long for a delayed ACK. A lower rate does not reduce this delay, so it must not lead to a cut.
     pub(super) fn lane_delay_ns(&self) -> Time {
-        (2.0 * SEGMENT_BYTES * f64::from(self.busy_lanes) / self.rate.max(1.0) * 1e9).min(DELAYED_ACK_NS)
-            as Time
+        // Each slow hop also stores a burst before it forwards it, which the short packets of a handshake do not show.
+        let bursts = f64::from(self.busy_lanes) + if self.has_deep_buffer() { SLOW_HOPS } else { 0.0 };
+        (2.0 * SEGMENT_BYTES * bursts / self.rate.max(1.0) * 1e9).min(DELAYED_ACK_NS) as Time
     }
 
     /// How long slow lanes may delay an ACK while they wait for a second segment.
@@ -207,6 +226,12 @@ impl RateController {
 
 const GAIN_INITIAL: f64 = 0.01;
 const GAIN_MAX: f64 = 0.25;
+const SLOW_GAIN_MAX: f64 = 0.5;
+/// The segments that a rate increase adds to an interval at least.
+const STEP_SEGMENTS: f64 = 1.5;
+/// The sender's uplink and the receiver's downlink.
+const SLOW_HOPS: f64 = 2.0;
+const DEEP_BUFFER_NS: Time = 25_000_000;
 const LEAD_MAX: f64 = 1.25;
 const CUT_MIN: f64 = 0.02;
 const CUT_MAX: f64 = 0.3;

@@ -187,6 +187,31 @@ fn a_slow_path_stays_full_and_drops_to_few_lanes() {
     }
 }
 
+/// A sender that had a third of a slow link gets the rest when the other senders are capped.
+#[test]
+fn a_slow_path_takes_up_freed_capacity_within_seconds() {
+    let mut run = Run::new(1e6, 40, 0.0);
+    (run.link.lanes, run.link.is_late, run.link.buffer_bytes) = (2.0, true, 200_000.0);
+    // This is the state after a startup into the queue of the other senders.
+    run.control.set_initial_rtt(run.link.rtt_ns);
+    (run.control.phase, run.control.deepest_queue_ns) = (Phase::Steady, 200_000_000);
+    (run.control.rate, run.control.bottleneck_rate) = (0.3e6, 0.3e6);
+    run.own = 2e6;
+    run.run(3.0, f64::MAX);
+    assert!(run.share(3.0) > 0.5, "{}", run.share(3.0));
+}
+
+/// The driver sizes the lanes' queues by any rate that has another reason.
+#[test]
+fn the_limit_of_a_resumed_startup_is_not_a_measured_rate() {
+    let mut run = Run::new(1e6, 40, 0.0);
+    while run.control.phase == Phase::Starting {
+        run.advance(f64::MAX);
+    }
+    assert!(run.control.resume_startup());
+    assert_eq!(run.control.reason(), Reason::Startup);
+}
+
 /// At 4 Mbit/s, one RTT of 10 ms carries only three segments.
 #[test]
 fn a_sample_of_a_slow_path_covers_many_segments() {
