@@ -79,7 +79,9 @@ impl Context {
                 let busy = usize::from(lane.sending != Sending::Nothing);
                 // After a peer changes its address, its old lanes look idle but are dead.
                 let is_fresh = self.now - lane.last_seen <= FRESH;
-                (lane.late || lane.unresponsive, lane.outbox.len() + busy, !is_fresh)
+                // On a slow path, the data that the kernel has accepted holds up a frame for seconds.
+                let queued_tasks = lane.unacknowledged.len();
+                (lane.late || lane.unresponsive, lane.outbox.len() + busy, !is_fresh, queued_tasks)
             })
             .map(|(id, _)| id);
         let lane = shortest?;

@@ -22,7 +22,7 @@ impl AckWindow {
     /// The window of one of `workers` workers.
     pub(crate) fn bytes(&self, rtt_ns: Time, workers: u16) -> u64 {
         // Each step of growth costs an RTT, and a longer path also needs more steps.
-        let rtt_ms = rtt_ns / 1_000_000;
+        let rtt_ms = (rtt_ns / 1_000_000).min(INITIAL_RTT_MS_MAX);
         let initial =
             rtt_ms.saturating_mul(rtt_ms).saturating_mul(INITIAL_BYTES_PER_MS2).max(INITIAL_BYTES_MIN);
         self.bytes.max(initial / u64::from(workers.max(1))).max(PIECE)
@@ -51,8 +51,10 @@ const GAIN: u64 = 2;
 const PERIOD_MIN: Time = 250_000_000;
 const PERIOD_RTTS: u64 = 4;
 const INITIAL_BYTES_MIN: u64 = 4 * PIECE;
-/// It gives 2 MB at an RTT of 100 ms, which sixteen lanes in slow start need three RTTs to send.
 const INITIAL_BYTES_PER_MS2: u64 = 200;
+/// At this RTT, each of sixteen lanes gets a piece, which keeps it in slow start until the first acknowledgements. A
+/// longer RTT earns no more, because it may be the queue of a slow link that other senders fill.
+const INITIAL_RTT_MS_MAX: u64 = 80;
 
 #[cfg(test)]
 mod tests {
@@ -79,5 +81,10 @@ mod tests {
         let mut window = AckWindow::default();
         assert!(window_after(&mut window, 1 << 30, 10 * MS, 0..40 * MS) > 8 << 20);
         assert_eq!(window_after(&mut window, 1_000_000, 10 * MS, 40 * MS..4000 * MS), 500_000);
+    }
+
+    #[test]
+    fn queue_of_a_slow_link_does_not_open_the_first_window() {
+        assert!(AckWindow::default().bytes(300 * MS, 1) <= 20 * PIECE);
     }
 }

@@ -52,7 +52,7 @@ impl InflightLimit {
     pub(crate) fn new(bytes_per_s: u64, rtt_ns: Time, lanes: u16) -> Self {
         let bytes_per_s = bytes_per_s.max(1);
         let bytes_max = (bytes_per_s.saturating_mul(queue_time(rtt_ns)) / NS_PER_S).max(PIECE);
-        let piece = floor_power_of_two(bytes_max / u64::from(lanes.max(2))).clamp(PIECE, CHUNK);
+        let piece = floor_power_of_two(bytes_max / u64::from(lanes.max(LANES_MIN))).clamp(PIECE, CHUNK);
         Self { bytes_per_s, bytes_max, piece }
     }
 
@@ -70,12 +70,16 @@ fn queue_time(rtt_ns: Time) -> Time {
 
 /// Whether a path needs a limit, because it would drain `lanes` full lanes too slowly.
 fn is_slow(bytes_per_s: u64, lanes: u16) -> bool {
-    bytes_per_s.saturating_mul(UNLIMITED_DRAIN_S) < u64::from(lanes) * u64::from(LANE_TASKS_MAX) * CHUNK
+    bytes_per_s.saturating_mul(UNLIMITED_DRAIN_S)
+        < u64::from(lanes.max(LANES_MIN)) * u64::from(LANE_TASKS_MAX) * CHUNK
 }
 
 pub(crate) const CHUNK: u64 = CHUNK_BYTES as u64;
 pub(crate) const PIECE: u64 = PIECE_BYTES as u64;
 const NS_PER_S: Time = 1_000_000_000;
+/// A path with fewer lanes is treated as if it had this many. Its pieces would otherwise be so large that a job which
+/// is capped or outweighed keeps the link for a second or more.
+const LANES_MIN: u16 = 8;
 /// The target time to drain a worker's lanes.
 const DRAIN_TIME: Time = NS_PER_S / 2;
 /// The multiple of the drain time after which a task is overdue. It exceeds three, because each of the three priorities
@@ -97,9 +101,9 @@ mod tests {
             (bytes_max, piece)
         };
         assert_eq!(inflight_limit(250_000, 50 * MS, 16), (137_500, PIECE));
-        assert_eq!(inflight_limit(250_000, 600 * MS, 1), (300_000, 2 * PIECE));
+        assert_eq!(inflight_limit(250_000, 600 * MS, 1), (300_000, PIECE));
         assert_eq!(inflight_limit(10_000, 0, 2), (PIECE, PIECE));
         assert_eq!(inflight_limit(4_800_000, 100 * MS, 16), (2_880_000, 2 * PIECE));
-        assert_eq!(inflight_limit(4_800_000, 100 * MS, 4), (2_880_000, CHUNK));
+        assert_eq!(inflight_limit(4_800_000, 100 * MS, 4), (2_880_000, 4 * PIECE));
     }
 }

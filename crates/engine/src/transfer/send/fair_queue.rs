@@ -137,6 +137,18 @@ impl FairQueue {
         competing.map(|(_, entry)| entry.queued_bytes).sum()
     }
 
+    /// Whether a job has a task queued while the last tasks of a far heavier job to the same peer are on the lanes.
+    pub(super) fn delays_urgent_tail(&self, job: JobKey) -> bool {
+        let Some(own) = self.jobs.get(&job).filter(|entry| entry.queued_bytes > 0) else { return false };
+        let weight_min = u32::from(own.share.weight) * URGENT_WEIGHT_RATIO;
+        let of_peer = |owner, id| JobKey { peer: job.peer, owner, id };
+        let mut entries = self.jobs.range(of_peer(Owner::Local, 0)..=of_peer(Owner::Remote, u64::MAX));
+        entries.any(|(other, entry)| {
+            let is_urgent = u32::from(entry.share.weight) >= weight_min;
+            is_urgent && entry.queued_bytes > 0 && self.runnable(job.peer).all(|it| it != *other)
+        })
+    }
+
     /// Whether a job has its own rate limit, which keeps it on its home worker.
     pub(super) fn is_limited(&self, job: JobKey) -> bool {
         self.jobs.get(&job).is_some_and(|entry| entry.share.bytes_per_s > 0)
@@ -293,6 +305,8 @@ const BURST_DIVISOR: u64 = 10;
 /// Scales virtual time, so that small tasks of high-weight jobs do not round to zero.
 const WEIGHT_SCALE: u64 = 16;
 const FRAME_COST: u64 = CHUNK_BYTES as u64 / 512;
+/// It exceeds the ratio of any two priorities, so only the scheduler's weights for a deadline reach it.
+const URGENT_WEIGHT_RATIO: u32 = 32;
 /// The number of tasks over which a job's compression ratio is averaged.
 const RATIO_TASKS: u64 = 4;
 /// A limited job sends at least this many pieces a second, unless they would be smaller than [`PIECE_BYTES`].
@@ -339,6 +353,21 @@ mod tests {
         serve(&mut queue, [1, 1], 2);
         queue.set_share(JOBS[0], JobShare { weight: 200, bytes_per_s: 0 }, 0);
         assert_eq!(serve(&mut queue, [1, 1], 8)[1], 0);
+    }
+
+    #[test]
+    fn light_job_leaves_the_lanes_to_the_last_tasks_of_an_urgent_one() {
+        let mut queue = FairQueue::default();
+        for (job, weight) in JOBS.into_iter().zip([57, 1]) {
+            queue.set_share(job, JobShare { weight, bytes_per_s: 0 }, 0);
+            queue.enqueue(job);
+            queue.update_queued_bytes(job, 0, 1000);
+        }
+        assert!(!queue.delays_urgent_tail(JOBS[1]));
+        queue.dequeue(JOBS[0].peer, 0);
+        assert!(queue.delays_urgent_tail(JOBS[1]));
+        queue.update_queued_bytes(JOBS[0], 1000, 0);
+        assert!(!queue.delays_urgent_tail(JOBS[1]));
     }
 
     #[test]

@@ -165,6 +165,10 @@ impl SendSide {
     fn may_commit(&self, cx: &Context, job: JobKey) -> bool {
         let Some(state) = cx.peers.get(job.peer) else { return true };
         let Some(inflight_limit) = state.inflight_limit else { return true };
+        // TCP shares a slow link among the lanes, so filling the idle ones would delay those last tasks by seconds.
+        if self.fair_queue.delays_urgent_tail(job) {
+            return false;
+        }
         // Reads that hang occupy no part of the path.
         let queued = self.fair_queue.competing_queued_bytes(job, |other| self.reads.is_stalled(other));
         let Some(excess) = queued.checked_sub(inflight_limit.bytes_max) else { return true };
@@ -238,15 +242,17 @@ mod tests {
 
     /// One lane is enough for the path, but each worker fills its own.
     #[test]
-    fn single_lane_path_is_limited_if_several_workers_use_it() {
-        for (workers, is_bounded) in [(1, false), (4, true)] {
+    fn single_lane_path_is_limited_if_it_is_slow_or_many_workers_use_it() {
+        for (workers, rate, is_bounded) in
+            [(1, 1_000_000, true), (1, 6_000_000, false), (16, 6_000_000, true)]
+        {
             let mut engine = engine(1);
             for worker in 1..workers {
                 let message =
                     WorkerMessage::Lanes { peer: PEER, instance: 7, lanes: 1, lost: false, has_left: false };
                 engine.handle(MS, Input::FromWorker { worker, message });
             }
-            let bytes_per_s = Some(1_000_000);
+            let bytes_per_s = Some(rate);
             engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, rtt_ns: 80 * MS });
             assert_eq!(
                 engine.cx.peers.get(PEER).unwrap().inflight_limit.is_some(),
