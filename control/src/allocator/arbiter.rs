@@ -100,11 +100,18 @@ impl Arbiter {
                 return Consent::Refused;
             }
         }
-        // The peer has checked the path and its own promises, so only those of others can be in the way.
-        if !others().any(|other| other.is_promised() || admitted.contains(&other.key)) {
+        // A promise would take the link from an earlier deadline as soon as it ran short of slack.
+        let goes_first = |other: &&Claim| {
+            let is_earlier = other.job.deadline.is_some_and(|it| it.due_in_s < deadline.due_in_s);
+            is_earlier && other.job.priority >= claim.job.priority
+        };
+        let earlier = round.claims.iter().filter(goes_first).map(|other| other.key);
+        let kept: Vec<Key> = earlier.chain(admitted.iter().copied()).collect();
+        // The peer has checked the path and its own deadlines, so only those of others can be in the way.
+        if !others().any(|other| other.is_promised() || kept.contains(&other.key)) {
             return Consent::Given;
         }
-        match round.direction.admits(claim.key, admitted) {
+        match round.direction.admits(claim.key, &kept) {
             Some(true) => Consent::Given,
             Some(false) => Consent::Refused,
             None => Consent::Undecided,

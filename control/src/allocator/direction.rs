@@ -94,25 +94,25 @@ impl Direction {
         self.steering.measured_queue().map(|queue| queue.uplink.rate)
     }
 
-    /// Whether the deadline of a claim fits beside the promises and the claims in `admitted`, or `None` if the link or
+    /// Whether the deadline of a claim fits beside the promises and the claims in `kept`, or `None` if the link or
     /// the claim is not measured.
-    pub(super) fn admits(&self, key: Key, admitted: &[Key]) -> Option<bool> {
+    pub(super) fn admits(&self, key: Key, kept: &[Key]) -> Option<bool> {
         let mut queue = self.steering.measured_queue()?.clone();
-        for (job, _) in queue.jobs.iter_mut().zip(&self.queued).filter(|(_, key)| admitted.contains(key)) {
+        for (job, _) in queue.jobs.iter_mut().zip(&self.queued).filter(|(_, key)| kept.contains(key)) {
             job.deadline.iter_mut().for_each(|deadline| deadline.is_promised = true);
         }
         let job = queue.jobs.remove(self.queued.iter().position(|other| *other == key)?);
         Some(check_deadline(&queue, &job, job.deadline?.due_in_s).feasibility == Feasibility::Promised)
     }
 
-    /// The time that each local job still needs in the schedule, if the link is shared and measured.
-    pub(super) fn finish_times(&self) -> impl Iterator<Item = (u64, f64)> {
-        let queue = self.steering.measured_queue().filter(|queue| queue.jobs.len() > 1);
-        let times = queue.map(|queue| finish_times(queue, &RULE)).unwrap_or_default();
-        self.queued.iter().zip(times).filter_map(|(key, finish_s)| match key {
-            Key::Job(id) => finish_s.is_finite().then_some((*id, finish_s)),
+    /// The wire bytes that the link carries until each local job ends in the schedule, if the link is measured.
+    pub(super) fn backlogs(&self) -> Vec<(u64, f64)> {
+        let Some(queue) = self.steering.measured_queue() else { return Vec::new() };
+        let backlog = |(key, finish_s): (&Key, f64)| match key {
+            Key::Job(id) => Some((*id, finish_s * queue.uplink.rate)),
             Key::Incoming(_) | Key::Part(_) => None,
-        })
+        };
+        self.queued.iter().zip(finish_times(queue, &RULE)).filter_map(backlog).collect()
     }
 }
 

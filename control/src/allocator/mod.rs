@@ -41,7 +41,7 @@ pub(crate) struct Allocator {
     pub(crate) allocation_times: Histogram,
     pub(crate) inference_times: Histogram,
     status: Mutex<Status>,
-    finish_in_s: Mutex<BTreeMap<u64, f64>>,
+    backlogs: Mutex<BTreeMap<u64, f64>>,
 }
 
 /// The result of the last round, and the scores of all replays.
@@ -62,7 +62,7 @@ impl Default for Allocator {
             allocation_times: Histogram::new(TIME_BOUNDS_US),
             inference_times: Histogram::new(TIME_BOUNDS_US),
             status: Mutex::default(),
-            finish_in_s: Mutex::default(),
+            backlogs: Mutex::default(),
         }
     }
 }
@@ -77,14 +77,13 @@ impl Allocator {
         (status.transfers, status.shared_bottleneck) = (transfers, shared_bottleneck);
     }
 
-    /// The time that a job still needed in the schedule of the last round, if it shares a measured link.
-    #[expect(dead_code, reason = "the ETA does not use the schedule yet")]
-    pub(crate) fn finish_in_s(&self, job: u64) -> Option<f64> {
-        lock(&self.finish_in_s).get(&job).copied()
+    /// The [`Decisions::backlogs`] of the last round.
+    pub(crate) fn backlogs(&self) -> BTreeMap<u64, f64> {
+        lock(&self.backlogs).clone()
     }
 
-    pub(crate) fn publish_finish_times(&self, finish_in_s: BTreeMap<u64, f64>) {
-        *lock(&self.finish_in_s) = finish_in_s;
+    pub(crate) fn publish_backlogs(&self, backlogs: BTreeMap<u64, f64>) {
+        *lock(&self.backlogs) = backlogs;
     }
 
     /// Adds a replay in which the acting rule scored `acting`.

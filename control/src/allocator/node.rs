@@ -41,8 +41,9 @@ pub(crate) struct Decisions {
     pub(crate) part_leases: Vec<(OrderKey, Lease)>,
     /// The weight of each part on the uplink, if it is not that of its priority.
     pub(crate) part_weights: Vec<(OrderKey, Option<u8>)>,
-    /// The time that each local job still needs on a shared link.
-    pub(crate) finish_in_s: BTreeMap<u64, f64>,
+    /// For each local job that competes with claims of another rank, the wire bytes that the node's link carries until
+    /// the job ends. They are infinite if the job waits for a turn that only its peer knows.
+    pub(crate) backlogs: BTreeMap<u64, f64>,
     /// The incoming deadlines that this node has promised, or has consented to.
     pub(crate) promised_incoming: Vec<Job>,
     /// Claims compete or a peer is about to answer, so the next round should come soon.
@@ -93,7 +94,7 @@ impl Node {
                 .iter()
                 .map(|part| (part.key, up.share(Key::Part(part.key)).weight))
                 .collect(),
-            finish_in_s: self.uplink.finish_times().chain(self.downlink.finish_times()).collect(),
+            backlogs: backlogs(&up, traffic).chain(backlogs(&down, traffic)).collect(),
             promised_incoming: incoming
                 .iter()
                 .filter(|claim| claim.is_promised() && claim.peer.is_some())
@@ -165,6 +166,18 @@ fn local_shares(up: &Round, down: &Round, traffic: &Traffic) -> Vec<(u64, Share)
         Some((id, Share { cap, ..*share }))
     };
     all.filter_map(within_grant).collect()
+}
+
+/// The backlogs of the local jobs in one direction. A later entry for a job replaces an earlier one.
+fn backlogs<'a>(round: &'a Round, traffic: &'a Traffic) -> impl Iterator<Item = (u64, f64)> + 'a {
+    // The scheduler leaves claims of one rank to TCP, so its schedule says nothing about them.
+    let scheduled = if is_contested(round.claims) { round.direction.backlogs() } else { Vec::new() };
+    let waiting = round.claims.iter().filter_map(|claim| {
+        let Key::Job(id) = claim.key else { return None };
+        let granted_bytes = granted(traffic, id)? * claim.job.deadline?.due_in_s;
+        (granted_bytes < claim.job.bytes_left).then_some((id, f64::INFINITY))
+    });
+    scheduled.into_iter().chain(waiting)
 }
 
 /// The rate to which the peer limits a local job.

@@ -101,7 +101,7 @@ fn a_promised_order_holds_back_a_peers_send_and_a_peers_fetch() {
 #[test]
 fn a_receiver_consents_only_to_promises_that_fit_together() {
     let mut node = Fixture::default();
-    node.traffic.peer_jobs = [(1, 30), (2, 33), (3, 60)]
+    node.traffic.peer_jobs = [(1, 30), (2, 33), (3, 90)]
         .map(|(serial, due_in_s)| peer_send(serial, 20, due_in_s, Promise::Wanted))
         .into();
     let mut consents_after = |seconds| {
@@ -109,7 +109,28 @@ fn a_receiver_consents_only_to_promises_that_fit_together() {
         node.answers.values().map(|answer| answer.1).collect::<Vec<_>>()
     };
     assert_eq!(consents_after(1), [Consent::Given, Consent::Undecided, Consent::Undecided]);
-    assert_eq!(consents_after(6), [Consent::Given, Consent::Refused, Consent::Given]);
+    assert_eq!(consents_after(8), [Consent::Given, Consent::Refused, Consent::Given]);
+}
+
+#[test]
+fn a_receiver_does_not_consent_to_a_promise_that_would_displace_an_earlier_deadline() {
+    let mut node = Fixture::default();
+    node.traffic.peer_jobs = vec![peer_send(1, 20, 25, Promise::None), peer_send(2, 20, 33, Promise::Wanted)];
+    node.receive(9);
+    assert_eq!(node.answers[&2].1, Consent::Refused);
+}
+
+#[test]
+fn the_backlog_of_a_job_follows_the_schedule_or_waits_for_the_peer() {
+    let mut node = Fixture { sends: vec![job(1, 30.0, 100), job(2, 20.0, 50)], ..Fixture::default() };
+    for _ in 0..10 {
+        node.sends[1].bytes_sent += 1_000_000;
+        node.round(Vec::new());
+    }
+    let backlogs = node.round(Vec::new()).backlogs;
+    assert_eq!([1, 2].map(|id| (backlogs[&id] / 1e6).round()), [50.0, 20.0]);
+    node.traffic.grants.insert(2, RateGrant { bytes_per_s: CAP_MIN_BYTES_PER_S, consent: Consent::Given });
+    assert!(node.round(Vec::new()).backlogs[&2].is_infinite());
 }
 
 #[test]

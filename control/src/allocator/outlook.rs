@@ -6,7 +6,7 @@ use dwcp_learn::allocator::steering::Steering;
 use dwcp_learn::allocator::{Bottleneck, Feasibility, Queue, Quote, check_deadline};
 
 use super::links::Links;
-use crate::jobs::{Outgoing, Outlook};
+use crate::jobs::{Outgoing, Outlook, priority_class};
 
 /// One deadline and its circumstances.
 pub(super) struct Question<'a> {
@@ -84,38 +84,37 @@ pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> 
 }
 
 /// Checks the deadline beside the earlier promises, and returns their queue too. A new promise must hold at the
-/// pessimistic sizes, and a deadline is infeasible only at the expected ones.
+/// pessimistic sizes and behind the earlier deadlines, and a deadline is infeasible only at the expected sizes.
 fn check(question: &Question, links: &Links, steering: &Steering) -> (Quote, Queue) {
     let Question { job, jobs, due_in_s } = *question;
     let is_reserved =
         |other: &&Outgoing| other.is_promised && other.id != job.id && other.state != TransferState::Paused;
-    let planned: Vec<&Outgoing> = jobs.iter().filter(is_reserved).chain([job]).collect();
-    let mut expected = links.queue(&planned, Duration::from_secs_f64(due_in_s), steering).queue;
-    for (outgoing, job) in planned.iter().zip(&mut expected.jobs) {
-        // A job's own schedule counts with its mean until that job's deadline.
-        let Some(deadline) = job.deadline.filter(|_| !outgoing.request.options.bandwidth_limit.is_empty())
-        else {
-            continue;
-        };
-        let capacity =
-            expected.paths[job.path].link.forecast.map_or(f64::INFINITY, |forecast| forecast.median);
-        job.rate_max = links.mean_limit(outgoing, Duration::from_secs_f64(deadline.due_in_s), capacity);
+    let reserved: Vec<&Outgoing> = jobs.iter().filter(is_reserved).chain([job]).collect();
+    let mut expected = planned_queue(&reserved, due_in_s, links, steering);
+    let check_last = |queue: &mut Queue| {
+        let candidate = queue.jobs.swap_remove(queue.jobs.len() - 1);
+        check_deadline(queue, &candidate, due_in_s)
+    };
+    let likely = check_last(&mut expected);
+    // An existing promise needs no margins.
+    if job.is_promised && likely.feasibility == Feasibility::Promised {
+        return (likely, expected);
     }
-    let mut worst = expected.clone();
+    // A promise would take the link from an earlier deadline as soon as it ran short of slack.
+    let goes_first = |other: &&Outgoing| {
+        let is_earlier = links.due_in_s(other).is_some_and(|due| 0.0 < due && due < due_in_s);
+        let priority = |job: &Outgoing| priority_class(job.request.options.priority);
+        is_earlier && other.is_running && !other.is_promised && priority(other) >= priority(job)
+    };
+    let planned: Vec<&Outgoing> = jobs.iter().filter(goes_first).chain(reserved).collect();
+    let mut worst = planned_queue(&planned, due_in_s, links, steering);
     for (outgoing, job) in planned.iter().zip(&mut worst.jobs) {
         // Compression saves time only as long as the encoder keeps up with the link.
         let capacity = worst.paths[job.path].link.forecast.map_or(0.0, |forecast| forecast.low);
         let encoding_bytes = outgoing.size.payload_left * (capacity / ENCODING_BYTES_PER_S).min(1.0);
         job.bytes_left = job.bytes_left.max(outgoing.size.left_high).max(encoding_bytes);
-    }
-    let check_last = |queue: &mut Queue| {
-        let candidate = queue.jobs.swap_remove(planned.len() - 1);
-        check_deadline(queue, &candidate, due_in_s)
-    };
-    let likely = check_last(&mut expected);
-    // An existing promise needs no margin for its size.
-    if job.is_promised && likely.feasibility == Feasibility::Promised {
-        return (likely, expected);
+        job.bytes_left += (HANDOVER_S * capacity).min(HANDOVER_SHARE_MAX * job.bytes_left);
+        job.deadline.iter_mut().for_each(|deadline| deadline.is_promised = true);
     }
     let safe = check_last(&mut worst);
     let quote = match (likely.feasibility, safe.feasibility) {
@@ -128,10 +127,30 @@ fn check(question: &Question, links: &Links, steering: &Steering) -> (Quote, Que
     (quote, expected)
 }
 
+/// The queue of `planned` at the expected sizes, with the forecasts for the next `due_in_s`.
+fn planned_queue(planned: &[&Outgoing], due_in_s: f64, links: &Links, steering: &Steering) -> Queue {
+    let mut expected = links.queue(planned, Duration::from_secs_f64(due_in_s), steering).queue;
+    for (outgoing, job) in planned.iter().zip(&mut expected.jobs) {
+        // A job's own schedule counts with its mean until that job's deadline.
+        let Some(deadline) = job.deadline.filter(|_| !outgoing.request.options.bandwidth_limit.is_empty())
+        else {
+            continue;
+        };
+        let capacity =
+            expected.paths[job.path].link.forecast.map_or(f64::INFINITY, |forecast| forecast.median);
+        job.rate_max = links.mean_limit(outgoing, Duration::from_secs_f64(deadline.due_in_s), capacity);
+    }
+    expected
+}
+
 fn megabits(bytes_per_s: f64) -> String {
     let megabits = bytes_per_s * 8e-6;
     format!("{megabits:.*} Mbit/s", if megabits < 1.0 { 3 } else { 1 })
 }
 
+/// The time that each job loses while other jobs drain their queues and rate control takes up the freed capacity.
+const HANDOVER_S: f64 = 3.0;
+/// A short job loses at most this share of its own time.
+const HANDOVER_SHARE_MAX: f64 = 0.5;
 /// A promise counts on no more than this from reading and compressing, which one slow core achieves.
 const ENCODING_BYTES_PER_S: f64 = 100e6;

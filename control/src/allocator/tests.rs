@@ -69,7 +69,7 @@ fn the_forecast_decides_the_outlook() {
     assert_outlook(&alone(Some(MEASURED), job(1, 800.0, 100)), AtRisk, reason);
     let late = alone(Some(MEASURED), job(1, 1900.0, 100));
     assert_outlook(&late, Infeasible, "it needs 152.0 Mbit/s, which is too much for the path to paris");
-    assert!(late.earliest_ms.unwrap().abs_diff(START_MS + 400_000) < 1000, "{late:?}");
+    assert!(late.earliest_ms.unwrap().abs_diff(START_MS + 403_200) < 1000, "{late:?}");
     assert_outlook(&alone(None, job(1, 1.0, 100)), Unknown, "the path to paris has not been measured yet");
     let never_full = Some(Estimate { is_lower_bound: true, ..MEASURED });
     assert_eq!(alone(never_full, job(1, 1900.0, 100)).state, Unknown);
@@ -84,10 +84,22 @@ fn the_forecast_decides_the_outlook() {
 #[test]
 fn a_later_deadline_cannot_take_a_promise() {
     let steady = Some(Estimate { low: 10e6, ..MEASURED });
-    let outlooks = judge(&Config::default(), steady, vec![job(1, 700.0, 100), job(2, 400.0, 50)]);
+    let promised = Outgoing { is_promised: true, ..job(1, 700.0, 100) };
+    let outlooks = judge(&Config::default(), steady, vec![promised, job(2, 400.0, 50)]);
     assert_outlook(&outlooks[0], Feasible, "");
     let reason = "it needs 64.0 Mbit/s, which is too much for the bandwidth that earlier deadlines leave";
     assert_outlook(&outlooks[1], Infeasible, reason);
+}
+
+#[test]
+fn a_promise_leaves_room_for_an_earlier_deadline_and_for_each_handover() {
+    let states = |jobs| -> Vec<DeadlineState> {
+        let steady = Some(Estimate { low: 10e6, ..MEASURED });
+        judge(&Config::default(), steady, jobs).iter().map(|outlook| outlook.state).collect()
+    };
+    assert_eq!(states(vec![job(1, 180.0, 20)]), [AtRisk]);
+    assert_eq!(states(vec![job(1, 180.0, 20), job(2, 200.0, 30)]), [AtRisk, AtRisk]);
+    assert_eq!(states(vec![job(1, 180.0, 20), job(2, 200.0, 50)]), [AtRisk, Feasible]);
 }
 
 #[test]

@@ -7,12 +7,15 @@ use super::sampling::{Load, Reading};
 /// The last seconds of a link that has traffic.
 #[derive(Default)]
 pub(super) struct BusyLink {
+    /// The rate of the transfers.
     pub(super) wire: RecentRate,
+    /// The rate of the transfers and the orders together.
+    pub(super) total: RecentRate,
     /// The last load other than `Partial`, for a few ticks.
     pub(super) load: Load,
     load_age: u32,
     /// Whether the last second counted as the link's capacity.
-    is_at_capacity: bool,
+    pub(super) is_at_capacity: bool,
     /// Bytes that the peer has received, but that no job counts yet because their chunks are incomplete.
     pub(super) uncounted_bytes: f64,
     /// The ticks for which the link has been full and undisturbed.
@@ -24,6 +27,7 @@ impl BusyLink {
     /// Adds one second, and returns the samples for the link's series.
     pub(super) fn handle_reading(&mut self, reading: &Reading) -> Vec<Sample> {
         self.wire.push(reading.wire);
+        self.total.push(reading.total());
         self.load_age += 1;
         if reading.load != Load::Partial || self.load_age > LOAD_TICKS {
             self.load = reading.load;

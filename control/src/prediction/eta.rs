@@ -1,13 +1,13 @@
 //! Gives each running job an ETA, and scores the ETAs on the jobs that succeed.
 //!
-//! The jobs at one bottleneck are modelled as generalised processor sharing (Parekh and Gallager, 1993) with their
-//! measured rates as weights. That gives the wire bytes which must pass the bottleneck before a job ends, including the
-//! speed-up as shorter jobs finish. The bottleneck's forecast turns those bytes into a time.
+//! A job's backlog is the wire bytes that must pass its bottleneck before it ends, and the bottleneck's forecast turns
+//! those bytes into a time. If claims of different rank compete, the backlog comes from the scheduler. Jobs of one rank
+//! are modelled as generalised processor sharing (Parekh and Gallager, 1993) with their measured rates as weights.
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
-use dwcp_api::{EtaBasis, Priority, TransferEta};
+use dwcp_api::{EtaBasis, TransferEta};
 use dwcp_learn::predictor::{Backlog, Eta, Forecast, RecentRate};
 
 use super::busy::BusyLink;
@@ -32,6 +32,8 @@ pub(super) struct Context<'a> {
     pub(super) progress: &'a Progress,
     pub(super) incoming: &'a [IncomingFlow],
     pub(super) busy: &'a BTreeMap<Link, BusyLink>,
+    /// The scheduler's backlogs, by job ID.
+    pub(super) backlogs: &'a BTreeMap<u64, f64>,
     pub(super) uptime: Duration,
     pub(super) confidence: f64,
     /// A link's capacity over a horizon in seconds, if it has been measured.
@@ -104,14 +106,8 @@ fn estimate(
     flows: &[Flow<'_>],
     context: &Context<'_>,
 ) -> Option<Candidate> {
-    let by_recent_rate = |backlog, rate: &RecentRate| {
-        let forecast = rate.forecast(context.confidence);
-        Some(Candidate { eta: Eta::new(backlog, |_| forecast)?, basis: EtaBasis::RecentRate })
-    };
-    let by_forecast = |link: &Link| {
-        let eta = Eta::new(flow.backlog(link, flows), |horizon_s| (context.capacity)(link, horizon_s))?;
-        Some(Candidate { eta, basis: EtaBasis::Forecast })
-    };
+    let by_recent_rate = |backlog, rate: &RecentRate| context.by_recent_rate(backlog, rate);
+    let by_forecast = |link: &Link| context.by_forecast(flow.backlog(link, flows), link);
     let by_link = |link: &Link| {
         let busy = context.busy.get(link)?;
         // The capacity describes a link that the transfers fill, or will fill after slow start.
@@ -138,27 +134,47 @@ fn estimate(
         {
             by_recent_rate(Backlog { bytes: job.size.payload_left, error: 0.0 }, &progress.plain_rate)
         }
+        // The present shares say little, because the scheduler changes them whenever a claim ends.
+        _ if let Some(&bytes) = context.backlogs.get(&job.id) => {
+            context.by_schedule(flow.with_others(bytes), flow.link)
+        }
         Load::Full | Load::Partial => by_link(flow.link),
         Load::SiteFull | Load::SiteCapped => by_link(&flow.link.site()).map(within_path),
     }
 }
 
-/// The jobs in their order, followed by the incoming transfers. A job that has just started gets a share by priority.
+impl Context<'_> {
+    /// Divides a backlog of the site's link, which includes the bytes of orders, by the rate of that link.
+    fn by_schedule(&self, backlog: Backlog, path: &Link) -> Option<Candidate> {
+        let site = path.site();
+        // A path is at its capacity only while it carries all of the site's traffic.
+        let is_full = |link: &&Link| self.busy.get(*link).is_some_and(|busy| busy.is_at_capacity);
+        let full_link = [path, &site].into_iter().find(is_full);
+        let by_forecast = full_link.and_then(|link| self.by_forecast(backlog, link));
+        by_forecast.or_else(|| self.by_recent_rate(backlog, &self.busy.get(&site)?.total))
+    }
+
+    fn by_forecast(&self, backlog: Backlog, link: &Link) -> Option<Candidate> {
+        let eta = Eta::new(backlog, |horizon_s| (self.capacity)(link, horizon_s))?;
+        Some(Candidate { eta, basis: EtaBasis::Forecast })
+    }
+
+    fn by_recent_rate(&self, backlog: Backlog, rate: &RecentRate) -> Option<Candidate> {
+        let forecast = rate.forecast(self.confidence);
+        Some(Candidate { eta: Eta::new(backlog, |_| forecast)?, basis: EtaBasis::RecentRate })
+    }
+}
+
+/// The jobs in their order, followed by the incoming transfers. A job that has just started gets the mean share.
 fn flows<'a>(context: &Context<'a>) -> Vec<Flow<'a>> {
-    let weight = |progress: &JobProgress| match progress.job.request.options.priority {
-        Priority::High => 16.0,
-        Priority::Normal => 4.0,
-        Priority::Low => 1.0,
-    };
     let is_measured = |progress: &&JobProgress| progress.rate.samples() > STARTUP_SAMPLES;
     let measured = || context.progress.jobs().filter(is_measured);
     let incoming_rate: f64 = context.incoming.iter().map(|flow| flow.bytes_per_s).sum();
     let total_rate = incoming_rate + measured().map(|progress| progress.rate.mean()).sum::<f64>();
-    let total_weight = 4.0 * context.incoming.len() as f64 + measured().map(weight).sum::<f64>();
-    let rate_per_weight = (total_rate / total_weight.max(1.0)).max(1.0);
+    let measured_flows = context.incoming.len() + measured().count();
+    let mean_rate = total_rate / measured_flows.max(1) as f64;
     let jobs = context.progress.jobs().map(|progress| {
-        let share =
-            if is_measured(&progress) { progress.rate.mean() } else { weight(progress) * rate_per_weight };
+        let share = if is_measured(&progress) { progress.rate.mean() } else { mean_rate };
         let left = Backlog { bytes: bytes_left(&progress.job), error: progress.job.size.error };
         Flow { link: &progress.link, share: share.max(1.0), left }
     });
@@ -190,6 +206,11 @@ impl Flow<'_> {
         let sharing = flows.iter().filter(|other| other.link == link || other.link.site() == *link);
         let bytes: f64 =
             sharing.map(|other| other.left.bytes.min(self.left.bytes * other.share / self.share)).sum();
+        self.with_others(bytes)
+    }
+
+    /// The backlog of `bytes`, which include this flow's own.
+    fn with_others(&self, bytes: f64) -> Backlog {
         let own_error = self.left.error * bytes / self.left.bytes.max(1.0);
         Backlog { bytes, error: own_error + SHARING_ERROR * (bytes - self.left.bytes).max(0.0) }
     }

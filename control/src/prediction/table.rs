@@ -29,6 +29,8 @@ pub(crate) struct Observation<'a> {
     pub(crate) order_rates: [f64; 2],
     /// The rate at which orders send to each peer.
     pub(crate) order_sends: BTreeMap<String, f64>,
+    /// For each job that the scheduler ranks, the wire bytes that the site's link carries until the job ends.
+    pub(crate) backlogs: BTreeMap<u64, f64>,
 }
 
 /// The model that runs, and the gate's choice.
@@ -102,8 +104,17 @@ impl Table {
         observation: Observation<'_>,
         active: Option<ActiveModel<'_>>,
     ) -> TickResult {
-        let Observation { now, config, jobs, completions, incoming, paths, order_rates, order_sends } =
-            observation;
+        let Observation {
+            now,
+            config,
+            jobs,
+            completions,
+            incoming,
+            paths,
+            order_rates,
+            order_sends,
+            backlogs,
+        } = observation;
         self.config.clone_from(&config.prediction);
         self.links.source = active.map_or(Source::Heuristic, |active| active.source);
         self.model_id = active.map(|active| active.id.to_owned());
@@ -137,6 +148,7 @@ impl Table {
             progress: &self.progress,
             incoming: &incoming,
             busy: &self.busy,
+            backlogs: &backlogs,
             uptime: now.uptime,
             confidence: self.config.confidence_level.0,
             capacity: &capacity,

@@ -29,6 +29,7 @@ struct Node {
     wire_ratio: f64,
     order_rates: [f64; 2],
     order_sends: BTreeMap<String, f64>,
+    backlogs: BTreeMap<u64, f64>,
 }
 
 impl Node {
@@ -50,6 +51,7 @@ impl Node {
             wire_ratio: 1.0,
             order_rates: [0.0; 2],
             order_sends: BTreeMap::new(),
+            backlogs: BTreeMap::new(),
         }
     }
 
@@ -117,6 +119,7 @@ impl Node {
                 paths,
                 order_rates: self.order_rates,
                 order_sends: self.order_sends.clone(),
+                backlogs: self.backlogs.clone(),
             },
             model,
         )
@@ -270,6 +273,20 @@ fn an_eta_counts_compression_and_the_jobs_that_finish_first() {
         let etas = node.run(20, 10.0 * MB);
         assert_eta(etas[&short], 40.0, EtaBasis::Forecast);
         assert_eta(etas[&long], 140.0, EtaBasis::Forecast);
+    }
+}
+
+#[test]
+fn an_eta_follows_the_schedule_and_not_the_present_shares() {
+    for (order_rate, seconds) in [(0.0, 50.0), (10.0 * MB, 25.0)] {
+        let mut node = Node::new();
+        node.order_rates = [order_rate, 0.0];
+        let first = node.start(Direction::Send, "paris", 600.0 * MB);
+        let waiting = node.start(Direction::Send, "rome", 600.0 * MB);
+        node.backlogs = [(first, 500.0 * MB), (waiting, f64::INFINITY)].into();
+        let etas = node.run(20, 10.0 * MB);
+        assert_eta(etas[&first], seconds, EtaBasis::Forecast);
+        assert!(!etas.contains_key(&waiting), "{etas:?}");
     }
 }
 

@@ -1,5 +1,7 @@
-//! Runs the scheduler every second, four times a second while claims compete, and whenever a job begins, changes or
-//! ends. Once an hour it replays that hour's jobs under the heuristic and the model, which gives the gate its evidence.
+//! Runs the scheduler every second, four times a second while claims compete, and whenever a job or a part begins,
+//! changes or ends. Once an hour it replays that hour's jobs under the heuristic and the model, which gives the gate its
+//! evidence.
+use std::cmp::Reverse;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -25,11 +27,14 @@ use crate::util::Now;
 /// Runs until the process ends.
 pub(crate) async fn run(app: Arc<App>) {
     let mut rounds = Rounds::default();
+    let mut parts = app.swarms.watch();
     loop {
         let tick = if rounds.is_busy { BUSY_TICK } else { TICK };
         tokio::select! {
             () = tokio::time::sleep(tick - ROUND_GAP) => {}
             () = app.allocator.wake.notified() => {}
+            // A new part needs its cap before it requests its first pieces.
+            Ok(()) = parts.changed() => {}
         }
         let app = Arc::clone(&app);
         let round = tokio::task::spawn_blocking(move || {
@@ -127,7 +132,10 @@ fn allocations(jobs: &[Outgoing], decisions: &Decisions) -> Vec<TransferAllocati
 }
 
 fn apply(app: &Arc<App>, decisions: Decisions, now: Now) {
-    let Decisions { outlooks, shares, statements, incoming_leases, part_leases, .. } = decisions;
+    let Decisions { outlooks, mut shares, statements, mut incoming_leases, part_leases, .. } = decisions;
+    // If the caps of a path end, the first job to lose its cap fills the lanes, so that must be the heaviest.
+    shares.sort_by_key(|(_, share)| Reverse(share.weight));
+    incoming_leases.sort_by_key(|(_, lease)| Reverse(lease.share.weight));
     app.change(|state, now| {
         outlooks.into_iter().for_each(|(id, outlook)| state.jobs.set_outlook(id, outlook));
         shares.into_iter().for_each(|(id, share)| state.jobs.lease(id, share, now));
@@ -136,7 +144,7 @@ fn apply(app: &Arc<App>, decisions: Decisions, now: Now) {
     });
     part_leases.into_iter().for_each(|(key, lease)| app.swarms.set_lease(key, lease));
     decisions.part_weights.into_iter().for_each(|(key, weight)| app.swarms.set_weight(key, weight));
-    app.allocator.publish_finish_times(decisions.finish_in_s);
+    app.allocator.publish_backlogs(decisions.backlogs);
     let promised = |job: &Job| {
         let deadline_ms = now.unix_ms.saturating_add((job.deadline?.due_in_s * 1000.0) as u64);
         Some(PromisedTransfer { bytes_left: job.bytes_left as u64, deadline_ms })

@@ -34,6 +34,7 @@ fn tick(app: &App) {
     let (mesh, choice) = (app.mesh(), app.models.predictor());
     let order_rates = order_rates(app);
     let order_sends = order_sends(app);
+    let backlogs = app.allocator.backlogs();
     let mut state = app.lock();
     let now = app.now();
     let observation = Observation {
@@ -45,6 +46,7 @@ fn tick(app: &App) {
         paths: state.peers.paths(),
         order_rates,
         order_sends,
+        backlogs,
     };
     drop(state);
     let choice = choice.for_jobs(observation.jobs.iter().map(|job| job.id));

@@ -23,7 +23,9 @@ pub(crate) fn running_parts(app: &App) -> Vec<OrderPart> {
         let due_in_s = ledger.terms.deadline_ms.map(|at_ms| (at_ms as f64 - now_ms as f64) / 1000.0);
         let is_source = ledger.order.sources.contains(&name);
         // With one receiver, the source has nothing to do between its last piece and the recorded end of the order.
-        let has_sent_all = status.source_can_leave && ledger.order.receivers.len() == 1;
+        // On a slow link, the sockets need seconds to send the pieces that they have accepted.
+        let is_drained = status.source_can_leave && status.blocked_links == 0;
+        let has_sent_all = is_drained && ledger.order.receivers.len() == 1;
         Some(OrderPart {
             key,
             priority: Priority::from_weight(ledger.terms.priority.weight()),

@@ -66,7 +66,7 @@ fn a_lease_respects_the_jobs_limit_is_renewed_and_is_withdrawn() {
     };
     assert_eq!(lease(0, None, None), "");
     assert_eq!(lease(0, Some(40), Some(5e6)), "lease 40 1000000");
-    assert_eq!(lease(0, None, Some(0.0)), "lease 4 16384");
+    assert_eq!(lease(0, None, Some(0.0)), "lease 4 8192");
     assert_eq!(lease(0, None, Some(5e5)), "lease 4 500000");
     assert_eq!(lease(1, None, Some(5.2e5)), "");
     assert_eq!(lease(1, None, Some(5.2e5)), "lease 4 500000");

@@ -272,3 +272,14 @@ fn a_hub_that_is_faster_than_its_senders_loses_little() {
     let rates = Network::new(1e3, &[10.0; 10], jobs).run(300);
     assert!(rates.iter().sum::<f64>() > 93.0, "{rates:?}");
 }
+
+#[test]
+fn a_near_deadline_without_slack_borrows_the_floor() {
+    for (due_in_s, floor) in [(103.0, 0.0), (1030.0, 5.0)] {
+        let jobs = vec![due(job(0, Normal, 97.0 * due_in_s), due_in_s), job(1, Normal, LARGE)];
+        let mut network = Network::new(100.0, &[1e3; 2], jobs);
+        network.run(40);
+        let measured = network.run(10);
+        assert!((measured[1] - floor).abs() < 1.0, "{due_in_s}: {measured:?}");
+    }
+}

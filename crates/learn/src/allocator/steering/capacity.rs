@@ -72,5 +72,6 @@ impl Capacity {
 /// Longer than two tests of a path, during which the link may be partly idle.
 const MEMORY_S: f64 = 10.0;
 const GROWTH: f64 = 1.1;
-/// A whole window, because a capacity that is measured too low would make a deadline look lost.
-const PLATEAU_S: f64 = 1.95;
+/// More than a window, because rate control stays below the capacity while the queue of a start-up drains. A capacity
+/// that is measured too low would make a deadline look lost.
+const PLATEAU_S: f64 = 3.95;

@@ -217,7 +217,8 @@ impl Steering {
                 *planned < MEASURABLE * capacity && path.open_rate.is_none_or(|rate| *planned <= rate);
             // A wrong ceiling would cost a deadline that depends on the caps, so it needs clearer evidence.
             let benefit_of_doubt = if path.is_content() { 1.0 } else { DOUBT };
-            let planned = if is_negligible { 0.0 } else { benefit_of_doubt * planned };
+            // Until the link is measured, the plan assumes more than the link has carried.
+            let planned = if is_negligible { 0.0 } else { benefit_of_doubt * planned.min(capacity) };
             match path.check(now_s, planned) {
                 Progress::Stuck if has_spare => {
                     is_unshared |= gain.is_some_and(|gain| gain < SHIFT_MIN * path.rate());
@@ -258,8 +259,8 @@ fn needs_ranking(queue: &Queue) -> bool {
     queue.jobs.iter().any(|job| job.due_in_s().is_some() || Some(job.priority) != highest)
 }
 
-/// The lowest cap that a node applies. At this rate a job still sends a piece every few seconds, so nothing times out.
-pub const CAP_MIN_BYTES_PER_S: u64 = 16 * 1024;
+/// The lowest cap that a node applies. At this rate a job still sends a piece every 8 s, so nothing times out.
+pub const CAP_MIN_BYTES_PER_S: u64 = 8 * 1024;
 
 /// The time that a change of caps needs to take effect and to be measured.
 const SETTLE_S: f64 = 2.45;

@@ -3,8 +3,8 @@
 use super::path::PathState;
 use crate::allocator::allocation::{Rule, allocate};
 use crate::allocator::index::Weights;
-use crate::allocator::queue::{Forecast, Job, Link, Queue, bounded};
-use crate::allocator::selection::Selection;
+use crate::allocator::queue::{FLOOR_SHARE, Forecast, Job, Link, Queue, bounded};
+use crate::allocator::selection::{ROUNDING, Selection};
 
 /// A queue at measured rates, and its allocation.
 pub(super) struct Plan {
@@ -17,6 +17,8 @@ pub(super) struct Plan {
     is_bounded: Vec<bool>,
     /// For each path, how much more it gets than it would without caps.
     gains: Vec<f64>,
+    /// Whether any path has shown a bottleneck of its own.
+    has_ceiling: bool,
 }
 
 impl Plan {
@@ -35,13 +37,15 @@ impl Plan {
                 link.rate = link.rate.min(within_reach(state.rate().max(open_rate), capacity));
             }
         }
-        let jobs = allocate(&queue, rule);
+        let mut jobs = allocate(&queue, rule);
+        lend_floor(&queue, &mut jobs);
         let mut paths = vec![0.0; states.len()];
         queue.jobs.iter().zip(&jobs).for_each(|(job, rate)| paths[job.path] += rate);
         let is_bounded = paths.iter().zip(demands).map(|(rate, demand)| *rate >= AT_BOUND * demand).collect();
         let gains =
             paths.iter().zip(states).map(|(rate, state)| rate - state.open_rate.unwrap_or(0.0)).collect();
-        Self { queue, jobs, paths, is_bounded, gains }
+        let has_ceiling = states.iter().any(|state| state.ceiling().is_finite());
+        Self { queue, jobs, paths, is_bounded, gains, has_ceiling }
     }
 
     /// The cap of each job. One path is left uncapped if possible, so that it takes whatever the others leave.
@@ -93,23 +97,50 @@ impl Plan {
     /// `slack_min_s`.
     pub(super) fn affords_probe(&self, slack_min_s: f64, is_first: bool) -> bool {
         let selection = Selection::new(&self.queue, &Weights::HEURISTIC);
-        let mut bytes = 0.0;
-        let mut endangered = 0;
-        for job in selection.served.iter().map(|job| &self.queue.jobs[*job]) {
-            bytes += job.left();
-            let due_in_s = job.due_in_s().unwrap_or(f64::INFINITY);
-            let slack_s = due_in_s - bytes / self.queue.uplink.current();
-            if slack_s >= slack_min_s || due_in_s >= DISTANT_S {
-                continue;
-            }
-            if job.deadline.is_some_and(|deadline| deadline.is_promised) {
-                return false;
-            }
-            endangered += 1;
+        let endangered = short_of_slack(&self.queue, &selection.served, slack_min_s);
+        let is_promised = |job: &usize| self.queue.jobs[*job].deadline.is_some_and(|it| it.is_promised);
+        if endangered.iter().any(is_promised) {
+            return false;
         }
-        // The deadlines that were given up may have their own bottlenecks, which only a probe can show.
-        endangered == 0 || is_first && selection.given_up.len() > endangered
+        // The deadlines that were given up may have their own bottlenecks, which only a probe can show. That is likely
+        // if another path has one.
+        let given_up = selection.given_up.len();
+        let is_worth_the_risk = given_up > endangered.len() || given_up > 0 && self.has_ceiling;
+        endangered.is_empty() || is_first && is_worth_the_risk
     }
+}
+
+/// The near deadlines among `served` that have less than `slack_min_s` to spare.
+fn short_of_slack(queue: &Queue, served: &[usize], slack_min_s: f64) -> Vec<usize> {
+    let mut bytes = 0.0;
+    let is_short = |at: &usize| {
+        let job = &queue.jobs[*at];
+        bytes += job.left();
+        let due_in_s = job.due_in_s().unwrap_or(f64::INFINITY);
+        let slack_s = due_in_s - bytes / queue.uplink.current();
+        slack_s < slack_min_s && due_in_s < DISTANT_S
+    };
+    served.iter().copied().filter(is_short).collect()
+}
+
+/// Moves the floor to a near deadline that is short of slack. The start of a job costs a second or two that no
+/// schedule contains, and the floor's jobs lose little by waiting for so short a time.
+fn lend_floor(queue: &Queue, rates: &mut [f64]) {
+    let served = Selection::new(queue, &Weights::HEURISTIC).served;
+    let endangered = short_of_slack(queue, &served, PROBE_SLACK_S);
+    let Some(&first) = served.first().filter(|_| !endangered.is_empty()) else { return };
+    let others = || (0..queue.jobs.len()).filter(|job| *job != first);
+    let lent: f64 = others().map(|job| rates[job]).sum();
+    let job = &queue.jobs[first];
+    let usable = job.limit().min(queue.paths[job.path].link.current());
+    // If the others have more than the floor, or the job cannot use it, the link is not what holds the job back.
+    if lent > FLOOR_SHARE * queue.uplink.current() * (1.0 + ROUNDING)
+        || rates[first] + lent > usable * (1.0 + ROUNDING)
+    {
+        return;
+    }
+    others().for_each(|job| rates[job] = 0.0);
+    rates[first] += lent;
 }
 
 #[derive(Clone, Copy, Default)]
@@ -133,7 +164,10 @@ fn at_capacity(configured: &Queue, capacity: f64) -> Queue {
     }
     for job in &mut queue.jobs {
         // Bytes count as sent only once they are acknowledged and reported. A job would look late in its last seconds.
-        let unreported = (UNREPORTED_S * capacity).min(job.left() / 2.0);
+        let is_promised = job.deadline.is_some_and(|deadline| deadline.is_promised);
+        // A promise that looked smaller than it is would pre-empt the others too late.
+        let unreported_s = if is_promised { UNREPORTED_S } else { UNREPORTED_S_MAX };
+        let unreported = (unreported_s * capacity).min(UNREPORTED_SHARE_MAX * job.left());
         job.bytes_left -= unreported.min(bounded(job.bytes_total - job.bytes_left));
     }
     queue
@@ -174,5 +208,9 @@ const OPTIMISM: f64 = 1.2;
 /// pre-empt deadlines that fit.
 const LOW_SHARE_MIN: f64 = 0.9;
 const UNREPORTED_S: f64 = 1.0;
+/// A sender's statement may also wait behind its data.
+const UNREPORTED_S_MAX: f64 = 2.0;
+/// A job without any bytes left would get no reservation.
+const UNREPORTED_SHARE_MAX: f64 = 0.75;
 /// Covers the floor, the low forecast and the slack of promises, so that no promise pre-empts.
 const SUFFICIENT: f64 = 1.3;
