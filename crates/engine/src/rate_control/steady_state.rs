@@ -182,7 +182,8 @@ impl RateController {
             return 0.0;
         }
         let interval_bytes = self.rate * self.feedback_ns() as f64 / 1e9;
-        STEP_SEGMENTS * SEGMENT_BYTES / interval_bytes.max(1.0)
+        // After the link has slowed down, the intervals are still as short as the old rate allowed.
+        (STEP_SEGMENTS * SEGMENT_BYTES / interval_bytes.max(1.0)).min(STEP_GAIN_MAX)
     }
 
     /// Whether the bottleneck has shown that it can queue a few more segments of a slow path without loss.
@@ -229,6 +230,7 @@ const GAIN_MAX: f64 = 0.25;
 const SLOW_GAIN_MAX: f64 = 0.5;
 /// The segments that a rate increase adds to an interval at least.
 const STEP_SEGMENTS: f64 = 1.5;
+const STEP_GAIN_MAX: f64 = 0.15;
 /// The sender's uplink and the receiver's downlink.
 const SLOW_HOPS: f64 = 2.0;
 const DEEP_BUFFER_NS: Time = 25_000_000;

@@ -138,14 +138,16 @@ impl FairQueue {
     }
 
     /// Whether a job has a task queued while the last tasks of a far heavier job to the same peer are on the lanes.
-    pub(super) fn delays_urgent_tail(&self, job: JobKey) -> bool {
+    /// A job for which `is_waiting` holds has nothing to send only for now.
+    pub(super) fn delays_urgent_tail(&self, job: JobKey, is_waiting: impl Fn(JobKey) -> bool) -> bool {
         let Some(own) = self.jobs.get(&job).filter(|entry| entry.queued_bytes > 0) else { return false };
         let weight_min = u32::from(own.share.weight) * URGENT_WEIGHT_RATIO;
         let of_peer = |owner, id| JobKey { peer: job.peer, owner, id };
         let mut entries = self.jobs.range(of_peer(Owner::Local, 0)..=of_peer(Owner::Remote, u64::MAX));
         entries.any(|(other, entry)| {
             let is_urgent = u32::from(entry.share.weight) >= weight_min;
-            is_urgent && entry.queued_bytes > 0 && self.runnable(job.peer).all(|it| it != *other)
+            let has_nothing_left = || self.runnable(job.peer).all(|it| it != *other) && !is_waiting(*other);
+            is_urgent && entry.queued_bytes > 0 && has_nothing_left()
         })
     }
 
@@ -363,11 +365,12 @@ mod tests {
             queue.enqueue(job);
             queue.update_queued_bytes(job, 0, 1000);
         }
-        assert!(!queue.delays_urgent_tail(JOBS[1]));
+        assert!(!queue.delays_urgent_tail(JOBS[1], |_| false));
         queue.dequeue(JOBS[0].peer, 0);
-        assert!(queue.delays_urgent_tail(JOBS[1]));
+        assert!(queue.delays_urgent_tail(JOBS[1], |_| false));
+        assert!(!queue.delays_urgent_tail(JOBS[1], |_| true));
         queue.update_queued_bytes(JOBS[0], 1000, 0);
-        assert!(!queue.delays_urgent_tail(JOBS[1]));
+        assert!(!queue.delays_urgent_tail(JOBS[1], |_| false));
     }
 
     #[test]

@@ -166,7 +166,9 @@ impl SendSide {
         let Some(state) = cx.peers.get(job.peer) else { return true };
         let Some(inflight_limit) = state.inflight_limit else { return true };
         // TCP shares a slow link among the lanes, so filling the idle ones would delay those last tasks by seconds.
-        if self.fair_queue.delays_urgent_tail(job) {
+        let is_waiting =
+            |other| self.reads.is_stalled(other) || self.jobs.get(&other).is_some_and(|send| !send.scanned);
+        if self.fair_queue.delays_urgent_tail(job, is_waiting) {
             return false;
         }
         // Reads that hang occupy no part of the path.
