@@ -19,6 +19,8 @@ pub(super) struct Arbiter {
     /// For each peer, the seconds of the whole link that it has taken beyond [`PEER_SHARE`] while others waited.
     debts_s: BTreeMap<String, f64>,
     last_round: Option<Duration>,
+    /// When each job last had consent, by its peer and the peer's ID. This outlasts an interrupted attempt.
+    consented_at: BTreeMap<(String, u64), Duration>,
 }
 
 /// The last lease of a job.
@@ -54,13 +56,17 @@ impl Arbiter {
     ) -> Vec<(&'a PeerJob, IncomingLease)> {
         self.charge(round);
         let before = std::mem::take(&mut self.answers);
+        self.consented_at.retain(|_, at| round.now < *at + CONSENT_MEMORY);
         let mut admitted = Vec::new();
         let mut leases = Vec::new();
         for &incoming in jobs {
             let key = Key::Incoming(incoming.serial);
             let Some(at) = round.claims.iter().position(|claim| claim.key == key) else { continue };
             let consent = self.consent(incoming, &round.claims[at], round, &admitted);
-            admitted.extend((consent == Consent::Given).then_some(key));
+            if consent == Consent::Given {
+                admitted.push(key);
+                self.consented_at.insert((incoming.peer.clone(), incoming.peer_job), round.now);
+            }
             let last = before.get(&incoming.serial).copied().unwrap_or(UNRESTRICTED);
             let Share { weight, cap } = round.shares[at];
             let share = JobShare {
@@ -100,10 +106,12 @@ impl Arbiter {
                 return Consent::Refused;
             }
         }
-        // A promise would take the link from an earlier deadline as soon as it ran short of slack.
+        // A new promise would take the link from an earlier deadline as soon as it ran short of slack. One that was
+        // made in an earlier attempt may do so.
+        let is_new = !self.consented_at.contains_key(&(incoming.peer.clone(), incoming.peer_job));
         let goes_first = |other: &&Claim| {
             let is_earlier = other.job.deadline.is_some_and(|it| it.due_in_s < deadline.due_in_s);
-            is_earlier && other.job.priority >= claim.job.priority
+            is_new && is_earlier && other.job.priority >= claim.job.priority
         };
         let earlier = round.claims.iter().filter(goes_first).map(|other| other.key);
         let kept: Vec<Key> = earlier.chain(admitted.iter().copied()).collect();
@@ -176,6 +184,7 @@ fn wants_promise(incoming: &PeerJob) -> bool {
 
 const UNRESTRICTED: Answer =
     Answer { share: JobShare { weight: 0, bytes_per_s: 0 }, consent: Consent::Undecided, sent_at: None };
+const CONSENT_MEMORY: Duration = Duration::from_secs(600);
 /// The share of a contested link that a peer's statements can win in the long run.
 const PEER_SHARE: f64 = 0.5;
 /// A peer can have the whole link for about twice this time before its statements are ignored.

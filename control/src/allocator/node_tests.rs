@@ -121,6 +121,17 @@ fn a_receiver_does_not_consent_to_a_promise_that_would_displace_an_earlier_deadl
 }
 
 #[test]
+fn a_promise_keeps_its_consent_in_its_next_attempt() {
+    let mut node = Fixture::default();
+    node.traffic.peer_jobs = vec![peer_send(2, 20, 34, Promise::Wanted)];
+    node.receive(1);
+    let again = PeerJob { serial: 3, ..peer_send(2, 20, 33, Promise::Wanted) };
+    node.traffic.peer_jobs = vec![peer_send(1, 20, 25, Promise::None), again];
+    node.receive(9);
+    assert_eq!(node.answers[&3].1, Consent::Given);
+}
+
+#[test]
 fn the_backlog_of_a_job_follows_the_schedule_or_waits_for_the_peer() {
     let mut node = Fixture { sends: vec![job(1, 30.0, 100), job(2, 20.0, 50)], ..Fixture::default() };
     for _ in 0..10 {

@@ -109,16 +109,22 @@ fn check(question: &Question, links: &Links, steering: &Steering) -> (Quote, Que
     let planned: Vec<&Outgoing> = jobs.iter().filter(goes_first).chain(reserved).collect();
     let mut worst = planned_queue(&planned, due_in_s, links, steering);
     for (outgoing, job) in planned.iter().zip(&mut worst.jobs) {
+        let expected_bytes = job.bytes_left;
         // Compression saves time only as long as the encoder keeps up with the link.
         let capacity = worst.paths[job.path].link.forecast.map_or(0.0, |forecast| forecast.low);
         let encoding_bytes = outgoing.size.payload_left * (capacity / ENCODING_BYTES_PER_S).min(1.0);
         job.bytes_left = job.bytes_left.max(outgoing.size.left_high).max(encoding_bytes);
         job.bytes_left += (HANDOVER_S * capacity).min(HANDOVER_SHARE_MAX * job.bytes_left);
+        // Admission ignores a job that is clearly late, so the margins must not make another job look that late.
+        if let Some(deadline) = job.deadline.filter(|_| outgoing.id != question.job.id) {
+            let timely_bytes = deadline.due_in_s * capacity.min(job.rate_max);
+            job.bytes_left = job.bytes_left.min(timely_bytes.max(expected_bytes));
+        }
         job.deadline.iter_mut().for_each(|deadline| deadline.is_promised = true);
     }
     let safe = check_last(&mut worst);
     let quote = match (likely.feasibility, safe.feasibility) {
-        (_, Feasibility::Promised) => safe,
+        (Feasibility::Promised, Feasibility::Promised) => safe,
         (Feasibility::Promised, _) => Quote { feasibility: Feasibility::AtRisk, ..safe },
         (Feasibility::AtRisk | Feasibility::Infeasible | Feasibility::Unknown, _) => {
             Quote { earliest_s: safe.earliest_s, ..likely }

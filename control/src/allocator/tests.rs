@@ -103,6 +103,14 @@ fn a_promise_leaves_room_for_an_earlier_deadline_and_for_each_handover() {
 }
 
 #[test]
+fn margins_do_not_hide_a_promise_that_has_little_slack() {
+    let steady = Some(Estimate { low: 10e6, ..MEASURED });
+    let promised = Outgoing { is_promised: true, ..job(1, 93.0, 10) };
+    let outlooks = judge(&Config::default(), steady, vec![promised, job(2, 80.0, 15)]);
+    assert_eq!(outlooks[1].state, Infeasible, "{outlooks:?}");
+}
+
+#[test]
 fn limits_and_their_schedules_count_even_without_a_forecast() {
     let mut config = Config::default();
     config.transport.bandwidth_limit = "8Mbps".parse().unwrap();
