@@ -40,7 +40,8 @@ fn workers_compress_and_count_pieces_on_both_backends() {
 
 #[test]
 fn a_part_and_a_job_share_the_node_limit_by_weight() {
-    const MEASURED_BYTES: u64 = 4 << 20;
+    const SETTLING_BYTES: u64 = 10 << 20;
+    const MEASURED_BYTES: u64 = 8 << 20;
     let (_directory, [mut a, mut b]) = members(CLEAR);
     let source = a.node.export().join("tree");
     tree(&source, &[40 << 20]);
@@ -53,8 +54,9 @@ fn a_part_and_a_job_share_the_node_limit_by_weight() {
     b.declare(receiver(&["a"]));
     for (weight, expected) in [(16, 0.65..0.95), (1, 0.05..0.35)] {
         a.declare(Declaration { weight, ..TO_B });
-        // The first sample is taken after the new weight has had time to apply.
-        let samples = [MEASURED_BYTES / 4, MEASURED_BYTES].map(|bytes| {
+        // On loopback, a lane sends a large burst and then pauses to pay for it at the rate that it had. A new weight
+        // therefore shows only after about two seconds.
+        let samples = [SETTLING_BYTES, MEASURED_BYTES].map(|bytes| {
             let from = b.node.counter(Counter::BytesReceived);
             b.node.until("more bytes arrive", |node| node.counter(Counter::BytesReceived) > from + bytes);
             let of_part = b.current(1).traffic.received_bytes;

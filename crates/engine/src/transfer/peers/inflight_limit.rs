@@ -8,6 +8,7 @@
 use dwcp_abi::wire::{CHUNK_BYTES, PIECE_BYTES};
 
 use super::ack_window::AckWindow;
+use crate::LONG_RTT_NS;
 use crate::io::Time;
 use crate::transfer::lanes::LANE_TASKS_MAX;
 use crate::transfer::task::floor_power_of_two;
@@ -31,10 +32,14 @@ impl PathFacts {
             // The rate at which a known path would get this window as its limit.
             let bytes = window.bytes(self.rtt_ns, self.workers);
             let rate = bytes.saturating_mul(NS_PER_S) / queue_time(self.rtt_ns);
-            let is_limited = self.rtt_ns > 0 && is_slow(bytes * (NS_PER_S / DRAIN_TIME), self.expected_lanes);
+            let lanes = self.expected_lanes.max(LANES_MIN);
+            let is_limited = self.rtt_ns > 0 && is_slow(bytes * (NS_PER_S / DRAIN_TIME), lanes);
             return is_limited.then(|| InflightLimit::new(rate, self.rtt_ns, self.expected_lanes));
         };
-        is_slow(rate, self.expected_lanes).then(|| InflightLimit::new(rate, self.rtt_ns, self.active_lanes))
+        // On a short path, a paced lane may pause for seconds after one burst. A small limit would wait for that lane.
+        let lanes =
+            if self.rtt_ns < LONG_RTT_NS { self.expected_lanes } else { self.expected_lanes.max(LANES_MIN) };
+        is_slow(rate, lanes).then(|| InflightLimit::new(rate, self.rtt_ns, self.active_lanes))
     }
 }
 
@@ -70,8 +75,7 @@ fn queue_time(rtt_ns: Time) -> Time {
 
 /// Whether a path needs a limit, because it would drain `lanes` full lanes too slowly.
 fn is_slow(bytes_per_s: u64, lanes: u16) -> bool {
-    bytes_per_s.saturating_mul(UNLIMITED_DRAIN_S)
-        < u64::from(lanes.max(LANES_MIN)) * u64::from(LANE_TASKS_MAX) * CHUNK
+    bytes_per_s.saturating_mul(UNLIMITED_DRAIN_S) < u64::from(lanes) * u64::from(LANE_TASKS_MAX) * CHUNK
 }
 
 pub(crate) const CHUNK: u64 = CHUNK_BYTES as u64;
