@@ -17,7 +17,6 @@ use dwcp_consensus::{
 };
 use tokio::sync::{oneshot, watch};
 
-use crate::command_id;
 use crate::connections::ConnectionPool;
 use crate::error::SubmitError;
 use crate::ingress_quota::Permit;
@@ -30,6 +29,7 @@ use crate::status::MemberStatus;
 use crate::store::{Change, Identity, Store, StoreError};
 use crate::timeouts::Timeouts;
 use crate::views::Publisher;
+use crate::{command_id, hedging};
 
 /// A request to the driver thread.
 #[derive(Debug)]
@@ -95,6 +95,8 @@ struct Incarnation {
     voters: Voters,
     sessions: PendingCommands,
     requested_epoch_config: Option<EpochConfig>,
+    /// When this member requests the next epoch, if the state needs one.
+    request_epoch_at: Option<Instant>,
     probe: Option<Probe>,
     schedule: ProbeSchedule,
     /// Whether a write has succeeded since the replica started, which shows that the disk works.
@@ -184,6 +186,7 @@ impl Driver {
             voters,
             sessions: std::mem::take(sessions),
             requested_epoch_config: None,
+            request_epoch_at: None,
             probe: None,
             schedule: ProbeSchedule::new(ReplicaId(identity.replica)),
             has_written: false,
@@ -234,11 +237,15 @@ impl Driver {
     /// Requests the next epoch if the replicated state needs one. Every member computes the same request.
     fn request_next_epoch(&self, incarnation: &mut Incarnation, now: Time) {
         let wanted = incarnation.state.next_epoch_config(incarnation.epochs.epoch_config());
-        if wanted.is_some() && wanted != incarnation.requested_epoch_config {
-            incarnation.requested_epoch_config.clone_from(&wanted);
-            if let Some(epoch_config) = wanted {
-                incarnation.epochs.handle(now, Input::ProposeEpoch(epoch_config));
-            }
+        let Some(wanted) = wanted.filter(|it| Some(it) != incarnation.requested_epoch_config.as_ref()) else {
+            return;
+        };
+        let me = ReplicaId(self.identity.replica);
+        let delay = || hedging::delay(me, &incarnation.voters.committee, &self.connections.reached());
+        let due = *incarnation.request_epoch_at.get_or_insert_with(|| Instant::now() + delay());
+        if due <= Instant::now() {
+            incarnation.requested_epoch_config = Some(wanted.clone());
+            incarnation.epochs.handle(now, Input::ProposeEpoch(wanted));
         }
     }
 
@@ -328,6 +335,7 @@ impl Driver {
         view.began(began);
         drop(view);
         incarnation.requested_epoch_config = None;
+        incarnation.request_epoch_at = None;
         if let Some(voters) = Voters::of(&began.epoch_config) {
             incarnation.voters = voters;
         }

@@ -18,6 +18,7 @@ mod error;
 mod fleet_state;
 mod frame;
 mod gossip_inbox;
+mod hedging;
 mod ingress_quota;
 mod invitation;
 mod invite;

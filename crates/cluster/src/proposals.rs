@@ -9,7 +9,7 @@ use dwcp_consensus::{Committee, EpochConfig, Member, ReplicaId};
 #[derive(Debug, Clone)]
 pub(crate) struct Voters {
     epoch: u64,
-    committee: Committee,
+    pub(crate) committee: Committee,
     /// All members that execute the epoch's commands, including those that do not vote.
     pub(crate) members: Vec<Member>,
 }

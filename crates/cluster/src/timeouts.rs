@@ -22,8 +22,12 @@ impl Timeouts {
     }
 
     pub(crate) fn apply(self, config: Config) -> Config {
-        let leader_timeout = self.election.as_nanos() as u64;
+        // A round of retransmissions costs each voter work for every other voter. If the next round started before that
+        // work was done, the retransmissions would displace new messages, and no view would last.
+        let scale = config.committee.members().len().div_ceil(VOTERS_PER_STEP).min(SCALE_MAX) as u64;
+        let leader_timeout = self.election.as_nanos() as u64 * scale;
         Config {
+            retry: config.retry * scale,
             leader_timeout,
             leader_timeout_max: config.leader_timeout_max.max(leader_timeout),
             heartbeat_interval: Some(self.heartbeat.as_nanos() as u64),
@@ -33,6 +37,9 @@ impl Timeouts {
 }
 
 const WIDE_AREA_ELECTION_MIN: Duration = Duration::from_millis(500);
+/// The timeouts grow by their configured values for each further group of this many voters.
+const VOTERS_PER_STEP: usize = 7;
+const SCALE_MAX: usize = 5;
 
 #[cfg(test)]
 mod tests {
@@ -52,6 +59,16 @@ mod tests {
             let config = timeouts.apply(Config::new(ReplicaId(0), 4, Digest::default()).unwrap());
             let expected = (election_ms * MILLISECOND, Some(heartbeat_ms * MILLISECOND));
             assert_eq!((config.leader_timeout, config.heartbeat_interval), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn large_committee_retransmits_less_often_and_waits_longer_for_its_leader() {
+        let timeouts = Timeouts::of(&dwcp_config::Config::default());
+        for (voters, retry_ms, election_ms) in [(7, 200, 1000), (20, 600, 3000), (128, 1000, 5000)] {
+            let config = timeouts.apply(Config::new(ReplicaId(0), voters, Digest::default()).unwrap());
+            let expected = (retry_ms * MILLISECOND, election_ms * MILLISECOND);
+            assert_eq!((config.retry, config.leader_timeout), expected, "{voters}");
         }
     }
 }

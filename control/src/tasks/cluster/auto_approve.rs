@@ -46,8 +46,15 @@ pub(crate) async fn run(app: Arc<App>) {
 }
 
 async fn approve(local: Arc<LocalMember>, command: Vec<u8>) {
-    let Ok(command) = ReplicatedCommand::decode(&command) else { return };
-    let what = match command {
+    let Ok(decoded) = ReplicatedCommand::decode(&command) else { return };
+    // Every voter can verify an invitation, so most of them need not submit an approval.
+    if let ReplicatedCommand::Enroll(enrollment) = &decoded
+        && !enrollment.credentials.invitation.is_empty()
+        && is_closed_within(&local, &command, local.approval_delay()).await
+    {
+        return;
+    }
+    let what = match decoded {
         ReplicatedCommand::Admit(_) | ReplicatedCommand::Enroll(_) => "admit a node",
         ReplicatedCommand::Remove(_) => "remove a member",
         ReplicatedCommand::Protocol(_) => "change the protocol",
@@ -56,7 +63,7 @@ async fn approve(local: Arc<LocalMember>, command: Vec<u8>) {
             return;
         }
     };
-    match local.submit(&command, None).await {
+    match local.submit(&decoded, None).await {
         // The proposal stays open, so this repeats in every round.
         Ok(CommandResponse::Outcome(Outcome::Rejected(why))) => {
             tracing::debug!(component = "acp", what, why, "another member's proposal was not approved");
@@ -64,6 +71,13 @@ async fn approve(local: Arc<LocalMember>, command: Vec<u8>) {
         Ok(_) => tracing::info!(component = "acp", what, "approved another member's proposal"),
         Err(error) => tracing::warn!(component = "acp", what, %error, "cannot submit approval"),
     }
+}
+
+/// Waits up to `delay` for the proposal to get its approvals from other members.
+async fn is_closed_within(local: &LocalMember, command: &[u8], delay: Duration) -> bool {
+    let mut proposals = local.watch_proposals();
+    let closed = proposals.wait_for(|open| open.iter().all(|proposal| proposal.command != command));
+    tokio::time::timeout(delay, closed).await.is_ok()
 }
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -37,7 +37,7 @@ use crate::signature::SecretKey;
 use crate::state_machine::{State, needs_approval};
 use crate::status::MemberStatus;
 use crate::tls::Tls;
-use crate::{command_id, gossip_inbox, join, store, submission, views};
+use crate::{command_id, gossip_inbox, hedging, join, store, submission, views};
 
 /// This node as a running cluster member.
 #[derive(Debug)]
@@ -208,6 +208,12 @@ impl LocalMember {
     /// The other members that are connected.
     pub fn reached(&self) -> Vec<ReplicaId> {
         self.connections.reached()
+    }
+
+    /// How long this member leaves the approval of an invitation to other voters, because few approvals are needed.
+    pub fn approval_delay(&self) -> Duration {
+        let committee = self.view().epoch_config.and_then(|epoch_config| epoch_config.voters());
+        committee.map_or(Duration::ZERO, |committee| hedging::delay(self.me, &committee, &self.reached()))
     }
 
     /// Sends a gossip message on a best-effort basis.
