@@ -31,10 +31,14 @@ pub(crate) enum Cluster {
         #[command(flatten)]
         key: OwnerKeyOption,
     },
-    /// Show the members with their sites, regions and labels; needs no quorum
+    /// Show the members with their roles, sites, regions and labels; needs no quorum
     Status,
     /// Change a member's labels, site or region
     Label(ClusterLabel),
+    /// Make a member a voter, which counts towards the quorum; needs the owner key
+    Promote(ClusterRole),
+    /// Make a member a non-voter, which may be offline at any time; needs the owner key
+    Demote(ClusterRole),
     /// Show, create or approve the owner key, which signs invitations, removals and labels
     #[command(subcommand)]
     OwnerKey(OwnerKeyCommand),
@@ -116,6 +120,8 @@ pub(crate) struct ClusterTokens {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) expires: Option<Duration>,
     #[command(flatten)]
+    pub(crate) role: ClusterRoleOptions,
+    #[command(flatten)]
     pub(crate) attributes: ClusterAttributeOptions,
     #[command(flatten)]
     pub(crate) key: OwnerKeyOption,
@@ -125,7 +131,7 @@ pub(crate) struct ClusterTokens {
 #[derive(Debug, Args)]
 pub(crate) struct ClusterJoin {
     /// Invitation or token from `dwcp cluster token`
-    #[arg(long, conflicts_with_all = ["site", "label", "owner_key", "fingerprint", "yes"])]
+    #[arg(long, conflicts_with_all = ["site", "label", "owner_key", "fingerprint", "yes", "voter", "non_voter"])]
     pub(crate) token: Option<String>,
     /// Cluster address of a member; needed with --owner-key or a dwcp1- token
     #[arg(long, value_name = "HOST:PORT", value_parser = address_parser(CLUSTER_PORT), conflicts_with_all = ["fingerprint", "yes"])]
@@ -141,12 +147,34 @@ pub(crate) struct ClusterJoin {
     pub(crate) attributes: ClusterAttributeOptions,
     #[command(flatten)]
     pub(crate) key: OwnerKeyOption,
+    #[command(flatten)]
+    pub(crate) role: ClusterRoleOptions,
     /// On a member: the fingerprint that `dwcp identity` prints on the new node, instead of a prompt
     #[arg(long)]
     pub(crate) fingerprint: Option<Identity>,
     /// On a member: accept the fingerprint that the address reports, without a prompt
     #[arg(long, conflicts_with = "fingerprint")]
     pub(crate) yes: bool,
+}
+
+/// Arguments of `cluster promote` and `cluster demote`.
+#[derive(Debug, Args)]
+pub(crate) struct ClusterRole {
+    /// Member name
+    pub(crate) node: String,
+    #[command(flatten)]
+    pub(crate) key: OwnerKeyOption,
+}
+
+/// The role that a new member gets.
+#[derive(Debug, Args)]
+pub(crate) struct ClusterRoleOptions {
+    /// Make the new member a voter [default: only if the cluster has fewer than three voters]
+    #[arg(long)]
+    pub(crate) voter: bool,
+    /// Make the new member a non-voter, which may be offline at any time
+    #[arg(long, conflicts_with = "voter")]
+    pub(crate) non_voter: bool,
 }
 
 /// Arguments of `cluster label`.

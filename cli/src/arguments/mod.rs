@@ -32,8 +32,8 @@ pub(crate) use access::{Auth, AuthKey, Cert, Renew, RoleName, TokenArguments};
 pub(crate) use backup::{Backup, Restore};
 pub(crate) use baseline::{Baseline, Prune};
 pub(crate) use cluster::{
-    Cluster, ClusterAttributeOptions, ClusterInit, ClusterJoin, ClusterLabel, ClusterTokens, OwnerKeyCommand,
-    OwnerKeyOption,
+    Cluster, ClusterAttributeOptions, ClusterInit, ClusterJoin, ClusterLabel, ClusterRole,
+    ClusterRoleOptions, ClusterTokens, OwnerKeyCommand, OwnerKeyOption,
 };
 pub(crate) use config::Config;
 pub(crate) use host::{Analyze, Bench, Compress, Tune, TuneKind};

@@ -1,11 +1,13 @@
 //! `dwcp cluster` and `dwcp debug consensus`: membership, replicated values and consensus status.
 use std::time::Duration;
 
-use dwcp_api::{ClusterMembers, ClusterPurgeRequest, ClusterPut, ConsensusChange, ConsensusStatus};
+use dwcp_api::{
+    ClusterMembers, ClusterPurgeRequest, ClusterPut, ClusterRoleChange, ConsensusChange, ConsensusStatus,
+};
 
 use super::cluster_members::show;
 use super::{cluster_join, cluster_roster};
-use crate::arguments::Cluster;
+use crate::arguments::{Cluster, ClusterRole};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
@@ -21,6 +23,16 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Cli
         Cluster::Join(arguments) => return cluster_join::join(context, arguments).await,
         Cluster::Status => cluster_roster::status(context, &client.cluster_roster().await?)?,
         Cluster::Label(arguments) => cluster_roster::label(context, &client, arguments).await?,
+        Cluster::Promote(ClusterRole { node, key }) => {
+            let request =
+                ClusterRoleChange { node, votes: true, owner_key: cluster_roster::read_owner_key(&key)? };
+            show(context, &client.change_cluster_role(&request).await?)?;
+        }
+        Cluster::Demote(ClusterRole { node, key }) => {
+            let request =
+                ClusterRoleChange { node, votes: false, owner_key: cluster_roster::read_owner_key(&key)? };
+            show(context, &client.change_cluster_role(&request).await?)?;
+        }
         Cluster::OwnerKey(command) => return cluster_roster::owner_key(context, &client, command).await,
         Cluster::Purge { datasets, key } => {
             let request = ClusterPurgeRequest { datasets, owner_key: cluster_roster::read_owner_key(&key)? };

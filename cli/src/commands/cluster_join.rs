@@ -10,7 +10,9 @@ use dwcp_api::{
 
 use super::cluster_members::show;
 use super::cluster_roster::{UNCONFIRMED_REGION, read_owner_key, warn_about_owner_key};
-use crate::arguments::{ClusterAttributeOptions, ClusterInit, ClusterJoin, ClusterTokens};
+use crate::arguments::{
+    ClusterAttributeOptions, ClusterInit, ClusterJoin, ClusterRoleOptions, ClusterTokens,
+};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain, quoted};
@@ -37,6 +39,7 @@ pub(super) async fn init(context: &Context, client: &Client, arguments: ClusterI
         warn_about_owner_key(context, &file);
     }
     context.note("invite other nodes with `dwcp cluster token --count N`");
+    context.note("the first three members vote and later ones do not, unless you add --voter or --non-voter");
     Ok(())
 }
 
@@ -48,7 +51,7 @@ pub(super) async fn token(
     let request = ClusterInvitationRequest {
         count: arguments.count,
         expires_in_seconds: arguments.expires.map(|lifetime| lifetime.as_secs().max(1)),
-        attributes: convert(arguments.attributes),
+        attributes: with_role(convert(arguments.attributes), &arguments.role),
         owner_key: read_owner_key(&arguments.key)?,
     };
     let has_options = request != ClusterInvitationRequest::default();
@@ -94,8 +97,9 @@ async fn member_token(
 
 pub(super) async fn join(context: &Context, arguments: ClusterJoin) -> Result<Code, CliError> {
     let client = &context.client_with_timeout(JOIN_TIMEOUT)?;
-    let ClusterJoin { token, peer, node_id, address, attributes, key, fingerprint, yes } = arguments;
-    let (attributes, owner_key) = (convert(attributes), read_owner_key(&key)?);
+    let ClusterJoin { token, peer, node_id, address, attributes, key, role, fingerprint, yes } = arguments;
+    let attributes = with_role(convert(attributes), &role);
+    let owner_key = read_owner_key(&key)?;
     // On a member, the address is that of the new node's HTTP interface.
     let is_own_address = token.is_some() || peer.is_some();
     let port = if is_own_address {
@@ -194,6 +198,12 @@ fn convert(options: ClusterAttributeOptions) -> ClusterAttributes {
         region: options.region.unwrap_or_default(),
         labels: options.label.into_iter().map(|label| (label.key, label.value)).collect(),
     }
+}
+
+fn with_role(mut attributes: ClusterAttributes, options: &ClusterRoleOptions) -> ClusterAttributes {
+    let role = options.voter.then_some("voter").or(options.non_voter.then_some("non-voter"));
+    attributes.labels.extend(role.map(|role| ("dwcp.role".to_owned(), role.to_owned())));
+    attributes
 }
 
 /// Control responds within this time, with either the result or the reason why there is none.

@@ -39,9 +39,18 @@ pub(super) fn show(context: &Context, members: &ClusterMembers) -> Result<(), Cl
     }
     output::result(&table.render())?;
     context.note(&format!("epoch {}, {}", members.epoch, plain(&members.algorithm)));
+    let voters = members.members.iter().filter(|member| member.votes);
+    context.note(&describe_voters(voters.map(|member| member.name.as_str())));
     if members.let_go {
         // The table may no longer list this node.
         context.note("this node was removed from the cluster: run `dwcp cluster leave`, then join again");
     }
     Ok(())
+}
+
+/// Names the voters, and warns if the loss of one would stop the cluster.
+pub(super) fn describe_voters<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let names: Vec<String> = names.map(plain).collect();
+    let advice = if names.len() < 3 { "; with three voters, one may be offline" } else { "" };
+    format!("voters: {}{advice}", names.join(", "))
 }

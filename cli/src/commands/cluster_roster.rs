@@ -7,6 +7,7 @@ use dwcp_api::{
     ClusterRoster, OwnerKeySecret,
 };
 
+use super::cluster_members::describe_voters;
 use crate::arguments::{ClusterLabel, OwnerKeyCommand, OwnerKeyOption};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -19,7 +20,7 @@ pub(super) fn status(context: &Context, roster: &ClusterRoster) -> Result<(), Cl
         return output::json(roster);
     }
     let columns =
-        ["NAME", "SITE", "REGION", "LABELS", "DATA ADDRESS", "STATE"].map(|name| (name, Align::Left));
+        ["NAME", "SITE", "REGION", "LABELS", "DATA ADDRESS", "ROLE", "STATE"].map(|name| (name, Align::Left));
     let mut table = Table::new(&columns);
     for member in &roster.members {
         let labels: Vec<String> = member.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -29,13 +30,18 @@ pub(super) fn status(context: &Context, roster: &ClusterRoster) -> Result<(), Cl
             (Some(true), true) => "reached",
             (Some(true), false) => "needs an upgrade",
         };
-        let (labels, address) = (labels.join(","), member.data_address.as_deref().unwrap_or_default());
+        let labels = labels.join(",");
+        let dials_out = member.non_voter && member.address.is_empty();
+        let address = member.data_address.as_deref().unwrap_or(if dials_out { "dials out" } else { "" });
+        let role = if member.non_voter { "non-voter" } else { "voter" };
         let suffix = if member.region_unconfirmed { " (unconfirmed)" } else { "" };
         let region = format!("{}{suffix}", member.region);
-        let cells = [member.name.as_str(), &member.site, &region, &labels, address, state];
+        let cells = [member.name.as_str(), &member.site, &region, &labels, address, role, state];
         table.row(cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { plain(cell) }));
     }
     output::result(&table.render())?;
+    let voters = roster.members.iter().filter(|member| !member.non_voter);
+    context.note(&describe_voters(voters.map(|member| member.name.as_str())));
     context.note(&match (&roster.owner_key, &roster.owner_key_file) {
         (Some(key), Some(file)) => format!("owner key {}, stored in {}", plain(key), plain(file)),
         (Some(key), None) => format!("owner key {}, not stored on this node", plain(key)),

@@ -168,7 +168,8 @@ impl App {
             predictions: Predictions::open(&files.state_dir, &settings.config.prediction),
             sampler_wake: tokio::sync::Notify::new(),
             log_buffer,
-            cluster: Cluster::new(&files.state_dir, dwcp_cluster::Timeouts::of(&settings.config)),
+            cluster: Cluster::new(&files.state_dir, dwcp_cluster::Timeouts::of(&settings.config))
+                .with_audience(crate::fleet::audience::audience),
             validator: Validator::default(),
             gossip: Gossip::default(),
             deadlines: Deadlines::default(),

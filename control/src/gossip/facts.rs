@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dwcp_consensus::ReplicaId;
-use dwcp_crdt::{NodeId, Replica, Store, VALUE_BYTES_MAX};
+use dwcp_crdt::{NodeId, Replica, VALUE_BYTES_MAX};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Gossip;
-use super::node_state::prefix;
+use super::node_state::{self, prefix};
 use super::replica::now;
 use crate::stats::monotonic_ns;
 use crate::util::lock;
@@ -53,6 +53,11 @@ impl Gossip {
         lock(&self.own_facts).0.remove(topic);
     }
 
+    /// Whether this node has a value for `topic`.
+    pub(crate) fn publishes(&self, topic: &str) -> bool {
+        lock(&self.own_facts).0.contains_key(topic)
+    }
+
     /// The values of all members for `topic`, including this node's. Values that do not parse as `T` are skipped. The
     /// list is empty while gossip is not running.
     pub(crate) fn facts<T: DeserializeOwned>(&self, topic: &str) -> Vec<Fact<T>> {
@@ -60,11 +65,12 @@ impl Gossip {
         let state = self.lock();
         let Some(state) = state.as_ref() else { return Vec::new() };
         let now_ns = monotonic_ns();
+        let name = name(topic);
         let facts = state.members.iter().filter_map(|member| {
             let (bytes, age) = if member.id == state.me {
                 (own.as_deref()?, Duration::ZERO)
             } else {
-                (published_by(state.replica.store(), member.id, topic)?, state.age(member, now_ns))
+                (state.value(member, &name)?, state.age(member, now_ns))
             };
             let value = serde_json::from_slice(bytes).ok()?;
             Some(Fact { member: member.name.clone(), replica: member.replica, age, value })
@@ -113,7 +119,7 @@ impl OwnFacts {
             replica.remove(now(), &key);
         }
         for (topic, value) in &self.0 {
-            if published_by(replica.store(), me, topic) != Some(value)
+            if node_state::value(replica.store(), me, &name(topic)) != Some(value)
                 && let Err(error) = replica.put(now(), key(me, topic).as_bytes(), value)
             {
                 tracing::warn!(component = "ass", topic, %error, "cannot publish a fact");
@@ -122,13 +128,13 @@ impl OwnFacts {
     }
 }
 
-/// A node's value for a topic. A value that another node wrote under its key is ignored.
-fn published_by<'a>(store: &'a Store, node: NodeId, topic: &str) -> Option<&'a [u8]> {
-    store.get(key(node, topic).as_bytes()).filter(|(dot, _)| dot.node == node).map(|(_, value)| value)
+/// A fact's key without the node's prefix.
+fn name(topic: &str) -> String {
+    format!("fact/{topic}")
 }
 
 fn key(node: NodeId, topic: &str) -> String {
-    format!("{}fact/{topic}", prefix(node))
+    prefix(node) + &name(topic)
 }
 
 const TOPIC_BYTES_MAX: usize = 96;

@@ -1,8 +1,8 @@
 //! Gossip between cluster members: liveness, health, stored baselines and the fleet's facts. This state is only advice,
 //! so it needs neither ordering nor a quorum, and it keeps working between any members that are connected.
 //!
-//! `tasks::gossip` drives `dwcp_crdt::Replica` over the cluster's connections. [`Gossip`] exposes it to the HTTP API,
-//! metrics and health checks.
+//! `tasks::gossip` drives `dwcp_crdt::Replica` between the voters, and `dwcp_crdt::Star` for the non-voters. [`Gossip`]
+//! exposes both to the HTTP API, metrics and health checks.
 pub(crate) mod facts;
 mod node_state;
 mod replica;
@@ -16,7 +16,7 @@ use crate::stats::monotonic_ns;
 use crate::util::lock;
 use facts::OwnFacts;
 pub(crate) use node_state::Publisher;
-pub(crate) use replica::GossipState;
+pub(crate) use replica::{GossipState, now};
 
 /// This node's part in gossip. `state` is locked before `own_facts`.
 #[derive(Debug, Default)]

@@ -20,15 +20,27 @@ pub(super) struct PublishedState {
     pub(super) baselines: Vec<String>,
 }
 
-/// Reads a node's published state. Entries that other nodes wrote under its prefix are ignored.
-pub(super) fn published_by(store: &Store, node: NodeId) -> PublishedState {
-    let prefix = prefix(node);
+/// A node's keys, without their `prefix`, and values. Entries that other nodes wrote under the prefix are ignored.
+pub(super) fn entries<'a>(
+    store: &'a Store,
+    node: NodeId,
+    prefix: &'a str,
+) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+    let own = store.under(prefix.as_bytes()).filter(move |(_, dot, _)| dot.node == node);
+    own.map(|(key, _, value)| (&key[prefix.len()..], value))
+}
+
+/// One of a node's [`entries`].
+pub(super) fn value<'a>(store: &'a Store, node: NodeId, key: &str) -> Option<&'a [u8]> {
+    let key = format!("{}{key}", prefix(node));
+    store.get(key.as_bytes()).filter(|(dot, _)| dot.node == node).map(|(_, value)| value)
+}
+
+/// Reads a node's published state from its entries.
+pub(super) fn parse<'a>(entries: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> PublishedState {
     let mut published = PublishedState::default();
-    for (key, dot, value) in store.under(prefix.as_bytes()) {
-        if dot.node != node {
-            continue;
-        }
-        match key.get(prefix.len()..).unwrap_or_default() {
+    for (key, value) in entries {
+        match key {
             b"presence" => {
                 published.presence = serde_json::from_slice(value).ok().map(|presence: NodePresence| {
                     NodePresence { version: crate::util::clean(presence.version.as_bytes()), ..presence }

@@ -16,7 +16,7 @@ use dwcp_api::{
 };
 use dwcp_cluster::{
     Attributes, ClusterError, CommandResponse, Invitation, JoinPermit, Latency, LocalMember, MemberStatus,
-    Outcome, OwnerKey, ROLLOUT_PERCENT, Roster, SETTINGS, SubmitError, WriteError, is_key,
+    Outcome, OwnerKey, ROLLOUT_PERCENT, Roster, RosterMember, SETTINGS, SubmitError, WriteError, is_key,
 };
 use dwcp_consensus::{Committee, ProtocolKind, ReplicaId, Rotation};
 
@@ -413,6 +413,7 @@ fn applied_position(response: CommandResponse) -> Result<u64, ApiError> {
             Err(ApiError::new(status, Problem::CONFLICT, "More approvals required", detail))
         }
         CommandResponse::Outcome(Outcome::Rejected(why)) => Err(ApiError::unprocessable(why)),
+        CommandResponse::RejectedAtVoter(why) => Err(ApiError::unprocessable(why)),
         CommandResponse::Outcome(Outcome::Admitted(_))
         | CommandResponse::Value(_)
         | CommandResponse::Repeated => Ok(0),
@@ -422,6 +423,13 @@ fn applied_position(response: CommandResponse) -> Result<u64, ApiError> {
 pub(super) fn members(local: &LocalMember) -> ClusterMembers {
     let (view, roster) = (local.view(), local.roster());
     let epoch_config = view.epoch_config.as_ref();
+    let in_epoch = epoch_config.iter().flat_map(|epoch_config| &epoch_config.members);
+    let mut members: Vec<ClusterMember> = in_epoch.map(|one| member(one, &view, &roster)).collect();
+    // A demoted member stays in the epoch until that ends.
+    let non_voters = roster.members.iter().filter(|member| !member.is_voter()).map(non_voter);
+    let non_voters: Vec<_> =
+        non_voters.filter(|new| members.iter().all(|old| old.identity != new.identity)).collect();
+    members.extend(non_voters);
     ClusterMembers {
         schema: ClusterMembers::SCHEMA,
         cluster: local.cluster().iter().map(|byte| format!("{byte:02x}")).collect(),
@@ -429,9 +437,7 @@ pub(super) fn members(local: &LocalMember) -> ClusterMembers {
         let_go: local.is_removed(),
         epoch: epoch_config.map_or(0, |epoch_config| epoch_config.epoch),
         algorithm: epoch_config.map_or("", |epoch_config| epoch_config.protocol.name()).into(),
-        members: epoch_config
-            .map(|epoch_config| epoch_config.members.iter().map(|one| member(one, &view, &roster)).collect())
-            .unwrap_or_default(),
+        members,
     }
 }
 
@@ -462,6 +468,20 @@ fn member(member: &dwcp_consensus::Member, view: &MemberStatus, roster: &Roster)
         trust: trust.map(|(_, millionths)| f64::from(*millionths) / 1e6),
         suspect: view.suspects.contains(&member.replica.0),
         // Left unknown: a member that has just joined is not connected yet.
+        reached: None,
+    }
+}
+
+fn non_voter(member: &RosterMember) -> ClusterMember {
+    ClusterMember {
+        replica: member.replica.0,
+        name: member.name.clone(),
+        address: member.address.clone(),
+        region: member.shown_region().to_owned(),
+        identity: dwcp_config::Identity(member.fingerprint).to_string(),
+        votes: false,
+        trust: None,
+        suspect: false,
         reached: None,
     }
 }
@@ -523,6 +543,7 @@ pub(super) fn failure(error: ClusterError) -> ApiError {
         }
         ClusterError::Impossible(_)
         | ClusterError::Refused(_)
+        | ClusterError::NotReachable(_)
         | ClusterError::Write(WriteError::Rejected(_)) => ApiError::unprocessable(detail),
         ClusterError::Submit(SubmitError::TooLarge) => {
             ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, Problem::INVALID_REQUEST, "Too large", detail)
@@ -543,5 +564,5 @@ pub(super) fn failure(error: ClusterError) -> ApiError {
     }
 }
 
-/// The only consensus group, which contains all members.
+/// The only consensus group, which contains all voters.
 pub(super) const GROUP: &str = "cluster";

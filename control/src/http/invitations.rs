@@ -199,7 +199,7 @@ pub(super) fn terms(app: &App, attributes: Attributes, lifetime_s: u64) -> Terms
     Terms { attributes, expires_at: app.now().unix_ms / 1000 + lifetime_s, node: None }
 }
 
-/// A cluster has at most 128 members.
+/// Bounds the size of a response.
 const COUNT_MAX: u16 = 127;
 pub(super) const LIFETIME_DEFAULT_S: u64 = 3600;
 const LIFETIME_MAX_S: u64 = 30 * 24 * 3600;

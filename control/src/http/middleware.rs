@@ -246,6 +246,7 @@ fn timeout_of(path: &str) -> Duration {
         paths::CLUSTER_ROSTER,
         paths::CLUSTER_ADMISSIONS,
         paths::CLUSTER_REMOVALS,
+        paths::CLUSTER_ROLES,
         paths::CLUSTER_PURGE,
         paths::ORDERS,
         paths::ORDER_QUOTE,

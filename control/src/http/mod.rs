@@ -282,6 +282,7 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(roster::roster, invitations::enter))
         .routes(routes!(roster::change_member))
         .routes(routes!(roster::remove_member))
+        .routes(routes!(roster::change_role))
         .routes(routes!(roster::set_owner_key))
         .routes(routes!(roster::purge))
         .routes(routes!(invitations::invite))

@@ -1,5 +1,6 @@
 //! Routes for the cluster's roster and its owner key: attributes, removals, and the records of former members.
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
@@ -7,12 +8,12 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{
     ClusterMemberChange, ClusterMembers, ClusterOwnerKey, ClusterOwnerKeyRequest, ClusterPurge,
-    ClusterPurgeRequest, ClusterRemovalRequest, ClusterRoster, ClusterRosterMember, OwnerKeySecret, Problem,
-    paths,
+    ClusterPurgeRequest, ClusterRemovalRequest, ClusterRoleChange, ClusterRoster, ClusterRosterMember,
+    OwnerKeySecret, Problem, paths,
 };
 use dwcp_cluster::{
-    CreatedOwnerKey, LocalMember, OwnerKey, PROTECTED_TABLES, RecordId, RecordWrite, RosterMember, TABLES,
-    WRITE_OPERATIONS_MAX, owner_key_text,
+    CreatedOwnerKey, LocalMember, OwnerKey, PROTECTED_TABLES, RecordId, RecordWrite, Role, RosterMember,
+    TABLES, WRITE_OPERATIONS_MAX, owner_key_text,
 };
 
 use super::audit::changed;
@@ -83,6 +84,50 @@ pub(super) async fn remove_member(
     }
     local.remove_as_owner(&key, &member).await.map_err(|error| failure(error.into()))?;
     Ok(changed(json(StatusCode::OK, &members(&local)), format!("node={}", member.name)))
+}
+
+/// Makes a member a voter or a non-voter. It needs the owner key.
+#[utoipa::path(post, path = paths::CLUSTER_ROLES, tag = "cluster", request_body = ClusterRoleChange,
+    responses((status = 200, body = ClusterMembers), (status = 400, body = Problem), (status = 404, body = Problem), (status = 409, body = Problem),
+        (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn change_role(
+    State(app): State<Arc<App>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let request: ClusterRoleChange = read_json(&headers, body, "a change of a role").await?;
+    let mut local = app.cluster.member().map_err(failure)?;
+    let key = owner_key(&app, request.owner_key.as_ref())?;
+    local.synchronize().await.map_err(|error| failure(error.into()))?;
+    let member = find(&local, &request.node)?;
+    let role = if request.votes { Role::Voter } else { Role::NonVoter };
+    local.set_role(&key, &member, role).await.map_err(|error| failure(error.into()))?;
+    if member.replica == local.me {
+        // The role has changed even if the wait times out.
+        local = tokio::time::timeout(RESTART_TIMEOUT, restarted(&app, role))
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or(local);
+    }
+    // The next command may need the new voter for its quorum.
+    let deciding = async {
+        while local.synchronize().await.is_err() {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    };
+    drop(tokio::time::timeout(RESTART_TIMEOUT, deciding).await);
+    Ok(changed(json(StatusCode::OK, &members(&local)), format!("node={} role={}", member.name, role.name())))
+}
+
+/// Waits until this node's member runs in `role` and has caught up.
+async fn restarted(app: &App, role: Role) -> Option<Arc<LocalMember>> {
+    let mut members = app.cluster.watch_member();
+    let has_role =
+        |local: &Option<Arc<LocalMember>>| local.as_ref().is_some_and(|it| Role::of(it.me) == role);
+    let local = members.wait_for(has_role).await.ok()?.clone()?;
+    local.watch_roster().wait_for(|roster| roster.is_caught_up).await.ok()?;
+    Some(local)
 }
 
 /// Creates an owner key, or approves one that another member has created.
@@ -203,6 +248,7 @@ fn document(app: &App, local: &LocalMember) -> ClusterRoster {
         region: member.shown_region().to_owned(),
         region_unconfirmed: member.is_region_unconfirmed,
         labels: member.labels.clone(),
+        non_voter: !member.is_voter(),
         supports_fleet: member.supports_fleet,
         needs_upgrade: !member.supports_restriction,
         reached: (member.replica != local.me).then(|| reached.contains(&member.replica)),
@@ -220,3 +266,6 @@ fn document(app: &App, local: &LocalMember) -> ClusterRoster {
         members: roster.members.iter().map(member).collect(),
     }
 }
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,7 +8,7 @@ use dwcp_api::NodeReport;
 use dwcp_cluster::LocalMember;
 
 use crate::app::App;
-use crate::gossip::{GossipState, Publisher};
+use crate::gossip::{GossipState, Publisher, now};
 use crate::stats::monotonic_ns;
 
 /// Runs gossip whenever this node is a member and gossip is enabled.
@@ -33,7 +33,7 @@ fn is_enabled(app: &App, local: &LocalMember) -> bool {
 async fn participate(app: &Arc<App>, local: &Arc<LocalMember>) {
     let mut messages = local.subscribe_to_gossip();
     let Some(gossip) = GossipState::new(local, &app.settings().config.sync) else {
-        // The current epoch does not include this node yet; a later one will.
+        // The roster does not include this node yet; a later one will.
         return tokio::time::sleep(POLL_INTERVAL).await;
     };
     let mut due_ns = monotonic_ns();
@@ -45,6 +45,7 @@ async fn participate(app: &Arc<App>, local: &Arc<LocalMember>) {
             message = messages.recv() => {
                 let Some((from, bytes, _permit)) = message else { return };
                 if let Some(gossip) = app.gossip.lock().as_mut() {
+                    gossip.follow_roster(local.roster());
                     gossip.handle_message(from, &bytes);
                 }
             }
@@ -56,6 +57,10 @@ async fn participate(app: &Arc<App>, local: &Arc<LocalMember>) {
                 }
                 publisher.list_baselines().await;
                 let (report, bytes_sent) = sample(app);
+                let is_busy = is_busy(app);
+                if let Some(gossip) = app.gossip.lock().as_mut() {
+                    gossip.recover_from_clock_step(now());
+                }
                 app.gossip.write_facts();
                 let mut slot = app.gossip.lock();
                 let Some(gossip) = slot.as_mut() else { return };
@@ -66,6 +71,8 @@ async fn participate(app: &Arc<App>, local: &Arc<LocalMember>) {
                 gossip.follow(local, &sync);
                 publisher.publish(gossip, &report, bytes_sent);
                 gossip.handle_timeout();
+                gossip.set_busy(is_busy);
+                gossip.start_star_round(&local.neighbours());
                 due_ns = monotonic_ns() + sync.sync_interval.as_nanos() as u64;
             }
         }
@@ -73,6 +80,12 @@ async fn participate(app: &Arc<App>, local: &Arc<LocalMember>) {
             gossip.dispatch_outputs(local);
         }
     }
+}
+
+/// Whether an order or a rollout depends on how soon this node gets the facts of others.
+fn is_busy(app: &App) -> bool {
+    let has_order = app.orders.ledgers().values().any(|ledger| !ledger.state().is_final());
+    has_order || app.gossip.publishes(super::rollout::TOPIC)
 }
 
 /// This node's status, and the dataplane's count of uncompressed bytes sent.

@@ -30,6 +30,7 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     cluster::rejoin::start(app).await;
     tokio::spawn(cluster::protocol_switch::run(Arc::clone(app)));
     tokio::spawn(cluster::config_sync::run(Arc::clone(app)));
+    tokio::spawn(cluster::address::run(Arc::clone(app)));
     tokio::spawn(cluster::announce::run(Arc::clone(app)));
     tokio::spawn(cluster::mesh::run(Arc::clone(app)));
     tokio::spawn(cluster::audit::run(Arc::clone(app)));

@@ -283,7 +283,7 @@ async fn conclude(app: &Arc<App>, stored: &Stored) {
 }
 
 const TICK: Duration = Duration::from_secs(1);
-const TOPIC: &str = "rollout";
+pub(super) const TOPIC: &str = "rollout";
 const MOVED: &str = "this node left or joined a cluster";
 const BASELINE_JOBS: u16 = 1000;
 const PAGES_MAX: usize = 200;

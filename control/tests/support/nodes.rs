@@ -96,6 +96,14 @@ impl Node {
         json!({ "peer": token["peer"], "token": token["token"] })
     }
 
+    /// A join request with an invitation for a voter. This member must have the owner key.
+    pub(crate) fn voter_invitation(&self) -> Value {
+        let request = json!({ "attributes": { "labels": { "dwcp.role": "voter" } } });
+        let (status, created) = self.request("POST", "/api/v1/dwcp/cluster/invitations", &request);
+        assert_eq!(status, 201, "{created}");
+        json!({ "peer": created["invitations"][0]["peer"], "token": created["invitations"][0]["token"] })
+    }
+
     /// The freshness of each member's gossip state on this node, by name.
     pub(crate) fn freshness(&self) -> BTreeMap<String, String> {
         let (_, state) = self.request("GET", "/api/v1/dwcp/cluster/state", &Value::Null);
@@ -123,13 +131,13 @@ pub(crate) fn cluster(count: u8) -> Vec<Node> {
     nodes
 }
 
-/// Joins the nodes into one cluster.
+/// Joins the nodes into one cluster, in which all of them vote.
 pub(crate) fn unite(nodes: &[Node]) {
     let (status, response) = nodes[0].request("POST", "/api/v1/dwcp/cluster", &json!({ "region": "here" }));
     assert_eq!(status, 201, "{response}");
     for node in &nodes[1..] {
         let request = wait_for("a node to be admitted", || {
-            let request = nodes[0].join_token();
+            let request = nodes[0].voter_invitation();
             let (status, response) = node.request("POST", MEMBERS, &request);
             assert!(status == 201 || timed_out(&response), "{response}");
             (status == 201).then_some(request)

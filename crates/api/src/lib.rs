@@ -156,8 +156,8 @@ pub use rollout::{
 pub use roster::{
     ClusterAdmission, ClusterAdmissionRequest, ClusterAttributes, ClusterContact, ClusterEntryRequest,
     ClusterInvitationRequest, ClusterInvitations, ClusterMemberChange, ClusterOwnerKey,
-    ClusterOwnerKeyRequest, ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRoster,
-    ClusterRosterMember, OwnerKeySecret,
+    ClusterOwnerKeyRequest, ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRoleChange,
+    ClusterRoster, ClusterRosterMember, OwnerKeySecret,
 };
 pub use safeguards::{SafeguardedRequest, Safeguards};
 pub use schema::{Document, SchemaName};

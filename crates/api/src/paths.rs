@@ -214,6 +214,8 @@ pub const CLUSTER_CONTACT: &str = "/api/v1/dwcp/cluster/contact";
 pub const CLUSTER_ADMISSIONS: &str = "/api/v1/dwcp/cluster/admissions";
 /// Removes a member with the owner key (POST).
 pub const CLUSTER_REMOVALS: &str = "/api/v1/dwcp/cluster/removals";
+/// Makes a member a voter or a non-voter (POST).
+pub const CLUSTER_ROLES: &str = "/api/v1/dwcp/cluster/roles";
 /// Creates or approves an owner key (POST).
 pub const CLUSTER_OWNER_KEY: &str = "/api/v1/dwcp/cluster/owner-key";
 /// Deletes the records of former members (POST).
@@ -285,6 +287,7 @@ const NEWER: &[&str] = &[
     CLUSTER_CONTACT,
     CLUSTER_ADMISSIONS,
     CLUSTER_REMOVALS,
+    CLUSTER_ROLES,
     CLUSTER_OWNER_KEY,
     CLUSTER_PURGE,
     ROLLOUT,

@@ -65,6 +65,9 @@ pub struct ClusterRosterMember {
     pub region_unconfirmed: bool,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
+    /// Whether it follows the voters instead of taking part in consensus.
+    #[serde(default)]
+    pub non_voter: bool,
     /// Whether it has announced a version newer than 0.1.0.
     pub supports_fleet: bool,
     /// Whether it has not announced a version newer than 0.2.0.
@@ -82,7 +85,7 @@ pub struct ClusterAttributes {
     pub site: String,
     /// The region.
     pub region: String,
-    /// At most 16 labels.
+    /// At most 16 labels. In an invitation, the label `dwcp.role` sets the role: `voter` or `non-voter`.
     pub labels: BTreeMap<String, String>,
 }
 
@@ -133,6 +136,19 @@ pub struct ClusterMemberChange {
 pub struct ClusterRemovalRequest {
     /// Name of another member.
     pub node: String,
+    /// The owner key.
+    #[serde(default)]
+    pub owner_key: Option<OwnerKeySecret>,
+}
+
+/// Body of `POST /api/v1/dwcp/cluster/roles`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ClusterRoleChange {
+    /// Name of the member.
+    pub node: String,
+    /// Whether it becomes a voter instead of a non-voter.
+    pub votes: bool,
     /// The owner key.
     #[serde(default)]
     pub owner_key: Option<OwnerKeySecret>,

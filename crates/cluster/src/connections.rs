@@ -1,4 +1,4 @@
-//! Outgoing connections to the other members. Each member dials every other and only sends on that connection; the
+//! Outgoing connections to the other voters. Each voter dials every other and only sends on that connection; the
 //! listener passes incoming messages to the driver. Sending never blocks: a full queue drops the new message, and
 //! consensus retransmits it.
 use std::collections::BTreeMap;
@@ -57,6 +57,8 @@ struct Frame {
 struct Outgoing {
     fingerprint: [u8; 32],
     address: String,
+    /// The address that the member has named over its own connection, if it differs from the recorded one.
+    new_address: Option<String>,
     queue: mpsc::Sender<Frame>,
     queued_bytes: Arc<AtomicUsize>,
     /// `DOWN`, `UP`, `REFUSED`, `OUTDATED` or `UNRESTRICTED`.
@@ -140,13 +142,33 @@ impl ConnectionPool {
             })
         });
         for (replica, (fingerprint, address)) in wanted {
-            outgoing.entry(replica).or_insert_with(|| self.dial(fingerprint, address));
+            outgoing.entry(replica).or_insert_with(|| self.dial(fingerprint, address, None));
         }
+    }
+
+    /// Dials a member at the new address that it has named. The recorded address remains as a fallback, in case the new
+    /// one is wrong.
+    pub(crate) fn redirect(&self, member: ReplicaId, address: &str) {
+        let mut outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(connection) = outgoing.get_mut(&member) else { return };
+        if connection.address != address && connection.new_address.as_deref() != Some(address) {
+            *connection =
+                self.dial(connection.fingerprint, connection.address.clone(), Some(address.to_owned()));
+        }
+    }
+
+    /// Opens a connection that is not part of the pool.
+    pub(crate) async fn connect(
+        &self,
+        fingerprint: Fingerprint,
+        address: &str,
+    ) -> std::io::Result<TlsStream<TcpStream>> {
+        connect(&self.tls, fingerprint, address).await
     }
 
     /// Checks that the node accepts a connection at `address`.
     pub(crate) async fn try_reach(&self, fingerprint: Fingerprint, address: &str) -> std::io::Result<()> {
-        connect(&self.tls, fingerprint, address).await.map(drop)
+        self.connect(fingerprint, address).await.map(drop)
     }
 
     /// Members with an established connection.
@@ -204,14 +226,15 @@ impl ConnectionPool {
         }
     }
 
-    fn dial(&self, fingerprint: [u8; 32], address: String) -> Outgoing {
+    fn dial(&self, fingerprint: [u8; 32], address: String, new_address: Option<String>) -> Outgoing {
         let (queue, inbox) = mpsc::channel(QUEUE_MAX);
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         let status = Arc::new(AtomicU8::new(DOWN));
         let dialler = Dialler {
             tls: self.tls.clone(),
             fingerprint: Fingerprint(fingerprint),
-            address: address.clone(),
+            address: new_address.clone().unwrap_or_else(|| address.clone()),
+            fallback: new_address.as_ref().map(|_| address.clone()),
             queued_bytes: Arc::clone(&queued_bytes),
             counters: Arc::clone(&self.counters),
             status: Arc::clone(&status),
@@ -219,7 +242,7 @@ impl ConnectionPool {
         };
         let runtime = self.runtime.clone();
         let task = runtime.spawn(dialler.run(inbox));
-        Outgoing { fingerprint, address, queue, queued_bytes, status, task, runtime }
+        Outgoing { fingerprint, address, new_address, queue, queued_bytes, status, task, runtime }
     }
 }
 
@@ -228,6 +251,8 @@ struct Dialler {
     tls: Tls,
     fingerprint: Fingerprint,
     address: String,
+    /// The address to try if `address` fails.
+    fallback: Option<String>,
     queued_bytes: Arc<AtomicUsize>,
     counters: Arc<Counters>,
     status: Arc<AtomicU8>,
@@ -235,7 +260,7 @@ struct Dialler {
 }
 
 impl Dialler {
-    async fn run(self, mut inbox: mpsc::Receiver<Frame>) {
+    async fn run(mut self, mut inbox: mpsc::Receiver<Frame>) {
         let (mut pause, mut last_error) = (PAUSE_MIN, String::new());
         loop {
             let (status, error) = match self.connect().await {
@@ -268,6 +293,9 @@ impl Dialler {
                     "member is unreachable"
                 );
                 last_error = text;
+            }
+            if let Some(fallback) = &mut self.fallback {
+                std::mem::swap(fallback, &mut self.address);
             }
             tokio::time::sleep(pause).await;
             pause = (2 * pause).min(if status == REFUSED { PAUSE_REFUSED_MAX } else { PAUSE_MAX });
@@ -327,6 +355,10 @@ impl Dialler {
         if is_call && self.status.load(Ordering::Relaxed) == OUTDATED {
             return Ok(());
         }
+        // Version 0.2.0 would close it too.
+        if *kind >= ClusterFrameKind::Follow && self.status.load(Ordering::Relaxed) != UP {
+            return Ok(());
+        }
         let header = cluster_frame_header(*kind, bytes.len());
         let header = header.map_err(|_| std::io::ErrorKind::InvalidData)?;
         writer.write_all(&header).await?;
@@ -342,7 +374,7 @@ fn close_reason(read: std::io::Result<usize>) -> std::io::Error {
         Ok(0) | Err(_) => std::io::ErrorKind::ConnectionReset.into(),
         Ok(_) => std::io::Error::new(
             std::io::ErrorKind::PermissionDenied,
-            "it does not recognise this node as a member",
+            "it does not recognise this node as a voter",
         ),
     }
 }

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use dwcp_abi::wire::ClusterFrameKind;
+use dwcp_abi::wire::{ClusterFrameKind, ExcerptVersion};
 use dwcp_config::Overrides;
 use dwcp_consensus::{
     Anchor, Apply, Began, Bytes, Config, Crypto, Digest, Ed25519, EpochConfig, EpochParts, Epochs, Input,
@@ -18,13 +18,16 @@ use dwcp_consensus::{
 use tokio::sync::{oneshot, watch};
 
 use crate::connections::ConnectionPool;
+use crate::encoding::to_vec;
 use crate::error::SubmitError;
+use crate::excerpt::publication::{Audience, Publication, Publications};
 use crate::ingress_quota::Permit;
 use crate::outcome::Outcome;
 use crate::pending::{CommandResponse, PendingCommands, Submission};
 use crate::probe_schedule::ProbeSchedule;
 use crate::proposals::{Proposal, Voters};
-use crate::state_machine::{OrderedCommand, ROLLOUT_PERCENT, State, affects_views, is_common_value};
+use crate::signature::SecretKey;
+use crate::state_machine::{OrderedCommand, SNAPSHOT_BYTES_MAX, State, affects_views, is_common_value};
 use crate::status::MemberStatus;
 use crate::store::{Change, Identity, Store, StoreError};
 use crate::timeouts::Timeouts;
@@ -56,6 +59,9 @@ pub(crate) struct Driver {
     /// The cluster-wide settings; `None` until this member has caught up.
     pub(crate) settings: watch::Sender<Option<Overrides>>,
     pub(crate) publisher: Publisher,
+    /// The excerpts for non-voters.
+    pub(crate) publications: watch::Sender<Publications>,
+    pub(crate) audience: Audience,
     /// Dropped once the state in the local records is published, or has failed to load.
     pub(crate) loading: Option<oneshot::Sender<()>>,
     /// The client ID of this process. Each incarnation has a different one.
@@ -77,7 +83,7 @@ impl ReplicaFactory for EpochFactory {
             binding,
             Digest(self.identity.cluster),
         )
-        .map(|config| self.timeouts.apply(config))
+        .map(|config| Config { snapshot_bytes_max: SNAPSHOT_BYTES_MAX, ..self.timeouts.apply(config) })
     }
 
     fn crypto(&self, epoch_config: &EpochConfig) -> Box<dyn Crypto> {
@@ -364,6 +370,7 @@ impl Driver {
             (incarnation.is_caught_up, incarnation.views_changed) = (true, true);
         }
         incarnation.publish_views(&self.publisher);
+        self.publish_excerpts(incarnation);
         self.proposals.send_if_modified(|proposals| {
             let is_new = *proposals != incarnation.state.proposals.open();
             if is_new {
@@ -374,16 +381,30 @@ impl Driver {
         // Until a probe succeeds, this member may be catching up and its settings may be long out of date.
         if is_deciding && incarnation.settings_changed {
             incarnation.settings_changed = false;
-            self.publish_settings(&incarnation.state);
+            self.settings.send_replace(Some(incarnation.state.settings()));
         }
     }
 
-    /// Publishes the cluster-wide settings and the rollout percentage.
-    fn publish_settings(&self, state: &State) {
-        let percent =
-            state.values.get(ROLLOUT_PERCENT).and_then(|value| String::from_utf8(value.bytes.clone()).ok());
-        let flag = percent.map(|percent| (dwcp_config::Rollout::PERCENTAGE_KEY.to_owned(), Some(percent)));
-        self.settings.send_replace(Some(state.values.settings().with(&flag.into_iter().collect())));
+    /// Signs the excerpts of a new state, and sends the signature to the other voters.
+    fn publish_excerpts(&self, incarnation: &Incarnation) {
+        let anchor = incarnation.epochs.anchor();
+        let version =
+            ExcerptVersion { epoch: anchor.epoch_config.epoch, revision: incarnation.state.revision() };
+        let previous = self.publications.borrow().latest().cloned();
+        // Until the replica runs, the state is that of an earlier epoch.
+        if !incarnation.epochs.is_running() || previous.as_ref().is_some_and(|it| it.version == version) {
+            return;
+        }
+        let publication = Publication::new(&incarnation.state, anchor, self.audience, previous.as_deref());
+        let Some(publication) = publication else { return };
+        let mut frame = Vec::new();
+        self.publications.send_modify(|publications| {
+            let key = SecretKey(self.identity.signing);
+            frame = to_vec(&publications.add(publication, &self.identity.cluster, &key));
+        });
+        for voter in self.connections.reached() {
+            self.connections.send(voter, ClusterFrameKind::Attestation, frame.clone().into());
+        }
     }
 }
 

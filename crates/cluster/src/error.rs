@@ -1,4 +1,5 @@
 //! The errors of cluster operations and commands. Their messages are shown to the operator.
+use std::borrow::Cow;
 use std::net::SocketAddr;
 
 use dwcp_sys::identity::IdentityError;
@@ -53,6 +54,9 @@ pub enum ClusterError {
     /// The cluster refused the join request, for this reason.
     #[error("not admitted: {0}")]
     Refused(String),
+    /// The member could not dial the joining node, for this reason. The node can still join without an address.
+    #[error("not admitted: {0}")]
+    NotReachable(String),
     /// A command has no result.
     #[error("{0}")]
     Submit(#[from] SubmitError),
@@ -94,7 +98,7 @@ pub enum SubmitError {
     TooLarge,
     /// No decision arrived in time, although a quorum is connected.
     #[error(
-        "the cluster did not decide in time: more than a third of its members may be down. The command may \
+        "the cluster did not decide in time: more than a third of its voters may be down. The command may \
          still be applied"
     )]
     Timeout,
@@ -131,7 +135,7 @@ pub enum WriteError {
     Unsupported(String),
     /// The action is invalid, for this reason.
     #[error("{0}")]
-    Rejected(&'static str),
+    Rejected(Cow<'static, str>),
     /// The action was not submitted, for this reason. It will not be applied.
     #[error("{0}. Nothing was changed")]
     NoQuorum(String),

@@ -1,4 +1,6 @@
 //! Reads and writes the length-prefixed frames that members and joining nodes exchange.
+use std::time::Duration;
+
 use dwcp_abi::wire::{
     CLUSTER_FRAME_HEADER_BYTES, CLUSTER_REASON_BYTES_MAX, ClusterFrameKind, cluster_frame_header,
     read_cluster_frame_header,
@@ -12,15 +14,38 @@ pub(crate) async fn read_frame(
 ) -> std::io::Result<(ClusterFrameKind, Vec<u8>)> {
     let mut header = [0; CLUSTER_FRAME_HEADER_BYTES];
     stream.read_exact(&mut header).await?;
-    let invalid = |_| std::io::Error::from(std::io::ErrorKind::InvalidData);
-    let (kind, length) = read_cluster_frame_header(&header).map_err(invalid)?;
-    if length > bytes_max {
-        return Err(std::io::ErrorKind::InvalidData.into());
-    }
+    let (kind, length) = parse_header(&header, bytes_max)?;
     // The buffer grows as data arrives, so a length field alone allocates nothing.
     let mut body = Vec::new();
     stream.take(length as u64).read_to_end(&mut body).await?;
     if body.len() < length { Err(std::io::ErrorKind::UnexpectedEof.into()) } else { Ok((kind, body)) }
+}
+
+/// Like [`read_frame`], but fails if no bytes arrive for `silence_max`. A long frame on a slow link may take longer.
+pub(crate) async fn read_frame_unless_silent(
+    stream: &mut (impl AsyncRead + Unpin),
+    bytes_max: usize,
+    silence_max: Duration,
+) -> std::io::Result<(ClusterFrameKind, Vec<u8>)> {
+    let mut header = [0; CLUSTER_FRAME_HEADER_BYTES];
+    tokio::time::timeout(silence_max, stream.read_exact(&mut header)).await??;
+    let (kind, length) = parse_header(&header, bytes_max)?;
+    let mut rest = stream.take(length as u64);
+    let mut body = Vec::new();
+    while body.len() < length {
+        if tokio::time::timeout(silence_max, rest.read_buf(&mut body)).await?? == 0 {
+            return Err(std::io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok((kind, body))
+}
+
+fn parse_header(
+    header: &[u8; CLUSTER_FRAME_HEADER_BYTES],
+    bytes_max: usize,
+) -> std::io::Result<(ClusterFrameKind, usize)> {
+    let parsed = read_cluster_frame_header(header).ok().filter(|(_, length)| *length <= bytes_max);
+    parsed.ok_or_else(|| std::io::ErrorKind::InvalidData.into())
 }
 
 /// Writes and flushes one frame.

@@ -27,7 +27,7 @@ use crate::{announcement, connections, store};
 pub struct NodeInfo {
     /// The node's name.
     pub name: String,
-    /// The address at which other members reach this node.
+    /// The address at which other members reach this node. It is empty if the node only dials out.
     pub address: String,
     /// The node's region; may be empty.
     pub region: String,
@@ -81,7 +81,7 @@ impl NodeInfo {
     pub(crate) fn encoded(&self, fingerprint: Fingerprint) -> Result<Vec<u8>, ClusterError> {
         for (what, text) in [("name", &self.name), ("address", &self.address), ("region", &self.region)] {
             let printable = text.chars().all(|c| !c.is_control());
-            if text.len() > CLUSTER_TEXT_BYTES_MAX || !printable || (text.is_empty() && what != "region") {
+            if text.len() > CLUSTER_TEXT_BYTES_MAX || !printable || (text.is_empty() && what == "name") {
                 let detail = format!("the {what} must be printable and 1 to {CLUSTER_TEXT_BYTES_MAX} bytes");
                 return Err(ClusterError::Impossible(detail));
             }
@@ -250,6 +250,9 @@ async fn exchange(
     });
     match exchanged.await.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
         Ok((ClusterFrameKind::Admitted, body)) => Ok(body),
+        Ok((_, reason)) if reason.starts_with(NOT_REACHABLE.as_bytes()) => {
+            Err(ClusterError::NotReachable(crate::text::clean(&reason)))
+        }
         Ok((_, reason)) => Err(ClusterError::Refused(crate::text::clean(&reason))),
         Err(error) => Err(unreachable(peer, error)),
     }
@@ -341,6 +344,8 @@ fn is_recent(at: u64, within: Duration) -> bool {
     unix_s().abs_diff(at) <= within.as_secs()
 }
 
+/// The start of the refusal after a failed dial-back.
+pub(crate) const NOT_REACHABLE: &str = "the member cannot reach the joining node";
 /// Lifetime of a join request, allowing for clock skew.
 const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
 const ADMITTED_BYTES: usize = 34;

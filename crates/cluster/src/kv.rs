@@ -33,8 +33,8 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// The limits for ordinary writes. The byte limit is half of the largest snapshot (`snapshot_bytes_max` in
-    /// `crates/consensus`); the rest is for members, proposals and client deduplication state.
+    /// The limits for ordinary writes. The byte limit is a third of the largest snapshot (`SNAPSHOT_BYTES_MAX`); the
+    /// rest is for members, records, proposals and client deduplication state.
     pub(crate) const ORDINARY: Self = Self { values: 10_000, bytes: 32 << 20 };
     /// The limits for cluster-wide settings. They are higher, so that a member that fills the map cannot block
     /// settings.

@@ -2,8 +2,8 @@
 //! records. Membership is optional; transfers between configured peers work the same without it.
 //!
 //! [`Cluster`] creates, joins and leaves a cluster, and passes commands to the driver thread, which runs one
-//! `dwcp_consensus` replica and stores its records. [`LocalMember`] submits commands and reports the status. Control is
-//! the only user of this crate; the crate knows nothing about jobs or HTTP.
+//! `dwcp_consensus` replica and stores its records. A non-voter runs no replica, and follows an excerpt of the state
+//! instead. [`LocalMember`] submits commands and reports the status. Control is the only user of this crate; the crate knows nothing about jobs or HTTP.
 mod advertise_address;
 mod announcement;
 mod approver;
@@ -15,6 +15,7 @@ mod connections_tests;
 mod driver;
 mod encoding;
 mod error;
+mod excerpt;
 mod fleet_state;
 mod frame;
 mod gossip_inbox;
@@ -38,7 +39,9 @@ mod proposals;
 mod record_write;
 mod records;
 mod restriction;
+mod role;
 mod roster;
+mod routes;
 mod signature;
 mod state_machine;
 #[cfg(test)]
@@ -65,6 +68,7 @@ pub use advertise_address::{address_towards, advertise_address};
 pub use approver::Approver;
 pub use attributes::Attributes;
 pub use error::{CallError, ClusterError, SubmitError, WriteError};
+pub use excerpt::publication::{Audience, Readers};
 pub use gossip_inbox::GossipMessage;
 pub use ingress_quota::Permit;
 pub use invitation::{Contact, Invitation, Terms};
@@ -75,7 +79,7 @@ pub use join_token::JoinToken;
 pub use kv::{SETTINGS, Value};
 pub use member::LocalMember;
 pub use member::calls::{CALL_REPLY_BYTES_MAX, CALL_REQUEST_BYTES_MAX, Call};
-use member::listener;
+use member::{MemberOptions, listener};
 pub use outcome::Outcome;
 pub use owner_key::{OwnerKey, owner_key_text};
 pub use ownership::CreatedOwnerKey;
@@ -83,6 +87,7 @@ pub use pending::CommandResponse;
 pub use proposals::{Approvals, Proposal};
 pub use record_write::{Condition, RecordId, RecordPut, RecordWrite, WRITE_OPERATIONS_MAX};
 pub use records::{PROTECTED_TABLES, RECORD_VALUE_BYTES_MAX, Record, Records, TABLES};
+pub use role::Role;
 pub use roster::{Roster, RosterMember};
 pub use state_machine::{ROLLOUT_PERCENT, is_key};
 pub use status::{LATENCY_BOUNDS_S, Latency, MESSAGE_KINDS, MemberStatus};
@@ -100,7 +105,7 @@ pub mod transport {
 #[derive(Debug)]
 pub struct Cluster {
     directory: PathBuf,
-    timeouts: Timeouts,
+    options: MemberOptions,
     local: watch::Sender<Option<Arc<LocalMember>>>,
     /// The last join request, until it is accepted.
     join_request: Mutex<Option<Candidate>>,
@@ -129,7 +134,11 @@ impl Cluster {
     /// Creates the handle for the records in `directory`. Does not start the member.
     pub fn new(directory: &Path, timeouts: Timeouts) -> Self {
         Self {
-            timeouts,
+            options: MemberOptions {
+                timeouts,
+                audience: |_| Default::default(),
+                role_changed: Arc::default(),
+            },
             directory: directory.to_owned(),
             local: watch::Sender::default(),
             join_request: Mutex::default(),
@@ -138,6 +147,18 @@ impl Cluster {
             interrupt: Notify::new(),
             is_invitable: watch::Sender::new(false),
         }
+    }
+
+    /// Limits the records that non-voters get. Without this, every record concerns every member.
+    #[must_use]
+    pub fn with_audience(mut self, audience: Audience) -> Self {
+        self.options.audience = audience;
+        self
+    }
+
+    /// Completes when the member's role has changed. [`Cluster::resume`] then restarts it in the new one.
+    pub async fn until_role_changes(&self) {
+        self.options.role_changed.notified().await;
     }
 
     /// Whether this node belongs to a cluster, even if its member is not running.
@@ -197,8 +218,15 @@ impl Cluster {
             // Its records were deleted, so the node is no longer a member.
             if local.has_ended() {
                 self.stop();
+                return Ok(());
             }
-            return Ok(());
+            let Some(next) = local.next_role.borrow().clone() else { return Ok(()) };
+            // Without an error, the time without a running member would look like the end of the membership.
+            *self.start_error.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some("its role is changing".into());
+            self.stop();
+            local.until_stopped().await;
+            store::Store::open_existing(&self.file())?.change_role(next.replica.0, &next.anchor)?;
         }
         let Some((store, identity)) = store::Store::open(&self.file())? else { return Ok(()) };
         drop(store);
@@ -226,6 +254,9 @@ impl Cluster {
         self.ensure_not_member()?;
         let node = Identity::load_or_create(&self.directory)?;
         let (Keys { signing, random, public }, cluster) = (Keys::generate()?, join::secret()?);
+        if about.address.is_empty() {
+            return Err(ClusterError::Impossible(role::VOTER_NEEDS_ADDRESS.into()));
+        }
         let about = about.encoded(node.fingerprint())?;
         let member = Member { replica: ReplicaId(0), keys: public, about: about.into() };
         let epoch_config = EpochConfig::new(0, protocol, vec![member], rotation);
@@ -297,7 +328,8 @@ impl Cluster {
         let Keys { signing, random, public } = candidate.keys;
         let own_entry =
             anchor.epoch_config.members.iter().find(|member| member.replica.0 == admitted.replica);
-        if own_entry.is_none_or(|own_entry| own_entry.keys != public) {
+        let is_voter = role::is_voter(ReplicaId(admitted.replica));
+        if is_voter && own_entry.is_none_or(|own_entry| own_entry.keys != public) {
             return Err(ClusterError::Refused("the epoch in the response does not include this node".into()));
         }
         let ClusterAdmitted { cluster, replica } = admitted;
@@ -309,6 +341,9 @@ impl Cluster {
 
     /// Issues a token with which one node can join through `local` within an hour.
     pub fn issue_token(&self, local: &LocalMember) -> Result<JoinToken, ClusterError> {
+        if !local.is_voter() {
+            return Err(ClusterError::Impossible(role::NEEDS_VOTER.into()));
+        }
         let node = Identity::load_or_create(&self.directory)?;
         let mut secret = [0; 16];
         secret.copy_from_slice(&join::secret()?[..16]);
@@ -331,12 +366,13 @@ impl Cluster {
         let _one_at_a_time = self.begin_change().await;
         let local = self.member()?;
         let members = local.view().epoch_config.map_or(0, |epoch_config| epoch_config.members.len());
-        if members > 1 && !local.is_removed() {
+        if (members > 1 || local.roster().members.len() > 1 || !local.is_voter()) && !local.is_removed() {
             let response = tokio::time::timeout(timeout, local.remove(local.me)).await;
             match response.unwrap_or_else(|_| Err(local.timeout_error())) {
                 Ok(CommandResponse::Outcome(Outcome::Rejected(why))) => {
                     return Err(ClusterError::Impossible(why.into()));
                 }
+                Ok(CommandResponse::RejectedAtVoter(why)) => return Err(ClusterError::Impossible(why)),
                 Ok(CommandResponse::Outcome(Outcome::NeedsApproval(approvals))) => {
                     return Err(ClusterError::Impossible(approvals.to_string()));
                 }
@@ -412,7 +448,7 @@ impl Cluster {
     async fn run(&self, identity: store::Identity, listen: SocketAddr) -> Result<(), ClusterError> {
         let node = Identity::load_or_create(&self.directory)?;
         self.local.send_replace(Some(
-            LocalMember::start(&self.file(), identity, &node, listen, self.timeouts).await?,
+            LocalMember::start(&self.file(), identity, &node, listen, &self.options).await?,
         ));
         Ok(())
     }

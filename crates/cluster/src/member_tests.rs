@@ -17,6 +17,9 @@ use crate::join::Candidate;
 use crate::tls::Tls;
 use crate::*;
 
+#[path = "non_voter_tests.rs"]
+mod non_voter_tests;
+
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Node {

@@ -9,6 +9,7 @@ use crate::invite::{self, Invitee};
 use crate::member::LocalMember;
 use crate::owner_key::{self, OwnerKey, owner_key_text};
 use crate::proposals::Approvals;
+use crate::role::Role;
 use crate::signature::SecretKey;
 use crate::tls::Tls;
 use crate::{Cluster, join, membership_proof};
@@ -95,13 +96,19 @@ impl Cluster {
 }
 
 impl LocalMember {
-    /// Signs an invitation. It lists this member and up to two connected others as contacts. Needs no quorum.
+    /// Signs an invitation. It lists up to three voters as contacts: this member, then connected ones. Needs no quorum.
     pub fn invite(&self, key: &OwnerKey, terms: &Terms) -> Result<Invitation, ClusterError> {
         terms.attributes.validate().map_err(|rule| ClusterError::Impossible(rule.into()))?;
         let roster = self.roster();
         let own = roster.by_replica(self.me).ok_or(crate::SubmitError::Removed)?;
-        let others = self.reached().into_iter().filter_map(|replica| roster.by_replica(replica));
-        let contacts = std::iter::once(own).chain(others).take(CONTACTS_MAX);
+        let role = Role::invited(&terms.attributes).map_err(|rule| ClusterError::Impossible(rule.into()))?;
+        if role == Some(Role::NonVoter) {
+            self.ensure_restricted()?;
+        }
+        let reached = self.reached();
+        let mut voters: Vec<_> = roster.members.iter().filter(|member| member.is_voter()).collect();
+        voters.sort_by_key(|voter| (voter.replica != own.replica, !reached.contains(&voter.replica)));
+        let contacts = voters.into_iter().take(CONTACTS_MAX);
         let contacts = contacts
             .map(|member| Contact { fingerprint: member.fingerprint, address: member.address.clone() })
             .filter(|contact| crate::text::printable(contact.address.as_bytes()).is_some());

@@ -20,6 +20,14 @@ pub enum CommandResponse {
     Value(Option<Value>),
     /// The command was already applied, and its outcome is no longer known.
     Repeated,
+    /// The command of a non-voter was rejected, for this reason.
+    RejectedAtVoter(String),
+}
+
+impl CommandResponse {
+    pub(crate) fn is_rejection(&self) -> bool {
+        matches!(self, Self::Outcome(Outcome::Rejected(_)) | Self::RejectedAtVoter(_))
+    }
 }
 
 /// A command and the channel for its result.

@@ -23,7 +23,7 @@ pub const PROTECTED_TABLES: &[&str] = &["datasets"];
 /// The longest value of a record.
 pub const RECORD_VALUE_BYTES_MAX: usize = 64 << 10;
 
-/// All records at one position of the log. Cloning is cheap.
+/// The records at one position of the log. A non-voter has only those that concern it. Cloning is cheap.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Records {
     pub(crate) tables: BTreeMap<&'static str, Arc<Table>>,
@@ -89,9 +89,12 @@ impl Records {
         self.is_caught_up
     }
 
-    /// Whether both have the same content. This holds only for two states of one log.
+    /// Whether both have the same content. This holds only for two states of one log. The size counts too, because
+    /// an excerpt can gain or lose records without a write.
     pub(crate) fn has_versions_of(&self, other: &Self) -> bool {
-        TABLES.iter().all(|table| self.table_version(table) == other.table_version(table))
+        let summary =
+            |records: &Self, table| records.tables.get(table).map(|it| (it.version, it.records.len()));
+        TABLES.iter().all(|table| summary(self, table) == summary(other, table))
     }
 }
 

@@ -6,7 +6,7 @@ use super::*;
 const RESTRICT: ClusterAction<'static> = ClusterAction::RestrictMembership(0);
 
 impl Log {
-    fn restricted(count: u16, protocol: ProtocolKind) -> Self {
+    pub(super) fn restricted(count: u16, protocol: ProtocolKind) -> Self {
         let mut log = Self::owned(count, protocol);
         (0..count).for_each(|member| log.announce_restriction(member, member.into()));
         assert_eq!(log.act(By::Member(0), &RESTRICT), DONE);

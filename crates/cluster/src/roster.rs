@@ -10,7 +10,7 @@ use crate::fleet_state::Profile;
 use crate::signature::Statement;
 use crate::state_machine::State;
 use crate::text::clean;
-use crate::{announcement, restriction};
+use crate::{announcement, restriction, role};
 
 /// The members at one position of the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,9 +38,9 @@ pub struct RosterMember {
     pub name: String,
     /// SHA-256 of its certificate.
     pub fingerprint: [u8; 32],
-    /// Its replica ID, which another node may get after this one leaves.
+    /// Its replica ID, which another node may get after this one leaves or changes its role.
     pub replica: ReplicaId,
-    /// The `host:port` on which it accepts other members.
+    /// The `host:port` on which it accepts other members; empty if it only dials out.
     pub address: String,
     /// The `host:port` of its dataplane, once it has published one.
     pub data_address: Option<String>,
@@ -97,7 +97,8 @@ impl Roster {
 
     /// The member with this replica ID.
     pub fn by_replica(&self, replica: ReplicaId) -> Option<&RosterMember> {
-        self.members.iter().find(|member| member.replica == replica)
+        let index = self.members.binary_search_by_key(&replica, |member| member.replica).ok()?;
+        self.members.get(index)
     }
 
     /// Verifies a signature of [`OwnerKey::sign`](crate::OwnerKey::sign) against the current owner key.
@@ -134,6 +135,7 @@ impl RosterMember {
         let is_region_unconfirmed = !attributes.is_region_confirmed(&stated_region);
         let Attributes { site, region, mut labels } = attributes;
         labels.remove(REGION_LABEL);
+        labels.remove(role::ROLE_LABEL);
         Some(Self {
             site: if site.is_empty() { name.clone() } else { site },
             name,
@@ -149,6 +151,11 @@ impl RosterMember {
             supports_restriction: state.is_restricted() || restriction::has_announced(&state.values, member),
             signing_key: member.keys.0,
         })
+    }
+
+    /// Whether it takes part in consensus.
+    pub fn is_voter(&self) -> bool {
+        role::is_voter(self.replica)
     }
 
     /// Its attributes, in the form that [`LocalMember::set_attributes`](crate::LocalMember::set_attributes) takes.

@@ -17,6 +17,10 @@ pub(crate) enum Purpose {
     Membership = 6,
     /// A member knows the rules of restricted membership.
     Restriction = 7,
+    /// The root of the excerpts of an agreed state.
+    Excerpt = 8,
+    /// A call or a reply that voters pass on.
+    Routed = 9,
 }
 
 /// An unambiguous encoding of a purpose and a list of fields.

@@ -12,11 +12,15 @@ use dwcp_abi::codec::{CodecError, Encoded, Reader};
 use dwcp_abi::wire::{
     Enrollment, MemberInfo, REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate,
     ReplicatedCommand, ReplicatedMember, ReplicatedNode, ReplicatedProposal, ReplicatedProtocol,
-    ReplicatedPut, ReplicatedValue, SignedAction, SnapshotRecord,
+    ReplicatedPut, ReplicatedValue, SignedAction, SignedInvitation, SnapshotRecord,
 };
-use dwcp_consensus::{Ed25519, EpochConfig, Member, ProtocolKind, REPLICAS_MAX, ReplicaId, Rotation};
+use dwcp_config::Overrides;
+use dwcp_consensus::{
+    ABOUT_BYTES_MAX, Ed25519, EpochConfig, Member, ProtocolKind, REPLICAS_MAX, ReplicaId, Rotation,
+};
 
 use crate::announcement;
+use crate::attributes::Attributes;
 use crate::encoding::append;
 use crate::fleet_state::{Admission, FleetState};
 use crate::join::is_proven;
@@ -24,12 +28,14 @@ use crate::kv::{Limits, SETTINGS, Value, Values};
 use crate::outcome::Outcome;
 use crate::proposals::{Proposals, Voters};
 use crate::restriction::REMOVAL_NEEDS_OWNER_KEY;
+use crate::role::{self, Role};
 
 /// The state after some position in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct State {
     pub(crate) protocol: ProtocolKind,
     pub(crate) rotation: Option<Rotation>,
+    /// The voters and the non-voters.
     pub(crate) members: BTreeMap<ReplicaId, Member>,
     pub(crate) values: Values,
     pub(crate) proposals: Proposals,
@@ -89,13 +95,14 @@ pub(crate) fn is_common_value(command: &[u8]) -> bool {
     }
 }
 
-/// Whether a command can change the roster or the records.
+/// Whether a command can change the roster, the records or the settings. All members must agree on this, because it
+/// determines the revision.
 pub(crate) fn affects_views(command: &[u8]) -> bool {
     match read(command) {
         Some(ReplicatedCommand::Put(ReplicatedPut { key, .. }) | ReplicatedCommand::Delete(key)) => {
-            key.starts_with(announcement::PREFIX.as_bytes())
+            key.starts_with(announcement::PREFIX.as_bytes()) || is_common(key)
         }
-        Some(ReplicatedCommand::Noop(_) | ReplicatedCommand::Protocol(_)) | None => false,
+        Some(ReplicatedCommand::Noop(_)) | None => false,
         Some(_) => true,
     }
 }
@@ -134,8 +141,31 @@ impl State {
         self.fleet.as_ref().is_some_and(|fleet| fleet.is_restricted)
     }
 
+    /// The cluster-wide settings and the rollout percentage.
+    pub(crate) fn settings(&self) -> Overrides {
+        let percent =
+            self.values.get(ROLLOUT_PERCENT).and_then(|value| String::from_utf8(value.bytes.clone()).ok());
+        let flag = percent.map(|percent| (dwcp_config::Rollout::PERCENTAGE_KEY.to_owned(), Some(percent)));
+        self.values.settings().with(&flag.into_iter().collect())
+    }
+
+    /// Identifies this state among those from which excerpts are made; 0 before the first non-voter.
+    pub(crate) fn revision(&self) -> u64 {
+        self.fleet.as_ref().map_or(0, |fleet| fleet.revision)
+    }
+
     /// Applies a command.
     pub(crate) fn apply(&mut self, ordered: &OrderedCommand<'_>) -> Outcome {
+        let outcome = self.execute(ordered);
+        let has_non_voter = self.members.keys().next_back().is_some_and(|last| !role::is_voter(*last));
+        // The count continues without non-voters, because the last one learns of its promotion from an excerpt.
+        if let Some(fleet) = self.fleet.as_mut().filter(|fleet| has_non_voter || fleet.revision > 0) {
+            fleet.revision += u64::from(affects_views(ordered.command));
+        }
+        outcome
+    }
+
+    fn execute(&mut self, ordered: &OrderedCommand<'_>) -> Outcome {
         let Some(command) = read(ordered.command) else {
             return Outcome::Rejected("unknown command");
         };
@@ -197,7 +227,7 @@ impl State {
                 known.map(Change::Delete).ok_or(Outcome::Rejected("there is no such value"))
             }
             ReplicatedCommand::Admit(_) if self.fleet.is_some() => Err(Outcome::Rejected(UPGRADE_TO_JOIN)),
-            ReplicatedCommand::Admit(candidate) => self.validate_candidate(candidate).map(Change::Seat),
+            ReplicatedCommand::Admit(candidate) => self.validate_candidate(candidate, None).map(Change::Seat),
             ReplicatedCommand::Enroll(enrollment) => self.validate_enrollment(enrollment, ordered.cluster),
             // A member that leaves signs an action instead, because a Raft leader can forge this command's author.
             ReplicatedCommand::Remove(_) if self.is_restricted() => {
@@ -273,13 +303,22 @@ impl State {
         cluster: &[u8; 32],
     ) -> Result<Change<'a>, Outcome> {
         let fleet = self.fleet.as_ref().ok_or(Outcome::Rejected("unknown command"))?;
-        let member = self.validate_candidate(&enrollment.candidate)?;
+        // The invitation's signature is verified below. Version 0.2.0 knows no roles.
+        let invitation = SignedInvitation::decode(enrollment.credentials.invitation).ok();
+        let attributes =
+            invitation.filter(|_| fleet.is_restricted).map(|it| Attributes::from_wire(&it.terms.attributes));
+        let invited = Role::invited(&attributes.unwrap_or_default()).map_err(Outcome::Rejected)?;
+        let member = self.validate_candidate(&enrollment.candidate, invited)?;
         let admission = fleet.validate_enrollment(enrollment, &member, &self.members, cluster);
         Ok(Change::Enroll(member, Box::new(admission.map_err(Outcome::Rejected)?)))
     }
 
-    /// An existing member that lost its keys keeps its replica ID and gets the new keys.
-    fn validate_candidate(&self, candidate: &ReplicatedCandidate<'_>) -> Result<Member, Outcome> {
+    /// An existing member that lost its keys keeps its replica ID, and so its role, and gets the new keys.
+    fn validate_candidate(
+        &self,
+        candidate: &ReplicatedCandidate<'_>,
+        invited: Option<Role>,
+    ) -> Result<Member, Outcome> {
         let node = &candidate.node;
         let about = MemberInfo::decode(node.about)
             .map_err(|_| Outcome::Rejected("the node's description is invalid"))?;
@@ -296,17 +335,22 @@ impl State {
         if self.members.values().any(|member| Some(member) != known && is_named(member)) {
             return Err(Outcome::Rejected("another member has this name"));
         }
-        let free =
-            || (0..REPLICAS_MAX as u16).map(ReplicaId).find(|number| !self.members.contains_key(number));
-        let replica = known.map(|member| member.replica).or_else(free);
-        let replica = replica.ok_or(Outcome::Rejected("the cluster has reached its limit of 128 members"))?;
+        let role = match invited {
+            _ if !self.is_restricted() => Role::Voter,
+            Some(role) => role,
+            None => Role::by_default(&self.members, about.address),
+        };
+        let replica = known.map_or_else(|| role.free_replica(&self.members), |member| Ok(member.replica));
+        let replica = replica.map_err(Outcome::Rejected)?;
+        if self.is_restricted() && role::is_voter(replica) && about.address.is_empty() {
+            return Err(Outcome::Rejected(role::VOTER_NEEDS_ADDRESS));
+        }
         let member = Member { replica, keys: (node.signing, node.random), about: node.about.into() };
         if known == Some(&member) {
             return Err(Outcome::Admitted(replica));
         }
-        let mut members = self.members.clone();
-        members.insert(replica, member.clone());
-        if EpochConfig::new(0, self.protocol, members.into_values().collect(), self.rotation).is_none() {
+        // This also holds for a non-voter, which may be promoted later.
+        if member.about.len() > ABOUT_BYTES_MAX {
             return Err(Outcome::Rejected("adding this member would make the epoch invalid"));
         }
         Ok(member)
@@ -324,7 +368,7 @@ impl State {
         if (protocol, rotation) == (self.protocol, self.rotation) {
             return Err(Outcome::Done(position));
         }
-        let members = self.members.values().cloned().collect();
+        let members = role::voters(&self.members).cloned().collect();
         if EpochConfig::new(0, protocol, members, rotation).is_none() {
             return Err(Outcome::Rejected("this protocol needs positions and seats for its committees"));
         }
@@ -333,7 +377,7 @@ impl State {
 
     /// Returns the configuration of the next epoch, if the current configuration does not match the state.
     pub(crate) fn next_epoch_config(&self, present: &EpochConfig) -> Option<EpochConfig> {
-        let members: Vec<Member> = self.members.values().cloned().collect();
+        let members: Vec<Member> = role::voters(&self.members).cloned().collect();
         let is_current = present.protocol == self.protocol
             && present.rotation == self.rotation
             && present.members == members;
@@ -344,25 +388,22 @@ impl State {
         }
     }
 
-    /// Serialises the state as a sequence of records.
-    pub(crate) fn snapshot(&self) -> Vec<u8> {
+    pub(crate) fn append_protocol(&self, bytes: &mut Vec<u8>) {
         let rotation = self.rotation.unwrap_or(Rotation { positions: 0, seats: 0 });
         let protocol = ReplicatedProtocol {
             protocol: self.protocol as u8,
             positions: rotation.positions,
             seats: rotation.seats,
         };
+        append(bytes, &SnapshotRecord::Protocol(protocol));
+    }
+
+    /// Serialises the state as a sequence of records.
+    pub(crate) fn snapshot(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        append(&mut bytes, &SnapshotRecord::Protocol(protocol));
-        for member in self.members.values() {
-            let (signing, random) = member.keys;
-            let node = ReplicatedNode { signing, random, about: &member.about };
-            append(&mut bytes, &SnapshotRecord::Member(ReplicatedMember { replica: member.replica.0, node }));
-        }
-        for (key, value) in self.values.iter() {
-            let value = ReplicatedValue { key: key.as_bytes(), version: value.version, value: &value.bytes };
-            append(&mut bytes, &SnapshotRecord::Value(value));
-        }
+        self.append_protocol(&mut bytes);
+        self.members.values().for_each(|member| append_member(&mut bytes, member));
+        self.values.iter().for_each(|(key, value)| append_value(&mut bytes, key, value));
         for (member, epoch, command) in self.proposals.approvals() {
             append(
                 &mut bytes,
@@ -423,6 +464,17 @@ impl State {
     }
 }
 
+pub(crate) fn append_member(bytes: &mut Vec<u8>, member: &Member) {
+    let (signing, random) = member.keys;
+    let node = ReplicatedNode { signing, random, about: &member.about };
+    append(bytes, &SnapshotRecord::Member(ReplicatedMember { replica: member.replica.0, node }));
+}
+
+pub(crate) fn append_value(bytes: &mut Vec<u8>, key: &str, value: &Value) {
+    let value = ReplicatedValue { key: key.as_bytes(), version: value.version, value: &value.bytes };
+    append(bytes, &SnapshotRecord::Value(value));
+}
+
 /// Returns the key as text, if it is valid.
 fn key(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok()?;
@@ -435,6 +487,8 @@ pub fn is_key(text: &str) -> bool {
     (1..=REPLICATED_KEY_BYTES_MAX).contains(&text.len()) && text.chars().all(usable)
 }
 
+/// The largest snapshot that a voter accepts. The limits on the members, values, proposals and records keep it smaller.
+pub(crate) const SNAPSHOT_BYTES_MAX: usize = 96 << 20;
 /// The largest value, plus its key and framing.
 const PROPOSAL_BYTES_MAX: usize = REPLICATED_VALUE_BYTES_MAX + 1024;
 

@@ -17,6 +17,8 @@ use crate::*;
 
 #[path = "restriction_tests.rs"]
 mod restriction_tests;
+#[path = "role_tests.rs"]
+mod role_tests;
 
 const CLUSTER: [u8; 32] = [7; 32];
 const DONE: Outcome = Outcome::Done(POSITION);

@@ -85,7 +85,7 @@ impl MemberStatus {
         // A new member that reuses a suspect's replica ID is not a suspect.
         let same = |before: &EpochConfig, number: u16| {
             let member = |epoch_config: &EpochConfig| {
-                epoch_config.members.iter().find(|one| one.replica.0 == number).cloned()
+                epoch_config.members.iter().find(|one| one.replica.0 == number).map(|one| one.keys)
             };
             member(before) == member(&began.epoch_config)
         };

@@ -1,11 +1,14 @@
-//! A member's durable state: its identity in the cluster and its replica's records. Both are in a separate SQLite file,
-//! in WAL mode with a flush on every commit. Concurrent changes share a commit. Only the driver thread uses the file.
+//! A member's durable state: its identity in the cluster and its replica's records or its excerpt. They are in a separate SQLite file,
+//! in WAL mode with a flush on every commit. Concurrent changes share a commit.
 //! `dwcp backup` excludes it, because a replica that went back in time could vote twice.
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use dwcp_abi::wire::{ExcerptChange, ExcerptEntry, ExcerptKey, LongBytes};
 use dwcp_consensus::{Anchor, Bytes, Ed25519, Key, Reader, Wire};
 use rusqlite::{Connection, OptionalExtension};
+
+use crate::excerpt::Excerpt;
 
 /// Why the records cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -89,6 +92,69 @@ impl Store {
             connection.execute(sql, (replica, cluster, signing, random, &anchor))
         })?;
         Ok(())
+    }
+
+    /// Opens the records of a node that is known to be a member.
+    pub(crate) fn open_existing(file: &Path) -> Result<Self, StoreError> {
+        let missing = || StoreError::Damaged { file: file.display().to_string(), what: "no identity" };
+        Ok(Self::open(file)?.ok_or_else(missing)?.0)
+    }
+
+    /// Gives the member another replica ID and first epoch, and deletes the state of its old role, all atomically.
+    pub(crate) fn change_role(&self, replica: u16, anchor: &Anchor) -> Result<(), StoreError> {
+        self.unusable(|connection| {
+            let transaction = connection.unchecked_transaction()?;
+            transaction
+                .execute("UPDATE identity SET replica = ?1, anchor = ?2", (replica, anchor.encoded()))?;
+            transaction.execute_batch("DELETE FROM records; DELETE FROM excerpt")?;
+            transaction.commit()
+        })
+    }
+
+    /// Reads a non-voter's excerpt and its proof, which the caller must verify.
+    pub(crate) fn excerpt(&self) -> Result<(Excerpt, Vec<u8>), StoreError> {
+        let rows: Vec<(u8, Vec<u8>, Vec<u8>)> = self.unusable(|connection| {
+            let mut statement = connection.prepare("SELECT section, key, value FROM excerpt")?;
+            let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
+            rows.collect()
+        })?;
+        let mut excerpt = Excerpt::default();
+        let mut proof = Vec::new();
+        for (section, key, value) in rows {
+            if section == PROOF_SECTION {
+                proof = value;
+            } else {
+                let name = ExcerptKey { section, key: &key };
+                excerpt.apply(&ExcerptChange::Put(ExcerptEntry { name, value: LongBytes(&value) }));
+            }
+        }
+        Ok((excerpt, proof))
+    }
+
+    /// Changes the excerpt and replaces its proof, atomically.
+    pub(crate) fn commit_excerpt<'a>(
+        &self,
+        changes: impl Iterator<Item = ExcerptChange<'a>>,
+        proof: &[u8],
+    ) -> Result<(), StoreError> {
+        self.unusable(|connection| {
+            let transaction = connection.unchecked_transaction()?;
+            let put = "INSERT OR REPLACE INTO excerpt (section, key, value) VALUES (?1, ?2, ?3)";
+            let mut put = connection.prepare_cached(put)?;
+            let mut delete =
+                connection.prepare_cached("DELETE FROM excerpt WHERE section = ?1 AND key = ?2")?;
+            for change in changes {
+                match change {
+                    ExcerptChange::Clear(_) => connection.execute("DELETE FROM excerpt", [])?,
+                    ExcerptChange::Put(ExcerptEntry { name, value }) => {
+                        put.execute((name.section, name.key, value.0))?
+                    }
+                    ExcerptChange::Delete(name) => delete.execute((name.section, name.key))?,
+                };
+            }
+            put.execute((PROOF_SECTION, &b"proof"[..], proof))?;
+            transaction.commit()
+        })
     }
 
     /// Reads and verifies all records.
@@ -192,7 +258,15 @@ CREATE TABLE IF NOT EXISTS records (
     key BLOB PRIMARY KEY,
     sum BLOB NOT NULL,
     value BLOB NOT NULL
+) STRICT, WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS excerpt (
+    section INTEGER NOT NULL,
+    key BLOB NOT NULL,
+    value BLOB NOT NULL,
+    PRIMARY KEY (section, key)
 ) STRICT, WITHOUT ROWID";
+/// The row of the table `excerpt` that holds the proof has this section.
+const PROOF_SECTION: u8 = u8::MAX;
 
 /// Decodes and validates an anchor from another member.
 pub(crate) fn read_anchor(bytes: &[u8]) -> Option<Anchor> {

@@ -16,6 +16,7 @@ pub(crate) struct Publisher {
     roster: watch::Sender<Arc<Roster>>,
     records: watch::Sender<Arc<Records>>,
     counters: watch::Sender<SigningCounters>,
+    revision: watch::Sender<u64>,
 }
 
 /// The readers' side of the channels.
@@ -24,6 +25,8 @@ pub(crate) struct Views {
     pub(crate) roster: watch::Receiver<Arc<Roster>>,
     pub(crate) records: watch::Receiver<Arc<Records>>,
     pub(crate) counters: watch::Receiver<SigningCounters>,
+    /// The other views are at least as new as this revision.
+    pub(crate) revision: watch::Receiver<u64>,
 }
 
 /// The replicated numbers on which this member's next signature depends.
@@ -42,18 +45,20 @@ pub(crate) fn channels(state: &State, cluster: [u8; 32], fingerprint: [u8; 32]) 
         roster: watch::Sender::new(Arc::new(Roster::of(state, cluster, false))),
         records: watch::Sender::default(),
         counters: watch::Sender::default(),
+        revision: watch::Sender::default(),
     };
     let views = Views {
         roster: publisher.roster.subscribe(),
         records: publisher.records.subscribe(),
         counters: publisher.counters.subscribe(),
+        revision: publisher.revision.subscribe(),
     };
     (publisher, views)
 }
 
 impl Publisher {
-    /// Publishes `state`. A watcher is notified only if its view has changed. The roster comes last, so that a task
-    /// that waits for it finds the other views up to date.
+    /// Publishes `state`. A watcher is notified only if its view has changed. The roster comes after the
+    /// records, so that a task that waits for it finds them up to date.
     pub(crate) fn publish(&self, state: &State, is_caught_up: bool) {
         let fleet = state.fleet.as_ref();
         let own = fleet.and_then(|fleet| fleet.profiles.get(&self.fingerprint));
@@ -72,5 +77,6 @@ impl Publisher {
         if **self.roster.borrow() != roster {
             self.roster.send_replace(Arc::new(roster));
         }
+        self.revision.send_replace(state.revision());
     }
 }

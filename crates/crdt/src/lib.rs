@@ -2,7 +2,8 @@
 //! converge.
 //!
 //! [`Store`] is a replicated map that can be used as registers, sets and counters. [`Replica`] synchronizes stores by
-//! anti-entropy. The crate is sans-io: the driver supplies the time, messages and writes, and sends the outputs.
+//! anti-entropy between all nodes. [`Star`] carries the state of further nodes that talk to only one of those.
+//! The crate is sans-io: the driver supplies the time, messages and writes, and sends the outputs.
 //!
 //! The design follows delta-state CRDTs with causal contexts (Almeida, Shoker, Baquero: Delta state replicated data
 //! types, 2018). All members are trusted, so do not store anything here that must tolerate Byzantine members.
@@ -15,6 +16,7 @@ mod message;
 #[cfg(feature = "mutations")]
 mod mutation;
 mod replica;
+mod star;
 mod store;
 mod version_ranges;
 
@@ -24,6 +26,7 @@ pub use message::{Message, NodeContext, Offer, Source, SyncRequest, SyncResponse
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
 pub use replica::Replica;
+pub use star::Star;
 pub use store::{Entry, Full, KEY_BYTES_MAX, Limits, Section, Store, VALUE_BYTES_MAX};
 pub use version_ranges::Spans;
 

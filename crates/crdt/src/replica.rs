@@ -96,6 +96,14 @@ impl Replica {
         self.changed_ns.get(&node).copied()
     }
 
+    /// Whether the wall clock has gone back so far that other nodes reject this replica's timestamps. They cannot
+    /// decrease, so the driver must replace the replica, as after a restart.
+    #[must_use]
+    pub fn is_ahead_of(&self, now: Now) -> bool {
+        self.clock.last().max(self.dot_clock.last()).ms()
+            > now.wall_ms.saturating_add(self.settings.skew_max_ms)
+    }
+
     /// Sets the anti-entropy interval, starting with the next round.
     pub fn set_interval(&mut self, interval_ns: u64) {
         self.settings.interval_ns = interval_ns;

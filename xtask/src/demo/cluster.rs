@@ -84,7 +84,7 @@ fn run_scenarios(nodes: &mut [Node], network: &Network, janitor: &mut Janitor) -
 
 /// Joins `node` to the cluster with an invitation from `member`. `key` is the file with the owner key.
 fn join(member: &Node, node: &Node, key: &str) -> Result<()> {
-    let invitation = member.query(&["cluster", "token", "--owner-key", key])?.text("token");
+    let invitation = member.query(&["cluster", "token", "--voter", "--owner-key", key])?.text("token");
     println!("\n{}$ dwcp cluster join --token INVITATION", node.name);
     node.run(&["cluster", "join", "--token", &invitation])
 }

@@ -50,6 +50,8 @@ fn changes(before: &Roster, after: &Roster) -> Vec<String> {
     for member in &after.members {
         let event = match before.by_fingerprint(&member.fingerprint) {
             Some(known) if known.signing_key != member.signing_key => "readmitted",
+            Some(known) if !known.is_voter() && member.is_voter() => "promoted",
+            Some(known) if known.is_voter() && !member.is_voter() => "demoted",
             Some(known) if known.attributes() != member.attributes() => "changed",
             Some(_) => continue,
             None => "admitted",

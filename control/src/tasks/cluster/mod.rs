@@ -1,4 +1,5 @@
 //! The tasks that connect this node's cluster member to its configuration.
+pub(super) mod address;
 pub(super) mod announce;
 pub(super) mod audit;
 pub(super) mod auto_approve;

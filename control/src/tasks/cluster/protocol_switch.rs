@@ -18,7 +18,7 @@ pub(crate) async fn run(app: Arc<App>) {
     let mut before: Option<(Instant, u64)> = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Ok(local) = app.cluster.member() else {
+        let Some(local) = app.cluster.member().ok().filter(|local| local.is_voter()) else {
             before = None;
             continue;
         };

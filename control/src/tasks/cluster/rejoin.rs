@@ -1,5 +1,5 @@
-//! Restarts the member after control starts, retrying while its port is in use or its disk is full. A failure
-//! degrades health but does not affect anything else.
+//! Restarts the member after control starts or its role changes, retrying while its port is in use or its disk is
+//! full. A failure degrades health but does not affect anything else.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub(crate) async fn start(app: &Arc<App>) {
     let app = Arc::clone(app);
     tokio::spawn(async move {
         loop {
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            drop(tokio::time::timeout(RETRY_INTERVAL, app.cluster.until_role_changes()).await);
             attempt(&app, &mut reported).await;
         }
     });

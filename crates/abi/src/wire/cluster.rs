@@ -6,12 +6,12 @@
 //!  │    length     │  kind  │   0    │   then `length` bytes. Integers are little-endian.
 //!  └───────────────┴────────┴────────┘
 //! ```
-//! A member sends only on connections that it has dialled; the other direction uses a separate connection. A joining
+//! A voter sends to another only on connections that it has dialled; the other direction uses a separate connection. A joining
 //! node sends one [`ClusterJoin`] and gets one reply. Before that, it uses the same exchange to query the advertised
 //! address of the member that it contacts.
 //!
 //! Version 0.1.0 closes a connection on which it receives a frame kind above 4. Those kinds are therefore sent only if
-//! the handshake selected [`CLUSTER_ALPN_FLEET`] or a later ID.
+//! the handshake selected [`CLUSTER_ALPN_FLEET`] or a later ID. Kinds above 9 need [`CLUSTER_ALPN_RESTRICTED`].
 use super::cluster_fleet::{Credentials, LongBytes};
 use crate::codec::{CodecError, Encoded, Reader, codes, records};
 
@@ -38,6 +38,22 @@ codes! {
         Reply = 8,
         /// An empty request. The member answers with a [`ClusterMembershipProof`] in an `Admitted` frame, or refuses.
         Identify = 9,
+        /// A [`super::ClusterFollow`]. The voter answers with `Presence` or `Refused`.
+        Follow = 10,
+        /// A sequence of [`super::ExcerptChange`]s.
+        Excerpt = 11,
+        /// A [`super::ExcerptProof`].
+        Proof = 12,
+        /// A [`super::ClusterAttestation`].
+        Attestation = 13,
+        /// A [`super::ClusterPresence`].
+        Presence = 14,
+        /// A [`super::ClusterRouted`].
+        Routed = 15,
+        /// An empty frame on an idle connection between a non-voter and a voter.
+        Keepalive = 16,
+        /// The `host:port` at which the sending voter now listens, before it is recorded.
+        Address = 17,
     }
 
     /// The result of a [`ClusterCall`].

@@ -102,6 +102,14 @@ records! {
         pub attributes: MemberAttributes<'a>,
     }
 
+    /// Gives a member a vote, or takes it away.
+    pub struct RoleChange {
+        /// The member.
+        pub fingerprint: [u8; 32],
+        /// Whether it votes afterwards.
+        pub is_voter: bool,
+    }
+
     /// Identifies an owned record.
     pub struct RecordName<'a> {
         /// Its table.
@@ -213,6 +221,10 @@ messages! {
         Remove([u8; 32]) = 4,
         /// Makes every later admission and removal need the owner key. Version 0.2.0 rejects it. The byte is 0.
         RestrictMembership(u8) = 5,
+        /// Changes a member's role. It needs the owner key and a restricted membership.
+        SetRole(RoleChange) = 6,
+        /// Sets the signing member's cluster address. It needs a restricted membership.
+        SetAddress(&'a [u8]) = 7,
     }
 }
 
@@ -243,10 +255,12 @@ messages! {
         Table(FleetTable<'a>) = 3,
         /// An owned record.
         Record(FleetRecord<'a>) = 4,
-        /// The membership is restricted. Version 0.2.0 cannot read this record or the next. The byte is 0.
+        /// The membership is restricted. Version 0.2.0 cannot read this record or the later ones. The byte is 0.
         Restricted(u8) = 5,
         /// The time of a member's join request. It follows that member's profile.
         JoinTime(FleetJoinTime) = 6,
+        /// [`super::ExcerptVersion::revision`]. It is present once the cluster has had a non-voter.
+        Revision(u64) = 7,
     }
 }
 

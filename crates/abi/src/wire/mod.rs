@@ -20,6 +20,7 @@ mod chunk;
 mod cluster;
 mod cluster_commands;
 mod cluster_fleet;
+mod cluster_non_voters;
 mod compare;
 mod delta;
 mod dictionary;
@@ -79,7 +80,12 @@ pub use cluster_fleet::{
     Announcement, AttributeChange, ClusterAction, Credentials, Enrollment, FleetHead, FleetInvitation,
     FleetJoinTime, FleetProfile, FleetRecord, FleetSnapshotRecord, FleetTable, InvitationContact,
     InvitationTerms, InvitationToken, LongBytes, MemberAttributes, RecordContent, RecordName,
-    RecordOperation, RecordVersion, SIGNER_OWNER_KEY, SignedAction, SignedInvitation, TableVersion,
+    RecordOperation, RecordVersion, RoleChange, SIGNER_OWNER_KEY, SignedAction, SignedInvitation,
+    TableVersion,
+};
+pub use cluster_non_voters::{
+    ClusterAttestation, ClusterFollow, ClusterPresence, ClusterRouted, ExcerptChange, ExcerptEntry,
+    ExcerptKey, ExcerptProof, ExcerptVersion, ForwardedCommand, ForwardedResponse, ForwardedResult,
 };
 pub use compare::{
     COMPARED_SEGMENTS_MAX, CompareReply, CompareRequest, SEGMENT_BYTES, SEGMENT_ENTRY_BYTES, SEGMENT_PAGES,

@@ -90,3 +90,41 @@ fn fleet_formats() {
     );
     assert_golden("cluster_fleet.txt", &text);
 }
+
+#[test]
+fn non_voters() {
+    let mut text = String::new();
+    let version = ExcerptVersion { epoch: 2, revision: 3 };
+    let name = ExcerptKey { section: 1, key: b"key" };
+    let signature = [5; 64];
+    pin!(text, ClusterAction:
+        ClusterAction::SetRole(RoleChange { fingerprint: [1; 32], is_voter: true }),
+        ClusterAction::SetAddress(b"lyon:6000"),
+    );
+    pin!(text, FleetSnapshotRecord: FleetSnapshotRecord::Revision(3));
+    pin!(text, ClusterFollow: ClusterFollow { version, has_excerpt: true, needed: 1, keys: &[4; 32] });
+    pin!(text, ExcerptChange:
+        ExcerptChange::Clear(0),
+        ExcerptChange::Put(ExcerptEntry { name, value: LongBytes(b"value") }),
+        ExcerptChange::Delete(name),
+    );
+    pin!(text, ExcerptProof: ExcerptProof { version, path: &[6; 32], signatures: &[7; 96] });
+    pin!(text, ClusterAttestation: ClusterAttestation { root: [8; 32], signature });
+    pin!(text, ClusterPresence: ClusterPresence { has_quorum: true, position: 9, reached: &[5] });
+    let (kind, body) = (ClusterFrameKind::Call, LongBytes(b"call"));
+    pin!(text, ClusterRouted: ClusterRouted { from: 128, to: 1, kind, body, signature });
+    pin!(text, ForwardedCommand: ForwardedCommand { command: LongBytes(&[0, 0]), read: b"key" });
+    for response in [
+        ForwardedResponse::Done(9),
+        ForwardedResponse::Changed(8),
+        ForwardedResponse::Rejected(b"why"),
+        ForwardedResponse::Value(ReplicatedValue { key: &[], version: 7, value: b"value" }),
+        ForwardedResponse::Absent(0),
+        ForwardedResponse::Repeated(0),
+        ForwardedResponse::Busy(0),
+        ForwardedResponse::Undecided(0),
+    ] {
+        pin!(text, ForwardedResult: ForwardedResult { revision: 3, response });
+    }
+    assert_golden("cluster_non_voters.txt", &text);
+}

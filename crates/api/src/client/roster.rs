@@ -5,7 +5,7 @@ use super::{Client, ClientError, percent_encode, to_json};
 use crate::{
     ClusterAdmission, ClusterAdmissionRequest, ClusterContact, ClusterEntryRequest, ClusterInvitationRequest,
     ClusterInvitations, ClusterMemberChange, ClusterMembers, ClusterOwnerKey, ClusterOwnerKeyRequest,
-    ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRoster, paths,
+    ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRoleChange, ClusterRoster, paths,
 };
 
 impl Client {
@@ -65,6 +65,17 @@ impl Client {
         request: &ClusterRemovalRequest,
     ) -> Result<ClusterMembers, ClientError> {
         self.change(Method::POST, paths::CLUSTER_REMOVALS, Some(to_json(request)?), StatusCode::OK).await
+    }
+
+    /// `POST /api/v1/dwcp/cluster/roles`.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn change_cluster_role(
+        &self,
+        request: &ClusterRoleChange,
+    ) -> Result<ClusterMembers, ClientError> {
+        self.change(Method::POST, paths::CLUSTER_ROLES, Some(to_json(request)?), StatusCode::OK).await
     }
 
     /// `POST /api/v1/dwcp/cluster/owner-key`.

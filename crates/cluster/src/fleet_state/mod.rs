@@ -4,7 +4,7 @@
 //! The state changes through signed actions. Consensus alone does not authenticate a command's author, because a Raft
 //! leader can append any entry.
 mod record_store;
-mod snapshot;
+pub(crate) mod snapshot;
 mod used_set;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +14,11 @@ use dwcp_abi::wire::{ClusterAction, Enrollment, LongBytes, MemberInfo, SIGNER_OW
 use dwcp_consensus::{Member, REPLICAS_MAX, ReplicaId};
 
 use crate::attributes::Attributes;
+use crate::encoding::to_vec;
 use crate::kv::Values;
 use crate::outcome::Outcome;
 use crate::proposals::{Approvals, Voters};
+use crate::role::{self, ROLE_LABEL, Role};
 use crate::signature::{Purpose, SecretKey, Statement};
 use crate::text::{clean, printable};
 use crate::{announcement, invitation, restriction};
@@ -33,6 +35,8 @@ pub(crate) struct FleetState {
     pub(crate) owner_sequences: Sequences,
     /// Whether the rules of [`restriction`] apply. While this is false, the state is that of version 0.2.0.
     pub(crate) is_restricted: bool,
+    /// Counts the commands that could have changed an excerpt, from the first non-voter on.
+    pub(crate) revision: u64,
     /// One profile for each member, by fingerprint.
     pub(crate) profiles: BTreeMap<[u8; 32], Profile>,
     /// By expiry time and key, so that the invitations that expire first are the first to count as used.
@@ -195,6 +199,21 @@ impl FleetState {
                 return Err(Outcome::Rejected("this change needs the owner key"));
             }
             (ClusterAction::RestrictMembership(_), _) => self.restrict(members, values, voters)?,
+            // Version 0.2.0 does not know the remaining actions.
+            _ if !self.is_restricted => return Err(Outcome::Rejected(role::NEEDS_RESTRICTION)),
+            (ClusterAction::SetRole(change), Signer::OwnerKey) => {
+                let role = if change.is_voter { Role::Voter } else { Role::NonVoter };
+                set_role(members, &change.fingerprint, role)?;
+            }
+            (ClusterAction::SetRole(_), Signer::Member(_)) => {
+                return Err(Outcome::Rejected("this change needs the owner key"));
+            }
+            (ClusterAction::SetAddress(address), Signer::Member(member)) => {
+                set_address(members, &member, address)?
+            }
+            (ClusterAction::SetAddress(_), Signer::OwnerKey) => {
+                return Err(Outcome::Rejected("only a member can set its address"));
+            }
         }
         Ok(())
     }
@@ -204,6 +223,7 @@ impl FleetState {
         if members.len() == 1 {
             return Err(Outcome::Rejected("the last member cannot be removed"));
         }
+        check_other_voter(members, replica)?;
         members.remove(&replica);
         self.profiles.remove(fingerprint);
         Ok(())
@@ -234,7 +254,7 @@ impl FleetState {
     }
 
     /// The first owner key needs f + 1 approvals, like any cluster-wide change. Replacing a key without its signature
-    /// also needs a majority of the members, because f is 0 in a small cluster and under Raft.
+    /// also needs a majority of the voters, because f is 0 in a small cluster and under Raft.
     fn approve_owner_key(
         &mut self,
         member: &[u8; 32],
@@ -245,11 +265,14 @@ impl FleetState {
         if self.owner_key == Some(key) {
             return Ok(());
         }
+        if !find(members, member).is_some_and(|member| role::is_voter(member.replica)) {
+            return Err(Outcome::Rejected(role::NEEDS_VOTER));
+        }
         self.profile(member)?.approved_key = Some(key);
         let approving = self.profiles.iter().filter(|(_, profile)| profile.approved_key == Some(key));
-        let approving: BTreeSet<ReplicaId> =
-            approving.filter_map(|(fingerprint, _)| Some(find(members, fingerprint)?.replica)).collect();
-        let majority = Approvals { given: approving.len(), needed: members.len() / 2 + 1 };
+        let approving = approving.filter_map(|(fingerprint, _)| Some(find(members, fingerprint)?.replica));
+        let approving: BTreeSet<ReplicaId> = approving.filter(|replica| role::is_voter(*replica)).collect();
+        let majority = Approvals { given: approving.len(), needed: role::voters(members).count() / 2 + 1 };
         let required = self.owner_key.map(|_| majority).into_iter().chain([voters.approvals(&approving)]);
         if let Some(missing) = required.into_iter().find(|approvals| !approvals.is_sufficient()) {
             return Err(Outcome::NeedsApproval(missing));
@@ -300,14 +323,19 @@ impl FleetState {
         if self.invitations.contains(&invitation) {
             return Err("the invitation was already used; create another with `dwcp cluster token`");
         }
-        let stated = std::mem::replace(&mut profile.attributes, Attributes::from_wire(&terms.attributes));
+        let mut invited = Attributes::from_wire(&terms.attributes);
+        // Version 0.2.0 stores the role like any other label.
+        if self.is_restricted {
+            invited.labels.remove(ROLE_LABEL);
+        }
+        let is_plain = invited == Attributes::default();
+        let stated = std::mem::replace(&mut profile.attributes, invited);
         if profile.attributes.region.is_empty() {
             profile.attributes.region = stated.region;
         }
         let known = self.profiles.get(&fingerprint).zip(seated(members, &fingerprint));
         // An invitation without attributes takes the place of a token, so a known member keeps its own. Version 0.2.0
         // replaces them, so the rule applies only after the restriction.
-        let is_plain = Attributes::from_wire(&terms.attributes) == Attributes::default();
         let kept = known.filter(|_| self.is_restricted && is_plain);
         if let Some((known, seated)) = &kept {
             profile.attributes = known.attributes_after_rejoin(seated, &about);
@@ -361,6 +389,44 @@ impl FleetState {
             self.profiles.remove(&about.fingerprint);
         }
     }
+}
+
+/// Gives a member the lowest free replica ID of its new role. It keeps its keys.
+fn set_role(members: &mut Members, fingerprint: &[u8; 32], role: Role) -> Result<(), Outcome> {
+    let member = find(members, fingerprint).ok_or(NO_SUCH_MEMBER)?.clone();
+    if Role::of(member.replica) == role {
+        return Ok(());
+    }
+    check_other_voter(members, member.replica)?;
+    if role == Role::Voter && seated(members, fingerprint).is_none_or(|about| about.address.is_empty()) {
+        return Err(Outcome::Rejected(role::VOTER_NEEDS_ADDRESS));
+    }
+    let replica = role.free_replica(members).map_err(Outcome::Rejected)?;
+    members.remove(&member.replica);
+    members.insert(replica, Member { replica, ..member });
+    Ok(())
+}
+
+fn set_address(members: &mut Members, fingerprint: &[u8; 32], address: &[u8]) -> Result<(), Outcome> {
+    let member = find(members, fingerprint).ok_or(NO_SUCH_MEMBER)?.clone();
+    printable(address).ok_or(Outcome::Rejected("the address is invalid"))?;
+    if role::is_voter(member.replica) && address.is_empty() {
+        return Err(Outcome::Rejected(role::VOTER_NEEDS_ADDRESS));
+    }
+    let known = MemberInfo::decode(&member.about).map_err(|_| NO_SUCH_MEMBER)?;
+    let about = to_vec(&MemberInfo { address, ..known });
+    // No epoch could include the member.
+    if about.len() > dwcp_consensus::ABOUT_BYTES_MAX {
+        return Err(Outcome::Rejected("the address is too long"));
+    }
+    members.insert(member.replica, Member { about: about.into(), ..member });
+    Ok(())
+}
+
+/// Fails if no voter would remain without `replica`.
+fn check_other_voter(members: &Members, replica: ReplicaId) -> Result<(), Outcome> {
+    let has_other = role::voters(members).any(|voter| voter.replica != replica);
+    if has_other { Ok(()) } else { Err(Outcome::Rejected(role::LAST_VOTER)) }
 }
 
 /// The description with which a current member has joined.

@@ -192,5 +192,5 @@ const OWNER_BYTES_MAX: usize = 4 << 20;
 const SHARED_BYTES_MAX: usize = 14 << 20;
 const GUARANTEED_BYTES: usize = 64 << 10;
 /// The shared space plus the guarantee for 128 members. With the values (34 MiB) and the proposals (5 MiB), it fits the
-/// largest snapshot (`snapshot_bytes_max` in `crates/consensus`).
+/// largest snapshot (`SNAPSHOT_BYTES_MAX`).
 const TOTAL_BYTES_MAX: usize = 22 << 20;

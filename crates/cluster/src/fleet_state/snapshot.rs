@@ -8,46 +8,37 @@ use dwcp_abi::wire::{
 use super::{FleetState, Profile, Sequences};
 use crate::attributes::Attributes;
 use crate::encoding::append;
-use crate::records::{Record, table_named};
+use crate::records::{Record, Table, table_named};
 use crate::text::clean;
 
 impl FleetState {
     /// Appends the state to a snapshot.
     pub(crate) fn write_snapshot(&self, bytes: &mut Vec<u8>) {
-        let mut write = |record: FleetSnapshotRecord<'_>| append(bytes, &SnapshotRecord::Fleet(record));
-        let (owner_key, sequences) = (optional(self.owner_key.as_ref()), &packed(&self.owner_sequences));
-        write(FleetSnapshotRecord::Head(FleetHead { owner_key, sequences }));
-        if self.is_restricted {
-            write(FleetSnapshotRecord::Restricted(0));
-        }
+        self.append_head(bytes);
+        self.append_revision(bytes);
         for (fingerprint, profile) in &self.profiles {
-            profile.attributes.with_wire(|attributes| {
-                write(FleetSnapshotRecord::Profile(FleetProfile {
-                    fingerprint: *fingerprint,
-                    admitted_at: profile.admitted_at,
-                    data_address: profile.data_address.as_bytes(),
-                    attributes,
-                    approved_key: optional(profile.approved_key.as_ref()),
-                    sequences: &packed(&profile.sequences),
-                }));
-            });
-            if profile.requested_at != 0 {
-                let time = FleetJoinTime { fingerprint: *fingerprint, requested_at: profile.requested_at };
-                write(FleetSnapshotRecord::JoinTime(time));
-            }
+            append_profile(bytes, fingerprint, profile, &packed(&profile.sequences));
         }
         for (expires_at, key) in self.invitations.iter() {
-            write(FleetSnapshotRecord::Invitation(FleetInvitation { expires_at, key }));
+            write(bytes, FleetSnapshotRecord::Invitation(FleetInvitation { expires_at, key }));
         }
         for (name, table) in &self.store.records().tables {
-            let counters = TableVersion { table: name.as_bytes(), version: table.version };
-            write(FleetSnapshotRecord::Table(FleetTable { table: counters, last_serial: table.last_serial }));
-            for record in table.records.values() {
-                let Record { owner, serial, version, by_owner_key, .. } = **record;
-                let name = RecordName { table: name.as_bytes(), owner, key: record.key.as_bytes() };
-                let content = RecordContent { name, value: LongBytes(&record.value) };
-                write(FleetSnapshotRecord::Record(FleetRecord { content, serial, version, by_owner_key }));
-            }
+            append_table(bytes, name, table);
+            table.records.values().for_each(|record| append_record(bytes, name, record));
+        }
+    }
+
+    pub(crate) fn append_head(&self, bytes: &mut Vec<u8>) {
+        let (owner_key, sequences) = (optional(self.owner_key.as_ref()), &packed(&self.owner_sequences));
+        write(bytes, FleetSnapshotRecord::Head(FleetHead { owner_key, sequences }));
+        if self.is_restricted {
+            write(bytes, FleetSnapshotRecord::Restricted(0));
+        }
+    }
+
+    pub(crate) fn append_revision(&self, bytes: &mut Vec<u8>) {
+        if self.revision > 0 {
+            write(bytes, FleetSnapshotRecord::Revision(self.revision));
         }
     }
 
@@ -71,6 +62,7 @@ impl FleetState {
                 self.profiles.insert(stored.fingerprint, profile);
             }
             FleetSnapshotRecord::Restricted(_) => self.is_restricted = true,
+            FleetSnapshotRecord::Revision(revision) => self.revision = revision,
             FleetSnapshotRecord::JoinTime(time) => {
                 let profile = self.profiles.get_mut(&time.fingerprint);
                 profile.ok_or(CodecError::Unknown { field: "member", value: 0 })?.requested_at =
@@ -92,6 +84,47 @@ impl FleetState {
         }
         Ok(())
     }
+}
+
+/// Appends a profile with the given packed sequence numbers.
+pub(crate) fn append_profile(
+    bytes: &mut Vec<u8>,
+    fingerprint: &[u8; 32],
+    profile: &Profile,
+    sequences: &[u8],
+) {
+    profile.attributes.with_wire(|attributes| {
+        let stored = FleetProfile {
+            fingerprint: *fingerprint,
+            admitted_at: profile.admitted_at,
+            data_address: profile.data_address.as_bytes(),
+            attributes,
+            approved_key: optional(profile.approved_key.as_ref()),
+            sequences,
+        };
+        write(bytes, FleetSnapshotRecord::Profile(stored));
+    });
+    if profile.requested_at != 0 {
+        let time = FleetJoinTime { fingerprint: *fingerprint, requested_at: profile.requested_at };
+        write(bytes, FleetSnapshotRecord::JoinTime(time));
+    }
+}
+
+/// Appends a table's counters, without its records.
+pub(crate) fn append_table(bytes: &mut Vec<u8>, name: &str, table: &Table) {
+    let counters = TableVersion { table: name.as_bytes(), version: table.version };
+    write(bytes, FleetSnapshotRecord::Table(FleetTable { table: counters, last_serial: table.last_serial }));
+}
+
+pub(crate) fn append_record(bytes: &mut Vec<u8>, table: &str, record: &Record) {
+    let Record { owner, serial, version, by_owner_key, .. } = *record;
+    let name = RecordName { table: table.as_bytes(), owner, key: record.key.as_bytes() };
+    let content = RecordContent { name, value: LongBytes(&record.value) };
+    write(bytes, FleetSnapshotRecord::Record(FleetRecord { content, serial, version, by_owner_key }));
+}
+
+fn write(bytes: &mut Vec<u8>, record: FleetSnapshotRecord<'_>) {
+    append(bytes, &SnapshotRecord::Fleet(record));
 }
 
 fn optional(key: Option<&[u8; 32]>) -> &[u8] {

@@ -19,6 +19,7 @@ use crate::pending::CommandResponse;
 use crate::proposals::Approvals;
 use crate::record_write::RecordWrite;
 use crate::records::Records;
+use crate::role::ROLE_LABEL;
 use crate::roster::RosterMember;
 use crate::signature::Statement;
 use crate::text::printable;
@@ -44,7 +45,7 @@ impl LocalMember {
         key: Option<&OwnerKey>,
         write: &RecordWrite,
     ) -> Result<Arc<Records>, WriteError> {
-        let operations = write.encode().map_err(WriteError::Rejected)?;
+        let operations = write.encode().map_err(rejected)?;
         self.act(key, to_vec(&ClusterAction::WriteRecords(LongBytes(&operations))), WRITE_TIMEOUT).await?;
         Ok(self.records())
     }
@@ -64,8 +65,7 @@ impl LocalMember {
 
     /// Announces this member's data address and the features that it supports, unless the roster already shows them.
     pub async fn announce(&self, data_address: &str) -> Result<(), WriteError> {
-        printable(data_address.as_bytes())
-            .ok_or(WriteError::Rejected("the data address exceeds 128 bytes"))?;
+        printable(data_address.as_bytes()).ok_or(rejected("the data address exceeds 128 bytes"))?;
         let _one_at_a_time = self.announcing.lock().await;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         self.await_quorum(deadline).await?;
@@ -156,7 +156,10 @@ impl LocalMember {
         fingerprint: [u8; 32],
         attributes: &Attributes,
     ) -> Result<(), WriteError> {
-        attributes.validate().map_err(WriteError::Rejected)?;
+        attributes.validate().map_err(rejected)?;
+        if attributes.labels.contains_key(ROLE_LABEL) {
+            return Err(rejected("a role is not a label; use `dwcp cluster promote` or `demote`"));
+        }
         let action = attributes.with_wire(|attributes| {
             to_vec(&ClusterAction::SetAttributes(AttributeChange { fingerprint, attributes }))
         });
@@ -176,7 +179,7 @@ impl LocalMember {
     }
 
     /// Signs an encoded action with the owner key or this member's key, and submits it.
-    async fn act(
+    pub(super) async fn act(
         &self,
         owner: Option<&OwnerKey>,
         action: Vec<u8>,
@@ -251,13 +254,18 @@ impl LocalMember {
             CommandResponse::Outcome(Outcome::Done(_) | Outcome::Admitted(_)) => Ok(None),
             CommandResponse::Outcome(Outcome::NeedsApproval(approvals)) => Ok(Some(approvals)),
             CommandResponse::Outcome(Outcome::Changed(_)) => Err(WriteError::Conflict),
-            CommandResponse::Outcome(Outcome::Rejected(why)) => Err(WriteError::Rejected(why)),
+            CommandResponse::Outcome(Outcome::Rejected(why)) => Err(rejected(why)),
+            CommandResponse::RejectedAtVoter(why) => Err(WriteError::Rejected(why.into())),
             // The command was ordered in a part of the log that this member skipped by state transfer.
             CommandResponse::Repeated | CommandResponse::Value(_) => {
                 Err(WriteError::InDoubt(SubmitError::Timeout))
             }
         }
     }
+}
+
+fn rejected(why: &'static str) -> WriteError {
+    WriteError::Rejected(why.into())
 }
 
 /// Leaves time for an HTTP response within 5 s.

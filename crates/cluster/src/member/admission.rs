@@ -12,12 +12,15 @@ use dwcp_consensus::{ReplicaId, Wire};
 use dwcp_sys::identity::Fingerprint;
 
 use super::LocalMember;
+use crate::attributes::Attributes;
 use crate::encoding::to_vec;
+use crate::join::NOT_REACHABLE;
 use crate::outcome::Outcome;
 use crate::pending::CommandResponse;
+use crate::role::Role;
 use crate::state_machine::UPGRADE_TO_JOIN;
 use crate::text::clean;
-use crate::{invitation, join, membership_proof};
+use crate::{invitation, join, membership_proof, role};
 
 /// Outstanding join tokens. Each is valid once, for one hour.
 #[derive(Debug, Default)]
@@ -75,6 +78,9 @@ pub(super) async fn process_join(
     kind: ClusterFrameKind,
     body: &[u8],
 ) -> Result<Vec<u8>, String> {
+    if !local.is_voter() {
+        return Err(role::NEEDS_VOTER.into());
+    }
     if kind == ClusterFrameKind::Identify {
         return Ok(membership_proof::show(&local.directory, &local.roster(), &local.fingerprint)?);
     }
@@ -93,7 +99,12 @@ pub(super) async fn process_join(
     let request = JoinRequest { join, credentials, certificate };
     authorize(local, &request)?;
     let about = MemberInfo::decode(join.about).map_err(|error| error.to_string())?;
-    dial_back(local, certificate, about.address).await?;
+    // A node without an address only dials out, so it can join only as a non-voter.
+    if about.address.is_empty() {
+        local.ensure_restricted().map_err(|error| error.to_string())?;
+    } else {
+        dial_back(local, certificate, about.address).await?;
+    }
     // Admit one node per epoch. If many entered together, the quorum would consist of nodes that have no state yet.
     let _one_at_a_time = match request.invited() {
         Some(_) => {
@@ -120,6 +131,10 @@ fn authorize(local: &LocalMember, request: &JoinRequest<'_>) -> Result<(), &'sta
         let terms = invitation::verify(&enrollment, &local.cluster, roster.owner_key.as_ref())?;
         if terms.expires_at < join::unix_s() {
             return Err("the invitation has expired; create another with `dwcp cluster token`");
+        }
+        let invited = Role::invited(&Attributes::from_wire(&terms.attributes))?;
+        if invited == Some(Role::NonVoter) && !roster.is_restricted {
+            return Err(role::NEEDS_RESTRICTION);
         }
         return Ok(());
     }
@@ -191,7 +206,7 @@ async fn dial_back(local: &LocalMember, certificate: &[u8], address: &[u8]) -> R
     let address = clean(address);
     local.connections.try_reach(fingerprint, &address).await.map_err(|error| {
         format!(
-            "the member cannot reach the joining node at {address}: {error}. Open that port to the members, or \
+            "{NOT_REACHABLE} at {address}: {error}. Open that port to the members, or \
              specify an address that they can reach (--address HOST:PORT), and join again. An invitation stays \
              valid; a `dwcp1-` token needs a new one (`dwcp cluster token`)"
         )

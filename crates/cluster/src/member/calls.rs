@@ -54,7 +54,7 @@ impl Calls {
         service: &[u8],
         request: Vec<u8>,
     ) -> Result<oneshot::Receiver<Vec<u8>>, ClusterCallStatus> {
-        if request.len() > CALL_REQUEST_BYTES_MAX {
+        if request.len() > request_bytes_max(service) {
             return Err(ClusterCallStatus::TooLarge);
         }
         let (reply, answer) = oneshot::channel();
@@ -93,7 +93,7 @@ impl LocalMember {
         request: Vec<u8>,
         timeout: Duration,
     ) -> Result<Vec<u8>, CallError> {
-        if request.len() > CALL_REQUEST_BYTES_MAX {
+        if request.len() > request_bytes_max(service.as_bytes()) {
             return Err(CallError::TooLarge);
         }
         let deadline = tokio::time::Instant::now() + timeout.min(TIMEOUT_MAX);
@@ -122,7 +122,7 @@ impl LocalMember {
             return Err(CallError::UnknownMember);
         }
         let deadline = tokio::time::Instant::now() + timeout;
-        while !self.connections.reached().contains(&to) {
+        while !self.reached().contains(&to) {
             if tokio::time::Instant::now() >= deadline {
                 return Err(CallError::Unreachable);
             }
@@ -145,12 +145,13 @@ impl LocalMember {
             to_vec(&ClusterCall { id, timeout_ms, service: service.as_bytes(), request: LongBytes(request) });
         let mut waiting = lock(&self.calls.waiting);
         waiting.retain(|_, caller| !caller.is_closed());
-        if waiting.len() >= WAITING_MAX || self.connections.is_congested(to) {
+        if waiting.len() >= WAITING_MAX || self.is_congested(to) {
             return Err(CallError::Busy);
         }
         let (caller, answer) = oneshot::channel();
         waiting.insert((to, id), caller);
-        self.connections.send(to, ClusterFrameKind::Call, frame.into());
+        drop(waiting);
+        self.send_to_member(to, ClusterFrameKind::Call, frame);
         Ok(answer)
     }
 
@@ -182,17 +183,23 @@ impl LocalMember {
 
     fn send_reply(&self, to: ReplicaId, id: u64, answer: &Answer) {
         let (status, answer) = match answer {
-            Ok(_) if self.connections.is_congested(to) => (ClusterCallStatus::Busy, &[][..]),
+            Ok(_) if self.is_congested(to) => (ClusterCallStatus::Busy, &[][..]),
             Ok(answer) => (ClusterCallStatus::Answered, &answer[..]),
             Err(status) => (*status, &[][..]),
         };
         let frame = to_vec(&ClusterReply { id, status, answer: LongBytes(answer) });
-        self.connections.send(to, ClusterFrameKind::Reply, frame.into());
+        self.send_to_member(to, ClusterFrameKind::Reply, frame);
     }
 }
 
 async fn await_answer(answer: oneshot::Receiver<Vec<u8>>) -> Answer {
     bounded(answer.await.map_err(|_| ClusterCallStatus::Dropped)?)
+}
+
+/// A forwarded command has a signature and framing in addition to the largest record write.
+fn request_bytes_max(service: &[u8]) -> usize {
+    let is_command = service == super::forwarding::SERVICE.as_bytes();
+    if is_command { crate::record_write::WRITE_BYTES_MAX + FRAMING_BYTES } else { CALL_REQUEST_BYTES_MAX }
 }
 
 fn bounded(answer: Vec<u8>) -> Answer {
@@ -207,6 +214,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub const CALL_REQUEST_BYTES_MAX: usize = 256 << 10;
 /// The longest answer to a call.
 pub const CALL_REPLY_BYTES_MAX: usize = 512 << 10;
+/// The longest frame between a non-voter and a voter.
+pub(super) const ROUTED_BYTES_MAX: usize = CALL_REPLY_BYTES_MAX + FRAMING_BYTES;
+const FRAMING_BYTES: usize = 1024;
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// Longer than the pause between two attempts to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);

@@ -13,13 +13,14 @@ use tokio::sync::oneshot;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::LocalMember;
 use super::admission::process_join;
+use super::{LocalMember, downlink};
 use crate::connections::prepare;
 use crate::driver::Request;
 use crate::error::ClusterError;
 use crate::frame::{read_frame, write_last_frame};
 use crate::restriction::UPGRADE_TO_TAKE_PART;
+use crate::text::printable;
 
 /// Listens for other members; `[::]` includes IPv4.
 pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, ClusterError> {
@@ -60,6 +61,7 @@ async fn serve_connection(
     };
     let member = match client {
         Client::Member(member) => member,
+        Client::Follower(request) => return follow(stream, local, &presented, &request).await,
         Client::Candidate(kind, body) => return admit(&mut stream, local, &presented, kind, &body).await,
     };
     let fingerprint = Fingerprint::of_certificate(&presented);
@@ -80,9 +82,18 @@ async fn serve_connection(
             // The member was downgraded, so its state may differ and its votes must not count.
             _ if local.connections.excludes(stream.get_ref().1) => break,
             ClusterFrameKind::Message => forward_to_driver(local, member, body).await,
-            ClusterFrameKind::State => {
-                if let Some(permit) = local.quotas.try_acquire_gossip(member) {
-                    local.gossip.deliver((member, body, permit));
+            ClusterFrameKind::State => local.handle_gossip(member, body),
+            // The member has been promoted, and does not know its first epoch yet.
+            ClusterFrameKind::Follow => {
+                drop(is_replaced);
+                return follow(stream, local, &presented, &body).await;
+            }
+            ClusterFrameKind::Attestation => local.handle_attestation(member, &body),
+            ClusterFrameKind::Presence => local.handle_presence(member, &body),
+            ClusterFrameKind::Routed => local.handle_routed(member, body),
+            ClusterFrameKind::Address => {
+                if let Some(address) = printable(&body) {
+                    local.connections.redirect(member, address);
                 }
             }
             ClusterFrameKind::Call => local.handle_call(member, &body),
@@ -92,6 +103,9 @@ async fn serve_connection(
             | ClusterFrameKind::Admitted
             | ClusterFrameKind::Refused
             | ClusterFrameKind::Identify
+            | ClusterFrameKind::Excerpt
+            | ClusterFrameKind::Proof
+            | ClusterFrameKind::Keepalive
             | ClusterFrameKind::Invite => break,
         }
     }
@@ -106,7 +120,10 @@ struct Authenticated {
 }
 
 enum Client {
+    /// A member of the current epoch.
     Member(ReplicaId),
+    /// Another member that asks for excerpts, with its request.
+    Follower(Vec<u8>),
     /// A node that requests to join, with its request.
     Candidate(ClusterFrameKind, Vec<u8>),
 }
@@ -123,20 +140,45 @@ async fn authenticate(
     if let Some(member) = local.connections.member(&Fingerprint::of_certificate(&presented)) {
         return Ok(Authenticated { stream, presented, client: Client::Member(member) });
     }
-    if let Ok((
-        kind @ (ClusterFrameKind::Join | ClusterFrameKind::Enroll | ClusterFrameKind::Identify),
-        body,
-    )) = read_frame(&mut stream, JOIN_BYTES_MAX).await
-    {
-        return Ok(Authenticated { stream, presented, client: Client::Candidate(kind, body) });
-    }
-    // A member that was removed while it was down keeps running until it is notified.
-    if local.connections.has_epoch() {
-        write_last_frame(&mut stream, ClusterFrameKind::Refused, b"this node is not a member").await?;
+    let fingerprint = Fingerprint::of_certificate(&presented).0;
+    let first = read_frame(&mut stream, FIRST_FRAME_BYTES_MAX).await;
+    let roster = local.roster();
+    let listed = roster.by_fingerprint(&fingerprint);
+    let reason = match first {
+        Ok((
+            kind @ (ClusterFrameKind::Join | ClusterFrameKind::Enroll | ClusterFrameKind::Identify),
+            body,
+        )) if body.len() <= JOIN_BYTES_MAX => {
+            return Ok(Authenticated { stream, presented, client: Client::Candidate(kind, body) });
+        }
+        // A non-voter has no epoch, and a voter has none before it has loaded its records.
+        _ if !local.connections.has_epoch() => None,
+        Ok((ClusterFrameKind::Follow, body)) if listed.is_some() => {
+            return Ok(Authenticated { stream, presented, client: Client::Follower(body) });
+        }
+        // The node may have been admitted while this voter was down.
+        Ok((ClusterFrameKind::Follow, _)) if !roster.is_caught_up => None,
+        Ok(_) if listed.is_some_and(|member| !member.is_voter()) => {
+            Some(local.refuse_vote(&fingerprint).to_string())
+        }
+        // A member that was removed while it was down keeps running until it is notified.
+        _ => Some("this node is not a member".to_owned()),
+    };
+    if let Some(reason) = reason {
+        write_last_frame(&mut stream, ClusterFrameKind::Refused, reason.as_bytes()).await?;
         // Drain the input: closing with unread data would reset the connection and discard the response.
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
     }
     Err(std::io::ErrorKind::PermissionDenied.into())
+}
+
+async fn follow(
+    stream: TlsStream<TcpStream>,
+    local: &Arc<LocalMember>,
+    certificate: &[u8],
+    request: &[u8],
+) -> std::io::Result<()> {
+    downlink::serve(local, stream, Fingerprint::of_certificate(certificate).0, request).await
 }
 
 /// Passes a message to the driver.
@@ -172,3 +214,5 @@ async fn admit(
 /// Timeout for the TLS handshake and the first frame.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const JOIN_BYTES_MAX: usize = 4096;
+/// A `Follow` frame has the keys of up to 128 voters.
+const FIRST_FRAME_BYTES_MAX: usize = 8192;

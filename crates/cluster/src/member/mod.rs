@@ -1,31 +1,36 @@
 //! The running local member: the channels to its driver, and its status. [`Cluster`](crate::Cluster) starts and stops
 //! it, and the HTTP API queries it.
 mod actions;
+mod address;
 mod admission;
 pub(crate) mod calls;
+mod downlink;
+mod forwarding;
 pub(crate) mod listener;
+mod role_change;
+mod routing;
+mod uplink;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{SyncSender, TrySendError};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{
-    ClusterAction, ClusterFrameKind, ClusterJoin, IdentifiedCommand, MemberInfo, ReplicatedCommand,
-};
+use dwcp_abi::wire::{ClusterAction, ClusterJoin, IdentifiedCommand, MemberInfo, ReplicatedCommand};
 use dwcp_config::Overrides;
 use dwcp_consensus::{Anchor, EpochConfig, Member, ReplicaId, TransactionId};
 use dwcp_sys::identity::Identity;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::connections::ConnectionPool;
 use crate::driver::{Driver, Request};
 use crate::encoding::to_vec;
 use crate::error::{ClusterError, SubmitError};
+use crate::excerpt::publication::{Audience, Publications};
 use crate::ingress_quota::{IngressQuotas, QUEUE_MAX};
 use crate::kv::Value;
 use crate::outcome::Outcome;
@@ -33,11 +38,12 @@ use crate::pending::{CommandResponse, Submission};
 use crate::proposals::Proposal;
 use crate::records::Records;
 use crate::roster::Roster;
+use crate::routes::Routes;
 use crate::signature::SecretKey;
 use crate::state_machine::{State, needs_approval};
 use crate::status::MemberStatus;
 use crate::tls::Tls;
-use crate::{command_id, gossip_inbox, hedging, join, store, submission, views};
+use crate::{command_id, gossip_inbox, hedging, join, role, store, submission, views};
 
 /// This node as a running cluster member.
 #[derive(Debug)]
@@ -68,8 +74,26 @@ pub struct LocalMember {
     pub(crate) tokens: admission::Tokens,
     /// Incoming gossip.
     pub(crate) gossip: gossip_inbox::GossipInbox,
-    listener_task: Mutex<Option<JoinHandle<()>>>,
+    routes: Routes,
+    /// A voter's excerpts for its non-voters.
+    publications: watch::Sender<Publications>,
+    /// Whether the voters refuse this non-voter.
+    is_unknown_to_voters: watch::Sender<bool>,
+    /// Set once this member must restart in another role.
+    pub(crate) next_role: watch::Sender<Option<role_change::NextRole>>,
+    role_changed: Arc<Notify>,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+    /// The driver. A non-voter has none.
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
+}
+
+/// The settings that all of a node's memberships share.
+#[derive(Debug, Clone)]
+pub(crate) struct MemberOptions {
+    pub(crate) timeouts: crate::Timeouts,
+    pub(crate) audience: Audience,
+    /// Signals that the running member must restart in another role.
+    pub(crate) role_changed: Arc<Notify>,
 }
 
 impl LocalMember {
@@ -79,7 +103,7 @@ impl LocalMember {
         identity: store::Identity,
         node: &Identity,
         listen: SocketAddr,
-        timeouts: crate::Timeouts,
+        options: &MemberOptions,
     ) -> Result<Arc<Self>, ClusterError> {
         let tls = Tls::new(node);
         let acceptor = tls.acceptor()?;
@@ -96,25 +120,7 @@ impl LocalMember {
         let (me, cluster) = (ReplicaId(identity.replica), identity.cluster);
         let (fingerprint, key) = (node.fingerprint().0, SecretKey(identity.signing));
         let state = State::of_epoch(&identity.anchor.epoch_config);
-        let ((publisher, views), (loading, loaded)) =
-            (views::channels(&state, cluster, fingerprint), oneshot::channel());
-        let driver = Driver {
-            file: file.to_owned(),
-            timeouts,
-            identity,
-            inbox: requests,
-            connections: Arc::clone(&connections),
-            view: Arc::clone(&view),
-            anchor: anchor_sender,
-            proposals: proposals_sender,
-            settings: settings_sender,
-            publisher,
-            loading: Some(loading),
-            client: command_id::of_incarnation(me, random),
-        };
-        let thread = std::thread::Builder::new().name("cluster".into()).spawn(move || driver.run());
-        let thread = thread
-            .map_err(|error| ClusterError::Impossible(format!("cannot start the cluster thread: {error}")))?;
+        let (publisher, views) = views::channels(&state, cluster, fingerprint);
         let local = Arc::new(Self {
             me,
             cluster,
@@ -135,21 +141,77 @@ impl LocalMember {
             calls: calls::Calls::new(random),
             tokens: admission::Tokens::default(),
             gossip: gossip_inbox::GossipInbox::default(),
-            listener_task: Mutex::default(),
-            thread: Mutex::new(Some(thread)),
+            routes: Routes::default(),
+            publications: watch::Sender::default(),
+            is_unknown_to_voters: watch::Sender::default(),
+            next_role: watch::Sender::default(),
+            role_changed: Arc::clone(&options.role_changed),
+            tasks: Mutex::default(),
+            thread: Mutex::default(),
         });
-        let task = tokio::spawn(listener::serve(listener, acceptor, Arc::clone(&local)));
-        *local.listener_task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
-        // Readers should not see the roster of the first epoch after a restart, because they would close lanes.
-        drop(tokio::time::timeout(LOAD_TIMEOUT, loaded).await);
-        let (replica, address) = (me.0, listen.to_string());
-        tracing::info!(component = "acp", replica, address, "cluster member started");
+        if local.is_voter() {
+            let (loading, loaded) = oneshot::channel();
+            local.start_driver(Driver {
+                file: file.to_owned(),
+                timeouts: options.timeouts,
+                identity,
+                inbox: requests,
+                connections: Arc::clone(&local.connections),
+                view: Arc::clone(&local.view),
+                anchor: anchor_sender,
+                proposals: proposals_sender,
+                settings: settings_sender,
+                publisher,
+                publications: local.publications.clone(),
+                audience: options.audience,
+                loading: Some(loading),
+                client: command_id::of_incarnation(me, random),
+            })?;
+            local.spawn(listener::serve(listener, acceptor, Arc::clone(&local)));
+            // Readers should not see the roster of the first epoch after a restart, because they would close lanes.
+            drop(tokio::time::timeout(LOAD_TIMEOUT, loaded).await);
+        } else {
+            let (anchor, settings) = (anchor_sender, settings_sender);
+            let outputs = uplink::Outputs { publisher, anchor, settings, state, is_caught_up: false };
+            local.spawn(uplink::Uplink::load(Arc::clone(&local), file, outputs)?.run());
+            // The listener lets a voter check this node's address, and refers a joining node to the voters.
+            local.spawn(listener::serve(listener, acceptor, Arc::clone(&local)));
+        }
+        let (replica, address, role) = (me.0, listen.to_string(), role::Role::of(me).name());
+        tracing::info!(component = "acp", replica, address, role, "cluster member started");
         Ok(local)
+    }
+
+    /// Starts a voter's thread and its services for non-voters.
+    fn start_driver(self: &Arc<Self>, driver: Driver) -> Result<(), ClusterError> {
+        let thread = std::thread::Builder::new().name("cluster".into()).spawn(move || driver.run());
+        let thread = thread
+            .map_err(|error| ClusterError::Impossible(format!("cannot start the cluster thread: {error}")))?;
+        *self.thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
+        self.spawn(Arc::clone(self).serve_commands());
+        self.spawn(Arc::clone(self).serve_address_checks());
+        self.spawn(Arc::clone(self).report_presence());
+        self.spawn(Arc::clone(self).watch_for_demotion());
+        Ok(())
+    }
+
+    /// Runs a task until the member stops.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(tokio::spawn(task));
+    }
+
+    /// Whether this member takes part in consensus. A change of its role restarts it.
+    pub fn is_voter(&self) -> bool {
+        role::is_voter(self.me)
     }
 
     /// A snapshot of the member's status.
     pub fn view(&self) -> MemberStatus {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.view_mut().clone()
+    }
+
+    fn view_mut(&self) -> MutexGuard<'_, MemberStatus> {
+        self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// SHA-256 of this node's certificate.
@@ -199,15 +261,13 @@ impl LocalMember {
 
     /// This member's advertised address; `None` once it has been removed.
     pub fn address(&self) -> Option<String> {
+        if !self.is_voter() {
+            return self.roster().by_fingerprint(&self.fingerprint).map(|own| own.address.clone());
+        }
         let epoch_config = self.view().epoch_config?;
         let own = epoch_config.members.iter().find(|member| member.replica == self.me)?;
         let about = MemberInfo::decode(&own.about).ok()?;
         Some(crate::text::clean(about.address))
-    }
-
-    /// The other members that are connected.
-    pub fn reached(&self) -> Vec<ReplicaId> {
-        self.connections.reached()
     }
 
     /// How long this member leaves the approval of an invitation to other voters, because few approvals are needed.
@@ -216,15 +276,17 @@ impl LocalMember {
         committee.map_or(Duration::ZERO, |committee| hedging::delay(self.me, &committee, &self.reached()))
     }
 
-    /// Sends a gossip message on a best-effort basis.
-    pub fn send_gossip(&self, to: ReplicaId, bytes: Vec<u8>) {
-        self.connections.send(to, ClusterFrameKind::State, bytes.into());
-    }
-
     /// Whether this node has been removed. That is the case if the epoch excludes it, or if a probe has failed and f +
     /// 1 members reject it. Rejections alone are not enough, because members briefly reject a new node that they do not
     /// know yet.
     pub fn is_removed(&self) -> bool {
+        if !self.is_voter() {
+            return *self.is_unknown_to_voters.borrow();
+        }
+        // A demoted member is about to restart.
+        if self.roster().by_fingerprint(&self.fingerprint).is_some_and(|own| !own.is_voter()) {
+            return false;
+        }
         let view = self.view();
         let Some(epoch_config) = view.epoch_config else { return false };
         let is_stalled = !view.is_deciding && view.failures > 0;
@@ -238,7 +300,7 @@ impl LocalMember {
     /// Whether the driver has exited because its records were deleted.
     pub(crate) fn has_ended(&self) -> bool {
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
-        thread.as_ref().is_none_or(std::thread::JoinHandle::is_finished)
+        self.is_voter() && thread.as_ref().is_none_or(std::thread::JoinHandle::is_finished)
     }
 
     /// Submits a command to consensus. Returns once it is applied locally, or once it is clear that it needs more
@@ -266,7 +328,9 @@ impl LocalMember {
     pub async fn read(&self, key: &str) -> Result<Option<Value>, SubmitError> {
         match self.request(vec![0, 0], None, Some(key.to_owned())).await? {
             CommandResponse::Value(value) => Ok(value),
-            CommandResponse::Outcome(_) | CommandResponse::Repeated => Err(SubmitError::Timeout),
+            CommandResponse::Outcome(_) | CommandResponse::Repeated | CommandResponse::RejectedAtVoter(_) => {
+                Err(SubmitError::Timeout)
+            }
         }
     }
 
@@ -276,6 +340,9 @@ impl LocalMember {
         name: Option<TransactionId>,
         then: Option<String>,
     ) -> Result<CommandResponse, SubmitError> {
+        if !self.is_voter() {
+            return self.forward(&command, then.as_deref().unwrap_or_default()).await;
+        }
         let (reply, response) = oneshot::channel();
         let permit = self.quotas.try_acquire_own().ok_or(SubmitError::Busy)?;
         let submission = Submission { command, name, then, reply };
@@ -312,12 +379,16 @@ impl LocalMember {
         }
     }
 
-    /// Waits for the first epoch that includes the member with the keys in `request`, and returns its anchor.
+    /// Waits for the first epoch that includes the member with the keys in `request`, and returns its anchor. A non-voter
+    /// is in no epoch, and gets the current anchor.
     pub(crate) async fn wait_for_admission(
         &self,
         replica: ReplicaId,
         request: &ClusterJoin<'_>,
     ) -> Option<Anchor> {
+        if !role::is_voter(replica) {
+            return Some(self.anchor.borrow().clone());
+        }
         let keys = (request.signing, request.random);
         let has = |anchor: &Anchor| {
             anchor.epoch_config.members.iter().any(|member| member.replica == replica && member.keys == keys)
@@ -330,13 +401,13 @@ impl LocalMember {
         let mut response = self.submit(&ReplicatedCommand::Remove(replica.0), None).await?;
         // A cluster with restricted membership accepts only a signed leave. The rejection has brought the roster and the
         // signing counters up to date, which they may not have been before.
-        let is_rejected = matches!(response, CommandResponse::Outcome(Outcome::Rejected(_)));
+        let is_rejected = response.is_rejection();
         if is_rejected && replica == self.me && self.roster().is_restricted {
             let action = to_vec(&ClusterAction::Remove(self.fingerprint));
             response = self.request(self.sign_action(None, &action), None, None).await?;
         }
-        let is_refused =
-            matches!(response, CommandResponse::Outcome(Outcome::Rejected(_) | Outcome::NeedsApproval(_)));
+        let is_refused = response.is_rejection()
+            || matches!(response, CommandResponse::Outcome(Outcome::NeedsApproval(_)));
         let is_without = |anchor: &Anchor| !anchor.epoch_config.contains(replica);
         let is_over = is_refused || self.epoch(EPOCH_TIMEOUT, is_without).await.is_some();
         // If this member asked to leave and the others now reject it, the removal succeeded and it has only missed the
@@ -355,9 +426,7 @@ impl LocalMember {
     }
 
     pub(crate) fn stop(&self) {
-        if let Some(task) = self.listener_task.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            task.abort();
-        }
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(JoinHandle::abort);
         // The queue reserves space for this request. Sending fails only if the thread has already exited.
         drop(self.inbox.send(Request::Stop));
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -368,6 +437,15 @@ impl LocalMember {
         // sending to this node.
         self.connections.close();
         self.calls.close();
+    }
+
+    /// Waits until the tasks of a stopped member have ended, which frees its port.
+    pub(crate) async fn until_stopped(&self) {
+        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        for task in tasks {
+            // The error only reports the cancellation.
+            drop(task.await);
+        }
     }
 }
 

@@ -7,6 +7,7 @@ mod oracle;
 #[path = "../../../consensus/tests/simulation/rng.rs"]
 #[expect(dead_code, reason = "this simulator uses only some of the methods")]
 mod rng;
+mod star;
 mod world;
 
 use std::panic::catch_unwind;

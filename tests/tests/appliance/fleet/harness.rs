@@ -24,12 +24,17 @@ impl Fleet {
 
     /// Like [`Self::form`], with the settings of [`Self::start`].
     pub(super) fn form_with(count: usize, settings: impl Fn(usize) -> Value) -> Self {
-        Self::start(count, settings).into_cluster()
+        Self::start(count, settings).into_cluster("")
+    }
+
+    /// Like [`Self::form_with`], but all members vote instead of the first three.
+    pub(super) fn form_voting(count: usize, settings: impl Fn(usize) -> Value) -> Self {
+        Self::start(count, settings).into_cluster("--voter")
     }
 
     /// Like [`Self::form_with`], with one node on each of `hosts`.
     pub(super) fn form_on(hosts: Vec<Host>, settings: impl Fn(usize) -> Value) -> Self {
-        Self::start_on(hosts, settings).into_cluster()
+        Self::start_on(hosts, settings).into_cluster("")
     }
 
     /// Starts `count` nodes that are not in a cluster yet. `settings` returns each node's additional configuration,
@@ -48,10 +53,10 @@ impl Fleet {
         Self { members, _directory: directory }
     }
 
-    fn into_cluster(self) -> Self {
+    fn into_cluster(self, token_flags: &str) -> Self {
         self[0].ok("cluster init");
         for joiner in &self[1..] {
-            self.join(joiner, "", "");
+            self.join(joiner, token_flags, "");
         }
         self.wait_for_members(self.len());
         self

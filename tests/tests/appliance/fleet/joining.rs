@@ -33,7 +33,7 @@ fn invitations_admit_nodes_once_and_the_owner_key_manages_them() {
     assert!(created.code == 0 && created.stderr.contains("take over the cluster"), "{created:?}");
     let expiring = paris.ok("cluster token --expires 1s");
     let expired_at = std::time::Instant::now() + std::time::Duration::from_secs(2);
-    let invitations = paris.ok("cluster token --count 4 --label tier=edge --site rack");
+    let invitations = paris.ok("cluster token --count 4 --voter --label tier=edge --site rack");
     let invitations: Vec<&str> = invitations.lines().collect();
     let joins = [1, 2, 3]
         .map(|at| fleet[at].spawn(&format!("cluster join --token {} --region asia", invitations[at])));

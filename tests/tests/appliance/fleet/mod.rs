@@ -7,6 +7,7 @@ mod harness;
 mod joining;
 mod member;
 mod mesh;
+mod non_voters;
 mod operations;
 mod order_options;
 mod order_safety;

@@ -48,7 +48,7 @@ fn a_receiver_that_was_down_applies_overlapping_orders_in_sequence() {
 
 #[test]
 fn an_order_in_doubt_is_not_refused_and_is_submitted_once() {
-    let fleet = Fleet::form(4);
+    let fleet = Fleet::form_voting(4, |_| json!({}));
     let [paris, lyon, tokyo, lima] = [&fleet[0], &fleet[1], &fleet[2], &fleet[3]];
     let builds = paris.export("builds", "--members all");
     let data = lyon.export("data", "--access write --members all");

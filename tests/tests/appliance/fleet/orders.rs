@@ -130,7 +130,7 @@ fn the_author_and_the_owner_key_change_an_order_and_a_revoked_right_ends_a_part(
 
 #[test]
 fn without_a_quorum_running_orders_finish_and_new_ones_are_refused() {
-    let fleet = Fleet::form_with(4, slow_source);
+    let fleet = Fleet::form_voting(4, slow_source);
     let [paris, lyon, tokyo, lima] = [&fleet[0], &fleet[1], &fleet[2], &fleet[3]];
     let (source, copies) = prepare(&fleet);
     for destination in ["data/", "data/second"] {

@@ -44,7 +44,7 @@ pub(super) enum Outage {
     Kill(&'static str),
     /// The victim loses its network. The others keep their quorum.
     Isolation,
-    /// The victim and one other site are cut off from the other three, so that neither side has a quorum.
+    /// The victim and one other site are cut off from the other three, and only one side has a quorum.
     Split,
     /// The victim's wall clock is off by this much, in the syntax of libfaketime, until the outage ends.
     ClockStep(&'static str),

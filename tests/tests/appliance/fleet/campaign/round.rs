@@ -167,7 +167,8 @@ impl<'a> Round<'a> {
     }
 
     fn check_orders(&mut self) {
-        let observer = self.site(1);
+        // The first three sites vote. The others know only the orders that concern them.
+        let observer = &self.sites[(self.victim + 1) % 3];
         let ids: Vec<u64> = self.accepted.keys().copied().collect();
         for id in ids {
             self.wait_until(&format!("order {id} ends"), |_| {

@@ -1,0 +1,158 @@
+//! Excerpts: the parts of the replicated state that non-voters hold. This module does no I/O.
+//!
+//! An excerpt has three sections that are the same for all members, and one that is the member's own. The own sections
+//! are the leaves of a Merkle tree (RFC 9162 section 2.1), so one signature of each voter covers all excerpts of a
+//! version. A section is hashed as a whole, so a voter can neither alter an entry nor leave one out.
+//!
+//! A voter builds and serves excerpts with [`publication`], and a non-voter checks them with [`receiver`].
+pub(crate) mod publication;
+pub(crate) mod receiver;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+
+use dwcp_abi::wire::{ExcerptChange, ExcerptEntry, ExcerptKey, ExcerptVersion, LongBytes};
+use dwcp_consensus::EpochConfig;
+
+use crate::signature::{Purpose, Statement};
+
+type Digest = [u8; 32];
+
+/// One member's part of the state. Cloning is cheap.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Excerpt {
+    /// Indexed by [`CLUSTER`], [`MEMBERS`], [`RECORDS`] and [`OWN`].
+    sections: [Arc<Section>; 4],
+}
+
+/// The epoch's anchor, the owner key, the settings and the tables' versions.
+const CLUSTER: usize = 0;
+const MEMBERS: usize = 1;
+/// The records that concern every member.
+const RECORDS: usize = 2;
+/// The member's sequence number, and the other records that concern it.
+const OWN: usize = 3;
+/// The key of the anchor. Every other entry holds snapshot records.
+const ANCHOR_KEY: &[u8] = b"anchor";
+
+#[derive(Debug, Clone, Default)]
+struct Section {
+    entries: BTreeMap<Vec<u8>, Entry>,
+    digest: OnceLock<Digest>,
+}
+
+#[derive(Debug, Clone)]
+struct Entry {
+    value: Arc<[u8]>,
+    digest: Digest,
+}
+
+/// The voters that a non-voter knows, and the number of them that must sign an excerpt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Signers {
+    pub(crate) keys: BTreeSet<[u8; 32]>,
+    pub(crate) needed: usize,
+}
+
+impl Excerpt {
+    /// The changes that turn `base` into this excerpt.
+    pub(crate) fn changes_since<'a>(&'a self, base: &'a Self) -> impl Iterator<Item = ExcerptChange<'a>> {
+        let pairs = (0..).zip(self.sections.iter().zip(&base.sections));
+        let changed = pairs.filter(|(_, (new, old))| new.digest() != old.digest());
+        changed.flat_map(|(section, (new, old))| new.changes_since(old, section))
+    }
+
+    /// Whether the members or any records differ from those of `other`.
+    pub(crate) fn differs_in_content(&self, other: &Self) -> bool {
+        [MEMBERS, RECORDS, OWN]
+            .into_iter()
+            .any(|section| self.sections[section].digest() != other.sections[section].digest())
+    }
+
+    /// Returns `None` if the change names an unknown section.
+    pub(crate) fn apply(&mut self, change: &ExcerptChange<'_>) -> Option<()> {
+        match change {
+            ExcerptChange::Clear(_) => *self = Self::default(),
+            ExcerptChange::Put(ExcerptEntry { name, value }) => {
+                self.section_mut(name)?.entries.insert(name.key.to_vec(), Entry::new(value.0));
+            }
+            ExcerptChange::Delete(name) => drop(self.section_mut(name)?.entries.remove(name.key)),
+        }
+        Some(())
+    }
+
+    fn section_mut(&mut self, name: &ExcerptKey<'_>) -> Option<&mut Section> {
+        let section = Arc::make_mut(self.sections.get_mut(usize::from(name.section))?);
+        section.digest.take();
+        Some(section)
+    }
+
+    /// The digest that the voters sign. `tree` is the root of the tree of own sections.
+    fn root(&self, version: ExcerptVersion, tree: &Digest) -> Digest {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&version.epoch.to_le_bytes()).update(&version.revision.to_le_bytes()).update(tree);
+        for section in &self.sections[..OWN] {
+            hasher.update(section.digest());
+        }
+        hasher.finalize().into()
+    }
+}
+
+impl Section {
+    fn digest(&self) -> &Digest {
+        self.digest.get_or_init(|| {
+            let mut hasher = blake3::Hasher::new();
+            for (key, entry) in &self.entries {
+                hasher.update(&(key.len() as u64).to_le_bytes()).update(key).update(&entry.digest);
+            }
+            hasher.finalize().into()
+        })
+    }
+
+    fn changes_since<'a>(&'a self, base: &'a Self, section: u8) -> impl Iterator<Item = ExcerptChange<'a>> {
+        let removed = base.entries.keys().filter(|key| !self.entries.contains_key(*key));
+        let deletes = removed.map(move |key| ExcerptChange::Delete(ExcerptKey { section, key }));
+        let puts = self.entries.iter().filter_map(move |(key, entry)| {
+            let is_new = base.entries.get(key).is_none_or(|old| old.digest != entry.digest);
+            let name = ExcerptKey { section, key };
+            is_new.then_some(ExcerptChange::Put(ExcerptEntry { name, value: LongBytes(&entry.value) }))
+        });
+        deletes.chain(puts)
+    }
+}
+
+impl Entry {
+    fn new(value: &[u8]) -> Self {
+        Self { value: value.into(), digest: blake3::hash(value).into() }
+    }
+}
+
+impl Signers {
+    /// Any f + 1 members of an epoch include an honest one, which signs only states that consensus has produced.
+    pub(crate) fn of(epoch_config: &EpochConfig) -> Self {
+        // All members count, because a rotating committee would soon have none of those that a non-voter knows.
+        let committee = epoch_config.members.iter().map(|member| member.replica).collect();
+        let all = EpochConfig { committee, ..epoch_config.clone() }.voters();
+        Self {
+            keys: epoch_config.members.iter().map(|member| member.keys.0).collect(),
+            needed: all.map_or(1, |all| all.one_correct()),
+        }
+    }
+}
+
+fn is_older(version: ExcerptVersion, other: ExcerptVersion) -> bool {
+    (version.epoch, version.revision) < (other.epoch, other.revision)
+}
+
+fn leaf(fingerprint: &[u8; 32], own: &Section) -> Digest {
+    blake3::Hasher::new().update(&[0]).update(fingerprint).update(own.digest()).finalize().into()
+}
+
+/// The children are sorted, so that an audit path needs no index.
+fn parent(one: &Digest, other: &Digest) -> Digest {
+    blake3::Hasher::new().update(&[1]).update(one.min(other)).update(one.max(other)).finalize().into()
+}
+
+fn statement(cluster: &[u8; 32], root: &Digest) -> Statement {
+    Statement::new(Purpose::Excerpt, &[cluster, root])
+}

@@ -1,0 +1,135 @@
+//! A non-voter's side of excerpts: applies a voter's changes, and accepts the result only if enough of the voters that
+//! it already knows have signed it. Each accepted excerpt names the voters for the next one.
+use std::collections::BTreeSet;
+
+use dwcp_abi::codec::{Encoded, Reader};
+use dwcp_abi::wire::{ClusterFollow, ExcerptChange, ExcerptProof, ExcerptVersion};
+use dwcp_consensus::Anchor;
+
+use super::{ANCHOR_KEY, CLUSTER, Excerpt, OWN, Signers, is_older, leaf, parent, statement};
+use crate::encoding::to_vec;
+use crate::state_machine::State;
+use crate::store::read_anchor;
+
+/// The excerpt that a member has accepted.
+#[derive(Debug, Clone)]
+pub(crate) struct Receiver {
+    cluster: [u8; 32],
+    fingerprint: [u8; 32],
+    pub(crate) anchor: Anchor,
+    pub(crate) excerpt: Excerpt,
+    version: ExcerptVersion,
+    /// False before the first excerpt and after a refused one, because changes are then not enough.
+    is_base: bool,
+    /// The excerpt with the changes that have no proof yet.
+    pending: Excerpt,
+    pending_bytes: usize,
+}
+
+/// Why an excerpt was refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ExcerptError {
+    #[error("it sent records that this version cannot read; upgrade this node")]
+    Malformed,
+    #[error("it sent records that are older than those of this node")]
+    Outdated,
+    #[error("it sent records that too few voters have signed")]
+    NotAgreed,
+}
+
+impl Receiver {
+    /// A receiver without an excerpt, which trusts the voters of `anchor`.
+    pub(crate) fn new(cluster: [u8; 32], fingerprint: [u8; 32], anchor: Anchor) -> Self {
+        Self {
+            cluster,
+            fingerprint,
+            version: ExcerptVersion { epoch: anchor.epoch_config.epoch, revision: 0 },
+            anchor,
+            excerpt: Excerpt::default(),
+            is_base: false,
+            pending: Excerpt::default(),
+            pending_bytes: 0,
+        }
+    }
+
+    /// Continues from an excerpt on this node's disk. The proof only has to detect damage, so any keys count.
+    pub(crate) fn restore(&mut self, excerpt: Excerpt, proof: &[u8]) -> Result<State, ExcerptError> {
+        let proof = ExcerptProof::decode(proof).map_err(|_| ExcerptError::Malformed)?;
+        let keys = signatures(&proof).map(|(key, _)| *key).collect();
+        self.accept(excerpt, &proof, &Signers { keys, needed: 1 })
+    }
+
+    /// Starts a connection, and returns the body of its `Follow` frame.
+    pub(crate) fn begin(&mut self) -> Vec<u8> {
+        self.pending = self.excerpt.clone();
+        self.pending_bytes = 0;
+        let signers = Signers::of(&self.anchor.epoch_config);
+        let keys: Vec<u8> = signers.keys.into_iter().flatten().collect();
+        let needed = signers.needed as u16;
+        to_vec(&ClusterFollow { version: self.version, has_excerpt: self.is_base, needed, keys: &keys })
+    }
+
+    /// Handles an `Excerpt` frame.
+    pub(crate) fn handle_changes(&mut self, body: &[u8]) -> Result<(), ExcerptError> {
+        self.pending_bytes += body.len();
+        if self.pending_bytes > PENDING_BYTES_MAX {
+            return Err(ExcerptError::Malformed);
+        }
+        let mut reader = Reader::new(body);
+        while reader.remaining() > 0 {
+            let change = ExcerptChange::read(&mut reader).map_err(|_| ExcerptError::Malformed)?;
+            self.pending.apply(&change).ok_or(ExcerptError::Malformed)?;
+        }
+        Ok(())
+    }
+
+    /// Handles a `Proof` frame, and returns the state of the new excerpt.
+    pub(crate) fn handle_proof(&mut self, body: &[u8]) -> Result<State, ExcerptError> {
+        self.is_base = false;
+        self.pending_bytes = 0;
+        let proof = ExcerptProof::decode(body).map_err(|_| ExcerptError::Malformed)?;
+        self.accept(self.pending.clone(), &proof, &Signers::of(&self.anchor.epoch_config))
+    }
+
+    fn accept(
+        &mut self,
+        excerpt: Excerpt,
+        proof: &ExcerptProof<'_>,
+        signers: &Signers,
+    ) -> Result<State, ExcerptError> {
+        if is_older(proof.version, self.version) {
+            return Err(ExcerptError::Outdated);
+        }
+        let leaf = leaf(&self.fingerprint, &excerpt.sections[OWN]);
+        let tree = proof.path.as_chunks().0.iter().fold(leaf, |node, sibling| parent(&node, sibling));
+        let statement = statement(&self.cluster, &excerpt.root(proof.version, &tree));
+        let known = signatures(proof).filter(|(key, _)| signers.keys.contains(*key));
+        let valid = known.filter(|(key, signature)| statement.is_signed_by(key, signature));
+        if valid.map(|(key, _)| key).collect::<BTreeSet<_>>().len() < signers.needed {
+            return Err(ExcerptError::NotAgreed);
+        }
+        let entries = excerpt.sections.iter().flat_map(|section| &section.entries);
+        let records: Vec<&[u8]> =
+            entries.filter(|(key, _)| *key != ANCHOR_KEY).map(|(_, it)| &*it.value).collect();
+        let state = State::from_snapshot(&records.concat()).map_err(|_| ExcerptError::Malformed)?;
+        self.anchor = anchor_of(&excerpt)?;
+        self.excerpt = excerpt;
+        self.version = proof.version;
+        self.is_base = true;
+        Ok(state)
+    }
+}
+
+/// The pairs of public key and signature in a proof.
+fn signatures<'a>(proof: &ExcerptProof<'a>) -> impl Iterator<Item = (&'a [u8; 32], &'a [u8; 64])> + use<'a> {
+    let pairs = proof.signatures.as_chunks::<96>().0.iter();
+    pairs.filter_map(|pair| pair.first_chunk().zip(pair.last_chunk()))
+}
+
+fn anchor_of(excerpt: &Excerpt) -> Result<Anchor, ExcerptError> {
+    let entry = excerpt.sections[CLUSTER].entries.get(ANCHOR_KEY);
+    entry.and_then(|entry| read_anchor(&entry.value)).ok_or(ExcerptError::Malformed)
+}
+
+/// No excerpt is larger than the whole state.
+const PENDING_BYTES_MAX: usize = crate::state_machine::SNAPSHOT_BYTES_MAX;

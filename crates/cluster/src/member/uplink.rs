@@ -1,0 +1,345 @@
+//! A non-voter's connection to a voter. It is the only connection that a non-voter needs: excerpts, calls and gossip all
+//! use it, in both directions.
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::wire::{ClusterFrameKind, ClusterPresence, ExcerptChange, MemberInfo, ReplicatedCommand};
+use dwcp_config::Overrides;
+use dwcp_consensus::{Anchor, ReplicaId};
+use dwcp_sys::identity::Fingerprint;
+use tokio::io::AsyncRead;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio_rustls::client::TlsStream;
+
+use super::LocalMember;
+use super::calls::ROUTED_BYTES_MAX;
+use crate::excerpt::receiver::{ExcerptError, Receiver};
+use crate::excerpt::{Excerpt, Signers};
+use crate::frame::{read_frame_unless_silent, write_frame};
+use crate::routes::{Link, MemberSet, SILENCE_MAX};
+use crate::state_machine::State;
+use crate::store::{Store, StoreError};
+use crate::text::clean;
+use crate::views::Publisher;
+
+/// The channels through which a non-voter publishes its state.
+#[derive(Debug)]
+pub(super) struct Outputs {
+    pub(super) publisher: Publisher,
+    pub(super) anchor: watch::Sender<Anchor>,
+    pub(super) settings: watch::Sender<Option<Overrides>>,
+    pub(super) state: State,
+    pub(super) is_caught_up: bool,
+}
+
+/// A voter that can be dialled.
+#[derive(Debug, Clone)]
+pub(super) struct Voter {
+    replica: ReplicaId,
+    fingerprint: Fingerprint,
+    name: String,
+    address: String,
+}
+
+/// Why a connection to a voter has ended.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UplinkError {
+    #[error("{0}")]
+    Connection(#[from] std::io::Error),
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Excerpt(#[from] ExcerptError),
+    #[error("it has no quorum, but another voter has")]
+    NoQuorum(ReplicaId),
+    #[error(
+        "it has sent no records that the known voters have signed; if they were all replaced, join again"
+    )]
+    NoExcerpt,
+}
+
+/// Follows the voters for as long as the member runs.
+pub(super) struct Uplink {
+    local: Arc<LocalMember>,
+    receiver: Receiver,
+    disk: Arc<Mutex<StoredExcerpt>>,
+    outputs: Arc<Mutex<Outputs>>,
+    /// The voters that have failed since the last report, by name.
+    failures: Vec<(String, UplinkError)>,
+}
+
+/// The store, and the excerpt that it holds.
+struct StoredExcerpt {
+    store: Store,
+    excerpt: Excerpt,
+}
+
+impl Uplink {
+    /// Publishes the stored excerpt, if there is an intact one.
+    pub(super) fn load(
+        local: Arc<LocalMember>,
+        file: &Path,
+        mut outputs: Outputs,
+    ) -> Result<Self, StoreError> {
+        let store = Store::open_existing(file)?;
+        let mut receiver = Receiver::new(local.cluster, local.fingerprint, outputs.anchor.borrow().clone());
+        let (excerpt, proof) = store.excerpt()?;
+        match receiver.restore(excerpt, &proof) {
+            Ok(state) => outputs.publish_excerpt(&local, state, &receiver.anchor),
+            // A voter sends the whole excerpt again.
+            Err(_) => store.commit_excerpt([ExcerptChange::Clear(0)].into_iter(), &[])?,
+        }
+        let disk = Arc::new(Mutex::new(StoredExcerpt { store, excerpt: receiver.excerpt.clone() }));
+        let outputs = Arc::new(Mutex::new(outputs));
+        Ok(Self { local, receiver, disk, outputs, failures: Vec::new() })
+    }
+
+    pub(super) async fn run(mut self) {
+        let catching_up = catch_up(Arc::clone(&self.local), Arc::clone(&self.outputs));
+        tokio::join!(catching_up, self.stay_connected());
+    }
+
+    /// Tries the voters in turn. Each non-voter starts with another one, which spreads the load.
+    async fn stay_connected(&mut self) {
+        let mut next = usize::from(self.local.me.0);
+        let mut pause = PAUSE_MIN;
+        loop {
+            let voters = voters(&self.local, &self.receiver.anchor);
+            let Some(voter) = voters.get(next % voters.len().max(1)) else { return };
+            let since = Instant::now();
+            let error = self.follow(voter).await;
+            tracing::debug!(component = "acp", voter = voter.name, %error, "connection to a voter ended");
+            next = match error {
+                UplinkError::NoQuorum(better) => {
+                    voters.iter().position(|it| it.replica == better).unwrap_or(0)
+                }
+                _ => next + 1,
+            };
+            // The connection has worked for a while, so the earlier failures say nothing about the voters now.
+            if since.elapsed() > STABLE_AFTER {
+                self.failures.clear();
+                pause = PAUSE_MIN;
+            }
+            self.failures.push((voter.name.clone(), error));
+            if self.failures.len() >= voters.len() {
+                let failures = std::mem::take(&mut self.failures);
+                let is_removed = self.report(&failures);
+                tokio::time::sleep(pause).await;
+                pause = (2 * pause).min(if is_removed { PAUSE_REMOVED_MAX } else { PAUSE_MAX });
+            }
+        }
+    }
+
+    /// Records that no voter serves this member. Returns whether it has been removed.
+    fn report(&self, failures: &[(String, UplinkError)]) -> bool {
+        let refusals = failures.iter().filter(|(_, error)| matches!(error, UplinkError::Refused(_))).count();
+        let is_removed = refusals >= Signers::of(&self.receiver.anchor.epoch_config).needed;
+        self.local.is_unknown_to_voters.send_replace(is_removed);
+        let reasons: Vec<String> = failures.iter().map(|(name, error)| format!("{name}: {error}")).collect();
+        let error = format!("this non-voter cannot follow any voter ({})", reasons.join("; "));
+        let mut view = self.local.view_mut();
+        if view.is_deciding || view.failures == 0 {
+            tracing::warn!(component = "acp", error, "lost the connection to the cluster");
+        }
+        view.is_deciding = false;
+        view.failures += 1;
+        view.error = (!is_removed).then_some(error);
+        is_removed
+    }
+
+    async fn follow(&mut self, voter: &Voter) -> UplinkError {
+        let local = Arc::clone(&self.local);
+        let request = self.receiver.begin();
+        let (stream, presence) = match connect(&local, voter, &request).await {
+            Ok(connected) => connected,
+            Err(error) => return error,
+        };
+        tracing::info!(component = "acp", voter = voter.name, "following a voter");
+        // A voter that has refused this member earlier had not applied its admission yet.
+        self.failures.retain(|(_, error)| !matches!(error, UplinkError::Refused(_)));
+        local.is_unknown_to_voters.send_replace(false);
+        let (link, writer) = Link::new();
+        let _attachment = local.routes.attach(voter.replica, &link);
+        let (input, output) = tokio::io::split(stream);
+        let has_quorum = watch::Sender::new(false);
+        self.handle_presence(voter, &presence, &has_quorum);
+        tokio::select! {
+            error = writer.run(output) => error.into(),
+            Err(error) = self.read(voter, input, &has_quorum) => error,
+            better = find_quorum(&local, voter, &request, has_quorum.subscribe()) => UplinkError::NoQuorum(better),
+        }
+    }
+
+    async fn read(
+        &mut self,
+        voter: &Voter,
+        mut input: impl AsyncRead + Unpin,
+        has_quorum: &watch::Sender<bool>,
+    ) -> Result<std::convert::Infallible, UplinkError> {
+        let mut last_excerpt = Instant::now();
+        loop {
+            let (kind, body) = read_frame_unless_silent(&mut input, ROUTED_BYTES_MAX, SILENCE_MAX).await?;
+            match kind {
+                ClusterFrameKind::Excerpt => {
+                    last_excerpt = Instant::now();
+                    self.receiver.handle_changes(&body)?;
+                }
+                ClusterFrameKind::Proof => self.handle_proof(body).await?,
+                ClusterFrameKind::Presence => self.handle_presence(voter, &body, has_quorum),
+                ClusterFrameKind::State => self.local.handle_gossip(voter.replica, body),
+                ClusterFrameKind::Routed => self.local.handle_routed(voter.replica, body),
+                _ => {}
+            }
+            // A voter with a quorum must be able to bring this member up to date.
+            if !*has_quorum.borrow() || self.local.roster().is_caught_up {
+                last_excerpt = Instant::now();
+            } else if last_excerpt.elapsed() > CATCH_UP_TIMEOUT {
+                return Err(UplinkError::NoExcerpt);
+            }
+        }
+    }
+
+    fn handle_presence(&self, voter: &Voter, body: &[u8], has_quorum: &watch::Sender<bool>) {
+        let Ok(presence) = ClusterPresence::decode(body) else { return };
+        self.local.routes.set_beyond(voter.replica, MemberSet::from_wire(presence.reached));
+        has_quorum.send_replace(presence.has_quorum);
+        let is_caught_up = self.local.roster().is_caught_up;
+        let mut view = self.local.view_mut();
+        view.stats.position = presence.position;
+        view.failures += u64::from(view.is_deciding && !presence.has_quorum);
+        view.is_deciding = presence.has_quorum && is_caught_up;
+        // Until the member has caught up, the reason for its earlier failure may still hold.
+        if is_caught_up || !presence.has_quorum {
+            view.error = None;
+        }
+    }
+
+    async fn handle_proof(&mut self, proof: Vec<u8>) -> Result<(), UplinkError> {
+        let state = self.receiver.handle_proof(&proof)?;
+        if self.local.adopt_role(&state, &self.receiver.anchor) {
+            return Ok(());
+        }
+        lock(&self.outputs).publish_excerpt(&self.local, state, &self.receiver.anchor);
+        let disk = Arc::clone(&self.disk);
+        let excerpt = self.receiver.excerpt.clone();
+        // The task fails only by a panic, which is logged.
+        drop(tokio::task::spawn_blocking(move || lock(&disk).replace(excerpt, &proof)).await);
+        Ok(())
+    }
+}
+
+impl StoredExcerpt {
+    /// If the disk is full, the member continues, and the stored excerpt is only older.
+    fn replace(&mut self, excerpt: Excerpt, proof: &[u8]) {
+        let result = self.store.commit_excerpt(excerpt.changes_since(&self.excerpt), proof);
+        match result {
+            Ok(()) => self.excerpt = excerpt,
+            Err(error) => tracing::warn!(component = "acp", %error, "cannot store the cluster's records"),
+        }
+    }
+}
+
+impl Outputs {
+    fn publish_excerpt(&mut self, local: &LocalMember, state: State, anchor: &Anchor) {
+        let mut view = local.view_mut();
+        view.epoch_config = Some(anchor.epoch_config.clone());
+        view.stats.epoch = anchor.epoch_config.epoch;
+        view.is_running = true;
+        drop(view);
+        self.anchor.send_replace(anchor.clone());
+        self.state = state;
+        self.publish();
+    }
+
+    fn publish(&self) {
+        self.publisher.publish(&self.state, self.is_caught_up);
+        // Until the member has caught up, its settings may be long out of date.
+        let settings = self.is_caught_up.then(|| self.state.settings());
+        if *self.settings.borrow() != settings {
+            self.settings.send_replace(settings);
+        }
+    }
+}
+
+/// Submits a no-op until one is decided and an excerpt includes it.
+async fn catch_up(local: Arc<LocalMember>, outputs: Arc<Mutex<Outputs>>) {
+    while local.submit(&ReplicatedCommand::Noop(0), None).await.is_err() {
+        local.view_mut().failures += 1;
+        tokio::time::sleep(if local.is_removed() { PAUSE_MAX } else { PAUSE_MIN }).await;
+    }
+    let mut view = local.view_mut();
+    view.is_deciding = true;
+    view.error = None;
+    drop(view);
+    let mut outputs = lock(&outputs);
+    outputs.is_caught_up = true;
+    outputs.publish();
+}
+
+/// Returns another voter that has a quorum, once `current` has none. The connection to `current` stays open until then,
+/// because calls and gossip need no quorum.
+async fn find_quorum(
+    local: &LocalMember,
+    current: &Voter,
+    request: &[u8],
+    has_quorum: watch::Receiver<bool>,
+) -> ReplicaId {
+    loop {
+        tokio::time::sleep(SEARCH_INTERVAL).await;
+        if *has_quorum.borrow() {
+            continue;
+        }
+        let anchor = local.anchor.borrow().clone();
+        for other in voters(local, &anchor).iter().filter(|other| other.replica != current.replica) {
+            let Ok((_, presence)) = connect(local, other, request).await else { continue };
+            if ClusterPresence::decode(&presence).is_ok_and(|presence| presence.has_quorum) {
+                return other.replica;
+            }
+        }
+    }
+}
+
+/// Sends a `Follow` frame to a voter. Returns the connection and the body of the voter's first `Presence` frame.
+pub(super) async fn connect(
+    local: &LocalMember,
+    voter: &Voter,
+    request: &[u8],
+) -> Result<(TlsStream<TcpStream>, Vec<u8>), UplinkError> {
+    let mut stream = local.connections.connect(voter.fingerprint, &voter.address).await?;
+    write_frame(&mut stream, ClusterFrameKind::Follow, request).await?;
+    match read_frame_unless_silent(&mut stream, ROUTED_BYTES_MAX, SILENCE_MAX).await? {
+        (ClusterFrameKind::Presence, body) => Ok((stream, body)),
+        (_, reason) => Err(UplinkError::Refused(clean(&reason))),
+    }
+}
+
+/// The other voters of an epoch.
+pub(super) fn voters(local: &LocalMember, anchor: &Anchor) -> Vec<Voter> {
+    let members = anchor.epoch_config.members.iter().filter_map(|member| {
+        let about = MemberInfo::decode(&member.about).ok()?;
+        let fingerprint = Fingerprint(about.fingerprint);
+        Some(Voter {
+            replica: member.replica,
+            fingerprint,
+            name: clean(about.name),
+            address: clean(about.address),
+        })
+    });
+    members.filter(|voter| voter.fingerprint.0 != local.fingerprint).collect()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+const PAUSE_REMOVED_MAX: Duration = Duration::from_secs(30);
+/// Longer than an attempt that fails by a timeout.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
+/// Shorter than `STABLE_AFTER`, so that the failure is reported.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
