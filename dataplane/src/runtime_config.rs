@@ -11,6 +11,7 @@ use dwcp_hde::selector::{Forest, ModelRole};
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 
+use crate::connector::Routing;
 use crate::identity::Fingerprint;
 use crate::pacing::PathLimits;
 use crate::peer::PeerName;
@@ -29,6 +30,8 @@ pub struct RuntimeConfig {
     pub transport: Transport,
     /// Peers that may connect or be connected to.
     pub peers: Vec<Peer>,
+    /// The routes to members.
+    pub routing: Routing,
     /// Directories that peers may use.
     pub exports: Vec<Export>,
     /// Tunnel listeners.
@@ -148,6 +151,7 @@ impl Default for RuntimeConfig {
             generation: 0,
             transport,
             peers: Vec::new(),
+            routing: Routing::default(),
             exports: Vec::new(),
             tunnels: Vec::new(),
             tunnel_allow: Vec::new(),
@@ -224,6 +228,12 @@ impl RuntimeConfig {
     #[must_use]
     pub fn peer(&self, name: &PeerName) -> Option<&Peer> {
         self.peers.iter().find(|peer| peer.name == *name)
+    }
+
+    /// Whether this node can open lanes to a peer, at its address or on another route.
+    #[must_use]
+    pub fn can_dial(&self, peer: &Peer) -> bool {
+        !peer.address.is_empty() || self.routing.dials_out(&peer.fingerprint)
     }
 
     /// Whether a lane to the peer is kept open at all times.

@@ -369,6 +369,8 @@ fn serve(
             | Setup::Selector(_)
             | Setup::ModelPart(_)
             | Setup::ModelEnd(_)
+            | Setup::Roles(_)
+            | Setup::Relay(_)
             | Setup::Rdma(_) => {}
             Setup::Admission(admission) if admission.open => {}
             Setup::Admission(_) => peers.push("admission closed".into()),

@@ -383,6 +383,13 @@ fn setup() {
             pacing_bytes_per_s: 0,
             stay_connected: false,
         }),
+        Setup::Roles(ipc::MemberRoles {
+            fingerprint,
+            dials_out: true,
+            is_rendezvous: false,
+            is_relay: false,
+        }),
+        Setup::Relay(ipc::RelayRate { bytes_per_s: 0x0102_0304 }),
     ];
     let mut text = format!("version {IPC_VERSION}\nenvelope at most {ENVELOPE_MAX}\n");
     for message in all {
@@ -403,6 +410,8 @@ fn setup() {
             Setup::ModelPart(_) => "ModelPart",
             Setup::ModelEnd(_) => "ModelEnd",
             Setup::Member(_) => "Member",
+            Setup::Roles(_) => "Roles",
+            Setup::Relay(_) => "Relay",
         };
         writeln!(text, "{name} {}", hex(&message)).unwrap();
     }

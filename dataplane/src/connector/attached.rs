@@ -88,6 +88,7 @@ impl EventLoop {
             pair: None,
             remote,
             is_attached: true,
+            detour: None,
         });
     }
 }

@@ -6,13 +6,15 @@ use std::time::{Duration, Instant};
 use super::accept::source_of;
 use super::connection::{Attempt, Origin, Phase};
 use super::counters::FailureKind;
-use super::dial::{Dial, QueuedDial};
+use super::dial::{Dial, Goal, QueuedDial};
 use super::dial_error::{self, Dialled};
 use super::error::HandshakeError;
 use super::event_loop::EventLoop;
 use super::handshake::Established;
 use super::incarnation::{Process, StaleIncarnation};
 use super::linger::{LINGER_TIMEOUT, Linger};
+use super::routes::Route;
+use super::signalling::SignallingConnection;
 use super::{DialFailed, DialFailure, LaneReady, Purpose};
 use crate::peer::PeerName;
 
@@ -20,6 +22,11 @@ impl EventLoop {
     pub(super) fn finish_handshake(&mut self, attempt: Attempt) {
         let Attempt { stream, remote, started, origin, phase, .. } = attempt;
         let Phase::Handshake { handshake, .. } = phase else { return };
+        if handshake.is_signalling() {
+            let Some((fingerprint, tls)) = handshake.into_session() else { return };
+            return self
+                .finish_signalling(&origin, SignallingConnection::new(stream, remote, fingerprint, tls));
+        }
         let finished = handshake.finish().and_then(|established| {
             stream.set_nonblocking(false)?;
             Ok(established)
@@ -28,6 +35,16 @@ impl EventLoop {
             Ok(established) => self.hand_over(stream, remote, started, &origin, established),
             Err(error) => self.report_failure(&origin, remote, &error),
         }
+    }
+
+    fn finish_signalling(&mut self, origin: &Origin, connection: SignallingConnection) {
+        if let Origin::Dialled(dial) = origin {
+            if dial.goal == Goal::Probe {
+                return drop(self.history.record_success(&dial.peer.name, &dial.route, Instant::now()));
+            }
+            self.handle_signalling_dialled(&dial.peer.name);
+        }
+        self.add_signalling(origin.direction(), connection);
     }
 
     fn hand_over(
@@ -55,8 +72,12 @@ impl EventLoop {
             // A newer incarnation connected during the handshake.
             return self.report_failure(origin, remote, &stale.into());
         }
-        if let Origin::Dialled(_) = origin {
-            self.queue.prefer(peer, remote);
+        let mut detour = None;
+        if let Origin::Dialled(dial) = origin {
+            detour = self.history.record_success(peer, &dial.route, now);
+            if dial.route == Route::Direct {
+                self.queue.prefer(peer, remote);
+            }
         }
         self.parts.counters.count_success();
         self.parts.sink.lane_ready(LaneReady {
@@ -75,6 +96,7 @@ impl EventLoop {
             pair,
             remote,
             is_attached: false,
+            detour,
         });
     }
 
@@ -82,13 +104,14 @@ impl EventLoop {
         let Attempt { stream, remote, started, deadline, origin, .. } = attempt;
         let over = Origin::Failed(origin.direction());
         match (origin, error) {
-            (Origin::Dialled(mut dial), error)
-                if !dial.addresses.is_empty() && dial_error::may_be_elsewhere(error) =>
-            {
-                // A private address may belong to another node at this site, so try the peer's other addresses.
+            // Only the authenticated peer can say that, so the route works. Release 0.2.0 answers a probe like this.
+            (Origin::Dialled(dial), HandshakeError::Unsupported(_)) if dial.goal == Goal::Probe => {
+                self.history.record_success(&dial.peer.name, &dial.route, Instant::now());
+            }
+            (Origin::Dialled(mut dial), error) if should_try_elsewhere(&dial, error) => {
                 self.parts.counters.count(dial_error::failure_kind(error));
                 dial.note_failure(remote, error);
-                self.connect(dial, Vec::new(), started, deadline);
+                self.connect(*dial, Vec::new(), started, deadline);
             }
             (origin, _) => self.report_failure(&origin, remote, error),
         }
@@ -139,18 +162,30 @@ impl EventLoop {
 
     pub(super) fn fail_dial(&mut self, dial: &Dial, failure: DialFailure, reason: String) {
         if failure.concerns_peer() {
-            for waiting in self.queue.take_of_peer(&dial.peer.name) {
+            for waiting in self.queue.take_similar(dial) {
                 self.fail_queued(waiting, failure, reason.clone());
             }
         }
         let (peer, token, purpose) = (dial.peer.name.clone(), dial.token, dial.purpose);
-        self.parts.sink.dial_failed(DialFailed { peer, token, purpose, lanes: 1, failure, reason });
+        self.report_failed_dial(dial.goal, DialFailed { peer, token, purpose, lanes: 1, failure, reason });
     }
 
     pub(super) fn fail_queued(&mut self, waiting: QueuedDial, failure: DialFailure, reason: String) {
         let QueuedDial { token, purpose, lanes, .. } = waiting;
         let peer = waiting.peer.name.clone();
-        self.parts.sink.dial_failed(DialFailed { peer, token, purpose, lanes, failure, reason });
+        self.report_failed_dial(waiting.goal, DialFailed { peer, token, purpose, lanes, failure, reason });
+    }
+
+    fn report_failed_dial(&mut self, goal: Goal, failed: DialFailed) {
+        match goal {
+            Goal::Lane => self.parts.sink.dial_failed(failed),
+            Goal::Signalling => self.handle_signalling_failed(&failed.peer, &failed.reason),
+            Goal::RelayLeg(ticket) => self.handle_relay_leg_failed(ticket, &failed.reason),
+            // The probe is repeated, and the caller's route times out.
+            Goal::Probe | Goal::Answer(_) => {
+                tracing::debug!(peer = %failed.peer, reason = failed.reason, "an auxiliary dial has failed");
+            }
+        }
     }
 
     pub(super) fn expire(&mut self) {
@@ -166,6 +201,10 @@ impl EventLoop {
         for id in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
             let Some(attempt) = self.attempts.remove(&id) else { continue };
             match (&attempt.origin, &attempt.phase) {
+                (Origin::Dialled(dial), _) if now < attempt.deadline && dial.is_route_overdue(now) => {
+                    let Origin::Dialled(dial) = attempt.origin else { continue };
+                    self.postpone_route(*dial, attempt.started, attempt.deadline);
+                }
                 (Origin::Dialled(_), Phase::Connecting { .. }) if now < attempt.deadline => {
                     self.try_next(attempt);
                 }
@@ -175,7 +214,9 @@ impl EventLoop {
                 (Origin::Dialled(dial), _) => {
                     self.parts.counters.count(FailureKind::TimedOut);
                     let seconds = attempt.deadline.duration_since(attempt.started).as_secs_f32();
-                    let tried = [&dial.failures[..], &attempt.remotes()[..]].concat().join("; ");
+                    let pending =
+                        if dial.is_relayed() { vec![dial.route.to_string()] } else { attempt.remotes() };
+                    let tried = [&dial.failures[..], &pending[..]].concat().join("; ");
                     let reason = dial_error::timed_out(&dial.peer.name, &tried, seconds);
                     self.fail_dial(dial, DialFailure::TimedOut, reason);
                 }
@@ -219,6 +260,9 @@ impl EventLoop {
     /// Fails all pending dials and closes all incomplete connections.
     pub(super) fn close(mut self) {
         let reason = |peer: &PeerName| format!("this node is stopping: no lane to the peer `{peer}`");
+        for call in std::mem::take(&mut self.calls).into_values() {
+            self.fail_dial(&call.dial, DialFailure::Busy, reason(&call.dial.peer.name));
+        }
         for attempt in std::mem::take(&mut self.attempts).into_values() {
             if let Origin::Dialled(dial) = &attempt.origin {
                 self.fail_dial(dial, DialFailure::Busy, reason(&dial.peer.name));
@@ -230,6 +274,17 @@ impl EventLoop {
         }
         self.parts.counters.set_half_open(0);
     }
+}
+
+/// Whether a dial whose handshake has failed continues with its next address or route.
+fn should_try_elsewhere(dial: &Dial, error: &HandshakeError) -> bool {
+    // The relay may have caused any error, and the message must name it.
+    if dial.is_relayed() {
+        return true;
+    }
+    // A private address may belong to another node at this site.
+    let has_alternative = !dial.addresses.is_empty() || !dial.routes.is_empty();
+    has_alternative && dial_error::may_be_elsewhere(error)
 }
 
 /// Whether this is an incoming handshake that takes unusually long.

@@ -2,6 +2,8 @@
 //! whole.
 use std::time::Duration;
 
+use dwcp_abi::ipc::MemberRoles;
+
 use crate::identity::Fingerprint;
 use crate::peer::PeerName;
 
@@ -16,6 +18,31 @@ pub struct PeerConfig {
     pub connect_timeout: Duration,
     /// Options of every lane's socket.
     pub socket: SocketOptions,
+    /// The routes to members.
+    pub routing: Routing,
+}
+
+/// The roles of a cluster's members in the routes between them. It is empty outside a cluster.
+#[derive(Debug, Clone, Default)]
+pub struct Routing {
+    /// All members, including this node.
+    pub members: Vec<MemberRoles>,
+    /// The limit on the traffic that this node relays; 0 if it is not a relay.
+    pub relay_bytes_per_s: u64,
+}
+
+impl Routing {
+    /// The roles of a node; `None` if it is not a member.
+    #[must_use]
+    pub fn roles(&self, node: &Fingerprint) -> Option<&MemberRoles> {
+        self.members.iter().find(|roles| roles.fingerprint == node.0)
+    }
+
+    /// Whether a node is a member without an address, which dials on request.
+    #[must_use]
+    pub fn dials_out(&self, node: &Fingerprint) -> bool {
+        self.roles(node).is_some_and(|roles| roles.dials_out)
+    }
 }
 
 /// One peer.
@@ -63,6 +90,11 @@ impl PeerConfig {
     pub fn by_fingerprint(&self, fingerprint: &Fingerprint) -> Option<&PeerEntry> {
         self.peers.iter().find(|peer| peer.fingerprint == *fingerprint)
     }
+
+    /// The peer with that certificate, if it is a member.
+    pub(super) fn member(&self, fingerprint: &Fingerprint) -> Option<&PeerEntry> {
+        self.routing.roles(fingerprint).and_then(|_| self.by_fingerprint(fingerprint))
+    }
 }
 
 /// Applies until control sends a configuration: no peers, encryption on, and the default timeout.
@@ -73,6 +105,7 @@ impl Default for PeerConfig {
             payload: Payload::Encrypted,
             connect_timeout: Duration::from_secs(30),
             socket: SocketOptions::default(),
+            routing: Routing::default(),
         }
     }
 }

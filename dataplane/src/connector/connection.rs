@@ -2,6 +2,7 @@
 use std::net::{SocketAddr, TcpStream};
 use std::time::Instant;
 
+use dwcp_abi::wire::signalling::BIND_BYTES;
 use nix::poll::PollFlags;
 
 use super::Direction;
@@ -24,7 +25,7 @@ pub(super) struct Attempt {
 }
 
 pub(super) enum Origin {
-    Dialled(Dial),
+    Dialled(Box<Dial>),
     Accepted,
     /// The failure has already been reported.
     Failed(Direction),
@@ -42,6 +43,11 @@ pub(super) enum Phase {
         /// When to report that the peer has not responded; `None` if that was already reported or is not needed.
         silent: Option<Instant>,
     },
+    /// An accepted connection has started with a bind instead of TLS.
+    Binding {
+        bytes: [u8; BIND_BYTES],
+        length: usize,
+    },
     Linger(Linger),
 }
 
@@ -52,10 +58,19 @@ impl Attempt {
 
     /// The time of the next timeout.
     pub(super) fn due(&self) -> Instant {
-        match self.phase {
-            Phase::Connecting { until, .. } => until.min(self.deadline),
-            Phase::Handshake { silent, .. } => silent.unwrap_or(self.deadline).min(self.deadline),
-            Phase::Linger(_) => self.deadline,
+        let of_phase = match self.phase {
+            Phase::Connecting { until, .. } => Some(until),
+            Phase::Handshake { silent, .. } => silent,
+            Phase::Binding { .. } | Phase::Linger(_) => None,
+        };
+        let of_route = self.dial().and_then(|dial| dial.route_until);
+        of_phase.into_iter().chain(of_route).fold(self.deadline, Instant::min)
+    }
+
+    pub(super) fn dial(&self) -> Option<&Dial> {
+        match &self.origin {
+            Origin::Dialled(dial) => Some(dial),
+            Origin::Accepted | Origin::Failed(_) => None,
         }
     }
 
@@ -87,7 +102,7 @@ impl Attempt {
     fn others(&self) -> &[Connecting] {
         match &self.phase {
             Phase::Connecting { others, .. } => others,
-            Phase::Handshake { .. } | Phase::Linger(_) => &[],
+            Phase::Handshake { .. } | Phase::Binding { .. } | Phase::Linger(_) => &[],
         }
     }
 
@@ -96,9 +111,9 @@ impl Attempt {
             Phase::Connecting { .. } | Phase::Handshake { wanted: Progress::Writable, .. } => {
                 PollFlags::POLLOUT
             }
-            Phase::Handshake { wanted: Progress::Readable | Progress::Complete, .. } | Phase::Linger(_) => {
-                PollFlags::POLLIN
-            }
+            Phase::Handshake { wanted: Progress::Readable | Progress::Complete, .. }
+            | Phase::Binding { .. }
+            | Phase::Linger(_) => PollFlags::POLLIN,
             Phase::Handshake { wanted: Progress::Task, .. } => PollFlags::empty(),
         }
     }

@@ -7,9 +7,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use dwcp_abi::wire::signalling::Ticket;
+
 use super::Purpose;
 use super::config::PeerEntry;
 use super::resolve::{Resolved, Resolver};
+use super::routes::Route;
 use crate::peer::PeerName;
 
 /// A request with lanes that have not been started.
@@ -19,6 +22,7 @@ pub(super) struct QueuedDial {
     pub(super) peer: Arc<PeerEntry>,
     pub(super) token: u64,
     pub(super) purpose: Purpose,
+    pub(super) goal: Goal,
     pub(super) lanes: u16,
     resolution: Resolution,
     resolve_by: Instant,
@@ -31,15 +35,41 @@ enum Resolution {
     Known(Arc<[SocketAddr]>),
 }
 
-/// One lane that is being dialled.
+/// What a connection is dialled for. All goals except a lane are *auxiliary*.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// A lane that the sink has requested.
+    Lane,
+    /// To learn whether a peer with relayed lanes can be reached without the relay.
+    Probe,
+    Signalling,
+    /// A member has asked for this connection, and will act as its dialler.
+    Answer(Ticket),
+    /// This node relays for a caller, and dials the target.
+    RelayLeg(Ticket),
+}
+
+/// One connection that is being dialled.
 #[derive(Debug)]
 pub(super) struct Dial {
     pub(super) peer: Arc<PeerEntry>,
     pub(super) token: u64,
     pub(super) purpose: Purpose,
-    /// Addresses not yet tried.
+    pub(super) goal: Goal,
+    /// The route that is being tried, and the time at which the next one takes over.
+    pub(super) route: Route,
+    pub(super) route_until: Option<Instant>,
+    /// The routes that remain.
+    pub(super) routes: VecDeque<Route>,
+    /// One entry for each time that a route has timed out.
+    pub(super) timed_out: Vec<Route>,
+    /// The ticket to send as soon as the socket is connected.
+    pub(super) bind: Option<Ticket>,
+    /// The peer's addresses.
+    resolved: VecDeque<SocketAddr>,
+    /// The addresses of this route that have not been tried.
     pub(super) addresses: VecDeque<SocketAddr>,
-    /// The error of each address that failed.
+    /// The error of each address and route that failed.
     pub(super) failures: Vec<String>,
 }
 
@@ -59,14 +89,40 @@ impl DialQueue {
 
     pub(super) fn push(&mut self, peer: PeerEntry, lanes: u16, request: (u64, Purpose), resolve_by: Instant) {
         let (token, purpose) = request;
+        let dial = self.new_request(peer, resolve_by);
+        self.waiting.push_back(QueuedDial { token, purpose, lanes, ..dial });
+    }
+
+    pub(super) fn push_auxiliary(&mut self, peer: PeerEntry, goal: Goal, resolve_by: Instant) {
+        let dial = self.new_request(peer, resolve_by);
+        self.waiting.push_back(QueuedDial { goal, purpose: Purpose::Signalling, ..dial });
+    }
+
+    /// A request for one lane of jobs.
+    fn new_request(&mut self, peer: PeerEntry, resolve_by: Instant) -> QueuedDial {
         let id = self.next_id;
         self.next_id += 1;
         let resolution = match peer.address.parse() {
             Ok(address) => Resolution::Known(Arc::new([address])),
+            Err(_) if peer.address.is_empty() => Resolution::Known(Arc::new([])),
             Err(_) => Resolution::Needed,
         };
         let peer = Arc::new(peer);
-        self.waiting.push_back(QueuedDial { id, peer, token, purpose, lanes, resolution, resolve_by });
+        QueuedDial {
+            id,
+            peer,
+            token: 0,
+            purpose: Purpose::Jobs,
+            goal: Goal::Lane,
+            lanes: 1,
+            resolution,
+            resolve_by,
+        }
+    }
+
+    /// The number of auxiliary dials that are queued for a peer.
+    pub(super) fn auxiliary_of(&self, peer: &PeerName) -> usize {
+        self.waiting.iter().filter(|waiting| waiting.goal != Goal::Lane && waiting.peer.name == *peer).count()
     }
 
     /// Starts DNS lookups and collects their results. Returns the requests whose lookup failed.
@@ -92,16 +148,9 @@ impl DialQueue {
         failed
     }
 
-    /// Returns the next lane to start, for a peer with fewer than `per_peer_max` dials in progress.
-    pub(super) fn next(
-        &mut self,
-        in_progress: &BTreeMap<PeerName, usize>,
-        per_peer_max: usize,
-    ) -> Option<Dial> {
-        let at = self.waiting.iter().position(|waiting| {
-            let busy = in_progress.get(&waiting.peer.name).copied().unwrap_or(0);
-            matches!(waiting.resolution, Resolution::Known(_)) && busy < per_peer_max
-        })?;
+    /// Returns the next dial that has its addresses and a free slot.
+    pub(super) fn next(&mut self, has_slot: impl Fn(&QueuedDial) -> bool) -> Option<Dial> {
+        let at = self.waiting.iter().position(|waiting| waiting.is_resolved() && has_slot(waiting))?;
         let waiting = &mut self.waiting[at];
         let Resolution::Known(addresses) = &waiting.resolution else { return None };
         let mut addresses = addresses.to_vec();
@@ -110,11 +159,10 @@ impl DialQueue {
             addresses[..=at].rotate_right(1);
         }
         let dial = Dial {
-            peer: Arc::clone(&waiting.peer),
             token: waiting.token,
             purpose: waiting.purpose,
-            addresses: addresses.into(),
-            failures: Vec::new(),
+            goal: waiting.goal,
+            ..Dial::new(Arc::clone(&waiting.peer), addresses.into())
         };
         waiting.lanes -= 1;
         if waiting.lanes == 0 {
@@ -135,9 +183,12 @@ impl DialQueue {
         self.take_if(|waiting| !waiting.is_resolved() && waiting.resolve_by <= now)
     }
 
-    /// Removes all requests for a peer that proved unreachable.
-    pub(super) fn take_of_peer(&mut self, peer: &PeerName) -> Vec<QueuedDial> {
-        self.take_if(|waiting| waiting.peer.name == *peer)
+    /// Removes the requests that would fail as this dial has. Those for lanes have more routes than the others.
+    pub(super) fn take_similar(&mut self, dial: &Dial) -> Vec<QueuedDial> {
+        let goal = std::mem::discriminant(&dial.goal);
+        self.take_if(|waiting| {
+            waiting.peer.name == dial.peer.name && std::mem::discriminant(&waiting.goal) == goal
+        })
     }
 
     /// Removes all requests.
@@ -166,8 +217,54 @@ impl QueuedDial {
 }
 
 impl Dial {
+    /// A direct dial for a lane of jobs.
+    pub(super) fn new(peer: Arc<PeerEntry>, addresses: VecDeque<SocketAddr>) -> Self {
+        Self {
+            peer,
+            token: 0,
+            purpose: Purpose::Jobs,
+            goal: Goal::Lane,
+            route: Route::Direct,
+            route_until: None,
+            routes: VecDeque::new(),
+            timed_out: Vec::new(),
+            bind: None,
+            resolved: addresses.clone(),
+            addresses,
+            failures: Vec::new(),
+        }
+    }
+
+    pub(super) fn begin_route(&mut self, route: Route, now: Instant) {
+        // The timeout doubles, so that a route with a very long RTT succeeds eventually. The last route has none.
+        let timeouts = self.timed_out.iter().filter(|earlier| **earlier == route).count() as u32;
+        let timeout = route.timeout() * 2_u32.saturating_pow(timeouts);
+        self.route_until = self.routes.front().map(|_| now + timeout);
+        self.addresses = if route == Route::Direct { self.resolved.clone() } else { VecDeque::new() };
+        self.bind = if let Goal::Answer(ticket) = self.goal { Some(ticket) } else { None };
+        self.route = route;
+    }
+
+    pub(super) fn is_route_overdue(&self, now: Instant) -> bool {
+        self.route_until.is_some_and(|until| until <= now)
+    }
+
+    pub(super) const fn is_relayed(&self) -> bool {
+        matches!(self.route, Route::Relay(_))
+    }
+
     pub(super) fn note_failure(&mut self, address: SocketAddr, error: &impl Display) {
-        self.failures.push(format!("{address}: {error}"));
+        match self.route {
+            Route::Direct => self.failures.push(format!("{address}: {error}")),
+            Route::Reversed | Route::Relay(_) => self.note_route_failure(&error.to_string()),
+        }
+    }
+
+    pub(super) fn note_route_failure(&mut self, reason: &str) {
+        let failure = format!("{}: {reason}", self.route);
+        if !self.failures.contains(&failure) {
+            self.failures.push(failure);
+        }
     }
 }
 
@@ -185,7 +282,7 @@ mod tests {
         queue.prefer(&peer.name, addresses[1]);
         queue.push(peer, 1, (0, Purpose::Jobs), Instant::now());
         queue.waiting[0].resolution = Resolution::Known(Arc::new(addresses));
-        let dial = queue.next(&BTreeMap::new(), 1).expect("a dial");
+        let dial = queue.next(|_| true).expect("a dial");
         assert_eq!(dial.addresses, [addresses[1], addresses[0], addresses[2]]);
     }
 }

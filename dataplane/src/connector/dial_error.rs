@@ -103,6 +103,19 @@ pub(super) fn unreachable(name: &PeerName, failures: &str) -> String {
     )
 }
 
+/// Shortens the message of a dial that served another dial, whose own message ends with the hint.
+pub(super) fn without_hint(reason: &str) -> &str {
+    reason.split_once(". Check ").map_or(reason, |(cause, _)| cause)
+}
+
+/// Message for a dial between two members without an address.
+pub(super) fn no_route(name: &PeerName) -> String {
+    format!(
+        "the peer `{name}` and this node both only dial out, and the cluster has no relay: run `dwcp config set \
+         fleet.relay=RATE` on a member that both can reach"
+    )
+}
+
 /// Message for a failed DNS lookup.
 pub(super) fn unresolved(peer: &PeerEntry, why: &str) -> String {
     format!(

@@ -1,6 +1,7 @@
 //! The connector's event loop. It handles commands, DNS lookups, dials, incoming connections and handshakes, and sleeps
 //! in `poll`. Nothing in an iteration blocks, and every batch is bounded.
 use std::collections::BTreeMap;
+use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
@@ -9,19 +10,25 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
 use dwcp_abi::wire::hello::FEATURE_RDMA;
+use dwcp_abi::wire::signalling::{BIND_BYTES, BIND_MAGIC, decode_bind, encode_bind};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::EventFd;
 
 use super::accept::{AcceptResult, Acceptor, source_of};
-use super::config::{PeerConfig, SocketOptions};
+use super::config::{Payload, PeerConfig, SocketOptions};
 use super::connection::{Attempt, Connecting, Origin, Phase};
 use super::counters::{Counters, FailureKind};
-use super::dial::{Dial, DialQueue};
+use super::dial::{Dial, DialQueue, Goal, QueuedDial};
 use super::handshake::{Admission, Handshake, LocalParams, Progress};
 use super::incarnation::Incarnations;
+use super::indirect::{Call, Calls};
 use super::rdma_setup::RdmaSetup;
+use super::relay_setup::RelaySetups;
+use super::rendezvous::Signalling;
 use super::resolve::Resolver;
+use super::routes::{Route, RouteHistory};
+use super::signalling::is_transient;
 use super::tls::Tls;
 use super::{
     Command, ConnectorConfig, DialFailed, DialFailure, DialRequest, Direction, LaneSink, Purpose, dial_error,
@@ -52,15 +59,19 @@ pub(super) struct EventLoop {
     pub(super) queue: DialQueue,
     resolver: Resolver,
     pub(super) attempts: BTreeMap<u64, Attempt>,
+    pub(super) history: RouteHistory,
+    pub(super) signalling: Signalling,
+    pub(super) calls: Calls,
+    pub(super) relay_setups: RelaySetups,
     next_id: u64,
     warned: Option<Instant>,
 }
 
 /// An event source that `poll` reported as ready.
-#[derive(Clone, Copy)]
 enum Ready {
     Acceptor(usize),
     Attempt(u64),
+    Signalling(PeerName, Direction),
 }
 
 enum Flow {
@@ -82,6 +93,10 @@ impl EventLoop {
             queue: DialQueue::default(),
             resolver,
             attempts: BTreeMap::new(),
+            history: RouteHistory::default(),
+            signalling: Signalling::default(),
+            calls: Calls::new(),
+            relay_setups: RelaySetups::new(),
             next_id: 0,
             warned: None,
         }
@@ -103,10 +118,15 @@ impl EventLoop {
                 match ready {
                     Ready::Acceptor(index) => self.accept(index),
                     Ready::Attempt(id) => self.advance(id),
+                    Ready::Signalling(member, direction) => self.receive_signals(&member, direction),
                 }
             }
             self.poll_tasks();
             self.expire();
+            let now = Instant::now();
+            self.maintain_signalling(now);
+            self.maintain_calls(now);
+            self.expire_relay_setups(now);
         }
     }
 
@@ -146,6 +166,8 @@ impl EventLoop {
         }
         self.peer_config = peer_config;
         self.is_configured = true;
+        self.history.forget_removed_peers(&self.peer_config);
+        self.configure_signalling();
     }
 
     fn queue_dial(&mut self, request: DialRequest) {
@@ -154,7 +176,9 @@ impl EventLoop {
             |failure, reason| DialFailed { peer: peer.clone(), token, purpose, lanes, failure, reason };
         let failed = match self.peer_config.by_name(&peer) {
             None => refuse(DialFailure::NoPeer, dial_error::no_peer(&peer)),
-            Some(known) if known.address.is_empty() => {
+            Some(known)
+                if known.address.is_empty() && !self.peer_config.routing.dials_out(&known.fingerprint) =>
+            {
                 refuse(DialFailure::NoPeer, dial_error::no_address(&peer))
             }
             Some(_) if self.queue.len() >= self.config.limits.queued_dials_max => {
@@ -179,18 +203,23 @@ impl EventLoop {
     fn start_dials(&mut self) {
         let limits = self.config.limits;
         loop {
-            let mut in_progress = BTreeMap::<PeerName, usize>::new();
-            for attempt in self.attempts.values() {
-                if let Origin::Dialled(dial) = &attempt.origin {
-                    *in_progress.entry(dial.peer.name.clone()).or_default() += 1;
-                }
+            // Lanes and auxiliary dials have separate slots, because a lane may be waiting for an auxiliary dial.
+            let mut of_peer = BTreeMap::<(&PeerName, bool), usize>::new();
+            let dials = self.attempts.values().filter_map(Attempt::dial);
+            for dial in dials.clone().chain(self.calls.values().map(|call| &call.dial)) {
+                *of_peer.entry((&dial.peer.name, dial.goal == Goal::Lane)).or_default() += 1;
             }
-            if self.count(Direction::Dialled) >= limits.dialling_max {
-                return;
-            }
-            let Some(dial) = self.queue.next(&in_progress, limits.dialling_per_peer_max) else { return };
-            let now = Instant::now();
-            self.connect(dial, Vec::new(), now, now + self.peer_config.connect_timeout);
+            let auxiliary = dials.filter(|dial| dial.goal != Goal::Lane).count();
+            let lanes = self.count(Direction::Dialled) - auxiliary;
+            let has_slot = |queued: &QueuedDial| {
+                let is_lane = queued.goal == Goal::Lane;
+                let has_room =
+                    if is_lane { lanes < limits.dialling_max } else { auxiliary < AUXILIARY_DIALS_MAX };
+                let busy = of_peer.get(&(&queued.peer.name, is_lane)).copied().unwrap_or(0);
+                has_room && busy < limits.dialling_per_peer_max
+            };
+            let Some(dial) = self.queue.next(has_slot) else { return };
+            self.start_dial(dial);
         }
     }
 
@@ -215,13 +244,11 @@ impl EventLoop {
             }
         }
         let Some((remote, stream)) = others.pop() else {
-            let reason = dial_error::unreachable(&dial.peer.name, &dial.failures.join("; "));
-            self.parts.counters.count(FailureKind::Failed);
-            return self.fail_dial(&dial, DialFailure::Unreachable, reason);
+            return self.try_next_route(dial, started, deadline);
         };
         let until =
             if dial.addresses.is_empty() { deadline } else { Instant::now() + CONNECTION_ATTEMPT_DELAY };
-        let (origin, phase) = (Origin::Dialled(dial), Phase::Connecting { until, others });
+        let (origin, phase) = (Origin::Dialled(Box::new(dial)), Phase::Connecting { until, others });
         self.add(Attempt { stream, remote, started, deadline, origin, phase });
     }
 
@@ -230,7 +257,7 @@ impl EventLoop {
         let Attempt { stream, remote, started, deadline, origin, phase } = attempt;
         let (Origin::Dialled(dial), Phase::Connecting { mut others, .. }) = (origin, phase) else { return };
         others.push((remote, stream));
-        self.connect(dial, others, started, deadline);
+        self.connect(*dial, others, started, deadline);
     }
 
     fn add(&mut self, attempt: Attempt) {
@@ -268,6 +295,11 @@ impl EventLoop {
             self.parts.counters.count_over_limit();
             return self.warn(|| tracing::warn!(%remote, "too many incomplete handshakes from one source"));
         }
+        self.accept_handshake(stream, remote, started);
+    }
+
+    /// Starts the acceptor's side of a handshake.
+    fn accept_handshake(&mut self, stream: TcpStream, remote: SocketAddr, started: Instant) {
         let params = self.params(Purpose::ALL_FEATURES);
         let handshake = match Handshake::accept(
             &self.tls,
@@ -289,8 +321,23 @@ impl EventLoop {
 
     pub(super) fn advance(&mut self, id: u64) {
         let Some(mut attempt) = self.attempts.remove(&id) else { return };
+        if starts_with_bind(&attempt) {
+            attempt.phase = Phase::Binding { bytes: [0; BIND_BYTES], length: 0 };
+        }
         match &mut attempt.phase {
             Phase::Connecting { .. } => self.finish_connect(id, attempt),
+            Phase::Binding { bytes, length } => {
+                match attempt.stream.read(&mut bytes[*length..]) {
+                    Ok(count @ 1..) => *length += count,
+                    Err(error) if is_transient(&error) => {}
+                    Ok(0) | Err(_) => return self.parts.counters.count(FailureKind::Failed),
+                }
+                match decode_bind(bytes) {
+                    _ if *length < BIND_BYTES => drop(self.attempts.insert(id, attempt)),
+                    Some(ticket) => self.handle_bind(id, ticket, attempt.stream, attempt.remote),
+                    None => self.parts.counters.count(FailureKind::Failed),
+                }
+            }
             Phase::Handshake { handshake, wanted, .. } => {
                 let times = (attempt.started, Instant::now());
                 let known =
@@ -334,17 +381,42 @@ impl EventLoop {
         match first {
             Some(connected) => {
                 dial.addresses.extend(waiting.into_iter().map(|(remote, _)| remote));
-                let (remote, stream) = connected;
-                self.start_handshake(id, dial, remote, stream, started, deadline);
+                self.use_connection(id, *dial, connected, started, deadline);
             }
-            None => self.connect(dial, waiting, started, deadline),
+            None => self.connect(*dial, waiting, started, deadline),
         }
     }
 
-    fn start_handshake(
+    fn use_connection(
         &mut self,
         id: u64,
-        dial: Dial,
+        mut dial: Dial,
+        connected: Connecting,
+        started: Instant,
+        deadline: Instant,
+    ) {
+        let (remote, mut stream) = connected;
+        // The send buffer of a new socket has room for the bind.
+        if let Some(ticket) = dial.bind
+            && let Err(error) = stream.write_all(&encode_bind(&ticket))
+        {
+            dial.note_failure(remote, &error);
+            return self.connect(dial, Vec::new(), started, deadline);
+        }
+        match dial.goal {
+            Goal::Lane | Goal::Probe | Goal::Signalling => {
+                self.start_handshake(id, dial, remote, stream, started, deadline);
+            }
+            Goal::Answer(_) => self.accept_handshake(stream, remote, Instant::now()),
+            Goal::RelayLeg(ticket) => self.add_relay_leg(ticket, stream),
+        }
+    }
+
+    /// Starts the dialler's side of a handshake.
+    pub(super) fn start_handshake(
+        &mut self,
+        id: u64,
+        mut dial: Dial,
         remote: SocketAddr,
         stream: TcpStream,
         started: Instant,
@@ -353,17 +425,34 @@ impl EventLoop {
         let (expected, token, purpose) = (dial.peer.fingerprint, dial.token, dial.purpose);
         let rdma = &self.config.rdma;
         let mut params = self.params(purpose.features());
-        if purpose.is_for_workers() && rdma.offers(&dial.peer.name, Instant::now()) {
+        if purpose.is_for_workers()
+            && dial.route == Route::Direct
+            && rdma.offers(&dial.peer.name, Instant::now())
+        {
             params.features |= FEATURE_RDMA;
+        }
+        let mut silent = None;
+        if dial.is_relayed() {
+            // The dialler's choice binds the acceptor, so a relay never sees plaintext.
+            params.payload = Payload::Encrypted;
+        } else {
+            // The network works, so another route would only lead to the same slow dataplane.
+            dial.route_until = None;
+            silent = (dial.goal == Goal::Lane).then(|| Instant::now() + SILENCE_TIMEOUT);
         }
         let handshake =
             Handshake::dial(&self.tls, expected, &stream, params, (token, purpose), self.pairing());
-        let attempt =
-            |phase| Attempt { stream, remote, started, deadline, origin: Origin::Dialled(dial), phase };
+        let attempt = |phase| Attempt {
+            stream,
+            remote,
+            started,
+            deadline,
+            origin: Origin::Dialled(Box::new(dial)),
+            phase,
+        };
         match handshake {
             Ok(handshake) => {
                 let (handshake, wanted) = (Box::new(handshake), Progress::Writable);
-                let silent = Some(Instant::now() + SILENCE_TIMEOUT);
                 self.attempts.insert(id, attempt(Phase::Handshake { handshake, wanted, silent }));
                 self.advance(id);
             }
@@ -394,6 +483,10 @@ impl EventLoop {
                 polled.push(PollFd::new(stream.as_fd(), attempt.interest()));
             }
         }
+        for ((member, direction), connection) in &self.signalling.connections {
+            sources.push(Ready::Signalling(member.clone(), *direction));
+            polled.push(PollFd::new(connection.stream.as_fd(), connection.interest()));
+        }
         polled.push(PollFd::new(self.parts.wake.as_fd(), PollFlags::POLLIN));
         match poll(&mut polled, self.timeout(now)) {
             Ok(_) | Err(Errno::EINTR) => {}
@@ -410,7 +503,7 @@ impl EventLoop {
     }
 
     fn timeout(&self, now: Instant) -> PollTimeout {
-        let attempts = self.attempts.values().map(Attempt::due);
+        let attempts = self.attempts.values().map(Attempt::due).chain(self.calls.values().map(Call::due));
         let pauses = self.parts.acceptors.iter().filter_map(|acceptor| acceptor.paused_until(now));
         let due = attempts.chain(pauses).chain(self.queue.next_deadline());
         // Wake up even when idle, because the watchdog checks the iteration count.
@@ -458,6 +551,16 @@ impl EventLoop {
     }
 }
 
+/// Whether the first byte of an accepted connection is that of a bind.
+fn starts_with_bind(attempt: &Attempt) -> bool {
+    let (Origin::Accepted, Phase::Handshake { handshake, .. }) = (&attempt.origin, &attempt.phase) else {
+        return false;
+    };
+    let mut first = [0];
+    !handshake.is_answered() && attempt.stream.peek(&mut first).is_ok() && first[0] == BIND_MAGIC[0]
+}
+
+const AUXILIARY_DIALS_MAX: usize = 128;
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 /// The Connection Attempt Delay of RFC 8305, section 8.
 const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);

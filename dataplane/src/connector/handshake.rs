@@ -235,6 +235,16 @@ impl Handshake {
         self.incoming.has_begun()
     }
 
+    /// Whether the handshake has established a signalling connection instead of a lane.
+    pub(super) fn is_signalling(&self) -> bool {
+        matches!(self.state, State::Agreed(agreement) if Purpose::of(agreement.features) == Purpose::Signalling)
+    }
+
+    /// The authenticated node and the TLS session, which a signalling connection continues to use.
+    pub(super) fn into_session(self) -> Option<(Fingerprint, Connection)> {
+        Some((presented(&self.verifier)?, self.connection))
+    }
+
     /// Extracts the secrets. Call it only after [`Progress::Complete`].
     pub(super) fn finish(mut self) -> Result<Established, HandshakeError> {
         let State::Agreed(agreement) = self.state else {
@@ -457,10 +467,10 @@ impl Handshake {
         purpose: Purpose,
     ) -> Result<Negotiated, HandshakeError> {
         if Purpose::of(welcome.features & self.params.features) != purpose {
-            return Err(HandshakeError::Unsupported(if purpose == Purpose::Swarm {
-                "orders"
-            } else {
-                "tunnels"
+            return Err(HandshakeError::Unsupported(match purpose {
+                Purpose::Swarm => "orders",
+                Purpose::Signalling => "relays",
+                Purpose::Jobs | Purpose::Tunnels | Purpose::Stripes => "tunnels",
             }));
         }
         let ours = self.params.versions;

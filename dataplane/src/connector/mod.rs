@@ -5,6 +5,8 @@
 //! One thread ([`event_loop`]) does this for the whole node, so workers never wait for a handshake. It does not carry
 //! frames, choose workers or retry: it reports each established lane and failed dial to the [`LaneSink`]. The number
 //! and duration of incomplete handshakes are bounded.
+//!
+//! If a member cannot be dialled, the connection comes from another [route](routes). The handshake is the same.
 mod accept;
 mod attached;
 mod completion;
@@ -17,10 +19,15 @@ mod error;
 mod event_loop;
 mod handshake;
 mod incarnation;
+mod indirect;
 mod linger;
 mod rdma_setup;
 mod record_reader;
+mod relay_setup;
+mod rendezvous;
 pub(crate) mod resolve;
+mod routes;
+mod signalling;
 pub(crate) mod socket;
 mod task;
 pub(crate) mod tls;
@@ -37,9 +44,9 @@ use dwcp_abi::bpf::TUNNEL_DSCP;
 use dwcp_abi::wire::hello::{
     FEATURE_ARCHIVES, FEATURE_COMPARE, FEATURE_DEFERRAL, FEATURE_DICTIONARIES, FEATURE_EARLY_REPORT,
     FEATURE_HISTORY, FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SAFEGUARDS, FEATURE_SCHEDULE,
-    FEATURE_SPARSE, FEATURE_SPECULATION, FEATURE_STREAM_RESUME, FEATURE_STRIPE_LANE, FEATURE_STRIPING,
-    FEATURE_SWARM, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_TUNNEL, FEATURE_URGENT, FEATURE_WATCH, VERSIONS,
-    VersionRange,
+    FEATURE_SIGNALLING, FEATURE_SPARSE, FEATURE_SPECULATION, FEATURE_STREAM_RESUME, FEATURE_STRIPE_LANE,
+    FEATURE_STRIPING, FEATURE_SWARM, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_TUNNEL, FEATURE_URGENT,
+    FEATURE_WATCH, VERSIONS, VersionRange,
 };
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -47,10 +54,12 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 pub use crate::peer::PeerName;
 pub(crate) use accept::is_resource_exhaustion;
 pub use attached::{AttachedLane, LaneParameters};
-pub use config::{Payload, PeerConfig, PeerEntry, SocketOptions};
+pub use config::{Payload, PeerConfig, PeerEntry, Routing, SocketOptions};
 pub use counters::{ConnectorStats, Counters};
 pub(crate) use dial_error::{no_address, no_peer};
 pub use incarnation::Incarnation;
+pub use relay_setup::RelayLegs;
+pub use routes::Detour;
 
 use crate::identity::{Fingerprint, Identity};
 use crate::listeners::{Listeners, explain};
@@ -87,7 +96,7 @@ pub struct ConnectorLimits {
     /// Incomplete incoming handshakes per source (an IPv4 address or an IPv6 /64). A further connection replaces a slow
     /// one, or is closed immediately.
     pub accepting_per_source_max: usize,
-    /// Incomplete outgoing handshakes. Further dials are queued.
+    /// Incomplete outgoing handshakes of lanes. Further dials are queued.
     pub dialling_max: usize,
     /// Incomplete outgoing handshakes per peer. If this exceeded the peer's `accepting_per_source_max`, the peer would
     /// reject some of them.
@@ -132,10 +141,12 @@ pub struct LaneReady {
     pub remote: SocketAddr,
     /// Whether the lane is an [`AttachedLane`].
     pub is_attached: bool,
+    /// Set if this node has dialled the lane through a relay. Hold it while the lane is open.
+    pub detour: Option<Arc<Detour>>,
 }
 
 /// Which side opened a lane.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
     /// This node dialled.
     Dialled,
@@ -154,11 +165,13 @@ pub enum Purpose {
     Stripes,
     /// Pieces of orders, for a worker.
     Swarm,
+    /// Requests for connections on other routes. The connector keeps such a connection, so no [`LaneSink`] sees it.
+    Signalling,
 }
 
 impl Purpose {
     /// The feature bits that an acceptor offers, so that the dialler can choose the purpose.
-    const ALL_FEATURES: u64 = Self::Stripes.features() | Self::Swarm.features();
+    const ALL_FEATURES: u64 = Self::Stripes.features() | Self::Swarm.features() | Self::Signalling.features();
 
     /// The feature bits to offer in the handshake.
     const fn features(self) -> u64 {
@@ -167,6 +180,7 @@ impl Purpose {
             Self::Tunnels => FEATURE_TUNNEL | FEATURE_HISTORY | FEATURE_STRIPING,
             Self::Stripes => Self::Tunnels.features() | FEATURE_STRIPE_LANE,
             Self::Swarm => FEATURE_SWARM,
+            Self::Signalling => FEATURE_SIGNALLING,
         }
     }
 
@@ -174,14 +188,14 @@ impl Purpose {
     const fn is_for_workers(self) -> bool {
         match self {
             Self::Jobs | Self::Swarm => true,
-            Self::Tunnels | Self::Stripes => false,
+            Self::Tunnels | Self::Stripes | Self::Signalling => false,
         }
     }
 
     /// The DSCP of dialled lanes. It is set from the first packet, so that the eBPF programs can classify them.
     const fn dscp(self) -> u8 {
         match self {
-            Self::Jobs | Self::Swarm => 0,
+            Self::Jobs | Self::Swarm | Self::Signalling => 0,
             Self::Tunnels | Self::Stripes => TUNNEL_DSCP,
         }
     }
@@ -192,6 +206,8 @@ impl Purpose {
             if features & FEATURE_STRIPE_LANE != 0 { Self::Stripes } else { Self::Tunnels }
         } else if features & FEATURE_SWARM != 0 {
             Self::Swarm
+        } else if features & FEATURE_SIGNALLING != 0 {
+            Self::Signalling
         } else {
             Self::Jobs
         }
@@ -283,6 +299,8 @@ pub trait LaneSink: Send {
     fn dial_unanswered(&mut self, _peer: &PeerName, _text: &str) {}
     /// A peer is about to be dialled at this address.
     fn dialling(&mut self, _remote: SocketAddr) {}
+    /// Two members are connected to this node, and want it to relay their bytes.
+    fn relay_ready(&mut self, _legs: RelayLegs) {}
 }
 
 /// A running connector. Dropping it stops the thread.

@@ -410,8 +410,7 @@ fn the_next_address_is_tried_if_another_node_answers_first() {
         let (name, fingerprint) = (PeerName::from("peer"), peer.identity.fingerprint());
         let known = PeerEntry { name, fingerprint, address: String::new() };
         event_loop.peer_config = Arc::new(PeerConfig { peers: vec![known.clone()], ..PeerConfig::default() });
-        let (addresses, failures) = (addresses.into(), Vec::new());
-        let dial = Dial { peer: Arc::new(known), token: 0, purpose: Purpose::Jobs, addresses, failures };
+        let dial = Dial::new(Arc::new(known), addresses.into());
         let now = Instant::now();
         event_loop.connect(dial, others, now, now + TIMEOUT);
         let running = thread::spawn(move || event_loop.run());

@@ -43,6 +43,11 @@ impl Builder {
                     is_configured: matches!(message, Setup::Peer(_)),
                 });
             }
+            Setup::Roles(roles) => {
+                check("members", self.config.routing.members.len())?;
+                self.config.routing.members.push(*roles);
+            }
+            Setup::Relay(relay) => self.config.routing.relay_bytes_per_s = relay.bytes_per_s,
             Setup::Export(export) => {
                 check("exports", self.config.exports.len())?;
                 self.config.exports.push(Export::from_message(export)?);
@@ -128,6 +133,7 @@ pub(super) fn for_connector(config: &RuntimeConfig) -> crate::connector::PeerCon
     });
     crate::connector::PeerConfig {
         peers: peers.collect(),
+        routing: config.routing.clone(),
         payload: if transport.encrypt { Payload::Encrypted } else { Payload::PlaintextIfBoth },
         connect_timeout: Duration::from_millis(u64::from(transport.connect_timeout_ms.clamp(100, 600_000))),
         socket: SocketOptions {

@@ -360,6 +360,9 @@ impl Server {
             (NodeCounter::BaselinesFound, baselines.found),
             (NodeCounter::DictionaryBytes, running.node.dictionaries.memory_bytes()),
             (NodeCounter::TunnelMemoryBytes, running.tunnels.context_bytes()),
+            (NodeCounter::RelayBytes, running.tunnels.relay_bytes()),
+            (NodeCounter::RelayConnections, running.tunnels.relay_connections()),
+            (NodeCounter::RelayedPeers, connector.relayed_peers),
         ];
         for (counter, value) in counted {
             stats.set(counter, value);

@@ -17,7 +17,9 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use super::config_builder::for_connector;
 use super::server::{Paths, ServeError, ServiceManager};
 use super::worker_count::default_workers;
-use crate::connector::{Connector, ConnectorConfig, DialFailed, Direction, LaneReady, LaneSink, Purpose};
+use crate::connector::{
+    Connector, ConnectorConfig, DialFailed, Direction, LaneReady, LaneSink, Purpose, RelayLegs,
+};
 use crate::identity::Identity;
 use crate::kernel_features::WorkerUp;
 use crate::peer::PeerName;
@@ -299,6 +301,7 @@ impl LaneSink for Sink {
             Purpose::Jobs => self.count_job_lane(&lane),
             // The swarm thread counts and dials the lanes of its links.
             Purpose::Swarm => {}
+            Purpose::Signalling => return,
             Purpose::Tunnels | Purpose::Stripes => {
                 return self.tunnels.post(TunnelMessage::Lane(Box::new(lane)));
             }
@@ -311,6 +314,10 @@ impl LaneSink for Sink {
         if replaces_attached {
             (0..self.node.worker_count()).for_each(|worker| self.node.post(worker, Inbox::RetireAttached));
         }
+    }
+
+    fn relay_ready(&mut self, legs: RelayLegs) {
+        self.tunnels.post(TunnelMessage::Relay(legs));
     }
 
     fn peer_cloned(&mut self, peer: &PeerName, text: &str) {
@@ -335,6 +342,7 @@ impl LaneSink for Sink {
                 return self.tunnels.post(TunnelMessage::DialFailed(failed));
             }
             Purpose::Swarm => return self.swarms.dial_failed(failed),
+            Purpose::Signalling => return,
         }
         let mut pool = self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let is_known = pool.is_failing(&failed.peer);

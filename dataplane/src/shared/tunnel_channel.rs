@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use crate::connector::{DialFailed, LaneReady};
+use crate::connector::{DialFailed, LaneReady, RelayLegs};
 use crate::peer::PeerName;
 use crate::runtime_config::RuntimeConfig;
 
@@ -15,8 +15,16 @@ use crate::runtime_config::RuntimeConfig;
 pub struct Tunnels {
     messages: Sender<TunnelMessage>,
     wake: Arc<EventFd>,
-    iterations: Arc<AtomicU64>,
-    context_bytes: Arc<AtomicU64>,
+    counters: Arc<TunnelCounters>,
+}
+
+/// The values that the tunnel thread publishes. They guard no other data, so relaxed ordering is enough.
+#[derive(Debug, Default)]
+pub(crate) struct TunnelCounters {
+    pub(crate) iterations: AtomicU64,
+    pub(crate) context_bytes: AtomicU64,
+    pub(crate) relay_bytes: AtomicU64,
+    pub(crate) relay_connections: AtomicU64,
 }
 
 /// A message to the tunnel thread. Only the connector and IPC send them, both at a bounded rate.
@@ -28,6 +36,8 @@ pub enum TunnelMessage {
     Lane(Box<LaneReady>),
     /// A dial for tunnel lanes failed.
     DialFailed(DialFailed),
+    /// Relay the bytes between two members.
+    Relay(RelayLegs),
     /// Measure the RTT.
     Ping {
         /// The peer to ping.
@@ -44,8 +54,7 @@ pub enum TunnelMessage {
 pub struct TunnelInbox {
     pub(crate) messages: Receiver<TunnelMessage>,
     pub(crate) wake: Arc<EventFd>,
-    pub(crate) iterations: Arc<AtomicU64>,
-    pub(crate) context_bytes: Arc<AtomicU64>,
+    pub(crate) counters: Arc<TunnelCounters>,
 }
 
 impl Tunnels {
@@ -57,28 +66,33 @@ impl Tunnels {
         let flags = EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK;
         let wake = Arc::new(EventFd::from_flags(flags).map_err(io::Error::from)?);
         let (sender, messages) = unbounded();
-        let (iterations, context_bytes) = (Arc::<AtomicU64>::default(), Arc::<AtomicU64>::default());
-        let tunnels = Self {
-            messages: sender,
-            wake: Arc::clone(&wake),
-            iterations: Arc::clone(&iterations),
-            context_bytes: Arc::clone(&context_bytes),
-        };
-        Ok((tunnels, TunnelInbox { messages, wake, iterations, context_bytes }))
+        let counters = Arc::<TunnelCounters>::default();
+        let tunnels = Self { messages: sender, wake: Arc::clone(&wake), counters: Arc::clone(&counters) };
+        Ok((tunnels, TunnelInbox { messages, wake, counters }))
     }
 
     /// Iterations of the event loop. It runs at least once a second, so an unchanged value means that it hangs.
     #[must_use]
     pub fn iterations(&self) -> u64 {
-        // Relaxed: the counter guards no other data.
-        self.iterations.load(Ordering::Relaxed)
+        self.counters.iterations.load(Ordering::Relaxed)
     }
 
     /// Memory used for compression history, in bytes.
     #[must_use]
     pub fn context_bytes(&self) -> u64 {
-        // Relaxed: the counter guards no other data.
-        self.context_bytes.load(Ordering::Relaxed)
+        self.counters.context_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The bytes that this node has relayed for other members.
+    #[must_use]
+    pub fn relay_bytes(&self) -> u64 {
+        self.counters.relay_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The number of connections that this node is relaying.
+    #[must_use]
+    pub fn relay_connections(&self) -> u64 {
+        self.counters.relay_connections.load(Ordering::Relaxed)
     }
 
     /// Sends a message to the thread.

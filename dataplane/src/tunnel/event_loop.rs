@@ -17,6 +17,7 @@ use super::local_socket;
 use super::pacing::Pacer;
 use super::peer::Peer;
 use super::poller::{Poller, Ready, Source};
+use super::relay::Relay;
 use super::stats::Reporter;
 use super::target::Target;
 use crate::connector::resolve::Resolver;
@@ -45,6 +46,7 @@ pub(super) struct EventLoop {
     scratch: Vec<u8>,
     reporter: Reporter,
     pacer: Pacer,
+    relay: Relay,
     start: Instant,
     next_housekeeping: Instant,
     next_stripe_update: Instant,
@@ -99,6 +101,7 @@ impl EventLoop {
             scratch: vec![0; SCRATCH_BYTES],
             reporter: Reporter::new(start),
             pacer: Pacer::new(start),
+            relay: Relay::new(start),
             start,
             next_housekeeping: start,
             next_stripe_update: start,
@@ -112,7 +115,7 @@ impl EventLoop {
         let mut progress = Progress::Done;
         while !self.is_stopping {
             ready.clear();
-            self.inbox.iterations.fetch_add(1, Ordering::Relaxed);
+            self.inbox.counters.iterations.fetch_add(1, Ordering::Relaxed);
             if let Err(error) = self.poller.wait(self.timeout_ms(progress), &mut ready) {
                 // Nothing works without epoll. This exit makes the process restart.
                 return tracing::error!(%error, "epoll failed in the tunnel thread");
@@ -126,6 +129,7 @@ impl EventLoop {
                 self.update_stripes();
             }
             progress = self.work();
+            self.relay.work(&mut self.scratch, &mut self.poller, Instant::now());
             self.poll_targets();
             for (token, rtt_ns, text) in self.pongs.drain(..) {
                 self.node.post(REPORTING_WORKER, Inbox::Pong { token, rtt_ns, text });
@@ -141,13 +145,14 @@ impl EventLoop {
     }
 
     fn timeout_ms(&self, progress: Progress) -> u16 {
-        match progress {
+        let of_tunnels = match progress {
             Progress::More => 0,
             Progress::Done if self.peers.values().any(Peer::is_striping) => STRIPE_UPDATE_MS,
             Progress::Done if self.peers.values().any(Peer::has_delayed_acks) => ACK_DELAY_MS,
             Progress::Done if self.peers.is_empty() && self.listeners.is_empty() => IDLE_MS,
             Progress::Done => HOUSEKEEPING_MS,
-        }
+        };
+        self.relay.timeout_ms().map_or(of_tunnels, |of_relay| of_relay.min(of_tunnels))
     }
 
     fn take_ready(&mut self, source: Source, ready: Ready) {
@@ -166,6 +171,7 @@ impl EventLoop {
                     self.target_is_writable(id);
                 }
             }
+            Source::Relayed(id) => self.relay.handle_ready(id),
             Source::Lane(peer, lane) => {
                 if let Some(peer) = self.peers.get_mut(&peer) {
                     peer.lane_is_ready(lane, ready);
@@ -214,6 +220,7 @@ impl EventLoop {
                         peer.dial_failed(failed.lanes, failed.reason.clone(), cx);
                     });
                 }
+                TunnelMessage::Relay(legs) => self.relay.add(legs, &self.config, &mut self.poller),
                 TunnelMessage::Ping { peer, token } => self.ping(&peer, token),
                 TunnelMessage::Stop => self.is_stopping = true,
             }
@@ -233,7 +240,7 @@ impl EventLoop {
         let has_lane = self.peers.get(name).is_some_and(Peer::has_lane);
         let obstacle = match self.config.peer(name) {
             None => Some(no_peer(name)),
-            Some(peer) => (peer.address.is_empty() && !has_lane).then(|| no_address(name)),
+            Some(peer) => (!self.config.can_dial(peer) && !has_lane).then(|| no_address(name)),
         };
         if let Some(text) = obstacle {
             return self.node.post(REPORTING_WORKER, Inbox::Pong { token, rtt_ns: 0, text });
@@ -248,6 +255,7 @@ impl EventLoop {
     fn apply_config(&mut self, config: Arc<RuntimeConfig>) {
         let previous = std::mem::replace(&mut self.config, Arc::clone(&config));
         self.compressor.configure(&config.transport);
+        self.relay.configure(&config, &mut self.poller);
         let (poller, node) = (&mut self.poller, &self.node);
         self.listeners.retain(|_, listener| {
             if let Some(tunnel) = config.tunnels.iter().find(|tunnel| tunnel.listen == listener.tunnel.listen)
@@ -350,7 +358,10 @@ impl EventLoop {
         }
         self.maintain_lanes(now);
         let context_bytes: usize = self.peers.values().map(Peer::context_bytes).sum();
-        self.inbox.context_bytes.store(context_bytes as u64, Ordering::Relaxed);
+        let counters = &self.inbox.counters;
+        counters.context_bytes.store(context_bytes as u64, Ordering::Relaxed);
+        counters.relay_bytes.store(self.relay.copied_bytes, Ordering::Relaxed);
+        counters.relay_connections.store(self.relay.connections() as u64, Ordering::Relaxed);
         self.pacer.update(&self.node, &self.config, &mut self.peers, now);
         let peers = self.peers.iter().map(|(name, peer)| (name.clone(), peer.report()));
         if let Some(report) = self.reporter.poll(now, self.listeners.values(), peers) {
@@ -365,7 +376,7 @@ impl EventLoop {
             config.stays_connected(name) || config.tunnels.iter().any(|tunnel| tunnel.peer == *name)
         };
         let known: Vec<PeerName> = self.peers.keys().cloned().collect();
-        for peer in config.peers.iter().filter(|peer| !peer.address.is_empty()) {
+        for peer in config.peers.iter().filter(|peer| config.can_dial(peer)) {
             if wanted(&peer.name) && !self.peers.contains_key(&peer.name) {
                 let new = Peer::new(peer.name.clone(), self.poller.number(), now);
                 self.peers.insert(peer.name.clone(), new);

@@ -2,6 +2,7 @@
 //! [`super::peer`].
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::bpf::TUNNEL_DSCP;
@@ -13,7 +14,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 use super::compression::DecompressError;
 use super::pacing::PacingState;
-use crate::connector::{Incarnation, LaneReady, Purpose, socket::set_dscp};
+use crate::connector::{Detour, Incarnation, LaneReady, Purpose, socket::set_dscp};
 use crate::pacing::PacingDecision;
 use crate::tls_record::{BODY_MAX, HEADER_LENGTH, Opened, Opener, RecordError, Sealer, sealed_length};
 
@@ -41,6 +42,8 @@ pub(super) struct Lane {
     retired: Option<Instant>,
     /// Shows the connector that this incarnation of the peer still has a lane.
     _incarnation: Incarnation,
+    /// Set if this node has dialled the lane through a relay.
+    detour: Option<Arc<Detour>>,
 }
 
 struct Keys {
@@ -104,6 +107,7 @@ impl Lane {
             paced: PacingState::new(Instant::now()),
             retired: None,
             _incarnation: ready.incarnation,
+            detour: ready.detour,
         })
     }
 
@@ -194,8 +198,10 @@ impl Lane {
         if self.retired.is_some() {
             return Ok(false);
         }
+        // A lane that no longer needs its relay is replaced in the same way as one whose key is used up.
+        let is_obsolete = self.detour.as_ref().is_some_and(|detour| detour.is_obsolete());
         if let Some(keys) = &mut self.keys
-            && (keys.sealer.needs_retirement() || keys.opener.needs_retirement())
+            && (is_obsolete || keys.sealer.needs_retirement() || keys.opener.needs_retirement())
         {
             (self.outbound_at, self.outbound) = (0, keys.sealer.seal_close_notify()?.to_vec());
             self.retired = Some(Instant::now());

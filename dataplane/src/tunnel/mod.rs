@@ -4,6 +4,8 @@
 //! never queues behind bulk data in a socket.
 //!
 //! Each node decides which targets its peers may reach ([`crate::runtime_config::RuntimeConfig::allows_tunnel`]).
+//!
+//! The same thread copies the bytes of the connections that this node [relays](relay) for other members.
 mod compression;
 mod event_loop;
 mod history;
@@ -13,6 +15,9 @@ mod local_socket;
 mod pacing;
 mod peer;
 mod poller;
+mod relay;
+#[cfg(test)]
+mod relay_tests;
 mod stats;
 mod target;
 

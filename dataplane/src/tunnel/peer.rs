@@ -322,7 +322,7 @@ impl Peer {
 
     fn handle_refused(&mut self, key: ConnectionKey, text: &str, cx: &mut LoopContext<'_>) {
         // If there is no lane, add the reason.
-        let is_out_of_reach = cx.config.peer(&self.name).is_some_and(|peer| peer.address.is_empty());
+        let is_out_of_reach = cx.config.peer(&self.name).is_some_and(|peer| !cx.config.can_dial(peer));
         let why = if is_out_of_reach { Some(no_address(&self.name)) } else { self.last_dial_error.clone() };
         let why = why.filter(|_| !self.has_lane());
         let text = why.map_or_else(|| text.to_owned(), |why| format!("{text}: {why}"));

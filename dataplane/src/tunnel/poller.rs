@@ -22,6 +22,8 @@ pub(super) enum Source {
     Lane(PeerName, TunnelLane),
     /// A local application's socket.
     LocalSocket(PeerName, ConnectionKey),
+    /// Either leg of a relayed connection.
+    Relayed(u64),
 }
 
 /// The readiness of a source.

@@ -36,8 +36,9 @@ pub use paths::{
 pub use schedule::{IncomingLease, IncomingUrgency, LocalGrant, LocalUrgency};
 pub use setup::{
     ALL_PEERS, ATTACH_ERROR_TEXT_MAX, Access, Admission, Attach, AttachError, Attached, CONGESTION_AUTO,
-    Class, ConfigEnd, ENVELOPE_MAX, Ebpf, Export, Fairness, GuardMode, LogLevel, PathClassification, Peer,
-    Rdma, Selector, SelectorKind, Setup, Transport, Tunnel, TunnelAllow, envelope, strings,
+    Class, ConfigEnd, ENVELOPE_MAX, Ebpf, Export, Fairness, GuardMode, LogLevel, MemberRoles,
+    PathClassification, Peer, Rdma, RelayRate, Selector, SelectorKind, Setup, Transport, Tunnel, TunnelAllow,
+    envelope, strings,
 };
 pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 pub use watch::{
@@ -46,7 +47,7 @@ pub use watch::{
 };
 
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.
-pub const IPC_VERSION: u32 = 24;
+pub const IPC_VERSION: u32 = 25;
 
 /// The DSCP that marks the connections that the dataplane makes to its own host on behalf of peers. It is from the
 /// local-use pool (RFC 2474 §6). These connections belong to the dataplane's fully privileged user, so control needs

@@ -5,7 +5,7 @@
 //! control ◄─ Attached + SCM_RIGHTS ─────────────── dataplane   memfd per worker and one for the node, then per
 //!                                                              worker: command doorbell, event doorbell (eventfds)
 //!         ◄─ or AttachError ──────────────────────             the dataplane cannot start, and exits
-//! control ── Transport, Peer…, Member…, Export…, Tunnel…, TunnelAllow…,
+//! control ── Transport, Peer…, Member…, Roles…, Relay, Export…, Tunnel…, TunnelAllow…,
 //!            Ebpf, Class…, Selector…, Rdma, Admission,
 //!            ModelPart…, ModelEnd,                            only at first, and if the model or its role changed
 //!            ConfigEnd ────────────────────────► dataplane   the full configuration; applied at ConfigEnd
@@ -46,6 +46,10 @@ messages! {
         ModelEnd(ModelEnd) = 14,
         /// A cluster member that is not a configured peer. It has only the rights that list it by name.
         Member(Peer<'a>) = 15,
+        /// How one member of the cluster is reached, and how it helps others. This node is listed too.
+        Roles(MemberRoles) = 16,
+        /// The limit on the traffic that this node relays. Without it, the node relays nothing.
+        Relay(RelayRate) = 17,
     }
 }
 
@@ -245,6 +249,24 @@ records! {
         pub pacing_bytes_per_s: u64,
         /// 1 = always keep lanes to the peer, so that it can start jobs without this node's address.
         pub stay_connected: bool,
+    }
+
+    /// A member's part in the routes between members.
+    pub struct MemberRoles {
+        /// SHA-256 of its certificate.
+        pub fingerprint: [u8; 32],
+        /// 1 = it has no address, and keeps signalling connections to the rendezvous members and the relays.
+        pub dials_out: bool,
+        /// 1 = it passes requests on to members that dial out.
+        pub is_rendezvous: bool,
+        /// 1 = it relays connections.
+        pub is_relay: bool,
+    }
+
+    /// This node's service as a relay.
+    pub struct RelayRate {
+        /// The limit for all connections and both directions together; 0 = this node is not a relay.
+        pub bytes_per_s: u64,
     }
 
     /// A directory that peers may use.

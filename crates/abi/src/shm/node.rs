@@ -67,6 +67,12 @@ counters! {
         AcceptFailedNs = 23, "accept_failed_ns", Gauge;
         /// User and system CPU time of the dataplane.
         CpuNs = 24, "cpu_ns", Counter;
+        /// Bytes that this node has relayed for other members.
+        RelayBytes = 25, "relay_bytes", Counter;
+        /// Connections that this node is relaying.
+        RelayConnections = 26, "relay_connections", Gauge;
+        /// Peers to which this node has dialled open lanes through a relay.
+        RelayedPeers = 27, "relayed_peers", Gauge;
     }
 }
 

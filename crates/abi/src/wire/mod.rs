@@ -43,6 +43,7 @@ mod report;
 mod rule_text;
 mod safeguards;
 mod schedule;
+pub mod signalling;
 mod stream;
 pub mod swarm;
 mod sync;

@@ -15,7 +15,8 @@ impl LaneIo {
         let name = cx.node.peer_name(peer);
         // A peer without an address opens the lanes itself. The missing address is an error only while the peer has no
         // lane.
-        let has_no_address = cx.node.config().peer(&name).is_some_and(|peer| peer.address.is_empty());
+        let config = cx.node.config();
+        let has_no_address = config.peer(&name).is_some_and(|peer| !config.can_dial(peer));
         cx.lane_pool().record_request(&name, lanes);
         if lanes > 0 && has_no_address && cx.lane_pool().lanes(&name).0 > 0 {
             return;

@@ -1,5 +1,6 @@
 //! The state of a lane: its socket, two small buffers, keys, and progress in both directions.
 use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_abi::wire::hello::FEATURE_DICTIONARIES;
@@ -11,7 +12,7 @@ use super::decryption::Decryption;
 use super::pieces::PieceLane;
 use super::receive::ReceiveState;
 use super::socket::Socket;
-use crate::connector::{Direction, Incarnation, LaneReady};
+use crate::connector::{Detour, Direction, Incarnation, LaneReady};
 use crate::dictionaries::Holder;
 use crate::identity::Fingerprint;
 use crate::tls_record::{LaneSecrets, Opener, RecordError, Sealer};
@@ -30,6 +31,8 @@ pub(super) struct Lane {
     peer_crc: u32,
     /// The configured address that was dialled; `None` if the peer dialled, or if the lane is attached.
     pub(super) dialled: Option<String>,
+    /// Set if this node has dialled the lane through a relay.
+    pub(super) detour: Option<Arc<Detour>>,
     /// The lane is a [`crate::connector::AttachedLane`].
     pub(super) is_attached: bool,
     /// The peer's incarnation. Holding it shows the connector that this process still has a lane.
@@ -166,6 +169,7 @@ impl Lane {
             fingerprint: ready.fingerprint,
             peer_crc: checksum(&ready.peer.0),
             dialled,
+            detour: ready.detour,
             is_attached: ready.is_attached,
             incarnation: ready.incarnation,
             socket,

@@ -154,6 +154,10 @@ impl LaneIo {
             cx.input(Input::PeerLeft { lane: id });
         }
         if !std::mem::replace(&mut lane.is_closing, true) {
+            if let Some(detour) = lane.detour.as_ref().filter(|_| reason.code != ErrorCode::Ok) {
+                detour.record_failure();
+                reason.text = format!("{} (through the relay `{}`)", reason.text, detour.relay).into();
+            }
             let (code, why, rdma) = (reason.code, &*reason.text, lane.socket.is_rdma());
             if code != ErrorCode::Ok {
                 cx.stats.add(Counter::LanesLost, 1);
@@ -218,7 +222,7 @@ impl LaneIo {
         self.close_outdated(cx, codec, config);
     }
 
-    /// Closes the lanes of peers that were removed, or whose identity or address has changed.
+    /// Closes the lanes of peers that were removed, or whose identity, address or route has changed.
     fn close_outdated(&mut self, cx: &mut Context, codec: &mut Codec, config: &RuntimeConfig) {
         let reason = |lane: &Lane| match config.peer(&cx.node.peer_name(lane.info.peer)) {
             None => {
@@ -230,6 +234,9 @@ impl LaneIo {
             // The old address may be dead, and TCP takes half a minute to detect that.
             Some(peer) if lane.dialled.as_ref().is_some_and(|address| *address != peer.address) => {
                 Some(CloseReason::new(ErrorCode::Ok, "the peer's address has changed"))
+            }
+            Some(_) if lane.detour.as_ref().is_some_and(|detour| detour.is_obsolete()) => {
+                Some(CloseReason::new(ErrorCode::Ok, "the relay is no longer needed"))
             }
             Some(_) => None,
         };

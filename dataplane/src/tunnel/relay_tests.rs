@@ -1,0 +1,253 @@
+//! The routes between real connectors on loopback, with real tunnel threads as their relays.
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use dwcp_abi::ipc::MemberRoles;
+use tempfile::TempDir;
+
+use crate::connector::{
+    Connector, ConnectorConfig, DialFailed, DialRequest, Direction, LaneReady, LaneSink, Payload, PeerConfig,
+    PeerEntry, Purpose, RelayLegs, Routing,
+};
+use crate::identity::{Fingerprint, Identity};
+use crate::runtime_config::{Peer, RuntimeConfig};
+use crate::shared::{SharedState, TunnelMessage, Tunnels, random_bytes};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const UNLIMITED: u64 = 1 << 32;
+
+struct Node {
+    name: &'static str,
+    fingerprint: Fingerprint,
+    connector: Connector,
+    tunnels: Tunnels,
+    results: Receiver<Result<LaneReady, DialFailed>>,
+    relay_bytes_per_s: u64,
+    _directory: TempDir,
+}
+
+struct Sink {
+    results: Sender<Result<LaneReady, DialFailed>>,
+    tunnels: Tunnels,
+}
+
+impl LaneSink for Sink {
+    fn lane_ready(&mut self, lane: LaneReady) {
+        self.results.send(Ok(lane)).ok();
+    }
+    fn dial_failed(&mut self, failed: DialFailed) {
+        self.results.send(Err(failed)).ok();
+    }
+    fn relay_ready(&mut self, legs: RelayLegs) {
+        self.tunnels.post(TunnelMessage::Relay(legs));
+    }
+}
+
+impl Node {
+    fn listening(name: &'static str, relay_bytes_per_s: u64) -> Self {
+        Self::open(name, vec![SocketAddr::from(([127, 0, 0, 1], 0))], relay_bytes_per_s)
+    }
+
+    fn dialling_out(name: &'static str) -> Self {
+        Self::open(name, Vec::new(), 0)
+    }
+
+    fn open(name: &'static str, listen: Vec<SocketAddr>, relay_bytes_per_s: u64) -> Self {
+        let (identity, directory) = (Identity::generate().unwrap(), TempDir::new().unwrap());
+        let (tunnels, inbox) = Tunnels::channel().unwrap();
+        let (sender, results) = unbounded();
+        let sink = Box::new(Sink { results: sender, tunnels: tunnels.clone() });
+        let connector = Connector::open(ConnectorConfig::new(listen, 1, 1 << 20), &identity, sink).unwrap();
+        super::start(inbox, connector.handle(), SharedState::for_tests(directory.path())).unwrap();
+        let fingerprint = identity.fingerprint();
+        Self { name, fingerprint, connector, tunnels, results, relay_bytes_per_s, _directory: directory }
+    }
+
+    fn address(&self) -> String {
+        self.connector.addresses().first().map(ToString::to_string).unwrap_or_default()
+    }
+
+    /// Makes this node a member of a cluster, in which it knows each other member at `address_of`.
+    fn configure(&self, members: &[&Self], address_of: impl Fn(&Self) -> String) {
+        let mut routing = Routing { members: Vec::new(), relay_bytes_per_s: self.relay_bytes_per_s };
+        let (mut entries, mut peers) = (Vec::new(), Vec::new());
+        for member in members {
+            let (fingerprint, dials_out) = (member.fingerprint, member.address().is_empty());
+            let (is_rendezvous, is_relay) = (member.name.starts_with("hub"), member.relay_bytes_per_s > 0);
+            routing.members.push(MemberRoles {
+                fingerprint: fingerprint.0,
+                dials_out,
+                is_rendezvous,
+                is_relay,
+            });
+            if member.name != self.name {
+                let (name, address) = (member.name.into(), address_of(member));
+                entries.push(PeerEntry { name: member.name.into(), fingerprint, address: address.clone() });
+                peers.push(Peer {
+                    name,
+                    fingerprint,
+                    address,
+                    pacing_bytes_per_s: 0,
+                    stay_connected: false,
+                    is_configured: false,
+                });
+            }
+        }
+        let config = RuntimeConfig { peers, routing: routing.clone(), ..RuntimeConfig::default() };
+        self.tunnels.post(TunnelMessage::Config(Arc::new(config)));
+        let config = PeerConfig {
+            peers: entries,
+            routing,
+            payload: Payload::PlaintextIfBoth,
+            ..PeerConfig::default()
+        };
+        self.connector.handle().set_config(Arc::new(config));
+    }
+
+    fn request(&self, peer: &str, lanes: u16) {
+        let request = DialRequest { peer: peer.into(), lanes, token: 7, purpose: Purpose::Jobs };
+        self.connector.handle().dial(request).unwrap();
+    }
+
+    fn result(&self) -> Result<LaneReady, DialFailed> {
+        self.results.recv_timeout(TIMEOUT).unwrap()
+    }
+
+    /// Returns both ends of a new lane. The first dials fail if the peer has no signalling connection yet.
+    fn connect(&self, peer: &Self) -> [LaneReady; 2] {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            self.request(peer.name, 1);
+            match self.result() {
+                Ok(lane) => return [lane, peer.result().unwrap()],
+                Err(failed) => assert!(
+                    failed.reason.contains("has not connected") && Instant::now() < deadline,
+                    "{failed:?}"
+                ),
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.tunnels.post(TunnelMessage::Stop);
+    }
+}
+
+fn form(members: &[&Node]) {
+    members.iter().for_each(|member| member.configure(members, Node::address));
+}
+
+/// Sends bytes from one end to the other, and then closes the lane.
+fn transfer(from: LaneReady, to: LaneReady, length: usize) {
+    let (bytes, mut received) = (random_bytes(length, 1), Vec::new());
+    let (mut input, mut output) = (TcpStream::from(from.fd), TcpStream::from(to.fd));
+    output.set_read_timeout(Some(TIMEOUT)).unwrap();
+    thread::scope(|scope| {
+        let bytes = &bytes;
+        scope.spawn(move || input.write_all(bytes).unwrap());
+        output.read_to_end(&mut received).unwrap();
+    });
+    assert!(received == bytes, "{} of {length} bytes", received.len());
+}
+
+fn relay_of(lane: &LaneReady) -> Option<String> {
+    lane.detour.as_ref().map(|detour| detour.relay.to_string())
+}
+
+#[test]
+fn a_member_without_an_address_dials_back_although_a_rendezvous_member_is_dead() {
+    let (hub, dead, caller) =
+        (Node::listening("hub", 0), Node::listening("hub2", 0), Node::listening("caller", 0));
+    let shop = Node::dialling_out("shop");
+    // The second rendezvous member has no configuration, so it never answers.
+    [&hub, &caller, &shop]
+        .iter()
+        .for_each(|node| node.configure(&[&hub, &dead, &caller, &shop], Node::address));
+    for node in [&hub, &caller] {
+        let [near, far] = node.connect(&shop);
+        assert_eq!((near.direction, far.direction, far.token), (Direction::Dialled, Direction::Accepted, 7));
+        assert_eq!((far.peer.to_string(), relay_of(&near)), (node.name.to_owned(), None));
+        transfer(near, far, 100_000);
+    }
+    // More lanes than a peer has slots for.
+    caller.request("shop", 20);
+    for _ in 0..20 {
+        drop((caller.result().unwrap(), shop.result().unwrap()));
+    }
+}
+
+#[test]
+fn a_relay_joins_two_members_without_an_address_within_its_rate() {
+    let (mut hub, one, other) =
+        (Node::listening("hub", 0), Node::dialling_out("one"), Node::dialling_out("other"));
+    form(&[&hub, &one, &other]);
+    one.request("other", 1);
+    assert!(one.result().unwrap_err().reason.contains("the cluster has no relay"));
+
+    hub.relay_bytes_per_s = 4_000_000;
+    form(&[&hub, &one, &other]);
+    let [near, far] = one.connect(&other);
+    assert_eq!(relay_of(&near).as_deref(), Some("hub"));
+    assert!(near.secrets.is_some() && far.secrets.is_some(), "both ends allow plaintext");
+    let started = Instant::now();
+    transfer(far, near, 2_200_000);
+    assert!(started.elapsed() > Duration::from_millis(490), "{:?}", started.elapsed());
+
+    // Only the relay knows that it has stopped.
+    let [near, _far] = one.connect(&other);
+    hub.relay_bytes_per_s = 0;
+    hub.configure(&[&hub, &one, &other], Node::address);
+    let mut stream = TcpStream::from(near.fd);
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    assert_eq!(stream.read(&mut [0]).unwrap(), 0);
+    one.request("other", 1);
+    let reason = one.result().unwrap_err().reason;
+    assert!(reason.contains("through the relay `hub`: `hub` reports that it is not a relay"), "{reason}");
+}
+
+#[test]
+fn relays_replace_a_direct_path_and_each_other_until_it_is_back() {
+    let (first, second) = (Node::listening("hub1", UNLIMITED), Node::listening("hub2", UNLIMITED));
+    let (caller, target) = (Node::listening("caller", 0), Node::listening("target", 0));
+    let members = [&first, &second, &caller, &target];
+    form(&members);
+    // A listener with a full backlog drops SYNs, as a dead path does.
+    let black_hole = TcpListener::bind("127.0.0.1:0").unwrap();
+    nix::sys::socket::listen(&black_hole, nix::sys::socket::Backlog::new(0).unwrap()).unwrap();
+    let dead = black_hole.local_addr().unwrap();
+    let _backlog = TcpStream::connect(dead).unwrap();
+    caller.configure(
+        &members,
+        |member| if member.name == "target" { dead.to_string() } else { member.address() },
+    );
+
+    let lanes = [caller.connect(&target), caller.connect(&target)];
+    assert!(lanes.iter().all(|[near, _]| relay_of(near).as_deref() == Some("hub1")));
+    lanes[0][0].detour.as_ref().unwrap().record_failure();
+    let [near, far] = caller.connect(&target);
+    assert_eq!(relay_of(&near).as_deref(), Some("hub2"));
+    transfer(near, far, 8_000_000);
+
+    caller.configure(&members, Node::address);
+    let deadline = Instant::now() + TIMEOUT;
+    while !lanes[1][0].detour.as_ref().unwrap().is_obsolete() {
+        assert!(Instant::now() < deadline, "the direct path is not probed");
+        thread::sleep(Duration::from_millis(50));
+    }
+    assert_eq!(relay_of(&caller.connect(&target)[0]), None);
+
+    drop(target);
+    caller.request("target", 1);
+    let reason = caller.result().unwrap_err().reason;
+    assert!(
+        ["`hub1` reports", "`hub2` reports", "Connection refused"].iter().all(|part| reason.contains(part)),
+        "{reason}"
+    );
+}
