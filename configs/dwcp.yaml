@@ -146,6 +146,8 @@ fleet: # orders and placement; these keys cannot be set for the whole cluster
   uplink: "" # capacity that orders may plan with, such as 1Gbps or 08:00,100Mbps 18:00,1Gbps; empty: as measured
   downlink: ""
   data_address: "" # host:port that members dial for transfers; empty: the cluster address with the peer port
+  dial_out: false # accept no connections from other members, as behind NAT
+  relay: 0 # rate at which this node relays for members that cannot reach each other; 0: never
   expect: "" # public owner key of a cluster that may admit this node remotely
   forward: true # pass received pieces on to an order's other receivers
   repair_after: 30m # time after which the copies on an unreachable member are replaced

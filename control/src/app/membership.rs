@@ -56,9 +56,13 @@ impl App {
         Ok(local)
     }
 
-    /// The `host:port` at which members reach the dataplane, if they reach control at `cluster_address`.
+    /// The `host:port` at which members reach the dataplane, if they reach control at `cluster_address`. It is empty if
+    /// this node only dials out.
     pub(crate) fn data_address(&self, cluster_address: &str) -> String {
         let config = &self.settings().config;
+        if config.fleet.dial_out {
+            return String::new();
+        }
         if !config.fleet.data_address.is_empty() {
             return config.fleet.data_address.clone();
         }

@@ -4,6 +4,7 @@
 //! The active configuration itself never lists members, so they are not saved as peers, and code that reads it grants
 //! them nothing.
 mod cache;
+mod routes;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,6 +13,7 @@ use dwcp_config::{Access, Config, Export, ExportPeers, Identity, MemberSelector,
 use serde::{Deserialize, Serialize};
 
 pub(crate) use cache::ActiveMesh;
+pub(crate) use routes::Roles;
 
 /// The configured peers and the cluster's members together.
 #[derive(Debug)]
@@ -40,8 +42,10 @@ pub(crate) struct Member {
     pub(crate) site: String,
     pub(crate) region: String,
     pub(crate) labels: BTreeMap<String, String>,
-    /// `None` if the member has not published one, which release 0.1.0 never does.
+    /// `None` if the member has not published one, because it only dials out or runs release 0.1.0.
     pub(crate) data_address: Option<String>,
+    #[serde(default)]
+    pub(crate) roles: Roles,
 }
 
 impl Member {
@@ -55,14 +59,18 @@ impl Mesh {
         let mut config = config.clone();
         let configured = config.peers.len();
         for member in membership.members.iter().filter(|member| member.fingerprint != membership.local) {
-            let Some(address) = &member.data_address else { continue };
+            // A member of release 0.1.0 does not accept members as peers.
+            if member.data_address.is_none() && !member.roles.dials_out {
+                continue;
+            }
+            let address = member.data_address.clone().unwrap_or_default();
             // The dataplane identifies a peer by its fingerprint, so a configured peer keeps its name and settings.
             if let Some(peer) = config.peers.iter_mut().find(|peer| peer.identity.0 == member.fingerprint) {
                 if peer.address.is_empty() {
-                    peer.address.clone_from(address);
+                    peer.address = address;
                 }
             } else if let Some(name) = free_name(&config.peers, member) {
-                let (address, identity) = (address.clone(), Identity(member.fingerprint));
+                let identity = Identity(member.fingerprint);
                 config.peers.push(Peer { name, address, identity, ..Peer::default() });
             }
         }
@@ -167,6 +175,7 @@ impl Mesh {
             region: member.1.to_owned(),
             labels: BTreeMap::new(),
             data_address: Some(format!("192.0.2.{number}:9000")),
+            roles: Roles::default(),
         });
         let config = dwcp_config::parse(&yaml, "test.yaml").unwrap();
         Self::new(&config, Membership { local: [0; 32], members: members.collect() })

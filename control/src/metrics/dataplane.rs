@@ -114,6 +114,9 @@ pub(super) fn process(page: &mut Page, state: &NodeState) {
     ] {
         page.sample(&[("result", result)], node.value(counter));
     }
+    page.one("dwcp_relay_bytes_total", node.value(NodeCounter::RelayBytes));
+    page.one("dwcp_relay_connections", node.value(NodeCounter::RelayConnections));
+    page.one("dwcp_relayed_peers", node.value(NodeCounter::RelayedPeers));
     page.family("dwcp_dataplane_io_backend");
     if let Some(feature) = stats.features.iter().find(|feature| feature.name == "io backend") {
         let is_io_uring = feature.reason.contains("io_uring");

@@ -118,6 +118,9 @@ families! {
     "dwcp_dataplane_resident_memory_bytes" Gauge "Resident memory of the dataplane.";
     "dwcp_dataplane_cpu_seconds_total" Counter "User and system CPU time of the dataplane.";
     "dwcp_dataplane_handshakes_total" Counter "Lane handshakes by result.";
+    "dwcp_relay_bytes_total" Counter "Bytes that this node has relayed for other members.";
+    "dwcp_relay_connections" Gauge "Connections that this node is relaying.";
+    "dwcp_relayed_peers" Gauge "Peers to which this node has dialled open lanes through a relay.";
     "dwcp_dataplane_io_backend" Gauge "1 for the I/O backend that the workers use.";
     "dwcp_dataplane_core_streams" Gauge "Open lanes per worker.";
     "dwcp_dataplane_core_bytes_sent_total" Counter "Bytes sent by a worker.";

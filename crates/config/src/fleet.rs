@@ -15,6 +15,9 @@ pub struct Fleet {
     pub downlink: Schedule,
     /// Empty = derived from the cluster address and the peer port.
     pub data_address: String,
+    pub dial_out: bool,
+    /// Zero = this node is not a relay.
+    pub relay: Rate,
     pub expect: Option<OwnerKey>,
     pub forward: bool,
     pub repair_after: Duration,
@@ -29,6 +32,8 @@ impl Default for Fleet {
             uplink: Schedule::default(),
             downlink: Schedule::default(),
             data_address: String::new(),
+            dial_out: false,
+            relay: Rate { bits_per_s: 0 },
             expect: None,
             forward: true,
             repair_after: Duration::from_secs(30 * 60),

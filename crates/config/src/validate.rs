@@ -32,6 +32,11 @@ pub(crate) fn check(config: &Config) -> Vec<(String, String)> {
     if !config.fleet.data_address.is_empty() {
         address("fleet.data_address".into(), &config.fleet.data_address, &mut violations);
     }
+    if config.fleet.dial_out && config.fleet.relay.bits_per_s > 0 {
+        let message =
+            "a relay must accept connections: unset fleet.dial_out, or set fleet.relay on another member";
+        violations.push(("fleet.relay".into(), message.into()));
+    }
     tunnels(config, &names, &mut violations);
     selectors(config, &mut violations);
     for (key, is_empty) in [

@@ -224,6 +224,7 @@ impl World {
                 uplink_bytes_per_s: node.report.uplink.planning_bytes_per_s,
                 downlink_bytes_per_s: node.report.downlink.planning_bytes_per_s,
                 forwards: node.report.forwards,
+                reach: dwcp_fleet::planner::Reach::Dialable,
                 is_complete: false,
             })
         };

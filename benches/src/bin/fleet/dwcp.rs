@@ -16,6 +16,7 @@ use crate::process::Process;
 pub(crate) struct Fleet<'a> {
     lab: &'a Lab,
     mode: Mode,
+    routes: Routes,
     program: PathBuf,
     nodes: Vec<Process>,
     /// One for each site except the source, which founds the cluster.
@@ -29,21 +30,36 @@ pub(crate) struct Fleet<'a> {
 pub(crate) enum Mode {
     /// An order to all other sites.
     Order,
-    /// `dwcp send` to the only other site.
+    /// `dwcp send` to the last site.
     Send,
     /// The last site joins and adds its export, and then receives an order.
     Join,
 }
 
+/// The sites that have a role in the routes between members.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Routes {
+    pub(crate) dialling_out: &'static [usize],
+    /// It receives no copy.
+    pub(crate) relay: Option<usize>,
+}
+
 impl<'a> Fleet<'a> {
     /// Starts the nodes and forms the cluster.
-    pub(crate) fn start(lab: &'a Lab, mode: Mode) -> Result<Self> {
+    pub(crate) fn start(lab: &'a Lab, mode: Mode, routes: Routes) -> Result<Self> {
         let program = match std::env::var_os("DWCP_BENCH_PROGRAMS") {
             Some(directory) => PathBuf::from(directory).join("dwcp"),
             None => std::env::current_exe()?.with_file_name("dwcp"),
         };
-        let mut fleet =
-            Self { lab, mode, program, nodes: Vec::new(), invitations: Vec::new(), route: String::new() };
+        let mut fleet = Self {
+            lab,
+            mode,
+            routes,
+            program,
+            nodes: Vec::new(),
+            invitations: Vec::new(),
+            route: String::new(),
+        };
         for site in 0..lab.sites() {
             fleet.nodes.push(fleet.spawn(site)?);
         }
@@ -62,6 +78,14 @@ impl<'a> Fleet<'a> {
                 list["members"].as_array().is_some_and(|listed| listed.len() == members)
             })?;
         }
+        if !routes.dialling_out.is_empty() {
+            // The relay's offer and the signalling connections take a moment. A ping dials like a transfer.
+            let (first, last) = (0, lab.sites() - 1);
+            for (from, to) in [(first, last), (last, first)] {
+                let ping = format!("ping site{to} --count 1");
+                wait_until("the sites reach each other", || fleet.run(from, &ping).is_ok())?;
+            }
+        }
         fleet.nodes.iter().try_for_each(Process::unpin)?;
         Ok(fleet)
     }
@@ -71,7 +95,16 @@ impl<'a> Fleet<'a> {
         // The nodes share one cgroup, so each node's eBPF programs would also run for the packets of all others.
         let text =
             format!("node: {{name: site{site}}}\ndataplane: {{workers: 1}}\nebpf: {{enabled: false}}\n");
-        fs::write(home.join("dwcp.yaml"), text)?;
+        let dial_out = self.routes.dialling_out.contains(&site);
+        let relay = if self.routes.relay == Some(site) { "10Gbps" } else { "0" };
+        // Releases without these keys can be measured in the other rows.
+        let has_role = dial_out || self.routes.relay == Some(site);
+        let fleet = if has_role {
+            format!("fleet: {{dial_out: {dial_out}, relay: {relay}}}\n")
+        } else {
+            String::new()
+        };
+        fs::write(home.join("dwcp.yaml"), text + &fleet)?;
         let mut command = self.command();
         command.args(["server", "--config"]).arg(home.join("dwcp.yaml"));
         command.arg("--state-dir").arg(home.join("state")).arg("--runtime-dir").arg(home.join("run"));
@@ -80,7 +113,10 @@ impl<'a> Fleet<'a> {
 
     fn join(&self, site: usize) -> Result<()> {
         let invitation = self.invitations.get(site - 1).context("too few invitations")?;
-        self.run(site, &format!("cluster join --token {invitation} --address {}:6000", Star::address(site)))?;
+        let dials_out = self.routes.dialling_out.contains(&site);
+        let address =
+            if dials_out { String::new() } else { format!(" --address {}:6000", Star::address(site)) };
+        self.run(site, &format!("cluster join --token {invitation}{address}"))?;
         self.export(site)
     }
 
@@ -133,8 +169,8 @@ impl Distributor for Fleet<'_> {
             self.join(last)?;
         }
         let (collection, words) = if self.mode == Mode::Send {
-            ("transfers", format!("send {} site1:data/", self.lab.payload(0).display()))
-        } else if self.mode == Mode::Join || last == 1 {
+            ("transfers", format!("send {} site{last}:data/", self.lab.payload(0).display()))
+        } else if self.mode == Mode::Join || last == 1 || self.routes.relay.is_some() {
             ("orders", format!("copy site0:data/{PAYLOAD} site{last}:data/"))
         } else {
             ("orders", format!("replicate site0:data/{PAYLOAD} --to all --into data/"))
@@ -150,7 +186,7 @@ impl Distributor for Fleet<'_> {
             bail!("{status}");
         }
         if self.mode == Mode::Send {
-            return Ok(if status["state"] == "done" { vec![1] } else { Vec::new() });
+            return Ok(if status["state"] == "done" { vec![self.lab.sites() - 1] } else { Vec::new() });
         }
         let receivers = status["receivers"].as_array().context("the order has no receivers")?;
         let done = receivers.iter().filter(|receiver| receiver["state"] == "done");

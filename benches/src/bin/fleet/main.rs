@@ -21,8 +21,8 @@ use dwcp_benches::setting;
 use crate::trial::{Results, Scenario, Tool, Trial};
 
 /// The words that select rows. None of them is the name of a benchmark, which `cargo xtask bench` would start instead.
-const ROWS: [&str; 10] =
-    ["single", "tree", "update", "slow", "kill", "join", "copy", "peak", "simulator", "agreement"];
+const ROWS: [&str; 11] =
+    ["single", "tree", "update", "slow", "kill", "join", "copy", "nat", "peak", "simulator", "agreement"];
 
 /// What the arguments and the environment select.
 struct Selection {
@@ -115,6 +115,13 @@ impl Selection {
                 wanted.extend([(scenario, Tool::Send), (scenario, Tool::Dwcp)]);
             }
         }
+        if any(&["nat"]) && self.tools.contains(&Tool::Dwcp) {
+            for scenario in [Scenario::Pair, Scenario::DialOut, Scenario::Relayed] {
+                let missing = [(scenario, Tool::Send), (scenario, Tool::Dwcp)].into_iter();
+                let missing: Vec<_> = missing.filter(|trial| !wanted.contains(trial)).collect();
+                wanted.extend(missing);
+            }
+        }
         for &tool in &self.tools {
             let is_dwcp = tool == Tool::Dwcp;
             let has_faults = is_dwcp || self.is_thorough;
@@ -141,7 +148,8 @@ impl Selection {
             // Fan-out takes N times as long, so a share of the data keeps the run as long as those of the other tools.
             let is_reduced = tool == Tool::Rsync && !self.is_thorough;
             let bytes = if is_reduced { self.bytes / self.receivers as u64 } else { self.bytes };
-            let has_update = any(&["update"]) && matches!(scenario, Scenario::Single | Scenario::Pair);
+            let is_updated = matches!((scenario, tool), (Scenario::Single, _) | (Scenario::Pair, Tool::Send));
+            let has_update = any(&["update"]) && is_updated;
             Trial { scenario, tool, bytes, receivers: self.receivers, has_update }
         };
         wanted.into_iter().map(trial).collect()

@@ -141,6 +141,21 @@ fn emulator_rows(results: &Results, name: &str) -> Vec<Row> {
             });
             rows.collect()
         }
+        "nat" => {
+            let speed = |scenario, tool| cell(results, scenario, tool, |run| timed(run, 1.0 / run.seconds));
+            let mut rows = Vec::new();
+            for (scenario, case, targets) in [
+                (Scenario::DialOut, "one site dials out", Targets::ratio(0.9, 1.0)),
+                (Scenario::Relayed, "through a relay", Targets::ratio(0.8, 0.9)),
+            ] {
+                for (tool, command) in [(Tool::Dwcp, "copy"), (Tool::Send, "send")] {
+                    let mut cells = [Cell::NotRun; 4];
+                    cells[0] = speed(scenario, tool).over(speed(Scenario::Pair, tool));
+                    rows.push(Row::new(&format!("{case}: speed of {command} / direct"), targets, cells));
+                }
+            }
+            rows
+        }
         "peak" => {
             let mut usual = each(Scenario::Single, peak);
             // The rsync processes that moved the data have exited when the memory is read.

@@ -40,6 +40,10 @@ pub(crate) enum Scenario {
     Mixed,
     /// One file to one receiver.
     Pair,
+    /// As `Pair`, but the site that would be dialled only dials out.
+    DialOut,
+    /// As `Pair`, but both sites only dial out, and a third one relays.
+    Relayed,
     /// A file of four times the size to one receiver, over a long and fast path.
     Long,
     /// One file to one receiver, over a long path with random loss.
@@ -119,7 +123,8 @@ impl Scenario {
 impl Trial {
     /// Whether only the source's uplink is busy, so that the trial needs little CPU time.
     pub(crate) fn is_light(&self) -> bool {
-        self.tool == Tool::Rsync || self.scenario == Scenario::Pair
+        self.tool == Tool::Rsync
+            || matches!(self.scenario, Scenario::Pair | Scenario::DialOut | Scenario::Relayed)
     }
 
     /// Runs the trial, and prints a line for each result.
@@ -155,6 +160,8 @@ impl Trial {
             | Scenario::Kill
             | Scenario::Mixed
             | Scenario::Lossy
+            | Scenario::DialOut
+            | Scenario::Relayed
             | Scenario::Pair => data::write_file(&source, self.bytes)?,
         };
         let mut measure =
@@ -167,12 +174,19 @@ impl Trial {
     }
 
     fn start<'a>(&self, lab: &'a Lab) -> Result<Box<dyn Distributor + 'a>> {
+        // The sender dials the lanes of a transfer, and the receiver those of an order.
+        let routes = match (self.scenario, self.tool) {
+            (Scenario::DialOut, Tool::Send) => dwcp::Routes { dialling_out: &[1], relay: None },
+            (Scenario::DialOut, _) => dwcp::Routes { dialling_out: &[0], relay: None },
+            (Scenario::Relayed, _) => dwcp::Routes { dialling_out: &[0, 2], relay: Some(1) },
+            _ => dwcp::Routes::default(),
+        };
         Ok(match self.tool {
             Tool::Dwcp if self.scenario == Scenario::Join => {
-                Box::new(dwcp::Fleet::start(lab, dwcp::Mode::Join)?)
+                Box::new(dwcp::Fleet::start(lab, dwcp::Mode::Join, routes)?)
             }
-            Tool::Dwcp => Box::new(dwcp::Fleet::start(lab, dwcp::Mode::Order)?),
-            Tool::Send => Box::new(dwcp::Fleet::start(lab, dwcp::Mode::Send)?),
+            Tool::Dwcp => Box::new(dwcp::Fleet::start(lab, dwcp::Mode::Order, routes)?),
+            Tool::Send => Box::new(dwcp::Fleet::start(lab, dwcp::Mode::Send, routes)?),
             Tool::Rsync => Box::new(rsync::FanOut::start(lab)?),
             Tool::BitTorrent => Box::new(bittorrent::Swarm::start(lab)?),
             Tool::Syncthing => Box::new(syncthing::Mesh::start(lab)?),
@@ -189,12 +203,13 @@ impl Trial {
         let last = lab.sites() - 1;
         let awaited = match scenario {
             Scenario::Slow | Scenario::Kill => 1..last,
-            Scenario::Join => last..last + 1,
+            Scenario::Join | Scenario::Relayed => last..last + 1,
             Scenario::Single
             | Scenario::Tree
             | Scenario::Update
             | Scenario::Mixed
             | Scenario::Pair
+            | Scenario::DialOut
             | Scenario::Long
             | Scenario::Lossy
             | Scenario::Files
@@ -269,7 +284,8 @@ impl Trial {
                 let mixed = [site(20, 100), site(80, 100), site(30, 60), site(60, 200)];
                 sites[1..].iter_mut().zip(mixed.iter().cycle()).for_each(|(site, mixed)| *site = *mixed);
             }
-            Scenario::Pair => sites.truncate(2),
+            Scenario::Pair | Scenario::DialOut => sites.truncate(2),
+            Scenario::Relayed => sites = vec![site(50, 100); 3],
             Scenario::Long => return Network::pair(1_000, 100, 0),
             Scenario::Lossy => return Network::pair(200, 150, 1),
             Scenario::Files => return Network::pair(1_000, RTT_MS, 0),

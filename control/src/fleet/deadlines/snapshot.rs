@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dwcp_fleet::calendar::{Calendar, Demand, Member};
 use dwcp_fleet::order::{Intent, Ledger, Order, OrderId, Outcome, Terms};
-use dwcp_fleet::planner::{self, Node, Plan};
+use dwcp_fleet::planner::{self, Node, Plan, Reach};
 use dwcp_fleet::quote::Direction;
 
 use crate::app::App;
@@ -19,6 +19,8 @@ pub(crate) struct Snapshot {
     /// The unfinished orders, by ID.
     pub(crate) demands: Vec<Demand>,
     regions: BTreeMap<String, String>,
+    /// The members that only dial out.
+    reach: BTreeMap<String, Reach>,
 }
 
 impl Snapshot {
@@ -40,11 +42,20 @@ impl Snapshot {
         let roster = app.cluster.member().map(|local| local.roster()).unwrap_or_default();
         let regions =
             roster.members.iter().map(|member| (member.name.clone(), member.region.clone())).collect();
-        Self { now_ms: app.now().unix_ms, members, silent, demands: Vec::new(), regions }
+        let mesh = app.mesh();
+        let reach = if mesh.membership().has_relay() { Reach::DialsOutWithRelay } else { Reach::DialsOut };
+        let dialling_out = mesh.membership().members.iter().filter(|member| member.roles.dials_out);
+        let reach = dialling_out.map(|member| (member.name.clone(), reach)).collect();
+        Self { now_ms: app.now().unix_ms, members, silent, demands: Vec::new(), regions, reach }
     }
 
     pub(super) fn calendar(&self) -> Calendar {
-        Calendar::new(self.now_ms, &self.members)
+        // A member that dials out cannot serve every receiver at its full rate, so no promise counts on it.
+        let mut members = self.members.clone();
+        members
+            .iter_mut()
+            .for_each(|member| member.report.forwards &= !self.reach.contains_key(&member.name));
+        Calendar::new(self.now_ms, &members)
     }
 
     /// The share of each site's downlink that orders need in the next hour. A link that was never measured has none.
@@ -84,6 +95,7 @@ impl Snapshot {
                 uplink_bytes_per_s: rate(Direction::Uplink),
                 downlink_bytes_per_s: rate(Direction::Downlink),
                 forwards: member.report.forwards,
+                reach: self.reach.get(name).copied().unwrap_or(Reach::Dialable),
                 is_complete: demand.bytes_left.get(name) == Some(&0),
             })
         };

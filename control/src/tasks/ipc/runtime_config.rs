@@ -4,8 +4,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 
 use dwcp_abi::ipc::{
-    ALL_PEERS, Access, Admission, Attach, ConfigEnd, Export, IPC_VERSION, Peer, Rdma, Setup, Tunnel,
-    TunnelAllow,
+    ALL_PEERS, Access, Admission, Attach, ConfigEnd, Export, IPC_VERSION, Peer, Rdma, RelayRate, Setup,
+    Tunnel, TunnelAllow,
 };
 use dwcp_config::{Backend, Config, Cores, ExportPeers, Hugepages, Workers};
 use dwcp_job::transport::transport;
@@ -14,7 +14,7 @@ use dwcp_sys::ipc::{LinkError, send_message};
 use super::bandwidth_schedule::Limits;
 use crate::mesh::Mesh;
 
-/// Sends the transport settings, peers, members, exports, tunnels, eBPF and RDMA settings and the admission state, followed by
+/// Sends the transport settings, peers, members and their roles, exports, tunnels, eBPF and RDMA settings and the admission state, followed by
 /// `ConfigEnd`. `tunnels` includes both configured and operator-added tunnels.
 pub(super) fn send(
     socket: &UnixStream,
@@ -33,6 +33,12 @@ pub(super) fn send(
         let is_configured = number < mesh.configured_peers().len();
         send_message(socket, &if is_configured { Setup::Peer(peer) } else { Setup::Member(peer) })?;
     }
+    for roles in mesh.membership().roles() {
+        send_message(socket, &Setup::Roles(roles))?;
+    }
+    // A disabled node relays nothing.
+    let bytes_per_s = if config.enabled { config.fleet.relay.bytes_per_s() } else { 0 };
+    send_message(socket, &Setup::Relay(RelayRate { bytes_per_s }))?;
     for export in &config.exports {
         let Some(peers) = allowed(mesh, export) else { continue };
         send_message(

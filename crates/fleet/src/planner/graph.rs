@@ -2,7 +2,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Index, Range};
 
-use super::{Node, PARTNERS_MAX, Partners};
+use super::{Node, PARTNERS_MAX, Partners, Reach};
 
 /// The vertices are in an order that depends only on the seed and their names.
 pub(super) struct Graph<'a> {
@@ -21,6 +21,7 @@ pub(super) struct Vertex<'a> {
     pub(super) is_source: bool,
     pub(super) serves: bool,
     pub(super) has_all: bool,
+    pub(super) reach: Reach,
     upstream: Vec<usize>,
     pub(super) downstream: Vec<usize>,
     downstream_max: usize,
@@ -44,6 +45,7 @@ impl<'a> Graph<'a> {
                 is_source,
                 serves: is_source || node.forwards,
                 has_all: is_source || node.is_complete,
+                reach: node.reach,
                 upstream: Vec::new(),
                 downstream: Vec::new(),
                 downstream_max: PARTNERS_MAX,
@@ -73,6 +75,7 @@ impl<'a> Graph<'a> {
         let (sender, receiver) = (&self[from], &self[to]);
         from != to
             && sender.serves
+            && (sender.reach, receiver.reach) != (Reach::DialsOut, Reach::DialsOut)
             && sender.downstream.len() < sender.downstream_max
             && receiver.upstream.len() < PARTNERS_MAX
             && !receiver.upstream.contains(&from)
@@ -91,7 +94,8 @@ impl<'a> Graph<'a> {
     }
 
     /// The one of `senders` that has the most uplink left for `node`. Every second partner is preferably from the
-    /// node's region; the others are not, because every piece has to reach every region.
+    /// node's region; the others are not, because every piece has to reach every region. A sender that needs
+    /// a relay is the last choice, because its bytes cross the relay's links too.
     pub(super) fn best_sender(&self, senders: &[usize], node: usize) -> Option<usize> {
         let receiver = &self[node];
         let value = |sender: &Vertex| {
@@ -101,7 +105,11 @@ impl<'a> Graph<'a> {
             sender.uplink / (sender.downstream.len() + 1) as f64 * jitter * bonus
         };
         let candidates = senders.iter().copied().filter(|&sender| self.can_connect(sender, node));
-        candidates.max_by(|&a, &b| value(&self[a]).total_cmp(&value(&self[b])))
+        let is_direct =
+            |sender: usize| self[sender].reach == Reach::Dialable || receiver.reach == Reach::Dialable;
+        candidates.max_by(|&a, &b| {
+            is_direct(a).cmp(&is_direct(b)).then(value(&self[a]).total_cmp(&value(&self[b])))
+        })
     }
 
     /// Whether each node has a path from a node that has all pieces.
@@ -142,7 +150,7 @@ impl<'a> Index<usize> for Graph<'a> {
 
 impl Vertex<'_> {
     /// The rate at which the node can take new pieces and pass them on.
-    pub(super) fn relay_rate(&self) -> f64 {
+    pub(super) fn forwarding_rate(&self) -> f64 {
         if self.serves { self.uplink.min(self.downlink) } else { 0.0 }
     }
 }

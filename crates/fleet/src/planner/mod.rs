@@ -29,8 +29,21 @@ pub struct Node {
     pub downlink_bytes_per_s: Option<u64>,
     /// Whether the node passes pieces on. A source serves its pieces in either case.
     pub forwards: bool,
+    /// Which partners it can connect to.
+    pub reach: Reach,
     /// Whether the node has received all pieces.
     pub is_complete: bool,
+}
+
+/// How a node connects to others. Any node can connect to a dialable one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// It accepts connections.
+    Dialable,
+    /// It only dials out, so it cannot connect to another such node.
+    DialsOut,
+    /// It only dials out, and a relay connects it to other such nodes.
+    DialsOutWithRelay,
 }
 
 /// One node's partners, sorted by name.
@@ -61,13 +74,13 @@ pub fn plan(seed: u64, sources: &[String], nodes: &[Node]) -> Plan {
     let mut graph = Graph::new(seed, sources, nodes);
     let gateways = connect_within_sites(&mut graph);
     let mut receivers: Vec<usize> = gateways.iter().copied().filter(|&node| !graph[node].has_all).collect();
-    receivers.sort_by(|&a, &b| graph[b].relay_rate().total_cmp(&graph[a].relay_rate()));
+    receivers.sort_by(|&a, &b| graph[b].forwarding_rate().total_cmp(&graph[a].forwarding_rate()));
     let (origins, forwarders): (Vec<usize>, Vec<usize>) =
         gateways.iter().filter(|&&node| graph[node].serves).partition(|&&node| graph[node].is_source);
     let origin_rate: f64 = origins.iter().map(|&node| graph[node].uplink).sum();
-    let best_rate = receivers.first().map_or(0.0, |&node| graph[node].relay_rate());
+    let best_rate = receivers.first().map_or(0.0, |&node| graph[node].forwarding_rate());
     let slow_below = SLOW_SHARE * if origins.is_empty() { best_rate } else { best_rate.min(origin_rate) };
-    let is_fast = |node: &usize| graph[*node].serves && graph[*node].relay_rate() >= slow_below;
+    let is_fast = |node: &usize| graph[*node].serves && graph[*node].forwarding_rate() >= slow_below;
     let fast: Vec<usize> = receivers.iter().copied().filter(is_fast).collect();
     for &origin in &origins {
         connect_source(&mut graph, origin, &receivers, fast.len());
@@ -82,11 +95,15 @@ pub fn plan(seed: u64, sources: &[String], nodes: &[Node]) -> Plan {
 /// site's link once. Returns the nodes that may have partners at other sites.
 fn connect_within_sites(graph: &mut Graph) -> Vec<usize> {
     let mut sites: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
-    for node in graph.nodes() {
-        sites.entry(graph[node].site).or_default().push(node);
-    }
-    let gateway_children = if sites.len() > 1 { GATEWAY_CHILDREN_MAX } else { PARTNERS_MAX };
     let mut gateways = Vec::new();
+    for node in graph.nodes() {
+        match graph[node].reach {
+            Reach::Dialable => sites.entry(graph[node].site).or_default().push(node),
+            // Its neighbours cannot dial it either, so it stays out of the site's tree.
+            Reach::DialsOut | Reach::DialsOutWithRelay => gateways.push(node),
+        }
+    }
+    let gateway_children = if sites.len() + gateways.len() > 1 { GATEWAY_CHILDREN_MAX } else { PARTNERS_MAX };
     for mut site in sites.into_values() {
         site.sort_by_key(|&node| (!graph[node].is_source, !graph[node].serves, !graph[node].has_all));
         let gateway = site[0];
@@ -114,11 +131,11 @@ fn connect_within_sites(graph: &mut Graph) -> Vec<usize> {
 /// Gives a source the receivers that pass pieces on fastest; the first `fast` of `receivers` qualify. A piece that only
 /// a slow node has would delay all others, so slow nodes are added only if the fast ones cannot use the source's uplink.
 fn connect_source(graph: &mut Graph, source: usize, receivers: &[usize], fast: usize) {
-    let mut relayed = 0.0;
+    let mut forwarded = 0.0;
     for (rank, &node) in receivers.iter().enumerate() {
-        if (rank < fast || relayed < graph[source].uplink) && graph.can_connect(source, node) {
+        if (rank < fast || forwarded < graph[source].uplink) && graph.can_connect(source, node) {
             graph.connect(source, node);
-            relayed += graph[node].relay_rate();
+            forwarded += graph[node].forwarding_rate();
         }
     }
 }

@@ -14,6 +14,7 @@ fn nodes(count: usize) -> Vec<Node> {
         uplink_bytes_per_s: Some(1000),
         downlink_bytes_per_s: Some(2000),
         forwards: true,
+        reach: Reach::Dialable,
         is_complete: false,
     };
     (0..count).map(node).collect()
@@ -63,6 +64,20 @@ fn random_fleets_respect_the_limits_and_complete() {
                 node.is_complete = reached.contains(&node.name);
             }
         }
+    }
+}
+
+#[test]
+fn nodes_that_dial_out_are_partners_only_with_a_relay() {
+    for (reach, expects_pairs) in [(Reach::DialsOut, false), (Reach::DialsOutWithRelay, true)] {
+        // Only n1 accepts connections, and the last two share a site.
+        let mut nodes = nodes(6);
+        nodes.iter_mut().filter(|node| node.name != "n1").for_each(|node| node.reach = reach);
+        nodes[5].site = "n4".into();
+        let plan = from_first(&nodes);
+        assert_eq!(reached(&plan, vec!["n0".into()]).len(), 6);
+        let has_pair = |name: &&str| plan.partners(name).upstream.iter().any(|partner| partner != "n1");
+        assert_eq!(["n2", "n3", "n4", "n5"].iter().any(has_pair), expects_pairs);
     }
 }
 

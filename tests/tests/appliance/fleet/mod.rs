@@ -1,4 +1,4 @@
-//! Tests of a fleet: several real nodes on loopback that form a cluster. Only [`campaign`] needs root.
+//! Tests of a fleet: several real nodes on loopback that form a cluster. Only [`campaign`] and [`nat`] need root.
 //!
 //! [`harness`], [`member`] and [`data`] are the support code, and each other module tests one feature.
 mod campaign;
@@ -7,6 +7,7 @@ mod harness;
 mod joining;
 mod member;
 mod mesh;
+mod nat;
 mod non_voters;
 mod operations;
 mod order_options;
@@ -15,6 +16,7 @@ mod orders;
 mod placement;
 mod pool_safety;
 mod promises;
+mod relays;
 mod releases;
 mod resources;
 mod rollout;

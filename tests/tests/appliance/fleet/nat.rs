@@ -1,0 +1,139 @@
+//! Members behind routers that masquerade with nftables. Each node and each router has its own network namespace.
+//!
+//! ```text
+//! paris 10.80.0.1 ── bridge ─┬─ 10.80.0.2 router ── lyon  192.168.1.2
+//!                            └─ 10.80.0.3 router ── tokyo 192.168.1.2
+//! ```
+use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::process::Command;
+use std::{fs, io};
+
+use dwcp_wan::Namespace;
+use serde_json::json;
+
+use super::data::{assert_same, write_random, write_tree};
+use super::harness::Fleet;
+use super::member::Host;
+use super::relays::{metric, wait_for_route};
+
+struct Sites {
+    fleet: Fleet,
+    /// The routers of the second and later nodes.
+    routers: Vec<Namespace>,
+}
+
+impl Sites {
+    /// Forms a cluster of one public node and `private` others. The error is the reason why this machine cannot.
+    fn form(private: usize) -> Result<Self, String> {
+        Command::new("nft").arg("--version").output().map_err(|_| "nftables is not installed")?;
+        let public =
+            Namespace::new().map_err(|error| format!("cannot create a network namespace: {error}"))?;
+        public.ip("link add name internet up type bridge").unwrap();
+        public.ip("address add 10.80.0.1/24 dev internet").unwrap();
+        let (routers, networks): (Vec<_>, Vec<_>) =
+            (0..private).map(|site| private_site(&public, site).unwrap()).unzip();
+        let hosts = [public]
+            .into_iter()
+            .chain(networks)
+            .map(|network| Host { binaries: None, network: Some(network) });
+        let settings = |index| {
+            let host = if index == 0 { "10.80.0.1" } else { "0.0.0.0" };
+            json!({
+                "peer": {"listen": format!("{host}:9000")},
+                "consensus": {"listen": format!("{host}:6000"), "address": format!("10.80.0.{}:6000", index + 1)},
+                "fleet": {"dial_out": index > 0},
+                "ebpf": {"enabled": false},
+            })
+        };
+        Ok(Self { fleet: Fleet::form_on(hosts.collect(), settings), routers })
+    }
+}
+
+/// Returns the router and the network behind it.
+fn private_site(public: &Namespace, site: usize) -> io::Result<(Namespace, Namespace)> {
+    let (router, network) = (Namespace::new()?, Namespace::new()?);
+    let path =
+        |namespace: &Namespace| format!("/proc/{}/fd/{}", std::process::id(), namespace.as_fd().as_raw_fd());
+    public.ip(&format!("link add name site{site} type veth peer name wan netns {}", path(&router)))?;
+    public.ip(&format!("link set dev site{site} master internet up"))?;
+    router.ip(&format!("link add name lan up type veth peer name wire netns {}", path(&network)))?;
+    router.ip(&format!("address add 10.80.0.{}/24 dev wan", site + 2))?;
+    router.ip("address add 192.168.1.1/24 dev lan")?;
+    router.ip("link set dev wan up")?;
+    router.set("net/ipv4/ip_forward", "1")?;
+    let rules = "add table ip nat; add chain ip nat out { type nat hook postrouting priority srcnat; }; \
+                 add rule ip nat out oifname wan masquerade random; \
+                 add chain ip nat in { type nat hook prerouting priority dstnat; }; add rule ip nat in iifname wan tcp dport 6000 dnat to 192.168.1.2";
+    assert!(router.run(|| Command::new("nft").arg(rules).status())?.success());
+    network.ip("address add 192.168.1.2/24 dev wire")?;
+    network.ip("link set dev wire up")?;
+    network.ip("route add default via 192.168.1.1")?;
+    Ok((router, network))
+}
+
+#[test]
+fn members_behind_nat_send_receive_and_forward() {
+    let sites = match Sites::form(2) {
+        Ok(sites) => sites,
+        Err(reason) => return println!("skipped: {reason}"),
+    };
+    let [paris, lyon, tokyo] = &sites.fleet[..] else { unreachable!() };
+    let data = [paris, lyon, tokyo].map(|member| member.export("data", "--access read-write --members all"));
+    let assert_copies =
+        |name: &str| data.iter().for_each(|copy| assert_same(&data[0].join(name), &copy.join(name)));
+
+    // Without a relay, the public node passes the pieces on.
+    write_tree(&data[1].join("shop"), 1_000_000, 1);
+    lyon.ok("replicate lyon:data/shop --to all --into data/");
+    assert_copies("shop");
+    write_random(&data[0].join("file"), 1_000_000, 2);
+    paris.ok("send data/file lyon:data/");
+    paris.ok("fetch lyon:data/file back");
+    assert_same(&data[0].join("file"), &paris.home.join("back"));
+
+    paris.ok("config set fleet.relay=1Gbps");
+    wait_for_route(lyon, "tokyo");
+    wait_for_route(tokyo, "lyon");
+    lyon.ok("send data/file tokyo:data/");
+    assert_copies("file");
+    let relayed_bytes = || metric(paris, "dwcp_relay_bytes_total");
+    let before =
+        paris.until("it has relayed the file", || Some(relayed_bytes()).filter(|&bytes| bytes > 1e6));
+
+    // The source's limit does not apply to its relay, so the receivers are each other's fastest partners.
+    paris.ok("config set transport.pacing_rate=16Mbps");
+    write_tree(&data[0].join("release"), 4_000_000, 3);
+    paris.ok("replicate paris:data/release --to all --into data/");
+    assert_copies("release");
+    paris.until("the receivers have forwarded", || (relayed_bytes() > before + 500_000.0).then_some(()));
+}
+
+#[test]
+fn a_member_is_reached_again_after_its_mapping_has_expired() {
+    const TIMEOUT: &str = "net/netfilter/nf_conntrack_tcp_timeout_established";
+    let sites = match Sites::form(1) {
+        Ok(sites) => sites,
+        Err(reason) => return println!("skipped: {reason}"),
+    };
+    let ([paris, lyon], [router]) = (&sites.fleet[..], &sites.routers[..]) else { unreachable!() };
+    let inbox = lyon.export("in", "--access write --members all");
+    let mappings = || {
+        let table: io::Result<String> =
+            router.run(|| fs::read_to_string("/proc/thread-self/net/nf_conntrack"));
+        table
+            .unwrap()
+            .lines()
+            .filter(|line| line.contains("ESTABLISHED") && line.contains("dport=9000"))
+            .count()
+    };
+    // The timeout applies from a connection's next packet, so the signalling connection must be a new one.
+    router.set(TIMEOUT, "1").unwrap();
+    lyon.restart();
+    lyon.until("it has a mapping", || (mappings() > 0).then_some(()));
+    lyon.until("the mapping has expired", || (mappings() == 0).then_some(()));
+    router.set(TIMEOUT, "600").unwrap();
+
+    write_random(&paris.home.join("file"), 100_000, 1);
+    paris.ok("send file lyon:in/");
+    assert_same(&paris.home.join("file"), &inbox.join("file"));
+}

@@ -1,0 +1,170 @@
+//! Relays on loopback: their rate limit, what they can see, and what happens if they or the direct path fail.
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use dwcp_abi::wire::signalling::BIND_MAGIC;
+use serde_json::json;
+
+use super::data::{assert_same, write_random};
+use super::harness::Fleet;
+use super::member::Member;
+use crate::node::address;
+
+/// The value of a metric without labels.
+pub(super) fn metric(member: &Member, name: &str) -> f64 {
+    let (_, page) = member.request("GET", "/metrics", None).unwrap();
+    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.unwrap_or_else(|| panic!("no metric {name}")).parse().unwrap()
+}
+
+pub(super) fn wait_for_route(from: &Member, to: &str) {
+    let ping = format!("ping {to} --count 1");
+    from.until(&format!("it reaches {to}"), || (from.run(&ping).code == 0).then_some(()));
+}
+
+/// What a [`forward`] does to the connections that start with a bind, which are those that a relay joins.
+#[derive(Default)]
+struct Tampering {
+    /// The number of further reads of bulk data in which a bit is flipped, and of which a byte is dropped.
+    flips: AtomicUsize,
+    drops: AtomicUsize,
+    seen: Mutex<Vec<u8>>,
+}
+
+impl Tampering {
+    fn apply(&self, bytes: &mut Vec<u8>) {
+        self.seen.lock().unwrap().extend_from_slice(bytes);
+        let take =
+            |count: &AtomicUsize| count.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok();
+        let middle = bytes.len() / 2;
+        // Only bulk data arrives in such amounts.
+        if middle < 8192 {
+            return;
+        }
+        if take(&self.flips) {
+            bytes[middle] ^= 1;
+        } else if take(&self.drops) {
+            bytes.remove(middle);
+        }
+    }
+}
+
+/// Forwards the connections to one address to another, for as long as the process runs.
+fn forward(from: &str, to: &str, tampering: &Arc<Tampering>) {
+    let listener = TcpListener::bind(from).unwrap();
+    let (to, tampering) = (to.to_owned(), Arc::clone(tampering));
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let Ok(server) = TcpStream::connect(&to) else { continue };
+            let is_relayed = Arc::new(AtomicBool::new(false));
+            for (input, output) in [(&client, &server), (&server, &client)] {
+                let (input, output) = (input.try_clone().unwrap(), output.try_clone().unwrap());
+                let (is_relayed, tampering) = (Arc::clone(&is_relayed), Arc::clone(&tampering));
+                thread::spawn(move || copy(input, output, &is_relayed, &tampering));
+            }
+        }
+    });
+}
+
+fn copy(mut input: TcpStream, mut output: TcpStream, is_relayed: &AtomicBool, tampering: &Tampering) {
+    let mut buffer = vec![0; 1 << 16];
+    while let Ok(count @ 1..) = input.read(&mut buffer) {
+        let mut bytes = buffer[..count].to_vec();
+        is_relayed.fetch_or(bytes.starts_with(&BIND_MAGIC), SeqCst);
+        if is_relayed.load(SeqCst) {
+            tampering.apply(&mut bytes);
+        }
+        if output.write_all(&bytes).is_err() {
+            break;
+        }
+    }
+    // Either socket may be closed already.
+    drop((input.shutdown(Shutdown::Both), output.shutdown(Shutdown::Both)));
+}
+
+#[test]
+fn a_relay_sees_only_ciphertext_keeps_its_rate_and_cannot_damage_data() {
+    const TEXT: &[u8] = b"only the two ends may read this line";
+    let (listen, published) = (address(), address());
+    let tampering = Arc::new(Tampering::default());
+    forward(&published, &listen, &tampering);
+    let fleet = Fleet::form_with(3, |index| match index {
+        0 => json!({"peer": {"listen": listen}, "fleet": {"relay": "1Gbps", "data_address": published}}),
+        _ => {
+            json!({"fleet": {"dial_out": true}, "security": {"enable_tls": false}, "transport": {"tcp_streams": 2}})
+        }
+    });
+    let [paris, lyon, tokyo] = &fleet[..] else { unreachable!() };
+    let source = lyon.export("out", "--members all").join("file");
+    let inbox = tokyo.export("in", "--access write --members all");
+    wait_for_route(lyon, "tokyo");
+    wait_for_route(tokyo, "lyon");
+    // Random bytes keep the codecs from hiding the text.
+    let write_source = |seed| {
+        write_random(&source, 1_500_000, seed);
+        let mut content = fs::read(&source).unwrap();
+        content[1000..][..TEXT.len()].copy_from_slice(TEXT);
+        fs::write(&source, content).unwrap();
+    };
+
+    for (seed, command) in [(1, "send out/file tokyo:in/sent"), (2, "copy lyon:out/file tokyo:in/copied")] {
+        write_source(seed);
+        tampering.flips.store(1, SeqCst);
+        tampering.drops.store(1, SeqCst);
+        lyon.ok(command);
+        assert_same(&source, &inbox.join(command.rsplit_once('/').unwrap().1));
+        assert_eq!([&tampering.flips, &tampering.drops].map(|left| left.load(SeqCst)), [0, 0]);
+    }
+    let log = fs::read_to_string(tokyo.home.join("log")).unwrap();
+    assert!(log.contains("(through the relay `paris`)"), "{log}");
+    let seen = std::mem::take(&mut *tampering.seen.lock().unwrap());
+    assert!(seen.len() > 3_000_000 && !seen.windows(TEXT.len()).any(|window| window == TEXT));
+
+    paris.ok("config set fleet.relay=8Mbps");
+    write_source(3);
+    let started = Instant::now();
+    lyon.ok("send out/file tokyo:in/limited");
+    assert!(started.elapsed() > Duration::from_millis(1200), "{:?}", started.elapsed());
+    assert_same(&source, &inbox.join("limited"));
+
+    paris.ok("config set fleet.relay=0");
+    paris.until("it relays nothing", || (metric(paris, "dwcp_relay_connections") == 0.0).then_some(()));
+    lyon.until("it names the fix", || {
+        let ping = lyon.run("ping tokyo --count 1");
+        (ping.stdout + &ping.stderr)
+            .contains("the cluster has no relay: run `dwcp config set fleet.relay=")
+            .then_some(())
+    });
+}
+
+#[test]
+fn a_relay_is_used_while_the_direct_path_is_down() {
+    let (listen, dead) = (address(), address());
+    let fleet = Fleet::form_with(3, |index| match index {
+        0 => json!({"fleet": {"relay": "1Gbps"}}),
+        1 => json!({}),
+        _ => json!({"peer": {"listen": listen}}),
+    });
+    let [paris, lyon, tokyo] = &fleet[..] else { unreachable!() };
+    // Only lyon uses this address for tokyo.
+    let status = tokyo.get("/api/v1/dwcp/status").unwrap();
+    lyon.ok(&format!("peers add tokyo {dead} {}", status["fingerprint"].as_str().unwrap()));
+    let inbox = tokyo.export("in", "--access write --members all");
+    let source = lyon.home.join("file");
+    write_random(&source, 1_000_000, 1);
+    wait_for_route(lyon, "tokyo");
+    lyon.ok("send file tokyo:in/relayed");
+    assert_same(&source, &inbox.join("relayed"));
+    paris.until("it has counted the bytes", || (metric(paris, "dwcp_relay_bytes_total") > 1e6).then_some(()));
+    lyon.until("it counts the peer", || (metric(lyon, "dwcp_relayed_peers") == 1.0).then_some(()));
+
+    forward(&dead, &listen, &Arc::default());
+    paris.until("the lanes have left it", || (metric(paris, "dwcp_relay_connections") == 0.0).then_some(()));
+    assert!(fs::read_to_string(lyon.home.join("log")).unwrap().contains("reached without a relay again"));
+    lyon.ok("send file tokyo:in/direct");
+    assert_same(&source, &inbox.join("direct"));
+}
