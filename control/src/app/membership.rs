@@ -43,12 +43,24 @@ impl App {
         let contact = permit.contact();
         // A failed attempt does not use up an invitation, so the node may guess its address.
         let may_guess = matches!(permit, JoinPermit::Invitation(_)) && consensus.listen.ip().is_unspecified();
-        if may_guess && node.address.is_none() && consensus.address.is_empty() {
+        let has_address = node.address.is_some() || !consensus.address.is_empty();
+        if !has_address && self.settings().config.fleet.dial_out {
+            node.address = Some(String::new());
+        } else if !has_address && may_guess {
             node.address =
                 address_towards(consensus.listen, contact).await.map(|address| address.to_string());
         }
-        let about = self.node_info(node, &[contact]).await?;
-        self.cluster.join(&about, consensus.listen, permit, &self.data_address(&about.address)).await?;
+        let mut about = self.node_info(node, &[contact]).await?;
+        match self.cluster.join(&about, consensus.listen, permit, &self.data_address(&about.address)).await {
+            // The node is behind NAT or a firewall. An address that the operator has named is meant to work, so its
+            // failure remains an error.
+            Err(ClusterError::NotReachable(reason)) if !has_address && may_guess => {
+                tracing::warn!(component = "acp", reason, "joining as a member that only dials out");
+                about.address.clear();
+                self.cluster.join(&about, consensus.listen, permit, &self.data_address("")).await?;
+            }
+            result => result?,
+        }
         let local = self.cluster.member()?;
         let mut roster = local.watch_roster();
         // The node is a member even if the wait times out.
@@ -65,6 +77,9 @@ impl App {
         }
         if !config.fleet.data_address.is_empty() {
             return config.fleet.data_address.clone();
+        }
+        if cluster_address.is_empty() {
+            return String::new();
         }
         let (data, cluster) = (config.peer_listen.ip(), config.consensus.listen.ip());
         if !data.is_unspecified() && !cluster.is_unspecified() && data != cluster {

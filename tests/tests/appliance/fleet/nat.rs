@@ -40,8 +40,7 @@ impl Sites {
             let host = if index == 0 { "10.80.0.1" } else { "0.0.0.0" };
             json!({
                 "peer": {"listen": format!("{host}:9000")},
-                "consensus": {"listen": format!("{host}:6000"), "address": format!("10.80.0.{}:6000", index + 1)},
-                "fleet": {"dial_out": index > 0},
+                "consensus": {"listen": format!("{host}:6000")},
                 "ebpf": {"enabled": false},
             })
         };
@@ -62,8 +61,7 @@ fn private_site(public: &Namespace, site: usize) -> io::Result<(Namespace, Names
     router.ip("link set dev wan up")?;
     router.set("net/ipv4/ip_forward", "1")?;
     let rules = "add table ip nat; add chain ip nat out { type nat hook postrouting priority srcnat; }; \
-                 add rule ip nat out oifname wan masquerade random; \
-                 add chain ip nat in { type nat hook prerouting priority dstnat; }; add rule ip nat in iifname wan tcp dport 6000 dnat to 192.168.1.2";
+                 add rule ip nat out oifname wan masquerade random";
     assert!(router.run(|| Command::new("nft").arg(rules).status())?.success());
     network.ip("address add 192.168.1.2/24 dev wire")?;
     network.ip("link set dev wire up")?;
