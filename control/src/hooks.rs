@@ -1,5 +1,7 @@
 //! Runs the program that an export names after an arrival. No shell is involved, and the details of the arrival reach
 //! the program only as environment variables, so a peer cannot influence what runs.
+mod location;
+
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -17,6 +19,7 @@ use tokio::process::{ChildStderr, Command};
 use tokio::sync::Notify;
 
 use crate::util::{clean, lock};
+pub(crate) use location::{WritableExport, export_on_path, writable_exports};
 
 /// One run of a hook.
 #[derive(Debug)]
@@ -24,6 +27,7 @@ pub(crate) struct Hook {
     program: PathBuf,
     timeout: Duration,
     export: String,
+    writable_exports: Vec<WritableExport>,
     /// The names without their prefix `DWCP_HOOK_`.
     variables: Vec<(&'static str, OsString)>,
 }
@@ -33,6 +37,10 @@ pub(crate) struct Hook {
 pub(crate) enum HookError {
     #[error("could not be started: {0}")]
     Start(std::io::Error),
+    #[error(
+        "was not started, because a peer could replace its program; move that out of the writable exports"
+    )]
+    Replaceable,
     #[error("has failed ({0})")]
     Status(std::process::ExitStatus),
     #[error("was killed after its time limit of {0:?}")]
@@ -40,8 +48,8 @@ pub(crate) enum HookError {
 }
 
 impl Hook {
-    /// The export's hook, if it has one, for an arrival at the path `below` the export.
-    pub(crate) fn of(export: &Export, below: &[u8]) -> Option<Self> {
+    /// The export's hook, if it has one, for an arrival at the path `below` the export. `all` has the node's exports.
+    pub(crate) fn of(export: &Export, below: &[u8], all: &[Export]) -> Option<Self> {
         if export.hook.as_os_str().is_empty() {
             return None;
         }
@@ -52,6 +60,7 @@ impl Hook {
             program: export.hook.clone(),
             timeout: export.hook_timeout.unwrap_or(Export::HOOK_TIMEOUT),
             export: export.name.clone(),
+            writable_exports: writable_exports(all),
             variables: vec![("EXPORT", export.name.clone().into()), ("DESTINATION", destination.into())],
         })
     }
@@ -77,7 +86,22 @@ impl Hook {
         result
     }
 
+    /// Runs before each start, because symbolic links can change while the configuration does not.
+    async fn check_location(&self) -> Result<(), HookError> {
+        let program = self.program.clone();
+        let exports = self.writable_exports.clone();
+        let search = tokio::task::spawn_blocking(move || export_on_path(&program, &exports).is_some());
+        match tokio::time::timeout(self.timeout, search).await {
+            Ok(Ok(false)) => Ok(()),
+            Ok(Ok(true)) => Err(HookError::Replaceable),
+            Ok(Err(error)) => Err(HookError::Start(error.into())),
+            // The file system of an export or of the program is stalled.
+            Err(elapsed) => Err(HookError::Start(elapsed.into())),
+        }
+    }
+
     async fn execute(&self, output: &mut Vec<u8>) -> Result<(), HookError> {
+        self.check_location().await?;
         let mut command = Command::new(&self.program);
         // Control's environment may have secrets, and the socket of its service manager.
         command.env_clear().env("PATH", SEARCH_PATH);

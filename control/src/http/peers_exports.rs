@@ -1,5 +1,6 @@
 //! Routes for single entries of `peers:` and `exports:`. They are stored as overrides, like keys set by `PATCH`.
 //! Entries defined in a configuration file must be changed in that file.
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use axum::Extension;
@@ -17,6 +18,7 @@ use super::body::read_json;
 use super::problem::ApiError;
 use super::status::json;
 use crate::app::App;
+use crate::hooks::{WritableExport, export_on_path, writable_exports};
 use crate::settings::Persist;
 
 /// Adds or replaces a peer. Persistent and idempotent. Local callers only.
@@ -64,6 +66,7 @@ pub(super) async fn set_export(
     // Any other caller is refused below, and must learn nothing about the directory.
     if caller.auth_method == AuthMethod::Local {
         super::fleet::placement::check_export(&app, &entry).await?;
+        check_hooks(&app, &name, &entry).await?;
     }
     change(app, &caller, format!("exports.{name}"), Some(entry)).await
 }
@@ -86,6 +89,31 @@ async fn read(headers: &HeaderMap, body: Body) -> Result<String, ApiError> {
     // Null selects the default, as in `PATCH`.
     keys.retain(|_, value| !value.is_null());
     Ok(Value::from(keys).to_string())
+}
+
+/// Refuses an entry of `exports`, given in JSON, with which a peer could replace its hook or that of another export.
+async fn check_hooks(app: &App, name: &str, entry: &str) -> Result<(), ApiError> {
+    let entry: Value = serde_json::from_str(entry).unwrap_or_default();
+    let mut others = app.settings().config.exports.clone();
+    others.retain(|export| export.name != name);
+    let is_writable = matches!(entry["access"].as_str(), Some("write" | "read-write"));
+    let path = entry["path"].as_str().filter(|_| is_writable);
+    let added = path.map(|path| WritableExport { name: name.to_owned(), path: path.into() });
+    let own_hook = entry["hook"].as_str().map(PathBuf::from);
+    let search = tokio::task::spawn_blocking(move || {
+        let refusal = |hook: &std::path::Path, exports: &[WritableExport]| {
+            let export = export_on_path(hook, exports)?;
+            let hook = hook.display();
+            Some(format!(
+                "the hook {hook} leads into the export `{export}`, so a peer could replace it; move it elsewhere"
+            ))
+        };
+        let mut all = writable_exports(&others);
+        all.extend(added.clone());
+        let own = own_hook.and_then(|hook| refusal(&hook, &all));
+        own.or_else(|| others.iter().find_map(|other| refusal(&other.hook, added.as_slice())))
+    });
+    search.await.ok().flatten().map_or(Ok(()), |text| Err(ApiError::unprocessable(text)))
 }
 
 async fn change(

@@ -10,7 +10,8 @@ pub(super) async fn run(app: Arc<App>) {
         let transfer = app.arrivals.next().await;
         let mesh = app.mesh();
         let found = transfer.paths.first().and_then(|path| rights::covering(&mesh, path.as_bytes()));
-        let Some(hook) = found.and_then(|(export, below)| Hook::of(export, below)) else { continue };
+        let hook = found.and_then(|(export, below)| Hook::of(export, below, &mesh.config.exports));
+        let Some(hook) = hook else { continue };
         let hook =
             hook.with("EVENT", "transfer").with("ID", transfer.id.to_string()).with("PEER", &transfer.peer);
         // The sender has its result already, and the hook has logged a failure.

@@ -9,6 +9,7 @@ use super::data::{assert_same, names, write_random, write_tree};
 use super::harness::Fleet;
 use super::member::Member;
 use super::orders::{part, wait_for_part};
+use super::placement::assert_fails;
 
 #[test]
 fn a_next_version_travels_as_a_delta_also_to_a_write_only_export() {
@@ -89,8 +90,10 @@ fn a_hook_runs_for_transfers_and_orders_and_a_failure_can_be_retried() {
     let [paris, lyon] = [&fleet[0], &fleet[1]];
     let builds = paris.export("builds", "--members all");
     write_random(&builds.join("file"), 10, 1);
-    let hook =
-        write_hook(lyon, "[ -e hang ] && sleep 600\n[ -e fail ] && echo private >&2 && exit 3\nexit 0");
+    let hook = write_hook(
+        lyon,
+        "[ -e hang ] && flock hang sleep 600\n[ -e fail ] && echo private >&2 && exit 3\nexit 0",
+    );
     let flags = format!("--access write --members all --hook {}", hook.display());
     let data = lyon.export("data", &flags);
 
@@ -110,15 +113,29 @@ fn a_hook_runs_for_transfers_and_orders_and_a_failure_can_be_retried() {
     lyon.export("data", &format!("{flags} --hook-timeout 200ms"));
     let hung = paris.run("orders retry 1");
     assert!(hung.code == 1 && hung.stderr.contains("time limit"), "{hung:?}");
+    let lock = fs::File::open(lyon.home.join("hang")).unwrap();
+    lyon.until("the hook's child processes are gone too", || lock.try_lock().ok());
     fs::remove_file(lyon.home.join("hang")).unwrap();
     lyon.export("data", &flags);
     paris.ok("orders retry 2");
     assert_eq!(calls(lyon).last(), Some(&format!("order 3 paris data {}", data.display())));
     assert!(paris.run("orders retry 3").stderr.contains("no receiver to retry"));
+
+    // A symbolic link into the export is found at the next arrival, and when the export is added.
+    fs::rename(&hook, data.join("hook")).unwrap();
+    std::os::unix::fs::symlink(data.join("hook"), &hook).unwrap();
+    assert_fails(paris, "copy paris:builds/file lyon:data/", 1, "a peer could replace its program");
+    assert!(calls(lyon).last().unwrap().starts_with("order 3 "));
+    assert_fails(
+        lyon,
+        &format!("exports add data {} {flags}", data.display()),
+        2,
+        "leads into the export `data`",
+    );
 }
 
 /// Writes a hook that records its call, and then runs `script` in the node's directory.
-fn write_hook(member: &Member, script: &str) -> PathBuf {
+pub(super) fn write_hook(member: &Member, script: &str) -> PathBuf {
     let path = member.home.join("hook");
     let record = r#"echo "$DWCP_HOOK_EVENT $DWCP_HOOK_ID $DWCP_HOOK_PEER $DWCP_HOOK_EXPORT $DWCP_HOOK_DESTINATION" >>calls"#;
     fs::write(&path, format!("#!/bin/sh\ncd {} || exit\n{record}\n{script}\n", member.home.display()))
@@ -127,7 +144,7 @@ fn write_hook(member: &Member, script: &str) -> PathBuf {
     path
 }
 
-fn calls(member: &Member) -> Vec<String> {
+pub(super) fn calls(member: &Member) -> Vec<String> {
     let text = fs::read_to_string(member.home.join("calls")).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }

@@ -146,7 +146,8 @@ fn hook(app: &App, ledger: &Ledger) -> Option<Hook> {
     let order = &ledger.order;
     let (export, below) = rights::covering(&mesh, order.into.path()?.as_bytes())?;
     let event = if order.options.reverted().is_some() { "revert" } else { "order" };
-    let hook = Hook::of(export, below)?.with("EVENT", event).with("ID", ledger.id.to_string());
+    let hook = Hook::of(export, below, &mesh.config.exports)?;
+    let hook = hook.with("EVENT", event).with("ID", ledger.id.to_string());
     Some(hook.with("PEER", &ledger.author).with("NAME", order.source_name().unwrap_or_default()))
 }
 
