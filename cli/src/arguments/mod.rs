@@ -46,7 +46,7 @@ pub(crate) use orders::{
     ChangeOrder, CopyOrder, FollowUp, OrderOptions, Orders, OrdersCommand, OrdersList, OwnedOrder, Replicate,
 };
 pub(crate) use peers::{Exports, NewExport, NewPeer, Peers, Ping, Tunnel};
-pub(crate) use placement::{Datasets, Evacuate, Rebalance, Store};
+pub(crate) use placement::{ChangeDataset, Datasets, Evacuate, Rebalance, Store};
 pub(crate) use rollout::{Rollout, RolloutStart};
 pub(crate) use service::{Grant, Upgrade};
 pub(crate) use sync::{Check, Ls, Sync, Watches, WatchesCommand};
@@ -154,7 +154,7 @@ pub(crate) enum Command {
     Orders(Orders),
     /// Store a file or directory as a data set, with copies in the pools of other members
     Store(Store),
-    /// List, show, verify and remove the cluster's data sets, and list their pools
+    /// List, show, change, verify and remove the cluster's data sets, and list pools
     Datasets {
         #[command(subcommand)]
         command: Option<Datasets>,

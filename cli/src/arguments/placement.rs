@@ -74,6 +74,8 @@ pub(crate) enum Datasets {
         /// Names of the data sets [default: all]
         names: Vec<String>,
     },
+    /// Change a data set's rule; its holders then add, move or delete copies
+    Change(ChangeDataset),
     /// Remove a data set and delete all its copies
     Remove {
         /// Name of the data set
@@ -86,6 +88,38 @@ pub(crate) enum Datasets {
     Pools,
     /// List again the data sets that pools hold but the cluster does not know, such as after a loss of its state
     Rescan,
+}
+
+/// Arguments of `datasets change`.
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("rule").required(true).multiple(true))]
+pub(crate) struct ChangeDataset {
+    /// Name of the data set
+    pub(crate) name: String,
+    /// Members that may hold copies, as in `dwcp store`
+    #[arg(long = "where", group = "rule", value_name = "SELECTOR")]
+    pub(crate) holders: Option<MemberSelector>,
+    /// Number of copies
+    #[arg(long, group = "rule", value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
+    pub(crate) copies: Option<u8>,
+    /// What must differ between the holders
+    #[arg(long, group = "rule", value_name = "DOMAIN", value_parser = spread_parser())]
+    pub(crate) spread: Option<Spread>,
+    /// Members that may fetch it, in addition to its author
+    #[arg(long, group = "rule", value_name = "SELECTOR")]
+    pub(crate) readers: Option<MemberSelector>,
+    /// Let only its author fetch it
+    #[arg(long, group = "rule", conflicts_with = "readers")]
+    pub(crate) no_readers: bool,
+    /// Delete all copies after this time from now, such as 30d
+    #[arg(long, group = "rule", value_name = "DURATION", value_parser = parse_age)]
+    pub(crate) lifetime: Option<Duration>,
+    /// Keep the copies until the data set is removed
+    #[arg(long, group = "rule", conflicts_with = "lifetime")]
+    pub(crate) no_lifetime: bool,
+    /// The cluster's owner key, to change a data set that another member stored [default: this node's copy, if any]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) owner_key: Option<PathBuf>,
 }
 
 /// Arguments of `rebalance`.

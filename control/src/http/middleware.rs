@@ -114,6 +114,7 @@ fn is_excluded_from_latency(route: &str) -> bool {
         paths::ORDER_PATTERN,
         paths::CLUSTER_ROSTER_MEMBER_PATTERN,
         paths::CLUSTER_OWNER_KEY,
+        paths::DATASET_CHANGE_PATTERN,
         paths::DATASET_FETCH_PATTERN,
         paths::DATASET_REMOVE_PATTERN,
         paths::DATASET_VERIFY_PATTERN,

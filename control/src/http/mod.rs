@@ -255,6 +255,7 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(fleet::placement::list, fleet::placement::store))
         .routes(routes!(fleet::placement::show))
         .routes(routes!(fleet::placement::fetch))
+        .routes(routes!(fleet::placement::change))
         .routes(routes!(fleet::placement::remove))
         .routes(routes!(fleet::placement::verify))
         .routes(routes!(fleet::placement::pools))

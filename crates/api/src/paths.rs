@@ -163,6 +163,8 @@ pub const DATASETS: &str = "/api/v1/dwcp/datasets";
 pub const DATASET_PATTERN: &str = "/api/v1/dwcp/datasets/{name}";
 /// Route pattern that fetches a data set to this node (POST).
 pub const DATASET_FETCH_PATTERN: &str = "/api/v1/dwcp/datasets/{name}/fetch";
+/// Route pattern that changes a data set's rule (POST).
+pub const DATASET_CHANGE_PATTERN: &str = "/api/v1/dwcp/datasets/{name}/change";
 /// Route pattern that removes a data set (POST).
 pub const DATASET_REMOVE_PATTERN: &str = "/api/v1/dwcp/datasets/{name}/remove";
 /// Route pattern that has every holder verify its copy of a data set (POST).

@@ -29,5 +29,5 @@ pub(crate) use records::{has_quorum, refresh, writable_member};
 pub(crate) use request::{on_miss, parse_deadline, priority, resolve};
 pub(crate) use status::{list, status};
 pub(crate) use submit::{Submission, Submitted, prepare_with_warnings, replayed, submit, unless_in_doubt};
-pub(crate) use support::announce_support;
+pub(crate) use support::{announce_support, announcers};
 pub(crate) use versions::part_versions;

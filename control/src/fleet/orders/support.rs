@@ -15,7 +15,7 @@ pub(crate) fn announce_support(app: &App) {
 }
 
 /// The members that have announced their support.
-pub(super) fn announcers(app: &App) -> Vec<String> {
+pub(crate) fn announcers(app: &App) -> Vec<String> {
     app.gossip.facts::<bool>(TOPIC).into_iter().map(|fact| fact.member).collect()
 }
 

@@ -2,7 +2,7 @@
 use std::sync::Arc;
 
 use dwcp_api::ExtendedDatasetFetch;
-use dwcp_cluster::{LocalMember, RecordId, RecordPut, RecordWrite};
+use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite};
 use dwcp_fleet::order::{Dataset, Ledger, Location, Order, OrderId, Purpose, Terms};
 use dwcp_fleet::placement::{COPIES_MAX, DATASETS, DataSet, Entry, Node, Obstacle, View, hex};
 
@@ -74,25 +74,45 @@ pub(crate) fn fetch_obstacle(app: &App, ledger: &Ledger) -> Option<Obstacle> {
 /// Marks a data set as removed, as its author or with the owner key. Its holders then delete their copies.
 pub(crate) async fn remove(app: &App, set: &DataSet, owner_key: Option<&str>) -> Result<(), OrderError> {
     let local = orders::writable_member(app).await?;
-    let entry =
-        Entry { rule: set.rule.clone(), manifest: set.manifest.clone(), removed_ms: Some(app.now().unix_ms) };
-    let write =
-        |owner| RecordWrite { puts: vec![put(DATASETS, owner, &set.id, &entry)], ..RecordWrite::default() };
+    let removed_ms = Some(app.now().unix_ms);
+    let entry = Entry { rule: set.rule.clone(), manifest: set.manifest.clone(), removed_ms, amendment: None };
+    replace_entry(app, &local, set, &entry, owner_key).await
+}
+
+/// Replaces a data set's entry as its author, or else with the owner key.
+pub(super) async fn replace_entry(
+    app: &App,
+    local: &LocalMember,
+    set: &DataSet,
+    entry: &Entry,
+    owner_key: Option<&str>,
+) -> Result<(), OrderError> {
+    let is_removal = entry.removed_ms.is_some();
+    // A change must not undo a concurrent removal or change. A removal applies whatever the entry has become.
+    let conditions = if is_removal { Vec::new() } else { vec![entry_condition(set)] };
+    let write = |owner| RecordWrite {
+        conditions,
+        puts: vec![put(DATASETS, owner, &set.id, entry)],
+        deletes: Vec::new(),
+    };
     if set.rule.author == hex(&local.fingerprint()) {
         return Ok(local.write_records(write(local.fingerprint())).await.map(drop)?);
     }
     let key = app.cluster.owner_key(owner_key).map_err(|error| {
         let there = set.author.as_ref().map(|author| format!("run the command on {author}, or ")).unwrap_or_default();
         let cause = if owner_key.is_some() { format!(" ({error})") } else { String::new() };
+        let verb = if is_removal { "remove" } else { "change" };
         OrderError::Denied(vec![format!(
-            "only the member that stored {} or the owner key can remove it: {there}add --owner-key FILE{cause}",
+            "only the member that stored {} or the owner key can {verb} it: {there}add --owner-key FILE{cause}",
             set.rule.name
         )])
     })?;
-    let owner =
-        local.records().table(DATASETS).find(|record| record.serial == set.serial).map(|record| record.owner);
-    let owner = owner.ok_or_else(|| OrderError::Conflict("the data set has just changed; retry".into()))?;
-    Ok(local.write_records_as_owner(&key, write(owner)).await.map(drop)?)
+    Ok(local.write_records_as_owner(&key, write(set.sponsor_fingerprint)).await.map(drop)?)
+}
+
+/// The condition that the data set's entry, and so its policy, is still the one in `set`.
+pub(crate) fn entry_condition(set: &DataSet) -> Condition {
+    Condition::Record { id: RecordId::new(DATASETS, set.sponsor_fingerprint, &set.id), version: set.version }
 }
 
 /// An order between pools for this data set.

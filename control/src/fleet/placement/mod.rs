@@ -2,6 +2,7 @@
 //! `crate::pools`, and `tasks::fleet::placement` maintains this node's copies. All data moves as orders.
 mod access;
 mod calls;
+mod change;
 mod clocks;
 mod damage;
 mod datasets;
@@ -17,9 +18,10 @@ mod witnesses;
 
 pub(crate) use access::pool_access;
 pub(crate) use calls::{SERVICE, answer};
+pub(crate) use change::change;
 pub(crate) use clocks::read_clocks;
 pub(crate) use damage::{note_damage, note_damage_of_parts};
-pub(crate) use datasets::{fetch, fetch_obstacle, own_entry, put, remove};
+pub(crate) use datasets::{entry_condition, fetch, fetch_obstacle, own_entry, put, remove};
 pub(crate) use leave::{Readiness, prepare_leave};
 pub(crate) use moves::{Evacuation, evacuate, rebalance, rescan};
 pub(crate) use pool::{check_new_pool, copy_path, list_pool, own_pool};

@@ -188,7 +188,12 @@ pub(super) async fn list_again(app: &App, local: &LocalMember) -> Result<u64, St
         .filter(|entry| entry.1.manifest.is_some() && !view.catalog.sets.contains_key(entry.0));
     let mut added = 0;
     for (id, copy) in unknown {
-        let entry = Entry { rule: copy.rule.clone(), manifest: copy.manifest.clone(), removed_ms: None };
+        let entry = Entry {
+            rule: copy.rule.clone(),
+            manifest: copy.manifest.clone(),
+            removed_ms: None,
+            amendment: None,
+        };
         let puts = vec![put(DATASETS, local.fingerprint(), id, &entry)];
         local
             .write_records(RecordWrite { puts, ..RecordWrite::default() })

@@ -3,7 +3,7 @@ use dwcp_api::{
     CopyState, Dataset, DatasetCopy, DatasetList, DatasetState, PoolState, PoolStatus, Timestamp,
 };
 use dwcp_fleet::order::Purpose;
-use dwcp_fleet::placement::{DataSet, RecordedCopy, Rule, SILENT_MS, Spread, View};
+use dwcp_fleet::placement::{DataSet, Policy, RecordedCopy, Rule, SILENT_MS, Spread, View};
 
 use super::view::{set_of, view};
 use crate::app::App;
@@ -22,8 +22,8 @@ pub(crate) fn datasets(app: &App) -> DatasetList {
 }
 
 pub(crate) fn dataset(app: &App, view: &View, set: &DataSet) -> Dataset {
-    let Rule { name, holders, readers, copies, spread, bytes, files, created_ms, expires_ms, .. } =
-        set.rule.clone();
+    let Rule { name, bytes, files, created_ms, .. } = set.rule.clone();
+    let Policy { holders, readers, copies, spread, expires_ms } = set.policy.clone();
     let recorded = set.copies.iter().map(|copy| {
         let repair = view.incoming(set).find(|transfer| transfer.target.as_ref() == Some(&copy.holder));
         DatasetCopy {

@@ -7,7 +7,7 @@ use dwcp_config::MemberSelector;
 use dwcp_fleet::calendar::Bottleneck;
 use dwcp_fleet::order::{Location, Options, Order, OrderId, Priority, Purpose, Terms};
 use dwcp_fleet::placement::{
-    COPIES_MAX, DATASETS, DataSet, Entry, Names, Outcome, Rule, Spread, View, hex, is_valid_name,
+    COPIES_MAX, DATASETS, DataSet, Entry, Names, Outcome, Policy, Rule, Spread, View, hex, is_valid_name,
 };
 
 use super::calls::{Request, call};
@@ -76,15 +76,19 @@ fn parse_rule(app: &App, request: &ExtendedStoreRequest) -> Result<Rule, OrderEr
         holders,
         readers: readers.map(|readers| readers.to_string()).unwrap_or_default(),
         copies,
-        spread: match request.spread {
-            dwcp_api::Spread::Node => Spread::Node,
-            dwcp_api::Spread::Site => Spread::Site,
-            dwcp_api::Spread::Region => Spread::Region,
-        },
+        spread: spread(request.spread),
         created_ms,
         expires_ms: request.lifetime_s.map(|seconds| created_ms + seconds * 1000),
         ..Rule::default()
     })
+}
+
+pub(super) fn spread(spread: dwcp_api::Spread) -> Spread {
+    match spread {
+        dwcp_api::Spread::Node => Spread::Node,
+        dwcp_api::Spread::Site => Spread::Site,
+        dwcp_api::Spread::Region => Spread::Region,
+    }
 }
 
 /// The default of `where`. Every selected member can obtain the data, so `all` would grant access by membership alone.
@@ -100,7 +104,7 @@ fn current_pools(view: &View) -> Result<String, OrderError> {
     Ok(names.join(","))
 }
 
-fn selector(field: &str, text: &str) -> Result<MemberSelector, OrderError> {
+pub(super) fn selector(field: &str, text: &str) -> Result<MemberSelector, OrderError> {
     text.parse().map_err(|error| OrderError::Invalid(format!("{field}: {error}")))
 }
 
@@ -156,14 +160,14 @@ fn check_name_is_free(view: &View, name: &str) -> Result<(), OrderError> {
     match view.catalog.named(name, view.agreed_ms) {
         None => Ok(()),
         Some(_) => Err(OrderError::Conflict(format!(
-            "a data set called {name} exists, and cannot be changed; choose another name, or `dwcp datasets remove {name}`"
+            "a data set called {name} exists, and its content cannot be changed; choose another name, or `dwcp datasets remove {name}`"
         ))),
     }
 }
 
 /// Writes the data set's record, which reserves its name.
 async fn list(app: &App, local: &LocalMember, rule: &Rule) -> Result<String, OrderError> {
-    let entry = Entry { rule: rule.clone(), manifest: None, removed_ms: None };
+    let entry = Entry { rule: rule.clone(), manifest: None, removed_ms: None, amendment: None };
     for _ in 0..ATTEMPTS_MAX {
         let version = local.records().table_version(DATASETS);
         check_name_is_free(&view(app, local), &rule.name)?;
@@ -202,11 +206,11 @@ async fn place_first_copies(
         let chosen: Vec<&str> = targets.iter().map(String::as_str).collect();
         let others: Names = view.nodes.keys().filter(|other| **other != name).cloned().collect();
         let possible = targets.len() + view.choose(set, &name, &chosen, &others).len();
-        if targets.is_empty() || possible < usize::from(set.rule.copies) {
+        if targets.is_empty() || possible < usize::from(set.policy.copies) {
             if let Some(error) = late.pop() {
                 return Err(error);
             }
-            app.pools.lock().stats.placements.refused += u64::from(set.rule.copies);
+            app.pools.lock().stats.placements.refused += u64::from(set.policy.copies);
             return Err(OrderError::NoSpace(vec![too_few_pools(local, &view, set, &name, refusals.first())]));
         }
         let first = first.get_or_insert_with(|| targets.iter().cloned().collect());
@@ -249,7 +253,8 @@ fn too_few_pools(
     name: &str,
     refusal: Option<&String>,
 ) -> String {
-    let Rule { holders, copies, spread, bytes, .. } = &set.rule;
+    let Policy { holders, copies, spread, .. } = &set.policy;
+    let bytes = set.rule.bytes;
     let count = |holds: &dyn Fn(&str) -> bool| set.eligible.iter().filter(|member| holds(member)).count();
     let pools = count(&|member| view.nodes.get(member).is_some_and(|node| node.pool_bytes > 0));
     let open = count(&|member| view.is_accepting(member));
@@ -361,4 +366,4 @@ async fn submit(app: &Arc<App>, set: &DataSet, order: Order, counted: &Names) ->
 
 const DEADLINE_RETRIES_MAX: usize = 4;
 const ATTEMPTS_MAX: usize = 10;
-const LIFETIME_S_MAX: u64 = 100 * 366 * 86_400;
+pub(super) const LIFETIME_S_MAX: u64 = 100 * 366 * 86_400;

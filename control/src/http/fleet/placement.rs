@@ -6,8 +6,9 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{
-    Dataset, DatasetList, DatasetRemoval, DatasetVerification, DatasetVerifyRequest, ExtendedDatasetFetch,
-    ExtendedStoreRequest, Order, PoolList, PoolRescan, Problem, Rebalance, RebalanceRequest, paths,
+    Dataset, DatasetChange, DatasetList, DatasetRemoval, DatasetVerification, DatasetVerifyRequest,
+    ExtendedDatasetFetch, ExtendedStoreRequest, Order, PoolList, PoolRescan, Problem, Rebalance,
+    RebalanceRequest, paths,
 };
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::placement::{DataSet, View};
@@ -77,6 +78,28 @@ pub(in crate::http) async fn fetch(
     let id = placement::fetch(&app, &find(&app, &name)?.1, &request).await?;
     let order = orders::status(&app, id).ok_or(OrderError::Unknown(id))?;
     Ok(changed(json(StatusCode::CREATED, &order), format!("order {id} into {}", request.into)))
+}
+
+/// Changes a data set's rule. Its holders then add, move or delete copies. At any member but the one that stored it,
+/// this needs the owner key.
+#[utoipa::path(post, path = paths::DATASET_CHANGE_PATTERN, tag = "placement", operation_id = "change_dataset",
+    request_body = DatasetChange, params(("name" = String, Path, description = "Name or ID of the data set")),
+    responses((status = 200, body = Dataset), (status = 400, body = Problem), (status = 403, body = Problem),
+        (status = 404, body = Problem), (status = 409, body = Problem), (status = 413, body = Problem),
+        (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(in crate::http) async fn change(
+    State(app): State<Arc<App>>,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let mut change: DatasetChange = read_json(&headers, body, "a change of a data set").await?;
+    let (_, set) = find(&app, &name)?;
+    placement::change(&app, &set, &change).await?;
+    change.owner_key = None;
+    let detail = format!("data set {}: {}", set.id, serde_json::to_string(&change).unwrap_or_default());
+    let (view, set) = find(&app, &set.id)?;
+    Ok(changed(json(StatusCode::OK, &placement::dataset(&app, &view, &set)), detail))
 }
 
 /// Removes a data set, and returns it as it was. Its holders then delete their copies. At any member but the one that

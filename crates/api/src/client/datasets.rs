@@ -4,9 +4,9 @@ use hyper::{Method, StatusCode};
 use super::{Client, ClientError, check, to_json};
 use crate::paths::{self, percent_encode};
 use crate::{
-    Dataset, DatasetFetch, DatasetList, DatasetRemoval, DatasetVerification, DatasetVerifyRequest, Document,
-    ExtendedDatasetFetch, ExtendedStoreRequest, Order, PoolList, PoolRescan, Rebalance, RebalanceRequest,
-    StoreRequest,
+    Dataset, DatasetChange, DatasetFetch, DatasetList, DatasetRemoval, DatasetVerification,
+    DatasetVerifyRequest, Document, ExtendedDatasetFetch, ExtendedStoreRequest, Order, PoolList, PoolRescan,
+    Rebalance, RebalanceRequest, StoreRequest,
 };
 
 impl Client {
@@ -61,6 +61,14 @@ impl Client {
         request: &ExtendedDatasetFetch,
     ) -> Result<Order, ClientError> {
         self.post_json(&named(paths::DATASET_FETCH_PATTERN, name), request, StatusCode::CREATED).await
+    }
+
+    /// `POST /api/v1/dwcp/datasets/{name}/change`: changes the rule. The holders then add, move or delete copies.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn change_dataset(&self, name: &str, change: &DatasetChange) -> Result<Dataset, ClientError> {
+        self.post_json(&named(paths::DATASET_CHANGE_PATTERN, name), change, StatusCode::OK).await
     }
 
     /// `POST /api/v1/dwcp/datasets/{name}/remove`: returns the data set as it was. Its holders then delete their copies.

@@ -1,5 +1,6 @@
-//! The requests to store and to fetch a data set, with the options of a transfer. The released request types cannot
-//! gain fields, because callers build them with literals.
+//! The requests to store, fetch and change a data set. The released request types cannot gain fields, because callers
+//! build them with literals.
+use std::fmt;
 use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
@@ -105,5 +106,44 @@ pub struct ExtendedDatasetFetch {
 impl From<DatasetFetch> for ExtendedDatasetFetch {
     fn from(request: DatasetFetch) -> Self {
         Self { into: request.into, priority: request.priority, ..Self::default() }
+    }
+}
+
+/// Body of `POST /api/v1/dwcp/datasets/{name}/change`. Omitted fields are unchanged.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct DatasetChange {
+    /// Selector of the members that may hold copies.
+    #[serde(rename = "where", skip_serializing_if = "Option::is_none")]
+    pub holders: Option<String>,
+    /// Number of copies, from 1 to 16.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copies: Option<u8>,
+    /// What must differ between the holders.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spread: Option<Spread>,
+    /// Selector of the members that may fetch it, in addition to its author; empty for none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub readers: Option<String>,
+    /// Seconds from now after which all copies are deleted; 0 for never.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lifetime_s: Option<u64>,
+    /// The text of the cluster's owner key, to change a data set that another member stored. By default, this node's
+    /// own key file is used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner_key: Option<String>,
+}
+
+impl fmt::Debug for DatasetChange {
+    /// Omits the owner key.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DatasetChange")
+            .field("holders", &self.holders)
+            .field("copies", &self.copies)
+            .field("spread", &self.spread)
+            .field("readers", &self.readers)
+            .field("lifetime_s", &self.lifetime_s)
+            .finish_non_exhaustive()
     }
 }

@@ -50,7 +50,7 @@ pub enum Denial {
         needed: u64,
     },
     /// The member is not a reader.
-    #[error("{0} may not read the data set; its readers were set with `dwcp store --readers`")]
+    #[error("{0} may not read the data set; add it with `dwcp datasets change NAME --readers SELECTOR`")]
     NotReader(String),
 }
 

@@ -2,7 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::record::{CopyRecord, EVACUATE_KEY, Entry, LEAVING_KEY, Rule, hex, is_digest};
+use super::record::{COPIES_MAX, CopyRecord, EVACUATE_KEY, Entry, LEAVING_KEY, Policy, Rule, hex, is_digest};
 
 /// A set of members' names.
 pub type Names = BTreeSet<String>;
@@ -29,10 +29,16 @@ pub struct Catalog {
 pub struct DataSet {
     /// The digest of its rule.
     pub id: String,
-    /// Its rule.
+    /// Its rule as it was stored. Decisions use `policy` instead of the fields that can change.
     pub rule: Rule,
+    /// Its current policy.
+    pub policy: Policy,
     /// The serial number of the record that lists it, by which orders refer to it.
     pub serial: u64,
+    /// The version of that record.
+    pub version: u64,
+    /// The fingerprint of that record's owner.
+    pub sponsor_fingerprint: [u8; 32],
     /// The owner of that record, unless it has left the cluster. A pool takes a copy only if it admits this member.
     pub sponsor: Option<String>,
     /// The rule's author, unless it has left the cluster. It differs from the sponsor only after a rescan.
@@ -144,22 +150,29 @@ impl Catalog {
         record: &RawRecord<'_>,
         select: &mut impl FnMut(&str) -> Option<Arc<Names>>,
     ) -> Option<()> {
-        let Entry { rule, manifest, removed_ms } = serde_json::from_slice(record.value).ok()?;
+        let Entry { rule, manifest, removed_ms, amendment } = serde_json::from_slice(record.value).ok()?;
         if !rule.is_valid() || rule.id() != record.key {
             return None;
         }
         let is_listed_by_author = hex(&record.fingerprint) == rule.author;
+        // Any holder can list a data set again, and must not gain control of it that way.
+        let is_authorized = is_listed_by_author || record.is_by_owner_key;
+        let amendment = amendment.filter(|policy| is_authorized && (1..=COPIES_MAX).contains(&policy.copies));
+        let policy = amendment.unwrap_or_else(|| rule.policy());
         let set = DataSet {
             id: record.key.to_owned(),
             serial: record.serial,
+            version: record.version,
+            sponsor_fingerprint: record.fingerprint,
             sponsor: record.owner.map(str::to_owned),
             author: None,
             manifest: manifest.filter(|digest| is_digest(digest)),
-            is_removed: removed_ms.is_some() && (is_listed_by_author || record.is_by_owner_key),
-            eligible: select(&rule.holders)?,
-            readers: if rule.readers.is_empty() { Arc::default() } else { select(&rule.readers)? },
+            is_removed: removed_ms.is_some() && is_authorized,
+            eligible: select(&policy.holders)?,
+            readers: if policy.readers.is_empty() { Arc::default() } else { select(&policy.readers)? },
             copies: Vec::new(),
             rule,
+            policy,
         };
         self.by_serial.insert(record.serial, set.id.clone());
         let earlier = self.sets.remove(&set.id);
@@ -182,7 +195,7 @@ impl Catalog {
 impl DataSet {
     /// Whether the data set was removed, or has expired at the time [`super::View::agreed_ms`].
     pub fn has_ended(&self, agreed_ms: u64) -> bool {
-        self.is_removed || self.rule.expires_ms.is_some_and(|expires_ms| agreed_ms >= expires_ms)
+        self.is_removed || self.policy.expires_ms.is_some_and(|expires_ms| agreed_ms >= expires_ms)
     }
 
     /// The copy that a member has recorded.

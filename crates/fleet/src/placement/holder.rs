@@ -326,7 +326,7 @@ impl Context<'_> {
         };
         let staying = present().filter(|holder| !view.catalog.evacuating.contains(*holder));
         let holders = view.sufficient(set, staying.chain(incoming()));
-        if holders.len() == usize::from(set.rule.copies) {
+        if holders.len() == usize::from(set.policy.copies) {
             memory.short_since_ms = None;
             return None;
         }
@@ -341,7 +341,7 @@ impl Context<'_> {
             return None;
         }
         let is_repair =
-            view.sufficient(set, present().chain(incoming())).len() < usize::from(set.rule.copies);
+            view.sufficient(set, present().chain(incoming())).len() < usize::from(set.policy.copies);
         let mut excluded = memory.excluded(self.now_ms);
         if !is_repair {
             // The new copy must be the witness for the one that is evacuated.
@@ -388,7 +388,7 @@ impl Context<'_> {
         if set.copy_at(target).is_some() {
             // If the new copy turned out to be needed in addition, this one stays.
             let genuine = set.copies.iter().filter(|copy| set.is_genuine(copy));
-            return genuine.count() > usize::from(set.rule.copies) && set.distrust_of(target) == 0;
+            return genuine.count() > usize::from(set.policy.copies) && set.distrust_of(target) == 0;
         }
         // Gossip about the target may be older than the plan, so only the target's own refusal ends a move.
         self.is_receiving(target) || set.eligible.contains(target) && !memory.avoided.contains_key(target)
@@ -409,7 +409,7 @@ impl Context<'_> {
         let Self { view, set, name, .. } = *self;
         // A copy in an unknown region does not count, but that alone does not make it surplus.
         let is_moving = own.record.move_to.is_some() || !view.is_staying(name);
-        if view.domain(set.rule.spread, name).is_none() && !is_moving && own.record.damage.is_none() {
+        if view.domain(set.policy.spread, name).is_none() && !is_moving && own.record.damage.is_none() {
             return None;
         }
         let is_reliable = |copy: &&RecordedCopy| {
@@ -427,7 +427,7 @@ impl Context<'_> {
                 && !transfer.has_arrived(set)
                 && transfer.sources.iter().any(|source| source == name)
         });
-        if retained.len() < usize::from(set.rule.copies)
+        if retained.len() < usize::from(set.policy.copies)
             || retained.contains(&name)
             || is_read
             || self.is_receiving(name)

@@ -21,8 +21,8 @@ pub use fetch::Obstacle;
 pub use holder::{Action, Disk, Holder, OnDisk, Outcome, Step, Witness};
 pub use rebalance::{MOVES_MAX, Move, Strategy, plan_rebalance};
 pub use record::{
-    COPIES, COPIES_MAX, CopyRecord, DATASETS, Damage, EVACUATE_KEY, Entry, LEAVING_KEY, POOLS, Rule, Spread,
-    hex, is_valid_name,
+    COPIES, COPIES_MAX, CopyRecord, DATASETS, Damage, EVACUATE_KEY, Entry, LEAVING_KEY, POOLS, Policy, Rule,
+    Spread, hex, is_valid_name,
 };
 pub use verifier::{Verification, Verifier};
 pub use view::{Node, SILENT_MS, Transfer, View};

@@ -37,7 +37,7 @@ pub struct Move {
 pub fn plan_rebalance(view: &View, requester: &str, strategy: Strategy) -> Vec<Move> {
     let is_settled = |set: &&DataSet| {
         !set.has_ended(view.agreed_ms)
-            && set.copies.len() == usize::from(set.rule.copies)
+            && set.copies.len() == usize::from(set.policy.copies)
             && view.missing(set, SILENT_MS) == 0
             && view.incoming(set).next().is_none()
     };
@@ -187,7 +187,7 @@ impl<'a> Plan<'a> {
     /// Whether the move satisfies the rule, whichever of the data set's other moves happen.
     fn fits(&self, index: usize, from: &str, to: &str) -> bool {
         let Planned { set, holders } = &self.sets[index];
-        let domain = |name: &str| self.view.domain(set.rule.spread, name);
+        let domain = |name: &str| self.view.domain(set.policy.spread, name);
         let mut others =
             set.copies.iter().map(|copy| &copy.holder).chain(holders).filter(|name| *name != from);
         self.pools[to].room >= set.rule.bytes

@@ -16,7 +16,7 @@ pub const LEAVING_KEY: &str = "leaving";
 /// The maximum number of copies that a rule can ask for.
 pub const COPIES_MAX: u8 = 16;
 
-/// The immutable description of a data set. Each pool stores it next to the data.
+/// The immutable description of a data set, with its first [`Policy`]. Each pool stores it next to the data.
 ///
 /// Unknown fields are rejected, because a member must not follow a rule that it understands only in part.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +44,21 @@ pub struct Rule {
     pub expires_ms: Option<u64>,
 }
 
+/// The fields of a [`Rule`] that its author or the owner key can change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    /// As [`Rule::holders`].
+    pub holders: String,
+    /// As [`Rule::readers`].
+    pub readers: String,
+    /// As [`Rule::copies`].
+    pub copies: u8,
+    /// As [`Rule::spread`].
+    pub spread: Spread,
+    /// As [`Rule::expires_ms`].
+    pub expires_ms: Option<u64>,
+}
+
 /// The failure domain of which each may hold only one of the required copies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -67,6 +82,9 @@ pub struct Entry {
     pub manifest: Option<String>,
     /// The time of the data set's removal, in milliseconds since the Unix epoch.
     pub removed_ms: Option<u64>,
+    /// The policy that replaces the rule's own. Release 0.2.0 ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub amendment: Option<Policy>,
 }
 
 /// A holder's statement that it has a complete copy.
@@ -99,9 +117,15 @@ pub struct Damage {
 }
 
 impl Rule {
-    /// The ID of the data set. It is a digest of the rule, so no record can change the rule of an existing copy.
+    /// The ID of the data set. It is a digest of the rule, so no other member can claim to be its author.
     pub fn id(&self) -> String {
         blake3::hash(&self.to_bytes()).to_hex()[..32].to_owned()
+    }
+
+    /// The policy with which the data set was stored.
+    pub fn policy(&self) -> Policy {
+        let Self { holders, readers, copies, spread, expires_ms, .. } = self.clone();
+        Policy { holders, readers, copies, spread, expires_ms }
     }
 
     /// The form in which a pool stores the rule.

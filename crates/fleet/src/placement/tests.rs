@@ -1,4 +1,5 @@
 //! Tests of single placement decisions. crates/fleetsim runs the holders together, with faults.
+mod amendments;
 mod damage;
 
 use std::sync::Arc;
@@ -39,7 +40,7 @@ fn intact() -> OnDisk {
 
 impl Cluster {
     fn entry(&mut self, owner: usize, rule: &Rule, removed_ms: Option<u64>) {
-        let entry = Entry { rule: rule.clone(), manifest: Some(manifest()), removed_ms };
+        let entry = Entry { rule: rule.clone(), manifest: Some(manifest()), removed_ms, amendment: None };
         self.records.push((DATASETS, owner, rule.id(), serde_json::to_vec(&entry).unwrap()));
     }
 

@@ -112,7 +112,7 @@ impl View {
                 && self.is_heard(&copy.holder, grace_ms)
         };
         let holders = set.copies.iter().filter(counts).map(|copy| copy.holder.as_str());
-        usize::from(set.rule.copies) - self.sufficient(set, holders).len()
+        usize::from(set.policy.copies) - self.sufficient(set, holders).len()
     }
 
     /// Whether the order that creates the first copies is still running.
@@ -202,7 +202,7 @@ impl View {
         let holders = self.sufficient(set, reliable.into_iter());
         let possible = holders.len() + self.choose(set, member, &holders, &unfit).len();
         // An outdated holder counts towards the rule, so no copy is made to take its place as a witness.
-        possible == usize::from(set.rule.copies) && holders.iter().all(|holder| !unfit.contains(*holder))
+        possible == usize::from(set.policy.copies) && holders.iter().all(|holder| !unfit.contains(*holder))
     }
 
     /// Whether a member would accept a new copy from `mover`.
@@ -259,11 +259,11 @@ impl View {
     ) -> Vec<&'a str> {
         let mut domains = BTreeSet::new();
         // A single copy shares its domain with no other, so its region may be unknown.
-        let spread = if set.rule.copies == 1 { Spread::Node } else { set.rule.spread };
+        let spread = if set.policy.copies == 1 { Spread::Node } else { set.policy.spread };
         let eligible = holders.filter(|name| set.eligible.contains(*name));
         let distinct =
             eligible.filter(|name| self.domain(spread, name).is_some_and(|domain| domains.insert(domain)));
-        distinct.take(usize::from(set.rule.copies)).collect()
+        distinct.take(usize::from(set.policy.copies)).collect()
     }
 
     /// A member's failure domain. A member without a confirmed region has none, because it may be in any region.

@@ -96,7 +96,7 @@ impl Run {
             world.datasets.put(
                 BYZANTINE,
                 id,
-                &Entry { rule: rule.clone(), manifest: None, removed_ms: Some(0) },
+                &Entry { rule: rule.clone(), manifest: None, removed_ms: Some(0), amendment: None },
             );
         }
         for holder in world.intact(id) {

@@ -288,7 +288,7 @@ impl World {
         self.datasets.put(
             author,
             &id,
-            &Entry { rule: rule.clone(), manifest: Some(manifest()), removed_ms: None },
+            &Entry { rule: rule.clone(), manifest: Some(manifest()), removed_ms: None, amendment: None },
         );
         self.rules.insert(id.clone(), rule);
         id

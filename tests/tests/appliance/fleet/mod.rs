@@ -20,6 +20,7 @@ mod relays;
 mod releases;
 mod resources;
 mod rollout;
+mod rule_changes;
 mod setup;
 mod validation;
 mod verdicts;

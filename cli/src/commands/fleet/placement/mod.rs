@@ -1,4 +1,4 @@
-//! `dwcp datasets`: list, show, remove and rescan. `datasets verify`, `store`, `fetch @NAME`, `rebalance` and
+//! `dwcp datasets`: list, show, change, remove and rescan. `datasets verify`, `store`, `fetch @NAME`, `rebalance` and
 //! `cluster evacuate` are in the submodules.
 mod moves;
 mod store;
@@ -8,10 +8,10 @@ mod verify;
 use std::path::Path;
 use std::time::Duration;
 
-use dwcp_api::DatasetRemoval;
+use dwcp_api::{DatasetChange, DatasetRemoval};
 use serde::Serialize;
 
-use crate::arguments::Datasets;
+use crate::arguments::{ChangeDataset, Datasets};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
@@ -27,6 +27,7 @@ pub(crate) async fn run(context: &Context, command: Option<Datasets>) -> Result<
             print(context, &dataset, || text::details(&dataset))
         }
         Datasets::Verify { names } => verify::verify(context, &names).await,
+        Datasets::Change(arguments) => change(context, &arguments).await,
         Datasets::Remove { name, owner_key } => {
             remove(context, unprefixed(&name), owner_key.as_deref()).await
         }
@@ -64,14 +65,32 @@ async fn list(context: &Context) -> Result<Code, CliError> {
     Ok(Code::Ok)
 }
 
+async fn change(context: &Context, arguments: &ChangeDataset) -> Result<Code, CliError> {
+    let lifetime_s = arguments.lifetime.map(|lifetime| lifetime.as_secs());
+    // In the request, 0 removes the lifetime.
+    if lifetime_s == Some(0) {
+        return Err(CliError::usage("the lifetime must be at least 1 s; `dwcp datasets remove` ends it now"));
+    }
+    let readers = arguments.readers.as_ref().map(ToString::to_string);
+    let mut change = DatasetChange::default();
+    change.holders = arguments.holders.as_ref().map(ToString::to_string);
+    change.copies = arguments.copies;
+    change.spread = arguments.spread;
+    change.readers = readers.or_else(|| arguments.no_readers.then(String::new));
+    change.lifetime_s = lifetime_s.or(arguments.no_lifetime.then_some(0));
+    change.owner_key = arguments.owner_key.as_deref().map(read_owner_key).transpose()?;
+    let client = context.client_with_timeout(CHANGE_TIMEOUT)?;
+    let dataset = client.change_dataset(unprefixed(&arguments.name), &change).await?;
+    print(context, &dataset, || text::details(&dataset))
+}
+
+fn read_owner_key(path: &Path) -> Result<String, CliError> {
+    let text = std::fs::read_to_string(path);
+    text.map_err(|error| CliError::usage(format!("cannot read the owner key {}: {error}", path.display())))
+}
+
 async fn remove(context: &Context, name: &str, owner_key: Option<&Path>) -> Result<Code, CliError> {
-    let read = |path: &Path| {
-        let text = std::fs::read_to_string(path);
-        text.map_err(|error| {
-            CliError::usage(format!("cannot read the owner key {}: {error}", path.display()))
-        })
-    };
-    let request = DatasetRemoval { owner_key: owner_key.map(read).transpose()? };
+    let request = DatasetRemoval { owner_key: owner_key.map(read_owner_key).transpose()? };
     let dataset = context.client_with_timeout(CHANGE_TIMEOUT)?.remove_dataset(name, &request).await?;
     print(context, &dataset, || {
         format!("{}: removed; its holders delete their copies\n", plain(&dataset.name))

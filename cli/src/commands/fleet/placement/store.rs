@@ -52,10 +52,9 @@ pub(crate) async fn store(context: &Context, arguments: &Store) -> Result<Code, 
     let order = dataset.order.map(|id| format!(" (order {id})")).unwrap_or_default();
     context.note(&format!("storing {name}: {size} to {}{order}", text::holders(&dataset)));
     if arguments.holders.is_none() {
-        context.note(
-            "  only today's pools can ever hold its copies, so a lost copy may not be repairable; to allow later pools, \
-             store it with `--where all` or a label",
-        );
+        context.note(&format!(
+            "  only today's pools may hold its copies; to allow later ones, run `dwcp datasets change {name} --where all`"
+        ));
     }
     if arguments.detach {
         context.note(&format!("  keep the source until `dwcp datasets show {name}` reports it as healthy"));

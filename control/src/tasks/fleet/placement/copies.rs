@@ -177,7 +177,8 @@ async fn perform(app: &Arc<App>, local: &Arc<LocalMember>, set: &DataSet, action
 }
 
 /// This is the only function that deletes a complete copy. Each witness first verifies its whole copy. The committed
-/// write then shows that this node has a quorum, and that no witness has given up its copy or reported damage since.
+/// write then shows that this node has a quorum, that the policy is unchanged, and that no witness has given up its
+/// copy or reported damage since.
 async fn delete(
     app: &App,
     local: &Arc<LocalMember>,
@@ -193,7 +194,8 @@ async fn delete(
         let id = RecordId::new(COPIES, roster.by_name(&witness.holder)?.fingerprint, &set.id);
         Some(Condition::Record { id, version: witness.version })
     });
-    let conditions = conditions.chain([Some(Condition::Table { table: POOLS, version: pools_version })]);
+    let pools = Condition::Table { table: POOLS, version: pools_version };
+    let conditions = conditions.chain([Some(pools), Some(placement::entry_condition(set))]);
     let Some(conditions) = conditions.collect() else { return Outcome::Postponed };
     let deletes = vec![RecordId::new(COPIES, local.fingerprint(), &set.id)];
     if commit(local, dataset, RecordWrite { conditions, puts: Vec::new(), deletes }).await != Outcome::Done {

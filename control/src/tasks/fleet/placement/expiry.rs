@@ -41,7 +41,7 @@ pub(super) async fn run(app: &App, local: &Arc<LocalMember>) {
 fn first_due(view: &View, unix_ms: u64) -> Option<&DataSet> {
     let due =
         view.catalog.sets.values().filter(|set| set.has_ended(unix_ms) && !set.has_ended(view.agreed_ms));
-    due.min_by_key(|set| set.rule.expires_ms)
+    due.min_by_key(|set| set.policy.expires_ms)
 }
 
 const TICK: Duration = Duration::from_secs(1);

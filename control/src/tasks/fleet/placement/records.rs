@@ -68,7 +68,7 @@ fn update_entry(
     let has_waited = |since_ms: u64| app.now().unix_ms >= since_ms.saturating_add(LINGER_MS);
     let is_over = match first {
         _ if set.has_ended(view.agreed_ms) => {
-            has_waited(entry.removed_ms.or(set.rule.expires_ms).unwrap_or(0))
+            has_waited(entry.removed_ms.or(set.policy.expires_ms).unwrap_or(0))
         }
         Some(first) => {
             let is_done = |name| first.ends.get(name).is_some_and(|end| end.outcome == Outcome::Done);

@@ -1,0 +1,32 @@
+//! Changes of a data set's policy.
+use super::*;
+
+fn amended(mut cluster: Cluster, owner: usize, rule: &Rule, policy: Policy) -> View {
+    let entry =
+        Entry { rule: rule.clone(), manifest: Some(manifest()), removed_ms: None, amendment: Some(policy) };
+    cluster.records[0] = (DATASETS, owner, rule.id(), serde_json::to_vec(&entry).unwrap());
+    cluster.view()
+}
+
+#[test]
+fn holders_follow_the_authors_amendment() {
+    let rule = Rule { holders: "paris".into(), ..rule("scan", 1) };
+    let policy = Policy { holders: "d".into(), readers: "e".into(), ..rule.policy() };
+    let view = amended(Cluster::default().with(&rule, &[1]), 0, &rule, policy);
+    let set = &view.catalog.sets[&rule.id()];
+    assert!(set.is_reader("e") && !set.is_reader("b"));
+    let last = actions("b", &view, |_| Outcome::Done).pop();
+    assert!(matches!(&last, Some(Action::Transfer { targets, .. }) if *targets == ["d"]), "{last:?}");
+}
+
+#[test]
+fn an_amendment_of_another_member_or_without_copies_is_ignored() {
+    let rule = rule("scan", 2);
+    for (owner, policy) in [
+        (3, Policy { readers: "d".into(), expires_ms: Some(0), ..rule.policy() }),
+        (0, Policy { copies: 0, ..rule.policy() }),
+    ] {
+        let view = amended(Cluster::default().with(&rule, &[1, 2]), owner, &rule, policy);
+        assert_eq!(view.catalog.sets[&rule.id()].policy, rule.policy());
+    }
+}

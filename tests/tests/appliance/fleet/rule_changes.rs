@@ -1,0 +1,36 @@
+//! Changes of a data set's rule on real nodes.
+use super::data::{assert_same, write_random};
+use super::harness::Fleet;
+use super::placement::{assert_fails, holders, on_disk, wait_for_pools};
+
+#[test]
+fn a_changed_rule_moves_copies_to_a_later_pool_and_admits_a_reader() {
+    let fleet = Fleet::form(3);
+    let [paris, lyon, tokyo] = [&fleet[0], &fleet[1], &fleet[2]];
+    let first_pool = [paris.export("pool", "--pool 4MB --members all")];
+    wait_for_pools(lyon, 1);
+    write_random(&lyon.home.join("file"), 50_000, 1);
+    lyon.ok("store file --name scan --copies 1 --lifetime 1d");
+    tokyo.export("pool", "--pool 4MB --members all");
+    wait_for_pools(lyon, 2);
+    wait_for_pools(tokyo, 2);
+    for member in fleet.iter() {
+        member.until("the first copy is verified", || holders(member, "scan"));
+    }
+    assert_fails(tokyo, "datasets change scan --readers tokyo", 7, "run the command on lyon");
+    assert_fails(lyon, "datasets change scan --where tier=none", 5, "0 of the members");
+
+    let changed = lyon.json("datasets change scan --where tokyo --no-lifetime");
+    assert!(changed["where"] == "tokyo" && changed["expires_at"].is_null(), "{changed}");
+    paris.until("the copy has moved", || holders(paris, "scan").filter(|holders| *holders == ["tokyo"]));
+    paris.until("the old copy is deleted", || on_disk(&first_pool, "scan").is_empty().then_some(()));
+
+    // The founder stores the owner key. Its change keeps the fields that it does not name.
+    assert_fails(paris, "fetch @scan in/", 7, "may not read");
+    assert_eq!(paris.json("datasets change scan --readers paris")["where"], "tokyo");
+    tokyo.until("the holder knows the reader", || {
+        tokyo.get("/api/v1/dwcp/datasets/scan").filter(|dataset| dataset["readers"] == "paris")
+    });
+    paris.ok("fetch @scan in/");
+    assert_same(&lyon.home.join("file"), &paris.home.join("in/file"));
+}
