@@ -26,6 +26,8 @@ pub(crate) type WatchTable = BTreeMap<u64, Arc<ActiveWatch>>;
 pub(crate) struct ActiveWatch {
     pub(crate) id: u64,
     pub(crate) request: SafeguardedRequest,
+    /// Set if the watch's batches become next versions of this standing order, and not transfers.
+    pub(crate) first_order: Option<u64>,
     pub(crate) pins: Mutex<Vec<u8>>,
     /// Tells the watch's task to stop.
     pub(crate) removed: Notify,
@@ -46,7 +48,7 @@ impl Watches {
 }
 
 impl ActiveWatch {
-    pub(crate) fn new(StoredWatch { id, request, pins }: StoredWatch) -> Arc<Self> {
+    pub(crate) fn new(StoredWatch { id, request, first_order, pins }: StoredWatch) -> Arc<Self> {
         let status = Watch {
             schema: Watch::SCHEMA,
             id,
@@ -56,6 +58,7 @@ impl ActiveWatch {
             options: request.options.clone(),
             state: WatchState::Starting,
             transfer: None,
+            order: None,
             last_change_at: None,
             last_error: None,
             last_error_at: None,
@@ -65,6 +68,7 @@ impl ActiveWatch {
         Arc::new(Self {
             id,
             request,
+            first_order,
             pins: Mutex::new(pins),
             removed: Notify::new(),
             status: Mutex::new(status),

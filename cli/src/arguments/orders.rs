@@ -34,6 +34,12 @@ pub(crate) struct Replicate {
     /// Destination at each receiver, such as data/ for the export `data`
     #[arg(long, value_name = "PATH")]
     pub(crate) into: String,
+    /// Stay in force until cancelled or replaced: members that join, return or are selected later get the data too
+    #[arg(long, conflicts_with = "by")]
+    pub(crate) keep: bool,
+    /// As --keep, and send each change of the source; run it on the source
+    #[arg(long, conflicts_with = "by")]
+    pub(crate) watch: bool,
     #[command(flatten)]
     pub(crate) options: OrderOptions,
 }
@@ -118,7 +124,7 @@ pub(crate) enum OrdersCommand {
     Pause(OwnedOrder),
     /// Resume a paused order
     Resume(OwnedOrder),
-    /// Cancel an order; completed files stay at the receivers
+    /// Cancel an order, or end a standing order; completed files stay at the receivers
     Cancel(OwnedOrder),
     /// Submit an ended order again, for the receivers at which it has failed
     Retry(FollowUp),

@@ -46,11 +46,12 @@ fn render(list: &WatchList) -> String {
         let first = watch.sources.first().map(ToString::to_string).unwrap_or_default();
         let more = watch.sources.len().saturating_sub(1);
         let transfer = watch.transfer.map(|id| format!(" (transfer {id})")).unwrap_or_default();
+        let order = watch.order.map(|id| format!(" (order {id})")).unwrap_or_default();
         table.row([
             watch.id.to_string(),
             plain(&if more > 0 { format!("{first} and {more} more") } else { first }),
             plain(&format!("{}:{}", watch.peer, watch.destination)),
-            format!("{}{transfer}", watch.state.name()),
+            format!("{}{transfer}{order}", watch.state.name()),
             watch.last_change_at.map_or_else(|| "-".to_owned(), ago),
             last_error(watch.last_error.as_deref(), watch.last_error_at),
         ]);

@@ -122,6 +122,34 @@ impl Grant {
             receiver.name
         )))
     }
+
+    /// Checks that the data at this path may go to every member that the selector of `--flag` can ever match.
+    ///
+    /// # Errors
+    /// The selector is not as narrow as an export's `within`.
+    pub(crate) fn check_selector(
+        &self,
+        mesh: &Mesh,
+        flag: &str,
+        selector: &MemberSelector,
+    ) -> Result<(), Refusal> {
+        let implies = |within: &MemberSelector| match (selector, within) {
+            (_, MemberSelector::All) => true,
+            (MemberSelector::Terms(terms), MemberSelector::Terms(required)) => {
+                required.iter().all(|term| terms.contains(term))
+            }
+            (MemberSelector::Names(names), _) => {
+                names.iter().all(|name| mesh.member_named(name).is_some_and(|member| member.matches(within)))
+            }
+            (MemberSelector::All | MemberSelector::Terms(_), _) => false,
+        };
+        let Some((export, within)) = self.within.iter().find(|entry| !implies(&entry.1)) else {
+            return Ok(());
+        };
+        Err(Refusal(format!(
+            "the export {export} confines its data to `{within}`; use `--{flag} {within}` or a narrower selector"
+        )))
+    }
 }
 
 fn confinements(mesh: &Mesh, path: &Path) -> Vec<(String, MemberSelector)> {

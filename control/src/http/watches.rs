@@ -17,6 +17,7 @@ use super::problem::ApiError;
 use super::status::json;
 use super::transfers::{REQUEST_BYTES_MAX, check_send};
 use crate::app::App;
+use crate::fleet::orders::current_version;
 use crate::store::StoredWatch;
 use crate::watches::{ActiveWatch, KeyFile, WATCHES_MAX, WatchTable};
 
@@ -47,7 +48,9 @@ pub(super) async fn create(
     request.peer = check_send(&app, &request)?;
     let pins = pin(&app, &request).await?;
     let mut table = table(&app).await?;
-    if let Some(existing) = table.values().find(|watch| watch.request == request) {
+    if let Some(existing) =
+        table.values().find(|watch| watch.request == request && watch.first_order.is_none())
+    {
         return Ok(json(StatusCode::OK, &describe(&app, existing)));
     }
     if table.len() >= WATCHES_MAX {
@@ -57,7 +60,7 @@ pub(super) async fn create(
     // IDs are reused, and a crash or a restored backup may have left the file of another watch.
     remove_key(&app, id)
         .map_err(|error| ApiError::refused(format!("cannot remove an old watch's key: {error}")))?;
-    let stored = StoredWatch { id, request, pins };
+    let stored = StoredWatch { id, request, first_order: None, pins };
     app.store.write_watch(stored.clone()).await.map_err(not_stored)?;
     let watch = ActiveWatch::new(stored);
     table.insert(id, Arc::clone(&watch));
@@ -77,8 +80,8 @@ pub(super) async fn create(
 
 /// Removes a watch and cancels its unfinished transfer. The destination stays as it is.
 #[utoipa::path(delete, path = paths::WATCH_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Watch ID")),
-    responses((status = 200, body = WatchList), (status = 404, body = Problem), (status = 503, body = Problem),
-        (status = 507, body = Problem)))]
+    responses((status = 200, body = WatchList), (status = 404, body = Problem), (status = 422, body = Problem),
+        (status = 503, body = Problem), (status = 507, body = Problem)))]
 pub(super) async fn remove(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,
@@ -88,6 +91,11 @@ pub(super) async fn remove(
         let detail = "no watch has this ID: `dwcp watches` lists them";
         return Err(ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_WATCH, "Unknown watch", detail));
     };
+    if let Some(order) = describe(&app, &watch).order {
+        let text =
+            format!("this watch belongs to a standing order; end both with `dwcp orders cancel {order}`");
+        return Err(ApiError::unprocessable(text));
+    }
     app.store.delete_watch(watch.id).await.map_err(not_stored)?;
     table.remove(&watch.id);
     if let Err(error) = remove_key(&app, watch.id) {
@@ -128,6 +136,7 @@ async fn pin(app: &App, request: &SafeguardedRequest) -> Result<Vec<u8>, ApiErro
 /// The status of a watch. If its transfer waits, for example for the peer, the reason replaces the last error.
 fn describe(app: &App, watch: &ActiveWatch) -> Watch {
     let mut status = watch.status();
+    status.order = watch.first_order.and_then(|first| current_version(app, first)).map(|ledger| ledger.id);
     let job = status.transfer.and_then(|id| app.lock().jobs.show(id.0));
     if let Some(error) = job.and_then(|(record, live)| record.document(live, app.now().unix_ms).error) {
         (status.last_error, status.last_error_at) = (Some(error), None);

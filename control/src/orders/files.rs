@@ -64,8 +64,7 @@ impl Files {
             return Changes::default();
         }
         let is_needed = |ledger: &&Ledger| {
-            book.own.ends.contains_key(&ledger.id)
-                || (!ledger.state().is_final() && ledger.role(&book.name).is_some())
+            book.own.ends.contains_key(&ledger.id) || (ledger.is_open() && ledger.role(&book.name).is_some())
         };
         let ledgers: Vec<&Ledger> = book.ledgers.values().map(Arc::as_ref).filter(is_needed).collect();
         let is_current = stored.name == book.name

@@ -46,7 +46,7 @@ pub(crate) struct Book {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Own {
-    /// The unfinished orders whose part this node has started.
+    /// The open orders whose part this node has started.
     pub(crate) started: BTreeSet<OrderId>,
     /// The ends of its parts that are not in the records yet.
     pub(crate) ends: BTreeMap<OrderId, End>,
@@ -142,7 +142,7 @@ impl Book {
             if let Some(end) = self.own.ends.get(id) {
                 ledger.add_end(&self.name, end.clone());
             }
-            if !ledger.state().is_final() {
+            if ledger.is_open() {
                 ledger.terms.intent = Intent::Cancel;
             }
             self.archive.insert(*id, Arc::new(ledger));
@@ -157,7 +157,7 @@ impl Book {
         }
         let name = &self.name;
         self.own.ends.retain(|id, end| ledgers.get(id).is_some_and(|it| it.ends.get(name) != Some(end)));
-        self.own.started.retain(|id| ledgers.get(id).is_some_and(|ledger| !ledger.state().is_final()));
+        self.own.started.retain(|id| ledgers.get(id).is_some_and(|ledger| ledger.is_open()));
         self.own.in_doubt.retain(|key, _| !ledgers.values().any(|it| it.author == *name && it.key == *key));
         self.ledgers = Arc::new(ledgers);
     }

@@ -1,5 +1,6 @@
 //! Rows of stored watches.
 use dwcp_api::SafeguardedRequest;
+use serde::{Deserialize, Serialize};
 
 use super::database::{Database, Fault, Value};
 use super::{Store, StoreError};
@@ -16,7 +17,16 @@ pub(super) const TABLE: &str = "CREATE TABLE watches (
 pub(crate) struct StoredWatch {
     pub(crate) id: u64,
     pub(crate) request: SafeguardedRequest,
+    /// For the watch of a standing order, the order of its first version.
+    pub(crate) first_order: Option<u64>,
     pub(crate) pins: Vec<u8>,
+}
+
+/// The column `request` of a standing order's watch. Release 0.2.0 cannot parse it, and so never sends it as a transfer.
+#[derive(Serialize, Deserialize)]
+struct OrderWatch {
+    first_order: u64,
+    request: SafeguardedRequest,
 }
 
 impl Store {
@@ -28,8 +38,13 @@ impl Store {
     /// Stores a new watch, or the new pins of an existing one.
     pub(crate) async fn write_watch(&self, watch: StoredWatch) -> Result<(), StoreError> {
         self.run(move |database| {
-            let request =
-                serde_json::to_string(&watch.request).map_err(|error| Fault::Refused(error.to_string()))?;
+            let request = match watch.first_order {
+                Some(first_order) => {
+                    serde_json::to_string(&OrderWatch { first_order, request: watch.request })
+                }
+                None => serde_json::to_string(&watch.request),
+            };
+            let request = request.map_err(|error| Fault::Refused(error.to_string()))?;
             let sql = "INSERT INTO watches (id, request, pins) VALUES ($1, $2, $3)
                 ON CONFLICT (id) DO UPDATE SET request = excluded.request, pins = excluded.pins";
             database.execute(sql, &[watch.id.into(), Value::Text(request), watch.pins.into()]).map(drop)
@@ -58,8 +73,13 @@ fn all(database: &mut dyn Database) -> Result<Vec<StoredWatch>, Fault> {
     let mut watches = Vec::new();
     for row in database.query("SELECT * FROM watches ORDER BY id", &[])? {
         let (id, pins) = (row.number("id")?, row.bytes("pins")?);
-        match serde_json::from_str(&row.text("request")?) {
-            Ok(request) => watches.push(StoredWatch { id, request, pins }),
+        let text = row.text("request")?;
+        let parsed = match serde_json::from_str(&text) {
+            Ok(OrderWatch { first_order, request }) => Ok((request, Some(first_order))),
+            Err(_) => serde_json::from_str(&text).map(|request| (request, None)),
+        };
+        match parsed {
+            Ok((request, first_order)) => watches.push(StoredWatch { id, request, first_order, pins }),
             Err(error) => {
                 tracing::error!(component = "store", id, %error, "a watch cannot be read: create it again")
             }

@@ -205,8 +205,13 @@ impl Table {
             }
             Report::Scanned(scan) => self.with_results(scan.token, |results| {
                 let (bytes, files, is_directory) = (scan.bytes, scan.files, scan.is_directory);
-                results.scan =
-                    Some(Scan { bytes, files, is_directory, coded_thousandths: scan.coded_thousandths });
+                results.scan = Some(Scan {
+                    bytes,
+                    files,
+                    is_directory,
+                    coded_thousandths: scan.coded_thousandths,
+                    stamp: scan.stamp,
+                });
             }),
             Report::Bytes(found) => {
                 self.with_results(found.token, |results| results.bytes = Some(found.bytes.0.to_vec()));

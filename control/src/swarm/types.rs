@@ -163,6 +163,8 @@ pub(crate) struct Scan {
     pub(crate) is_directory: bool,
     /// The sampled size as coded, in thousandths of `bytes`.
     pub(crate) coded_thousandths: u16,
+    /// It changes whenever the tree does.
+    pub(crate) stamp: u64,
 }
 
 /// The size of a file system.

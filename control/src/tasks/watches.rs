@@ -1,6 +1,8 @@
 //! Runs the stored watches. Each has a watcher in the dataplane, which alone can see the sources, and a task here that
 //! turns the watcher's batches into jobs. A new watcher begins with a full comparison, so no change is lost in a
 //! restart of either daemon.
+mod standing;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,7 +23,10 @@ use crate::watches::{ActiveWatch, KeyFile};
 /// Starts a task for each watch.
 pub(super) async fn run(app: Arc<App>) {
     let mut started: BTreeMap<u64, Arc<ActiveWatch>> = BTreeMap::new();
+    let mut orders = app.orders.watch();
     loop {
+        orders.mark_unchanged();
+        let is_reconciled = standing::reconcile(&app).await;
         // A watch must find the jobs that it has left behind.
         let is_recovered = app.lock().jobs.is_recovered();
         let table = if is_recovered { app.watches.table(&app.store).await.ok() } else { None };
@@ -38,7 +43,11 @@ pub(super) async fn run(app: Arc<App>) {
             }
         }
         started = table;
-        app.watches.added.notified().await;
+        tokio::select! {
+            () = app.watches.added.notified() => {}
+            Ok(()) = orders.changed() => {}
+            () = tokio::time::sleep(RECONNECT_PAUSE), if !is_reconciled => {}
+        }
     }
 }
 
@@ -90,6 +99,9 @@ impl WatchTask {
                 (status.state, status.transfer) = (WatchState::Sending, Some(TransferId(*job)))
             });
             self.await_end(*job).await;
+        }
+        if let Some(first) = self.watch.first_order {
+            standing::await_delivery(&self.app, &self.watch, first).await;
         }
         loop {
             let Err(error) = self.follow_watcher(&roots).await;
@@ -172,13 +184,23 @@ impl WatchTask {
         let table = app.watches.table(&app.store).await?;
         ensure!(table.get(&watch.id).is_some_and(|known| Arc::ptr_eq(known, watch)), "the watch was removed");
         app.store
-            .write_watch(StoredWatch { id: watch.id, request: watch.request.clone(), pins: pins.clone() })
+            .write_watch(StoredWatch {
+                id: watch.id,
+                request: watch.request.clone(),
+                first_order: watch.first_order,
+                pins: pins.clone(),
+            })
             .await?;
         *lock(&watch.pins) = pins;
         Ok(())
     }
 
     async fn run_batch(&mut self, batch: &ChangeBatch, key: u64) -> anyhow::Result<Ended> {
+        if let Some(first) = self.watch.first_order {
+            return standing::send_version(&self.app, &self.watch, first)
+                .await
+                .map(|()| Ended::With(BatchOutcome::Done));
+        }
         let job = self.submit(batch, key).await?;
         self.await_end(job).await;
         let record = self.app.store.one(job).await?.context("the transfer is missing from the history")?;

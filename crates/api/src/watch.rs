@@ -27,7 +27,7 @@ pub struct Watch {
     pub schema: SchemaName,
     /// Unique among the node's current watches.
     pub id: u64,
-    /// Name of the peer.
+    /// Name of the peer, or the selector of a watched order.
     pub peer: String,
     /// Absolute paths of local directories.
     pub sources: Vec<PathText>,
@@ -39,6 +39,9 @@ pub struct Watch {
     pub state: WatchState,
     /// Its unfinished transfer.
     pub transfer: Option<TransferId>,
+    /// If the watch belongs to a standing order, the order of the current version. Cancelling that removes the watch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<u64>,
     /// When a transfer last delivered changes or finished a full comparison.
     pub last_change_at: Option<Timestamp>,
     /// Why it is suspended, why its transfer waits, or why a transfer last failed.

@@ -53,6 +53,10 @@ fn assert_no_field_is_lost<T: Serialize + DeserializeOwned>(name: &str) {
 struct Signed<'a>(&'a str);
 
 impl Membership for Signed<'_> {
+    fn selected(&self, _: &str) -> Vec<String> {
+        Vec::new()
+    }
+
     fn is_member(&self, _: &str) -> bool {
         true
     }

@@ -45,7 +45,14 @@ impl Queries {
             let coded = (u128::from(found.coded_bytes) * 1000).checked_div(found.bytes.into());
             let coded_thousandths = coded.unwrap_or(1000).clamp(1, 1000) as u16;
             let (bytes, files, is_directory) = (found.bytes, found.files, found.is_directory);
-            Ok(Answer::Scanned(Scanned { token, bytes, files, is_directory, coded_thousandths }))
+            Ok(Answer::Scanned(Scanned {
+                token,
+                bytes,
+                files,
+                is_directory,
+                coded_thousandths,
+                stamp: found.stamp,
+            }))
         });
     }
 

@@ -175,6 +175,21 @@ impl Spec {
         })?)))
     }
 
+    /// Opens a receiver that has finished, so that it serves its files and changes none.
+    fn finished_sink(self, directory: PathBuf) -> Result<Opened, Error> {
+        if !Sink::has_finished(&directory, self.manifest)? {
+            return Err(Error::Unavailable);
+        }
+        let opened = self.sink(directory)?;
+        // A holder must be complete when its core starts, or it would request pieces. These steps read no file.
+        while let Opened::Sink(sink) = &opened
+            && sink.has_work()
+        {
+            sink.step()?;
+        }
+        Ok(opened)
+    }
+
     fn copy(self, found: &OnceLock<Damage>) -> Result<Opened, Error> {
         let pool = self.location.readable_pool(&self.node).map_err(failed)?;
         let opened = pool.open(&self.location.name(), self.trust_anchor);
@@ -253,6 +268,7 @@ impl Storage {
             let opened = match spec.role {
                 Role::Source => spec.origin(identity, directory, deltas),
                 Role::Receiver => spec.sink(directory),
+                Role::Holder if spec.rule.is_none() => spec.finished_sink(directory),
                 Role::Holder => spec.copy(&shared.damage),
             };
             Completion::Stepped(

@@ -29,6 +29,14 @@ fn a_cluster_works_at_each_step_of_a_rolling_upgrade() {
         replicate(&b, &members, "from-upgraded");
         replicate(&c, &members, "from-released");
         store(&b, &members, "by-upgraded");
+        for refused in [
+            "replicate b:shared/from-upgraded --to all --into shared/ --keep",
+            "datasets change by-upgraded --copies 3",
+        ] {
+            let output = b.output(refused);
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.code() == Some(5) && error.contains("upgrade "), "{refused}: {error}");
+        }
         store(&c, &members, "by-released");
 
         // Now this build signs with the owner key, and the release verifies those signatures.

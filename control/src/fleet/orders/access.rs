@@ -48,6 +48,10 @@ pub(crate) fn access(
                     grant.check_within(receiver).map_err(|refusal| refusal.0)?;
                 }
             }
+            // The source may be down when a member is selected later, so the selector itself must confine the data.
+            if let Some(keep) = order.options.keep.as_ref().filter(|_| role == Role::Source && id.is_none()) {
+                grant.check_selector(mesh, "to", &keep.to.parse()?).map_err(|refusal| refusal.0)?;
+            }
             if let Some(base) = order.options.base.as_ref().filter(|_| role == Role::Receiver) {
                 resolve_base(mesh, author, order, base)?;
             }

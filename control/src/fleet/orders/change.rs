@@ -9,6 +9,7 @@ use super::error::OrderError;
 use super::options::check_deadline;
 use super::progress::{progress, with_unrecorded_ends};
 use super::records::{refresh, writable_member};
+use super::standing::is_in_force;
 use crate::app::App;
 use crate::fleet::deadlines::{self, Admission};
 
@@ -95,7 +96,7 @@ pub(crate) async fn withdraw(app: &App, id: OrderId) -> Result<(), OrderError> {
 
 fn unfinished(app: &App, id: OrderId) -> Result<Arc<Ledger>, OrderError> {
     let ledger = app.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
-    if ledger.state().is_final() {
+    if ledger.state().is_final() && !is_in_force(app, id) {
         return Err(OrderError::Finished(format!("order {id} has ended already")));
     }
     Ok(ledger)

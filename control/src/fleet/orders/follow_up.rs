@@ -7,11 +7,14 @@ use dwcp_fleet::order::{
 
 use super::error::OrderError;
 use super::progress::with_unrecorded_ends;
+use super::standing::is_in_force;
 use crate::app::App;
 
 /// The order that repeats the order `id` for the receivers that lack its data.
 pub(crate) fn retry(app: &App, id: OrderId) -> Result<Order, OrderError> {
-    let ledger = ended(app, id)?;
+    // A standing order waits for an absent member indefinitely, so its failed receivers cannot wait for its end.
+    let is_standing = is_in_force(app, id);
+    let ledger = if is_standing { known(app, id)? } else { ended(app, id)? };
     if ledger.order.purpose != Purpose::Copy {
         let text = format!("order {id} moves a data set; repeat its command, or let the holders repair it");
         return Err(OrderError::Invalid(text));
@@ -23,7 +26,8 @@ pub(crate) fn retry(app: &App, id: OrderId) -> Result<Order, OrderError> {
         let text = format!("order {id} has an absolute path; retry it at its author, {}", ledger.author);
         return Err(OrderError::Invalid(text));
     }
-    let receivers = members(app, retryable_receivers(&ledger, &app.orders.all()))?;
+    let mut receivers = members(app, retryable_receivers(&ledger, &app.orders.all()))?;
+    receivers.retain(|name| ledger.state().is_final() || ledger.ends.contains_key(name));
     if receivers.is_empty() {
         return Err(OrderError::Finished(format!(
             "order {id} has no receiver to retry: each is done, has switched, was withdrawn, has left, or has a later \
@@ -32,6 +36,7 @@ pub(crate) fn retry(app: &App, id: OrderId) -> Result<Order, OrderError> {
     }
     Ok(Order {
         receivers,
+        options: Options { keep: None, ..ledger.order.options.clone() },
         terms: Terms { priority: ledger.terms.priority, ..Terms::default() },
         ..ledger.order
     })
@@ -40,23 +45,38 @@ pub(crate) fn retry(app: &App, id: OrderId) -> Result<Order, OrderError> {
 /// The order that returns the receivers of the order `id` to the release that it has replaced.
 pub(crate) fn revert(app: &App, id: OrderId) -> Result<Order, OrderError> {
     let ledger = ended(app, id)?;
-    if ledger.order.options.atomic.is_none() {
-        return Err(OrderError::Invalid(format!(
-            "order {id} has kept no previous release, because it had no --atomic"
-        )));
-    }
-    let receivers = members(app, revertible_receivers(&ledger))?;
-    if receivers.is_empty() {
-        return Err(OrderError::Finished(format!("no receiver has switched to the release of order {id}")));
-    }
+    let receivers = switched_receivers(app, &ledger)?;
     let atomic = Atomic { ready_percent: 0, reverts: Some(Reverted { id, key: ledger.swarm_key() }) };
     let options = Options { atomic: Some(atomic), ..Options::default() };
     Ok(Order { receivers, options, bytes: 0, entries: 0, terms: Terms::default(), ..ledger.order })
 }
 
-fn ended(app: &App, id: OrderId) -> Result<Ledger, OrderError> {
+/// Checks that the order `id` can be reverted once it has ended.
+pub(crate) fn check_revertible(app: &App, id: OrderId) -> Result<(), OrderError> {
+    switched_receivers(app, &known(app, id)?).map(drop)
+}
+
+fn switched_receivers(app: &App, ledger: &Ledger) -> Result<Vec<String>, OrderError> {
+    let id = ledger.id;
+    if ledger.order.options.atomic.is_none() {
+        return Err(OrderError::Invalid(format!(
+            "order {id} has kept no previous release, because it had no --atomic"
+        )));
+    }
+    let receivers = members(app, revertible_receivers(ledger))?;
+    if receivers.is_empty() {
+        return Err(OrderError::Finished(format!("no receiver has switched to the release of order {id}")));
+    }
+    Ok(receivers)
+}
+
+fn known(app: &App, id: OrderId) -> Result<Ledger, OrderError> {
     let recorded = app.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
-    let ledger = with_unrecorded_ends(app, &recorded);
+    Ok(with_unrecorded_ends(app, &recorded))
+}
+
+fn ended(app: &App, id: OrderId) -> Result<Ledger, OrderError> {
+    let ledger = known(app, id)?;
     if !ledger.state().is_final() {
         return Err(OrderError::Conflict(format!(
             "order {id} has not ended; wait for it, or `dwcp orders cancel {id}`"

@@ -112,6 +112,9 @@ pub(crate) fn rate_limit(order: &Order, unix_ms: u64) -> Option<u64> {
 
 /// Refuses a deadline for an order with a bandwidth limit, because a quote assumes that an order may use its links fully.
 pub(super) fn check_deadline(order: &Order, terms: &Terms) -> Result<(), OrderError> {
+    if terms.deadline_ms.is_some() && order.options.keep.is_some() {
+        return Err(OrderError::Invalid("a standing order has no end, so it cannot have a deadline".into()));
+    }
     if terms.deadline_ms.is_none() || !order.options.transfer.contains_key(BANDWIDTH_LIMIT) {
         return Ok(());
     }
@@ -154,7 +157,7 @@ fn changed_fields<T: Serialize + Default>(value: &T) -> Map<String, Value> {
     fields
 }
 
-fn parse<T: DeserializeOwned>(fields: &Map<String, Value>) -> Result<T, String> {
+pub(super) fn parse<T: DeserializeOwned>(fields: &Map<String, Value>) -> Result<T, String> {
     serde_json::from_value(Value::Object(fields.clone()))
         .map_err(|error| clean(format!("this version does not understand an option: {error}").as_bytes()))
 }

@@ -65,6 +65,13 @@ impl Membership for Members<'_> {
         self.0.by_name(name).is_some()
     }
 
+    fn selected(&self, selector: &str) -> Vec<String> {
+        let Ok(selector) = selector.parse::<dwcp_config::MemberSelector>() else { return Vec::new() };
+        let selected =
+            self.0.members.iter().filter(|it| selector.matches(&it.name, &it.site, &it.region, &it.labels));
+        selected.map(|member| member.name.clone()).collect()
+    }
+
     fn is_signed_by_owner(&self, bytes: &[u8], signature: &[u8; 64]) -> bool {
         self.0.is_signed_by_owner(SIGNATURE_DOMAIN, bytes, signature)
     }

@@ -2,7 +2,9 @@
 use dwcp_api::SafeguardedOrderRequest;
 use dwcp_cluster::{Roster, RosterMember};
 use dwcp_config::{LocalClock, MemberSelector};
-use dwcp_fleet::order::{Atomic, Intent, Location, OnMiss, Options, Order, Priority, Purpose, Quoted, Terms};
+use dwcp_fleet::order::{
+    Atomic, Intent, Keep, Location, OnMiss, Options, Order, Priority, Purpose, Quoted, Terms, Watched,
+};
 
 use super::error::OrderError;
 use super::options::{recorded_options, recorded_safeguards};
@@ -11,7 +13,7 @@ use crate::util::clean;
 
 /// The order that a request asks for. Its size and time are filled in when it is prepared.
 pub(crate) fn resolve(app: &App, request: &SafeguardedOrderRequest) -> Result<Order, OrderError> {
-    let selector =
+    let selector: MemberSelector =
         request.to.parse().map_err(|error: String| OrderError::Invalid(clean(error.as_bytes())))?;
     let deadline_ms = request.by.as_deref().map(|text| parse_deadline(app, text)).transpose()?;
     let roster = app.cluster.member()?.roster();
@@ -19,7 +21,9 @@ pub(crate) fn resolve(app: &App, request: &SafeguardedOrderRequest) -> Result<Or
     if request.ready_percent.is_some() && !request.atomic {
         return Err(OrderError::Invalid("ready_percent needs atomic".into()));
     }
+    let watched = request.watch.then(Watched::default);
     let options = Options {
+        keep: (request.keep || request.watch).then(|| Keep { to: selector.to_string(), watched }),
         base: request.base.clone(),
         atomic: request
             .atomic

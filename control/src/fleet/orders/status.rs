@@ -12,21 +12,24 @@ use dwcp_fleet::order::{
 };
 
 use super::progress::{progress, with_unrecorded_ends};
+use super::standing::is_in_force;
 use super::submit::RANDOM_KEY_PREFIX;
+use super::support::announcers;
 use crate::app::App;
 use crate::fleet::deadlines;
 use crate::gossip::facts::SILENT_AFTER;
+use crate::util::clean;
 
 /// One order, from the records or the archive.
 pub(crate) fn status(app: &App, id: OrderId) -> Option<dwcp_api::Order> {
     Some(describe(app, app.orders.ledger(id)?.as_ref(), &app.gossip.ages()))
 }
 
-/// All orders: the unfinished ones, then the ended ones, each group with the newest first. Orders are described as the
+/// All orders: the open ones, then the others, each group with the newest first. Orders are described as the
 /// iterator advances, so a caller that needs only the first few does not pay for the archive.
 pub(crate) fn list(app: &App) -> impl Iterator<Item = dwcp_api::Order> {
     let mut ledgers: Vec<_> = app.orders.all().into_values().rev().collect();
-    ledgers.sort_by_cached_key(|ledger| ledger.state().is_final());
+    ledgers.sort_by_cached_key(|ledger| ledger.state().is_final() && !is_in_force(app, ledger.id));
     let ages = app.gossip.ages();
     ledgers.into_iter().map(move |ledger| describe(app, &ledger, &ages))
 }
@@ -35,7 +38,8 @@ fn describe(app: &App, recorded: &Ledger, ages: &BTreeMap<String, Duration>) -> 
     let ledger = with_unrecorded_ends(app, recorded);
     let stale_s = app.orders.lock().stale_s();
     let (progress, etas) = (&progress(app, ledger.id), &deadlines::receiver_etas(app, ledger.id));
-    let order = View { state: ledger.state(), ledger: &ledger, recorded, progress, ages, etas }
+    let announcers = is_in_force(app, ledger.id).then(|| announcers(app));
+    let order = View { state: ledger.state(), ledger: &ledger, recorded, progress, ages, etas, announcers }
         .order(stale_s, deadlines::outlook(app, &ledger));
     let obstacle = crate::fleet::placement::fetch_obstacle(app, &ledger);
     dwcp_api::Order { notice: obstacle.map(|obstacle| obstacle.text).or(order.notice), ..order }
@@ -50,6 +54,8 @@ struct View<'a> {
     progress: &'a BTreeMap<String, Progress>,
     ages: &'a BTreeMap<String, Duration>,
     etas: &'a BTreeMap<String, OrderEta>,
+    /// If the order is in force, the members that are known to understand it.
+    announcers: Option<Vec<String>>,
 }
 
 impl View<'_> {
@@ -92,6 +98,12 @@ impl View<'_> {
                 .map(|atomic| atomic.ready_percent)
                 .filter(|percent| *percent > 0),
             reverts: order.options.reverted().map(|reverted| reverted.id),
+            in_force_for: self
+                .announcers
+                .as_ref()
+                .and(order.options.keep.as_ref())
+                .map(|keep| keep.to.clone()),
+            first_version: self.ledger.first_version(),
             priority: match terms.priority {
                 Priority::High => dwcp_api::Priority::High,
                 Priority::Normal => dwcp_api::Priority::Normal,
@@ -175,6 +187,14 @@ impl View<'_> {
             return (OrderPartState::Paused, None);
         }
         let waiting = |reason: &str| (OrderPartState::Waiting, Some(reason.to_owned()));
+        if self.announcers.as_ref().is_some_and(|announcers| !announcers.iter().any(|it| it == name)) {
+            return waiting(
+                "it has just joined, or runs release 0.2.0 and needs an upgrade for standing orders",
+            );
+        }
+        if let Some(refusal) = self.progress.get(name).and_then(|progress| progress.refusal.as_ref()) {
+            return waiting(&clean(refusal.as_bytes()));
+        }
         if let Some(earlier) = self.progress.get(name).and_then(|progress| progress.waits_for) {
             return waiting(&format!("order {earlier} writes to the same destination, and must end first"));
         }

@@ -9,6 +9,7 @@ use super::check::{Answer, ask};
 use super::error::OrderError;
 use super::options::{check_deadline, part_options};
 use super::records::{refresh, writable_member};
+use super::standing;
 use super::support::{announcers, check_understood};
 use crate::app::App;
 use crate::fleet::deadlines::{self, Admission};
@@ -39,11 +40,12 @@ pub(crate) async fn submit(app: &Arc<App>, submission: Submission) -> Result<Sub
         return Ok(submitted);
     }
     check_limit(app)?;
-    record(app, &local, &key, &prepare(app, order).await?).await
+    let order = standing::with_stamp(app, prepare(app, order).await?).await?;
+    record(app, &local, &key, &order).await
 }
 
 /// Records an order that is already prepared. It retries if a concurrent write invalidates a condition.
-async fn record(
+pub(super) async fn record(
     app: &Arc<App>,
     local: &LocalMember,
     key: &str,
@@ -51,7 +53,8 @@ async fn record(
 ) -> Result<Submitted, OrderError> {
     let mut attempts = 1;
     loop {
-        let Admission { quoted, write } = deadlines::admit(app, order).await?;
+        let Admission { quoted, mut write } = deadlines::admit(app, order).await?;
+        standing::cancel_replaced(app, local, order, &mut write).await?;
         let quoted = Order { terms: Terms { quote: quoted, ..order.terms }, ..order.clone() };
         // Other submissions may have taken the last slots during the scan.
         check_limit(app)?;
@@ -137,7 +140,7 @@ pub(crate) fn replayed(app: &App, key: &str, order: &Order) -> Result<Option<Sub
 
 fn check_limit(app: &App) -> Result<(), OrderError> {
     let book = app.orders.lock();
-    let running = book.ledgers.values().filter(|it| it.author == book.name && !it.state().is_final());
+    let running = book.ledgers.values().filter(|it| it.author == book.name && it.is_open());
     if running.count() >= RUNNING_PER_AUTHOR_MAX {
         return Err(OrderError::Unavailable(format!("the order is refused: {}", Invalid::TooManyOrders)));
     }

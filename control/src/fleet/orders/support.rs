@@ -30,6 +30,7 @@ pub(super) fn check_understood(
     options.extend(order.safeguards.backup_dir.as_ref().map(|_| "--backup-dir"));
     options.extend(order.options.base.as_ref().map(|_| "--base"));
     options.extend(order.options.atomic.map(|_| "--atomic"));
+    options.extend(order.options.keep.as_ref().map(|_| "--keep or --watch"));
     if options.is_empty() {
         return Ok(());
     }

@@ -17,7 +17,6 @@ use super::view::view;
 use crate::app::App;
 use crate::fleet::orders::{self, OrderError, Submission};
 use crate::fleet::rights::{self, Grant, Operation};
-use crate::mesh::Mesh;
 use crate::pools::Choice;
 use crate::swarm::LocalPath;
 use crate::util::clean;
@@ -119,9 +118,11 @@ async fn measure(
     let (mesh, author) = (app.mesh(), local.fingerprint());
     let grant = rights::resolve(&mesh, &author, path.as_bytes(), Operation::Read);
     let grant = grant.map_err(|refusal| OrderError::Denied(vec![refusal.0]))?;
+    // Later copies follow only the rule, so the rule itself must confine the data as its export does.
     for (flag, text) in [("where", &rule.holders), ("readers", &rule.readers)] {
         if !text.is_empty() {
-            check_within(&mesh, &grant, flag, &selector(flag, text)?)?;
+            let confined = grant.check_selector(&mesh, flag, &selector(flag, text)?);
+            confined.map_err(|refusal| OrderError::Denied(vec![refusal.0]))?;
         }
     }
     let Grant { root, path, may_read, privileged, .. } = grant;
@@ -134,26 +135,6 @@ async fn measure(
         _ => OrderError::Invalid(error.text),
     })?;
     Ok(Rule { author: hex(&author), bytes: scan.bytes, files: scan.files, ..rule })
-}
-
-/// Later copies follow only the rule, so the rule itself must confine the data as its export does.
-fn check_within(mesh: &Mesh, grant: &Grant, flag: &str, selector: &MemberSelector) -> Result<(), OrderError> {
-    let implies = |within: &MemberSelector| match (selector, within) {
-        (_, MemberSelector::All) => true,
-        (MemberSelector::Terms(terms), MemberSelector::Terms(required)) => {
-            required.iter().all(|term| terms.contains(term))
-        }
-        (MemberSelector::Names(names), _) => {
-            names.iter().all(|name| mesh.member_named(name).is_some_and(|member| member.matches(within)))
-        }
-        (MemberSelector::All | MemberSelector::Terms(_), _) => false,
-    };
-    match grant.within.iter().find(|entry| !implies(&entry.1)) {
-        None => Ok(()),
-        Some((export, within)) => Err(OrderError::Denied(vec![format!(
-            "the export {export} confines its data to `{within}`; use `--{flag} {within}` or a narrower selector"
-        )])),
-    }
 }
 
 fn check_name_is_free(view: &View, name: &str) -> Result<(), OrderError> {

@@ -159,6 +159,8 @@ async fn apply(
     id: OrderId,
     mut change: OrderChange,
 ) -> Result<Response, ApiError> {
+    let current = |id| orders::current_version(app, id).map_or(id, |ledger| ledger.id);
+    let mut id = current(id);
     let is_author = find(app, id)?.author == app.orders.lock().name;
     let owner_key = match change.owner_key.take() {
         Some(text) => Some(
@@ -190,7 +192,13 @@ async fn apply(
             quote: terms.quote,
         };
     };
-    orders::change(app, id, owner_key.as_ref(), edit).await?;
+    let mut result = orders::change(app, id, owner_key.as_ref(), edit).await;
+    // The next version of a watched source may have replaced the order meanwhile.
+    while current(id) != id {
+        id = current(id);
+        result = orders::change(app, id, owner_key.as_ref(), edit).await;
+    }
+    result?;
     let authority = if owner_key.is_some() { " with the owner key" } else { "" };
     let detail = format!("order {id}{authority}: {}", serde_json::to_string(&change).unwrap_or_default());
     Ok(changed(json(StatusCode::OK, &find(app, id)?), detail))
@@ -224,16 +232,23 @@ pub(in crate::http) async fn retry(
 }
 
 /// Submits a new order, with this node as its author, that returns the receivers of an ended atomic order to their
-/// previous release.
+/// previous release. An order in force is cancelled first.
 #[utoipa::path(post, path = paths::ORDER_REVERT_PATTERN, tag = "orders", operation_id = "revert_order",
     params(("id" = u64, Path, description = "Order ID")),
     responses((status = 201, body = Order), (status = 403, body = Problem), (status = 404, body = Problem),
         (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(in crate::http) async fn revert(
     State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
+    // Members that are selected later would otherwise still get the reverted release.
+    if orders::is_in_force(&app, id) {
+        orders::check_revertible(&app, id)?;
+        let change = OrderChange { action: Some(OrderAction::Cancel), ..OrderChange::default() };
+        apply(&app, &caller, id, change).await?;
+    }
     follow_up(&app, orders::revert(&app, id)?, &format!("revert of order {id}")).await
 }
 

@@ -84,7 +84,7 @@ codes! {
         Source = 1,
         /// It receives the tree.
         Receiver = 2,
-        /// It serves a copy from a pool.
+        /// It serves a copy from a pool, or the tree that it has received in this order.
         Holder = 3,
     }
 
@@ -369,6 +369,8 @@ records! {
         pub is_directory: bool,
         /// The estimated size as coded, in thousandths of `bytes`.
         pub coded_thousandths: u16,
+        /// A hash of the entries' names and metadata. It changes whenever the tree does.
+        pub stamp: u64,
     }
 
     /// The size of a file system.

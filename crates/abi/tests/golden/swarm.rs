@@ -165,6 +165,7 @@ fn swarm_messages() {
             files: 3,
             is_directory: true,
             coded_thousandths: 4,
+            stamp: 5,
         }),
         ipc::Report::Bytes(ipc::Bytes { token, bytes: dwcp_abi::ipc::LongBytes(b"/e/p") }),
         ipc::Report::Space(ipc::Space { token, free_bytes: 1, total_bytes: 2 }),

@@ -94,6 +94,12 @@ pub struct SafeguardedOrderRequest {
     /// With `atomic`: no receiver switches before this percentage of them has the whole tree.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready_percent: Option<u8>,
+    /// The order stays in force until it is cancelled or replaced: members that `to` selects later get the data too.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub keep: bool,
+    /// As `keep`, and each change of the source replaces the order with a new one. This node must be the source.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub watch: bool,
 }
 
 pub(super) fn is_default(options: &TransferOptions) -> bool {
@@ -121,6 +127,8 @@ impl OrderRequest {
             base: None,
             atomic: false,
             ready_percent: None,
+            keep: false,
+            watch: false,
         }
     }
 }
@@ -238,6 +246,13 @@ pub struct Order {
     /// The order whose switch this one undoes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reverts: Option<u64>,
+    /// The selector of a standing order, for as long as the order is in force. A member that it selects later becomes a
+    /// receiver, and the order then runs again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_force_for: Option<String>,
+    /// If the source is watched, the order that sent its first version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_version: Option<u64>,
     /// Priority relative to other orders and transfers.
     pub priority: Priority,
     /// When every receiver should have finished.
@@ -429,7 +444,7 @@ impl OrderPartState {
 pub struct OrderList {
     /// `dwcp.orders/1`.
     pub schema: SchemaName,
-    /// The unfinished orders, then the ended ones; each group has the newest first.
+    /// The orders that are unfinished or in force, then the others; each group has the newest first.
     pub orders: Vec<Order>,
     /// The number of matching orders that `limit` cut off.
     pub omitted: u64,

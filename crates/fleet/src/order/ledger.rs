@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::change::{Change, change_key, current, is_signed_by_owner};
 use super::record::{End, Intent, Invalid, OnMiss, Order, OrderId, Outcome, Part, Role, Terms, part_key};
 use super::retention::RUNNING_PER_AUTHOR_MAX;
+use super::standing::select_receivers;
 use super::swarm_key::swarm_key;
 
 /// A valid order, with its current terms and the ends of its parts.
@@ -136,6 +137,8 @@ impl Ledger {
 pub trait Membership {
     /// Whether a current member has this name.
     fn is_member(&self, name: &str) -> bool;
+    /// The names of the current members that a selector matches; none if it is malformed.
+    fn selected(&self, selector: &str) -> Vec<String>;
     /// Whether `signature` is the owner key's signature of `bytes` in [`super::SIGNATURE_DOMAIN`].
     fn is_signed_by_owner(&self, bytes: &[u8], signature: &[u8; 64]) -> bool;
 }
@@ -189,8 +192,8 @@ pub fn read_ledgers(
         let count = running.entry(record.owner).or_default();
         let known = previous.get(&record.serial).map(Arc::as_ref);
         let result = read_ledger(record, &by_key, membership, known).and_then(|ledger| {
-            *count += usize::from(!ledger.state().is_final());
-            let is_excess = !ledger.state().is_final() && *count > RUNNING_PER_AUTHOR_MAX;
+            *count += usize::from(ledger.is_open());
+            let is_excess = ledger.is_open() && *count > RUNNING_PER_AUTHOR_MAX;
             if is_excess { Err(Invalid::TooManyOrders) } else { Ok(ledger) }
         });
         match result {
@@ -215,7 +218,7 @@ fn read_ledger(
     let (id, author) = (record.serial, record.owner);
     let order = Order::decode(record.value, author)?;
     // Otherwise the owner key could use the author's rights for another transfer.
-    if record.is_by_owner_key || known.is_some_and(|known| known.order != order) {
+    if record.is_by_owner_key || known.is_some_and(|known| !known.order.is_same_record(&order)) {
         return Err(Invalid::Rewritten);
     }
     let is_authorized =
@@ -227,6 +230,11 @@ fn read_ledger(
     let ends = known.map(|known| known.ends.clone()).unwrap_or_default();
     let (key, created_ms) = (record.key.to_owned(), order.created_ms);
     let mut ledger = Ledger { id, author: author.to_owned(), key, order, terms, revision, ends };
+    if ledger.order.options.keep.is_some() {
+        let recorded = parse::<Part>(parts, &part_key(id));
+        let ends = recorded.filter_map(|(record, part)| Some((record.owner, part.end?))).collect();
+        select_receivers(&mut ledger, known, &ends, membership);
+    }
     for (&RawRecord { owner, .. }, part) in parse::<Part>(parts, &part_key(id)) {
         if owner == author || ledger.role(owner) == Some(Role::Source) {
             ledger.add_expired(&part.expired);

@@ -3,6 +3,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::record::OrderId;
+use super::standing::Keep;
 
 /// How the participants select and store entries.
 ///
@@ -23,6 +24,9 @@ pub struct Options {
     /// Set if each receiver builds the tree beside the current one, and then switches to it in one step.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub atomic: Option<Atomic>,
+    /// Set if the order stays in force for the members that are selected later.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep: Option<Keep>,
 }
 
 /// When and to what the receivers of a release switch.

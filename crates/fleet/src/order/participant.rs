@@ -2,6 +2,7 @@
 use super::ledger::{Ledger, State};
 use super::record::{End, OnMiss, Outcome, Role};
 use super::sequence::Clearance;
+use super::standing;
 
 /// How long a receiver may be unreachable, or wait without receiving anything, before its part fails.
 pub const WAIT_MS_MAX: u64 = 24 * 3600 * 1000;
@@ -30,7 +31,8 @@ pub struct Observation {
 pub enum Action {
     /// Run the part.
     Run,
-    /// Do not run the part yet, because an earlier order may write to the same destination.
+    /// Do not run the part yet, because an earlier order may write to the same destination, or because the author of
+    /// a standing order lacks the right so far.
     Wait,
     /// Keep the part and its partial files, but move no data.
     Pause,
@@ -45,6 +47,9 @@ pub enum Action {
 /// The next action of the member `name`. The ledger must include that member's own end even if it is not recorded yet.
 pub fn next_action(ledger: &Ledger, name: &str, observation: &Observation) -> Action {
     let Some(role) = ledger.role(name) else { return Action::Stop };
+    if let Some(action) = standing::next_action(ledger, name, role, observation) {
+        return action;
+    }
     let state = ledger.state();
     if ledger.ends.contains_key(name) {
         // Serving a finished copy still needs the right, and the dataplane must still have the verified files open.
@@ -103,7 +108,7 @@ pub fn expired_receivers<'a>(
 ) -> Vec<&'a str> {
     let may_expire = ledger.author == name || ledger.role(name) == Some(Role::Source);
     let is_old = now_ms.saturating_sub(ledger.order.created_ms) >= WAIT_MS_MAX;
-    if !may_expire || !is_old || ledger.state() != State::Running {
+    if !may_expire || !is_old || ledger.is_in_force() || ledger.state() != State::Running {
         return Vec::new();
     }
     ledger.active_receivers().filter(|receiver| away_ms(receiver) >= WAIT_MS_MAX).collect()

@@ -36,6 +36,9 @@ pub struct Progress {
     /// The receiver has the whole tree of a release, and may switch to it.
     #[serde(rename = "y", skip_serializing_if = "std::ops::Not::not")]
     pub is_ready: bool,
+    /// Why a receiver of a standing order does not grant its author the right so far.
+    #[serde(rename = "d", skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
     /// The end of the part. It lets the other members see an end that cannot be recorded without a quorum.
     #[serde(rename = "e", skip_serializing_if = "Option::is_none")]
     pub end: Option<End>,

@@ -31,7 +31,7 @@ pub struct Order {
     pub sources: Vec<String>,
     /// The location of the data at each source.
     pub from: Location,
-    /// The members that receive the data, sorted by name.
+    /// The members that receive the data, sorted by name. The ledger of a standing order has the current ones here.
     pub receivers: Vec<String>,
     /// The destination at each receiver.
     pub into: Location,
@@ -262,7 +262,10 @@ pub enum Invalid {
     #[error("the record was rewritten after its submission")]
     Rewritten,
     /// The author has too many unfinished orders.
-    #[error("its author already has {} unfinished orders, which is the limit", super::RUNNING_PER_AUTHOR_MAX)]
+    #[error(
+        "its author already has {} unfinished orders or orders in force, which is the limit",
+        super::RUNNING_PER_AUTHOR_MAX
+    )]
     TooManyOrders,
     /// A list of participants is empty or too long.
     #[error("an order needs a source and a receiver, and can have at most {PARTICIPANTS_MAX} participants")]
@@ -296,6 +299,9 @@ pub enum Invalid {
     /// The order cannot be a release, for this reason.
     #[error("--atomic {0}")]
     Atomic(&'static str),
+    /// The order cannot be a standing order, for this reason.
+    #[error("{0}")]
+    Keep(&'static str),
     /// The options are too long.
     #[error(
         "the filter rules and listed paths exceed an order's limit of {OPTIONS_BYTES_MAX} bytes; use fewer, more \
@@ -352,6 +358,7 @@ impl Order {
             return Err(Invalid::Base);
         }
         super::release::check(self, author).map_err(Invalid::Atomic)?;
+        super::standing::check(self, author).map_err(Invalid::Keep)?;
         let uses_pool = self.from == Location::Pool || self.into == Location::Pool;
         match &self.dataset {
             Some(dataset) if uses_pool && dataset.is_valid() => Ok(()),
@@ -376,7 +383,8 @@ impl Order {
     /// one request.
     pub fn is_same_request(&self, other: &Self) -> bool {
         let Self { bytes, entries, coded_thousandths, created_ms, terms, .. } = *self;
-        *self == Self { bytes, entries, coded_thousandths, created_ms, terms, ..other.clone() }
+        let other = Self { bytes, entries, coded_thousandths, created_ms, terms, ..other.clone() };
+        self.as_requested() == other.as_requested()
     }
 }
 

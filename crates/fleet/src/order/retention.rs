@@ -1,7 +1,7 @@
 //! Bounds the records. Each author deletes its own ended orders, which every member has archived locally by then.
 use super::ledger::{Ledger, Ledgers};
 
-/// The maximum number of unfinished orders of one author.
+/// The maximum number of one author's orders that are unfinished or in force.
 pub const RUNNING_PER_AUTHOR_MAX: usize = 64;
 
 /// The ended orders whose records `author` should delete: those that ended a day ago, and those beyond its newest
@@ -11,7 +11,7 @@ pub fn archivable<'a>(
     author: &str,
     ended_for_ms: impl Fn(&Ledger) -> u64,
 ) -> Vec<&'a Ledger> {
-    let ended = ledgers.values().rev().filter(|ledger| ledger.author == author && ledger.state().is_final());
+    let ended = ledgers.values().rev().filter(|ledger| ledger.author == author && !ledger.is_open());
     let is_due = |rank: usize, ledger: &Ledger| {
         ended_for_ms(ledger) >= if rank < ENDED_PER_AUTHOR_MAX { KEEP_MS } else { KEEP_MS_MIN }
     };

@@ -16,6 +16,8 @@ pub(super) fn swarm_key(id: OrderId, author: &str, order: &Order) -> [u8; 16] {
     let from = HashedLocation::of(&order.from);
     let into = HashedLocation::of(&order.into);
     let Order { created_ms, sources, receivers, delete, .. } = order;
+    // The receivers of a standing order change. Its selector is hashed with the options.
+    let receivers: &[String] = if order.options.keep.is_some() { &[] } else { receivers };
     let fields = (id, author, created_ms, sources, from, receivers, into, dataset, delete);
     let mut hasher = blake3::Hasher::new_derive_key("dwcp order key");
     hasher.update(&serde_json::to_vec(&fields).unwrap_or_default());

@@ -1,4 +1,6 @@
 //! Tests of the order rules: examples, mutated records, and seeded runs of several members.
+mod standing;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -57,6 +59,10 @@ struct Without(&'static [&'static str]);
 impl Membership for Without {
     fn is_member(&self, name: &str) -> bool {
         !self.0.contains(&name)
+    }
+
+    fn selected(&self, selector: &str) -> Vec<String> {
+        selector.split(',').filter(|name| self.is_member(name)).map(str::to_owned).collect()
     }
 
     fn is_signed_by_owner(&self, bytes: &[u8], signature: &[u8; 64]) -> bool {

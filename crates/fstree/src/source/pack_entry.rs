@@ -153,6 +153,7 @@ impl Scanner {
             return Ok(self.skip(SkipReason::Unselected, pack));
         }
         self.note_sent(&stat);
+        self.ctime_sum = self.ctime_sum.wrapping_add(crate::report::identity(&stat).ctime_ns);
         // An offered file has already been recorded under this name.
         let has_names =
             stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS) && !self.walk.was_offered();

@@ -119,6 +119,8 @@ pub struct Scanner {
     pub(crate) sizes: RangeInclusive<u64>,
     /// Set if the sent files are removed at the end.
     pub(crate) sent_files: Option<SentFiles>,
+    /// The wrapping sum of the regular files' ctimes, in nanoseconds.
+    pub(crate) ctime_sum: i64,
     /// The walk is complete.
     is_walked: bool,
     /// The file system of the source that is being walked.
@@ -182,12 +184,19 @@ impl Scanner {
             sent: None,
             sizes: 0..=u64::MAX,
             sent_files: None,
+            ctime_sum: 0,
             is_walked: false,
             device: 0,
             dir_metadata_list: DirMetadata::new(limits.dir_metadata_memory_max),
             #[cfg(test)]
             settle: None,
         }
+    }
+
+    /// A value that differs between two scans if a file was written in between, even if its mtime was restored.
+    #[must_use]
+    pub fn ctime_sum(&self) -> i64 {
+        self.ctime_sum
     }
 
     /// Applies a job's options.

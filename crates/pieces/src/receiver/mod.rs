@@ -11,7 +11,7 @@ mod state;
 mod tree;
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use dwcp_abi::wire::{EntryKind, ErrorCode, SyncFlag, TreeOptions};
@@ -168,6 +168,15 @@ impl Sink {
             bytes_max,
             deletes: options.has(TreeOptions::DELETE),
         })
+    }
+
+    /// Whether `directory` has the state of a finished receiver, for which [`Sink::open`] writes nothing.
+    ///
+    /// # Errors
+    /// The directory cannot be used.
+    pub fn has_finished(directory: &Path, manifest: ManifestId) -> Result<bool, Error> {
+        let is_complete = Manifest::open_in(directory, manifest)?.tail().is_complete;
+        Ok(is_complete && State::open(directory)?.result().is_some())
     }
 
     /// Verifies and stores the segment whose number is [`Status::segments`]. A known segment is ignored.

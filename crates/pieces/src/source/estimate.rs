@@ -1,12 +1,12 @@
 //! The scan before a verdict, for orders and transfers alike: counts the sources, and compresses a sample that is spread
 //! over all their data.
 use std::fs::File;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use dwcp_abi::wire::{Entry, EntryKind, ErrorCode, Pack};
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, Pack};
 use dwcp_fstree::TreeReader;
 use dwcp_hde::{Choice, SizeSample};
 
@@ -34,6 +34,8 @@ pub struct Estimate {
     pub unreadable: u64,
     /// A source is a directory.
     pub is_directory: bool,
+    /// A hash of the entries' names and metadata, with the files' ctimes. Another build may compute another value.
+    pub stamp: u64,
 }
 
 /// Walks the tree of an order.
@@ -55,6 +57,7 @@ pub fn estimate_all(
 ) -> Result<Estimate, Error> {
     let mut found = Estimate::default();
     let mut places = Places::default();
+    let mut stamp = DefaultHasher::new();
     for (index, tree) in trees.iter().enumerate() {
         let mut scan = Scan::new(tree, None)?.deferring_opens();
         while let Some(entries) = scan.next_entries()? {
@@ -62,6 +65,7 @@ pub fn estimate_all(
                 return Err(Error::new(ErrorCode::Cancelled, "the scan was cancelled"));
             }
             for entry in Pack::new(entries).map_while(Result::ok) {
+                add_to_stamp(&mut stamp, &entry);
                 found.is_directory |= entry.header.kind == EntryKind::Directory;
                 if entry.header.kind == EntryKind::Object {
                     places.add(index, &entry);
@@ -73,11 +77,22 @@ pub fn estimate_all(
         found.files += scan.totals.files;
         found.entries += scan.totals.entries;
         found.unreadable += scan.totals.unreadable;
+        scan.ctime_sum().hash(&mut stamp);
     }
+    found.stamp = stamp.finish();
     found.sample = codec.map(|codec| places.compress(trees, codec)).unwrap_or_default();
     let ratio = found.sample.ratio_after(0.0, None).high;
     found.coded_bytes = ((found.data_bytes as f64 * ratio) as u64).min(found.data_bytes);
     Ok(found)
+}
+
+fn add_to_stamp(stamp: &mut DefaultHasher, entry: &Entry<'_>) {
+    let EntryHeader { kind, mode, uid, gid, mtime_s, mtime_ns, size, .. } = entry.header;
+    (kind as u8, mode, uid, gid, mtime_s, mtime_ns, size, entry.name, entry.content).hash(stamp);
+    // A file's extensions include its allocated size, which writeback changes. Its ctime covers its attributes.
+    if kind != EntryKind::Object {
+        entry.extra.hash(stamp);
+    }
 }
 
 /// A stratified sample of a byte stream of unknown length: one random place in each stratum. When it is full, the strata

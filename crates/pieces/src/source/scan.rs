@@ -98,6 +98,11 @@ impl Scan {
         Self { scanner: self.scanner.deferring_opens(), ..self }
     }
 
+    /// As [`Scanner::ctime_sum`].
+    pub(super) fn ctime_sum(&self) -> i64 {
+        self.scanner.ctime_sum()
+    }
+
     /// Returns the next encoded entries, or `None` at the end. A source without any readable entry is an error.
     pub(super) fn next_entries(&mut self) -> Result<Option<&[u8]>, Error> {
         let (filled, next) = match self.phase {

@@ -22,5 +22,6 @@ mod resources;
 mod rollout;
 mod rule_changes;
 mod setup;
+mod standing;
 mod validation;
 mod verdicts;

@@ -22,8 +22,11 @@ pub(crate) async fn copy(context: &Context, arguments: &CopyOrder) -> Result<Cod
 }
 
 pub(crate) async fn replicate(context: &Context, arguments: &Replicate) -> Result<Code, CliError> {
-    let Replicate { source, to, into, options } = arguments;
-    submit(context, &request(Place::parse(source)?, to.clone(), into.clone(), options)?, options).await
+    let Replicate { source, to, into, keep, watch, options } = arguments;
+    let mut request = request(Place::parse(source)?, to.clone(), into.clone(), options)?;
+    request.keep = *keep;
+    request.watch = *watch;
+    submit(context, &request, options).await
 }
 
 pub(super) async fn retry(context: &Context, arguments: &FollowUp) -> Result<Code, CliError> {
@@ -123,6 +126,10 @@ async fn submit(
 /// Follows a new order, or prints its ID if there is no `following`.
 async fn show(context: &Context, order: &Order, following: Option<Following>) -> Result<Code, CliError> {
     context.note(&text::accepted(order));
+    if let Some(standing) = text::standing(order) {
+        context
+            .note(&format!("  it stays in force {standing}; end it with `dwcp orders cancel {}`", order.id));
+    }
     if let Some(following) = following {
         return follow(context, order.id, following).await;
     }

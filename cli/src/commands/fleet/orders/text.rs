@@ -17,6 +17,12 @@ pub(super) fn accepted(order: &Order) -> String {
     format!("order {}: {size} in {files} to {}{quote}", order.id, receivers(order))
 }
 
+/// `for tier=edge, and follows the changes of the source`, if the order is in force.
+pub(super) fn standing(order: &Order) -> Option<String> {
+    let changes = if order.first_version.is_some() { ", and follows the changes of the source" } else { "" };
+    Some(format!("for {}{changes}", plain(order.in_force_for.as_ref()?)))
+}
+
 /// `order 17 running: 44 % of 186 GiB, 3 of 12 receivers done, 120 MiB/s`
 pub(super) fn progress(order: &Order) -> String {
     let (id, state, total) = (order.id, order.state.name(), units::bytes(order.bytes_total));
@@ -90,9 +96,10 @@ pub(super) fn table(orders: &[Order]) -> String {
         ("AUTHOR", Align::Left),
     ]);
     for order in orders {
+        let in_force = if order.in_force_for.is_some() { ", in force" } else { "" };
         table.row([
             order.id.to_string(),
-            order.state.name().to_owned(),
+            format!("{}{in_force}", order.state.name()),
             if order.state.is_final() {
                 "-".to_owned()
             } else {
@@ -117,6 +124,7 @@ pub(super) fn details(order: &Order) -> String {
         ("Order", Some(order.id.to_string())),
         ("State", Some(order.state.name().to_owned())),
         ("Reason", order.notice.as_deref().map(plain)),
+        ("In force", standing(order)),
         ("From", Some(source(order))),
         ("Into", Some(format!("{}{deletion}", plain(&order.into)))),
         (

@@ -57,8 +57,12 @@ impl Claims {
             // Without the right, the part ends soon, or waits until the member has caught up.
             let access = mesh
                 .member_named(author)
-                .and_then(|author| orders::access(app, author, Some(*id), order, Role::Receiver).ok());
-            if let Some(path) = access.map(|access| access.data) {
+                .map(|author| orders::access(app, author, Some(*id), order, Role::Receiver));
+            // A standing order may wait for the right indefinitely, and must not hold up the later orders meanwhile.
+            if ledger.keeps_parts() && matches!(access, Some(Err(_))) {
+                continue;
+            }
+            if let Some(path) = access.and_then(Result::ok).map(|access| access.data) {
                 let spelled = spelled(&path);
                 claim.footprint.add(order, author, &spelled);
                 if stage != Stage::Done {

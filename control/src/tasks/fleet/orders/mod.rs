@@ -5,6 +5,7 @@ mod claims;
 mod parts;
 mod recorder;
 mod run;
+mod standby;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -11,6 +11,7 @@ use dwcp_fleet::order::{
 
 use super::claims::Claims;
 use super::run::Run;
+use super::standby::KEPT_PARTS_MAX;
 use crate::app::App;
 use crate::fleet::orders::{self, Access};
 use crate::mesh::Mesh;
@@ -24,6 +25,8 @@ pub(super) struct Parts<'a> {
     claims: Claims,
     /// Whether this update has passed a part that waits for an earlier order.
     has_waiting_part: bool,
+    /// The finished parts of standing orders that this update has kept.
+    kept_parts: usize,
     /// Whether this update could not decide about a started part. Leaving it out would delete its partial files.
     is_undecided: bool,
     /// The orders for which this node publishes a fact, and when each fact was last needed.
@@ -52,6 +55,7 @@ impl<'a> Parts<'a> {
             runs: BTreeMap::new(),
             claims: Claims::default(),
             has_waiting_part: false,
+            kept_parts: 0,
             is_undecided: false,
             published: BTreeMap::new(),
             held_since: None,
@@ -77,21 +81,24 @@ impl<'a> Parts<'a> {
             is_caught_up: local.records().is_caught_up(),
         };
         let mut previous = std::mem::take(&mut self.runs);
-        let is_open = |it: &&Ledger| {
-            !it.state().is_final() || previous.contains_key(&it.id) || own.ends.contains_key(&it.id)
-        };
+        let is_open =
+            |it: &&Ledger| it.is_open() || previous.contains_key(&it.id) || own.ends.contains_key(&it.id);
         let mut open: Vec<&Ledger> = ledgers.values().map(AsRef::as_ref).filter(is_open).collect();
         // The dataplane removes the partial files of a part that is left out, so started parts keep their slots.
         open.sort_by_key(|ledger| !own.started.contains(&ledger.id));
         let mut declared = Vec::new();
         self.has_waiting_part = false;
+        self.kept_parts = 0;
         for ledger in open {
             let Some(role) = ledger.role(&name) else { continue };
             let is_started = own.started.contains(&ledger.id);
-            let resumed =
-                || (is_started && !ledger.state().is_final()).then(|| Run::new(role, ledger.terms, now));
+            let resumed = || (is_started && ledger.is_open()).then(|| Run::new(role, ledger.terms, now));
             let run = previous.remove(&ledger.id).or_else(resumed);
             let progress = self.step(&round, ledger, run, &mut declared);
+            // A standing order may last for years, and its recorded ends need no facts.
+            if ledger.keeps_parts() && ledger.ends.contains_key(&name) && ledger.state().is_final() {
+                continue;
+            }
             orders::publish_progress(app, local, ledger.id, progress);
             self.published.insert(ledger.id, now);
         }
@@ -181,9 +188,18 @@ impl<'a> Parts<'a> {
         if action == Action::Wait {
             // A part that has started is left out too. It must examine the files that the earlier order leaves.
             app.orders.lock().own.started.remove(&id);
+            if observation.denial.is_some() {
+                return Progress { phase: Phase::Queued, refusal: observation.denial, ..Progress::default() };
+            }
             self.has_waiting_part = true;
             let Clearance::After(earlier) = observation.clearance else { return Progress::default() };
             return Progress { phase: Phase::Queued, waits_for: Some(earlier), ..Progress::default() };
+        }
+        if action == Action::Forward && ledger.state().is_final() {
+            self.kept_parts += 1;
+            if self.kept_parts > KEPT_PARTS_MAX {
+                action = Action::Stop;
+            }
         }
         let (Action::Run | Action::Pause | Action::Forward, Ok(access)) = (action, access) else {
             app.orders.lock().own.started.remove(&id);
@@ -207,8 +223,10 @@ impl<'a> Parts<'a> {
             let versions =
                 orders::part_versions(round.mesh, author, &ledger.order, role, base.as_deref(), &access);
             let part = part(round, &ledger, role, access);
-            declared.extend(part.map(|part| Part { attempt: run.attempt, versions, ..part }));
+            let part = part.map(|part| Part { attempt: run.attempt, versions, ..part });
+            declared.extend(part.map(|part| run.standby.adapt(app, &ledger, round.name, &observation, part)));
         }
+        progress.bytes_sent = run.standby.total_sent(progress.bytes_sent);
         self.runs.insert(id, run);
         progress
     }

@@ -85,7 +85,7 @@ fn archivable_ids(
     ended_at: &mut BTreeMap<OrderId, Instant>,
 ) -> BTreeSet<OrderId> {
     ended_at.retain(|id, _| ledgers.contains_key(id));
-    for ledger in ledgers.values().filter(|ledger| ledger.state().is_final()) {
+    for ledger in ledgers.values().filter(|ledger| !ledger.is_open()) {
         ended_at.entry(ledger.id).or_insert_with(Instant::now);
     }
     let ended_for_ms =

@@ -10,6 +10,7 @@ use dwcp_fleet::order::{
 };
 
 use super::arrival::Arrival;
+use super::standby::Standby;
 use crate::swarm::{PartState, PartStatus};
 
 /// The state of one part since control declared it.
@@ -34,6 +35,7 @@ pub(super) struct Run {
     /// The path of the previous version. It is derived once, because that searches the archive.
     pub(super) base: OnceLock<Option<String>>,
     pub(super) arrival: Arrival,
+    pub(super) standby: Standby,
 }
 
 impl Run {
@@ -53,6 +55,7 @@ impl Run {
             banned: BTreeSet::new(),
             base: OnceLock::new(),
             arrival: Arrival::default(),
+            standby: Standby::default(),
         }
     }
 

@@ -1,0 +1,160 @@
+//! Replaces standing orders: by a later order to the same place, or by the next version of a watched source.
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::sync::Arc;
+
+use dwcp_abi::wire::ErrorCode;
+use dwcp_api::{Direction, PathText, SafeguardedRequest, Safeguards, TransferOptions, TransferRequest};
+use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite};
+use dwcp_fleet::order::{
+    Change, Intent, Ledger, Order, OrderId, PARTS, Role, Terms, Watched, change_key, replaced_by,
+};
+
+use super::access::{Access, access};
+use super::error::OrderError;
+use super::options::parse;
+use super::records::{refresh, writable_member};
+use super::submit::{random_key, record};
+use crate::app::App;
+use crate::swarm::Scan;
+
+/// Whether an order is in force. The archive may have a copy from before its cancellation, so only the records count.
+pub(crate) fn is_in_force(app: &App, id: OrderId) -> bool {
+    app.orders.ledgers().get(&id).is_some_and(|ledger| ledger.is_in_force())
+}
+
+/// The version in force of the watched source that the order `id` has sent, if there is one.
+pub(crate) fn current_version(app: &App, id: OrderId) -> Option<Arc<Ledger>> {
+    let known = app.orders.ledger(id);
+    // The archive may have dropped the order. Later versions still name it if it was the first.
+    let first = known.as_ref().map_or(Some(id), |known| known.first_version())?;
+    // Any member could name that first version in an order of its own.
+    let author = known.map_or_else(|| app.orders.lock().name.clone(), |known| known.author.clone());
+    let is_current =
+        |it: &&Arc<Ledger>| it.is_in_force() && it.author == author && it.first_version() == Some(first);
+    app.orders.ledgers().values().rfind(is_current).cloned()
+}
+
+/// Adds the cancellation of the orders that `order` replaces to the write of its record.
+pub(super) async fn cancel_replaced(
+    app: &App,
+    local: &LocalMember,
+    order: &Order,
+    write: &mut RecordWrite,
+) -> Result<(), OrderError> {
+    if order.options.keep.is_none() {
+        return Ok(());
+    }
+    // The ledgers must be at least as new as the versions in the conditions.
+    let records = local.records();
+    refresh(app, local).await;
+    if let Some(first) = order.watched().and_then(|watched| watched.first) {
+        let current = current_version(app, first).ok_or_else(|| cancelled(first))?;
+        if current.terms.intent == Intent::Pause {
+            return Err(OrderError::Conflict(format!("order {} is paused", current.id)));
+        }
+        // A next version must not undo a cancellation, which the owner key may write to the record of any member.
+        write.conditions.push(Condition::Table { table: PARTS, version: records.table_version(PARTS) });
+    }
+    let name = app.orders.lock().name.clone();
+    let ledgers = app.orders.ledgers();
+    for replaced in replaced_by(order, &name, &ledgers) {
+        let id = RecordId::new(PARTS, local.fingerprint(), change_key(replaced.id));
+        // A concurrent next version writes this record too, and must be replaced instead.
+        let version = records.get(PARTS, &id.owner, &id.key).map_or(0, |record| record.version);
+        let terms = Terms { intent: Intent::Cancel, ..replaced.terms };
+        let change = Change::new(replaced.revision.saturating_add(1), terms);
+        write.conditions.push(Condition::Record { id: id.clone(), version });
+        write.puts.push(RecordPut { id, value: serde_json::to_vec(&change).unwrap_or_default() });
+    }
+    Ok(())
+}
+
+/// Completes the first order of a watched source, and checks that the source can be watched.
+pub(super) async fn with_stamp(app: &App, mut order: Order) -> Result<Order, OrderError> {
+    if order.watched().is_none() {
+        return Ok(order);
+    }
+    watch_request(app, &order)?.check_watch().map_err(OrderError::Invalid)?;
+    let scan = scan(app, &order).await?;
+    if !scan.is_directory {
+        return Err(OrderError::Invalid(
+            "--watch needs a directory; select a file in it with --include".into(),
+        ));
+    }
+    set_version(&mut order, Watched { first: None, stamp: scan.stamp });
+    Ok(order)
+}
+
+/// Submits the next version of a watched source, unless the version in force is current. Returns the new order's ID.
+///
+/// The receivers are not asked, because one that refuses or cannot take part must not hold up the others.
+pub(crate) async fn next_version(app: &Arc<App>, first: OrderId) -> Result<Option<OrderId>, OrderError> {
+    let local = writable_member(app).await?;
+    let current = current_version(app, first).ok_or_else(|| cancelled(first))?;
+    let scan = scan(app, &current.order).await?;
+    let is_unchanged = current.order.watched().is_some_and(|watched| watched.stamp == scan.stamp);
+    if is_unchanged && current.keeps_parts() {
+        return Ok(None);
+    }
+    let mut order = Order {
+        bytes: scan.bytes,
+        entries: scan.files,
+        coded_thousandths: scan.coded_thousandths,
+        created_ms: app.now().unix_ms,
+        terms: Terms { priority: current.terms.priority, ..Terms::default() },
+        ..current.order.clone()
+    };
+    set_version(&mut order, Watched { first: Some(first), stamp: scan.stamp });
+    // The selector may match no member at present.
+    order.check(&current.author)?;
+    Ok(Some(record(app, &local, &random_key()?, &order).await?.id))
+}
+
+/// The transfer whose source and filters are those of a watched order, for the watcher. It is never sent.
+pub(crate) fn watch_request(app: &App, order: &Order) -> Result<SafeguardedRequest, OrderError> {
+    let source = source_access(app, order)?.data;
+    let absolute = source.export.unwrap_or_default().join(OsStr::from_bytes(&source.path));
+    let path = |bytes: &[u8]| PathText::new(bytes).map_err(|error| OrderError::Invalid(error.to_string()));
+    let recorded: TransferOptions = parse(&order.options.transfer).map_err(OrderError::Invalid)?;
+    let delete = order.delete || order.options.atomic.is_some();
+    let transfer = TransferRequest {
+        direction: Direction::Send,
+        peer: order.options.keep.as_ref().map(|keep| keep.to.clone()).unwrap_or_default(),
+        sources: vec![path(absolute.as_os_str().as_bytes())?],
+        destination: path(order.into.path().unwrap_or_default().as_bytes())?,
+        // Each version is the whole tree, so a change cannot separate the names of a file.
+        options: TransferOptions { delete, hard_links: false, ..recorded },
+    };
+    let mut request = transfer.with_safeguards(Safeguards::default());
+    request.sync = parse(&order.options.sync).map_err(OrderError::Invalid)?;
+    Ok(request)
+}
+
+async fn scan(app: &App, order: &Order) -> Result<Scan, OrderError> {
+    let access = source_access(app, order)?;
+    app.swarms.scan(&access.data, &access.options).await.map_err(|error| match error.code {
+        ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout => OrderError::Unavailable(error.text),
+        _ => OrderError::Invalid(error.text),
+    })
+}
+
+/// The source of a watched order, whose author is this node.
+fn source_access(app: &App, order: &Order) -> Result<Access, OrderError> {
+    let mesh = app.mesh();
+    let unknown =
+        || OrderError::Unavailable("this member is still catching up with the cluster; retry".into());
+    let author = mesh.local().ok_or_else(unknown)?;
+    // With an ID, the check is that of a running order. A path in an export does not depend on the ID's value.
+    access(app, author, Some(0), order, Role::Source).map_err(|refusal| OrderError::Denied(vec![refusal]))
+}
+
+fn set_version(order: &mut Order, version: Watched) {
+    if let Some(keep) = &mut order.options.keep {
+        keep.watched = Some(version);
+    }
+}
+
+fn cancelled(first: OrderId) -> OrderError {
+    OrderError::Finished(format!("order {first} and its next versions are no longer in force"))
+}

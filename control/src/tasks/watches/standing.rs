@@ -1,0 +1,103 @@
+//! The watches of standing orders. The records decide which of them exist, and each batch becomes a next version of
+//! the whole tree, because a member that joins later needs one manifest for all of it.
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use dwcp_api::{OrderPartState, OrderState, Timestamp, WatchState};
+use dwcp_fleet::order::{Ledger, OrderId};
+
+use crate::app::App;
+use crate::fleet::orders;
+use crate::store::StoredWatch;
+use crate::util::unix_ms;
+use crate::watches::{ActiveWatch, KeyFile};
+
+/// Stores a watch for each watched order of this node that is in force, and removes the other watches of orders.
+/// Returns false if it must be called again although no order changes.
+pub(super) async fn reconcile(app: &App) -> bool {
+    let result = try_reconcile(app).await;
+    if let Err(error) = &result {
+        tracing::debug!(component = "watches", %error, "cannot update the watches of standing orders");
+    }
+    result.is_ok()
+}
+
+async fn try_reconcile(app: &App) -> anyhow::Result<()> {
+    let mut table = app.watches.table(&app.store).await?;
+    let (name, ledgers, is_stale) = {
+        let book = app.orders.lock();
+        (book.name.clone(), Arc::clone(&book.ledgers), book.stale_since.is_some())
+    };
+    let own = ledgers.values().filter(|ledger| ledger.author == name && ledger.is_in_force());
+    let wanted: Vec<(OrderId, &Ledger)> = own.filter_map(|it| Some((it.first_version()?, &**it))).collect();
+    let is_unwanted = |first: OrderId| !wanted.iter().any(|(wanted, _)| *wanted == first);
+    let unwanted: Vec<_> =
+        table.values().filter(|it| it.first_order.is_some_and(is_unwanted)).cloned().collect();
+    for watch in unwanted {
+        // A watch that is removed by mistake would lose its pins, and adopt the mount point of an unmounted source.
+        let is_known = !app.cluster.has_records() || (!name.is_empty() && !is_stale);
+        ensure!(is_known, "the cluster's records may be out of date");
+        app.store.delete_watch(watch.id).await?;
+        table.remove(&watch.id);
+        watch.removed.notify_one();
+        remove_key(app, watch.id)?;
+    }
+    for (first, ledger) in wanted {
+        if table.values().any(|watch| watch.first_order == Some(first)) {
+            continue;
+        }
+        let request = orders::watch_request(app, &ledger.order)?;
+        let id = table.keys().next_back().map_or(1, |last| last + 1);
+        // IDs are reused, and a crash may have left the file of another watch.
+        remove_key(app, id)?;
+        let stored = StoredWatch { id, request, first_order: Some(first), pins: Vec::new() };
+        app.store.write_watch(stored.clone()).await?;
+        table.insert(id, ActiveWatch::new(stored));
+    }
+    Ok(())
+}
+
+fn remove_key(app: &App, id: u64) -> std::io::Result<()> {
+    app.files.roots.as_ref().map_or(Ok(()), |roots| KeyFile::remove(&roots.state, id))
+}
+
+/// Sends the source if it has changed. An error makes the watcher repeat its batch.
+pub(super) async fn send_version(app: &Arc<App>, watch: &ActiveWatch, first: OrderId) -> anyhow::Result<()> {
+    let Some(id) = orders::next_version(app, first).await? else { return Ok(()) };
+    watch.update(|status| status.transfers += 1);
+    await_delivery(app, watch, first).await;
+    let Some(order) = orders::status(app, id) else { return Ok(()) };
+    let notice = order.notice.map(|notice| format!("order {id}: {notice}"));
+    if order.sources.iter().any(|source| source.state == OrderPartState::Failed) {
+        bail!(notice.unwrap_or_default());
+    }
+    // Repeating the version for one failed receiver would make all others switch and run their hooks again.
+    if let Some(notice) = notice {
+        watch.note_error(&notice);
+    }
+    watch.update(|status| status.last_change_at = Some(Timestamp::from_unix_ms(unix_ms())));
+    Ok(())
+}
+
+/// Waits until no receiver is busy with the version in force. A source that changes continuously would otherwise cancel
+/// every version before it has arrived.
+pub(super) async fn await_delivery(app: &App, watch: &ActiveWatch, first: OrderId) {
+    let mut changed = app.orders.watch();
+    while orders::current_version(app, first).is_some_and(|current| is_being_delivered(app, current.id)) {
+        watch.update(|status| status.state = WatchState::Sending);
+        // Gossip changes the progress without a notification.
+        let _has_changed = tokio::time::timeout(POLL_INTERVAL, changed.changed()).await;
+    }
+}
+
+fn is_being_delivered(app: &App, id: OrderId) -> bool {
+    let Some(order) = orders::status(app, id) else { return false };
+    let progress = orders::progress(app, id);
+    // A receiver that waits for the others to be ready is about to switch.
+    let mut waiting = order.receivers.iter().filter(|part| part.state == OrderPartState::Waiting);
+    order.state == OrderState::Running
+        || waiting.any(|part| progress.get(&part.name).is_some_and(|it| it.is_ready))
+}
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,176 @@
+//! The rules of a standing order, which stays *in force* after its receivers have finished.
+//!
+//! Its receivers are the members that its selector matches at present, so its state returns to running when another
+//! member is selected. The source and the finished receivers keep their parts, and serve the same manifest to it.
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::ledger::{Ledger, Ledgers, Membership, State};
+use super::participant::{Action, Observation};
+use super::record::{End, Intent, Location, Order, OrderId, Outcome, PARTICIPANTS_MAX, Purpose, Role};
+
+/// What makes an order a standing order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Keep {
+    /// The selector of the receivers.
+    pub to: String,
+    /// Set if the author replaces the order with a next version whenever the source changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watched: Option<Watched>,
+}
+
+/// One version of a watched source.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Watched {
+    /// The order of the first version, unless this is that order.
+    pub first: Option<OrderId>,
+    /// The stamp of the source's scan. A scan with the same stamp needs no next version.
+    pub stamp: u64,
+}
+
+impl Order {
+    /// The version, if the source is watched.
+    pub fn watched(&self) -> Option<Watched> {
+        self.options.keep.as_ref()?.watched
+    }
+
+    /// Whether a ledger's order was read from a record with the order `recorded`.
+    pub(super) fn is_same_record(&self, recorded: &Self) -> bool {
+        if self.options.keep.is_none() {
+            return self == recorded;
+        }
+        *self == Self { receivers: self.receivers.clone(), ..recorded.clone() }
+    }
+
+    /// The order without the fields of a standing order that its request does not determine.
+    pub(super) fn as_requested(&self) -> Self {
+        let mut order = self.clone();
+        if let Some(keep) = &mut order.options.keep {
+            keep.watched = keep.watched.map(|_| Watched::default());
+            order.receivers.clear();
+        }
+        order
+    }
+}
+
+impl Ledger {
+    /// Whether this is a standing order that was not cancelled or replaced, and whose source still takes part. A
+    /// watched order outlives a failure of its source, because the next version may succeed.
+    pub fn is_in_force(&self) -> bool {
+        let Some(keep) = &self.order.options.keep else { return false };
+        let is_recoverable = |end: &End| keep.watched.is_some() && end.outcome == Outcome::Failed;
+        let mut source_ends = self.order.sources.iter().filter_map(|name| self.ends.get(name));
+        self.terms.intent != Intent::Cancel && source_ends.all(is_recoverable)
+    }
+
+    /// Whether the order is unfinished or in force. Its record then stays, and its terms can be changed.
+    pub fn is_open(&self) -> bool {
+        !self.state().is_final() || self.is_in_force()
+    }
+
+    /// Whether the participants keep their parts for the members that are selected later.
+    pub fn keeps_parts(&self) -> bool {
+        self.is_in_force() && self.active_sources().next().is_some()
+    }
+
+    /// The receivers that have finished.
+    pub fn done_receivers(&self) -> impl Iterator<Item = &str> {
+        let is_done = |name: &&str| self.ends.get(*name).is_some_and(|end| end.outcome == Outcome::Done);
+        self.order.receivers.iter().map(String::as_str).filter(is_done)
+    }
+
+    /// The order of the first version, if the source is watched.
+    pub fn first_version(&self) -> Option<OrderId> {
+        Some(self.order.watched()?.first.unwrap_or(self.id))
+    }
+}
+
+/// The orders in force that a new order of `author` replaces: those that put the same tree in the same place. Orders
+/// that merge different sources into one directory all stay.
+pub fn replaced_by<'a>(order: &Order, author: &str, ledgers: &'a Ledgers) -> Vec<&'a Ledger> {
+    let Some(keep) = &order.options.keep else { return Vec::new() };
+    let replaces_everything = order.delete || order.options.atomic.is_some();
+    let is_replaced = |earlier: &&Ledger| {
+        let has_same_source = earlier.order.sources == order.sources && earlier.order.from == order.from;
+        earlier.author == author
+            && earlier.is_in_force()
+            && earlier.order.options.keep.as_ref().is_some_and(|earlier| earlier.to == keep.to)
+            && earlier.order.arrival_path() == order.arrival_path()
+            && (has_same_source || replaces_everything)
+    };
+    ledgers.values().map(AsRef::as_ref).filter(is_replaced).collect()
+}
+
+/// Checks that an order can stay in force.
+pub(super) fn check(order: &Order, author: &str) -> Result<(), &'static str> {
+    let Some(keep) = &order.options.keep else { return Ok(()) };
+    let is_copy = order.purpose == Purpose::Copy && order.options.reverted().is_none();
+    if !is_copy || order.dataset.is_some() || !matches!(order.into, Location::Export(_)) {
+        return Err("--keep applies only to a replication into exports");
+    }
+    if keep.watched.is_some() && order.sources != [author] {
+        return Err("--watch observes the source's files, so run the command on the source");
+    }
+    Ok(())
+}
+
+/// Sets the receivers of a standing order. `recorded` has the end in each member's own record.
+pub(super) fn select_receivers(
+    ledger: &mut Ledger,
+    known: Option<&Ledger>,
+    recorded: &BTreeMap<&str, End>,
+    membership: &impl Membership,
+) {
+    let (Some(keep), Some(source)) = (&ledger.order.options.keep, ledger.order.sources.first().cloned())
+    else {
+        return;
+    };
+    let mut receivers = membership.selected(&keep.to);
+    receivers.retain(|name| *name != source);
+    if let Some(end) = recorded.get(source.as_str()) {
+        ledger.add_end(&source, end.clone());
+    }
+    if ledger.keeps_parts() && membership.is_member(&source) {
+        // A re-installed node has the name of its predecessor but not its data, so only current records count.
+        ledger.ends.clear();
+    } else {
+        // No member is added any more, but a revert must still find those that have the data.
+        receivers.retain(|name| recorded.contains_key(name.as_str()));
+        receivers.extend_from_slice(&known.map_or(&ledger.order, |known| &known.order).receivers);
+    }
+    receivers.sort();
+    receivers.dedup();
+    receivers.truncate(PARTICIPANTS_MAX - 1);
+    ledger.order.receivers = receivers;
+}
+
+/// The next action of a participant, if it differs from that in an ordinary order.
+pub(super) fn next_action(
+    ledger: &Ledger,
+    name: &str,
+    role: Role,
+    observation: &Observation,
+) -> Option<Action> {
+    if !ledger.keeps_parts() {
+        return None;
+    }
+    let serve = if ledger.state() == State::Paused { Action::Pause } else { Action::Run };
+    match (role, &observation.denial) {
+        (Role::Source, Some(denial)) => {
+            Some(Action::End(End::new(Outcome::Denied, observation.now_ms, denial)))
+        }
+        // Once a receiver has the data, the order no longer depends on the source's files.
+        (Role::Source, None) if ledger.done_receivers().next().is_some() => Some(serve),
+        (Role::Source, None) => Some(observation.result.clone().map_or(serve, Action::End)),
+        (Role::Receiver, denial) if ledger.ends.contains_key(name) => {
+            let has_data = observation.is_running && ledger.done_receivers().any(|done| done == name);
+            Some(if has_data && denial.is_none() { Action::Forward } else { Action::Stop })
+        }
+        // A new member usually gets its exports only after it has joined.
+        (Role::Receiver, Some(_)) if observation.result.is_none() => Some(Action::Wait),
+        (Role::Receiver, _) => None,
+    }
+}

@@ -1,0 +1,109 @@
+//! Standing orders on real nodes: members that join or return later, and watched sources.
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+
+use serde_json::{Value, json};
+
+use super::data::{assert_same, write_tree};
+use super::harness::Fleet;
+use super::member::Member;
+use super::orders::{part, wait_for_part};
+use super::placement::assert_fails;
+use super::releases::{calls, write_hook};
+
+#[test]
+fn a_later_member_gets_the_release_in_force_from_a_neighbour() {
+    let fleet = Fleet::start(3, |_| json!({}));
+    let [paris, lyon, tokyo] = [&fleet[0], &fleet[1], &fleet[2]];
+    paris.ok("cluster init");
+    fleet.join(lyon, "--label tier=edge", "");
+    fleet.wait_for_members(2);
+    let builds = paris.export("builds", "--members all");
+    let hook = write_hook(lyon, "");
+    let at_lyon = lyon.export("data", &format!("--access write --members paris --hook {}", hook.display()));
+    write_tree(&builds.join("one"), 200_000, 1);
+    write_tree(&builds.join("two"), 200_000, 2);
+    let flags = "--to tier=edge --into data/live --atomic";
+    assert_fails(lyon, &format!("replicate paris:builds/one/ {flags} --watch"), 2, "on the source");
+    paris.ok(&format!("replicate paris:builds/one/ {flags} --keep"));
+    paris.ok(&format!("replicate paris:builds/two/ {flags} --keep"));
+    assert_eq!(in_force(paris), [2]);
+
+    // Only lyon still has the release, and must serve it after a restart.
+    let expected = paris.home.join("two");
+    fs::rename(builds.join("two"), &expected).unwrap();
+    paris.until("lyon's end is recorded", || {
+        part(paris, 2, "lyon").filter(|part| part["is_recorded"] == true)
+    });
+    lyon.restart();
+    fleet.join(tokyo, "--label tier=edge", "");
+    let refusal =
+        || part(paris, 2, "tokyo")?["error"].as_str()?.contains("dwcp exports add data").then_some(());
+    paris.until("the order says that tokyo needs an export", refusal);
+    let at_tokyo = tokyo.export("data", "--access write --members paris");
+    wait_for_part(paris, 2, "tokyo", "done");
+    assert_same(&expected, &at_tokyo.join("live"));
+    assert_eq!(calls(lyon).len(), 2, "serving a neighbour is not an arrival");
+
+    // A revert ends the order. tokyo has no previous release, and so fails.
+    assert_fails(lyon, "orders revert 2", 7, "run the command on paris");
+    assert_fails(paris, "orders revert 2", 6, "no previous release");
+    assert_same(&builds.join("one"), &at_lyon.join("live"));
+    assert!(in_force(paris).is_empty());
+}
+
+#[test]
+fn a_watched_source_sends_each_change_once() {
+    let fleet = Fleet::form(2);
+    let [paris, lyon] = [&fleet[0], &fleet[1]];
+    let source = paris.export("builds", "--members all").join("site");
+    let copy = lyon.export("data", "--access write --members all").join("site");
+    write_tree(&source, 4 << 20, 1);
+    assert_fails(paris, "replicate paris:builds/site/large --to all --into data/ --watch", 2, "a directory");
+    paris.ok("replicate paris:builds/site --to all --into data/ --delete --exclude *.tmp --watch");
+    wait_for_version(paris, 1);
+    assert_fails(paris, "watches remove 1", 2, "dwcp orders cancel 1");
+
+    // One rename is one change, however slow the host is.
+    fs::rename(source.join("small"), source.join("renamed")).unwrap();
+    wait_for_version(paris, 2);
+    assert_same(&source, &copy);
+    let received = lyon.get("/api/v1/dwcp/orders/2").unwrap();
+    assert_eq!(received["first_version"], 1, "{received}");
+
+    // A restart alone sends nothing, but a write that keeps the size and the mtime is found after one.
+    paris.restart();
+    wait_for_version(paris, 2);
+    paris.kill();
+    let large = File::options().write(true).open(source.join("large")).unwrap();
+    let modified = large.metadata().unwrap().modified().unwrap();
+    large.write_all_at(b"changed", 1 << 20).unwrap();
+    large.set_modified(modified).unwrap();
+    paris.restart();
+    wait_for_version(paris, 3);
+    assert_same(&source, &copy);
+
+    // The ID that the command has printed stands for the current version.
+    paris.ok("orders cancel 1");
+    paris.until("the watch is removed", || watches(paris)?.is_empty().then_some(()));
+    assert!(in_force(paris).is_empty());
+}
+
+/// Waits until the only watch is idle, and the order `id` is the version in force and has arrived.
+fn wait_for_version(source: &Member, id: u64) {
+    source.until(&format!("the watch has sent order {id}"), || {
+        watches(source)?.pop().filter(|watch| watch["state"] == "watching" && watch["order"] == id)
+    });
+    wait_for_part(source, id, "lyon", "done");
+}
+
+fn watches(member: &Member) -> Option<Vec<Value>> {
+    member.get("/api/v1/dwcp/watches")?["watches"].as_array().cloned()
+}
+
+fn in_force(member: &Member) -> Vec<u64> {
+    let list = member.get("/api/v1/dwcp/orders").unwrap();
+    let standing =
+        list["orders"].as_array().unwrap().iter().filter(|order| order["in_force_for"].is_string());
+    standing.map(|order| order["id"].as_u64().unwrap()).collect()
+}
