@@ -1,5 +1,5 @@
-//! A seeded campaign on five real nodes: orders, stores and rebalances under kills, partitions, clock steps and damage to
-//! pool copies. The simulators inject only the faults that they model, so this test runs the daemons themselves.
+//! A seeded campaign on five real nodes: orders, releases, stores and rebalances under kills, partitions, clock steps and
+//! damage to pool copies. The simulators inject only the faults that they model, so this test runs the daemons themselves.
 //!
 //! [`plan`] derives each round from its seed, [`round`] performs it, and [`oracle`] judges the result by the disks alone.
 //! A seed fixes the actions but not their timing, so a replay may need several attempts.
@@ -11,6 +11,7 @@
 //! | `DWCP_CAMPAIGN_BINARIES` | The absolute path of a directory with other programs to test | This build |
 mod oracle;
 mod plan;
+mod release_oracle;
 mod round;
 mod sites;
 mod tree;

@@ -9,6 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::plan::Store;
+use super::release_oracle::ReleaseOracle;
 use super::tree::Tree;
 
 /// The names of each site's exports, which are also their directories in its home.
@@ -21,6 +22,7 @@ pub(super) struct Oracle {
     data_sets: Vec<DataSet>,
     /// The expected content of each site's [`INBOX`].
     inboxes: Vec<Tree>,
+    pub(super) releases: ReleaseOracle,
 }
 
 struct DataSet {
@@ -49,7 +51,8 @@ pub(super) struct PoolCopy {
 
 impl Oracle {
     pub(super) fn new(homes: Vec<PathBuf>) -> Self {
-        Self { inboxes: vec![Tree::default(); homes.len()], homes, data_sets: Vec::new() }
+        let releases = ReleaseOracle::new(&homes);
+        Self { inboxes: vec![Tree::default(); homes.len()], homes, data_sets: Vec::new(), releases }
     }
 
     /// Starts to watch a data set whose `dwcp store` has succeeded.

@@ -25,6 +25,31 @@ pub(super) struct Plan {
     /// Whether a rebalance starts just before the outage.
     pub(super) rebalances: bool,
     pub(super) reader: Offset,
+    pub(super) release: Release,
+}
+
+/// An atomic order to the sites with a label, which is submitted just before the outage.
+#[derive(Debug)]
+pub(super) struct Release {
+    /// The order's idempotency key, and the name of its source directory.
+    pub(super) name: String,
+    pub(super) kind: ReleaseKind,
+    /// The source, which is also the author.
+    pub(super) source: Offset,
+    /// A site that gets the label only after the outage. It is never the source.
+    pub(super) latecomer: Offset,
+    pub(super) waits_for_all: bool,
+    pub(super) large_file_bytes: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReleaseKind {
+    /// The latecomer must keep its previous release.
+    Once,
+    /// The latecomer must get the release, although the source's files are removed before.
+    Keep,
+    /// One file of the source is replaced during the outage, and every receiver must get that version.
+    Watch,
 }
 
 #[derive(Debug)]
@@ -129,6 +154,7 @@ impl Plan {
             interrupted_store: random.percent(25).then(|| Store::draw(format!("late-{seed}"), &mut random)),
             rebalances: random.percent(40),
             reader: random.below(SITES),
+            release: Release::draw(format!("release-{seed}"), &mut random),
         }
     }
 }
@@ -186,6 +212,32 @@ impl Order {
         tree
     }
 }
+
+impl Release {
+    fn draw(name: String, random: &mut Random) -> Self {
+        let source = random.below(SITES);
+        Self {
+            name,
+            kind: random.choose(&[ReleaseKind::Once, ReleaseKind::Keep, ReleaseKind::Watch]),
+            source,
+            latecomer: (source + 1 + random.below(SITES - 1)) % SITES,
+            waits_for_all: random.percent(40),
+            large_file_bytes: random.choose(&[1_000, 1_000_000]),
+        }
+    }
+
+    /// The tree of a version. The versions of one release differ only in [`CHANGING_FILE`].
+    pub(super) fn tree(&self, version: usize) -> Tree {
+        let mut tree = Tree::default();
+        tree.add_random(CHANGING_FILE, 500, &format!("{}-{version}", self.name));
+        tree.add_random("large", self.large_file_bytes, &self.name);
+        tree.add_random(&format!("lib/{}", self.name), 500, &self.name);
+        tree
+    }
+}
+
+/// The file that every version of every release has, each with another content.
+pub(super) const CHANGING_FILE: &str = "version";
 
 struct Random(blake3::OutputReader);
 

@@ -1,6 +1,8 @@
 //! Performs one round: stores a data set, submits orders around an outage, and then waits until the cluster has settled.
 //!
 //! The daemons' answers only say what was acknowledged and when to look. The oracle decides whether it is right.
+mod release;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -20,12 +22,16 @@ pub(super) fn run(plan: &Plan, sites: &Sites, oracle: &mut Oracle) {
     for order in early_orders {
         round.finish_submission(order, round.spawn_order(order));
     }
+    let release = sites.has_standing_orders.then(|| release::submit(&mut round));
     let late_store = plan.interrupted_store.as_ref().map(|store| (store, spawn_store(round.site(2), store)));
     let rebalance = plan.rebalances.then(|| round.site(3).spawn("rebalance --strategy=least-loaded"));
     round.log(&format!("{:?} starts at {}", plan.outage, round.site(0).name));
     sites.start_outage(plan.outage, round.victim);
     let outage_start = Instant::now();
     let is_damaged = plan.damage.is_some_and(|damage| round.damage(damage));
+    if release.is_some() {
+        release::change_source(&mut round);
+    }
     // A submission waits a few seconds for a receiver that is down, so these run concurrently.
     let mut pending: Vec<_> = late_orders.iter().map(|order| (order, round.spawn_order(order))).collect();
     // Without a quorum, the commands cannot succeed before the outage ends.
@@ -38,6 +44,9 @@ pub(super) fn run(plan: &Plan, sites: &Sites, oracle: &mut Oracle) {
 
     pending.into_iter().for_each(|(order, command)| round.finish_submission(order, command));
     round.check_orders();
+    if let Some(id) = release {
+        release::finish(&mut round, id);
+    }
     // An interrupted store may fail. Only its success is a promise.
     if let Some((store, command)) = late_store {
         let finished = command.wait();
@@ -233,14 +242,15 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Polls until `poll` returns a value, and has the oracle check the copies meanwhile.
+    /// Polls until `poll` returns a value, and has the oracle check the copies and the releases meanwhile.
     fn wait_until<T>(&mut self, what: &str, mut poll: impl FnMut(&mut Self) -> Option<T>) -> T {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
             if let Some(found) = poll(self) {
                 return found;
             }
-            let degraded = self.check_copies();
+            let mut degraded = self.check_copies();
+            degraded.extend(self.check_releases());
             if Instant::now() >= deadline {
                 self.fail(&format!("timed out waiting until {what}; {degraded:?}"));
             }
@@ -253,9 +263,15 @@ impl<'a> Round<'a> {
         self.oracle.check_copies().unwrap_or_else(|violation| self.fail(&violation))
     }
 
+    /// Returns the sites that do not have their release yet.
+    fn check_releases(&mut self) -> Vec<String> {
+        self.oracle.releases.check().unwrap_or_else(|violation| self.fail(&violation))
+    }
+
     fn fail(&self, violation: &str) -> ! {
         let observer = self.site(1);
-        let mut commands = vec!["fleet".to_owned(), format!("datasets show {}", self.plan.store.name)];
+        let mut commands =
+            vec!["fleet".to_owned(), "orders".to_owned(), format!("datasets show {}", self.plan.store.name)];
         commands.extend(self.accepted.keys().map(|id| format!("orders show {id}")));
         println!("{}", observer.logs());
         for command in commands {

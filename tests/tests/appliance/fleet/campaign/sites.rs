@@ -11,16 +11,22 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::oracle::{INBOX, POOL};
-use super::plan::Outage;
+use super::plan::{CHANGING_FILE, Outage};
+use super::release_oracle::{RELEASES, SEEN_BY_HOOK};
 use crate::fleet::harness::Fleet;
 use crate::fleet::member::{Host, Member};
+use crate::fleet::releases::write_hook;
 
 pub(super) const SITES: usize = 5;
 /// The export, and directory, from which a site sends the trees of orders.
 pub(super) const OUTBOX: &str = "outbox";
+/// The key of the label that selects the receivers of releases. Every site has it between rounds.
+pub(super) const LABEL: &str = "releases";
 
 pub(super) struct Sites {
     fleet: Fleet,
+    /// False for the programs of release 0.2.0.
+    pub(super) has_standing_orders: bool,
     /// Has the bridge `main`, and the bridge `cut` for the sites that a partition separates from it.
     switch: Namespace,
     faketime: PathBuf,
@@ -63,7 +69,14 @@ impl Sites {
             let inbox = member.export(INBOX, "--access read-write --members all");
             fs::create_dir(inbox.join("live")).unwrap();
         }
-        Ok(Self { fleet, switch, faketime, preloaded_pids: RefCell::default() })
+        let has_standing_orders = fleet[0].ok("replicate --help").contains("--watch");
+        for member in fleet.iter().filter(|_| has_standing_orders) {
+            let hook =
+                write_hook(member, &format!(r#"cp "$DWCP_HOOK_DESTINATION/{CHANGING_FILE}" {SEEN_BY_HOOK}"#));
+            member.export(RELEASES, &format!("--access write --members all --hook {}", hook.display()));
+            fleet[0].ok(&format!("cluster label {} {LABEL}=yes", member.name));
+        }
+        Ok(Self { fleet, has_standing_orders, switch, faketime, preloaded_pids: RefCell::default() })
     }
 
     pub(super) fn start_outage(&self, outage: Outage, victim: usize) {
