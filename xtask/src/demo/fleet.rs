@@ -1,5 +1,8 @@
 //! `demo --fleet`: four sites form a cluster and are promised a deadline for replicating a tree. One receiver is killed
-//! during the transfer and started again, and the promise is kept.
+//! during the transfer and started again, and the promise is kept. Then all sites switch to a release, and a fifth site
+//! joins and catches up.
+mod standing;
+
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -11,8 +14,8 @@ use serde_json::Value;
 
 use super::{Afterwards, cleanup::Janitor, json::Fields as _, node::Node, star, verify, work_dir};
 
-/// The first node is the source, and the last one is killed.
-const NAMES: [&str; 4] = ["paris", "lyon", "tokyo", "lima"];
+/// paris is the source, lima is killed, and oslo joins late.
+const NAMES: [&str; 5] = ["paris", "lyon", "tokyo", "lima", "oslo"];
 const LARGE_FILE_BYTES: u64 = 20 << 20;
 const SMALL_FILES: u64 = 200;
 const SMALL_FILE_BYTES: u64 = 20 << 10;
@@ -32,10 +35,10 @@ pub(super) fn show(programs: &Path, afterwards: Afterwards, janitor: &mut Janito
     janitor.directory(&run)?;
     fs::create_dir_all(&run).with_context(|| run.display().to_string())?;
     let (sites, network) = star::create(NAMES.len(), programs, afterwards, janitor)?;
-    println!("\ndemo: four sites on {}; their files are in {}", network.description, run.display());
+    println!("\ndemo: five sites on {}; their files are in {}", network.description, run.display());
     let start = |(name, site)| Node::start(name, site, &run, programs, janitor);
     let mut nodes: Vec<Node> = NAMES.into_iter().zip(sites).map(start).collect::<Result<_>>()?;
-    form(&nodes).and_then(|()| replicate(&mut nodes, janitor)).inspect_err(|_| {
+    perform(&mut nodes, janitor).inspect_err(|_| {
         eprintln!("demo: last log lines:{}", nodes.iter().map(Node::log_end).collect::<String>());
     })?;
     if afterwards == Afterwards::Keep {
@@ -44,34 +47,43 @@ pub(super) fn show(programs: &Path, afterwards: Afterwards, janitor: &mut Janito
     Ok(())
 }
 
-/// Forms the cluster, and opens one directory at each site to orders from paris.
-fn form(nodes: &[Node]) -> Result<()> {
-    let (paris, others) = (&nodes[0], &nodes[1..]);
+fn perform(nodes: &mut [Node], janitor: &mut Janitor) -> Result<()> {
+    let (latecomer, members) = nodes.split_last_mut().context("the demo needs nodes")?;
+    let (paris, others) = (&members[0], &members[1..]);
     run(paris, "cluster init")?;
-    let token = format!("cluster token --count {} --label tier=edge", others.len());
+    export(paris, "read")?;
+    join(paris, others)?;
+    replicate(members, janitor)?;
+    standing::show(members, latecomer)
+}
+
+/// Joins nodes to the cluster of paris, and opens one directory at each of them to its orders.
+fn join(paris: &Node, nodes: &[Node]) -> Result<()> {
+    let token = format!("cluster token --count {} --label tier=edge", nodes.len());
     println!("\n{}$ dwcp {token}", paris.name);
     let invitations = crate::shell::run_quietly(paris.dwcp().args(token.split(' ')))?;
-    ensure!(invitations.lines().count() == others.len(), "unexpected invitations: {invitations}");
-    for (node, invitation) in others.iter().zip(invitations.lines()) {
+    ensure!(invitations.lines().count() == nodes.len(), "unexpected invitations: {invitations}");
+    for (node, invitation) in nodes.iter().zip(invitations.lines()) {
         node.show(
             "cluster join --token INVITATION",
             &["cluster", "join", "--token", invitation].map(OsStr::new),
         )?;
     }
-    for node in nodes {
-        let (data, access) = (node.data(), if node.name == paris.name { "read" } else { "write" });
-        let flags = format!("--access {access} --members {}", paris.name);
-        let mut words = vec![OsStr::new("exports"), OsStr::new("add"), OsStr::new("data"), data.as_os_str()];
-        words.extend(flags.split(' ').map(OsStr::new));
-        node.show(&format!("exports add data {} {flags}", data.display()), &words)?;
-    }
-    Ok(())
+    nodes.iter().try_for_each(|node| export(node, "write"))
+}
+
+fn export(node: &Node, access: &str) -> Result<()> {
+    let data = node.data();
+    let flags = format!("--access {access} --members paris");
+    let mut words = vec![OsStr::new("exports"), OsStr::new("add"), OsStr::new("data"), data.as_os_str()];
+    words.extend(flags.split(' ').map(OsStr::new));
+    node.show(&format!("exports add data {} {flags}", data.display()), &words)
 }
 
 fn replicate(nodes: &mut [Node], janitor: &mut Janitor) -> Result<()> {
     let [paris, lyon, tokyo, lima] = nodes else { bail!("the demo needs four nodes") };
     let source = paris.data().join("v42");
-    write_tree(&source).with_context(|| source.display().to_string())?;
+    write_tree(&source, LARGE_FILE_BYTES, SMALL_FILES).with_context(|| source.display().to_string())?;
     let order = "replicate paris:data/v42 --to tier=edge --into data/ --detach --by";
 
     println!("\ndemo: the links cannot carry this tree in three seconds, so the first order must be refused");
@@ -128,12 +140,12 @@ fn run(node: &Node, command: &str) -> Result<()> {
 }
 
 /// Writes random data, so that compression does not shorten the transfer.
-fn write_tree(root: &Path) -> io::Result<()> {
+fn write_tree(root: &Path, large_file_bytes: u64, small_files: u64) -> io::Result<()> {
     fs::create_dir_all(root.join("modules"))?;
     let random = File::open("/dev/urandom")?;
     let write = |name: &str, bytes| {
         io::copy(&mut (&random).take(bytes), &mut File::create(root.join(name))?).map(drop)
     };
-    write("image", LARGE_FILE_BYTES)?;
-    (0..SMALL_FILES).try_for_each(|number| write(&format!("modules/{number:03}"), SMALL_FILE_BYTES))
+    write("image", large_file_bytes)?;
+    (0..small_files).try_for_each(|number| write(&format!("modules/{number:03}"), SMALL_FILE_BYTES))
 }
