@@ -52,7 +52,9 @@ impl LocalMember {
             let has_role = |anchor: &Anchor| {
                 anchor.epoch_config.members.iter().any(|other| other.keys.0 == member.signing_key) == is_voter
             };
-            self.epoch(super::ADMISSION_TIMEOUT, has_role).await.ok_or_else(|| WriteError::InDoubt(self.timeout_error()))?;
+            self.epoch(super::ADMISSION_TIMEOUT, has_role)
+                .await
+                .ok_or_else(|| WriteError::InDoubt(self.timeout_error()))?;
             Ok(())
         };
         let mut next_role = self.next_role.subscribe();
