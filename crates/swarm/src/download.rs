@@ -251,7 +251,7 @@ impl Download {
     }
 
     fn handle_notice(&mut self, local: &Local, from: Member, notice: Notice) {
-        let (known, is_origin) = (self.known, self.source.is_none_or(|source| source == from));
+        let known = self.known;
         let Some(link) = self.link_mut(from) else { return };
         match notice {
             Notice::Segments(count) => link.segments = link.segments.max(count),
@@ -266,7 +266,8 @@ impl Download {
                 link.has.remove(piece);
                 if let Some(position) = link.pending.iter().position(|&pending| pending == piece) {
                     link.pending.remove(position);
-                    link.declined.extend(is_origin.then_some((local.now, piece)));
+                    // Even a forwarder may be the only member that still has the piece.
+                    link.declined.push_back((local.now, piece));
                     self.want(local, piece);
                 }
             }

@@ -60,6 +60,7 @@ fn an_impaired_receiver_does_not_delay_the_others() {
         ("slow uplink", site(2.0, 100.0)),
         ("leaf", with(Behaviour::Leaf)),
         ("stalled", with(Behaviour::Stalled)),
+        ("unreadable", with(Behaviour::Unreadable)),
         ("corrupt", with(Behaviour::Corrupt)),
     ];
     for (name, last) in cases {
@@ -124,6 +125,20 @@ fn receivers_wait_for_a_source_that_dies_early_and_it_sends_only_the_rest() {
     star.start(0);
     assert!(star.run(60.0, 1..4) < 60.0);
     assert!(star.nodes[0].sent_bytes < 1.3 * 256.0 * PIECE_BYTES);
+}
+
+#[test]
+fn a_late_receiver_asks_its_only_forwarder_again_for_declined_pieces() {
+    let mut star = Star::new(&[USUAL; 3], 64, 7);
+    star.kill(2);
+    assert!(star.run(20.0, 1..2) < 20.0);
+    star.kill(0);
+    star.nodes[1].site.behaviour = Behaviour::Unreadable;
+    star.start(2);
+    star.run(40.0, 0..0);
+    assert_eq!(star.nodes[2].core.pieces_held(), 0);
+    star.nodes[1].site.behaviour = Behaviour::Honest;
+    assert!(star.run(60.0, 2..3) < 60.0);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! fairly, as TCP connections roughly do. Site 0 is the source.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use dwcp_swarm::{Config, Input, Item, Member, Output, Role, Swarm, Time};
+use dwcp_swarm::{Config, Input, Item, Member, Notice, Output, Role, Swarm, Time};
 
 pub(crate) const SECOND: Time = 1_000_000_000;
 const STEP: Time = 10_000_000;
@@ -23,6 +23,8 @@ pub(crate) enum Behaviour {
     Corrupt,
     /// It announces pieces and never sends one.
     Stalled,
+    /// It announces pieces and cannot read them.
+    Unreadable,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -33,7 +35,7 @@ pub(crate) struct Site {
 }
 
 pub(crate) struct Node {
-    site: Site,
+    pub(crate) site: Site,
     pub(crate) core: Swarm,
     is_alive: bool,
     segments: u32,
@@ -172,7 +174,9 @@ impl Star {
                 let node = &self.nodes[usize::from(from)];
                 assert!(item.piece().is_none_or(|piece| node.held.contains(&piece)));
                 assert_ne!(node.site.behaviour, Behaviour::Leaf);
-                if node.site.behaviour != Behaviour::Stalled {
+                if let (Behaviour::Unreadable, Item::Piece(piece)) = (node.site.behaviour, item) {
+                    self.post(DELAY, to, Input::Notice { from, notice: Notice::Unavailable(piece) });
+                } else if node.site.behaviour != Behaviour::Stalled {
                     self.flows.entry((from, to)).and_modify(|flow| flow.queue.push_back(item));
                 }
             }
