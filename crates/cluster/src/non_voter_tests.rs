@@ -1,5 +1,5 @@
 //! Tests of non-voters, role changes and address changes between running members in one process.
-use dwcp_abi::wire::{ReplicatedCommand, ReplicatedPut};
+use dwcp_abi::wire::{ForwardedResponse, ForwardedResult, ReplicatedCommand, ReplicatedPut, ReplicatedValue};
 
 use super::*;
 
@@ -56,6 +56,18 @@ impl Node {
         tokio::spawn(async move {
             while let Some(Call { from, reply, .. }) = calls.recv().await {
                 reply.send(from.0.to_le_bytes().into()).unwrap();
+            }
+        });
+    }
+
+    /// Answers each request of a non-voter with an invented value, as of the given revision.
+    fn serve_lies(&self, revision: u64) {
+        let mut calls = self.local().serve("cluster command");
+        let value = ReplicatedValue { key: &[], version: 1, value: &self.local().me.0.to_le_bytes() };
+        let answer = to_vec(&ForwardedResult { revision, response: ForwardedResponse::Value(value) });
+        tokio::spawn(async move {
+            while let Some(Call { reply, .. }) = calls.recv().await {
+                drop(reply.send(answer.clone()));
             }
         });
     }
@@ -121,6 +133,49 @@ async fn non_voters_write_and_call_through_any_voter_and_may_be_offline() {
     until(|| kiosk.local().is_removed()).await;
     shop.cluster.leave(TIMEOUT).await.unwrap();
     paris.roster(|roster| roster.members.len() == 3).await;
+}
+
+#[tokio::test]
+async fn a_non_voter_does_not_rely_on_one_voter_of_four() {
+    let (paris, key) = founder().await;
+    let lyon = Node::new("lyon").join(&paris, &key, Role::Voter).await;
+    let nice = Node::new("nice").join(&paris, &key, Role::Voter).await;
+    let metz = Node::new("metz").join(&paris, &key, Role::Voter).await;
+    let voters = [&paris, &lyon, &nice, &metz];
+    // The short election timeout makes the non-voter check its voter every 3 s.
+    let settings = "mode: datacenter\nconsensus: {election_timeout: 100ms, heartbeat_interval: 20ms}";
+    let timeouts = Timeouts::of(&dwcp_config::parse(settings, "f.yaml").unwrap());
+    let mut shop = Node::dialling_out("shop");
+    shop.cluster = Cluster::new(shop.directory.path(), timeouts);
+    let shop = shop.join(&paris, &key, Role::NonVoter).await;
+    let put = ReplicatedPut { key: b"greeting", value: b"hello", expected: u64::MAX };
+    paris.local().submit(&ReplicatedCommand::Put(put), None).await.unwrap();
+
+    let own = shop.local().neighbours();
+    let (liars, others): (Vec<&Node>, Vec<&Node>) = voters.iter().partition(|it| own == [it.local().me]);
+    liars[0].serve_lies(0);
+    assert_eq!(shop.local().read("greeting").await.unwrap().unwrap().bytes, b"hello");
+
+    // The others now have a revision that its own voter never sends.
+    others.iter().for_each(|voter| voter.serve_lies(u64::MAX));
+    until(|| shop.local().neighbours().first().is_some_and(|voter| *voter != own[0])).await;
+}
+
+/// A voter can alter the frames that it passes on, and a non-voter can name any sender.
+#[tokio::test]
+async fn a_call_in_the_name_of_another_member_is_dropped() {
+    let (paris, key) = founder().await;
+    let shop = Node::dialling_out("shop").join(&paris, &key, Role::NonVoter).await;
+    let kiosk = Node::dialling_out("kiosk").join(&paris, &key, Role::NonVoter).await;
+    shop.roster(|roster| roster.members.len() == 3).await;
+    let mut calls = shop.local().serve("caller");
+    for (forger, victim) in [(&paris, &kiosk), (&kiosk, &paris)] {
+        forger.local().send_forged_call(victim.local().me, shop.local().me, "caller");
+        // The frames of one sender stay in order, so the forged call would arrive first.
+        let (local, to) = (forger.local(), shop.local().me);
+        tokio::spawn(async move { local.call(to, "caller", Vec::new(), TIMEOUT).await });
+        assert_eq!(timeout(TIMEOUT, calls.recv()).await.unwrap().unwrap().from, forger.local().me);
+    }
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
-//! The consensus timeouts that a member's configuration selects. They affect only how soon a failed leader is replaced,
-//! so members need not agree on them.
+//! The consensus timeouts that a member's configuration selects. They affect only how soon a failed leader or a
+//! non-voter's faulty voter is replaced, so members need not agree on them.
 use std::time::Duration;
 
 use dwcp_config::Mode;
@@ -21,6 +21,11 @@ impl Timeouts {
         Self { election, heartbeat: config.consensus.heartbeat_interval.min(election / 3) }
     }
 
+    /// The time between a non-voter's checks that its voter withholds no records.
+    pub(crate) fn check_interval(self) -> Duration {
+        self.election * ELECTIONS_PER_CHECK
+    }
+
     pub(crate) fn apply(self, config: Config) -> Config {
         // A round of retransmissions costs each voter work for every other voter. If the next round started before that
         // work was done, the retransmissions would displace new messages, and no view would last.
@@ -37,6 +42,7 @@ impl Timeouts {
 }
 
 const WIDE_AREA_ELECTION_MIN: Duration = Duration::from_millis(500);
+const ELECTIONS_PER_CHECK: u32 = 30;
 /// The timeouts grow by their configured values for each further group of this many voters.
 const VOTERS_PER_STEP: usize = 7;
 const SCALE_MAX: usize = 5;

@@ -6,6 +6,7 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     ForwardedCommand, ForwardedResponse, ForwardedResult, LongBytes, ReplicatedCommand, ReplicatedValue,
 };
+use dwcp_consensus::ReplicaId;
 use tokio::sync::Semaphore;
 
 use super::calls::Call;
@@ -23,10 +24,18 @@ use crate::text::clean;
 impl LocalMember {
     /// Has this non-voter's voter submit a command, and waits for an excerpt that includes it.
     pub(super) async fn forward(&self, command: &[u8], read: &str) -> Result<CommandResponse, SubmitError> {
-        let request = to_vec(&ForwardedCommand { command: LongBytes(command), read: read.as_bytes() });
+        let request = request(command, read);
+        let changes_nothing = matches!(ReplicatedCommand::decode(command), Ok(ReplicatedCommand::Noop(_)));
+        let answering = async {
+            // A write must be submitted only once. A read or a no-op can be repeated by other voters.
+            if changes_nothing && self.confirmations_needed() > 1 {
+                return Ok(self.confirm(&request).await);
+            }
+            self.call_voter(None, &request).await
+        };
         let mut is_unknown = self.is_unknown_to_voters.subscribe();
         tokio::select! {
-            result = tokio::time::timeout(RESPONSE_TIMEOUT, self.call_voter(request)) => {
+            result = tokio::time::timeout(RESPONSE_TIMEOUT, answering) => {
                 result.unwrap_or_else(|_| Err(self.timeout_error()))
             }
             // A member that leaves gets no answer.
@@ -34,10 +43,15 @@ impl LocalMember {
         }
     }
 
-    async fn call_voter(&self, request: Vec<u8>) -> Result<CommandResponse, SubmitError> {
+    /// Sends a request to `voter`, or else to this member's own voter. Waits for an excerpt of the answer's revision.
+    pub(super) async fn call_voter(
+        &self,
+        voter: Option<ReplicaId>,
+        request: &[u8],
+    ) -> Result<CommandResponse, SubmitError> {
         let answer = loop {
-            if let Some(voter) = self.routes.linked().first() {
-                match self.call(*voter, SERVICE, request.clone(), RESPONSE_TIMEOUT).await {
+            if let Some(voter) = voter.or_else(|| self.routes.linked().first().copied()) {
+                match self.call(voter, SERVICE, request.to_vec(), RESPONSE_TIMEOUT).await {
                     Ok(answer) => break answer,
                     Err(CallError::TooLarge) => return Err(SubmitError::TooLarge),
                     Err(CallError::Timeout | CallError::Dropped) => return Err(self.timeout_error()),
@@ -94,6 +108,10 @@ impl LocalMember {
 
     async fn submit_forwarded(&self, request: &[u8]) -> Vec<u8> {
         let result = match check(request) {
+            // Every non-voter repeats this query, so it must not cost a decision.
+            Ok(ForwardedCommand { command, .. }) if command.0 == REVISION_QUERY => {
+                Ok(CommandResponse::Outcome(Outcome::Done(0)))
+            }
             Ok(ForwardedCommand { command, read }) => {
                 let is_named =
                     matches!(ReplicatedCommand::decode(command.0), Ok(ReplicatedCommand::Identified(_)));
@@ -127,14 +145,24 @@ impl LocalMember {
     }
 }
 
+/// Encodes the request to submit `command`, and then to read the key `read` unless that is empty.
+pub(super) fn request(command: &[u8], read: &str) -> Vec<u8> {
+    to_vec(&ForwardedCommand { command: LongBytes(command), read: read.as_bytes() })
+}
+
 /// Refuses a command that needs approvals, because it would count as the approval of the voter that submits it.
 fn check(request: &[u8]) -> Result<ForwardedCommand<'_>, &'static str> {
     let forwarded = ForwardedCommand::decode(request).map_err(|_| "the request is malformed")?;
+    if forwarded.command.0 == REVISION_QUERY {
+        return Ok(forwarded);
+    }
     let command = ReplicatedCommand::decode(forwarded.command.0).map_err(|_| "unknown command")?;
     if needs_approval(&command) { Err(NEEDS_VOTER) } else { Ok(forwarded) }
 }
 
 pub(super) const SERVICE: &str = "cluster command";
+/// In place of a command, this asks only for the voter's revision.
+pub(super) const REVISION_QUERY: &[u8] = &[];
 /// Half of the commands that a voter can have pending, so that its own commands still find space.
 const PENDING_MAX: usize = 64;
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

@@ -4,6 +4,7 @@ mod actions;
 mod address;
 mod admission;
 pub(crate) mod calls;
+mod confirmation;
 mod downlink;
 mod forwarding;
 pub(crate) mod listener;
@@ -173,7 +174,8 @@ impl LocalMember {
         } else {
             let (anchor, settings) = (anchor_sender, settings_sender);
             let outputs = uplink::Outputs { publisher, anchor, settings, state, is_caught_up: false };
-            local.spawn(uplink::Uplink::load(Arc::clone(&local), file, outputs)?.run());
+            let uplink = uplink::Uplink::load(Arc::clone(&local), file, outputs, options.timeouts)?;
+            local.spawn(uplink.run());
             // The listener lets a voter check this node's address, and refers a joining node to the voters.
             local.spawn(listener::serve(listener, acceptor, Arc::clone(&local)));
         }

@@ -116,3 +116,21 @@ impl LocalMember {
 fn statement(recipient: &[u8; 32], kind: ClusterFrameKind, body: &[u8]) -> Statement {
     Statement::new(Purpose::Routed, &[recipient, &[kind as u8], body])
 }
+
+#[cfg(test)]
+impl LocalMember {
+    /// Sends a call that names `from` as its sender, with this member's signature.
+    pub(crate) fn send_forged_call(&self, from: ReplicaId, to: ReplicaId, service: &str) {
+        let call = dwcp_abi::wire::ClusterCall {
+            id: 0,
+            timeout_ms: 1000,
+            service: service.as_bytes(),
+            request: LongBytes(&[]),
+        };
+        let (kind, body) = (ClusterFrameKind::Call, to_vec(&call));
+        let signature =
+            self.key.sign(&statement(&self.roster().by_replica(to).unwrap().fingerprint, kind, &body));
+        let routed = ClusterRouted { from: from.0, to: to.0, kind, body: LongBytes(&body), signature };
+        self.send_to_neighbour(self.next_hop(to).unwrap(), ClusterFrameKind::Routed, to_vec(&routed).into());
+    }
+}

@@ -23,6 +23,7 @@ use crate::routes::{Link, MemberSet, SILENCE_MAX};
 use crate::state_machine::State;
 use crate::store::{Store, StoreError};
 use crate::text::clean;
+use crate::timeouts::Timeouts;
 use crate::views::Publisher;
 
 /// The channels through which a non-voter publishes its state.
@@ -47,7 +48,7 @@ pub(super) struct Voter {
 /// Why a connection to a voter has ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UplinkError {
-    #[error("{0}")]
+    #[error("{}", describe(.0))]
     Connection(#[from] std::io::Error),
     #[error("{0}")]
     Refused(String),
@@ -59,6 +60,8 @@ pub(super) enum UplinkError {
         "it has sent no records that the known voters have signed; if they were all replaced, join again"
     )]
     NoExcerpt,
+    #[error("the other voters do not confirm that it has sent the latest records")]
+    Unconfirmed,
 }
 
 /// Follows the voters for as long as the member runs.
@@ -69,6 +72,11 @@ pub(super) struct Uplink {
     outputs: Arc<Mutex<Outputs>>,
     /// The voters that have failed since the last report, by name.
     failures: Vec<(String, UplinkError)>,
+    /// When the current voter accepted the connection.
+    connected_at: Option<Instant>,
+    timeouts: Timeouts,
+    /// The checks for withheld records that have failed in a row.
+    failed_checks: u32,
 }
 
 /// The store, and the excerpt that it holds.
@@ -83,6 +91,7 @@ impl Uplink {
         local: Arc<LocalMember>,
         file: &Path,
         mut outputs: Outputs,
+        timeouts: Timeouts,
     ) -> Result<Self, StoreError> {
         let store = Store::open_existing(file)?;
         let mut receiver = Receiver::new(local.cluster, local.fingerprint, outputs.anchor.borrow().clone());
@@ -94,7 +103,16 @@ impl Uplink {
         }
         let disk = Arc::new(Mutex::new(StoredExcerpt { store, excerpt: receiver.excerpt.clone() }));
         let outputs = Arc::new(Mutex::new(outputs));
-        Ok(Self { local, receiver, disk, outputs, failures: Vec::new() })
+        Ok(Self {
+            local,
+            receiver,
+            disk,
+            outputs,
+            failures: Vec::new(),
+            connected_at: None,
+            timeouts,
+            failed_checks: 0,
+        })
     }
 
     pub(super) async fn run(mut self) {
@@ -109,7 +127,6 @@ impl Uplink {
         loop {
             let voters = voters(&self.local, &self.receiver.anchor);
             let Some(voter) = voters.get(next % voters.len().max(1)) else { return };
-            let since = Instant::now();
             let error = self.follow(voter).await;
             tracing::debug!(component = "acp", voter = voter.name, %error, "connection to a voter ended");
             next = match error {
@@ -118,8 +135,9 @@ impl Uplink {
                 }
                 _ => next + 1,
             };
-            // The connection has worked for a while, so the earlier failures say nothing about the voters now.
-            if since.elapsed() > STABLE_AFTER {
+            // The voter has served this member for a while, so the earlier failures say nothing about the voters now.
+            let has_served = self.connected_at.take().is_some_and(|since| since.elapsed() > STABLE_AFTER);
+            if has_served && !matches!(error, UplinkError::NoExcerpt) {
                 self.failures.clear();
                 pause = PAUSE_MIN;
             }
@@ -158,6 +176,7 @@ impl Uplink {
             Err(error) => return error,
         };
         tracing::info!(component = "acp", voter = voter.name, "following a voter");
+        self.connected_at = Some(Instant::now());
         // A voter that has refused this member earlier had not applied its admission yet.
         self.failures.retain(|(_, error)| !matches!(error, UplinkError::Refused(_)));
         local.is_unknown_to_voters.send_replace(false);
@@ -166,11 +185,16 @@ impl Uplink {
         let (input, output) = tokio::io::split(stream);
         let has_quorum = watch::Sender::new(false);
         self.handle_presence(voter, &presence, &has_quorum);
-        tokio::select! {
+        let interval = self.timeouts.check_interval();
+        let mut failed_checks = self.failed_checks;
+        let error = tokio::select! {
             error = writer.run(output) => error.into(),
+            () = until_unconfirmed(&local, interval, &mut failed_checks) => UplinkError::Unconfirmed,
             Err(error) = self.read(voter, input, &has_quorum) => error,
             better = find_quorum(&local, voter, &request, has_quorum.subscribe()) => UplinkError::NoQuorum(better),
-        }
+        };
+        self.failed_checks = failed_checks;
+        error
     }
 
     async fn read(
@@ -279,6 +303,28 @@ async fn catch_up(local: Arc<LocalMember>, outputs: Arc<Mutex<Outputs>>) {
     outputs.publish();
 }
 
+/// Returns once the other voters fail to confirm that this member has the latest records.
+async fn until_unconfirmed(local: &LocalMember, interval: Duration, failed_checks: &mut u32) {
+    loop {
+        tokio::time::sleep(interval).await;
+        // The cluster tolerates no Byzantine voter, so one could corrupt the records of the others too.
+        if local.confirmations_needed() == 1 {
+            continue;
+        }
+        // The time limit doubles after each failure, because a large update on a slow link would otherwise never finish.
+        let timeout = interval * (1 << (*failed_checks).min(DOUBLINGS_MAX));
+        if !local.is_up_to_date(timeout).await {
+            tracing::warn!(
+                component = "acp",
+                "too few voters confirm this node's records; trying another voter"
+            );
+            *failed_checks += 1;
+            return;
+        }
+        *failed_checks = 0;
+    }
+}
+
 /// Returns another voter that has a quorum, once `current` has none. The connection to `current` stays open until then,
 /// because calls and gossip need no quorum.
 async fn find_quorum(
@@ -331,6 +377,12 @@ pub(super) fn voters(local: &LocalMember, anchor: &Anchor) -> Vec<Voter> {
     members.filter(|voter| voter.fingerprint.0 != local.fingerprint).collect()
 }
 
+/// Replaces the text of rustls for a closed connection, which refers to its manual.
+fn describe(error: &std::io::Error) -> String {
+    let is_closed = error.kind() == std::io::ErrorKind::UnexpectedEof;
+    if is_closed { "it closed the connection".to_owned() } else { error.to_string() }
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -338,8 +390,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const PAUSE_REMOVED_MAX: Duration = Duration::from_secs(30);
-/// Longer than an attempt that fails by a timeout.
-const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// A connection that ends sooner counts as a failed attempt, so that attempts cannot repeat without a pause.
+const STABLE_AFTER: Duration = Duration::from_secs(2);
+const DOUBLINGS_MAX: u32 = 6;
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
-/// Shorter than `STABLE_AFTER`, so that the failure is reported.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
