@@ -7,7 +7,7 @@ use std::time::Instant;
 use dwcp_api::{CopyStats, PlacementCounts};
 use dwcp_cluster::Roster;
 use dwcp_fleet::order::{Ledgers, OrderId};
-use dwcp_fleet::placement::{Damage, Holder, Names, Rule, Verifier, View};
+use dwcp_fleet::placement::{Damage, Holder, Names, Policy, Rule, Verifier, View};
 use tokio::sync::{Notify, watch};
 
 use crate::swarm::{OrderKey, Part};
@@ -27,6 +27,8 @@ pub(crate) struct Pools {
 #[derive(Default)]
 pub(crate) struct PoolsState {
     pub(crate) cached: Option<CachedView>,
+    /// The amendments that this node has stored, by the ID of the data set.
+    pub(crate) amendments: BTreeMap<String, Policy>,
     /// `None` unless this node is a member.
     pub(crate) holder: Option<Holder>,
     /// The last successful listing of the pool's directory.

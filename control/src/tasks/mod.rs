@@ -13,6 +13,7 @@ mod rollout;
 mod selector_log;
 mod source_samples;
 mod swarm;
+mod ticks;
 mod trace_export;
 mod traffic;
 pub(crate) mod training;

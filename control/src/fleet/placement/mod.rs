@@ -1,6 +1,7 @@
 //! Stores, fetches, removes and moves data sets. The rules are in `dwcp_fleet::placement`, the state is in
 //! `crate::pools`, and `tasks::fleet::placement` maintains this node's copies. All data moves as orders.
 mod access;
+mod amendments;
 mod calls;
 mod change;
 mod clocks;
@@ -17,6 +18,7 @@ mod view;
 mod witnesses;
 
 pub(crate) use access::pool_access;
+pub(crate) use amendments::{load_amendments, store_amendments};
 pub(crate) use calls::{SERVICE, answer};
 pub(crate) use change::change;
 pub(crate) use clocks::read_clocks;

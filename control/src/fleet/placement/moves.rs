@@ -2,6 +2,7 @@
 //! asks it and another acts there.
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dwcp_api::{CopyMove, PoolChange, PoolRescan, Rebalance, RebalanceRequest, RebalanceStrategy};
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordWrite, WriteError};
@@ -10,6 +11,7 @@ use dwcp_fleet::placement::{
 };
 use tokio::task::JoinSet;
 
+use super::amendments::record_amendments;
 use super::calls::{Request, call};
 use super::datasets::put;
 use super::pool::{list_pool, own_pool};
@@ -173,7 +175,20 @@ pub(crate) async fn rescan(app: &App) -> Result<PoolRescan, OrderError> {
             Err(error) => result.errors.push(error),
         }
     }
+    let listed = (view.catalog.sets.len() as u64).saturating_add(result.datasets_added);
+    await_listed(app, &local, listed).await;
+    result.errors.extend(record_amendments(app, &local).await);
     Ok(result)
+}
+
+/// Waits until this node knows `count` data sets, because its records may lag behind those of the pools' members.
+async fn await_listed(app: &App, local: &LocalMember, count: u64) {
+    let mut records = local.watch_records();
+    let wait = async {
+        while (view(app, local).catalog.sets.len() as u64) < count && records.changed().await.is_ok() {}
+    };
+    // The count is too high if a data set was deleted meanwhile.
+    let _has_arrived = tokio::time::timeout(LAG_MAX, wait).await;
 }
 
 /// Lists the complete copies in this node's pool whose data sets the catalog lacks. Returns their number.
@@ -207,4 +222,5 @@ pub(super) async fn list_again(app: &App, local: &LocalMember) -> Result<u64, St
 
 /// The records in one write.
 const BATCH_MAX: usize = 100;
+const LAG_MAX: Duration = Duration::from_secs(10);
 const ATTEMPTS_MAX: usize = 10;

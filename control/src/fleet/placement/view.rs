@@ -46,7 +46,7 @@ pub(crate) fn view(app: &App, local: &LocalMember) -> Arc<View> {
         }
         cached.map(|cached| Arc::clone(&cached.view.catalog))
     };
-    let catalog = catalog.unwrap_or_else(|| Arc::new(read_catalog(&records, &roster)));
+    let catalog = catalog.unwrap_or_else(|| Arc::new(read_catalog(app, &records, &roster)));
     let unix_ms = app.now().unix_ms;
     let (nodes, transfers) = (nodes(app, &roster), transfers(app, &catalog, &ledgers, unix_ms));
     let agreed_ms = {
@@ -101,7 +101,7 @@ pub(crate) fn publish_pool(app: &App, local: &LocalMember) {
     }
 }
 
-fn read_catalog(records: &Records, roster: &Roster) -> Catalog {
+fn read_catalog(app: &App, records: &Records, roster: &Roster) -> Catalog {
     let names: BTreeMap<_, _> =
         roster.members.iter().map(|member| (member.fingerprint, member.name.as_str())).collect();
     let [datasets, copies, pools] = [DATASETS, COPIES, POOLS].map(|table| {
@@ -117,8 +117,9 @@ fn read_catalog(records: &Records, roster: &Roster) -> Catalog {
         raw.collect()
     });
     let members = names.iter().map(|(fingerprint, name)| (hex(fingerprint), *name)).collect();
+    let remembered = app.pools.lock().amendments.clone();
     Catalog::read(
-        Tables { datasets, copies, pools, pools_version: records.table_version(POOLS), members },
+        Tables { datasets, copies, pools, pools_version: records.table_version(POOLS), members, remembered },
         |text| {
             let selector: MemberSelector = text.parse().ok()?;
             let matches = |it: &&RosterMember| selector.matches(&it.name, &it.site, &it.region, &it.labels);

@@ -33,6 +33,8 @@ pub struct DataSet {
     pub rule: Rule,
     /// Its current policy.
     pub policy: Policy,
+    /// Whether its entry has the policy as an amendment. Otherwise the policy is a remembered one, or the rule's own.
+    pub is_amended: bool,
     /// The serial number of the record that lists it, by which orders refer to it.
     pub serial: u64,
     /// The version of that record.
@@ -100,6 +102,8 @@ pub struct Tables<'a> {
     pub pools_version: u64,
     /// The name of each member, by its fingerprint in hexadecimal.
     pub members: BTreeMap<String, &'a str>,
+    /// The amendments that the reader has seen earlier, possibly in another cluster, by the ID of the data set.
+    pub remembered: BTreeMap<String, Policy>,
 }
 
 impl Catalog {
@@ -112,7 +116,7 @@ impl Catalog {
         };
         tables.datasets.sort_by_key(|record| record.serial);
         for record in &tables.datasets {
-            catalog.add_entry(record, &mut select);
+            catalog.add_entry(record, tables.remembered.get(record.key), &mut select);
         }
         tables.copies.sort_by_key(|record| record.serial);
         for record in &tables.copies {
@@ -148,6 +152,7 @@ impl Catalog {
     fn add_entry(
         &mut self,
         record: &RawRecord<'_>,
+        remembered: Option<&Policy>,
         select: &mut impl FnMut(&str) -> Option<Arc<Names>>,
     ) -> Option<()> {
         let Entry { rule, manifest, removed_ms, amendment } = serde_json::from_slice(record.value).ok()?;
@@ -157,8 +162,12 @@ impl Catalog {
         let is_listed_by_author = hex(&record.fingerprint) == rule.author;
         // Any holder can list a data set again, and must not gain control of it that way.
         let is_authorized = is_listed_by_author || record.is_by_owner_key;
-        let amendment = amendment.filter(|policy| is_authorized && (1..=COPIES_MAX).contains(&policy.copies));
-        let policy = amendment.unwrap_or_else(|| rule.policy());
+        let is_valid = |policy: &Policy| (1..=COPIES_MAX).contains(&policy.copies);
+        let amendment = amendment.filter(|policy| is_authorized && is_valid(policy));
+        let is_amended = amendment.is_some();
+        // A rescan lists the original rule, whose lifetime or number of copies could make the holders delete data.
+        let policy =
+            amendment.or_else(|| remembered.cloned().filter(is_valid)).unwrap_or_else(|| rule.policy());
         let set = DataSet {
             id: record.key.to_owned(),
             serial: record.serial,
@@ -173,6 +182,7 @@ impl Catalog {
             copies: Vec::new(),
             rule,
             policy,
+            is_amended,
         };
         self.by_serial.insert(record.serial, set.id.clone());
         let earlier = self.sets.remove(&set.id);

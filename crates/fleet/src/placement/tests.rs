@@ -23,6 +23,7 @@ const POOL_BYTES: u64 = 1000;
 struct Cluster {
     /// Table, owner, key and value, in the order of creation.
     records: Vec<(&'static str, usize, String, Vec<u8>)>,
+    remembered: std::collections::BTreeMap<String, Policy>,
 }
 
 fn rule(name: &str, copies: u8) -> Rule {
@@ -76,6 +77,7 @@ impl Cluster {
             copies: table(COPIES),
             pools: table(POOLS),
             pools_version: 9,
+            remembered: self.remembered.clone(),
             members: MEMBERS
                 .iter()
                 .zip(0..)

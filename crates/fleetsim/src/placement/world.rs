@@ -309,7 +309,14 @@ impl World {
             .filter_map(|number| Some((hex(&fingerprint(number)), name(number)?)))
             .collect();
         Catalog::read(
-            Tables { datasets, copies, pools, pools_version: self.pools.version, members },
+            Tables {
+                datasets,
+                copies,
+                pools,
+                pools_version: self.pools.version,
+                members,
+                ..Tables::default()
+            },
             |text| Some(self.select(text)),
         )
     }

@@ -33,4 +33,13 @@ fn a_changed_rule_moves_copies_to_a_later_pool_and_admits_a_reader() {
     });
     paris.ok("fetch @scan in/");
     assert_same(&lyon.home.join("file"), &paris.home.join("in/file"));
+
+    // The holder loses the cluster's state. The original rule would make its copy misplaced.
+    tokyo.ok("cluster leave --force");
+    tokyo.restart();
+    tokyo.ok("cluster init");
+    wait_for_pools(tokyo, 1);
+    tokyo.ok("datasets rescan");
+    let listed = tokyo.json("datasets show scan");
+    assert!(listed["where"] == "tokyo" && listed["expires_at"].is_null(), "{listed}");
 }

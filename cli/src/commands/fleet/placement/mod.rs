@@ -8,7 +8,7 @@ mod verify;
 use std::path::Path;
 use std::time::Duration;
 
-use dwcp_api::{DatasetChange, DatasetRemoval};
+use dwcp_api::{DatasetChange, DatasetRemoval, DatasetState};
 use serde::Serialize;
 
 use crate::arguments::{ChangeDataset, Datasets};
@@ -22,10 +22,7 @@ pub(crate) use store::{fetch, is_dataset, store};
 pub(crate) async fn run(context: &Context, command: Option<Datasets>) -> Result<Code, CliError> {
     match command.unwrap_or(Datasets::List) {
         Datasets::List => list(context).await,
-        Datasets::Show { name } => {
-            let dataset = context.client()?.dataset(unprefixed(&name)).await?;
-            print(context, &dataset, || text::details(&dataset))
-        }
+        Datasets::Show { name } => show(context, unprefixed(&name)).await,
         Datasets::Verify { names } => verify::verify(context, &names).await,
         Datasets::Change(arguments) => change(context, &arguments).await,
         Datasets::Remove { name, owner_key } => {
@@ -60,6 +57,19 @@ async fn list(context: &Context) -> Result<Code, CliError> {
         context.note(&format!(
             "this node has had no quorum for {}; the list may be that old",
             units::seconds(stale_s)
+        ));
+    }
+    Ok(Code::Ok)
+}
+
+async fn show(context: &Context, name: &str) -> Result<Code, CliError> {
+    let dataset = context.client()?.dataset(name).await?;
+    print(context, &dataset, || text::details(&dataset))?;
+    let is_being_repaired = dataset.copies.iter().any(|copy| copy.order.is_some());
+    if dataset.state == DatasetState::Degraded && !is_being_repaired {
+        context.note(&format!(
+            "only the pools that `where` selects can take a copy; `dwcp datasets change {} --where SELECTOR` allows others",
+            plain(&dataset.name)
         ));
     }
     Ok(Code::Ok)

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use crate::app::App;
 use crate::fleet::{orders, placement};
 use crate::pools::{DiskCopy, PoolsState, Subject};
+use crate::tasks::ticks;
 
 pub(super) async fn run(app: &Arc<App>, local: &Arc<LocalMember>) {
     let (mut records, mut ledgers) = (local.watch_records(), app.orders.watch());
@@ -42,7 +43,7 @@ pub(super) async fn run(app: &Arc<App>, local: &Arc<LocalMember>) {
                 lister.invalidate();
                 None
             }
-            () = tokio::time::sleep(TICK) => None,
+            () = ticks::until_next(TICK) => None,
         };
         // Records change often in a busy cluster, and each round may have to read them again.
         tokio::time::sleep(PAUSE).await;

@@ -7,11 +7,12 @@ use dwcp_fleet::placement::{DataSet, View};
 
 use crate::app::App;
 use crate::fleet::placement;
+use crate::tasks::ticks;
 
 pub(super) async fn run(app: &App, local: &Arc<LocalMember>) {
     let mut pause = TICK;
     loop {
-        tokio::time::sleep(pause).await;
+        ticks::until_next(pause).await;
         let view = placement::view(app, local);
         let Some(due) = first_due(&view, app.now().unix_ms) else {
             pause = TICK;
@@ -30,7 +31,7 @@ pub(super) async fn run(app: &App, local: &Arc<LocalMember>) {
             tracing::warn!(
                 component = "itp",
                 dataset = due.rule.name,
-                "a data set has expired by this node's clock, but no majority of the members confirms that; check the clocks"
+                "a data set has expired by this node's clock, but no majority of the voters confirms that; check the clocks"
             );
         }
         pause = PAUSE_MAX.min(2 * pause);

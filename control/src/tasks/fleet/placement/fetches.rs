@@ -6,6 +6,7 @@ use dwcp_fleet::order::{End, Ledger, OrderId, Outcome, State};
 
 use crate::app::App;
 use crate::fleet::{orders, placement};
+use crate::tasks::ticks;
 
 /// A fetch for which no source has the whole data set.
 struct Doomed {
@@ -17,7 +18,7 @@ struct Doomed {
 pub(super) async fn run(app: &App) {
     let mut doomed = BTreeMap::<OrderId, Doomed>::new();
     loop {
-        tokio::time::sleep(TICK).await;
+        ticks::until_next(TICK).await;
         let name = app.orders.lock().name.clone();
         let ledgers = app.orders.ledgers();
         let mut previous = std::mem::take(&mut doomed);

@@ -1,5 +1,6 @@
 //! Maintains this node's pool and data sets for as long as it is a member. The loops are separate, so that a slow disk
 //! or a missing quorum delays neither the metrics nor the answers to other members.
+mod amendments;
 mod copies;
 mod expiry;
 mod fetches;
@@ -22,7 +23,9 @@ pub(crate) async fn run(app: Arc<App>) {
         membership.mark_unchanged();
         if let Ok(local) = app.cluster.member() {
             let loops = async {
+                amendments::load(&app).await;
                 tokio::join!(
+                    amendments::run(&app, &local),
                     copies::run(&app, &local),
                     monitor::run(&app, &local),
                     records::run(&app, &local),

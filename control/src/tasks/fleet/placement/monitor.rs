@@ -9,6 +9,7 @@ use dwcp_fleet::placement::{DataSet, SILENT_MS, View};
 use crate::app::App;
 use crate::fleet::{orders, placement};
 use crate::pools::PoolsState;
+use crate::tasks::ticks;
 
 /// The most bytes that each receiver has reported, and when it reached them.
 type Progress = BTreeMap<(OrderId, String), (u64, Instant)>;
@@ -38,7 +39,7 @@ pub(super) async fn run(app: &App, local: &LocalMember) {
             let error = pool_error.map(|error| format!("the pool cannot be used: {error}"));
             app.lock().faults.set_placement_error(error.or_else(|| lost_copies(&view, &name, repair_after)));
         }
-        tokio::time::sleep(TICK).await;
+        ticks::until_next(TICK).await;
     }
 }
 

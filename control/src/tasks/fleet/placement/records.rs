@@ -9,6 +9,7 @@ use dwcp_fleet::placement::{COPIES, DATASETS, DataSet, Entry, LEAVING_KEY, POOLS
 
 use crate::app::App;
 use crate::fleet::{orders, placement};
+use crate::tasks::ticks;
 
 pub(super) async fn run(app: &Arc<App>, local: &LocalMember) {
     let mut parts = app.swarms.watch();
@@ -38,7 +39,7 @@ pub(super) async fn run(app: &Arc<App>, local: &LocalMember) {
         tokio::select! {
             // The source's part has the manifest's digest only until the order ends.
             Ok(()) = parts.changed() => {}
-            () = tokio::time::sleep(TICK) => {}
+            () = ticks::until_next(TICK) => {}
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::app::App;
 use crate::fleet::placement;
 use crate::pools::Listing;
 use crate::swarm::{VerifyResult, VerifyStep};
+use crate::tasks::ticks;
 
 pub(super) async fn run(app: &App, local: &LocalMember) {
     tokio::join!(answer_requests(app, local), check_entries(app), scrub(app, local));
@@ -56,7 +57,7 @@ async fn answer_requests(app: &App, local: &LocalMember) {
 async fn check_entries(app: &App) {
     let mut schedule = Schedule::default();
     loop {
-        tokio::time::sleep(TICK).await;
+        ticks::until_next(TICK).await;
         let listing = listing(app);
         for id in schedule.ready(&listing, DAY) {
             let result = verify(app, id, Depth::Entries, |_| ()).await;
@@ -86,7 +87,7 @@ async fn scrub(app: &App, local: &LocalMember) {
                 let result = verify(app, id, Depth::Scrub, |_| ()).await;
                 schedule.note(id, &result);
             }
-            None => tokio::time::sleep(TICK).await,
+            None => ticks::until_next(TICK).await,
         }
     }
 }

@@ -30,3 +30,15 @@ fn an_amendment_of_another_member_or_without_copies_is_ignored() {
         assert_eq!(view.catalog.sets[&rule.id()].policy, rule.policy());
     }
 }
+
+#[test]
+fn a_remembered_amendment_applies_until_the_author_records_another() {
+    let rule = Rule { expires_ms: Some(0), ..rule("scan", 1) };
+    let remembered = Policy { expires_ms: None, ..rule.policy() };
+    let later = Policy { copies: 2, ..rule.policy() };
+    let cluster = Cluster { remembered: [(rule.id(), remembered.clone())].into(), ..Cluster::default() };
+    for (owner, expected) in [(3, &remembered), (0, &later)] {
+        let view = amended(cluster.clone().with(&rule, &[1]), owner, &rule, later.clone());
+        assert_eq!(view.catalog.sets[&rule.id()].policy, *expected);
+    }
+}

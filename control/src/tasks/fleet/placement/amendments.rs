@@ -1,0 +1,39 @@
+//! Stores the amendments of data sets in the state directory whenever the records change.
+use std::sync::Arc;
+use std::time::Duration;
+
+use dwcp_cluster::LocalMember;
+use dwcp_fleet::placement::Catalog;
+
+use crate::app::App;
+use crate::fleet::placement;
+
+/// The records have the amendments too, unless the cluster's state is lost, so an unreadable file stops nothing.
+pub(super) async fn load(app: &App) {
+    if let Err(error) = placement::load_amendments(app).await {
+        tracing::error!(component = "itp", %error, "cannot read amendments.json in the state directory");
+    }
+}
+
+pub(super) async fn run(app: &App, local: &LocalMember) {
+    let mut records = local.watch_records();
+    let mut previous = Arc::<Catalog>::default();
+    loop {
+        records.mark_unchanged();
+        let catalog = Arc::clone(&placement::view(app, local).catalog);
+        if let Err(error) = placement::store_amendments(app, &previous, &catalog).await {
+            tracing::error!(component = "itp", %error, "cannot store the changed rules of data sets; retrying");
+            tokio::time::sleep(RETRY_DELAY).await;
+            continue;
+        }
+        previous = catalog;
+        // Records change often in a busy cluster.
+        tokio::time::sleep(PAUSE).await;
+        if records.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
