@@ -30,6 +30,8 @@ struct PeerStatus {
     changed_ms: Option<u64>,
     /// The message and its time in Unix milliseconds. A new lane removes it, and so does traffic a minute later.
     last_error: Option<(String, u64)>,
+    /// Like `last_error`, but it is never removed. Lanes through a faulty relay are replaced as often as they fail.
+    retained_error: Option<(String, u64)>,
     is_failing: bool,
     path: Option<PeerPath>,
     last_decision: LastDecision,
@@ -68,6 +70,7 @@ impl Peers {
             }
         } else if !text.is_empty() {
             status.last_error = Some((text, now.unix_ms));
+            status.retained_error.clone_from(&status.last_error);
             status.is_failing = status.total() == 0 && status.tunnel_lanes == 0;
         }
         had_none && status.total() > 0
@@ -144,6 +147,12 @@ impl Peers {
         (now.unix_ms.saturating_sub(*unix_ms) < ERROR_AGE_MS_MAX).then_some(text)
     }
 
+    /// The latest error of a lane or dial since `since_ms`, even if the peer has had new lanes after it.
+    pub(crate) fn error_since(&self, name: &str, since_ms: u64) -> Option<&str> {
+        let (text, unix_ms) = self.by_name.get(name)?.retained_error.as_ref()?;
+        (*unix_ms >= since_ms).then_some(text)
+    }
+
     /// The last measurement of each path.
     pub(crate) fn paths(&self) -> BTreeMap<String, PeerPath> {
         self.by_name.iter().filter_map(|(name, status)| Some((name.clone(), status.path.clone()?))).collect()
@@ -209,6 +218,7 @@ impl PeerStatus {
             is_encrypted: false,
             changed_ms: None,
             last_error: None,
+            retained_error: None,
             is_failing: false,
             path: None,
             last_decision: LastDecision::default(),

@@ -151,6 +151,9 @@ pub(super) async fn join(context: &Context, arguments: ClusterJoin) -> Result<Co
             ));
         }
     };
+    if members.members.iter().any(|member| member.replica == members.replica && member.address.is_empty()) {
+        context.note(DIALS_OUT);
+    }
     show(context, &members).map(|()| Code::Ok)
 }
 
@@ -209,3 +212,5 @@ fn with_role(mut attributes: ClusterAttributes, options: &ClusterRoleOptions) ->
 /// Control responds within this time, with either the result or the reason why there is none.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(150);
 const ANSWER_BYTES_MAX: u64 = 64;
+const DIALS_OUT: &str = "this node has no address that the cluster can reach, so it has joined as a member that only \
+    dials out. It has no vote, and reaches other such members only if a member sets fleet.relay";

@@ -31,12 +31,16 @@ pub(super) fn status(context: &Context, roster: &ClusterRoster) -> Result<(), Cl
             (Some(true), false) => "needs an upgrade",
         };
         let labels = labels.join(",");
-        let dials_out = member.non_voter && member.address.is_empty();
-        let address = member.data_address.as_deref().unwrap_or(if dials_out { "dials out" } else { "" });
+        let address = match &member.data_address {
+            Some(address) if member.relay => format!("{address} (relay)"),
+            Some(address) => address.clone(),
+            None if member.supports_fleet => "dials out".to_owned(),
+            None => String::new(),
+        };
         let role = if member.non_voter { "non-voter" } else { "voter" };
         let suffix = if member.region_unconfirmed { " (unconfirmed)" } else { "" };
         let region = format!("{}{suffix}", member.region);
-        let cells = [member.name.as_str(), &member.site, &region, &labels, address, role, state];
+        let cells = [member.name.as_str(), &member.site, &region, &labels, &address, role, state];
         table.row(cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { plain(cell) }));
     }
     output::result(&table.render())?;

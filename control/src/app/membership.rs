@@ -42,11 +42,11 @@ impl App {
         let consensus = self.settings().config.consensus.clone();
         let contact = permit.contact();
         // A failed attempt does not use up an invitation, so the node may guess its address.
-        let may_guess = matches!(permit, JoinPermit::Invitation(_)) && consensus.listen.ip().is_unspecified();
+        let may_guess = matches!(permit, JoinPermit::Invitation(_));
         let has_address = node.address.is_some() || !consensus.address.is_empty();
         if !has_address && self.settings().config.fleet.dial_out {
             node.address = Some(String::new());
-        } else if !has_address && may_guess {
+        } else if !has_address && may_guess && consensus.listen.ip().is_unspecified() {
             node.address =
                 address_towards(consensus.listen, contact).await.map(|address| address.to_string());
         }
@@ -57,7 +57,9 @@ impl App {
             Err(ClusterError::NotReachable(reason)) if !has_address && may_guess => {
                 tracing::warn!(component = "acp", reason, "joining as a member that only dials out");
                 about.address.clear();
-                self.cluster.join(&about, consensus.listen, permit, &self.data_address("")).await?;
+                let result =
+                    self.cluster.join(&about, consensus.listen, permit, &self.data_address("")).await;
+                result.map_err(|error| explain_failed_fallback(&reason, error))?;
             }
             result => result?,
         }
@@ -88,6 +90,19 @@ impl App {
         let host = cluster_address.rsplit_once(':').map_or(cluster_address, |(host, _)| host);
         format!("{host}:{}", config.peer_listen.port())
     }
+}
+
+/// Gives both reasons if a node can join neither with its address, because of `reason`, nor without one.
+fn explain_failed_fallback(reason: &str, error: ClusterError) -> ClusterError {
+    let obstacle = match error {
+        // Only release 0.2.0 and earlier try to dial an empty address.
+        ClusterError::NotReachable(_) => "that needs a version after 0.2.0 on every member".to_owned(),
+        ClusterError::Refused(obstacle) => obstacle,
+        other => return other,
+    };
+    ClusterError::NotReachable(format!(
+        "{reason}. The node cannot join without an address either: {obstacle}"
+    ))
 }
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -238,6 +238,7 @@ fn find(local: &LocalMember, name: &str) -> Result<RosterMember, ApiError> {
 
 fn document(app: &App, local: &LocalMember) -> ClusterRoster {
     let (roster, reached) = (local.roster(), local.reached());
+    let mesh = app.mesh();
     let member = |member: &RosterMember| ClusterRosterMember {
         replica: member.replica.0,
         name: member.name.clone(),
@@ -249,6 +250,7 @@ fn document(app: &App, local: &LocalMember) -> ClusterRoster {
         region_unconfirmed: member.is_region_unconfirmed,
         labels: member.labels.clone(),
         non_voter: !member.is_voter(),
+        relay: mesh.member(&member.fingerprint).is_some_and(|member| member.roles.offers_relay),
         supports_fleet: member.supports_fleet,
         needs_upgrade: !member.supports_restriction,
         reached: (member.replica != local.me).then(|| reached.contains(&member.replica)),

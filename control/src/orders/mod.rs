@@ -156,8 +156,9 @@ impl Book {
             self.archive.pop_first();
         }
         let name = &self.name;
-        self.own.ends.retain(|id, end| ledgers.get(id).is_some_and(|it| it.ends.get(name) != Some(end)));
-        self.own.started.retain(|id| ledgers.get(id).is_some_and(|ledger| ledger.is_open()));
+        let own_ledger = |id: &OrderId| ledgers.get(id).filter(|ledger| !ledger.excludes(name));
+        self.own.ends.retain(|id, end| own_ledger(id).is_some_and(|it| it.ends.get(name) != Some(end)));
+        self.own.started.retain(|id| own_ledger(id).is_some_and(|ledger| ledger.is_open()));
         self.own.in_doubt.retain(|key, _| !ledgers.values().any(|it| it.author == *name && it.key == *key));
         self.ledgers = Arc::new(ledgers);
     }

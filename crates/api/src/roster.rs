@@ -68,6 +68,9 @@ pub struct ClusterRosterMember {
     /// Whether it follows the voters instead of taking part in consensus.
     #[serde(default)]
     pub non_voter: bool,
+    /// Whether it offers to relay connections between other members.
+    #[serde(default)]
+    pub relay: bool,
     /// Whether it has announced a version newer than 0.1.0.
     pub supports_fleet: bool,
     /// Whether it has not announced a version newer than 0.2.0.

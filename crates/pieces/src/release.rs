@@ -103,10 +103,32 @@ impl Release {
         self.switch()
     }
 
-    /// The destination at which the order builds its tree.
+    /// The hidden directory, as a destination.
     pub(crate) fn destination(&self) -> Result<Root, Error> {
+        self.below(&self.hidden)
+    }
+
+    /// The destination of a receiver that has not finished. A standing order can run again after its switch, and must
+    /// then not write to the hidden directory, which has the previous release.
+    pub(crate) fn begin(&self) -> Result<Root, Error> {
+        let Some(parent) = self.open().ok().filter(|parent| self.has_exchanged(parent)) else {
+            return self.destination();
+        };
+        let Some(marked) = self.marked_inode(&parent, &self.hidden)? else { return self.destination() };
+        // The current release is this order's version, so the receiver verifies it in place.
+        if inode_of(&parent, &self.name) == Some(marked) {
+            return self.below(if self.is_named { b"." } else { &self.name });
+        }
+        // The release was removed, so the order starts again. The marker goes last, so that a crash repeats this.
+        for name in [self.hidden.clone(), self.marker(marked)] {
+            remove_entry(&parent, &name, 0).map_err(|errno| self.failure(errno))?;
+        }
+        self.destination()
+    }
+
+    fn below(&self, name: &[u8]) -> Result<Root, Error> {
         let (Root::Export { destination: path, .. } | Root::Local { destination: path }) = &self.directory;
-        let destination = [path, &b"/"[..], &self.hidden, b"/"].concat();
+        let destination = [path, &b"/"[..], name, b"/"].concat();
         Ok(match &self.directory {
             Root::Local { .. } => Root::Local { destination },
             Root::Export { directory, .. } => Root::Export {
@@ -160,7 +182,7 @@ impl Release {
                 self.refusal("a directory cannot take the place of a file or symbolic link, or the reverse")
             );
         }
-        let marker = [&self.hidden[..], format!(".{}", tree.stat.st_ino).as_bytes()].concat();
+        let marker = self.marker(tree.stat.st_ino);
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
         let created = openat(parent, &marker[..], flags, Mode::S_IRUSR | Mode::S_IRGRP | Mode::S_IROTH);
         created
@@ -168,6 +190,10 @@ impl Release {
             .and_then(|()| fsync(parent))
             .map_err(|errno| self.failure(errno))?;
         Ok(tree.stat.st_ino)
+    }
+
+    fn marker(&self, inode: u64) -> Vec<u8> {
+        [&self.hidden[..], format!(".{inode}").as_bytes()].concat()
     }
 
     fn exchange(&self, parent: &OwnedFd, marked: u64) -> Result<(), Error> {

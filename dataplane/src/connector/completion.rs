@@ -166,6 +166,10 @@ impl EventLoop {
                 self.fail_queued(waiting, failure, reason.clone());
             }
         }
+        // The swarm thread only dials again. Control must learn the reason, because gossip does not show a faulty relay.
+        if dial.purpose == Purpose::Swarm && dial.has_tried_relay {
+            self.parts.sink.dial_unanswered(&dial.peer.name, &reason);
+        }
         let (peer, token, purpose) = (dial.peer.name.clone(), dial.token, dial.purpose);
         self.report_failed_dial(dial.goal, DialFailed { peer, token, purpose, lanes: 1, failure, reason });
     }

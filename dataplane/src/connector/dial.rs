@@ -63,6 +63,7 @@ pub(super) struct Dial {
     pub(super) routes: VecDeque<Route>,
     /// One entry for each time that a route has timed out.
     pub(super) timed_out: Vec<Route>,
+    pub(super) has_tried_relay: bool,
     /// The ticket to send as soon as the socket is connected.
     pub(super) bind: Option<Ticket>,
     /// The peer's addresses.
@@ -228,6 +229,7 @@ impl Dial {
             route_until: None,
             routes: VecDeque::new(),
             timed_out: Vec::new(),
+            has_tried_relay: false,
             bind: None,
             resolved: addresses.clone(),
             addresses,
@@ -243,6 +245,7 @@ impl Dial {
         self.addresses = if route == Route::Direct { self.resolved.clone() } else { VecDeque::new() };
         self.bind = if let Goal::Answer(ticket) = self.goal { Some(ticket) } else { None };
         self.route = route;
+        self.has_tried_relay |= self.is_relayed();
     }
 
     pub(super) fn is_route_overdue(&self, now: Instant) -> bool {

@@ -295,7 +295,7 @@ pub trait LaneSink: Send {
     fn dial_failed(&mut self, failed: DialFailed);
     /// Two processes use a peer's identity. `text` gives their addresses and the fix.
     fn peer_cloned(&mut self, _peer: &PeerName, _text: &str) {}
-    /// A peer's address accepts connections but has not responded, as `text` explains. The dial continues.
+    /// A peer has not responded, as `text` explains, either at an address that accepts connections or through a relay.
     fn dial_unanswered(&mut self, _peer: &PeerName, _text: &str) {}
     /// A peer is about to be dialled at this address.
     fn dialling(&mut self, _remote: SocketAddr) {}

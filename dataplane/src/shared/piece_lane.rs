@@ -45,6 +45,8 @@ pub enum PieceCommand {
     Share(PartShare),
     /// The swarm thread has read the events, so the lane may receive again.
     Resume,
+    /// The lane's link has timed out. A [`Self::Close`] follows.
+    TimedOut,
     /// Close the lane.
     Close,
 }

@@ -181,6 +181,7 @@ impl Link {
     pub(super) fn maintain(&mut self, cx: &mut Context) -> Result<(), LinkError> {
         let timeout = if self.is_established { SILENCE_TIMEOUT } else { CONNECT_TIMEOUT };
         if cx.now.saturating_duration_since(self.received_at) > timeout {
+            self.lanes.iter().take(1).for_each(|lane| lane.command(PieceCommand::TimedOut));
             return Err(LinkError::Silent);
         }
         if let Some(dial) = &mut self.dial {

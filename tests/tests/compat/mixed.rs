@@ -47,6 +47,59 @@ fn a_cluster_works_at_each_step_of_a_rolling_upgrade() {
             a.run(&format!("datasets remove {name}"));
         }
         until("every holder deletes its copies", || members.iter().all(|member| copies_at(member) == 0));
+
+        // The release knows no roles, so they wait for the last upgrade.
+        for refused in ["cluster demote b", "cluster token --non-voter"] {
+            let output = a.output(refused);
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success() && error.contains("upgrade c"), "{refused}: {error}");
+        }
+        let c = upgrade(c);
+        until("every member has announced its version", || {
+            !a.run("cluster status").contains("needs an upgrade")
+        });
+        a.run("cluster owner-key create --replace");
+        a.run("cluster demote c");
+        until("c follows a voter", || {
+            let own = c.try_json("cluster list").map(|list| list["members"][2]["votes"].clone());
+            own == Some(false.into()) && c.output("cluster set demoted yes").status.success()
+        });
+        replicate(&c, &[&a, &b, &c], "from-non-voter");
+    });
+}
+
+/// `c` runs the release. The tests of routes between newer members are in `appliance/fleet`.
+#[test]
+fn the_release_is_reached_through_a_relay_but_has_no_partners_that_dial_out() {
+    let Some(released) = binaries_in(VARIABLE) else { return };
+    sandboxed(|| {
+        let [a, b, c] = ['a', 'b', 'c'].map(|name| Node::start(name, &released));
+        Node::form_cluster(&[&a, &b, &c]);
+        let (a, b) = (upgrade(a), upgrade(b));
+        let assert_refused = |node: &Node, command: &str, fix: &str| {
+            let output = node.output(command);
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success() && error.contains(fix), "{command}: {error}");
+        };
+
+        a.run("config set fleet.relay=1Gbps");
+        // Nothing listens on this port.
+        b.run(&format!("peers add c 127.0.0.3:9 {}", c.identity()));
+        write_tree("c/shared/tree");
+        b.run("copy c:shared/tree b:shared/");
+        assert_same_tree("c/shared/tree", "b/shared/tree");
+
+        b.run("config set fleet.dial_out=true");
+        until("b has withdrawn its address", || b.run("cluster status").contains("dials out"));
+        until("b's mesh has followed", || {
+            !b.output("copy b:shared/tree c:shared/ --dry-run").status.success()
+        });
+        assert_refused(&b, "copy c:shared/tree b:shared/", "upgrade c");
+        assert_refused(&c, "copy b:shared/tree c:shared/", "upgrade c");
+
+        let d = Node::start('d', &current_binaries());
+        d.run("config set fleet.dial_out=true");
+        assert_refused(&d, &format!("cluster join --token {}", a.run("cluster token").trim()), "upgrade c");
     });
 }
 

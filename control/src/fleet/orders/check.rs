@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::access;
 use super::audit::audit;
+use super::routes::older_partner;
 use crate::app::App;
 use crate::swarm::{LocalPath, PartOptions, SwarmError};
 use crate::util::clean;
@@ -106,6 +107,9 @@ pub(super) fn admit(
         audit(app, None, &author.name, 403, &format!("refused: {reason}"));
         Answer::Denied(reason)
     })?;
+    if let Some(reason) = older_partner(app, &roster, &order, role) {
+        return Err(Answer::Invalid(reason));
+    }
     if !mesh.config.enabled || app.lock().jobs.is_draining() {
         return Err(Answer::Unavailable(format!("{node} is draining or disabled")));
     }

@@ -11,7 +11,7 @@ pub(crate) enum OrderError {
     /// The request is malformed, or names something that does not exist.
     #[error("{0}")]
     Invalid(String),
-    /// Some members run a release without orders.
+    /// The order needs an upgrade of some members, or a relay.
     #[error("{0}")]
     Unsupported(String),
     /// The author lacks a right. There is one text for each participant that refuses.

@@ -11,6 +11,7 @@ mod options;
 mod progress;
 mod records;
 mod request;
+mod routes;
 mod standing;
 mod status;
 mod submit;
@@ -28,6 +29,7 @@ pub(crate) use options::{rate_limit, recorded_options, recorded_safeguards, stor
 pub(crate) use progress::{progress, publish_progress, retract_progress, with_unrecorded_ends};
 pub(crate) use records::{has_quorum, refresh, writable_member};
 pub(crate) use request::{on_miss, parse_deadline, priority, resolve};
+pub(crate) use routes::route_error;
 pub(crate) use standing::{current_version, is_in_force, next_version, watch_request};
 pub(crate) use status::{list, status};
 pub(crate) use submit::{Submission, Submitted, prepare_with_warnings, replayed, submit, unless_in_doubt};

@@ -7,7 +7,8 @@ use dwcp_abi::wire::ErrorCode;
 use dwcp_api::{Direction, PathText, SafeguardedRequest, Safeguards, TransferOptions, TransferRequest};
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite};
 use dwcp_fleet::order::{
-    Change, Intent, Ledger, Order, OrderId, PARTS, Role, Terms, Watched, change_key, replaced_by,
+    Change, Intent, Ledger, Order, OrderId, PARTS, Role, State, Terms, Watched, change_key, replaced_by,
+    replacement,
 };
 
 use super::access::{Access, access};
@@ -21,6 +22,24 @@ use crate::swarm::Scan;
 /// Whether an order is in force. The archive may have a copy from before its cancellation, so only the records count.
 pub(crate) fn is_in_force(app: &App, id: OrderId) -> bool {
     app.orders.ledgers().get(&id).is_some_and(|ledger| ledger.is_in_force())
+}
+
+/// Explains a standing order whose state alone would mislead.
+pub(super) fn standing_notice(app: &App, ledger: &Ledger) -> Option<String> {
+    ledger.order.options.keep.as_ref()?;
+    let state = ledger.state();
+    // A pause changes the state only while a receiver is unfinished.
+    if state.is_final() && ledger.terms.intent == Intent::Pause && is_in_force(app, ledger.id) {
+        return Some(format!(
+            "it is paused, and sends nothing more until `dwcp orders resume {}`",
+            ledger.id
+        ));
+    }
+    if state != State::Cancelled {
+        return None;
+    }
+    let ledgers = app.orders.ledgers();
+    Some(format!("order {} has replaced it", replacement(ledger, &ledgers)?.id))
 }
 
 /// The version in force of the watched source that the order `id` has sent, if there is one.

@@ -12,7 +12,7 @@ use dwcp_fleet::order::{
 };
 
 use super::progress::{progress, with_unrecorded_ends};
-use super::standing::is_in_force;
+use super::standing::{is_in_force, standing_notice};
 use super::submit::RANDOM_KEY_PREFIX;
 use super::support::announcers;
 use crate::app::App;
@@ -42,7 +42,8 @@ fn describe(app: &App, recorded: &Ledger, ages: &BTreeMap<String, Duration>) -> 
     let order = View { state: ledger.state(), ledger: &ledger, recorded, progress, ages, etas, announcers }
         .order(stale_s, deadlines::outlook(app, &ledger));
     let obstacle = crate::fleet::placement::fetch_obstacle(app, &ledger);
-    dwcp_api::Order { notice: obstacle.map(|obstacle| obstacle.text).or(order.notice), ..order }
+    let notice = obstacle.map(|obstacle| obstacle.text).or_else(|| standing_notice(app, &ledger));
+    dwcp_api::Order { notice: notice.or(order.notice), ..order }
 }
 
 /// Everything that is known about one order.
@@ -194,6 +195,9 @@ impl View<'_> {
         }
         if let Some(refusal) = self.progress.get(name).and_then(|progress| progress.refusal.as_ref()) {
             return waiting(&clean(refusal.as_bytes()));
+        }
+        if let Some(error) = self.progress.get(name).and_then(|progress| progress.route_error.as_ref()) {
+            return waiting(&clean(error.as_bytes()));
         }
         if let Some(earlier) = self.progress.get(name).and_then(|progress| progress.waits_for) {
             return waiting(&format!("order {earlier} writes to the same destination, and must end first"));

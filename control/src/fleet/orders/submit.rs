@@ -9,6 +9,7 @@ use super::check::{Answer, ask};
 use super::error::OrderError;
 use super::options::{check_deadline, part_options};
 use super::records::{refresh, writable_member};
+use super::routes::check_routes;
 use super::standing;
 use super::support::{announcers, check_understood};
 use crate::app::App;
@@ -171,6 +172,7 @@ pub(crate) async fn prepare_with_warnings(
     order.check(roster.by_replica(local.me).map_or("", |member| &member.name))?;
     part_options(&order, Role::Receiver).map_err(OrderError::Invalid)?;
     check_deadline(&order, &order.terms)?;
+    check_routes(app, &order).await?;
     let shared = Arc::new(order);
     let mut calls = tokio::task::JoinSet::new();
     for (index, name) in shared.participants().enumerate() {

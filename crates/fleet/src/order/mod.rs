@@ -31,5 +31,5 @@ pub use release::{Readiness, readiness, revertible_receivers};
 pub use report::{Omission, Report};
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};
 pub use sequence::{Claim, Clearance, Footprint, Stage, clearance};
-pub use standing::{Keep, Watched, replaced_by};
+pub use standing::{Keep, Watched, replaced_by, replacement};
 pub use versions::{base_path, retryable_receivers};

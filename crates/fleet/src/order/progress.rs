@@ -39,6 +39,9 @@ pub struct Progress {
     /// Why a receiver of a standing order does not grant its author the right so far.
     #[serde(rename = "d", skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
+    /// Why a stalled receiver has no working route to the other participants.
+    #[serde(rename = "o", skip_serializing_if = "Option::is_none")]
+    pub route_error: Option<String>,
     /// The end of the part. It lets the other members see an end that cannot be recorded without a quorum.
     #[serde(rename = "e", skip_serializing_if = "Option::is_none")]
     pub end: Option<End>,

@@ -76,6 +76,12 @@ impl Ledger {
         self.is_in_force() && self.active_sources().next().is_some()
     }
 
+    /// Whether the order is in force but does not select this member at present. The member then drops its end,
+    /// because other orders may change its files before it is selected again.
+    pub fn excludes(&self, name: &str) -> bool {
+        self.keeps_parts() && self.role(name).is_none()
+    }
+
     /// The receivers that have finished.
     pub fn done_receivers(&self) -> impl Iterator<Item = &str> {
         let is_done = |name: &&str| self.ends.get(*name).is_some_and(|end| end.outcome == Outcome::Done);
@@ -91,17 +97,32 @@ impl Ledger {
 /// The orders in force that a new order of `author` replaces: those that put the same tree in the same place. Orders
 /// that merge different sources into one directory all stay.
 pub fn replaced_by<'a>(order: &Order, author: &str, ledgers: &'a Ledgers) -> Vec<&'a Ledger> {
-    let Some(keep) = &order.options.keep else { return Vec::new() };
-    let replaces_everything = order.delete || order.options.atomic.is_some();
     let is_replaced = |earlier: &&Ledger| {
-        let has_same_source = earlier.order.sources == order.sources && earlier.order.from == order.from;
-        earlier.author == author
-            && earlier.is_in_force()
-            && earlier.order.options.keep.as_ref().is_some_and(|earlier| earlier.to == keep.to)
-            && earlier.order.arrival_path() == order.arrival_path()
-            && (has_same_source || replaces_everything)
+        earlier.author == author && earlier.is_in_force() && replaces(order, &earlier.order)
     };
     ledgers.values().map(AsRef::as_ref).filter(is_replaced).collect()
+}
+
+/// The later order that is in force in the place of an ended one.
+pub fn replacement<'a>(ended: &Ledger, ledgers: &'a Ledgers) -> Option<&'a Ledger> {
+    let is_replacement = |later: &&Ledger| {
+        later.id > ended.id
+            && later.author == ended.author
+            && later.is_in_force()
+            && replaces(&later.order, &ended.order)
+    };
+    ledgers.values().map(AsRef::as_ref).find(is_replacement)
+}
+
+fn replaces(later: &Order, earlier: &Order) -> bool {
+    let (Some(later_keep), Some(earlier_keep)) = (&later.options.keep, &earlier.options.keep) else {
+        return false;
+    };
+    let has_same_source = earlier.sources == later.sources && earlier.from == later.from;
+    let replaces_everything = later.delete || later.options.atomic.is_some();
+    earlier_keep.to == later_keep.to
+        && earlier.arrival_path() == later.arrival_path()
+        && (has_same_source || replaces_everything)
 }
 
 /// Checks that an order can stay in force.

@@ -128,6 +128,7 @@ impl Sink {
         let mut release = None;
         let (root, copy) = match spec.destination {
             Destination::Path(root) => (root, None),
+            Destination::Release(new) if summary.is_none() => (release.insert(new).begin()?, None),
             Destination::Release(new) => (release.insert(new).destination()?, None),
             Destination::Pool { pool, name, rule } => {
                 let copy = pool.begin(&name, &rule)?;

@@ -78,7 +78,10 @@ fn release(world: &World, source: &str) -> Release {
 /// Builds the next release from a source with one file, and does not switch to it.
 fn build(world: &World, source: &str, content: &[u8]) -> Sink {
     world.write("source/e/live/file", content);
-    let origin = next_origin(world, source);
+    receive(world, source, &next_origin(world, source))
+}
+
+fn receive(world: &World, source: &str, origin: &Origin) -> Sink {
     let sink = Sink::open(SinkSpec {
         destination: Destination::Release(release(world, source)),
         base: Some(Base { root: root(world, "a", "live"), may_read: true }),
@@ -86,7 +89,7 @@ fn build(world: &World, source: &str, content: &[u8]) -> Sink {
         ..world.sink_spec("a", "")
     });
     let sink = sink.unwrap();
-    deliver_all(&origin, &sink);
+    deliver_all(origin, &sink);
     sink
 }
 
@@ -122,6 +125,34 @@ fn a_release_switches_in_one_step_and_can_be_reverted() {
         assert_eq!(world.read("a/live/file"), b"one");
         world.next_order();
         assert_fails(release(&world, source).revert(second), ErrorCode::Changed, "no longer the current");
+    }
+}
+
+#[test]
+fn an_order_that_runs_again_after_its_switch_never_writes_to_the_previous_release() {
+    for (source, is_removed) in [("e/live/", false), ("e/live", false), ("e/live/", true)] {
+        let world = World::new();
+        build(&world, source, b"one");
+        release(&world, source).switch().unwrap();
+        world.write("source/e/live/file", b"two");
+        let origin = next_origin(&world, source);
+        for is_repeated in [false, true] {
+            if is_repeated && is_removed {
+                fs::rename(world.path("a/live"), world.path("a/removed")).unwrap();
+            }
+            let sink = receive(&world, source, &origin);
+            release(&world, source).switch().unwrap();
+            sink.remove();
+            assert_eq!(world.read("a/live/file"), b"two");
+        }
+        let second = world.key();
+        world.next_order();
+        let reverted = release(&world, source).revert(second);
+        if is_removed {
+            assert_fails(reverted, ErrorCode::Changed, "no previous release");
+        } else {
+            assert_eq!(world.read("a/live/file"), b"one");
+        }
     }
 }
 

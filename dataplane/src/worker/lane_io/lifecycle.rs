@@ -169,6 +169,10 @@ impl LaneIo {
             cx.proactor.remove(lane.socket.handle());
             if let Some(pieces) = &lane.pieces {
                 pieces.report_closed(cx, why);
+                // Control shows the error in the order if the receiver then makes no progress.
+                if code != ErrorCode::Ok && lane.detour.is_some() {
+                    lane.close_reason.push_str(why);
+                }
                 // The other flows get its share.
                 self.pacer.schedule(cx.now);
             } else {

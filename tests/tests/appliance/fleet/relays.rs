@@ -142,6 +142,34 @@ fn a_relay_sees_only_ciphertext_keeps_its_rate_and_cannot_damage_data() {
 }
 
 #[test]
+fn an_order_names_a_relay_that_keeps_altering_data_and_survives_its_restart() {
+    let (listen, published) = (address(), address());
+    let tampering = Arc::new(Tampering { flips: usize::MAX.into(), ..Tampering::default() });
+    forward(&published, &listen, &tampering);
+    let fleet = Fleet::form_with(3, |index| match index {
+        0 => json!({"peer": {"listen": listen}, "fleet": {"relay": "16Mbps", "data_address": published}}),
+        _ => json!({"fleet": {"dial_out": true}}),
+    });
+    let [paris, lyon, tokyo] = &fleet[..] else { unreachable!() };
+    let source = lyon.export("out", "--members all").join("file");
+    let copy = tokyo.export("in", "--access write --members all").join("file");
+    write_random(&source, 3_000_000, 1);
+    let id = lyon.ok("copy lyon:out/file tokyo:in/ --detach");
+    let order = || lyon.get(&format!("/api/v1/dwcp/orders/{}", id.trim()));
+    lyon.until("the order names the relay", || {
+        order()?["notice"].as_str()?.contains("through the relay `paris`").then_some(())
+    });
+    assert!(!copy.exists());
+
+    tampering.flips.store(0, SeqCst);
+    let before = metric(paris, "dwcp_relay_bytes_total");
+    paris.until("data flows", || (metric(paris, "dwcp_relay_bytes_total") > before + 1e6).then_some(()));
+    paris.restart();
+    lyon.ok(&format!("orders follow {}", id.trim()));
+    assert_same(&source, &copy);
+}
+
+#[test]
 fn a_relay_is_used_while_the_direct_path_is_down() {
     let (listen, dead) = (address(), address());
     let fleet = Fleet::form_with(3, |index| match index {

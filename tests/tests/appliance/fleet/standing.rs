@@ -32,9 +32,7 @@ fn a_later_member_gets_the_release_in_force_from_a_neighbour() {
     // Only lyon still has the release, and must serve it after a restart.
     let expected = paris.home.join("two");
     fs::rename(builds.join("two"), &expected).unwrap();
-    paris.until("lyon's end is recorded", || {
-        part(paris, 2, "lyon").filter(|part| part["is_recorded"] == true)
-    });
+    wait_for_record(paris, 2, "lyon");
     lyon.restart();
     fleet.join(tokyo, "--label tier=edge", "");
     let refusal =
@@ -44,6 +42,19 @@ fn a_later_member_gets_the_release_in_force_from_a_neighbour() {
     wait_for_part(paris, 2, "tokyo", "done");
     assert_same(&expected, &at_tokyo.join("live"));
     assert_eq!(calls(lyon).len(), 2, "serving a neighbour is not an arrival");
+
+    // A member gets the release again if it returns to the selection, because it may have had another one meanwhile.
+    paris.ok("cluster label tokyo tier=canary");
+    paris.ok("replicate paris:builds/one/ --to tier=canary --into data/canary --keep");
+    wait_for_record(paris, 3, "tokyo");
+    fs::remove_dir_all(at_tokyo.join("live")).unwrap();
+    paris.ok("cluster label tokyo tier=edge");
+    tokyo.until("the release is back", || at_tokyo.join("live").exists().then_some(()));
+    wait_for_part(paris, 2, "tokyo", "done");
+    assert_same(&expected, &at_tokyo.join("live"));
+    paris.ok("orders cancel 3");
+    paris.ok("orders pause 2");
+    assert!(paris.ok("orders show 2").contains("dwcp orders resume 2"));
 
     // A revert ends the order. tokyo has no previous release, and so fails.
     assert_fails(lyon, "orders revert 2", 7, "run the command on paris");
@@ -95,6 +106,12 @@ fn wait_for_version(source: &Member, id: u64) {
         watches(source)?.pop().filter(|watch| watch["state"] == "watching" && watch["order"] == id)
     });
     wait_for_part(source, id, "lyon", "done");
+}
+
+fn wait_for_record(member: &Member, id: u64, name: &str) {
+    member.until(&format!("{name}'s end is recorded"), || {
+        part(member, id, name).filter(|part| part["is_recorded"] == true)
+    });
 }
 
 fn watches(member: &Member) -> Option<Vec<Value>> {

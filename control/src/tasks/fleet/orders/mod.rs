@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 
 use crate::app::App;
 use crate::fleet::orders::{self, CHECK_SERVICE, DRY_RUN_SERVICE};
+use crate::tasks::ticks;
 use parts::Parts;
 
 pub(crate) async fn run(app: Arc<App>) {
@@ -72,7 +73,7 @@ async fn drive(app: &Arc<App>, local: &LocalMember) {
             Ok(()) = records.changed() => {}
             Ok(()) = swarms.changed() => {}
             () = app.orders.wake.notified() => {}
-            () = tokio::time::sleep(TICK) => {}
+            () = ticks::until_next(TICK) => {}
         }
     }
 }

@@ -90,7 +90,13 @@ impl<'a> Parts<'a> {
         self.has_waiting_part = false;
         self.kept_parts = 0;
         for ledger in open {
-            let Some(role) = ledger.role(&name) else { continue };
+            let Some(role) = ledger.role(&name) else {
+                // If a standing order selected this node again, the end in a lingering fact would count.
+                if self.published.remove(&ledger.id).is_some() {
+                    orders::retract_progress(app, ledger.id);
+                }
+                continue;
+            };
             let is_started = own.started.contains(&ledger.id);
             let resumed = || (is_started && ledger.is_open()).then(|| Run::new(role, ledger.terms, now));
             let run = previous.remove(&ledger.id).or_else(resumed);
@@ -185,6 +191,10 @@ impl<'a> Parts<'a> {
         }
         let mut progress = run.as_ref().map(|run| run.progress(&ledger, round.now)).unwrap_or_default();
         progress.end = ledger.ends.get(round.name).cloned();
+        if is_receiving && action == Action::Run && run.is_some() && observation.result.is_none() {
+            let stalled = Duration::from_millis(observation.stalled_ms);
+            progress.route_error = orders::route_error(app, &ledger, stalled).filter(|_| !progress.is_ready);
+        }
         if action == Action::Wait {
             // A part that has started is left out too. It must examine the files that the earlier order leaves.
             app.orders.lock().own.started.remove(&id);

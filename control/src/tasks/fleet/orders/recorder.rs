@@ -10,6 +10,7 @@ use dwcp_fleet::order::{
 
 use crate::app::App;
 use crate::gossip::facts::SILENT_AFTER;
+use crate::tasks::ticks;
 
 pub(super) async fn run(app: &App, local: &LocalMember) {
     let (mut changed, mut quorum_since) = (app.orders.watch(), None);
@@ -32,7 +33,7 @@ pub(super) async fn run(app: &App, local: &LocalMember) {
         }
         tokio::select! {
             Ok(()) = changed.changed() => {}
-            () = tokio::time::sleep(super::TICK) => {}
+            () = ticks::until_next(super::TICK) => {}
         }
     }
 }
@@ -96,8 +97,8 @@ fn archivable_ids(
     archivable(ledgers, &book.name, ended_for_ms).iter().map(|ledger| ledger.id).chain(invalid).collect()
 }
 
-/// This node's archived orders, and its records about orders that no longer exist. Any member may delete the records of
-/// a member that has left; the first member in the roster does so.
+/// This node's archived orders, and its records about orders that no longer exist or no longer select it. Any member may
+/// delete the records of a member that has left; the first member in the roster does so.
 fn deletes(app: &App, local: &LocalMember, records: &Records, archived: &BTreeSet<OrderId>) -> Vec<RecordId> {
     let (roster, me) = (local.roster(), local.fingerprint());
     let ages = app.gossip.ages();
@@ -114,7 +115,12 @@ fn deletes(app: &App, local: &LocalMember, records: &Records, archived: &BTreeSe
     let parts = records.table(PARTS).filter(|it| !has_order(it) && (it.owner == me || is_orphan(it)));
     let orders = orders.map(|record| RecordId::new(ORDERS, record.owner, record.key.clone()));
     let parts = parts.map(|record| RecordId::new(PARTS, record.owner, record.key.clone()));
-    orders.chain(parts).take(DELETES_MAX).collect()
+    let name = app.orders.lock().name.clone();
+    let ledgers = app.orders.ledgers();
+    let excluding = ledgers.values().filter(|ledger| ids.contains(&ledger.id) && ledger.excludes(&name));
+    let ends = excluding.map(|ledger| RecordId::new(PARTS, me, part_key(ledger.id)));
+    let ends = ends.filter(|id| records.get(PARTS, &id.owner, &id.key).is_some());
+    orders.chain(parts).chain(ends).take(DELETES_MAX).collect()
 }
 
 /// These keep one write within the cluster's limits on its operations and bytes.

@@ -263,6 +263,12 @@ impl LaneIo {
                 pieces.is_paused = false;
                 lane.receive_piece_frames(cx);
             }
+            // Gossip shows a member that is down, but nothing else would show a relay that discards data.
+            PieceCommand::TimedOut if lane.detour.is_some() => {
+                let reason = CloseReason::new(ErrorCode::Timeout, "the peer does not respond");
+                return self.close(cx, codec, id, reason);
+            }
+            PieceCommand::TimedOut => {}
             PieceCommand::Close => return self.close(cx, codec, id, CloseReason::new(ErrorCode::Ok, "")),
         }
         self.queue_piece_lane(id);
