@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::app::App;
 use crate::health::Round;
+use crate::tasks::ticks;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const POLLS_PER_STORE: u64 = 15;
@@ -12,7 +13,7 @@ const POLLS_PER_STORE: u64 = 15;
 /// Runs until the process ends.
 pub(super) async fn run(app: Arc<App>) {
     for poll in 1_u64.. {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        ticks::until_next(POLL_INTERVAL).await;
         let reader = Arc::clone(&app);
         let refresh = move || {
             if poll.is_multiple_of(POLLS_PER_STORE) {

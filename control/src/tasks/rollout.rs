@@ -16,6 +16,7 @@ use crate::jobs::JobRecord;
 use crate::log_buffer::Buffer;
 use crate::rollout::{Backlog, Progress, Role, Stored, Vitals, baseline, report, webhook};
 use crate::store::PageQuery;
+use crate::tasks::ticks;
 
 /// One member's measurements.
 #[derive(Serialize, Deserialize)]
@@ -29,7 +30,7 @@ pub(crate) async fn run(app: Arc<App>) {
     resume(&app).await;
     let mut step = None;
     loop {
-        tokio::time::sleep(TICK).await;
+        ticks::until_next(TICK).await;
         follow(&app).await;
         let active = app.rollouts.current().filter(|stored| !stored.rollout().phase.is_final());
         let own = measure(&app, active.as_ref());

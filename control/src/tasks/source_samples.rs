@@ -6,6 +6,7 @@ use tokio::task::JoinSet;
 
 use crate::app::App;
 use crate::source_sample::sample;
+use crate::tasks::ticks;
 
 /// Runs until the process ends.
 pub(crate) async fn run(app: Arc<App>) {
@@ -13,7 +14,7 @@ pub(crate) async fn run(app: Arc<App>) {
     let mut running = JoinSet::new();
     loop {
         tokio::select! {
-            () = tokio::time::sleep(TICK) => {}
+            () = ticks::until_next(TICK) => {}
             () = app.sampler_wake.notified() => {}
             Some(_) = running.join_next() => app.allocator.wake.notify_one(),
         }

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use crate::app::App;
 use crate::http_post::post_json_with_retries;
+use crate::tasks::ticks;
 
 /// Runs until the process ends.
 pub(crate) async fn run(app: Arc<App>) {
     let mut is_failing = false;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        ticks::until_next(INTERVAL).await;
         let Some(request) = app.traces.take_request(&app.node_id) else { continue };
         let endpoint = app.settings().config.tracing.endpoint.0.clone();
         let result = post_json_with_retries(&endpoint, &request, TIMEOUT).await;

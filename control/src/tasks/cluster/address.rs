@@ -5,6 +5,7 @@ use std::time::Duration;
 use dwcp_cluster::WriteError;
 
 use crate::app::App;
+use crate::tasks::ticks;
 
 /// Compares the roster with the configuration until the process exits.
 pub(crate) async fn run(app: Arc<App>) {
@@ -23,9 +24,9 @@ pub(crate) async fn run(app: Arc<App>) {
             app.note_error("acp", "cluster", error);
         }
         reported = error;
-        tokio::time::sleep(if reported.is_some() { RETRY_INTERVAL } else { POLL_INTERVAL }).await;
+        ticks::until_next(if reported.is_some() { RETRY_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);

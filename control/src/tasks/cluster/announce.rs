@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use dwcp_cluster::{LocalMember, WriteError};
 
 use crate::app::App;
+use crate::tasks::ticks;
 
 /// Compares the roster with the configuration until the process exits.
 pub(crate) async fn run(app: Arc<App>) {
@@ -26,7 +27,7 @@ pub(crate) async fn run(app: Arc<App>) {
             tracing::warn!(component = "acp", error, "cannot publish this member's data address");
         }
         reported = error;
-        tokio::time::sleep(POLL_INTERVAL).await;
+        ticks::until_next(POLL_INTERVAL).await;
     }
 }
 

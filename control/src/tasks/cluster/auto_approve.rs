@@ -11,6 +11,7 @@ use dwcp_cluster::{Approver, CommandResponse, LocalMember, Outcome};
 use tokio::task::JoinSet;
 
 use crate::app::App;
+use crate::tasks::ticks;
 
 /// Reviews open proposals until the process exits.
 pub(crate) async fn run(app: Arc<App>) {
@@ -41,7 +42,10 @@ pub(crate) async fn run(app: Arc<App>) {
                 pending::<()>().await;
             }
         };
-        drop(tokio::time::timeout(POLL_INTERVAL, changed).await);
+        tokio::select! {
+            () = changed => {}
+            () = ticks::until_next(POLL_INTERVAL) => {}
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use dwcp_cluster::{ClusterError, JoinPermit, ReceivedInvitation};
 
 use super::audit;
 use crate::app::App;
+use crate::tasks::ticks;
 
 /// Runs until the process exits.
 pub(crate) async fn run(app: Arc<App>) {
@@ -29,7 +30,7 @@ pub(crate) async fn run(app: Arc<App>) {
                 continue;
             }
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        ticks::until_next(POLL_INTERVAL).await;
     }
 }
 

@@ -41,6 +41,7 @@ async fn follow(app: &Arc<App>, local: Arc<LocalMember>) {
         // After a restart, the roster may be older than the stored membership until the member has caught up.
         if roster.is_caught_up && !is_applied {
             apply(app, membership(&roster, fingerprint, &relays)).await;
+            warn_of_unusable_relay(app, &relays);
             applied = Some((roster, relays));
         }
         // Facts change without notice, so they are polled.
@@ -56,6 +57,13 @@ fn publish_relay(app: &App) {
         app.gossip.retract(RELAY_TOPIC);
     } else if let Err(error) = app.gossip.publish(RELAY_TOPIC, &true) {
         tracing::debug!(component = "fleet", %error, "cannot announce this relay");
+    }
+}
+
+/// The configuration cannot refuse `fleet.relay` on a node that dials out because its join has fallen back to that.
+fn warn_of_unusable_relay(app: &App, relays: &BTreeSet<String>) {
+    if app.mesh().local().is_some_and(|local| local.roles.dials_out && relays.contains(&local.name)) {
+        tracing::warn!(component = "fleet", "fleet.relay has no effect, because this node only dials out");
     }
 }
 
