@@ -1,6 +1,6 @@
 //! `demo --fleet`: four sites form a cluster and are promised a deadline for replicating a tree. One receiver is killed
 //! during the transfer and started again, and the promise is kept. Then all sites switch to a release, and a fifth site
-//! joins and catches up.
+//! joins and catches up. Two of the sites are behind NAT.
 mod standing;
 
 use std::ffi::OsStr;
@@ -12,10 +12,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 
-use super::{Afterwards, cleanup::Janitor, json::Fields as _, node::Node, star, verify, work_dir};
+use super::{Afterwards, cleanup::Janitor, json::Fields as _, nat, node::Node, star, verify, work_dir};
 
 /// paris is the source, lima is killed, and oslo joins late.
 const NAMES: [&str; 5] = ["paris", "lyon", "tokyo", "lima", "oslo"];
+/// The indices of tokyo and lima.
+const BEHIND_NAT: [usize; 2] = [2, 3];
 const LARGE_FILE_BYTES: u64 = 20 << 20;
 const SMALL_FILES: u64 = 200;
 const SMALL_FILE_BYTES: u64 = 20 << 10;
@@ -34,10 +36,27 @@ pub(super) fn show(programs: &Path, afterwards: Afterwards, janitor: &mut Janito
     let run = work_dir::find(SPACE_BYTES)?;
     janitor.directory(&run)?;
     fs::create_dir_all(&run).with_context(|| run.display().to_string())?;
-    let (sites, network) = star::create(NAMES.len(), programs, afterwards, janitor)?;
+    let (mut sites, network) = star::create(NAMES.len(), programs, afterwards, janitor)?;
     println!("\ndemo: five sites on {}; their files are in {}", network.description, run.display());
+    let mut dialling_out = Vec::new();
+    for index in BEHIND_NAT {
+        match nat::private_site(&sites[index], index, janitor) {
+            Ok(site) => {
+                println!("demo: {} is behind NAT, with no open port", NAMES[index]);
+                sites[index] = site;
+            }
+            Err(error) => {
+                println!(
+                    "demo: NAT is off, so {} only acts as if it had no open port: {error:#}",
+                    NAMES[index]
+                );
+                dialling_out.push(index);
+            }
+        }
+    }
     let start = |(name, site)| Node::start(name, site, &run, programs, janitor);
     let mut nodes: Vec<Node> = NAMES.into_iter().zip(sites).map(start).collect::<Result<_>>()?;
+    dialling_out.iter().try_for_each(|&index| self::run(&nodes[index], "config set fleet.dial_out=true"))?;
     perform(&mut nodes, janitor).inspect_err(|_| {
         eprintln!("demo: last log lines:{}", nodes.iter().map(Node::log_end).collect::<String>());
     })?;
@@ -53,6 +72,12 @@ fn perform(nodes: &mut [Node], janitor: &mut Janitor) -> Result<()> {
     run(paris, "cluster init")?;
     export(paris, "read")?;
     join(paris, others)?;
+    run(&others[0], "config set fleet.relay=100Mbps")?;
+    others[0].wait_until("to become a relay", || {
+        let roster = paris.query(&["cluster", "status"])?;
+        Ok(roster.list("members").iter().any(|member| member.text("relay") == "true").then_some(()))
+    })?;
+    run(paris, "cluster status")?;
     replicate(members, janitor)?;
     standing::show(members, latecomer)
 }

@@ -8,6 +8,7 @@ mod emulator;
 mod fleet;
 mod json;
 mod long_link;
+mod nat;
 mod network;
 mod node;
 pub(crate) mod process;

@@ -46,8 +46,8 @@ impl Group {
 
     fn packages(self) -> &'static [&'static str] {
         match self {
-            // util-linux has nsenter, which enters the namespaces of the emulated link.
-            Self::Demo => &["rsync", "util-linux"],
+            // util-linux has nsenter, which enters the namespaces of the emulated link. nftables provides NAT.
+            Self::Demo => &["rsync", "util-linux", "nftables"],
             Self::Ebpf => &[],
             // For the optional feature `hwloc`.
             Self::All => &["libhwloc-dev", "libudev-dev"],
@@ -84,6 +84,8 @@ impl Group {
                 "mergerfs",
                 // Gives one node of a test a wrong clock.
                 "faketime",
+                // Puts members behind NAT.
+                "nftables",
                 // The C header that our RDMA declarations are compared with.
                 "libibverbs-dev",
                 // Verifies the units and runs the package in the virtual machine. Containers usually lack it.

@@ -43,7 +43,8 @@ impl Fleet {
         Self::start_on((0..count).map(|_| Host::default()).collect(), settings)
     }
 
-    fn start_on(hosts: Vec<Host>, settings: impl Fn(usize) -> Value) -> Self {
+    /// Like [`Self::start`], with one node on each of `hosts`.
+    pub(super) fn start_on(hosts: Vec<Host>, settings: impl Fn(usize) -> Value) -> Self {
         let directory = TempDir::new().unwrap();
         let mut members = Vec::new();
         for (index, host) in hosts.into_iter().enumerate() {

@@ -1,6 +1,6 @@
 //! Tests of a fleet: several real nodes on loopback that form a cluster. Only [`campaign`] and [`nat`] need root.
 //!
-//! [`harness`], [`member`] and [`data`] are the support code, and each other module tests one feature.
+//! [`harness`], [`member`], [`data`] and [`router`] are the support code, and each other module tests one feature.
 mod campaign;
 mod data;
 mod harness;
@@ -20,6 +20,7 @@ mod relays;
 mod releases;
 mod resources;
 mod rollout;
+mod router;
 mod rule_changes;
 mod setup;
 mod standing;

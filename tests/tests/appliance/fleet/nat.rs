@@ -4,8 +4,6 @@
 //! paris 10.80.0.1 ── bridge ─┬─ 10.80.0.2 router ── lyon  192.168.1.2
 //!                            └─ 10.80.0.3 router ── tokyo 192.168.1.2
 //! ```
-use std::os::fd::{AsFd as _, AsRawFd as _};
-use std::process::Command;
 use std::{fs, io};
 
 use dwcp_wan::Namespace;
@@ -15,6 +13,7 @@ use super::data::{assert_same, write_random, write_tree};
 use super::harness::Fleet;
 use super::member::Host;
 use super::relays::{metric, wait_for_route};
+use super::router;
 
 struct Sites {
     fleet: Fleet,
@@ -25,7 +24,7 @@ struct Sites {
 impl Sites {
     /// Forms a cluster of one public node and `private` others. The error is the reason why this machine cannot.
     fn form(private: usize) -> Result<Self, String> {
-        Command::new("nft").arg("--version").output().map_err(|_| "nftables is not installed")?;
+        router::check_installed()?;
         let public =
             Namespace::new().map_err(|error| format!("cannot create a network namespace: {error}"))?;
         public.ip("link add name internet up type bridge").unwrap();
@@ -44,28 +43,27 @@ impl Sites {
                 "ebpf": {"enabled": false},
             })
         };
-        Ok(Self { fleet: Fleet::form_on(hosts.collect(), settings), routers })
+        let fleet = Fleet::start_on(hosts.collect(), settings);
+        fleet[0].ok("cluster init");
+        for joiner in &fleet[1..] {
+            let invitation = fleet[0].ok("cluster token");
+            let joined = joiner.run(&format!("cluster join --token {}", invitation.trim()));
+            assert!(joined.code == 0 && joined.stderr.contains("only dials out"), "{joined:?}");
+        }
+        fleet.wait_for_members(fleet.len());
+        Ok(Self { fleet, routers })
     }
 }
 
 /// Returns the router and the network behind it.
 fn private_site(public: &Namespace, site: usize) -> io::Result<(Namespace, Namespace)> {
-    let (router, network) = (Namespace::new()?, Namespace::new()?);
-    let path =
-        |namespace: &Namespace| format!("/proc/{}/fd/{}", std::process::id(), namespace.as_fd().as_raw_fd());
-    public.ip(&format!("link add name site{site} type veth peer name wan netns {}", path(&router)))?;
+    let router = Namespace::new()?;
+    public
+        .ip(&format!("link add name site{site} type veth peer name wire netns {}", router::path(&router)))?;
     public.ip(&format!("link set dev site{site} master internet up"))?;
-    router.ip(&format!("link add name lan up type veth peer name wire netns {}", path(&network)))?;
-    router.ip(&format!("address add 10.80.0.{}/24 dev wan", site + 2))?;
-    router.ip("address add 192.168.1.1/24 dev lan")?;
-    router.ip("link set dev wan up")?;
-    router.set("net/ipv4/ip_forward", "1")?;
-    let rules = "add table ip nat; add chain ip nat out { type nat hook postrouting priority srcnat; }; \
-                 add rule ip nat out oifname wan masquerade random";
-    assert!(router.run(|| Command::new("nft").arg(rules).status())?.success());
-    network.ip("address add 192.168.1.2/24 dev wire")?;
-    network.ip("link set dev wire up")?;
-    network.ip("route add default via 192.168.1.1")?;
+    router.ip(&format!("address add 10.80.0.{}/24 dev wire", site + 2))?;
+    router.ip("link set dev wire up")?;
+    let network = router::private_network(&router)?;
     Ok((router, network))
 }
 
@@ -89,9 +87,17 @@ fn members_behind_nat_send_receive_and_forward() {
     paris.ok("fetch lyon:data/file back");
     assert_same(&data[0].join("file"), &paris.home.join("back"));
 
+    let refused = lyon.run("copy lyon:data/file tokyo:data/");
+    assert!(refused.code == 5 && refused.stderr.contains("config set fleet.relay="), "{refused:?}");
+
     paris.ok("config set fleet.relay=1Gbps");
     wait_for_route(lyon, "tokyo");
     wait_for_route(tokyo, "lyon");
+    let status = lyon.ok("cluster status");
+    assert!(
+        status.contains("10.80.0.1:9000 (relay)") && status.matches("dials out").count() == 2,
+        "{status}"
+    );
     lyon.ok("send data/file tokyo:data/");
     assert_copies("file");
     let relayed_bytes = || metric(paris, "dwcp_relay_bytes_total");

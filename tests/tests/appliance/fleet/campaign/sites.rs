@@ -1,9 +1,9 @@
 //! The campaign's five members, each in its own network namespace on a bridge, and the outages that can hit them.
+//! The last two are behind NAT, and the first two relay between them.
 use std::cell::RefCell;
 use std::fs;
 use std::io;
 use std::ops::Deref;
-use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::{Path, PathBuf};
 
 use dwcp_wan::Namespace;
@@ -16,8 +16,11 @@ use super::release_oracle::{RELEASES, SEEN_BY_HOOK};
 use crate::fleet::harness::Fleet;
 use crate::fleet::member::{Host, Member};
 use crate::fleet::releases::write_hook;
+use crate::fleet::router;
 
 pub(super) const SITES: usize = 5;
+/// The voters.
+const PUBLIC_SITES: usize = 3;
 /// The export, and directory, from which a site sends the trees of orders.
 pub(super) const OUTBOX: &str = "outbox";
 /// The key of the label that selects the receivers of releases. Every site has it between rounds.
@@ -29,6 +32,8 @@ pub(super) struct Sites {
     pub(super) has_standing_orders: bool,
     /// Has the bridge `main`, and the bridge `cut` for the sites that a partition separates from it.
     switch: Namespace,
+    /// A namespace exists only while something refers to it.
+    _routers: Vec<Namespace>,
     faketime: PathBuf,
     /// The supervisors that were started with libfaketime.
     preloaded_pids: RefCell<Vec<u32>>,
@@ -47,21 +52,34 @@ impl Sites {
         for bridge in ["main", "cut"] {
             switch.ip(&format!("link add name {bridge} up type bridge")).unwrap();
         }
-        let host = |site| Host {
-            binaries: binaries.map(Path::to_owned),
-            network: Some(attach(&switch, site).unwrap()),
-        };
+        router::check_installed()?;
+        // Other programs may be those of release 0.2.0, whose members must all accept connections.
+        let is_private = |site| binaries.is_none() && site >= PUBLIC_SITES;
+        let (mut hosts, mut routers) = (Vec::new(), Vec::new());
+        for site in 0..SITES {
+            let mut network = attach(&switch, site).unwrap();
+            if is_private(site) {
+                let private = router::private_network(&network).unwrap();
+                routers.push(std::mem::replace(&mut network, private));
+            }
+            hosts.push(Host { binaries: binaries.map(Path::to_owned), network: Some(network) });
+        }
         let settings = |site| {
+            let host = if is_private(site) { "0.0.0.0".to_owned() } else { address(site) };
             json!({
-                "peer": {"listen": format!("{}:9000", address(site))},
-                "consensus": {"listen": format!("{}:6000", address(site))},
+                "peer": {"listen": format!("{host}:9000")},
+                "consensus": {"listen": format!("{host}:6000")},
                 // At this rate, a large order is still running when the outage starts.
                 "transport": {"pacing_rate": "16Mbps"},
                 "fleet": {"repair_after": "2s"},
                 "ebpf": {"enabled": false},
             })
         };
-        let fleet = Fleet::form_on((0..SITES).map(host).collect(), settings);
+        let fleet = Fleet::form_on(hosts, settings);
+        // With two relays, the outage of one makes the members behind NAT move to the other.
+        for relay in fleet[..2].iter().filter(|_| !routers.is_empty()) {
+            relay.ok("config set fleet.relay=100Mbps");
+        }
         for member in fleet.iter() {
             // One data set changes the fill of such a pool by enough that a rebalance moves copies.
             member.export(POOL, "--pool 16MB --members all");
@@ -76,7 +94,14 @@ impl Sites {
             member.export(RELEASES, &format!("--access write --members all --hook {}", hook.display()));
             fleet[0].ok(&format!("cluster label {} {LABEL}=yes", member.name));
         }
-        Ok(Self { fleet, has_standing_orders, switch, faketime, preloaded_pids: RefCell::default() })
+        Ok(Self {
+            fleet,
+            has_standing_orders,
+            switch,
+            _routers: routers,
+            faketime,
+            preloaded_pids: RefCell::default(),
+        })
     }
 
     pub(super) fn start_outage(&self, outage: Outage, victim: usize) {
@@ -146,7 +171,7 @@ impl Deref for Sites {
 /// Creates a site's namespace, with a link to the bridge `main`.
 fn attach(switch: &Namespace, site: usize) -> io::Result<Namespace> {
     let network = Namespace::new()?;
-    let network_path = format!("/proc/{}/fd/{}", std::process::id(), network.as_fd().as_raw_fd());
+    let network_path = router::path(&network);
     switch.ip(&format!("link add name site{site} type veth peer name wire netns {network_path}"))?;
     switch.ip(&format!("link set dev site{site} master main up"))?;
     network.ip(&format!("address add {}/24 dev wire", address(site)))?;
