@@ -90,6 +90,17 @@ impl<'a> Fleet<'a> {
         Ok(fleet)
     }
 
+    /// Fails unless every node reaches all other members.
+    pub(crate) fn check_all_reached(&self) -> Result<()> {
+        for site in 0..self.lab.sites() {
+            let list = self.get(site, "/api/v1/dwcp/cluster/members")?;
+            let members = list["members"].as_array().context("the list has no members")?;
+            let reached = members.iter().filter(|member| member["reached"] != false).count();
+            ensure!(reached == self.lab.sites(), "site{site} does not reach all members: {list}");
+        }
+        Ok(())
+    }
+
     fn spawn(&self, site: usize) -> Result<Process> {
         let home = self.lab.home(site);
         // The nodes share one cgroup, so each node's eBPF programs would also run for the packets of all others.

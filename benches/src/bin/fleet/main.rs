@@ -4,6 +4,7 @@ mod bittorrent;
 mod data;
 mod dwcp;
 mod http;
+mod idle;
 mod lab;
 mod process;
 mod rsync;
@@ -21,8 +22,20 @@ use dwcp_benches::setting;
 use crate::trial::{Results, Scenario, Tool, Trial};
 
 /// The words that select rows. None of them is the name of a benchmark, which `cargo xtask bench` would start instead.
-const ROWS: [&str; 11] =
-    ["single", "tree", "update", "slow", "kill", "join", "copy", "nat", "peak", "simulator", "agreement"];
+const ROWS: [&str; 12] = [
+    "single",
+    "tree",
+    "update",
+    "slow",
+    "kill",
+    "join",
+    "copy",
+    "nat",
+    "peak",
+    "idle",
+    "simulator",
+    "agreement",
+];
 
 /// What the arguments and the environment select.
 struct Selection {
@@ -37,9 +50,11 @@ struct Selection {
 fn main() -> Result<()> {
     let selection = Selection::parse(&std::env::args().skip(1).collect::<Vec<_>>())?;
     let mut trials = selection.trials();
-    if let Some(reason) = dwcp_wan::unavailable().filter(|_| !trials.is_empty()) {
+    let mut has_idle = selection.rows.contains(&"idle") && selection.tools.contains(&Tool::Dwcp);
+    if let Some(reason) = dwcp_wan::unavailable().filter(|_| has_idle || !trials.is_empty()) {
         println!("bench fleet: skipped: the rows on the emulator: {reason}");
         trials.clear();
+        has_idle = false;
     }
     for tool in &selection.tools {
         if trials.iter().any(|trial| trial.tool == *tool) && !tool.is_installed() {
@@ -49,7 +64,8 @@ fn main() -> Result<()> {
     }
     let started = Instant::now();
     let results = run(&trials)?;
-    table::print(&results, &selection.rows, &selection.tools)?;
+    let idle = if has_idle { idle::run()? } else { Vec::new() };
+    table::print(&results, &idle, &selection.rows, &selection.tools)?;
     println!(
         "{} receivers, {} MiB; the run took {:.0} s",
         selection.receivers,

@@ -2,6 +2,7 @@
 use anyhow::Result;
 use serde_json::json;
 
+use crate::idle::Idle;
 use crate::simulator;
 use crate::trial::{MIB, Measured, Results, Scenario, Tool};
 
@@ -30,11 +31,14 @@ struct Targets {
 }
 
 /// Prints the selected rows, and the same as one line of JSON.
-pub(crate) fn print(results: &Results, selected: &[&str], tools: &[Tool]) -> Result<()> {
+pub(crate) fn print(results: &Results, idle: &[Idle], selected: &[&str], tools: &[Tool]) -> Result<()> {
     let mut rows: Vec<Row> = Vec::new();
     for name in selected {
         if *name == "simulator" && tools.contains(&Tool::Dwcp) {
             rows.extend(simulator::rows()?.into_iter().map(Row::simulated));
+        }
+        if *name == "idle" {
+            rows.extend(idle.iter().flat_map(idle_rows));
         }
         rows.extend(emulator_rows(results, name));
     }
@@ -187,6 +191,20 @@ fn emulator_rows(results: &Results, name: &str) -> Vec<Row> {
         }
         _ => Vec::new(),
     }
+}
+
+fn idle_rows(idle: &Idle) -> [Row; 4] {
+    let row = |measure: &str, floor, value| {
+        let cells = [counted(value), Cell::NotRun, Cell::NotRun, Cell::NotRun];
+        let targets = Targets { bound: None, floor, goal: None };
+        Row::new(&format!("{} idle members: {measure}", idle.members), targets, cells)
+    };
+    [
+        row("a non-voter sends, kB/s", Some(1.0), idle.non_voter.sent_bytes_per_s / 1e3),
+        row("a non-voter uses, % of a core", Some(1.0), 100.0 * idle.non_voter.cpu_share),
+        row("a voter sends, kB/s", None, idle.voter.sent_bytes_per_s / 1e3),
+        row("a voter uses, % of a core", None, 100.0 * idle.voter.cpu_share),
+    ]
 }
 
 fn cell(results: &Results, scenario: Scenario, tool: Tool, metric: fn(&Measured) -> Cell) -> Cell {
