@@ -67,6 +67,7 @@ impl RateController {
         queue_delay_ns: Time,
         loss: f64,
     ) -> bool {
+        // `background` yields to every queue anyway, and `aggressive` does not leave other flows a share.
         if self.fairness != Fairness::Fair {
             return false;
         }
@@ -88,6 +89,7 @@ impl RateController {
             }
             return false;
         };
+        // The other flow's queue invalidates what the steady state has concluded from the delay.
         (self.rate, self.bottleneck_rate, self.ambient_delay_ns) = (rate, rate, 0);
         (self.drain, self.draining) = (None, false);
         (self.probe, self.streak) = (Probe::default(), 0);
@@ -118,6 +120,7 @@ impl RateController {
         };
         let segments = delivered * interval_ns as f64 / 1e9 / SEGMENT_BYTES;
         let lost = (loss - self.loss * RANDOM_LOSS_FACTOR) * segments;
+        // `delivered` is the mean of this interval and the previous one.
         let arrived = 2.0 * delivered - self.latest;
         Interval { rate: self.rate, arrived, delivered, loss, lost, queue_delay_ns, queue }
     }
@@ -152,6 +155,7 @@ impl CrossTraffic {
         }
         self.carried += (interval.delivered - self.carried) * SMOOTHING;
         let carried = match interval.queue {
+            // The capacity cannot be measured while the link is shared, so the last value must not expire.
             _ if self.is_present() => self.capacity.value(),
             Queue::Large => 0.0,
             Queue::None | Queue::Small => self.carried.min(most_sent),
@@ -208,6 +212,7 @@ impl CrossTraffic {
         Some(match interval.queue {
             Queue::None => interval.rate * (1.0 + gain),
             Queue::Small => interval.rate * (1.0 + GAIN_SMALL_QUEUE),
+            // A loss-based flow keeps the queue large whatever we do, so yielding stops at half the capacity.
             Queue::Large => interval.rate.min((interval.arrived * YIELD_FACTOR).max(capacity / 2.0)),
         })
     }

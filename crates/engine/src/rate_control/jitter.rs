@@ -33,6 +33,8 @@ impl Jitter {
         self.sent[0] = sample.sent_bytes as f64 * 1e9 / sample.interval_ns as f64;
         let fallen_ns = self.rtt_ns.saturating_sub(sample.rtt_ns);
         self.rtt_ns = sample.rtt_ns;
+        // The lowest recent sending rate drains the queue fastest. The pacing rate is not used, because lanes that
+        // pause send less than it allows, and their draining queue would look like jitter.
         let least = self.sent.iter().copied().fold(f64::MAX, f64::min);
         let drainable_ns =
             (1.0 - least / capacity.max(1.0)).max(0.0) * sample.interval_ns as f64 * SMOOTHING_LAG_FACTOR;
@@ -82,6 +84,7 @@ impl Jitter {
                 sent_bytes: before.sent_bytes + sample.sent_bytes,
                 resent_bytes: before.resent_bytes + sample.resent_bytes,
                 rtt_ns: before.rtt_ns.min(sample.rtt_ns),
+                // One app-limited interval lowers the delivery rate of the whole merged sample.
                 demand: if before.demand == Demand::AppLimited { Demand::AppLimited } else { sample.demand },
                 ..*sample
             },

@@ -69,10 +69,12 @@ impl Scaling {
         let is_short = 2 * interval.wanted >= 3 * self.lanes;
         if let Some(trial) = &mut self.trial {
             trial.intervals += 1;
+            // New lanes need time to grow their windows. If the sender is idle, waiting would show nothing more.
             if trial.intervals < FEEDBACK_INTERVALS && !interval.is_idle {
                 return;
             }
             let is_small = (self.lanes as f64) < trial.from as f64 * TRIAL_FACTOR_MIN;
+            // The gain of a small step cannot be distinguished from noise, so the trial is extended first.
             if is_small && more > self.lanes && !is_short && !interval.is_idle {
                 (self.lanes, trial.intervals) = (more, 0);
                 return;
@@ -111,6 +113,7 @@ impl RateController {
             Phase::Starting => !self.startup.is_growing(),
             Phase::Steady => delivered < self.rate * USED,
         };
+        // More lanes help only if neither the sender nor the bottleneck explains the low delivery rate.
         let is_lane_limited = self.backlogged_intervals >= BACKLOGGED_INTERVALS
             && has_less
             && queue_delay_ns < self.rtt_min_ns / 16;
@@ -154,12 +157,14 @@ impl RateController {
     /// object waits for the slowest lane, and slow lanes suffer from delayed ACKs.
     fn useful_lanes(&self) -> u64 {
         let rate = self.delivered.value().max(self.rate);
+        // Loss keeps the windows small, so more lanes help for as long as each is fast enough to avoid delayed ACKs.
         let most = if self.loss > LOSSY {
             (rate / LANE_RATE_BYTES_PER_S) as u64
         } else {
             (rate * self.piece_ns() / 1e9 / PIECE) as u64
         };
         let (configured, lanes_max) = (u64::from(self.config.lanes_min), u64::from(self.config.lanes_max));
+        // During startup, a low rate does not yet mean that the path is slow.
         let few =
             if self.phase == Phase::Starting { configured } else { SLOW_PATH_LANES_MIN.min(configured) };
         most.clamp(few, lanes_max)

@@ -145,6 +145,7 @@ impl RateController {
     #[must_use]
     pub fn interval_ns(&self) -> Time {
         match self.mode {
+            // A path that is known to be short is not paced, so no rate depends on frequent samples.
             PathMode::Datacenter if self.rtt_min_ns > 0 => INTERVAL_MAX_NS,
             PathMode::Datacenter | PathMode::Internet => {
                 self.feedback_ns().clamp(INTERVAL_MIN_NS, INTERVAL_MAX_NS)
@@ -181,6 +182,7 @@ impl RateController {
         if core::mem::replace(&mut self.config, config) == config {
             return;
         }
+        // A path that is busy or already measured keeps its lanes, because a removed lane loses its window.
         if self.backlogged_intervals == 0 && self.phase == Phase::Starting {
             self.scaling = Scaling::new(config.lanes_min.into());
         }
@@ -212,9 +214,12 @@ impl RateController {
         self.backlogged_intervals =
             if sample.demand == Demand::Backlogged { self.backlogged_intervals.saturating_add(1) } else { 0 };
         self.check_jitter(sample);
-        // With cross traffic, the delay varies because of the other flow's queue.
+        // Merging hides a varying delay. `background` must yield to any delay, and with cross traffic the variation
+        // comes from the other flow's queue, so neither case merges samples.
         let is_ours = self.fairness != Fairness::Background && !self.cross_traffic.is_present();
         let has_jitter = self.jitter.is_frequent() && is_ours;
+        // Startup changes its limit every RTT, so it cannot wait for a merged sample. A merge that has begun is
+        // completed even if the jitter has stopped, so that its bytes are counted.
         if self.phase == Phase::Starting || !has_jitter && !self.jitter.is_merging() {
             self.update(sample);
         } else if let Some(merged) = self.jitter.merge(sample) {
@@ -232,12 +237,14 @@ impl RateController {
             .since_startup_end
             .filter(|intervals| *intervals < RESUME_STARTUP_INTERVALS)
             .map(|intervals| intervals + 1);
+        // Startup has made no cut to undo, and the delay also falls quickly if cross traffic backs off after a loss.
         if !has_fallen || !is_steady || self.cross_traffic.is_present() {
             return;
         }
         if self.resume_startup() || self.fairness == Fairness::Background {
             return;
         }
+        // Undo the cuts. The short window of `delivered` may no longer contain the rate from before the first cut.
         let carried = self.delivered_long.value();
         if carried > self.rate {
             (self.rate, self.bottleneck_rate) = (carried, carried);
@@ -268,7 +275,8 @@ impl RateController {
         // Lanes probe and pause at different times, and ACKs arrive in bursts, so one interval is unreliable.
         let delivered = (arrived + self.latest) / 2.0;
         self.record_delivery(delivered, sample.interval_ns);
-        // During an outage few bytes are retransmitted, and their ratio to the delivered bytes is misleading.
+        // An outage delivers almost nothing, so a few retransmissions would look like heavy loss. The ratio is
+        // therefore based on at least half of the usual bytes per interval.
         let usual = self.delivered.value() * sample.interval_ns as f64 / 2e9;
         let sent = ((sample.delivered_bytes + sample.resent_bytes) as f64).max(usual).max(1.0);
         let loss = sample.resent_bytes as f64 / sent;
@@ -295,6 +303,7 @@ impl RateController {
             self.backlogged_ns += interval_ns;
         }
         self.delivered.add(self.backlogged_ns, delivered, self.memory_ns());
+        // Deliveries above the sending rate come from a buffer that drains, and do not show a sustainable rate.
         let sent = if self.phase == Phase::Steady { self.jitter.most_sent() } else { f64::MAX };
         self.delivered_long.add(self.backlogged_ns, delivered.min(sent), self.memory_ns().max(LONG_NS));
     }
@@ -346,6 +355,7 @@ impl RateController {
     fn choose_congestion(&mut self, sample: &PathSample) {
         let is_idle = sample.demand == Demand::AppLimited;
         self.clean = if is_idle || sample.resent_bytes > 0 { 0 } else { self.clean.saturating_add(1) };
+        // CUBIC is used only after startup and without loss, because only then is the pacing rate its sole limit.
         let is_found = self.mode == PathMode::Datacenter || self.phase == Phase::Steady;
         // Linux resets the window of an idle lane to its initial size, except with BBR (`tcp_slow_start_after_idle`).
         let is_pausing = is_idle && self.mode == PathMode::Internet;
@@ -361,7 +371,7 @@ impl RateController {
         self.queue_delay_ns = queue_delay_ns;
         let (rtt_min_ns, backlogged_intervals, lanes) =
             (self.rtt_min_ns, self.backlogged_intervals, self.config.lanes_min);
-        // With jitter, the path must look full for several intervals.
+        // One high delay may be jitter, so the path must then look full for several intervals.
         let has_jitter = self.jitter.is_seen() && self.fairness != Fairness::Background;
         let full_intervals_min = if has_jitter { JITTER_FULL_INTERVALS } else { 1 };
         let queue_delay_ns = queue_delay_ns.saturating_sub(self.ambient_delay_ns);
@@ -376,6 +386,7 @@ impl RateController {
         };
         let Some(found) = self.startup.step(&interval) else { return };
         self.phase = Phase::Steady;
+        // If jitter was known, startup has already waited for several full intervals, so it is not resumed.
         self.since_startup_end = (!self.startup_resumed && !self.jitter.is_seen()).then_some(0);
         self.bottleneck_rate = found;
         // Drain the queue within a few RTTs.

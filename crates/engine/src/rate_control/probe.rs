@@ -44,6 +44,7 @@ impl Probe {
                 return ProbeDecision::Wait;
             }
             *self = Self::default();
+            // The delivery rate is noisy, so half of the step is enough.
             return if delivered > before * (1.0 + STEP / 2.0) {
                 ProbeDecision::Delivered
             } else {
@@ -52,6 +53,7 @@ impl Probe {
         }
         let is_steady =
             delivered > rate * DELIVERED_FRACTION && queue_delay_ns < self.queue_delay_ns + rtt_min_ns / 32;
+        // If the queue grows or data falls behind, the path is already full, and a probe would only add delay.
         if self.intervals == 1 || !is_steady {
             *self = Self { intervals: 1, queue_delay_ns, before: None };
         } else if self.intervals >= STANDING_INTERVALS {

@@ -1,6 +1,6 @@
 //! The startup phase: the rate limit doubles every RTT until a queue builds up and the delivery rate stops growing.
 //! Delay alone is not enough to end it, because the kernel's smoothed RTT still reflects the handshakes. If no queue
-//! ever builds up, the path needs no pacing.
+//! ever builds up, startup does not end, and its limit stays ahead of the delivery rate.
 use crate::io::Time;
 
 use super::BACKLOGGED_INTERVALS;
@@ -84,6 +84,8 @@ impl Startup {
             ..
         } = interval;
         self.is_growing = arrived > self.peak * GROWING;
+        // The sender has paused before the path was full. The lanes keep their windows, so without a remembered rate
+        // the next job would start with a burst that builds a queue.
         if backlogged_intervals == 0 && self.backlogged_intervals >= BACKLOGGED_INTERVALS {
             self.previous = Some(self.peak);
         } else if self.previous.is_some_and(|previous| arrived > previous * SURPASSED) {
@@ -92,8 +94,11 @@ impl Startup {
         self.backlogged_intervals = self.backlogged_intervals.max(backlogged_intervals);
         self.peak = self.peak.max(arrived);
         let is_queued = queue_delay_ns > (rtt_min_ns / 4).max(QUEUE_NOISE_NS);
+        // A queue counts only once the delivery rate has stopped growing, because slow handshakes inflate the smoothed
+        // RTT. A delay of more than two RTTs counts regardless.
         let is_full = is_queued && !self.is_growing || queue_delay_ns > rtt_min_ns * 2;
         self.full = if is_full { self.full + 1 } else { 0 };
+        // Shortly after an app-limited period, the peak may show the sender's speed instead of the path's.
         if backlogged_intervals >= BACKLOGGED_INTERVALS
             && (self.full >= full_intervals_min || loss > LOSS_CERTAIN)
         {

@@ -11,13 +11,15 @@ use crate::io::Time;
 impl RateController {
     pub(super) fn steer(&mut self, interval_ns: Time, delivered: f64, queue_delay_ns: Time, loss: f64) {
         if self.backlogged_intervals == 0 {
-            // Start the next burst at a rate that was actually delivered. Skip this with cross traffic, because short
-            // jobs would lose every rate increase that they have gained.
+            // The rate may have been raised beyond any that the path has delivered, so the next burst starts lower.
+            // With cross traffic, this would take from short jobs every increase that they have gained.
             if !self.cross_traffic.is_present() {
                 self.rate = self.rate.min(self.delivered_long.value().max(self.bottleneck_rate * DRAIN));
             }
             self.reason = Reason::AppLimited;
         }
+        // The samples still reflect the app-limited period: the few lanes that sent saw delayed ACKs, which look like a
+        // queue. Steering by them would lower the rate to the sender's own speed.
         if self.backlogged_intervals < BACKLOGGED_INTERVALS {
             if let Some(carried) = self.cross_traffic.on_idle() {
                 (self.rate, self.bottleneck_rate) = (carried, carried);
@@ -28,6 +30,8 @@ impl RateController {
         self.scavenger.record(self.now, delivered);
         let is_contended =
             self.fairness == Fairness::Background && self.scavenger.is_present(delivered.max(self.latest));
+        // `background` accepts no ambient delay. Once it has yielded, its own lanes are slow enough to see delayed
+        // ACKs, which would keep it from rising again.
         let ack_delay_ns = if is_contended { self.ack_delay_ns(delivered) } else { 0 };
         let before_ns = self.queue_delay_ns;
         self.update_ambient_delay(delivered, queue_delay_ns);
@@ -40,18 +44,20 @@ impl RateController {
             .max(self.jitter.ambient_delay_ns().min(self.rtt_min_ns / 2))
             .max(lane_delay_ns);
         let mut bounds = Bounds::new(self.fairness, self.rtt_min_ns, ambient_delay_ns, ack_delay_ns);
-        // A wide range would hide the queue of a small buffer.
+        // A slow path needs a wider range, but a range that is wide for its buffer would hide the queue.
         let width_ns = self.segments_ns(RANGE_SEGMENTS).min(self.deepest_queue_ns / 4);
         bounds.high_ns = bounds.high_ns.max(bounds.low_ns + width_ns);
         let Bounds { low_ns: low, high_ns: high } = bounds;
+        // This bypasses `cut_rate`, which would find that the other flows' queue does not drain, and undo its cuts.
         if is_contended && queue_delay_ns > high {
             return self.yield_to_others();
         }
         if self.share_with_cross_traffic(interval_ns, delivered, queue_delay_ns, loss) {
             return;
         }
-        // Predict the delay for data sent now by assuming that the queue shrinks as much as in the last interval. Until
-        // half of the queue has drained, a decrease may be only jitter.
+        // The samples lag, so cutting until they show a short queue would leave the link idle. Predict the delay of
+        // data sent now by assuming that the queue shrinks as much as in the last interval. Until half of the queue has
+        // drained, a decrease may be only jitter.
         let next_ns = queue_delay_ns.saturating_sub(before_ns.saturating_sub(queue_delay_ns));
         let has_shrunk = self.drain.is_some_and(|drain| queue_delay_ns <= drain.queue_delay_ns / 2);
         let is_draining = self.draining && has_shrunk && next_ns <= high;
@@ -61,6 +67,7 @@ impl RateController {
         }
         self.drain = None;
         if core::mem::take(&mut self.draining) {
+            // The rate was below the bottleneck rate only to drain the queue.
             self.rate = self.rate.max(self.bottleneck_rate);
             self.probe = Probe::default();
         } else if queue_delay_ns > low && self.rate > self.bottleneck_rate || self.probe.is_running() {
@@ -70,6 +77,7 @@ impl RateController {
             self.probe = Probe::default();
             let gain = if is_contended && self.scavenger.may_return() { GAIN_MODEST } else { self.gain() };
             let lead = LEAD_MAX.max(1.0 + gain);
+            // A rate far above the delivery rate would be untested, and would flood the buffer once the lanes use it.
             self.rate = (self.rate * (1.0 + gain)).min(self.delivered.value() * lead);
             self.reason = Reason::Headroom;
         }
@@ -103,12 +111,15 @@ impl RateController {
             least_ns: queue_delay_ns,
             expected_drop_ns: 0.0,
             latest: [self.rate; 2],
+            // The first cut has no earlier cut to wait for.
             intervals: EFFECT_INTERVALS,
         };
         let drain = self.drain.get_or_insert(initial);
         drain.advance(interval_ns, self.rate, delivered);
         drain.least_ns = drain.least_ns.min(queue_delay_ns);
         if queue_delay_ns > high && drain.has_failed(queue_delay_ns, self.rtt_min_ns) {
+            // The queue is not ours, so the cuts are undone. The bottleneck rate was estimated from the same delay, so
+            // it is moved up to let the rate rise again.
             self.ambient_delay_ns = drain.least_ns;
             self.rate = self.rate.max(drain.rate);
             self.bottleneck_rate = self.rate * LEAD_MAX;
@@ -123,11 +134,13 @@ impl RateController {
         drain.intervals = 0;
         // With a standing queue, the delivery rate equals the bottleneck rate.
         self.bottleneck_rate = delivered.max(self.latest);
-        // If the buffer is nearly full, the delay understates the excess.
+        // A slow path drains its queue over four of its long samples, so that noise does not cause a deep cut. If the
+        // buffer is nearly full, the delay understates the excess, and the queue is drained within four RTTs.
         let has_room = queue_delay_ns < self.deepest_queue_ns / 2;
         let drain_ns = 4 * if has_room { self.feedback_ns() } else { self.rtt_min_ns };
         let excess = queue_delay_ns.saturating_sub(low) as f64 / drain_ns as f64;
-        // Low delay with a low delivery rate means that the lanes are pausing by themselves, as in BBR's ProbeRTT.
+        // A low delivery rate with little delay means that the lanes are pausing by themselves, as in BBR's ProbeRTT.
+        // The path is not slower then, so the rate falls by at most 15 %.
         let is_ours = queue_delay_ns > self.rtt_min_ns / 4 || self.is_lossy(loss);
         let least = self.rate * if is_ours { 0.5 } else { 0.85 };
         let cut = (self.bottleneck_rate * (1.0 - excess.clamp(CUT_MIN, CUT_MAX))).max(least);
@@ -147,6 +160,7 @@ impl RateController {
                 self.reason = Reason::Headroom;
             }
             ProbeDecision::Full => {
+                // The path is full, so the delay that was accepted as ambient may be our own queue.
                 self.ambient_delay_ns = 0;
                 self.bottleneck_rate = delivered;
                 self.rate = self.rate.min(delivered * DRAIN);
@@ -161,8 +175,8 @@ impl RateController {
         loss > LOSS_JUMP && loss > self.loss * 4.0
     }
 
-    /// The next rate increase. It is small near the last known bottleneck rate. At any other rate, it doubles with each
-    /// step.
+    /// The next rate increase. It is small near the last known bottleneck rate, because a queue is likely to form
+    /// there. At any other rate it doubles with each step, so that freed capacity is found quickly.
     fn gain(&mut self) -> f64 {
         let initial = GAIN_INITIAL.max(self.gain_min());
         if self.rate > self.bottleneck_rate * 0.94 && self.rate < self.bottleneck_rate * 1.06 {
@@ -178,6 +192,7 @@ impl RateController {
     /// The least rate increase that a sample can show. On a slow path, a smaller one adds less than a segment to an
     /// interval, and the path would need many seconds to take up capacity that another sender has freed.
     pub(super) fn gain_min(&self) -> f64 {
+        // A small buffer would drop the additional segments of a larger step.
         if !self.has_deep_buffer() {
             return 0.0;
         }
