@@ -35,6 +35,7 @@ impl Arbiter {
     /// The claim of a peer's job, as far as this node honours the peer's statement.
     pub(super) fn claim(&self, incoming: &PeerJob) -> Claim {
         let mut claim = Claim::of_peer_job(incoming);
+        // Statements are untrusted. Without this bound, a peer that always claims urgency would keep the whole link.
         if self.debt_s(&incoming.peer) >= DEBT_MAX_S {
             claim.job.deadline = None;
             claim.job.priority = claim.job.priority.min(Priority::Normal);
@@ -48,7 +49,7 @@ impl Arbiter {
         claim
     }
 
-    /// Returns the leases that are new or due for renewal. `shares` is parallel to `claims`, which include `jobs`.
+    /// Returns the leases that are new or due for renewal. The claims of `round` include those of `jobs`.
     pub(super) fn answer<'a>(
         &mut self,
         jobs: &[&'a PeerJob],
@@ -64,6 +65,8 @@ impl Arbiter {
             let Some(at) = round.claims.iter().position(|claim| claim.key == key) else { continue };
             let consent = self.consent(incoming, &round.claims[at], round, &admitted);
             if consent == Consent::Given {
+                // The claim is marked as promised only in the next round, but the other jobs of this round must already
+                // respect it.
                 admitted.push(key);
                 self.consented_at.insert((incoming.peer.clone(), incoming.peer_job), round.now);
             }
@@ -94,6 +97,7 @@ impl Arbiter {
         if !wants_promise(incoming) {
             return Consent::Undecided;
         }
+        // The peer may already have made its promise, so consent is not judged again.
         if claim.is_promised() {
             return Consent::Given;
         }
@@ -106,8 +110,8 @@ impl Arbiter {
                 return Consent::Refused;
             }
         }
-        // A new promise would take the link from an earlier deadline as soon as it ran short of slack. One that was
-        // made in an earlier attempt may do so.
+        // A promise takes the link from an earlier deadline as soon as it runs short of slack, so a new one must fit
+        // behind those deadlines. A promise from an earlier attempt is exempt, because it was already made.
         let is_new = !self.consented_at.contains_key(&(incoming.peer.clone(), incoming.peer_job));
         let goes_first = |other: &&Claim| {
             let is_earlier = other.job.deadline.is_some_and(|it| it.due_in_s < deadline.due_in_s);

@@ -63,6 +63,8 @@ impl Direction {
             let is_held_back = share.cap.is_some()
                 || share.weight.is_some_and(|weight| weight < weight_max)
                 || claims[at].job.rate_max.is_finite();
+            // A claim that is held back may move nothing for seconds. If that counted as idle, it would leave the queue
+            // and lose its cap.
             if let Some(counter) = self.counters.get_mut(&claims[at].key).filter(|_| is_held_back) {
                 counter.active_s = now_s;
             }

@@ -198,6 +198,7 @@ fn part_leases(
         let cap = |round: &Round| round.share(Key::Part(key)).cap.map(|cap| leased_rate(cap, 0));
         let lease = Lease { send_bytes_per_s: cap(up), receive_bytes_per_s: cap(down), duration: LEASE };
         capped.extend(lease.send_bytes_per_s.or(lease.receive_bytes_per_s).map(|_| key));
+        // A part that is no longer capped gets one more lease, so that it need not wait for its cap to expire.
         if capped.contains(&key) || before.contains(&key) {
             leases.push((key, lease));
         }

@@ -45,12 +45,15 @@ pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> 
     let is_refused =
         is_over_limit || matches!(quote.feasibility, Feasibility::AtRisk | Feasibility::Infeasible);
     let (state, reason) = match quote.feasibility {
+        // Compression may still make the job fit, so a refusal needs a sample of its data.
         _ if is_refused && !job.size.is_ratio_known => {
             (DeadlineState::Unknown, "it is not known yet how well its data compresses".to_owned())
         }
+        // Configured limits are certain, so they refute a deadline even without a forecast.
         _ if is_over_limit => {
             (DeadlineState::Infeasible, format!("{need}, but the bandwidth limits allow {}", megabits(limit)))
         }
+        // The forecast is only a lower bound, so it cannot show that the path is too slow.
         Feasibility::Infeasible if was_never_full && quote.bottleneck != Bottleneck::EarlierPromises => {
             too_slow.unwrap_or_else(|| {
                 (DeadlineState::Unknown, format!("{need}, and {path} has not been measured at that rate yet"))
@@ -59,6 +62,7 @@ pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> 
         Feasibility::Infeasible => {
             (DeadlineState::Infeasible, format!("{need}, which is too much for {bottleneck}"))
         }
+        // A scan can only add bytes, so an incomplete size is enough to refuse a deadline, but not to promise it.
         _ if !job.is_size_known => {
             (DeadlineState::Unknown, "its size is not known until the scan ends".to_owned())
         }

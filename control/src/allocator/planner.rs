@@ -55,6 +55,7 @@ impl Planner {
         open.sort_by_key(|(at, _)| before.get(&jobs[*at].id));
         let mut outlooks = Vec::new();
         for (at, due_in_s) in open {
+            // Each round judges at least one deadline, so that all get their turn however slow the checks are.
             if !outlooks.is_empty() && start.elapsed() > JUDGING_TIME_MAX {
                 break;
             }

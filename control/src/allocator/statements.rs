@@ -44,6 +44,7 @@ impl Statements {
         now: Duration,
     ) -> Option<Outlook> {
         let stated = self.jobs.entry(job.id).or_default();
+        // Only a new promise needs consent, because an existing one is never withdrawn.
         if outlook.state != DeadlineState::Feasible || job.claim.is_promised() {
             stated.feasible_since = None;
             return Some(outlook);
@@ -58,7 +59,7 @@ impl Statements {
             Some(Consent::Refused) => {
                 instead(DeadlineState::AtRisk, format!("{peer} has promised its link to other transfers"))
             }
-            // A peer whose control is down schedules nothing, and so has nothing to object with.
+            // The peer's control seems to be down. It then schedules nothing, so this node promises alone.
             None if stated.first_at.is_some_and(|first_at| now >= first_at + ANSWER_TIMEOUT) => Some(outlook),
             Some(Consent::Undecided) | None if waited < SILENT_WAIT => None,
             Some(Consent::Undecided) | None => instead(

@@ -50,6 +50,7 @@ pub fn check_deadline(queue: &Queue, job: &Job, due_in_s: f64) -> Quote {
     let (uplink, path) = (&queue.uplink, &queue.paths[job.path].link);
     let low = queue.reservable(Link::low);
     let alone_s = Schedule::new(&[*job], &low).finish_s[0];
+    // If a refused job would be in time on its own, no link is too slow: the earlier promises are the cause.
     let is_refused = matches!(feasibility, Feasibility::AtRisk | Feasibility::Infeasible);
     let bottleneck = if is_refused && alone_s <= due_in_s {
         Bottleneck::EarlierPromises
@@ -116,6 +117,8 @@ impl Calendar {
     /// Bisects between zero and a deadline that fits. The result always fits. If paths limit some jobs, fitting is not
     /// strictly monotonic in the deadline, and an earlier one may exist.
     fn earliest_s(&self, job: &Job, known_to_fit_s: Option<f64>) -> Option<f64> {
+        // The search needs a deadline that fits. Behind all promises the job delays none of them, but EDF puts it there
+        // only if its deadline is no earlier than the last of theirs.
         let behind_all = self.finish_at_position(job, self.jobs.len()).filter(|finish| finish.is_finite());
         let behind_all = behind_all.map(|finish| finish.max(self.jobs.last().map_or(0.0, due_s)));
         let mut fitting = known_to_fit_s.into_iter().chain(behind_all).reduce(f64::min)?;

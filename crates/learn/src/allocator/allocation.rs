@@ -78,6 +78,7 @@ fn allocate_by_index(queue: &Queue, weights: &Weights, ledger: &mut Ledger) {
     let selection = Selection::new(queue, weights);
     let plain: Vec<usize> =
         (0..queue.jobs.len()).filter(|job| queue.jobs[*job].due_in_s().is_none()).collect();
+    // Without deadlines, the weighted shares alone keep every priority from starving.
     if plain.len() < queue.jobs.len() {
         reserve(queue, protected(queue, &selection.served, &plain), ledger);
         grant_floor(queue, &selection, &plain, ledger);
@@ -85,11 +86,12 @@ fn allocate_by_index(queue: &Queue, weights: &Weights, ledger: &mut Ledger) {
         ledger.fill(selection.served);
         ledger.fill(selection.given_up);
     }
+    // If there are deadlines, this grants only the capacity that their paths and limits keep them from using.
     ledger.share(plain, priority_share);
 }
 
-/// The served deadlines that get their rates before the jobs without a deadline do: the promises, those whose priority
-/// is not lower than any such job's, and all that go before them.
+/// The served deadlines that get a reservation. These are the promises, and the deadlines that no job without a
+/// deadline outranks in priority. All earlier deadlines are included too, because the EDF schedule serves them first.
 fn protected<'a>(queue: &Queue, served: &'a [usize], plain: &[usize]) -> &'a [usize] {
     let highest = plain.iter().map(|job| queue.jobs[*job].priority).max();
     let is_protected = |job: &usize| {
@@ -109,7 +111,8 @@ fn grant_floor(queue: &Queue, selection: &Selection, plain: &[usize], ledger: &m
     let entitled_late: Vec<usize> = lowest_of(&selection.given_up);
     let mut floor = queue.capacities(Link::current);
     floor.uplink *= FLOOR_SHARE;
-    // On a path that other jobs use too, the floor is a share of that path.
+    // The floor of a fast uplink could take the whole of a slow path. If other jobs use that path too, the floor is
+    // therefore limited to a share of the path.
     let higher = plain.iter().chain(&selection.given_up).filter(|job| priority(job) > lowest);
     for other in selection.served.iter().chain(higher) {
         let path = queue.jobs[*other].path;
@@ -124,6 +127,8 @@ fn grant_floor(queue: &Queue, selection: &Selection, plain: &[usize], ledger: &m
 /// Grants jobs without a deadline their fair share of what the reservations leave, so that a distant deadline does not
 /// starve them.
 fn grant_plain_shares(queue: &Queue, plain: &[usize], ledger: &mut Ledger) {
+    // The shares are computed among all jobs, but granted only to those without a deadline. The deadlines' part stays
+    // spare, so that it can be handed out in EDF order.
     let mut trial = ledger.clone();
     trial.share(0..queue.jobs.len(), priority_share);
     for job in plain {

@@ -87,6 +87,8 @@ impl Claim {
 
 /// The rate per unit of weight at which the claims use up `spare`, or infinity if they cannot.
 fn water_level(claims: &[Claim], mut spare: f64) -> f64 {
+    // The total rate is piecewise linear in the level: a claim adds its weight to the slope from the level at which it
+    // exceeds its earlier grant, up to the level at which it reaches its bound.
     let mut slope_changes: Vec<(f64, f64)> = claims
         .iter()
         .flat_map(|c| [(c.least / c.weight, c.weight), (c.most / c.weight, -c.weight)])

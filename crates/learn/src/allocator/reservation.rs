@@ -8,7 +8,8 @@
 use super::ledger::Ledger;
 use super::queue::{Capacities, Job, Link, Queue};
 
-/// Grants the jobs in `order` the rates at which all of them finish in good time. They never take the floor.
+/// Grants the jobs in `order` the rates at which all of them finish before their deadlines, with a margin. Reservations
+/// leave the floor, 5 % of each link, to the lowest priority.
 pub(super) fn reserve(queue: &Queue, order: &[usize], ledger: &mut Ledger) {
     let schedule = Schedule::of(queue, order, &queue.reservable(Link::sustained));
     // A job that is paced for its deadline would end exactly on it, with no time to flush its files or to recover from
@@ -18,6 +19,8 @@ pub(super) fn reserve(queue: &Queue, order: &[usize], ledger: &mut Ledger) {
     ledger.within(queue.reservable(Link::current), |ledger| {
         preempt(queue, ledger);
         schedule.grant(order, scale, ledger);
+        // Even the whole schedule is too slow for the margins. The links may be faster now than the schedule assumes,
+        // and the deadlines need that excess too.
         if scale > 1.0 {
             ledger.fill(order.iter().copied());
         }
@@ -89,7 +92,8 @@ impl Schedule {
         loads.fold(0.0, f64::max)
     }
 
-    /// Takes time quadratic in the number of jobs.
+    /// Simulates `jobs`, each of which takes all the capacity that those before it leave. This takes time quadratic in
+    /// the number of jobs.
     pub(super) fn new(jobs: &[Job], capacities: &Capacities) -> Self {
         let mut schedule = Self { finish_s: vec![f64::INFINITY; jobs.len()], first_rates: Vec::new() };
         let mut running: Vec<Running> = jobs
@@ -99,6 +103,7 @@ impl Schedule {
             .collect();
         let mut spare = capacities.clone();
         let mut now_s = 0.0;
+        // The rates change only when a job finishes, so each iteration advances to the next finish.
         while !running.is_empty() {
             spare.uplink = capacities.uplink;
             spare.paths.copy_from_slice(&capacities.paths);
@@ -111,9 +116,11 @@ impl Schedule {
                     (first, wait_s) = (position, job.left / job.rate);
                 }
             }
+            // Only the first rates are granted, because the scheduler runs again when a job ends.
             if schedule.first_rates.is_empty() {
                 schedule.first_rates = running.iter().map(|job| job.rate).collect();
             }
+            // No remaining job has any capacity, so their finish times stay infinite.
             if wait_s.is_infinite() {
                 break;
             }
@@ -135,8 +142,9 @@ struct Running {
 
 /// Reservations run this much faster than the deadlines require, so that a dip in the rate can be absorbed.
 const HEADROOM: f64 = 1.25;
-/// A reservation aims to finish this long before the deadline, but not before the given share of the time until then.
+/// A reservation aims to finish this long before the deadline.
 const MARGIN_S: f64 = 10.0;
+/// The target is at least this share of the time until the deadline, so that it stays positive for a near deadline.
 const TARGET_SHARE_MIN: f64 = 0.1;
 /// A promise has slack while the time until its deadline exceeds this multiple of the time that it needs.
 pub(super) const SLACK_FACTOR: f64 = 1.05;

@@ -91,6 +91,8 @@ impl<'a> FitTest<'a> {
         let is_kept =
             |(job, finish_s): (&usize, f64)| self.latest_s[*job].is_none_or(|latest_s| finish_s <= latest_s);
         let has_promise = order.iter().any(|job| self.latest_s[*job].is_some());
+        // A deadline without a promise is worth trying at the median forecast. A promise must not be put at risk for
+        // it, so the promises are checked again at the cautious capacities.
         finishes(&self.expected).all(is_in_time) && (!has_promise || finishes(&self.cautious).all(is_kept))
     }
 }

@@ -1,6 +1,6 @@
 //! Enforces the allocation on one direction of a real node, whose capacity and bottlenecks are not known.
 //!
-//! Jobs on one path get weights, which never idle a link. Only rate caps can move bandwidth between paths, and a cap
+//! Jobs on one path get weights, which rarely idle a link. Only rate caps can move bandwidth between paths, and a cap
 //! wastes capacity unless the paths have a common bottleneck. Steering assumes that they have one, so that it can act
 //! before anything is measured, and corrects that assumption in two ways:
 //!
@@ -91,6 +91,7 @@ impl Steering {
         let capacity = self.planning_capacity(now_s, queue);
         let states: Vec<&PathState> = peers.iter().map(|peer| &self.paths[peer]).collect();
         let plan = Plan::new(queue, &states, capacity, rule);
+        // A cap can waste capacity, so none is set if weights or TCP's own sharing give the right result.
         let is_contested = peers.len() > 1 && needs_ranking(queue);
         if is_contested && !self.is_probing && self.is_probe_due(now_s, queue, peers, &plan) {
             self.is_probing = true;
@@ -122,6 +123,7 @@ impl Steering {
             path.used_s = now_s;
             path.required_rate = required_rate(queue.jobs.iter().filter(|job| job.path == at));
         }
+        // A path is remembered between its jobs, but only until its measurements would be due for a probe anyway.
         self.paths.retain(|_, path| now_s - path.used_s < PROBE_INTERVAL_S);
         self.sharing.retain(|peer| peers.len() > 1 && peers.contains(peer));
         for path in self.paths.values_mut() {
@@ -150,6 +152,7 @@ impl Steering {
         if self.capacity.peak() >= LIMIT_BINDS * queue.uplink.rate {
             return false;
         }
+        // The effect of caps on a new path cannot be judged without its uncapped rate, so it is probed sooner.
         let has_new_path = peers.iter().any(|peer| self.paths[peer].open_rate.is_none());
         let interval_s = if has_new_path { NEW_PATH_INTERVAL_S } else { PROBE_INTERVAL_S };
         if self.probed_s.is_some_and(|probed_s| now_s - probed_s < interval_s) {
@@ -220,11 +223,13 @@ impl Steering {
             // Until the link is measured, the plan assumes more than the link has carried.
             let planned = if is_negligible { 0.0 } else { benefit_of_doubt * planned.min(capacity) };
             match path.check(now_s, planned) {
+                // The link has capacity that the path does not take, so the path has its own bottleneck.
                 Progress::Stuck if has_spare => {
                     is_unshared |= gain.is_some_and(|gain| gain < SHIFT_MIN * path.rate());
                     path.set_ceiling(now_s);
                 }
-                // On a full link, the capped paths still send what they had queued.
+                // On a full link, a shortfall proves nothing: the capped paths may still be sending what they had
+                // queued.
                 Progress::Stuck | Progress::Normal => {}
                 Progress::Fallen => has_fallen = true,
             }
@@ -234,11 +239,13 @@ impl Steering {
             self.capacity.restart();
             self.paths.values_mut().for_each(PathState::forget_rates);
         } else if is_unshared {
-            // Testing the paths one by one would idle most of a hub's downlink for minutes.
+            // A stuck path gained nothing from the caps, so there is probably no common bottleneck. Testing the other
+            // paths one by one would idle most of a hub's downlink for minutes.
             let content =
                 self.paths.iter_mut().filter(|(peer, path)| peers.contains(peer) && path.is_content());
             content.for_each(|(_, path)| path.infer_ceiling(now_s));
         } else if has_gained && !has_spare {
+            // The caps have moved bandwidth to another path and the link is still full, so the paths share it.
             self.sharing = peers.to_vec();
         }
     }
@@ -271,7 +278,9 @@ const NEW_PATH_INTERVAL_S: f64 = 10.0;
 const SHIFT_MIN: f64 = 0.08;
 /// The link has spare capacity below this share of its peak rate.
 const FULL: f64 = 0.92;
+/// A path whose deadlines depend on the caps is compared with only this share of its allocation.
 const DOUBT: f64 = 0.85;
+/// An allocation below this share of the capacity is too small to check, unless it exceeds the path's uncapped rate.
 const MEASURABLE: f64 = 0.15;
 /// A configured limit is the bottleneck once this share of it is used.
 const LIMIT_BINDS: f64 = 0.8;

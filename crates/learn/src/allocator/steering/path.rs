@@ -85,6 +85,7 @@ impl PathState {
         if now_s - shortfall.since_s < SETTLE_S {
             Progress::Normal
         } else if self.ceiling.is_some() || rate < SHORT * shortfall.first_rate {
+            // The path is short of a rate that it has already reached, so its link has become slower.
             Progress::Fallen
         } else {
             Progress::Stuck
@@ -108,8 +109,8 @@ impl PathState {
         }
     }
 
-    /// The first verdict holds only briefly, because rates are erratic after a start. Later ones hold twice as long each
-    /// time, because each test idles a part of the link.
+    /// How long a new ceiling holds. The first is brief, because rates are erratic after a start. Later ones hold twice
+    /// as long each time, because each test idles a part of the link.
     fn hold_s(&self) -> f64 {
         match self.ceilings {
             0 => FIRST_CEILING_S,

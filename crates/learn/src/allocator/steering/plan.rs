@@ -32,7 +32,8 @@ impl Plan {
             let link = &mut queue.paths[at].link;
             link.rate = link.rate.min(state.ceiling());
             demands[at] = demands[at].min(link.rate);
-            // A path that is in no hurry can grow step by step, so little is set aside for it at a time.
+            // A path that meets its deadlines without caps can grow step by step. Allocating it only a little more than
+            // it carries bounds the waste if it cannot grow.
             if state.is_content() {
                 link.rate = link.rate.min(within_reach(state.rate().max(open_rate), capacity));
             }
@@ -61,7 +62,9 @@ impl Plan {
         let all = || 0..self.paths.len();
         let fastest_bounded =
             all().filter(|at| self.is_bounded[*at]).map(|at| self.paths[at]).fold(0.0, f64::max);
-        // TCP shares about equally, so without a cap this path would take bandwidth from a faster bounded one.
+        // A bounded path needs no cap, because its own bottleneck or limit holds it back. Of the others, the most
+        // urgent stays uncapped, unless it would take bandwidth from a faster bounded path, as TCP shares about
+        // equally.
         let uncapped = all().filter(|at| !self.is_bounded[*at]).max_by(by_claim);
         let uncapped = uncapped.filter(|at| self.paths[*at] >= fastest_bounded);
         // A capped job sends slightly less than its cap. If all are capped, the measured capacity would keep falling.
@@ -99,6 +102,7 @@ impl Plan {
         let selection = Selection::new(&self.queue, &Weights::HEURISTIC);
         let endangered = short_of_slack(&self.queue, &selection.served, slack_min_s);
         let is_promised = |job: &usize| self.queue.jobs[*job].deadline.is_some_and(|it| it.is_promised);
+        // Unlike the other deadlines, a promise is never risked for a measurement.
         if endangered.iter().any(is_promised) {
             return false;
         }
@@ -150,7 +154,8 @@ struct Group {
     has_deadline: bool,
 }
 
-/// The queue on a link of `capacity`. Forecasts only set how much lower than that the rate may turn out to be.
+/// The queue on a link of the measured `capacity`. The configured forecast contributes only the ratio of its low end to
+/// its median.
 fn at_capacity(configured: &Queue, capacity: f64) -> Queue {
     let ratio = configured.uplink.forecast.map_or(1.0, |forecast| forecast.low / forecast.median);
     let low = capacity * bounded(ratio).clamp(LOW_SHARE_MIN, 1.0);
