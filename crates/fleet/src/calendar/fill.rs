@@ -51,12 +51,14 @@ impl Calendar {
             while now_s < slot.end_s && !running.is_empty() {
                 let promised = running.partition_point(|it| matches!(it.job.rank, Rank::Promised { .. }));
                 let (promised, shared) = running.split_at_mut(promised);
+                // Admission must leave the floor free even if no job uses it yet, because such a job may start later.
                 let floor = if level == Level::Low || !shared.is_empty() { FLOOR_SHARE } else { 0.0 };
                 allocate(promised, shared, &slot.rates[level as usize], floor);
                 // Each event costs a pass over all jobs, so many jobs that share the links end in batches.
                 let batch_s = if shared.len() > EXACT_SHARED_MAX { BATCH_SHARE * now_s } else { 0.0 };
                 let step_s =
                     first_end_s(promised).min(first_end_s(shared).max(batch_s)).min(slot.end_s - now_s);
+                // No job advances and no limit will change, so the remaining jobs never end.
                 if step_s.is_infinite() {
                     return ends;
                 }
@@ -91,6 +93,7 @@ fn allocate(promised: &mut [Running], shared: &mut [Running], rates: &[f64], flo
             speed(running.job, |link| (shares[link] * weight).min(free[link]));
         take(running.job, running.speed, &mut free);
     }
+    // The jobs are sorted by ascending weight, so the heaviest is the first to get the unused capacity.
     for running in shared.iter_mut().rev() {
         let (more, _) = speed(running.job, |link| free[link]);
         take(running.job, more, &mut free);
@@ -117,7 +120,7 @@ fn speed(job: &Job, available: impl Fn(usize) -> f64) -> (f64, Constraint) {
             limit = (rate / load.bytes, Constraint::Link(load.link));
         }
     }
-    // An incoming transfer loads only a downlink.
+    // An incoming transfer lists no uplinks, so the term of all uplinks would stop it.
     if job.is_incoming() {
         return limit;
     }
@@ -133,6 +136,7 @@ fn take(job: &Job, speed: f64, free: &mut [f64]) {
         links().for_each(|&link| free[link] *= kept.max(0.0));
     }
     if speed > 0.0 {
+        // Only the origins can send the first copy of a piece. Any sender can provide the further copies.
         take_from(&[&job.origins], speed * job.origin_bytes, free);
         take_from(&[&job.origins, &job.forwarders], speed * (job.total_bytes - job.origin_bytes), free);
         for load in &job.downlinks {

@@ -62,6 +62,7 @@ impl Calendar {
         }
         let (mut origins, mut forwarders, mut downlinks) = (Vec::new(), Vec::new(), Vec::new());
         for (&site, receivers) in &sites {
+            // With a forwarder, each piece enters the site once. Without one, each receiver pulls its own copy.
             let bytes = receivers.forwarder_bytes.unwrap_or(receivers.other_bytes);
             if receivers.forwarder_bytes.is_some() {
                 if bytes > 0.0 { &mut forwarders } else { &mut origins }.push(uplink(site));
@@ -74,6 +75,7 @@ impl Calendar {
             // Only copies within a site remain. Its own network is not measured, and counts as fast as its connection.
             downlinks.push(Load { link: downlink(origin / 2), bytes: most_bytes });
         }
+        // The only receiving site has no other site to forward to, so its uplink adds nothing.
         if downlinks.len() == 1 {
             forwarders.clear();
         }

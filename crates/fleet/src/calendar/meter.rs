@@ -64,6 +64,7 @@ impl Meter {
     fn raise_lower_bound(&mut self, now_s: f64, bytes: f64) {
         let elapsed_s = now_s - std::mem::replace(&mut self.sampled_s, now_s);
         let rate = bytes / elapsed_s.max(SAMPLE_MIN_S);
+        // The link is idle, and the samples of a pause would lower the bound of the next busy period.
         if rate < TRAFFIC_MIN_BYTES_PER_S {
             self.recent = RecentRate::default();
             return;
@@ -76,6 +77,7 @@ impl Meter {
         let deviation = (seen.median / seen.low.max(1.0)).ln() / Z_95;
         let bound =
             Estimate { rate: seen.median, variance: deviation.powi(2), probes: 0, confirmed_s: now_s };
+        // Less traffic does not mean a slower link, so a recent bound yields only to one that is at least as high.
         let is_replaced = |old: Estimate| {
             old.probes == 0 && (!old.is_recent(now_s) || bound.forecast().low >= old.forecast().low)
         };
@@ -92,6 +94,8 @@ impl Meter {
                 estimate.update(now_s, rate, PROBE_GAIN);
                 estimate.probes = estimate.probes.saturating_add(1);
             }
+            // A lower bound may be far below the capacity, so the first probe replaces it instead of being averaged
+            // with it.
             Some(_) | None => self.estimate = Some(Estimate::probed(now_s, rate)),
         }
     }
@@ -119,6 +123,7 @@ impl Meter {
         // A lower bound must not decide on partners: a node that had little to forward would be given even less.
         let measured = forecast.filter(|it| !it.is_lower_bound).map_or(f64::INFINITY, |it| it.median as f64);
         let rate = measured.min(link.lowest_limit(unix_s as f64, unix_s as f64 + 1.0));
+        // A new planning rate can change the partners of every node, so small changes are not published.
         if self.planning_rate.is_none_or(|planned| (rate / planned).max(planned / rate) > REPLANNING_RATIO) {
             self.planning_rate = Some(rate.max(1.0)).filter(|rate| rate.is_finite());
         }

@@ -134,6 +134,8 @@ impl Calendar {
             locations.insert(name.clone(), Location { site, forwards: report.forwards });
             links[uplink(site)].push(report.uplink.clone());
             links[downlink(site)].push(report.downlink.clone());
+            // A transfer that has missed its deadline reserves nothing. Reports are untrusted, so their lists are
+            // bounded here too.
             let open = report.transfers.iter().filter(|transfer| transfer.deadline_ms > now_ms);
             transfers.extend(open.take(TRANSFERS_MAX).map(|transfer| Job::of_transfer(site, *transfer)));
             let open = report.incoming.iter().filter(|transfer| transfer.deadline_ms > now_ms);
@@ -164,6 +166,7 @@ impl Calendar {
             due.push((due_s, job.bytes_on_uplink(link)));
         }
         due.sort_by(|a, b| a.0.total_cmp(&b.0));
+        // In the order of deadlines, each order also waits for the bytes of all earlier ones.
         let mut bytes = 0.0;
         let rates = due.into_iter().map(|(due_s, more)| {
             bytes += more;

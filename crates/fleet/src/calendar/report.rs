@@ -96,8 +96,8 @@ impl Limit {
 }
 
 impl PromisedTransfer {
-    /// Reduces `transfers` to `count_max`, which is positive. The latest ones become one that has the earliest of their
-    /// deadlines.
+    /// Reduces `transfers` to `count_max`, which is positive. The latest ones are merged under the earliest of their
+    /// deadlines, so the result never reserves too little.
     pub fn merge(mut transfers: Vec<Self>, count_max: usize) -> Vec<Self> {
         transfers.sort_by_key(|transfer| transfer.deadline_ms);
         for later in transfers.split_off(transfers.len().min(count_max)) {
@@ -109,7 +109,8 @@ impl PromisedTransfer {
 }
 
 impl Link {
-    /// Takes traffic that does not yield to promises off the forecast. Orders still get a small part of a full link.
+    /// Lowers the forecast by the rate of traffic that does not yield to promises. The floor remains, because orders
+    /// still get a small part of a full link.
     pub fn subtract_cross_traffic(&mut self, bytes_per_s: u64) {
         let rest = |rate: u64| rate.saturating_sub(bytes_per_s).max((FLOOR_SHARE * rate as f64) as u64);
         if let Some(forecast) = &mut self.forecast {
