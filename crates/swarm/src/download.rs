@@ -68,6 +68,7 @@ impl Download {
             Input::Invalid { item, .. } => match item.piece() {
                 Some(piece) if self.verifying.remove(&piece) => self.want(local, piece),
                 Some(_) => {}
+                // Later segments cannot be verified without this one, so the fetch starts again from it.
                 None => self.segments = None,
             },
             Input::Participants(ref others) => {
@@ -87,6 +88,7 @@ impl Download {
     pub(crate) fn add_link(&mut self, local: &mut Local, member: Member, rtt: Time) {
         self.remove_link(local, member);
         let link = Link::new(member, self.source, rtt);
+        // The source may have restarted, and must not hand out pieces that this node already has.
         if link.is_source {
             for word in 0..local.held.word_count() {
                 if let bits @ 1.. = local.held.word(word) {
@@ -131,6 +133,7 @@ impl Download {
     }
 
     pub(crate) fn pieces_available(&self, local: &Local) -> u32 {
+        // The source has every piece, although it announces none at first.
         if self.links.iter().any(|link| link.is_source) {
             return local.pieces;
         }
@@ -161,11 +164,12 @@ impl Download {
         if !link.is_usable(local.now) || link.outstanding() >= depth.clamp(self.depth_min, PIPELINE_MAX) {
             return false;
         }
+        // The source chooses the piece, because only it knows which ones no forwarder has yet.
         if link.has_fresh && link.fresh_pending < fresh_max && self.known > 0 {
             link.request_fresh(local);
             return true;
         }
-        // The fresh pieces on their way are unknown, and any of them could be requested a second time.
+        // This node does not know which fresh pieces are on their way, so it could request one of them a second time.
         if link.fresh_pending > 0 {
             return false;
         }
@@ -187,6 +191,7 @@ impl Download {
 
     /// In the end game, withdraws a request that `links[index]` would serve much sooner, and returns its piece.
     fn reassign(&mut self, local: &mut Local, index: usize) -> Option<u32> {
+        // A late piece delays the order only near its end. Earlier, a reassignment would only waste bandwidth.
         if !local.is_manifest_complete || self.wanted.count() > END_GAME_PIECES {
             return None;
         }
@@ -212,6 +217,8 @@ impl Download {
             link.segments > local.segments
                 && from.map_or(link.is_usable(local.now), |from| from == link.member)
         });
+        // All later pieces wait for a segment, so a member that was late comes last. A forwarder is preferred to the
+        // source, whose uplink is needed for fresh pieces.
         let Some(link) = offering.min_by_key(|link| (link.late_segments, link.is_source, link.rtt)) else {
             return;
         };
@@ -256,6 +263,7 @@ impl Download {
         match notice {
             Notice::Segments(count) => link.segments = link.segments.max(count),
             Notice::Have { word, bits } => {
+                // The notice is untrusted, and a piece beyond the verified manifest must not enlarge the bitmap.
                 link.has.insert_bits(word, bits & mask_below(word, known));
                 link.first_word = link.first_word.min(word);
             }
@@ -299,6 +307,7 @@ impl Download {
             }
         }
         if let Some(piece) = item.piece() {
+            // The source chooses fresh pieces, so one may be a duplicate, or outside the verified manifest.
             if piece >= self.known || local.held.contains(piece) || !self.verifying.insert(piece) {
                 return;
             }

@@ -173,7 +173,8 @@ impl Link {
         now.saturating_sub(since) > (TIMEOUT_MIN << self.late_segments.min(8)).min(TIMEOUT_MAX)
     }
 
-    /// Whether the member answers keepalives but not its requests, as it does if its storage hangs.
+    /// Whether the member answers keepalives but not its requests, as it does if its storage hangs. Requests for fresh
+    /// pieces do not count, because the source may withhold those on purpose.
     pub(crate) fn is_stalled(&self, now: Time) -> bool {
         !self.pending.is_empty() && now.saturating_sub(self.head_since.max(self.progress_at)) > self.timeout
     }

@@ -69,6 +69,7 @@ impl Partners {
                 download.remove_link(local, to);
                 let backoff = self.backoffs.entry(to).or_default();
                 let pause = (BACKOFF_MIN << backoff.failures.min(8)).min(BACKOFF_MAX);
+                // The short pause must not replace a ban that is still in force.
                 (backoff.failures, backoff.until) =
                     (backoff.failures + 1, backoff.until.max(local.now + pause));
                 self.fallbacks.retain(|fallback| fallback.member != to);
@@ -91,6 +92,7 @@ impl Partners {
         self.default.retain(|member| participants.contains(member));
         self.fallbacks.retain(|fallback| participants.contains(&fallback.member));
         let source = self.config.source;
+        // Only the first receivers pull from the source, so that its number of links does not grow with the order.
         let is_near_source = usize::from(self.config.rank) < PARTNERS_MAX;
         if let Some(source) = source.filter(|source| is_near_source && participants.contains(source))
             && !self.default.contains(&source)
@@ -135,16 +137,19 @@ impl Partners {
         let is_down =
             |member: &&Member| download.link(**member).is_none() && self.backoffs.contains_key(member);
         let down = planned.iter().filter(is_down).count();
+        // More partners would not help if this node's own storage or rate limit stops the download.
         if download.is_self_limited() {
             self.advanced_at = Some(now);
         }
         let is_starved = now >= *self.advanced_at.get_or_insert(now) + STARVATION_TIMEOUT;
         if is_starved || self.fallbacks.len() < down {
             let Some(member) = self.choose_fallback(now, planned) else { return };
+            // The new fallback gets a full timeout to deliver before another is added.
             if is_starved {
                 self.advanced_at = Some(now);
             }
             self.fallbacks.push(Fallback { member, since: now });
+            // The oldest fallback is dropped, so that a starved receiver keeps trying other participants.
             if self.fallbacks.len() > down.max(EXTRA_LINKS_MAX) {
                 self.fallbacks.remove(0);
             }
@@ -153,14 +158,15 @@ impl Partners {
         let delivers = |member: &Member| {
             download.link(*member).is_some_and(|link| now < link.progress_at + STARVATION_TIMEOUT)
         };
+        // Until a planned partner delivers again, the fallbacks may be the only supply.
         let is_surplus = self.fallbacks.len() > down && planned.iter().any(delivers);
         if is_surplus && now >= self.fallbacks[0].since + FALLBACK_DURATION {
             self.fallbacks.remove(0);
         }
     }
 
-    /// Chooses a random participant. The source gets a chance that sends it about [`PARTNERS_MAX`] receivers if all of
-    /// them starve at once.
+    /// Chooses a random participant. The source is preferred with a probability that sends it about [`PARTNERS_MAX`]
+    /// receivers if all of them starve at once.
     fn choose_fallback(&mut self, now: Time, planned: &[Member]) -> Option<Member> {
         let is_free = |member: &Member| {
             !planned.contains(member)

@@ -9,6 +9,7 @@ use crate::{MILLISECOND, Time};
 pub(crate) fn rarest(links: &mut [Link], index: usize, wanted: &Bitmap, random: &mut Random) -> Option<u32> {
     let link = &mut links[index];
     let end = link.has.word_count().min(wanted.word_count());
+    // The cursor keeps each pick from scanning the finished start of a large order again.
     while link.first_word < end && link.has.word(link.first_word) & wanted.word(link.first_word) == 0 {
         link.first_word += 1;
     }
@@ -19,6 +20,7 @@ pub(crate) fn rarest(links: &mut [Link], index: usize, wanted: &Bitmap, random: 
         if candidates == 0 {
             continue;
         }
+        // The source has every piece, so only the copies of forwarders show how far a piece has spread.
         let others = links.iter().filter(|other| !other.is_source && other.member != link.member);
         let (copies, rarest) = fewest_copies(candidates, others.map(|other| other.has.word(word)));
         if copies < best_copies {
@@ -39,7 +41,7 @@ pub(crate) fn rarest(links: &mut [Link], index: usize, wanted: &Bitmap, random: 
 
 /// The lowest number of copies among `candidates`, and the candidates that have it.
 fn fewest_copies(candidates: u64, holdings: impl Iterator<Item = u64>) -> (usize, u64) {
-    // `more_than[n]` holds the pieces with more than n copies.
+    // `more_than[n]` holds the pieces with more than n copies, so that 64 pieces are counted at once.
     let mut more_than = [0; COPIES_MAX];
     for held in holdings {
         let mut carried = held;
@@ -59,8 +61,10 @@ pub(crate) struct LateRequest {
 
 /// Finds the latest request of another link that `links[index]` would serve in less than half the time.
 pub(crate) fn latest_request(links: &[Link], index: usize, now: Time) -> Option<LateRequest> {
+    // A reassignment discards what has arrived of the piece, and the waits are estimates, so the gain must be large.
     let (mut latest, mut found) = (2 * links[index].next_wait(now) + REASSIGN_MARGIN, None);
     for (link, other) in links.iter().enumerate().filter(|(link, _)| *link != index) {
+        // A link serves its requests in order, so the last one that this link could serve waits longest.
         let Some(position) = other.pending.iter().rposition(|&piece| links[index].has.contains(piece)) else {
             continue;
         };

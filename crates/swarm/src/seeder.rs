@@ -65,6 +65,7 @@ impl Seeder {
                 self.first_fresh = self.first_fresh.min(first);
             }
             Input::Joined { from, forwards } => {
+                // The member may have restarted, so its old state is dropped. It reports its pieces again.
                 self.remove_receiver(from);
                 self.receivers.insert(from, Downstream { forwards, ..Downstream::default() });
             }
@@ -88,6 +89,7 @@ impl Seeder {
         let Some(receiver) = self.receivers.get_mut(&from) else { return };
         match request {
             Request::Fresh if receiver.requests < PIPELINE_MAX => receiver.requests += 1,
+            // No correct receiver has more requests outstanding.
             Request::Fresh => local.outputs.push_back(Output::Evict { from }),
             Request::Ready { is_complete, .. } => self.has_manifest_left |= is_complete && receiver.forwards,
             Request::Complete => (receiver.is_complete, self.has_delivered) = (true, true),
@@ -100,7 +102,8 @@ impl Seeder {
     fn handle_have(&mut self, now: Time, from: Member, word: u32, bits: u64) {
         let Some(receiver) = self.receivers.get_mut(&from) else { return };
         if !receiver.forwards {
-            // Pieces that are still fresh can only have come from the source.
+            // This receiver spreads nothing, so its pieces stay fresh. Those that are still fresh can only have come
+            // from the source, and count towards its delivery rate.
             self.throttle.count_delivered((bits & self.fresh.word(word)).count_ones());
             return receiver.has.insert_bits(word, bits);
         }
@@ -111,6 +114,7 @@ impl Seeder {
                 None => {}
                 Some(handout) if handout.to == from => self.throttle.count_delivered(1),
                 Some(handout) => {
+                    // A second receiver has the piece, which shows how fast the first one passes pieces on.
                     if let Some(first) = self.receivers.get_mut(&handout.to) {
                         first.spread_time = (3 * first.spread_time + (now - handout.at)) / 4;
                     }
@@ -120,7 +124,8 @@ impl Seeder {
         }
     }
 
-    /// The pieces that only this receiver had become fresh again.
+    /// Removes a receiver. If no other receiver has a piece that it was handed, that piece becomes fresh again. This
+    /// does not apply to a complete receiver, which closes its link to the source but keeps serving.
     fn remove_receiver(&mut self, member: Member) {
         let Some(receiver) = self.receivers.remove(&member) else { return };
         self.unspread.retain(|&piece, handout| {
@@ -140,9 +145,12 @@ impl Seeder {
         }
         if !self.is_exhausted && local.is_complete() && self.fresh.count() == 0 {
             self.is_exhausted = true;
+            // Recent pieces are announced after their grace period, or all receivers would request them from the
+            // source.
             let mut ripe = local.held.clone();
             self.recent.iter().for_each(|&(_, piece)| ripe.remove(piece));
             (0..ripe.word_count()).for_each(|word| upload.announce(local, word, ripe.word(word)));
+            // The waiting receivers must learn that no fresh piece will come, so that they choose their own.
             self.hand_out(local, upload);
         }
     }
@@ -157,11 +165,13 @@ impl Seeder {
             local.notify(to, Notice::NoFresh);
             return true;
         }
+        // A piece that only a slow forwarder has would delay all other receivers.
         if receiver.is_lagging && self.throttle.is_active() {
             return false;
         }
         let start = self.first_fresh.max(receiver.next_piece);
         let Some(piece) = self.fresh.first_from(start, &receiver.has) else {
+            // The request waits, because more pieces may become fresh or the receiver still lacks segments.
             if receiver.forwards || !local.is_complete() || ready < local.pieces {
                 return false;
             }
@@ -173,12 +183,14 @@ impl Seeder {
             }
             return false;
         };
+        // The receiver could not verify the piece yet, because it lacks its manifest segment.
         if piece >= ready {
             return false;
         }
         receiver.requests -= 1;
         local.outputs.push_back(Output::Upload { to, item: Item::Fresh(piece) });
         if !receiver.forwards {
+            // The piece stays fresh, because a forwarder still has to get it.
             receiver.next_piece = piece + 1;
             return true;
         }
@@ -213,12 +225,14 @@ impl Seeder {
             receiver.spread_time -= receiver.spread_time / 128;
             lags.insert(member, receiver.spread_time);
         }
+        // A receiver that passes nothing on never updates its average, so the age of its pieces counts too.
         for handout in self.unspread.values() {
             lags.entry(handout.to).and_modify(|lag| *lag = (*lag).max(now - handout.at));
         }
         let mut sorted: Vec<Time> = lags.values().copied().collect();
         sorted.sort_unstable();
         let limit = sorted.get(sorted.len() / 4).map(|typical| 2 * typical + LAG_MARGIN);
+        // A receiver that does not forward has no entry, and lags whenever there is a forwarder to prefer.
         for (member, receiver) in &mut self.receivers {
             receiver.is_lagging = limit.is_some_and(|limit| lags.get(member).is_none_or(|&lag| lag > limit));
         }

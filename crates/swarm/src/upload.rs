@@ -71,6 +71,7 @@ impl Upload {
             Request::Segment(index) if index < local.segments => {
                 local.outputs.push_back(Output::Upload { to, item: Item::Segment(index) });
             }
+            // This segment was never announced, so the member violates the protocol.
             Request::Segment(_) => local.outputs.push_back(Output::Evict { from: to }),
             Request::Piece(piece) if local.held.contains(piece) => {
                 local.outputs.push_back(Output::Upload { to, item: Item::Piece(piece) });
