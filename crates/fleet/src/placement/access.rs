@@ -84,6 +84,7 @@ impl View {
             return require(transfer.order != u64::MAX, || Denial::Duplicate);
         }
         let mut used = pool.stored.values().fold(0_u64, |sum, &bytes| sum.saturating_add(bytes));
+        // Reservations are not stored. Of the running orders, the one with the lower ID gets the space.
         for earlier in self
             .transfers
             .iter()

@@ -170,6 +170,7 @@ impl Holder {
             .transfers
             .iter()
             .filter(|transfer| transfer.author == *name && transfer.sources == [name.as_str()]);
+        // A running step may be a transfer whose order is not in the view yet.
         let mut transfers = own.count() + busy;
         let mut steps = Vec::new();
         for set in
@@ -217,7 +218,9 @@ impl Holder {
         } else if let Action::ReadBack { holder, serial, pieces } = &step.action {
             let result = match (outcome, memory.checks.get(holder).map(|check| check.result)) {
                 (Outcome::Done, _) => Checked::Passed { pieces: *pieces },
+                // A holder must not clear a failed read-back by refusing the next one.
                 (Outcome::Corrupt, _) | (_, Some(Checked::Corrupt)) => Checked::Corrupt,
+                // The time of the first refusal is kept, so that repeated refusals lead to distrust.
                 (_, Some(unanswered @ Checked::Unanswered { .. })) => unanswered,
                 (_, Some(Checked::Passed { .. }) | None) => Checked::Unanswered { since_ms: now_ms },
             };
@@ -254,35 +257,43 @@ struct Context<'a> {
 impl Context<'_> {
     fn decide(&self, on_disk: Option<&OnDisk>, memory: &mut Memory) -> Option<Action> {
         let own = self.set.copy_at(self.name);
+        // The disk is authoritative, so the record follows it. This also completes a step that a crash interrupted.
         let Some(on_disk) = on_disk else { return own.map(|_| Action::Withdraw) };
         if self.set.has_ended(self.view.agreed_ms) {
+            // No copy has to remain, so the deletion needs no witnesses.
             return Some(self.delete(&[]));
         }
         let Some(manifest) = &on_disk.manifest else { return own.map(|_| Action::Withdraw) };
-        // The record carries the damage across restarts.
+        // The record carries the damage across restarts. A repair or a passed verification changes `verified_ms`, which
+        // outdates every earlier report.
         let recorded = own.and_then(|own| own.record.damage.as_ref());
         let mut reports = on_disk.damage.iter().chain(recorded);
         let damage = reports.find(|damage| damage.verified_ms == on_disk.verified_ms).cloned();
         if recorded.is_some() && damage.is_none() {
-            // The copy was repaired. The other holders remember a failed read-back for as long as its record exists.
+            // The copy was repaired, and needs a new record: the other holders remember a failed read-back for as long
+            // as the old record exists.
             return Some(Action::Withdraw);
         }
         let is_damaged = damage.is_some();
+        // Release 0.2.0 does not know the damage field, but it does not count a copy without a digest.
         let manifest = if is_damaged { String::new() } else { manifest.clone() };
         let mut record = CopyRecord { manifest, damage, ..CopyRecord::default() };
         let Some(own) = own else { return Some(Action::Record { record, version: 0 }) };
         record.distrusts = self.distrusts(own, memory);
         record.move_to =
             own.record.move_to.clone().filter(|target| !is_damaged && self.is_move_alive(target, memory));
+        // The decisions below read the record, so it is brought up to date first.
         if record != own.record {
             return Some(Action::Record { record, version: own.version });
         }
         if is_damaged {
             return self.salvage(memory).or_else(|| self.release(own, memory));
         }
+        // A copy with another manifest can neither be passed on nor be used to check other copies.
         if !self.set.is_genuine(own) {
             return None;
         }
+        // A missing copy puts the data at risk, so a repair goes before moves, deletions and routine checks.
         let action = self.replace(own, memory).or_else(|| self.start_move(own));
         action.or_else(|| self.release(own, memory)).or_else(|| self.audit(memory))
     }
@@ -319,6 +330,7 @@ impl Context<'_> {
     fn replace(&self, own: &RecordedCopy, memory: &mut Memory) -> Option<Action> {
         let Self { view, set, name, .. } = *self;
         let present = || self.trusted(own, self.repair_after_ms).map(|copy| copy.holder.as_str());
+        // A stalled transfer does not count, or one faulty member could block the repair.
         let incoming = || {
             view.incoming(set)
                 .filter(|transfer| !transfer.is_stalled)
@@ -382,6 +394,7 @@ impl Context<'_> {
     /// Whether the move of a rebalance can still lead to the deletion of this copy.
     fn is_move_alive(&self, target: &str, memory: &Memory) -> bool {
         let set = self.set;
+        // Without witnesses this copy could never be deleted, so the move would only add a copy.
         if !self.view.can_witness_move(set, self.name, target) {
             return false;
         }
@@ -412,6 +425,7 @@ impl Context<'_> {
         if view.domain(set.policy.spread, name).is_none() && !is_moving && own.record.damage.is_none() {
             return None;
         }
+        // A witness must be able to verify its whole copy, and must not be about to give it up.
         let is_reliable = |copy: &&RecordedCopy| {
             view.is_staying(&copy.holder)
                 && !view.is_outdated(&copy.holder)
@@ -421,6 +435,7 @@ impl Context<'_> {
         // Copies that a rebalance has replaced come last. The sort is stable, so otherwise older copies are preferred.
         copies.sort_by_key(|copy| copy.record.move_to.as_ref().map(|target| set.copy_at(target).is_some()));
         let retained = view.sufficient(set, copies.iter().map(|copy| copy.holder.as_str()));
+        // Even a surplus copy stays while a running order reads from it, because an order's sources are fixed.
         let is_read = view.transfers.iter().any(|transfer| {
             transfer.set == set.id
                 && !transfer.is_stalled

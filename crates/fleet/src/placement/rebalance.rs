@@ -107,6 +107,7 @@ impl<'a> Plan<'a> {
             let best = targets.copied().find_map(|to| Some((self.best_copy(&held, from, to, mean)?, to)));
             match best {
                 Some((index, to)) => self.apply(index, from, to),
+                // No copy of this pool can move, but a less full pool may still have one that can.
                 None => drop(exhausted.insert(from)),
             }
         }
@@ -119,6 +120,7 @@ impl<'a> Plan<'a> {
         let gap = source.fill() - target.fill();
         let narrows = |index: &usize| {
             let change = bytes(index) as f64 * (1.0 / source.size + 1.0 / target.size);
+            // A move may reverse the gap, but must then at least halve it, or it would only shift the imbalance.
             change > 0.0 && change < 1.5 * gap
         };
         let possible: Vec<usize> =
@@ -178,7 +180,8 @@ impl<'a> Plan<'a> {
         names
     }
 
-    /// Whether `from` holds a copy that has no move yet.
+    /// Whether `from` holds a copy that has no move yet. No copy moves twice, which keeps the bytes moved close to the
+    /// excess.
     fn is_movable(&self, index: usize, from: &str) -> bool {
         let Planned { set, holders } = &self.sets[index];
         self.pools[from].may_move && holders.iter().any(|name| name == from) && set.copy_at(from).is_some()
@@ -188,6 +191,7 @@ impl<'a> Plan<'a> {
     fn fits(&self, index: usize, from: &str, to: &str) -> bool {
         let Planned { set, holders } = &self.sets[index];
         let domain = |name: &str| self.view.domain(set.policy.spread, name);
+        // Another move may fail or come later, so both the old and the new holders' domains count as occupied.
         let mut others =
             set.copies.iter().map(|copy| &copy.holder).chain(holders).filter(|name| *name != from);
         self.pools[to].room >= set.rule.bytes

@@ -88,6 +88,8 @@ impl Verifier {
     /// Notes the progress or the result of the running verification.
     pub fn handle_progress(&mut self, set: &str, progress: &Verification, now_ms: u64) {
         for request in self.requests_for(set) {
+            // A request that arrived after the start keeps waiting, because data that was already read may have been
+            // lost since.
             if matches!(request.answer, Some(Verification::Running(_))) {
                 request.answer = Some(progress.clone());
                 request.active_at_ms = now_ms;

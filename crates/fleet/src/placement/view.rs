@@ -246,6 +246,7 @@ impl View {
     /// The bytes that a member's pool can still take.
     pub(super) fn room(&self, member: &str) -> u64 {
         let Some(node) = self.nodes.get(member) else { return 0 };
+        // The file system may have less free space than the pool's configured size leaves.
         let in_pool = node.pool_bytes.saturating_sub(self.used_bytes(member));
         in_pool.min(node.free_bytes.saturating_sub(self.reserved_bytes(member)))
     }
