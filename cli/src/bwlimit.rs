@@ -1,4 +1,4 @@
-//! Warns about rates without a unit in `--bwlimit` and `dwcp limit`. DWCP reads `100000` and `10M` as bits per second,
+//! Warns about rates without a unit in `--bwlimit` and `dwcp transfers limit`. DWCP reads `100000` and `10M` as bits per second,
 //! but rsync reads them as KiB/s and MiB/s.
 
 /// Parses the limit of an order, which must have its units.

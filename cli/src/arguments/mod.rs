@@ -23,7 +23,6 @@ use std::time::Duration;
 
 use clap::builder::{StringValueParser, TypedValueParser};
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
-use dwcp_api::TransferId;
 use dwcp_sys::identity::STATE_DIRECTORY;
 
 use crate::units::parse_duration;
@@ -50,9 +49,9 @@ pub(crate) use placement::{ChangeDataset, Datasets, Evacuate, Rebalance, Store};
 pub(crate) use rollout::{Rollout, RolloutStart};
 pub(crate) use service::{Grant, Upgrade};
 pub(crate) use sync::{Check, Ls, Sync, Watches, WatchesCommand};
-use transfers::priority_parser;
 pub(crate) use transfers::{
-    AnyTransferId, Fetch, Following, Job, Progress, Send, Transfers, TransfersCommand, TransfersList,
+    AnyTransferId, ChangeTransfer, Fetch, Following, Job, Progress, Send, Transfers, TransfersCommand,
+    TransfersList,
 };
 pub(crate) use validate::Validate;
 
@@ -106,47 +105,28 @@ pub(crate) struct Global {
 pub(crate) enum Command {
     /// Run the node in the foreground: start both daemons and restart either if it dies
     Server(Server),
-    /// Make a destination equal to a source, with rsync's options; needs only ssh
+    /// Copy or mirror files with rsync's options; needs only ssh
     Sync(Sync),
-    /// Send files and directories to a peer
+    /// Send files or a stream to a peer; the node does the work
+    #[command(after_help = SEND_NOTES)]
     Send(Send),
-    /// Fetch files and directories from a peer
+    /// Fetch files from a peer; the node does the work
+    #[command(after_help = SEND_NOTES)]
     Fetch(Fetch),
     /// List the exports or the files of a peer
     Ls(Ls),
-    /// Compare two directories or files by content; exits 0 equal, 1 different, 6 not all could be read
+    /// Compare two directories or files by content
+    #[command(visible_alias = "diff", after_help = CHECK_NOTES)]
     Check(Check),
     /// List and remove the watches that `dwcp sync --watch --detach` has stored
     Watches(Watches),
-    /// List, show, follow and cancel transfers
+    /// List, follow, pause, limit and cancel transfers
     Transfers(Transfers),
-    /// Pause a transfer; data already received is kept
-    Pause {
-        /// Transfer ID
-        id: TransferId,
-    },
-    /// Resume a paused transfer
-    Resume {
-        /// Transfer ID
-        id: TransferId,
-    },
-    /// Change the priority of a transfer, even while it runs
-    Priority {
-        /// Transfer ID
-        id: TransferId,
-        /// Priority relative to other transfers with the same peer
-        #[arg(value_parser = priority_parser())]
-        priority: dwcp_api::Priority,
-    },
-    /// Limit the bandwidth of a transfer, even while it runs
-    Limit {
-        /// Transfer ID
-        id: TransferId,
-        /// Rate or schedule, such as 10Mbps, 'mon-fri@08:00,10Mbps mon-fri@18:00,off', or off
-        #[arg(value_name = "RATE|SCHEDULE")]
-        limit: String,
-    },
+    // The older spellings of `transfers pause` and the like.
+    #[command(flatten)]
+    ChangeTransfer(ChangeTransfer),
     /// Copy a file or directory from one member of the cluster to another
+    #[command(after_help = "Without a cluster, use `dwcp sync` or `dwcp send`.")]
     Copy(CopyOrder),
     /// Copy a file or directory from one member of the cluster to many
     Replicate(Replicate),
@@ -167,7 +147,8 @@ pub(crate) enum Command {
     /// Forward connections from a local address to a target through a peer
     #[command(subcommand)]
     Tunnel(Tunnel),
-    /// Show the node's status; exits 0 healthy, 1 degraded, 2 unhealthy, 3 unreachable
+    /// Show the node's status; exits 0 if it is healthy
+    #[command(visible_alias = "health", after_help = STATUS_NOTES)]
     Status(StatusArguments),
     /// Monitor rates, cores, peers and transfers live; q quits
     Top(Top),
@@ -177,15 +158,17 @@ pub(crate) enum Command {
         #[arg(long)]
         all: bool,
     },
-    /// Print per-core, node and eBPF counters, or compression statistics
+    /// Print counters, or statistics of compression, deadlines and more
     Stats(Stats),
     /// Show past performance, or past allocations of rates and lanes
     History(History),
     /// List the connections tracked by eBPF: bytes, rates, RTTs and retransmissions
     Flows(Flows),
     /// Diagnose problems with this host and node, and suggest fixes
+    #[command(after_help = NODE_CHECKS)]
     Doctor(Doctor),
     /// Run 52 checks and decide whether the node is fit for production; exits 0 GO, 1 NO-GO, 5 needs a waiver
+    #[command(after_help = NODE_CHECKS)]
     Validate(Validate),
     /// Inspect the node's internals
     #[command(subcommand)]
@@ -257,7 +240,7 @@ pub(crate) enum Command {
     Rollout(Rollout),
     /// Install a new package, and return to the current one unless the node is healthy within 90s or --timeout
     Upgrade(Upgrade),
-    /// Return to the version from before the last `dwcp upgrade`, keeping the transfers
+    /// Same as `upgrade --rollback`
     Rollback,
     /// Let the packaged service read or write a path, or preserve owners
     Grant(Grant),
@@ -369,6 +352,15 @@ pub(crate) enum Shell {
     Zsh,
     Fish,
 }
+
+const SEND_NOTES: &str = "-r, -l, -p and -t are the default. For rsync's defaults, or for a host that is not a peer, \
+use `dwcp sync`.";
+const CHECK_NOTES: &str = "\
+Exit codes: 0 equal   1 different   6 not all could be read
+To check the node instead of files, use `dwcp doctor` or `dwcp validate`.";
+const NODE_CHECKS: &str = "`dwcp doctor` finds faults and fixes, `dwcp validate` gives a verdict for production, \
+`dwcp config validate` checks a configuration file, and `dwcp check` compares files.";
+const STATUS_NOTES: &str = "Exit codes: 0 healthy   1 degraded   2 unhealthy   3 unreachable";
 
 const AFTER_HELP: &str = "\
 First steps:

@@ -43,11 +43,13 @@ pub(crate) enum StatsSubject {
     /// Bandwidth forecasts and their scores
     Prediction,
     /// Gossip between cluster members
-    Sync,
+    #[value(alias = "sync")]
+    Gossip,
     /// Cluster consensus
     Consensus,
     /// Deadlines, and how the uplink is shared
-    Placement,
+    #[value(alias = "placement")]
+    Deadlines,
 }
 
 /// Arguments of `status`.
@@ -56,6 +58,9 @@ pub(crate) struct StatusArguments {
     /// Refresh every 2s, or at the given interval
     #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "2s", value_parser = parse_duration)]
     pub(crate) watch: Option<Duration>,
+    /// Show the cluster instead, like `dwcp fleet --all`; the exit code then does not depend on health
+    #[arg(long, conflicts_with = "watch")]
+    pub(crate) fleet: bool,
 }
 
 /// Arguments of `history`.

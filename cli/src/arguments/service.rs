@@ -7,8 +7,11 @@ use clap::Args;
 #[derive(Debug, Args)]
 pub(crate) struct Upgrade {
     /// The new Debian package
-    #[arg(value_hint = clap::ValueHint::FilePath)]
-    pub(crate) package: PathBuf,
+    #[arg(value_hint = clap::ValueHint::FilePath, required_unless_present = "rollback")]
+    pub(crate) package: Option<PathBuf>,
+    /// Return to the version from before the last upgrade, keeping the transfers
+    #[arg(long, conflicts_with = "package")]
+    rollback: bool,
 }
 
 /// Arguments of `grant`.

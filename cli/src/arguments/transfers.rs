@@ -77,11 +77,11 @@ pub(crate) struct Job {
     /// prints the verdict
     #[arg(long, visible_alias = "deadline", value_name = "WHEN", value_parser = crate::deadline::parse)]
     pub(crate) by: Option<dwcp_api::Timestamp>,
-    /// Priority relative to the other transfers that share a link; `dwcp priority` changes it
+    /// Priority relative to the other transfers that share a link; `dwcp transfers priority` changes it
     #[arg(long, value_name = "PRIORITY", default_value = "normal", value_parser = priority_parser())]
     pub(crate) priority: Priority,
     /// Bandwidth limit: a rate such as 10Mbps, or a schedule such as '08:00,10Mbps 18:00,off'. A number without a unit
-    /// is bit/s, not KiB/s as in rsync. `dwcp limit` changes it
+    /// is bit/s, not KiB/s as in rsync. `dwcp transfers limit` changes it
     #[arg(long, value_name = "RATE|SCHEDULE", default_value = "", hide_default_value = true)]
     pub(crate) bwlimit: String,
     /// If a transfer with this KEY already exists, follow it instead of starting another. Up to 64 letters, digits,
@@ -158,6 +158,39 @@ pub(crate) enum TransfersCommand {
         id: TransferId,
         #[command(flatten)]
         following: Following,
+    },
+    #[command(flatten)]
+    Change(ChangeTransfer),
+}
+
+/// The subcommands of `transfers` that also exist at the top level.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ChangeTransfer {
+    /// Pause a transfer; data already received is kept
+    Pause {
+        /// Transfer ID
+        id: TransferId,
+    },
+    /// Resume a paused transfer
+    Resume {
+        /// Transfer ID
+        id: TransferId,
+    },
+    /// Change the priority of a transfer, even while it runs
+    Priority {
+        /// Transfer ID
+        id: TransferId,
+        /// Priority relative to other transfers with the same peer
+        #[arg(value_parser = priority_parser())]
+        priority: Priority,
+    },
+    /// Limit the bandwidth of a transfer, even while it runs
+    Limit {
+        /// Transfer ID
+        id: TransferId,
+        /// Rate or schedule, such as 10Mbps, 'mon-fri@08:00,10Mbps mon-fri@18:00,off', or off
+        #[arg(value_name = "RATE|SCHEDULE")]
+        limit: String,
     },
 }
 

@@ -1,4 +1,4 @@
-//! `dwcp cluster state` and `dwcp stats sync`: the state that cluster members exchange by gossip.
+//! `dwcp cluster state` and `dwcp stats gossip`: the state that cluster members exchange by gossip.
 use dwcp_api::{ClusterNodeState, ClusterState, NodeFreshness};
 
 use crate::context::Context;

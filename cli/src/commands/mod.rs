@@ -44,7 +44,7 @@ mod version;
 mod wait;
 mod watches;
 
-use dwcp_api::{AuditQuery, TransferChange};
+use dwcp_api::AuditQuery;
 
 use crate::arguments::{Auth, Cli, Command};
 use crate::context::Context;
@@ -72,16 +72,8 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Datasets { command } => fleet::placement::run(&context, command).await,
         Command::Rebalance(arguments) => fleet::placement::rebalance(&context, &arguments).await,
         Command::Orders(arguments) => fleet::orders::run(&context, arguments).await,
-        Command::Pause { id } => transfers::pause(&context, id).await,
-        Command::Resume { id } => transfers::resume(&context, id).await,
-        Command::Priority { id, priority } => {
-            let priority = Some(priority);
-            transfers::change(&context, id, TransferChange { priority, bandwidth_limit: None }).await
-        }
-        Command::Limit { id, limit } => {
-            let bandwidth_limit = Some(limit);
-            transfers::change(&context, id, TransferChange { priority: None, bandwidth_limit }).await
-        }
+        Command::ChangeTransfer(command) => transfers::change(&context, command).await,
+        Command::Status(arguments) if arguments.fleet => fleet::view::run(&context, true).await,
         Command::Status(arguments) => status::run(&context, arguments.watch).await,
         Command::Top(arguments) => top::run(&context, &arguments).await,
         Command::Stats(stats) => stats::run(&context, &stats).await,

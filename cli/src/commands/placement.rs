@@ -1,4 +1,4 @@
-//! `dwcp stats placement`: the outcomes of deadlines and placements, and the allocator's weights and caps.
+//! `dwcp stats deadlines`: the outcomes of deadlines and placements, and the allocator's weights and caps.
 use dwcp_api::{CopyStats, PlacementCounts, PlacementStats};
 
 use crate::context::Context;

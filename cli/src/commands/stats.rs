@@ -14,9 +14,9 @@ pub(super) async fn run(context: &Context, arguments: &Arguments) -> Result<Code
     match arguments.subject {
         Some(StatsSubject::Compression) => return compression(context, arguments.detailed).await,
         Some(StatsSubject::Prediction) => return super::prediction::run(context).await,
-        Some(StatsSubject::Sync) => return super::cluster_state::exchange(context).await,
+        Some(StatsSubject::Gossip) => return super::cluster_state::exchange(context).await,
         Some(StatsSubject::Consensus) => return super::cluster::stats(context).await,
-        Some(StatsSubject::Placement) => return super::placement::run(context).await,
+        Some(StatsSubject::Deadlines) => return super::placement::run(context).await,
         Some(StatsSubject::Transport) | None => {}
     }
     let stats = context.client()?.stats().await?;

@@ -1,9 +1,9 @@
-//! `dwcp transfers`: list, show, cancel, follow; and `dwcp pause`, `resume`, `priority`, `limit`.
+//! `dwcp transfers`: list, show, cancel, follow, pause, resume, priority and limit.
 use std::collections::HashSet;
 
 use dwcp_api::{Direction, Filter, IncomingId, Transfer, TransferChange, TransferId, TransferQuery};
 
-use crate::arguments::{AnyTransferId, Transfers, TransfersCommand, TransfersList};
+use crate::arguments::{AnyTransferId, ChangeTransfer, Transfers, TransfersCommand, TransfersList};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
@@ -22,6 +22,7 @@ pub(super) async fn run(context: &Context, arguments: Transfers) -> Result<Code,
         TransfersCommand::Show { id: AnyTransferId::Own(id) } => show(context, id).await,
         TransfersCommand::Show { id: AnyTransferId::Incoming(id) } => show_incoming(context, id).await,
         TransfersCommand::Cancel { id } => cancel(context, id).await,
+        TransfersCommand::Change(command) => change(context, command).await,
         TransfersCommand::Follow { id, following } => {
             progress::run(context, context.client()?, id, following, progress::Owner::Daemon).await
         }
@@ -121,17 +122,33 @@ async fn cancel(context: &Context, id: TransferId) -> Result<Code, CliError> {
     Ok(Code::Ok)
 }
 
-pub(super) async fn pause(context: &Context, id: TransferId) -> Result<Code, CliError> {
+pub(super) async fn change(context: &Context, command: ChangeTransfer) -> Result<Code, CliError> {
+    match command {
+        ChangeTransfer::Pause { id } => pause(context, id).await,
+        ChangeTransfer::Resume { id } => resume(context, id).await,
+        ChangeTransfer::Priority { id, priority } => {
+            change_share(context, id, TransferChange { priority: Some(priority), bandwidth_limit: None })
+                .await
+        }
+        ChangeTransfer::Limit { id, limit } => {
+            context.warn_if_unitless(&limit);
+            let bandwidth_limit = Some(bwlimit::portable(&limit));
+            change_share(context, id, TransferChange { priority: None, bandwidth_limit }).await
+        }
+    }
+}
+
+async fn pause(context: &Context, id: TransferId) -> Result<Code, CliError> {
     let transfer = context.client()?.pause_transfer(id).await?;
     if context.json {
         output::json(&transfer)?;
     } else {
-        context.note(&format!("transfer {id} is paused\n  resume it: dwcp resume {id}"));
+        context.note(&format!("transfer {id} is paused\n  resume it: dwcp transfers resume {id}"));
     }
     Ok(Code::Ok)
 }
 
-pub(super) async fn resume(context: &Context, id: TransferId) -> Result<Code, CliError> {
+async fn resume(context: &Context, id: TransferId) -> Result<Code, CliError> {
     let transfer = context.client()?.resume_transfer(id).await?;
     if context.json {
         output::json(&transfer)?;
@@ -141,16 +158,7 @@ pub(super) async fn resume(context: &Context, id: TransferId) -> Result<Code, Cl
     Ok(Code::Ok)
 }
 
-pub(super) async fn change(
-    context: &Context,
-    id: TransferId,
-    change: TransferChange,
-) -> Result<Code, CliError> {
-    context.warn_if_unitless(change.bandwidth_limit.as_deref().unwrap_or_default());
-    let change = TransferChange {
-        bandwidth_limit: change.bandwidth_limit.as_deref().map(bwlimit::portable),
-        ..change
-    };
+async fn change_share(context: &Context, id: TransferId, change: TransferChange) -> Result<Code, CliError> {
     let transfer = context.client()?.change_transfer(id, &change).await?;
     if context.json {
         output::json(&transfer)?;

@@ -132,7 +132,7 @@ async fn stop(client: &Client, id: TransferId, following: Following<'_>) {
     };
     output::error(&match stopped {
         Ok(_) if following.keeps_partial => {
-            format!("dwcp: transfer {id} is paused; `dwcp resume {id}` continues it")
+            format!("dwcp: transfer {id} is paused; `dwcp transfers resume {id}` continues it")
         }
         Ok(_) => format!("dwcp: transfer {id} is cancelled"),
         Err(error) => format!("dwcp: transfer {id} may continue: {error}"),

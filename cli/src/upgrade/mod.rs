@@ -20,13 +20,17 @@ use host::Host;
 use saved::Store;
 
 pub(crate) async fn upgrade(context: &Context, arguments: &Upgrade) -> Result<Code, CliError> {
-    let new = package::inspect(&arguments.package)?;
+    // The parser requires either a package or `--rollback`.
+    let Some(file) = &arguments.package else { return rollback(context).await };
+    let new = package::inspect(file)?;
     service::require(context, WITHOUT_UNITS)?;
     let (store, dpkg) = lock(context).await?;
     let from = package::installed_version()?;
     if package::is_older(&new.version, &from) {
         let message = format!("version {} is older than the installed {from}", new.version);
-        return Err(CliError::usage(message).with_hint("`dwcp rollback` returns to the previous version"));
+        return Err(
+            CliError::usage(message).with_hint("`dwcp upgrade --rollback` returns to the previous version")
+        );
     }
     context.note(&format!("saving version {from} and its state in {}", saved::DIRECTORY));
     let previous = store.save(context, from.clone()).await?;
