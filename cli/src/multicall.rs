@@ -24,9 +24,11 @@ pub(crate) fn rewrite(mut arguments: Vec<OsString>) -> Vec<OsString> {
     if name == RSYNC {
         let falls_back = std::env::var_os("DWCP_RSYNC_FALLBACK").is_none_or(|value| value != "0");
         let inserted = ["sync"].into_iter().chain(falls_back.then_some("--rsync-fallback"));
-        // `-h` asks for help only if it stands alone.
-        let count = if arguments[1..] == ["-h"] { 1 } else { 2 };
-        arguments.splice(1..1, inserted.take(count).map(OsString::from));
+        // Alone, rsync's `-h` lists all options.
+        if arguments[1..] == ["-h"] {
+            arguments[1] = "--help".into();
+        }
+        arguments.splice(1..1, inserted.map(OsString::from));
         return arguments;
     }
     let inserted: &[&str] = match name.to_str() {
@@ -65,7 +67,7 @@ mod tests {
         );
         assert_eq!(rewritten(&["dwcp-manager", "--version"]), ["dwcp-manager", "--version"]);
         assert_eq!(rewritten(&["dwcp", "status"]), ["dwcp", "status"]);
-        assert_eq!(rewritten(&["/bin/rsync", "-h"]), ["/bin/rsync", "sync", "-h"]);
+        assert_eq!(rewritten(&["/bin/rsync", "-h"]), rewritten(&["/bin/rsync", "--help"]));
         assert_eq!(rewritten(&["rsync", "temporary-node"]), ["rsync", "temporary-node"]);
         assert_eq!(rewritten(&["dwcp", "sync", "temporary-node"]), ["dwcp", "temporary-node"]);
         assert_eq!(rewritten(&[]), Vec::<OsString>::new());

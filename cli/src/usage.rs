@@ -1,12 +1,14 @@
 //! Runs the argument parser and improves on its errors. A listed value is accepted in any spelling that the
-//! configuration accepts, and a suggestion is made only if it is related to what was typed.
+//! configuration accepts, a suggestion is made only if it is related to what was typed, and the help is [`help`]'s.
 use std::ffi::OsString;
 
+use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory, Error, Parser};
 use dwcp_config::{choose, similar};
 
 use crate::arguments::Cli;
+use crate::help;
 
 /// Parses the whole command line, program name included.
 pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, Error> {
@@ -19,8 +21,41 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, Error> {
         // Each round replaces an invalid value with a valid one, so the loop ends.
         match respell(&arguments, &error) {
             Some(respelled) => arguments = respelled,
-            None => return Err(with_suggestions(error, &arguments)),
+            None => return Err(improve(error, &arguments)),
         }
+    }
+}
+
+/// The built command with these names, such as `cluster` and `join`.
+pub(crate) fn find_command(names: &[String]) -> Result<Command, Error> {
+    let mut command = innermost(&[]);
+    for name in names {
+        let Some(subcommand) = command.find_subcommand(name) else {
+            let mut error = Error::new(ErrorKind::InvalidSubcommand);
+            error.insert(ContextKind::InvalidSubcommand, ContextValue::String(name.clone()));
+            return Err(with_suggestions(error, command));
+        };
+        command = subcommand.clone();
+    }
+    Ok(command)
+}
+
+/// The error by which clap reports that `page` is to be printed: to stdout if `flag` is `--help`, and otherwise to
+/// stderr with exit code 2. Only a parser can create it.
+pub(crate) fn help_request(page: StyledStr, flag: &str) -> Error {
+    let parser = Command::new("dwcp").override_help(page).arg_required_else_help(true);
+    let words = std::iter::once("dwcp").chain(flag.split_whitespace());
+    parser.try_get_matches_from(words).expect_err("the parser accepts no command line")
+}
+
+fn improve(error: Error, arguments: &[OsString]) -> Error {
+    let command = innermost(arguments);
+    let asks_for_all = arguments.iter().any(|word| word == "--help");
+    match error.kind() {
+        ErrorKind::DisplayHelp if asks_for_all => help_request(help::full(&command), "--help"),
+        ErrorKind::DisplayHelp => help_request(help::summary(&command), "--help"),
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => help_request(help::summary(&command), ""),
+        _ => with_suggestions(error, command),
     }
 }
 
@@ -47,8 +82,7 @@ fn respell(arguments: &[OsString], error: &Error) -> Option<Vec<OsString>> {
 }
 
 /// Replaces clap's suggestions, which rest on shared letters: it offers `--credentials` for `--partial`.
-fn with_suggestions(mut error: Error, arguments: &[OsString]) -> Error {
-    let mut command = innermost(arguments);
+fn with_suggestions(mut error: Error, mut command: Command) -> Error {
     let (kind, suggestions) = match error.kind() {
         ErrorKind::UnknownArgument => {
             let typed = text(&error, ContextKind::InvalidArg).unwrap_or_default().to_owned();
@@ -88,7 +122,13 @@ fn similar_flags(command: &Command, typed: &str) -> Vec<String> {
 fn similar_subcommands(command: &Command, typed: &str) -> Vec<String> {
     let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
     let names: Vec<&str> = visible.map(Command::get_name).collect();
-    related(typed, &names).into_iter().map(str::to_owned).collect()
+    let suggestions = related(typed, &names);
+    if !suggestions.is_empty() {
+        return suggestions.into_iter().map(str::to_owned).collect();
+    }
+    // The word may belong one level down, as `cancel` belongs to `transfers` and to `orders`.
+    let parents = command.get_subcommands().filter(|parent| parent.find_subcommand(typed).is_some());
+    parents.map(|parent| format!("{} {typed}", parent.get_name())).collect()
 }
 
 /// The names with the same meaning as `typed`, otherwise those with a similar spelling.
@@ -197,6 +237,7 @@ mod tests {
             ("send a b:c -Z", None),
             ("reticulate", None),
             ("stauts", Some("'status'")),
+            ("cancel 7", Some("'transfers cancel', 'orders cancel'")),
             ("peers rm b", Some("'remove'")),
             ("priority 7 hihg", Some("'high'")),
         ] {

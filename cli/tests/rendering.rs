@@ -60,19 +60,28 @@ fn fleet_prints_text_or_the_daemons_document() {
 fn help_pages() {
     for (name, arguments) in [
         ("help.txt", &["--help"][..]),
+        ("help.txt", &["help"]),
         ("help-send.txt", &["send", "--help"]),
-        ("help-fetch.txt", &["fetch", "--help"]),
-        ("help-transfers.txt", &["transfers", "--help"]),
-        ("help-status.txt", &["status", "--help"]),
-        ("help-server.txt", &["server", "--help"]),
-        ("help-doctor.txt", &["doctor", "--help"]),
-        ("help-config.txt", &["config", "--help"]),
-        ("help-tunnel.txt", &["tunnel", "--help"]),
+        ("help-send.txt", &["help", "send"]),
+        ("help-status.txt", &["help", "health"]),
+        ("summary-send.txt", &["send", "-h"]),
+        ("summary-sync.txt", &["sync", "-h"]),
+        ("summary-cluster.txt", &["cluster", "-h"]),
     ] {
         let ran = run(arguments);
         assert_eq!((ran.code, ran.stderr.as_str()), (0, ""));
         assert_golden(name, &ran.stdout);
     }
+}
+
+#[test]
+fn the_full_help_starts_with_the_summary_which_a_missing_command_gets_too() {
+    let summary = run(&["-h"]).stdout;
+    assert!(summary.contains("First steps:") && run(&["--help"]).stdout.starts_with(&summary), "{summary}");
+    let bare = run(&[]);
+    assert_eq!((bare.code, bare.stdout.as_str(), bare.stderr), (2, "", summary));
+    let mistyped = run(&["help", "cluster", "jion"]);
+    assert!(mistyped.code == 2 && mistyped.stderr.contains("'join'"), "{mistyped:?}");
 }
 
 #[test]
@@ -284,7 +293,7 @@ fn completions_and_manual_pages() {
     let ran = run(&["man", directory.path().to_str().unwrap()]);
     assert_eq!(ran.code, 0, "{}", ran.stderr);
     let page = std::fs::read_to_string(directory.path().join("dwcp-send.1")).unwrap();
-    assert!(page.contains("skip"));
+    assert!(page.contains("skip") && page.contains("dwcp send photos") && !page.contains('\x1b'));
     assert!(!directory.path().join("dwcp-child.1").exists());
     assert_eq!(run(&["man", "/nonexistent"]).code, 1);
 }

@@ -57,8 +57,8 @@ pub(crate) use validate::Validate;
 
 /// Transfer data between sites and manage the local DWCP node.
 #[derive(Debug, Parser)]
-#[command(name = "dwcp", version = dwcp_version::WITH_COMMIT, about, after_help = AFTER_HELP)]
-#[command(max_term_width = 100, disable_help_subcommand = true)]
+#[command(name = "dwcp", version = dwcp_version::WITH_COMMIT, about, after_long_help = EXIT_CODES)]
+#[command(max_term_width = crate::help::WIDTH_MAX, disable_help_subcommand = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,
@@ -265,6 +265,11 @@ pub(crate) enum Command {
     },
     /// Print the versions of the command and the daemon
     Version,
+    /// Print the full help of a command, or list all commands
+    Help {
+        /// The command, such as `sync` or `cluster join`
+        command: Vec<String>,
+    },
     /// Print a completion script for a shell
     Completion {
         /// Shell to generate the script for
@@ -362,16 +367,7 @@ const NODE_CHECKS: &str = "`dwcp doctor` finds faults and fixes, `dwcp validate`
 `dwcp config validate` checks a configuration file, and `dwcp check` compares files.";
 const STATUS_NOTES: &str = "Exit codes: 0 healthy   1 degraded   2 unhealthy   3 unreachable";
 
-const AFTER_HELP: &str = "\
-First steps:
-  dwcp sync -a DIR/ user@host:DIR/  copy as rsync does, with no set-up
-  dwcp doctor                       check this host and node, and suggest fixes
-  dwcp identity                     print the fingerprint that other nodes need
-  dwcp peers add NAME ...           add a peer and print the command to run on it
-  dwcp peers                        list the peers and whether they are reachable
-  dwcp send FILE berlin:EXPORT/     send to a directory in berlin's `dwcp exports`
-  dwcp fetch berlin:EXPORT/FILE .   fetch a file from that directory
-
+const EXIT_CODES: &str = "\
 Exit codes:
   0 done   1 failed   2 wrong arguments   3 cannot reach the daemon   4 timed out   5 refused now
   6 some entries failed   7 not permitted   78 wrong configuration   130 Ctrl-C   143 SIGTERM

@@ -16,7 +16,8 @@ use crate::units::parse_duration;
        dwcp sync [OPTIONS] <SRC>... <DEST>
        dwcp sync [OPTIONS] <[[USER@]HOST:]SRC>",
     disable_help_flag = true,
-    after_help = SYNC_AFTER_HELP
+    after_help = "For deadlines, streams, or a transfer that outlasts the command, see `dwcp send`.",
+    after_long_help = SYNC_AFTER_HELP
 )]
 pub(crate) struct Sync {
     /// The sources, then the destination. HOST is a configured peer if there is one of that name, and otherwise is

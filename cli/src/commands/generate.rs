@@ -1,4 +1,4 @@
-//! `dwcp completion` and `dwcp man`. Both are generated from the argument definitions, so they cannot drift.
+//! `dwcp help`, `completion` and `man`. All are generated from the argument definitions, so they cannot drift.
 use std::path::Path;
 
 use clap::builder::PossibleValuesParser;
@@ -7,7 +7,14 @@ use clap_complete::Shell as ClapShell;
 
 use crate::arguments::{Cli, Shell};
 use crate::exit::{CliError, Code};
-use crate::output;
+use crate::{help, output, usage};
+
+pub(super) fn help(names: &[String]) -> Result<Code, CliError> {
+    let command = usage::find_command(names)?;
+    // Like `--help`, this succeeds even if the reader has closed the pipe.
+    drop(usage::help_request(help::full(&command), "--help").print());
+    Ok(Code::Ok)
+}
 
 pub(super) fn completion(shell: Shell) -> Result<Code, CliError> {
     let (shell, more) = match shell {
@@ -46,10 +53,16 @@ fn with_keys(command: Command) -> Command {
 }
 
 pub(super) fn man(directory: &Path) -> Result<Code, CliError> {
-    clap_mangen::generate_to(Cli::command(), directory).map_err(|error| {
+    let mut root = Cli::command();
+    root.build();
+    clap_mangen::generate_to(with_all_examples(root), directory).map_err(|error| {
         CliError::general(format!("cannot write manual pages to {}: {error}", directory.display()))
     })?;
     Ok(Code::Ok)
+}
+
+fn with_all_examples(command: Command) -> Command {
+    help::with_examples(command).mut_subcommands(with_all_examples)
 }
 
 /// The generated script offers every option for every word. This wrapper offers options only after a `-`, so that Bash

@@ -115,6 +115,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Peers { command } => peers::run(&context, command).await,
         Command::Exports { command } => exports::run(&context, command).await,
         Command::Version => version::run(&context).await,
+        Command::Help { command } => generate::help(&command),
         Command::Completion { shell } => generate::completion(shell),
         Command::Man { directory } => generate::man(&directory),
         Command::Child(arguments) => server::run_child(&context, &arguments),

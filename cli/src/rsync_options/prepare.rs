@@ -11,7 +11,9 @@ pub(crate) fn prepare(mut arguments: Vec<OsString>) -> Vec<OsString> {
         return arguments;
     }
     if is_sync && arguments[start + 1..] == ["-h"] {
-        arguments[start + 1] = "--help".into();
+        // Before the subcommand, `-h` is not rsync's option.
+        arguments.swap(start, start + 1);
+        return arguments;
     }
     let mut rest = arguments.split_off(start + 1).into_iter().peekable();
     while let Some(mut word) = rest.next() {
@@ -58,7 +60,7 @@ mod tests {
             ("dwcp fetch --progress line b:x .", "dwcp fetch --progress line b:x ."),
             ("dwcp send - b:x -- tar --progress", "dwcp send - b:x -- tar --progress"),
             ("dwcp sync --timeout 30 --timeout=0 --progress a b", "dwcp sync --timeout=30s --progress a b"),
-            ("dwcp sync -h", "dwcp sync --help"),
+            ("dwcp sync -h", "dwcp -h sync"),
             ("dwcp status --timeout=0", "dwcp status --timeout=0"),
         ] {
             let words = prepare(line.split(' ').map(OsString::from).collect());

@@ -122,8 +122,8 @@ fn add_commands(binaries: &Path, words: &[&str], global: &BTreeSet<String>, surf
         surface.insert([&["command"], words, &[flag]].concat().join(" "));
     }
     let global = if words.is_empty() { &flags } else { global };
-    let listed =
-        help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    // The top level has one section for each group of commands.
+    let listed = help.split("\n\n").filter(|section| section.starts_with("Commands")).flat_map(str::lines);
     for name in listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
         if !name.is_empty() && name != "help" {
             let words = [words, &[name]].concat();

@@ -1,0 +1,54 @@
+//! The examples are valid, the groups are complete, and each summary fits one screen.
+use std::ffi::OsString;
+
+use clap::CommandFactory;
+
+use super::*;
+use crate::arguments::Cli;
+use crate::{rsync_options, usage};
+
+#[test]
+fn every_example_parses() {
+    let digits = "ab".repeat(32);
+    for line in examples::ALL.lines().filter(|line| !line.is_empty()) {
+        let line = line.replace("FINGERPRINT", &format!("sha256:{digits}"));
+        let line = line.replace("PUBLIC_KEY", &format!("ed25519:{digits}"));
+        let words = shlex::split(&line).unwrap().into_iter().map(OsString::from).collect();
+        if let Err(error) = usage::parse(&rsync_options::prepare(words)) {
+            panic!("{line}: {error}");
+        }
+    }
+}
+
+#[test]
+fn every_command_is_in_exactly_one_group() {
+    let older_spellings = ["pause", "resume", "priority", "limit", "rollback"];
+    let grouped = GROUPS.iter().flat_map(|(_, names)| names.split(' '));
+    let mut listed: Vec<&str> = grouped.chain(older_spellings).collect();
+    let root = Cli::command();
+    let visible = root.get_subcommands().filter(|command| !command.is_hide_set());
+    let mut defined: Vec<&str> = visible.map(Command::get_name).collect();
+    listed.sort_unstable();
+    defined.sort_unstable();
+    assert_eq!(listed, defined);
+    assert_eq!(COMMON.split(' ').filter(|name| defined.contains(name)).count(), 10);
+}
+
+#[test]
+fn every_summary_has_examples_and_fits_one_screen() {
+    let mut root = Cli::command().term_width(80);
+    root.build();
+    let mut commands = vec![&root];
+    while let Some(command) = commands.pop() {
+        commands.extend(command.get_subcommands().filter(|command| !command.is_hide_set()));
+        let page = summary(command).to_string();
+        assert!(page.lines().count() < 24, "{page}");
+        assert!(page.lines().all(|line| line.chars().count() <= 80), "{page}");
+        // An example that is too long would be wrapped, and could not be pasted.
+        let examples = StyledStr::from(examples::section(command)).to_string();
+        assert!(examples.contains("\n  dwcp") && page.contains(&examples), "{page}");
+        for subcommand in command.get_subcommands().filter(|_| !is_root(command)) {
+            assert!(page.contains(&format!(" {}", subcommand.get_name())), "{page}");
+        }
+    }
+}
