@@ -1,10 +1,11 @@
 //! `--by`: reads the deadline in this process's time zone, and describes the outlook.
 use std::time::{Duration, SystemTime};
 
-use dwcp_api::{DeadlineState, Timestamp, TransferDeadline};
+use dwcp_api::{DeadlineState, Timestamp, Transfer, TransferDeadline};
 use dwcp_config::LocalClock;
 
 use crate::output::plain;
+use crate::units;
 
 /// Parses the value of `--by`.
 pub(crate) fn parse(text: &str) -> Result<Timestamp, String> {
@@ -24,6 +25,20 @@ pub(crate) fn local_time(at: Timestamp) -> String {
 fn clock() -> LocalClock {
     let now_ms = Timestamp::from(SystemTime::now()).unix_ms();
     LocalClock { now_ms, utc_offset_s: dwcp_sys::clock::utc_offset_s }
+}
+
+/// `due in 5 min 00 s` or `12 s overdue`.
+pub(crate) fn due(at: Timestamp, now: Timestamp) -> String {
+    let distance = units::seconds(at.unix_ms().abs_diff(now.unix_ms()) / 1000);
+    if at >= now { format!("due in {distance}") } else { format!("{distance} overdue") }
+}
+
+/// A transfer's title, after its deadline if it has one and is unfinished.
+pub(crate) fn with_title(transfer: &Transfer, now: Timestamp) -> String {
+    match transfer.deadline.as_ref().filter(|_| !transfer.state.is_final()) {
+        Some(deadline) => format!("{}, {}; {}", due(deadline.at, now), state(deadline), transfer.title()),
+        None => transfer.title().to_string(),
+    }
 }
 
 /// The state in a word or two.

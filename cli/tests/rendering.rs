@@ -47,11 +47,13 @@ fn node() -> Daemon {
 #[test]
 fn fleet_prints_text_or_the_daemons_document() {
     let node = Daemon::start(|request: &Request, stream| {
-        assert_eq!(request.line, "GET /api/v1/dwcp/fleet");
-        answer(stream, "200 OK", &fixture("fleet.json"));
+        let route = request.line.strip_prefix("GET /api/v1/dwcp/").unwrap();
+        answer(stream, "200 OK", &fixture(&format!("{route}.json")));
     });
     let text = node.run(&["fleet"]).stdout;
     assert!(text.contains("\n17 ") && text.contains("unreachable 42s") && !text.contains('\x1b'), "{text}");
+    assert!(text.contains("\nmodels "), "{text}");
+    assert_eq!(node.run(&["status", "--fleet"]).stdout, text);
     let parse = |text: &str| serde_json::from_str::<dwcp_api::FleetView>(text).unwrap();
     assert_eq!(parse(&node.run(&["fleet", "--json"]).stdout), parse(&fixture("fleet.json")));
 }

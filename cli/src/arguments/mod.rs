@@ -152,7 +152,7 @@ pub(crate) enum Command {
     Status(StatusArguments),
     /// Monitor rates, cores, peers and transfers live; q quits
     Top(Top),
-    /// Show the cluster's running orders, its members with their links, and its pools
+    /// Show the cluster's running orders, members, links, pools and data sets
     Fleet {
         /// Print everything, even if it does not fit on the terminal
         #[arg(long)]

@@ -13,11 +13,11 @@ pub(crate) struct Row {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
     RunningWork,
-    /// Members that are not healthy, and work that waits.
+    /// Members and data sets that are not healthy, and work that waits.
     Attention,
     /// A participant of an order. Each order gets its first before any gets its second.
     Part(usize),
-    /// A healthy member or a pool, by its position, so that both tables get space.
+    /// A healthy member, a pool or a data set, by its position, so that all three tables get space.
     Inventory(usize),
     Ended,
 }

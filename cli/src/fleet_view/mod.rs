@@ -5,15 +5,21 @@ mod sections;
 #[cfg(test)]
 mod tests;
 
-use dwcp_api::{FleetMemberState, FleetView, OrderState, Transfer};
+use dwcp_api::{Dataset, DatasetState, FleetMemberState, FleetView, OrderState, Transfer};
 
 use crate::output::{Tone, plain};
 use crate::units;
 pub(crate) use layout::Row;
+pub(crate) use sections::describe_unfinished;
 
 /// At most `height` rows. `transfers` are those that this node started; only the unfinished ones are shown.
-pub(crate) fn rows(fleet: &FleetView, transfers: &[Transfer], height: usize) -> Vec<Row> {
-    let mut rows = vec![summary(fleet)];
+pub(crate) fn rows(
+    fleet: &FleetView,
+    datasets: &[Dataset],
+    transfers: &[Transfer],
+    height: usize,
+) -> Vec<Row> {
+    let mut rows = vec![summary(fleet, datasets)];
     rows.extend(fleet.stale_s.map(|stale_s| Row {
         text: format!("no quorum for {}: newer orders and changes may be missing", units::seconds(stale_s)),
         tone: Some(Tone::Bad),
@@ -23,6 +29,7 @@ pub(crate) fn rows(fleet: &FleetView, transfers: &[Transfer], height: usize) -> 
         sections::transfers(fleet, transfers),
         sections::members(fleet),
         sections::pools(fleet),
+        sections::datasets(datasets),
         sections::ended_orders(fleet),
     ];
     rows.extend(layout::fit(&sections, height.saturating_sub(rows.len())));
@@ -31,7 +38,7 @@ pub(crate) fn rows(fleet: &FleetView, transfers: &[Transfer], height: usize) -> 
 }
 
 /// `fleet at paris: 2 orders running; 5 members: 1 unreachable, 4 healthy`
-pub(crate) fn summary(fleet: &FleetView) -> Row {
+pub(crate) fn summary(fleet: &FleetView, datasets: &[Dataset]) -> Row {
     let running = fleet.orders.iter().filter(|order| order.state == OrderState::Running).count() as u64;
     let unfinished = fleet.orders.iter().filter(|order| !order.state.is_final()).count() as u64;
     let others = unfinished.saturating_add(fleet.orders_omitted) - running;
@@ -41,12 +48,20 @@ pub(crate) fn summary(fleet: &FleetView) -> Row {
         (count > 0).then(|| format!("{count} {}", state.name()))
     };
     let states: Vec<String> = FleetMemberState::ALL.into_iter().filter_map(count).collect();
-    let text = format!(
+    let mut text = format!(
         "fleet at {}: {} running{others}; {}: {}",
         plain(&fleet.node),
         units::count(running, "order", "orders"),
         units::count(fleet.members.len() as u64, "member", "members"),
         states.join(", "),
     );
-    Row { text, tone: fleet.members.iter().map(|member| member.state).min().and_then(sections::member_tone) }
+    let mut tone = fleet.members.iter().map(|member| member.state).min().and_then(sections::member_tone);
+    let lacks_copies =
+        |dataset: &&Dataset| matches!(dataset.state, DatasetState::Degraded | DatasetState::Unavailable);
+    let lacking = datasets.iter().filter(lacks_copies).count() as u64;
+    if lacking > 0 {
+        text += &format!("; {} copies", units::count(lacking, "data set lacks", "data sets lack"));
+        tone = tone.or(Some(Tone::Odd));
+    }
+    Row { text, tone }
 }

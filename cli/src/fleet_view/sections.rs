@@ -1,15 +1,15 @@
 //! The tables of the fleet view. Names, labels, paths and errors come from other members, so their control characters
 //! are escaped.
 use dwcp_api::{
-    FleetMember, FleetMemberState, FleetView, IncomingTransfer, LinkCapacity, MemberTraffic, Order, OrderEta,
-    OrderPart, OrderPartState, OrderState, PoolState, PoolStatus, PromiseState, Timestamp, Transfer,
-    TransferState,
+    Dataset, DatasetState, FleetMember, FleetMemberState, FleetView, IncomingTransfer, LinkCapacity,
+    MemberTraffic, Order, OrderEta, OrderPart, OrderPartState, OrderState, PoolState, PoolStatus,
+    PromiseState, Timestamp, Transfer, TransferState,
 };
 
 use super::layout::{Entry, Rank, Section};
 use crate::output::{Tone, plain};
 use crate::table::Align::{Left, Right};
-use crate::units;
+use crate::{deadline, units};
 
 /// Each order is followed by its receivers: those with a problem first, then the least advanced.
 pub(super) fn unfinished_orders(fleet: &FleetView) -> Section {
@@ -47,24 +47,33 @@ pub(super) fn unfinished_orders(fleet: &FleetView) -> Section {
 
 fn order_entry(order: &Order, now: Timestamp) -> Entry {
     let is_running = order.state == OrderState::Running;
-    let warning = match order.outlook.promise {
-        Some(PromiseState::AtRisk) => "promise at risk; ",
-        Some(PromiseState::Broken) => "promise broken; ",
-        _ => "",
-    };
+    let is_in_danger = matches!(order.outlook.promise, Some(PromiseState::AtRisk | PromiseState::Broken));
     let rates = order.receivers.iter().map(|part| part.rate_bytes_per_s);
     Entry {
         rank: if is_running { Rank::RunningWork } else { Rank::Attention },
-        tone: (!is_running || !warning.is_empty()).then_some(Tone::Odd),
+        tone: (!is_running || is_in_danger).then_some(Tone::Odd),
         cells: vec![
             order.id.to_string(),
             order.state.name().to_owned(),
             percent(order.bytes_done, order.bytes_total),
             rate(is_running.then(|| rates.fold(0, u64::saturating_add))),
             time_left(order.outlook.eta, now),
-            format!("{warning}{}", what(order)),
+            describe_unfinished(order, now),
         ],
     }
+}
+
+/// `due in 5 min 00 s, promise at risk; paris:builds/v42 (186 GiB) to data/`. The deadline comes first, because a
+/// narrow screen cuts off the end.
+pub(crate) fn describe_unfinished(order: &Order, now: Timestamp) -> String {
+    let Some(at) = order.deadline else { return what(order) };
+    let promise = match order.outlook.promise {
+        Some(PromiseState::Promised | PromiseState::Kept) => "promised",
+        Some(PromiseState::AtRisk) => "promise at risk",
+        Some(PromiseState::Broken) => "promise broken",
+        None => "not promised",
+    };
+    format!("{}, {promise}; {}", deadline::due(at, now), what(order))
 }
 
 pub(super) fn ended_orders(fleet: &FleetView) -> Section {
@@ -112,7 +121,7 @@ pub(super) fn transfers(fleet: &FleetView, own: &[Transfer]) -> Section {
             plain(&transfer.peer),
             units::bytes(transfer.counts.bytes_done),
             units::rate(transfer.rate_bytes_per_s),
-            transfer.title().to_string(),
+            deadline::with_title(transfer, fleet.now),
         ],
     };
     let own = own.iter().filter(|transfer| !transfer.state.is_final()).map(started);
@@ -208,6 +217,38 @@ pub(super) fn pools(fleet: &FleetView) -> Section {
             ("COPIES", Right),
         ],
         entries: pools.into_iter().enumerate().map(|(index, pool)| entry(index, pool)).collect(),
+    }
+}
+
+/// The daemon lists the data sets that lack copies first.
+pub(super) fn datasets(datasets: &[Dataset]) -> Section {
+    let entry = |(index, dataset): (usize, &Dataset)| {
+        let (state, tone) = match dataset.state {
+            DatasetState::Storing => ("storing", None),
+            DatasetState::Healthy => ("healthy", None),
+            DatasetState::Degraded => ("degraded", Some(Tone::Odd)),
+            DatasetState::Unavailable => ("unavailable", Some(Tone::Bad)),
+        };
+        let verified = dataset.copies_wanted.saturating_sub(dataset.copies_missing);
+        let holders: Vec<&str> = dataset.copies.iter().map(|copy| copy.member.as_str()).collect();
+        let cells = vec![
+            plain(&dataset.name),
+            state.to_owned(),
+            units::bytes(dataset.bytes),
+            format!("{verified}/{}", dataset.copies_wanted),
+            plain(&holders.join(",")),
+        ];
+        Entry { rank: if tone.is_some() { Rank::Attention } else { Rank::Inventory(index) }, tone, cells }
+    };
+    Section {
+        columns: &[
+            ("DATA SET", Left),
+            ("STATE", Left),
+            ("SIZE", Right),
+            ("COPIES", Right),
+            ("HOLDERS", Left),
+        ],
+        entries: datasets.iter().enumerate().map(entry).collect(),
     }
 }
 

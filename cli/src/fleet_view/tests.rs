@@ -1,5 +1,5 @@
 //! The fleet view on screens of different heights.
-use dwcp_api::{FleetMember, Order};
+use dwcp_api::{DatasetList, FleetMember, Order, PromiseState};
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn fixture() -> FleetView {
 }
 
 fn lines(fleet: &FleetView, height: usize) -> Vec<String> {
-    rows(fleet, &[], height).into_iter().map(|row| row.text).collect()
+    rows(fleet, &[], &[], height).into_iter().map(|row| row.text).collect()
 }
 
 fn line_of(lines: &[String], start: &str) -> String {
@@ -58,6 +58,30 @@ fn running_work_stays_on_any_screen_with_a_large_fleet() {
         }
     }
     assert_eq!(lines(&fleet, 5)[4], "… 198 more");
+}
+
+#[test]
+fn an_order_is_shown_with_its_deadline_and_its_promise() {
+    let mut fleet = fixture();
+    for (at, promise, expected) in [
+        ("10:05:00", Some(PromiseState::AtRisk), "due in 5 min 00 s, promise at risk; paris:"),
+        ("09:59:48", None, "12 s overdue, not promised; paris:"),
+    ] {
+        fleet.orders[0].deadline = Some(format!("2026-11-21T{at}.000Z").parse().unwrap());
+        fleet.orders[0].outlook.promise = promise;
+        let line = line_of(&lines(&fleet, 24), "17 ");
+        assert!(line.contains(expected), "{line}");
+    }
+}
+
+#[test]
+fn a_data_set_that_lacks_copies_gets_space_before_a_healthy_one() {
+    let list: DatasetList = serde_json::from_str(include_str!("../../tests/fixtures/datasets.json")).unwrap();
+    let lines: Vec<String> =
+        rows(&fixture(), &list.datasets, &[], 10).into_iter().map(|row| row.text).collect();
+    assert!(lines[0].ends_with("; 1 data set lacks copies"), "{lines:#?}");
+    assert_eq!(line_of(&lines, "scan"), "scan<i id=w>\\u{1b}[2J degraded 1.0 GiB 1/2 lyon");
+    assert!(!lines.concat().contains("models"), "{lines:#?}");
 }
 
 #[test]

@@ -111,10 +111,13 @@ async fn snapshot(client: &Client) -> Result<Snapshot, ClientError> {
     // Finished transfers sort below active ones.
     transfers.sort_by_key(|transfer| (transfer.state.is_final(), transfer.state != TransferState::Running));
     let incoming = crate::incoming::first_page(client, &query).await?;
+    let fleet = optional(client.fleet().await)?;
+    let datasets = if fleet.is_some() { optional(client.datasets().await)? } else { None };
     Ok(Snapshot {
         incoming: incoming.map(|list| list.transfers).unwrap_or_default(),
         status,
-        fleet: optional(client.fleet().await)?,
+        fleet,
+        datasets: datasets.map(|list| list.datasets).unwrap_or_default(),
         rates: optional(client.rate_history().await)?,
         health: client.health().await?,
         peers: client.peers().await?.peers,

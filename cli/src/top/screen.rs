@@ -99,6 +99,7 @@ mod tests {
             transfers: Vec::new(),
             incoming: Vec::new(),
             fleet: None,
+            datasets: Vec::new(),
             rates: None,
         });
         view
@@ -113,7 +114,14 @@ mod tests {
             received_bytes_per_s: vec![0; 300],
         };
         let fleet = serde_json::from_str(include_str!("../../tests/fixtures/fleet.json")).unwrap();
-        view.handle_snapshot(Snapshot { fleet: Some(fleet), rates: Some(rates), ..snapshot });
+        let list: dwcp_api::DatasetList =
+            serde_json::from_str(include_str!("../../tests/fixtures/datasets.json")).unwrap();
+        view.handle_snapshot(Snapshot {
+            fleet: Some(fleet),
+            datasets: list.datasets,
+            rates: Some(rates),
+            ..snapshot
+        });
         View { shows_fleet: true, ..view }
     }
 
@@ -123,6 +131,21 @@ mod tests {
         let (large, small) = (frame(24), frame(6));
         assert!(large.contains(&"█".repeat(40)) && large.contains("-40 s ─"), "{large}");
         assert!(large.contains("\n17 ") && small.contains("\n17 ") && !small.contains('█'), "{small}");
+    }
+
+    #[test]
+    fn the_view_of_the_node_has_the_orders_in_which_it_takes_part() {
+        let mut view = View { shows_fleet: false, ..view_with_fleet() };
+        let frame = |view: &View| rows(&draw(view, Colour::Never, Size::new(100, 24))).join("\n");
+        assert!(
+            frame(&view).contains("order 17  running  2 receivers  ████······  38 %  8.0 MiB/s"),
+            "{}",
+            frame(&view)
+        );
+        view.latest.as_mut().unwrap().fleet.as_mut().unwrap().node = "lyon".to_owned();
+        assert!(frame(&view).contains("order 17  running  paris  █████·····  50 %"), "{}", frame(&view));
+        view.latest.as_mut().unwrap().fleet.as_mut().unwrap().node = "oslo".to_owned();
+        assert!(!frame(&view).contains("order 17"), "{}", frame(&view));
     }
 
     #[test]

@@ -3,8 +3,8 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use dwcp_api::{
-    CoreStatus, FleetMemberState, FleetView, Health, IncomingTransfer, PeerStats, RateHistory, Status,
-    Transfer,
+    CoreStatus, Dataset, FleetMemberState, FleetView, Health, IncomingTransfer, PeerStats, RateHistory,
+    Status, Transfer,
 };
 
 /// The daemon's responses from one refresh.
@@ -18,6 +18,7 @@ pub(super) struct Snapshot {
     pub(super) incoming: Vec<IncomingTransfer>,
     /// `None` outside a cluster.
     pub(super) fleet: Option<FleetView>,
+    pub(super) datasets: Vec<Dataset>,
     /// `None` if the daemon is too old to keep its recent rates.
     pub(super) rates: Option<RateHistory>,
 }
@@ -52,14 +53,15 @@ impl View {
         self.error = None;
     }
 
-    /// Records that the daemon did not respond. The previous snapshot stays on the screen, but the members'
-    /// states are no longer known.
+    /// Records that the daemon did not respond. The previous snapshot stays on the screen, but the states of
+    /// members and data sets are no longer known.
     pub(super) fn handle_error(&mut self, message: String) {
         record(&mut self.sending, 0);
         record(&mut self.receiving, 0);
         self.error = Some(message);
-        let fleet = self.latest.as_mut().and_then(|snapshot| snapshot.fleet.as_mut());
-        for member in fleet.into_iter().flat_map(|fleet| &mut fleet.members) {
+        let Some(snapshot) = &mut self.latest else { return };
+        snapshot.datasets.clear();
+        for member in snapshot.fleet.iter_mut().flat_map(|fleet| &mut fleet.members) {
             (member.state, member.traffic) = (FleetMemberState::Unknown, None);
         }
     }

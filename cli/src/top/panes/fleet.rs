@@ -1,18 +1,19 @@
-//! The fleet: running work, members and pools.
-use dwcp_api::{FleetView, Transfer};
+//! The fleet: running work, members, pools and data sets.
+use dwcp_api::FleetView;
 use ratatui::style::Color;
 use ratatui::text::{Line, Span, Text};
 
 use crate::fleet_view::{self, Row};
 use crate::output::Tone;
+use crate::top::view::Snapshot;
 
-pub(super) fn pane(fleet: &FleetView, transfers: &[Transfer], height: usize) -> Text<'static> {
-    fleet_view::rows(fleet, transfers, height).into_iter().map(line).collect()
+pub(super) fn pane(fleet: &FleetView, snapshot: &Snapshot, height: usize) -> Text<'static> {
+    fleet_view::rows(fleet, &snapshot.datasets, &snapshot.transfers, height).into_iter().map(line).collect()
 }
 
 /// One line for the node's view.
-pub(super) fn summary(fleet: &FleetView) -> Text<'static> {
-    line(fleet_view::summary(fleet)).into()
+pub(super) fn summary(fleet: &FleetView, snapshot: &Snapshot) -> Text<'static> {
+    line(fleet_view::summary(fleet, &snapshot.datasets)).into()
 }
 
 fn line(row: Row) -> Line<'static> {

@@ -19,17 +19,20 @@ pub(super) fn all(view: &View, size: Size) -> Vec<Text<'static>> {
         panes.extend(fleet_panes(view, snapshot, size));
         return panes;
     }
-    panes.extend(snapshot.fleet.as_ref().map(fleet::summary));
+    panes.extend(snapshot.fleet.as_ref().map(|fleet| fleet::summary(fleet, snapshot)));
     // Workers and peers leave at least half of the screen to transfers.
     let rows_max = (usize::from(size.height).saturating_sub(9) / 2).div_ceil(2);
-    let transfers = table_pane(&transfers::table(&snapshot.transfers, &snapshot.incoming), usize::MAX);
+    let orders = snapshot.fleet.as_ref().map(transfers::order_rows).unwrap_or_default();
+    let running = snapshot.status.transfers_active.saturating_add(snapshot.status.incoming_active);
+    let running = running.saturating_add(orders.len() as u64);
+    let transfers =
+        table_pane(&transfers::table(orders, &snapshot.transfers, &snapshot.incoming), usize::MAX);
     let others = [
         rates::pane(view, size.width.into()),
         table_pane(&workers::table(&snapshot.status.cores), rows_max),
         table_pane(&peers::table(&snapshot.peers), rows_max),
     ];
-    // On a small screen, the other panes give way to running transfers.
-    let running = snapshot.status.transfers_active.saturating_add(snapshot.status.incoming_active);
+    // On a small screen, the other panes give way to running transfers and orders.
     let needed = if running == 0 { 0 } else { 3 + running.min(size.height.into()) as usize };
     let mut left = usize::from(size.height).saturating_sub(panes.len() + needed);
     for pane in others {
@@ -51,10 +54,10 @@ fn fleet_panes(view: &View, snapshot: &Snapshot, size: Size) -> Vec<Text<'static
     let transfers = snapshot.transfers.iter().filter(|transfer| !transfer.state.is_final()).count();
     let orders = fleet.orders.iter().filter(|order| !order.state.is_final()).count();
     if height < GRAPH_HEIGHT_MIN + orders + transfers + fleet.incoming.len() {
-        return vec![fleet::pane(fleet, &snapshot.transfers, height)];
+        return vec![fleet::pane(fleet, snapshot, height)];
     }
     let rates = rates::pane(view, size.width.into());
-    vec![fleet::pane(fleet, &snapshot.transfers, height - rates.height() - 1), Line::default().into(), rates]
+    vec![fleet::pane(fleet, snapshot, height - rates.height() - 1), Line::default().into(), rates]
 }
 
 /// A blank line, the table's header and up to `rows_max` rows, then the number of hidden rows.
