@@ -31,7 +31,7 @@ pub(crate) fn find_command(names: &[String]) -> Result<Command, Error> {
     let mut command = innermost(&[]);
     for name in names {
         let Some(subcommand) = command.find_subcommand(name) else {
-            let mut error = Error::new(ErrorKind::InvalidSubcommand);
+            let mut error = Error::new(ErrorKind::InvalidSubcommand).with_cmd(&command);
             error.insert(ContextKind::InvalidSubcommand, ContextValue::String(name.clone()));
             return Err(with_suggestions(error, command));
         };
@@ -40,11 +40,11 @@ pub(crate) fn find_command(names: &[String]) -> Result<Command, Error> {
     Ok(command)
 }
 
-/// The error by which clap reports that `page` is to be printed: to stdout if `flag` is `--help`, and otherwise to
-/// stderr with exit code 2. Only a parser can create it.
-pub(crate) fn help_request(page: StyledStr, flag: &str) -> Error {
+/// The error by which clap reports that `page` is to be printed: to stdout if `flags` has `--help`, and to
+/// stderr with exit code 2 if it is empty. Only a parser can create it.
+pub(crate) fn help_request(page: StyledStr, flags: &[&str]) -> Error {
     let parser = Command::new("dwcp").override_help(page).arg_required_else_help(true);
-    let words = std::iter::once("dwcp").chain(flag.split_whitespace());
+    let words = ["dwcp"].iter().chain(flags);
     parser.try_get_matches_from(words).expect_err("the parser accepts no command line")
 }
 
@@ -52,9 +52,9 @@ fn improve(error: Error, arguments: &[OsString]) -> Error {
     let command = innermost(arguments);
     let asks_for_all = arguments.iter().any(|word| word == "--help");
     match error.kind() {
-        ErrorKind::DisplayHelp if asks_for_all => help_request(help::full(&command), "--help"),
-        ErrorKind::DisplayHelp => help_request(help::summary(&command), "--help"),
-        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => help_request(help::summary(&command), ""),
+        ErrorKind::DisplayHelp if asks_for_all => help_request(help::full(&command), &["--help"]),
+        ErrorKind::DisplayHelp => help_request(help::summary(&command), &["--help"]),
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => help_request(help::summary(&command), &[]),
         _ => with_suggestions(error, command),
     }
 }

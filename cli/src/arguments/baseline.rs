@@ -17,6 +17,7 @@ pub(crate) enum Baseline {
 
 /// Arguments of `baseline prune`.
 #[derive(Debug, Args)]
+#[command(override_usage = "dwcp baseline prune <PATH|OPTION>...")]
 #[group(required = true, multiple = true)]
 pub(crate) struct Prune {
     /// Only versions of this file, or of files under this directory

@@ -179,6 +179,7 @@ pub(crate) struct ClusterRoleOptions {
 
 /// Arguments of `cluster label`.
 #[derive(Debug, Args)]
+#[command(override_usage = "dwcp cluster label <NODE> <KEY=VALUE|OPTION>...")]
 #[command(group(ArgGroup::new("change").required(true).multiple(true)))]
 pub(crate) struct ClusterLabel {
     /// Member name

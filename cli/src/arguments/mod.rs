@@ -438,9 +438,24 @@ mod tests {
     }
 
     #[test]
+    fn other_spellings_mean_the_same() {
+        let parse = |line: &str| Cli::try_parse_from(["dwcp"].into_iter().chain(line.split(' '))).unwrap();
+        for (one, other) in [
+            ("stats sync", "stats gossip"),
+            ("stats placement", "stats deadlines"),
+            ("check a b", "diff a b"),
+            ("status", "health"),
+        ] {
+            assert_eq!(format!("{:?}", parse(one)), format!("{:?}", parse(other)));
+        }
+    }
+
+    #[test]
     fn wrong_arguments_are_refused() {
         for arguments in [
             &["dwcp", "send"][..],
+            &["dwcp", "upgrade"],
+            &["dwcp", "upgrade", "--rollback", "dwcp.deb"],
             &["dwcp", "send", "--streams", "0", "a", "b:c"],
             &["dwcp", "send", "--streams", "1025", "a", "b:c"],
             &["dwcp", "send", "--detach", "--progress", "bar", "a", "b:c"],

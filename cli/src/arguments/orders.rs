@@ -161,6 +161,7 @@ pub(crate) struct OwnedOrder {
 
 /// Arguments of `orders change`.
 #[derive(Debug, Args)]
+#[command(override_usage = "dwcp orders change <ID> <OPTION>...")]
 #[command(group = clap::ArgGroup::new("terms").required(true).multiple(true))]
 pub(crate) struct ChangeOrder {
     #[command(flatten)]

@@ -92,6 +92,7 @@ pub(crate) enum Datasets {
 
 /// Arguments of `datasets change`.
 #[derive(Debug, Args)]
+#[command(override_usage = "dwcp datasets change <NAME> <OPTION>...")]
 #[command(group = clap::ArgGroup::new("rule").required(true).multiple(true))]
 pub(crate) struct ChangeDataset {
     /// Name of the data set

@@ -16,7 +16,7 @@ use crate::units::parse_duration;
        dwcp sync [OPTIONS] <SRC>... <DEST>
        dwcp sync [OPTIONS] <[[USER@]HOST:]SRC>",
     disable_help_flag = true,
-    after_help = "For deadlines, streams, or a transfer that outlasts the command, see `dwcp send`.",
+    after_help = "For deadlines, standard input and data sets, use `dwcp send` and `dwcp fetch`.",
     after_long_help = SYNC_AFTER_HELP
 )]
 pub(crate) struct Sync {

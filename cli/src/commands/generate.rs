@@ -12,7 +12,7 @@ use crate::{help, output, usage};
 pub(super) fn help(names: &[String]) -> Result<Code, CliError> {
     let command = usage::find_command(names)?;
     // Like `--help`, this succeeds even if the reader has closed the pipe.
-    drop(usage::help_request(help::full(&command), "--help").print());
+    drop(usage::help_request(help::full(&command), &["--help"]).print());
     Ok(Code::Ok)
 }
 

@@ -14,8 +14,8 @@ pub(crate) use intent::{Intent, intent};
 /// The summary of a built command: its examples, and as many of its arguments and subcommands as fit the screen.
 pub(crate) fn summary(command: &Command) -> StyledStr {
     if is_root(command) {
-        let template = "{about}\n\n{usage-heading} {usage}\n\n{before-help}";
-        return command.clone().before_help(first_screen(command)).help_template(template).render_help();
+        let template = format!("{ROOT_HEAD}{}", first_screen(command));
+        return command.clone().help_template(template).render_help();
     }
     let page = with_examples(command.clone());
     let (mut shown, others) = entries(command);
@@ -42,11 +42,10 @@ pub(crate) fn full(command: &Command) -> StyledStr {
     if is_root(command) {
         let groups = GROUPS.iter().map(|(heading, names)| command_list(command, heading, names));
         let lists: Vec<String> = std::iter::once(first_screen(command)).chain(groups).collect();
-        let template = "{about}\n\n{usage-heading} {usage}\n\n{before-help}{options}{after-help}";
+        let lists = lists.join("\n\n");
+        let options = heading(command, "Global options");
+        let template = format!("{ROOT_HEAD}{lists}\n\n{options}\n{{options}}{{after-help}}");
         let exit_codes = command.get_after_long_help().cloned().unwrap_or_default();
-        let text = format!("{}\n\n{}", lists.join("\n\n"), heading(command, "Options of every command"));
-        // clap ends `before-help` with a blank line, which must not separate the heading from its options.
-        let template = template.replace("{before-help}", &(text + "\n"));
         return page.after_help(exit_codes).help_template(template).render_help();
     }
     let page = with_examples(page);
@@ -158,6 +157,7 @@ const GROUPS: [(&str, &str); 5] = [
     ),
 ];
 
+const ROOT_HEAD: &str = "{about}\n\n{usage-heading} {usage}\n\n";
 /// A terminal of 24 lines also has to show the next prompt.
 const SCREEN_LINES: usize = 23;
 pub(crate) const WIDTH_MAX: usize = 100;

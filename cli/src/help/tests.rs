@@ -39,16 +39,19 @@ fn every_summary_has_examples_and_fits_one_screen() {
     let mut root = Cli::command().term_width(80);
     root.build();
     let mut commands = vec![&root];
+    let mut wrong = Vec::new();
     while let Some(command) = commands.pop() {
         commands.extend(command.get_subcommands().filter(|command| !command.is_hide_set()));
         let page = summary(command).to_string();
-        assert!(page.lines().count() < 24, "{page}");
-        assert!(page.lines().all(|line| line.chars().count() <= 80), "{page}");
+        let fits = page.lines().count() < 24 && page.lines().all(|line| line.chars().count() <= 80);
         // An example that is too long would be wrapped, and could not be pasted.
         let examples = StyledStr::from(examples::section(command)).to_string();
-        assert!(examples.contains("\n  dwcp") && page.contains(&examples), "{page}");
-        for subcommand in command.get_subcommands().filter(|_| !is_root(command)) {
-            assert!(page.contains(&format!(" {}", subcommand.get_name())), "{page}");
+        let has_examples = examples.contains("\n  dwcp") && page.contains(&examples);
+        let is_named = |subcommand: &Command| page.contains(&format!(" {}", subcommand.get_name()));
+        let has_subcommands = is_root(command) || command.get_subcommands().all(is_named);
+        if !(fits && has_examples && has_subcommands) {
+            wrong.push(page);
         }
     }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n----\n"));
 }
