@@ -104,5 +104,5 @@ fn report(context: &Context, action: &str, from: &str, to: &str) -> Result<Code,
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 const WITHOUT_UNITS: &str =
-    "replace the programs by hand, as \"Upgrade and roll back\" in docs/guide/operations.md describes";
+    "replace the programs by hand, as \"Upgrade and roll back\" in docs/guide/upgrade.md describes";
 const JOURNAL: &str = "see `journalctl -u dwcp-manager -u dwcp-dataplane`";

@@ -1,7 +1,7 @@
 //! Simulates a fleet in virtual time, with the real planner and piece picker. Not shipped.
 //!
 //! Data is a fluid that shares each site's uplink and downlink fairly. Everything that decides is the production code:
-//! the forwarding core, the planner, the meters, the calendar and each node's scheduler. docs/design/planner.md
+//! the forwarding core, the planner, the meters, the calendar and each node's scheduler. docs/design/scheduling.md
 //! describes the model.
 mod campaign;
 mod foresight;

@@ -3,7 +3,7 @@
 //!
 //! Receivers pull the rarest pieces first, as in BitTorrent (Cohen, "Incentives Build Robustness in BitTorrent", 2003).
 //! A *link* is one-way: its downstream end dials and sends [`Request`]s, and its upstream end sends [`Notice`]s and
-//! data. `docs/design/forwarding.md` describes the protocol.
+//! data. `docs/design/orders.md` describes the protocol.
 mod bitmap;
 mod download;
 mod link;

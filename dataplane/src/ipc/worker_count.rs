@@ -22,7 +22,7 @@ fn fastest_card_mbit_per_s(interfaces: &Path) -> usize {
 }
 
 const USUAL_MAX: usize = 8;
-/// A worker handles more than this with encryption; see docs/benchmarks/disks.md.
+/// A worker handles more than this with encryption; see docs/benchmarks/files.md.
 const MBIT_PER_S_PER_WORKER: usize = 5_000;
 
 #[cfg(test)]

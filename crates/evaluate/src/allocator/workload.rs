@@ -1,4 +1,4 @@
-//! Draws seeded scenarios from a corpus. docs/design/yielding.md lists their parameters.
+//! Draws seeded scenarios from a corpus. docs/design/scheduling.md lists their parameters.
 
 use std::ops::Range;
 

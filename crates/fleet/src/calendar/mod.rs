@@ -1,6 +1,6 @@
 //! The calendar: the capacity of every site's uplink and downlink in each time slot, and the times at which orders end
 //! if promises go first. It admits orders across sites; each node's scheduler divides that node's links.
-//! docs/design/planner.md has the design.
+//! docs/design/scheduling.md has the design.
 //!
 //! A calendar stores no bookings. It is rebuilt from the members' reports and filled with the bytes that the orders
 //! still need, so earlier promises move whenever an earlier deadline is added or a forecast changes.

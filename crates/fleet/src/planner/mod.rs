@@ -1,5 +1,5 @@
 //! Chooses each participant's partners: the nodes from which it requests an order's pieces, and the nodes that request
-//! pieces from it. docs/design/planner.md explains the rules.
+//! pieces from it. docs/design/scheduling.md explains the rules.
 //!
 //! [`plan`] is a pure function of the participants, so every node computes the plan for itself and no node has to be
 //! elected. A plan carries no rights, and a wrong one can only cost time.

@@ -1,5 +1,5 @@
 //! Quotes and outlooks: whether a deadline can be promised, when an order will end, and which link limits it.
-//! docs/design/planner.md explains the rules.
+//! docs/design/scheduling.md explains the rules.
 mod eta;
 mod probe;
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! Turns a factor from the actor into a rate cap on one path, so that the path yields bandwidth to other senders behind
-//! the same bottleneck. docs/design/yielding.md has the design.
+//! the same bottleneck. docs/design/scheduling.md has the design.
 //!
 //! The guards here hold for every model. Control and the simulator use the same code.
 

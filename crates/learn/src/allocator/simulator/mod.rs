@@ -1,7 +1,7 @@
 //! A deterministic fluid simulator of senders that run the product's predictor, admission, allocation and yielding.
 //!
 //! It has no packets, RTTs or start-up delays, and a node divides the rate that it gets exactly as it planned.
-//! `dwcp-evaluate` generates scenarios from traces and a seed. docs/design/yielding.md has the details.
+//! `dwcp-evaluate` generates scenarios from traces and a seed. docs/design/scheduling.md has the details.
 
 mod forecasts;
 mod node;
