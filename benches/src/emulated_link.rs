@@ -9,7 +9,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_wan::{Counters, Emulator, Link, Namespace, Snapshot};
+use dwcp_wan::{Counters, Emulator, LinkSpec, Namespace, Snapshot};
 
 use crate::scratch::Scratch;
 
@@ -177,7 +177,7 @@ impl EmulatedLink {
     /// # Errors
     /// Fails without the required capabilities or a TUN device.
     pub fn create(link: &'static LinkProfile) -> Result<Self> {
-        Ok(Self { link, emulator: Emulator::start(&Link::both_ways(&link.spec())?)? })
+        Ok(Self { link, emulator: Emulator::start(&LinkSpec::both_ways(&link.spec())?)? })
     }
 
     /// The sending end.

@@ -14,8 +14,8 @@ use dwcp_abi::ipc::{
 };
 use dwcp_abi::shm::{Consumer, NodeCounter, Producer, RECORD_BYTES_MAX, WorkerCounter};
 use dwcp_abi::wire::TreeOptions;
-use dwcp_sys::ipc::{Link, send_message};
-use dwcp_sys::shm::Part;
+use dwcp_sys::ipc::{DaemonLink, send_message};
+use dwcp_sys::shm::MappedSection;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -111,9 +111,9 @@ pub struct Node {
     process: Running,
     socket: UnixStream,
     attached: Attached,
-    link: Link,
-    commands: Vec<Producer<Part>>,
-    events: Vec<Consumer<Part>>,
+    link: DaemonLink,
+    commands: Vec<Producer<MappedSection>>,
+    events: Vec<Consumer<MappedSection>>,
 }
 
 impl Node {
@@ -149,7 +149,7 @@ impl Node {
             lanes_max: 0,
             listen: listen.as_bytes(),
         };
-        let (attached, link) = Link::request(&socket, attach)?;
+        let (attached, link) = DaemonLink::request(&socket, attach)?;
         let regions = || link.workers.iter().map(|worker| &worker.region);
         let commands = regions().map(|region| region.command_producer()).collect::<Result<_, _>>()?;
         let events = regions().map(|region| region.event_consumer()).collect::<Result<_, _>>()?;

@@ -10,7 +10,7 @@ use dwcp_fleet::order::{Ledgers, OrderId};
 use dwcp_fleet::placement::{Damage, Holder, Names, Policy, Rule, Verifier, View};
 use tokio::sync::{Notify, watch};
 
-use crate::swarm::{OrderKey, Part};
+use crate::swarm::{DeclaredPart, OrderKey};
 use crate::util::lock;
 
 /// The pool of this node, and what it knows about the others.
@@ -106,7 +106,7 @@ pub(crate) struct Inquiry {
 
 /// A stored copy that is opened to another holder, or to check that holder's copy against.
 pub(crate) struct ReadBack {
-    pub(crate) part: Part,
+    pub(crate) part: DeclaredPart,
     /// The member that reads, unless it is this node.
     pub(crate) reader: Option<String>,
     pub(crate) expires_at: Instant,
@@ -126,7 +126,7 @@ impl Pools {
     }
 
     /// The parts that the dataplane must run in addition to those of orders.
-    pub(crate) fn read_back_parts(&self) -> Vec<Part> {
+    pub(crate) fn read_back_parts(&self) -> Vec<DeclaredPart> {
         let (mut state, now) = (self.lock(), Instant::now());
         state.read_backs.retain(|_, read_back| read_back.expires_at > now);
         state.read_backs.values().map(|read_back| read_back.part.clone()).collect()

@@ -9,12 +9,12 @@ use crate::util::Now;
 
 /// A component that can be recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum Recoverable {
     Dataplane,
     Store,
 }
 
-impl Part {
+impl Recoverable {
     fn name(self) -> &'static str {
         match self {
             Self::Dataplane => "dataplane",
@@ -54,7 +54,7 @@ impl Recoveries {
     }
 
     /// Records the result of a health check.
-    pub(crate) fn handle_check_result(&mut self, part: Part, works: bool, now: Now) {
+    pub(crate) fn handle_check_result(&mut self, part: Recoverable, works: bool, now: Now) {
         let recovery = self.part(part);
         let before = recovery.state();
         if works {
@@ -99,10 +99,10 @@ impl Recoveries {
         self.dataplane.poll_timeout().into_iter().chain(self.store.poll_timeout()).min()
     }
 
-    pub(crate) fn state(&self, part: Part) -> RecoveryState {
+    pub(crate) fn state(&self, part: Recoverable) -> RecoveryState {
         match part {
-            Part::Dataplane => self.dataplane.state(),
-            Part::Store => self.store.state(),
+            Recoverable::Dataplane => self.dataplane.state(),
+            Recoverable::Store => self.store.state(),
         }
     }
 
@@ -112,10 +112,10 @@ impl Recoveries {
         (tries, self.dataplane.successes_total() + self.store.successes_total())
     }
 
-    fn part(&mut self, part: Part) -> &mut Recovery {
+    fn part(&mut self, part: Recoverable) -> &mut Recovery {
         match part {
-            Part::Dataplane => &mut self.dataplane,
-            Part::Store => &mut self.store,
+            Recoverable::Dataplane => &mut self.dataplane,
+            Recoverable::Store => &mut self.store,
         }
     }
 }
@@ -154,17 +154,17 @@ mod tests {
     #[test]
     fn components_recover_independently_with_the_configured_backoff() {
         let mut recoveries = Recoveries::new(&Config::default());
-        recoveries.handle_check_result(Part::Dataplane, false, at(0));
+        recoveries.handle_check_result(Recoverable::Dataplane, false, at(0));
         let dataplane = |ms| (ms, RecoveryAction::Dataplane);
         assert_eq!(tries(&mut recoveries, 0, 9_000), [dataplane(1000), dataplane(3000), dataplane(7000)]);
-        assert_eq!(recoveries.state(Part::Dataplane), RecoveryState::Recovering);
+        assert_eq!(recoveries.state(Recoverable::Dataplane), RecoveryState::Recovering);
         // The check at 10 s comes before recovery gives up; the one at 20 s retries the abandoned component.
         assert_eq!(
             tries(&mut recoveries, 9_000, 20_100),
             [(10_000, RecoveryAction::Store), dataplane(20_000), (20_000, RecoveryAction::Store)]
         );
-        assert_eq!(recoveries.state(Part::Store), RecoveryState::Working);
-        recoveries.handle_check_result(Part::Dataplane, true, at(20_500));
+        assert_eq!(recoveries.state(Recoverable::Store), RecoveryState::Working);
+        recoveries.handle_check_result(Recoverable::Dataplane, true, at(20_500));
         assert_eq!(tries(&mut recoveries, 20_100, 30_100), [(30_000, RecoveryAction::Store)]);
         assert_eq!(recoveries.totals(), (4, 1));
     }
@@ -177,10 +177,10 @@ mod tests {
         config.recovery.backoff = vec![Duration::from_millis(200)];
         config.monitoring.health_check_interval = Duration::from_secs(1);
         recoveries.handle_config(&config);
-        recoveries.handle_check_result(Part::Store, false, at(0));
+        recoveries.handle_check_result(Recoverable::Store, false, at(0));
         let store = |ms| (ms, RecoveryAction::Store);
         assert_eq!(tries(&mut recoveries, 0, 2_100), [store(200), store(1000), store(2000)]);
-        assert_eq!(recoveries.state(Part::Store), RecoveryState::GivenUp);
+        assert_eq!(recoveries.state(Recoverable::Store), RecoveryState::GivenUp);
         recoveries.reset(at(2_100));
         assert_eq!(tries(&mut recoveries, 2_100, 2_200), [store(2100)]);
     }

@@ -4,7 +4,7 @@ use std::os::unix::net::UnixListener;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Counts, Event, JobProgress, JobState, LaneChange, Outcome};
 use dwcp_abi::wire::{JobChanges, TreeOptions};
-use dwcp_sys::ipc::{Link, receive_message};
+use dwcp_sys::ipc::{DaemonLink, receive_message};
 use nix::sys::signal::Signal;
 
 use crate::support;
@@ -56,7 +56,7 @@ fn transfer_reports_why_the_dataplane_cannot_start() {
     let control = site.start();
     let (socket, _) = listener.accept().unwrap();
     assert!(receive_message(&socket, &mut Vec::new()).unwrap().is_some());
-    Link::decline(&socket, "192.0.2.1:7433 is no address of this host").unwrap();
+    DaemonLink::decline(&socket, "192.0.2.1:7433 is no address of this host").unwrap();
     // The dataplane exits, and nothing listens until its successor starts.
     drop((socket, listener));
     let id = control.submit();

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::bpf::{Class, Direction, GuardDecision};
 use dwcp_abi::shm::{FlowRecord, NodeCounter, NodeStats, ProgramFlag};
-use dwcp_sys::ipc::{Link, NodeRegion};
+use dwcp_sys::ipc::{DaemonLink, NodeRegion};
 use dwcp_sys::proactor::{Backend, Features};
 
 use crate::bpf::PinLocation;
@@ -234,7 +234,7 @@ fn count(programs: &Programs, stats: &mut NodeStats) -> Result<(), Unavailable> 
 
 /// Publishes the workers' features and `rest` (the eBPF and RDMA lines) to control. Logs the lines that are not in
 /// `published`, the previous text.
-pub fn publish(link: &Link, workers: &[WorkerUp], rest: &str, published: &mut String) {
+pub fn publish(link: &DaemonLink, workers: &[WorkerUp], rest: &str, published: &mut String) {
     let mut text = String::new();
     let cores: Vec<String> =
         workers.iter().map(|worker| worker.core.map_or("any".to_owned(), |core| core.to_string())).collect();

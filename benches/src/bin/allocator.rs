@@ -5,8 +5,8 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use dwcp_learn::allocator::steering::Steering;
 use dwcp_learn::allocator::{
-    Deadline, Job, Link, Model, OBSERVATIONS, Path, Priority, Queue, Rule, SHIPPED, Weights, allocate,
-    check_deadline,
+    Deadline, Job, LinkCapacity, Model, OBSERVATIONS, Path, Priority, Queue, Rule, SHIPPED, Weights,
+    allocate, check_deadline,
 };
 use dwcp_learn::model::ModelFile;
 
@@ -56,9 +56,10 @@ fn queue(promises: usize) -> Queue {
             deadline: (at < JOBS * 4 / 5).then_some(deadline),
         }
     };
-    let path = |peer: usize| Path { link: Link::steady(UPLINK / (1 + peer % 5) as f64), contention: 0.0 };
+    let path =
+        |peer: usize| Path { link: LinkCapacity::steady(UPLINK / (1 + peer % 5) as f64), contention: 0.0 };
     Queue {
-        uplink: Link::steady(UPLINK),
+        uplink: LinkCapacity::steady(UPLINK),
         paths: (0..PEERS).map(path).collect(),
         jobs: (0..JOBS).map(job).collect(),
     }

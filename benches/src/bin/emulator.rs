@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use dwcp_sys::socket::tcp_stats;
-use dwcp_wan::{Emulator, Link, unavailable};
+use dwcp_wan::{Emulator, LinkSpec, unavailable};
 
 fn main() -> Result<()> {
     if let Some(reason) = unavailable() {
@@ -17,7 +17,7 @@ fn main() -> Result<()> {
     }
     println!("{:<10} {:>12} {:>18} {:>8}", "Mbit/s", "RTT error µs", "goodput over rate", "cores");
     for mbit_per_s in [200, 1000] {
-        let link = Link::both_ways(&format!("rate={mbit_per_s}mbit,delay=5ms"))
+        let link = LinkSpec::both_ways(&format!("rate={mbit_per_s}mbit,delay=5ms"))
             .map_err(|error| anyhow!("{error}"))?;
         let emulator = Emulator::start(&link)?;
         let listener =

@@ -7,10 +7,10 @@ use clap::{Arg, Args as _, Command};
 use crate::arguments::{Global, Sync};
 
 /// The arguments of one call, in order.
-pub(super) struct Line(Vec<Part>);
+pub(super) struct Line(Vec<Argument>);
 
 /// An operand, a long option, or a group of short options.
-struct Part {
+struct Argument {
     kind: Kind,
     /// The argument, and the next one if that is its value.
     words: Vec<OsString>,
@@ -31,7 +31,7 @@ impl Line {
         command.build();
         let has_value = |option: &&Arg| option.get_num_args().is_some_and(|count| count.min_values() > 0);
         let valued: Vec<&Arg> = command.get_opts().filter(has_value).collect();
-        let mut parts: Vec<Part> = Vec::new();
+        let mut parts: Vec<Argument> = Vec::new();
         let mut words = words.iter();
         let mut are_options_over = false;
         while let Some(word) = words.next() {
@@ -39,7 +39,7 @@ impl Line {
                 if are_options_over { (Kind::Operand, false) } else { classify(word, &valued) };
             are_options_over |= word == "--";
             let value = takes_next.then(|| words.next()).flatten();
-            parts.push(Part { kind, words: [word].into_iter().chain(value).cloned().collect() });
+            parts.push(Argument { kind, words: [word].into_iter().chain(value).cloned().collect() });
         }
         Self(parts)
     }
@@ -63,7 +63,8 @@ impl Line {
     }
 
     pub(super) fn is_quiet(&self) -> bool {
-        let has_letter = |part: &Part| matches!(&part.kind, Kind::Short(letters) if letters.contains(&b'q'));
+        let has_letter =
+            |part: &Argument| matches!(&part.kind, Kind::Short(letters) if letters.contains(&b'q'));
         self.has("quiet") || self.0.iter().any(has_letter)
     }
 
@@ -80,7 +81,7 @@ impl Line {
     }
 }
 
-impl Part {
+impl Argument {
     fn is(&self, name: &str) -> bool {
         matches!(&self.kind, Kind::Long(long) if long == name.as_bytes())
     }

@@ -12,7 +12,7 @@ use super::follow::{Ended, Following};
 use super::format::{grouped, modification_time, permissions};
 use super::outcome::{exit_code, failure_lines};
 use super::places::{Operands, Place};
-use super::route::{Plan, configured_peer};
+use super::route::{RouteRequest, configured_peer};
 use super::{items, many_sources};
 use crate::arguments::{Check, Ls};
 use crate::context::Context;
@@ -40,7 +40,7 @@ pub(crate) async fn ls(context: &Context, arguments: &Ls) -> Result<Code, CliErr
     // A listing does not look at its destination.
     let operands = Operands { host, is_pull: true, sources: vec![source], destination: b"/".to_vec() };
     let (route, mut request) =
-        Plan { operands, peer, settings, resolved, options: TransferOptions::default() }
+        RouteRequest { operands, peer, settings, resolved, options: TransferOptions::default() }
             .open(context)
             .await?;
     let mut ended = many_sources::run(&route, &request, Following::default()).await?;
@@ -91,7 +91,7 @@ pub(super) async fn list_only(
         .retain(|flag| !matches!(flag, SyncExtraFlag::CompareDest | SyncExtraFlag::CopyDest));
     resolved.sync.flags.retain(|flag| !WRITING.contains(flag));
     resolved.sync.flags.insert(SyncFlag::List);
-    let plan = Plan { operands, peer, settings, resolved, options: TransferOptions::default() };
+    let plan = RouteRequest { operands, peer, settings, resolved, options: TransferOptions::default() };
     let (route, request) = plan.open(context).await?;
     let ended = many_sources::run(&route, &request, Following::default()).await?;
     route.close().await;
@@ -152,9 +152,10 @@ pub(crate) async fn check(context: &Context, arguments: &Check) -> Result<Code, 
         [Switch::DryRun, Switch::Checksum, Switch::Itemize, Switch::Delete, Switch::Recursive, Switch::Links];
     let settings = &arguments.rsync.0.clone().with(&compared).with(&[Switch::Devices, Switch::Specials]);
     let (peer, resolved) = (configured_peer(context, operands.host.as_ref()).await?, settings.resolve()?);
-    let (route, request) = Plan { operands, peer, settings, resolved, options: TransferOptions::default() }
-        .open(context)
-        .await?;
+    let (route, request) =
+        RouteRequest { operands, peer, settings, resolved, options: TransferOptions::default() }
+            .open(context)
+            .await?;
     let mut ended = many_sources::run(
         &route,
         &request,

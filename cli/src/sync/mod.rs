@@ -43,7 +43,7 @@ pub(crate) use log_file::{LogFile, marked};
 pub(crate) use outcome::Printer;
 use places::Operands;
 pub(crate) use places::{Origin, Place};
-use route::{Plan, Route, configured_peer};
+use route::{Route, RouteRequest, configured_peer};
 pub(crate) use route::{refuse_home, select};
 
 pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, CliError> {
@@ -106,7 +106,8 @@ pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, Cli
         bandwidth_limit: bandwidth_limit(&arguments.bwlimit),
         ..TransferOptions::default()
     };
-    let (route, mut request) = Plan { operands, peer, settings, resolved, options }.open(context).await?;
+    let (route, mut request) =
+        RouteRequest { operands, peer, settings, resolved, options }.open(context).await?;
     if reads_device(&request) {
         // The time of a device does not show whether its content has changed.
         request.options.skip_unchanged = false;

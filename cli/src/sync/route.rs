@@ -108,7 +108,7 @@ pub(super) async fn configured_peer(
 }
 
 /// What a command asks for, before the nodes are known.
-pub(super) struct Plan<'a> {
+pub(super) struct RouteRequest<'a> {
     pub(super) operands: Operands,
     /// See [`configured_peer`].
     pub(super) peer: Option<String>,
@@ -125,7 +125,7 @@ struct Endpoints {
     destination: PathText,
 }
 
-impl Plan<'_> {
+impl RouteRequest<'_> {
     /// Starts temporary nodes if they are needed, and returns the request as the near node needs it.
     pub(super) async fn open(mut self, context: &Context) -> Result<(Route, SafeguardedRequest), CliError> {
         let Some(peer) = self.peer.take() else { return self.open_temporary(context).await };

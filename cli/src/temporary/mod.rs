@@ -37,7 +37,7 @@ use crate::progress::Report;
 use crate::signals::Interrupts;
 use job::Request;
 use jobs::Submission;
-use session::{Channels, Plan, Started};
+use session::{Channels, SessionSetup, Started};
 pub(crate) use ssh::{Login, RemoteShell};
 
 /// The hidden subcommand `dwcp temporary-node`.
@@ -83,15 +83,15 @@ impl Pair {
         login: &Login,
         access: &Access,
     ) -> Result<Self, CliError> {
-        Self::start(context, Plan::new(context, Some(login), access)?).await
+        Self::start(context, SessionSetup::new(context, Some(login), access)?).await
     }
 
     /// Starts both nodes on this host. Paths are relative to the working directory, and are not expanded.
     pub(crate) async fn local(context: &Context, access: &Access) -> Result<Self, CliError> {
-        Self::start(context, Plan::new(context, None, access)?).await
+        Self::start(context, SessionSetup::new(context, None, access)?).await
     }
 
-    async fn start(context: &Context, plan: Plan) -> Result<Self, CliError> {
+    async fn start(context: &Context, plan: SessionSetup) -> Result<Self, CliError> {
         // The default action of a signal would leave the near node's directory behind.
         let mut interrupts = Interrupts::new()?;
         let (started_sender, started) = oneshot::channel();
@@ -190,7 +190,7 @@ struct SessionThread {
 }
 
 impl SessionThread {
-    fn spawn(plan: Plan, channels: Channels) -> Result<Self, CliError> {
+    fn spawn(plan: SessionSetup, channels: Channels) -> Result<Self, CliError> {
         let (stop_sender, stop) = oneshot::channel();
         let (failure_sender, failure) = watch::channel(None);
         let report = move |error| drop(failure_sender.send(Some(Arc::new(error))));

@@ -3,7 +3,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use dwcp_temporary::NO_TERMINAL;
-use dwcp_temporary::link::{self, End, Event, Link};
+use dwcp_temporary::link::{self, End, Event, LinkEnd};
 use dwcp_temporary::message::{Message, Prepared};
 use tokio::process::Child;
 use tokio::time::timeout;
@@ -18,7 +18,7 @@ pub(super) struct Process {
     context: Context,
     shell: RemoteShell,
     child: Child,
-    pub(super) link: Link,
+    pub(super) link: LinkEnd,
     /// Text that the login printed before the greeting.
     noise: Option<String>,
     /// That text shows that the remote shell has allocated a terminal.
@@ -36,7 +36,7 @@ impl Process {
         let (Some(input), Some(output)) = (child.stdout.take(), child.stdin.take()) else {
             unreachable!("both streams are piped");
         };
-        let mut link = Link::open(input, output);
+        let mut link = LinkEnd::open(input, output);
         link.start_heartbeats();
         Ok(Self {
             context: context.clone(),

@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::exit::CliError;
 
 /// What to start.
-pub(super) struct Plan {
+pub(super) struct SessionSetup {
     context: Context,
     shell: Option<RemoteShell>,
     far: Prepare,
@@ -43,7 +43,7 @@ pub(super) struct Channels {
     pub(super) submissions: mpsc::Receiver<Submission>,
 }
 
-impl Plan {
+impl SessionSetup {
     pub(super) fn new(context: &Context, login: Option<&Login>, access: &Access) -> Result<Self, CliError> {
         let text = |path: &OsString| {
             // As in rsync, `host:` means the home directory.
@@ -65,7 +65,7 @@ impl Plan {
 
 /// Runs a pair until `stop` completes or the pair fails, which it passes to `report`.
 pub(super) async fn run(
-    mut plan: Plan,
+    mut plan: SessionSetup,
     channels: Channels,
     mut stop: oneshot::Receiver<()>,
     report: impl FnOnce(CliError),
@@ -92,7 +92,7 @@ pub(super) async fn run(
 }
 
 /// Runs both nodes in this process.
-async fn serve_local(plan: &Plan, channels: Channels) -> Result<Infallible, CliError> {
+async fn serve_local(plan: &SessionSetup, channels: Channels) -> Result<Infallible, CliError> {
     let paths = NamedPaths::resolve(&plan.far, None)?;
     let local_sources = Some(Arc::default());
     let (near, mut near_rings) =
@@ -119,7 +119,7 @@ async fn serve_local(plan: &Plan, channels: Channels) -> Result<Infallible, CliE
 }
 
 async fn serve_remote(
-    plan: &Plan,
+    plan: &SessionSetup,
     shell: RemoteShell,
     far: &mut Process,
     channels: Channels,

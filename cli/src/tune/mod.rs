@@ -21,7 +21,7 @@ use crate::table::{Align, Table};
 use apply::{Host, HostSettings};
 use facts::HostInfo;
 pub(crate) use plan::WINDOW_BYTES;
-use plan::{Plan, Step};
+use plan::{Step, TuningPlan};
 use saved::Store;
 
 /// Shows, applies or reverts the plan.
@@ -83,16 +83,17 @@ struct StepResult {
 }
 
 impl Outcome {
-    fn of(plan: Plan) -> Self {
+    fn of(plan: TuningPlan) -> Self {
         let steps = plan.steps.into_iter().map(|step| StepResult { step, error: None }).collect();
         Self { schema: "dwcp.tune/1", done: "planned", steps, notes: plan.notes }
     }
 }
 
 /// Saves each value before replacing it. A failed step is reported, and the remaining steps still run.
-fn apply(host: &impl HostSettings, store: &Store, plan: Plan) -> Result<Outcome, CliError> {
+fn apply(host: &impl HostSettings, store: &Store, plan: TuningPlan) -> Result<Outcome, CliError> {
     let mut saved = store.load()?;
-    let mut outcome = Outcome { done: "applied", ..Outcome::of(Plan { steps: Vec::new(), ..plan.clone() }) };
+    let mut outcome =
+        Outcome { done: "applied", ..Outcome::of(TuningPlan { steps: Vec::new(), ..plan.clone() }) };
     for step in plan.steps {
         let before = saved.clone();
         saved.note(&step, &step.wanted);
@@ -116,7 +117,7 @@ fn apply(host: &impl HostSettings, store: &Store, plan: Plan) -> Result<Outcome,
 /// Restores the saved values in reverse order. A setting that has changed since is left alone and reported.
 fn revert(host: &impl HostSettings, store: &Store) -> Result<Outcome, CliError> {
     let mut saved = store.load()?;
-    let mut outcome = Outcome { done: "reverted", ..Outcome::of(Plan::default()) };
+    let mut outcome = Outcome { done: "reverted", ..Outcome::of(TuningPlan::default()) };
     let (mut left, mut kept) = (saved.steps.clone(), Vec::new());
     while let Some(step) = left.pop() {
         let error = match host.now(&step) {

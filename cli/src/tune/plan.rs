@@ -8,7 +8,7 @@ use crate::arguments::TuneKind;
 
 /// The steps to apply, and notes on settings that are suboptimal but left unchanged.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Plan {
+pub(super) struct TuningPlan {
     pub(super) steps: Vec<Step>,
     /// One line each.
     pub(super) notes: Vec<String>,
@@ -68,8 +68,8 @@ impl Change {
 }
 
 /// All useful steps for this host and configuration, restricted to the kinds in `only` unless that is empty.
-pub(super) fn plan(facts: &HostInfo, config: &Config, only: &[TuneKind]) -> Plan {
-    let mut plan = Plan::default();
+pub(super) fn plan(facts: &HostInfo, config: &Config, only: &[TuneKind]) -> TuningPlan {
+    let mut plan = TuningPlan::default();
     plan.sysctls(facts, config);
     plan.hugepages(facts, config);
     if facts.lacks_fq {
@@ -94,7 +94,7 @@ pub(super) fn plan(facts: &HostInfo, config: &Config, only: &[TuneKind]) -> Plan
     plan
 }
 
-impl Plan {
+impl TuningPlan {
     fn step(&mut self, kind: TuneKind, change: Change, current: &str, wanted: String, why: &str) {
         if !change.is_same(current, &wanted) {
             self.steps.push(Step { kind, change, current: current.to_owned(), wanted, why: why.to_owned() });
@@ -292,12 +292,12 @@ mod tests {
     use super::*;
     use crate::tune::facts;
 
-    fn of_machine(config: &Config) -> Plan {
+    fn of_machine(config: &Config) -> TuningPlan {
         let machine = facts::tests::machine();
         plan(&HostInfo::read(machine.path(), &[]), config, &[])
     }
 
-    fn summary(plan: &Plan) -> Vec<(String, &str, &str)> {
+    fn summary(plan: &TuningPlan) -> Vec<(String, &str, &str)> {
         plan.steps
             .iter()
             .map(|step| (step.change.name(), step.current.as_str(), step.wanted.as_str()))
@@ -335,7 +335,7 @@ mod tests {
         assert!(plan.steps.len() == 2 && plan.steps.iter().all(|step| step.kind == TuneKind::Xps));
     }
 
-    fn with_interface(interface: Interface) -> Plan {
+    fn with_interface(interface: Interface) -> TuningPlan {
         let facts = HostInfo { interfaces: vec![interface], ..HostInfo::default() };
         plan(&facts, &Config::default(), &[])
     }

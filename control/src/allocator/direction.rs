@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 
 use dwcp_learn::allocator::steering::{Share, Steering};
 use dwcp_learn::allocator::{
-    Feasibility, Job, Link, Path, Queue, Rule, Weights, check_deadline, finish_times,
+    Feasibility, Job, LinkCapacity, Path, Queue, Rule, Weights, check_deadline, finish_times,
 };
 
 use super::claims::{Claim, Key};
@@ -32,8 +32,8 @@ impl Direction {
         &mut self,
         now_s: f64,
         claims: &[Claim],
-        link: Link,
-        path: impl Fn(&Claim) -> Link,
+        link: LinkCapacity,
+        path: impl Fn(&Claim) -> LinkCapacity,
     ) -> Vec<Share> {
         self.measure(now_s, claims);
         // A claim that waits for its peer, its source or its disk must not keep the link from the others.

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use dwcp_config::{Config, Schedule, WeekTime};
 use dwcp_learn::allocator::steering::Steering;
-use dwcp_learn::allocator::{Deadline, FLOOR_SHARE, Forecast, Job, Link, Path, Priority, Queue};
+use dwcp_learn::allocator::{Deadline, FLOOR_SHARE, Forecast, Job, LinkCapacity, Path, Priority, Queue};
 
 use super::claims::as_limit;
 use crate::jobs::Outgoing;
@@ -49,8 +49,10 @@ impl Links<'_> {
         let (times, now_s) = (self.times(horizon), self.now.uptime.as_secs_f64());
         let estimate = |peer: &String| {
             let estimate = (self.forecast)(Some(peer), horizon)?;
-            let raised =
-                Link { rate: 0.0, forecast: Some(Forecast { low: estimate.low, median: estimate.median }) };
+            let raised = LinkCapacity {
+                rate: 0.0,
+                forecast: Some(Forecast { low: estimate.low, median: estimate.median }),
+            };
             let Forecast { low, median } =
                 raised.expecting_at_least(steering.attainable(peer, now_s)).forecast?;
             // A path that runs at its limit is never full, but it is known to deliver that much.
@@ -116,10 +118,10 @@ impl Links<'_> {
         }
     }
 
-    fn link(&self, peer: Option<&str>, forecast: Option<Forecast>, times: &[WeekTime]) -> Link {
+    fn link(&self, peer: Option<&str>, forecast: Option<Forecast>, times: &[WeekTime]) -> LinkCapacity {
         let limited = |rate: f64| mean(times, |time| self.limit(peer, time).min(rate));
         let forecast = forecast.map(|it| Forecast { low: limited(it.low), median: limited(it.median) });
-        Link { rate: self.limit(peer, times[0]), forecast }
+        LinkCapacity { rate: self.limit(peer, times[0]), forecast }
     }
 
     /// The limit of a peer or of the node at this moment.

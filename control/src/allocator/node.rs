@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dwcp_abi::ipc::{IncomingLease, LocalUrgency};
 use dwcp_api::TransferState;
 use dwcp_learn::allocator::steering::Share;
-use dwcp_learn::allocator::{Job, Link, Path, Queue, allocate};
+use dwcp_learn::allocator::{Job, LinkCapacity, Path, Queue, allocate};
 
 use super::arbiter::{Arbiter, Round};
 use super::claims::{Claim, Key, PeerJob, Traffic, as_limit};
@@ -76,7 +76,7 @@ impl Node {
         let path = |claim: &Claim| {
             let Some(peer) = &claim.peer else { return UNLIMITED };
             let cap = self.path_caps.get(peer).copied().unwrap_or(f64::INFINITY);
-            Link { rate: links.present_limit(Some(peer)).min(cap), forecast: None }
+            LinkCapacity { rate: links.present_limit(Some(peer)).min(cap), forecast: None }
         };
         let mut sending = self.uplink.schedule(now.as_secs_f64(), &outgoing, sends.named.queue.uplink, path);
         self.apply_path_caps(&outgoing, &mut sending);
@@ -146,7 +146,7 @@ impl Node {
             let members: Vec<usize> =
                 (0..claims.len()).filter(|at| claims[*at].peer.as_ref() == Some(peer)).collect();
             let queue = Queue {
-                uplink: Link::steady(*cap),
+                uplink: LinkCapacity::steady(*cap),
                 paths: vec![Path { link: UNLIMITED, contention: 0.0 }],
                 jobs: members.iter().map(|at| Job { path: 0, ..claims[*at].job }).collect(),
             };
@@ -230,4 +230,4 @@ fn is_contested(claims: &[Claim]) -> bool {
     claims.windows(2).any(differ)
 }
 
-const UNLIMITED: Link = Link { rate: f64::INFINITY, forecast: None };
+const UNLIMITED: LinkCapacity = LinkCapacity { rate: f64::INFINITY, forecast: None };

@@ -8,7 +8,7 @@ use dwcp_learn::allocator::steering::Steering;
 use super::links::{Estimate, Links, OrderLoad};
 use super::outlook::{Question, judge};
 use crate::jobs::{Outgoing, Outlook};
-use crate::prediction::{Link, Predictions};
+use crate::prediction::{ForecastLink, Predictions};
 use crate::util::Now;
 
 /// What a verdict rests on, besides the jobs.
@@ -23,7 +23,7 @@ impl Circumstances<'_> {
     /// Calls `decide` with the links that jobs of `direction` use.
     pub(crate) fn with_links<T>(&self, direction: Direction, decide: impl FnOnce(&Links) -> T) -> T {
         let forecast = |peer: Option<&str>, horizon: Duration| {
-            let path = Link::of_job(direction, peer.unwrap_or_default());
+            let path = ForecastLink::of_job(direction, peer.unwrap_or_default());
             let link = if peer.is_some() { path } else { path.site() };
             self.predictions.forecast(&link, horizon, self.now).map(|forecast| Estimate {
                 low: forecast.low_bytes_per_s as f64,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dwcp_cluster::{ClusterError, Condition, LocalMember, RecordId, RecordPut, RecordWrite, WriteError};
 use dwcp_config::{Changes, Overrides};
-use dwcp_fleet::rollout::{Action, Event, Phase, Plan, Profile, Rollout};
+use dwcp_fleet::rollout::{Action, Event, Phase, Profile, Rollout, RolloutPlan};
 
 use super::App;
 use crate::gossip::facts::SILENT_AFTER;
@@ -67,7 +67,7 @@ impl App {
             return Err(RolloutError::Refused(text.into()));
         }
         check_heartbeats(&members, &self.gossip.ages())?;
-        let plan = Plan {
+        let plan = RolloutPlan {
             id: last.map_or(1, |last| last.plan.id.saturating_add(1)),
             profile,
             changes: changes.iter().map(|change| (change.0.to_owned(), change.1.to_owned())).collect(),

@@ -10,7 +10,7 @@ use dwcp_policy::{Component, Overall, RecoveryState, Report};
 
 use crate::gossip::GossipHealth;
 use crate::models::Models;
-use crate::recovery::Part;
+use crate::recovery::Recoverable;
 use crate::state::NodeState;
 use crate::stats::monotonic_ns;
 use crate::util::{FromPolicy, Now, ToPolicy};
@@ -107,12 +107,12 @@ pub(crate) fn evaluate(
     let dataplane = check_dataplane(state, now);
     if dataplane.is_certain {
         state.recoveries.handle_check_result(
-            Part::Dataplane,
+            Recoverable::Dataplane,
             dataplane.state != ComponentState::Unhealthy,
             now,
         );
     }
-    state.recoveries.handle_check_result(Part::Store, state.faults.store_error().is_none(), now);
+    state.recoveries.handle_check_result(Recoverable::Store, state.faults.store_error().is_none(), now);
     if dataplane.state == ComponentState::Healthy && round == Round::Scheduled {
         state.jobs.breakers.node().handle_success(now.uptime);
     }
@@ -121,12 +121,12 @@ pub(crate) fn evaluate(
         (state, _) => state,
     };
     let store = match state.faults.store_error() {
-        Some(_) => recovering(ComponentState::Unhealthy, state.recoveries.state(Part::Store)),
+        Some(_) => recovering(ComponentState::Unhealthy, state.recoveries.state(Recoverable::Store)),
         None => ComponentState::Healthy,
     };
     let (control, why) = control(state, store);
     let status = if dataplane.is_certain && state.dataplane.fingerprint().is_some() {
-        recovering(dataplane.state, state.recoveries.state(Part::Dataplane))
+        recovering(dataplane.state, state.recoveries.state(Recoverable::Dataplane))
     } else {
         dataplane.state
     };

@@ -15,7 +15,7 @@ use dwcp_api::{
 use serde::Serialize;
 
 use crate::app::App;
-use crate::prediction::Link;
+use crate::prediction::ForecastLink;
 use crate::state::NodeState;
 use crate::stats::pinned;
 
@@ -177,7 +177,7 @@ pub(super) async fn peers(State(app): State<Arc<App>>) -> Response {
     drop(state);
     let horizon = app.settings().config.prediction.prediction_horizon;
     for peer in &mut peers {
-        peer.forecast = app.predictions.forecast(&Link::ToPeer(peer.name.clone()), horizon, now);
+        peer.forecast = app.predictions.forecast(&ForecastLink::ToPeer(peer.name.clone()), horizon, now);
     }
     json(StatusCode::OK, &PeerList { schema: PeerList::SCHEMA, peers })
 }

@@ -11,7 +11,7 @@ use dwcp_api::{EtaBasis, TransferEta};
 use dwcp_learn::predictor::{Backlog, Eta, Forecast, RecentRate};
 
 use super::busy::BusyLink;
-use super::link::Link;
+use super::link::ForecastLink;
 use super::progress::{
     GREEDY_WIRE_RATIO_MIN, IncomingFlow, JobProgress, Progress, STARTUP_SAMPLES, bytes_left,
 };
@@ -31,13 +31,13 @@ pub(super) struct Etas {
 pub(super) struct Context<'a> {
     pub(super) progress: &'a Progress,
     pub(super) incoming: &'a [IncomingFlow],
-    pub(super) busy: &'a BTreeMap<Link, BusyLink>,
+    pub(super) busy: &'a BTreeMap<ForecastLink, BusyLink>,
     /// The scheduler's backlogs, by job ID.
     pub(super) backlogs: &'a BTreeMap<u64, f64>,
     pub(super) uptime: Duration,
     pub(super) confidence: f64,
     /// A link's capacity over a horizon in seconds, if it has been measured.
-    pub(super) capacity: &'a dyn Fn(&Link, f64) -> Option<Forecast>,
+    pub(super) capacity: &'a dyn Fn(&ForecastLink, f64) -> Option<Forecast>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -56,7 +56,7 @@ struct Drawn {
 
 /// A transfer as a user of a bottleneck.
 struct Flow<'a> {
-    link: &'a Link,
+    link: &'a ForecastLink,
     /// Its rate on the wire, or any number that is proportional to it.
     share: f64,
     /// Wire bytes; infinite if the size is unknown.
@@ -107,8 +107,8 @@ fn estimate(
     context: &Context<'_>,
 ) -> Option<Candidate> {
     let by_recent_rate = |backlog, rate: &RecentRate| context.by_recent_rate(backlog, rate);
-    let by_forecast = |link: &Link| context.by_forecast(flow.backlog(link, flows), link);
-    let by_link = |link: &Link| {
+    let by_forecast = |link: &ForecastLink| context.by_forecast(flow.backlog(link, flows), link);
+    let by_link = |link: &ForecastLink| {
         let busy = context.busy.get(link)?;
         // The capacity describes a link that the transfers fill, or will fill after slow start.
         let is_filled = busy.is_filled_by_transfers() || busy.wire.samples() <= STARTUP_SAMPLES;
@@ -145,16 +145,16 @@ fn estimate(
 
 impl Context<'_> {
     /// Divides a backlog of the site's link, which includes the bytes of orders, by the rate of that link.
-    fn by_schedule(&self, backlog: Backlog, path: &Link) -> Option<Candidate> {
+    fn by_schedule(&self, backlog: Backlog, path: &ForecastLink) -> Option<Candidate> {
         let site = path.site();
         // A path is at its capacity only while it carries all of the site's traffic.
-        let is_full = |link: &&Link| self.busy.get(*link).is_some_and(|busy| busy.is_at_capacity);
+        let is_full = |link: &&ForecastLink| self.busy.get(*link).is_some_and(|busy| busy.is_at_capacity);
         let full_link = [path, &site].into_iter().find(is_full);
         let by_forecast = full_link.and_then(|link| self.by_forecast(backlog, link));
         by_forecast.or_else(|| self.by_recent_rate(backlog, &self.busy.get(&site)?.total))
     }
 
-    fn by_forecast(&self, backlog: Backlog, link: &Link) -> Option<Candidate> {
+    fn by_forecast(&self, backlog: Backlog, link: &ForecastLink) -> Option<Candidate> {
         let eta = Eta::new(backlog, |horizon_s| (self.capacity)(link, horizon_s))?;
         Some(Candidate { eta, basis: EtaBasis::Forecast })
     }
@@ -202,7 +202,7 @@ fn deduct(uncounted_bytes: f64, flows: Vec<&mut Flow<'_>>) {
 
 impl Flow<'_> {
     /// The wire bytes that pass `link` until this flow ends.
-    fn backlog(&self, link: &Link, flows: &[Flow<'_>]) -> Backlog {
+    fn backlog(&self, link: &ForecastLink, flows: &[Flow<'_>]) -> Backlog {
         let sharing = flows.iter().filter(|other| other.link == link || other.link.site() == *link);
         let bytes: f64 =
             sharing.map(|other| other.left.bytes.min(self.left.bytes * other.share / self.share)).sum();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use dwcp_sys::fs::{Durability, PRIVATE};
 
-use super::link::{Link, LinkHistory};
+use super::link::{ForecastLink, LinkHistory};
 
 /// The directory of the files.
 pub(super) struct Files(PathBuf);
@@ -17,16 +17,16 @@ impl Files {
         Self(state_dir.join("prediction"))
     }
 
-    pub(super) fn read_links(&self) -> BTreeMap<Link, LinkHistory> {
+    pub(super) fn read_links(&self) -> BTreeMap<ForecastLink, LinkHistory> {
         let read = |entry: fs::DirEntry| {
-            let link = Link::parse(entry.file_name().to_str()?.strip_suffix(".json")?)?;
+            let link = ForecastLink::parse(entry.file_name().to_str()?.strip_suffix(".json")?)?;
             Some((link, read(&entry.path())?))
         };
         fs::read_dir(&self.0).into_iter().flatten().flatten().filter_map(read).collect()
     }
 
     /// Replaces a link's file, or removes it if the link has no history.
-    pub(super) fn write_link(&self, link: &Link, history: Option<&LinkHistory>) -> io::Result<()> {
+    pub(super) fn write_link(&self, link: &ForecastLink, history: Option<&LinkHistory>) -> io::Result<()> {
         let name = format!("{link}.json");
         match history {
             Some(history) => self.write(&name, history),

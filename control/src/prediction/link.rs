@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// One direction of the path to a peer, or of this site's own connection.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Link {
+pub(crate) enum ForecastLink {
     Uplink,
     Downlink,
     ToPeer(String),
@@ -49,7 +49,7 @@ pub(super) struct Update {
     pub(super) has_new_bin: bool,
 }
 
-impl Link {
+impl ForecastLink {
     /// The path that a job's payload takes.
     pub(crate) fn of_job(direction: Direction, peer: &str) -> Self {
         match direction {
@@ -85,7 +85,7 @@ impl Link {
     }
 }
 
-impl fmt::Display for Link {
+impl fmt::Display for ForecastLink {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Uplink => formatter.write_str("uplink"),
@@ -144,7 +144,7 @@ impl LinkHistory {
     }
 
     /// A copy of the last `bins_max` bins.
-    pub(super) fn trace(&self, link: &Link, bins_max: usize) -> Trace {
+    pub(super) fn trace(&self, link: &ForecastLink, bins_max: usize) -> Trace {
         let points = self.trace.range(self.trace.len().saturating_sub(bins_max)..).copied().collect();
         Trace { name: link.to_string(), points }
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use dwcp_api::{PredictionStats, RateForecast, RateTrace};
 use files::Files;
-pub(crate) use link::Link;
+pub(crate) use link::ForecastLink;
 pub(crate) use progress::IncomingFlow;
 use table::Table;
 pub(crate) use table::{ActiveModel, Observation, TickResult};
@@ -52,12 +52,17 @@ impl Predictions {
     }
 
     /// The mean capacity of `link` over `horizon`, or `None` if it is unknown.
-    pub(crate) fn forecast(&self, link: &Link, horizon: Duration, now: Now) -> Option<RateForecast> {
+    pub(crate) fn forecast(&self, link: &ForecastLink, horizon: Duration, now: Now) -> Option<RateForecast> {
         lock(&self.table).forecast(link, horizon, now)
     }
 
     /// Like [`Self::forecast`], but only if it rests on several bins in which the link was full.
-    pub(crate) fn measured_capacity(&self, link: &Link, horizon: Duration, now: Now) -> Option<RateForecast> {
+    pub(crate) fn measured_capacity(
+        &self,
+        link: &ForecastLink,
+        horizon: Duration,
+        now: Now,
+    ) -> Option<RateForecast> {
         let table = lock(&self.table);
         table.history(link).filter(|history| history.trace_bins() >= MEASURED_BINS_MIN)?;
         table.forecast(link, horizon, now).filter(|forecast| !forecast.lower_bound)
@@ -81,7 +86,7 @@ impl Predictions {
         for entry in std::fs::read_dir(directory)? {
             let entry = entry?;
             let name = entry.file_name();
-            if name.to_str().and_then(|name| Link::parse(name.strip_suffix(".txt")?)).is_some() {
+            if name.to_str().and_then(|name| ForecastLink::parse(name.strip_suffix(".txt")?)).is_some() {
                 std::fs::remove_file(entry.path())?;
             }
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dwcp_api::{Counts, IncomingDirection, IncomingTransfer};
 use dwcp_learn::predictor::RecentRate;
 
-use super::link::Link;
+use super::link::ForecastLink;
 use super::sampling::{Load, Traffic};
 use crate::jobs::RunningJob;
 
@@ -19,7 +19,7 @@ pub(super) struct Progress {
 
 pub(super) struct JobProgress {
     pub(super) job: RunningJob,
-    pub(super) link: Link,
+    pub(super) link: ForecastLink,
     /// Bytes per second on the wire. It restarts with each attempt and each change of the job's options.
     pub(super) rate: RecentRate,
     /// The same before compression.
@@ -29,7 +29,7 @@ pub(super) struct JobProgress {
 /// A transfer that a peer has started.
 #[derive(Debug, Clone)]
 pub(crate) struct IncomingFlow {
-    pub(super) link: Link,
+    pub(super) link: ForecastLink,
     /// Bytes per second on the wire.
     pub(super) bytes_per_s: f64,
 }
@@ -41,7 +41,7 @@ impl Progress {
         let mut previous = std::mem::take(&mut self.jobs);
         let mut traffic = Vec::new();
         for job in jobs {
-            let link = Link::of_job(job.request.direction, &job.request.peer);
+            let link = ForecastLink::of_job(job.request.direction, &job.request.peer);
             let mut before = previous.remove(&job.id).filter(|before| {
                 before.job.attempt == job.attempt && Arc::ptr_eq(&before.job.request, &job.request)
             });
@@ -72,7 +72,7 @@ impl Progress {
     }
 
     /// The paths of the jobs that are in slow start.
-    pub(super) fn starting(&self) -> Vec<Link> {
+    pub(super) fn starting(&self) -> Vec<ForecastLink> {
         let is_starting = |it: &&JobProgress| it.rate.samples() <= STARTUP_SAMPLES && !it.job.is_finishing;
         self.jobs().filter(is_starting).map(|it| it.link.clone()).collect()
     }
@@ -85,8 +85,8 @@ impl Progress {
 impl IncomingFlow {
     pub(crate) fn new(transfer: &IncomingTransfer) -> Self {
         let link = match transfer.direction {
-            IncomingDirection::Receive => Link::FromPeer(transfer.peer.clone()),
-            IncomingDirection::Serve => Link::ToPeer(transfer.peer.clone()),
+            IncomingDirection::Receive => ForecastLink::FromPeer(transfer.peer.clone()),
+            IncomingDirection::Serve => ForecastLink::ToPeer(transfer.peer.clone()),
         };
         Self { link, bytes_per_s: transfer.rate_bytes_per_s as f64 * wire_ratio(&transfer.counts) }
     }

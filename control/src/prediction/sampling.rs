@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use dwcp_api::{PathLimit, PathMode, PeerPath};
 use dwcp_config::{Config, Schedule};
 
-use super::link::Link;
+use super::link::ForecastLink;
 use crate::util::{Now, week_time};
 
 /// The traffic of one transfer in the last second, in bytes per second.
 #[derive(Debug, Clone)]
 pub(super) struct Traffic {
-    pub(super) link: Link,
+    pub(super) link: ForecastLink,
     pub(super) wire: f64,
     /// Wire bytes; infinite if the size is unknown.
     pub(super) bytes_left: f64,
@@ -68,16 +68,16 @@ pub(super) struct Context<'a> {
     /// The rate at which orders send to each peer.
     pub(super) order_sends: &'a BTreeMap<String, f64>,
     /// The paths with a job that has just started. Its traffic may not have been reported yet.
-    pub(super) starting: &'a [Link],
+    pub(super) starting: &'a [ForecastLink],
     pub(super) config: &'a Config,
     pub(super) now: Now,
     /// The expected capacity of a link, if it was ever measured.
-    pub(super) capacity: &'a dyn Fn(&Link) -> Option<f64>,
+    pub(super) capacity: &'a dyn Fn(&ForecastLink) -> Option<f64>,
 }
 
 /// The readings of all links that have a running transfer.
-pub(super) fn read(traffic: &[Traffic], context: &Context<'_>) -> BTreeMap<Link, Reading> {
-    let mut readings: BTreeMap<Link, Reading> = BTreeMap::new();
+pub(super) fn read(traffic: &[Traffic], context: &Context<'_>) -> BTreeMap<ForecastLink, Reading> {
+    let mut readings: BTreeMap<ForecastLink, Reading> = BTreeMap::new();
     for transfer in traffic {
         let reading = readings.entry(transfer.link.clone()).or_default();
         reading.wire += transfer.wire;
@@ -89,7 +89,7 @@ pub(super) fn read(traffic: &[Traffic], context: &Context<'_>) -> BTreeMap<Link,
         let path = link.peer().and_then(|peer| context.paths.get(peer));
         reading.is_datacenter = path.map(|path| path.mode == PathMode::Datacenter);
         let is_capped = reading.load == Load::SiteCapped;
-        if let Link::ToPeer(peer) = link {
+        if let ForecastLink::ToPeer(peer) = link {
             reading.apply_report(path, peer, context);
         }
         // The lanes run dry one after another while the last transfer ends.
@@ -97,7 +97,7 @@ pub(super) fn read(traffic: &[Traffic], context: &Context<'_>) -> BTreeMap<Link,
         reading.may_be_capacity =
             reading.load == Load::Full && reading.wire > 0.0 && !is_capped && !is_ending;
     }
-    for site in [Link::Uplink, Link::Downlink] {
+    for site in [ForecastLink::Uplink, ForecastLink::Downlink] {
         let reading = read_site(&site, &mut readings, context);
         readings.extend(reading.map(|reading| (site, reading)));
     }
@@ -106,13 +106,17 @@ pub(super) fn read(traffic: &[Traffic], context: &Context<'_>) -> BTreeMap<Link,
 
 /// Sums the paths of one direction. A full path counts as limited by the site's link unless it is the only busy path or
 /// has reached its own capacity.
-fn read_site(site: &Link, paths: &mut BTreeMap<Link, Reading>, context: &Context<'_>) -> Option<Reading> {
+fn read_site(
+    site: &ForecastLink,
+    paths: &mut BTreeMap<ForecastLink, Reading>,
+    context: &Context<'_>,
+) -> Option<Reading> {
     let mut paths: Vec<_> = paths.iter_mut().filter(|(link, _)| link.site() == *site).collect();
     let mut total = Reading {
         wire: paths.iter().map(|(_, path)| path.wire).sum(),
         is_datacenter: (!paths.is_empty())
             .then(|| paths.iter().all(|(_, path)| path.is_datacenter == Some(true))),
-        orders: context.order_rates[usize::from(*site == Link::Downlink)],
+        orders: context.order_rates[usize::from(*site == ForecastLink::Downlink)],
         counted: paths.iter().map(|(_, path)| path.counted).sum(),
         is_reported: paths.iter().all(|(_, path)| path.is_reported),
         ..Reading::default()
@@ -132,7 +136,7 @@ fn read_site(site: &Link, paths: &mut BTreeMap<Link, Reading>, context: &Context
         total.others -= path.total();
         total.full_paths += usize::from(path.may_be_capacity);
         // A path that is close to its forecast may still lose a little to the others, and must not record that.
-        let is_rival = |other: &Link| other != *link && other.site() == *site;
+        let is_rival = |other: &ForecastLink| other != *link && other.site() == *site;
         path.may_be_capacity &= is_alone && !context.starting.iter().any(is_rival);
     }
     (!paths.is_empty() || total.orders > 0.0).then_some(total)

@@ -10,7 +10,7 @@ use dwcp_learn::predictor::{Event, Evidence, Forecast, Model, Prediction, Sample
 
 use super::busy::BusyLink;
 use super::eta::{self, Etas};
-use super::link::{Link, LinkHistory, Trace};
+use super::link::{ForecastLink, LinkHistory, Trace};
 use super::progress::{IncomingFlow, Progress};
 use super::sampling::{self, Reading};
 use crate::jobs::{Completion, RunningJob};
@@ -54,14 +54,14 @@ pub(crate) struct TickResult {
 
 pub(super) struct Table {
     /// The links that differ from their files.
-    pub(super) unsaved: BTreeSet<Link>,
+    pub(super) unsaved: BTreeSet<ForecastLink>,
     config: dwcp_config::Prediction,
     links: Links,
     model_id: Option<String>,
     /// Whether a link has taken new settings in this tick.
     has_reconfigured: bool,
     progress: Progress,
-    busy: BTreeMap<Link, BusyLink>,
+    busy: BTreeMap<ForecastLink, BusyLink>,
     etas: Etas,
     scores: Scores,
     datacenter_predictions: u64,
@@ -72,14 +72,14 @@ pub(super) struct Table {
 
 /// The histories, and the rule whose forecasts are used.
 struct Links {
-    histories: BTreeMap<Link, LinkHistory>,
+    histories: BTreeMap<ForecastLink, LinkHistory>,
     source: Source,
 }
 
 impl Table {
     pub(super) fn new(
         config: &dwcp_config::Prediction,
-        histories: BTreeMap<Link, LinkHistory>,
+        histories: BTreeMap<ForecastLink, LinkHistory>,
         latency: Histogram,
     ) -> Self {
         Self {
@@ -123,7 +123,7 @@ impl Table {
         }
         let mut traffic = self.progress.update(jobs, now.uptime);
         traffic.extend(incoming.iter().map(IncomingFlow::traffic));
-        let capacity = |link: &Link| Some(self.links.capacity(link, 0.0, now)?.median);
+        let capacity = |link: &ForecastLink| Some(self.links.capacity(link, 0.0, now)?.median);
         let readings = sampling::read(
             &traffic,
             &sampling::Context {
@@ -143,7 +143,7 @@ impl Table {
         for link in self.links.histories.keys().cloned().collect::<Vec<_>>() {
             self.update_link(&link, readings.get(&link), now, active.map(|active| active.model), &mut result);
         }
-        let capacity = |link: &Link, horizon_s| self.links.capacity(link, horizon_s, now);
+        let capacity = |link: &ForecastLink, horizon_s| self.links.capacity(link, horizon_s, now);
         result.etas = self.etas.issue(&eta::Context {
             progress: &self.progress,
             incoming: &incoming,
@@ -157,19 +157,19 @@ impl Table {
     }
 
     /// A link begins with its first traffic, and ends when its peer is removed from the configuration.
-    fn add_and_remove_links(&mut self, readings: &BTreeMap<Link, Reading>, config: &Config) {
+    fn add_and_remove_links(&mut self, readings: &BTreeMap<ForecastLink, Reading>, config: &Config) {
         for link in readings.keys() {
             self.links.histories.entry(link.clone()).or_insert_with(LinkHistory::new);
         }
         let peers: BTreeSet<&str> = config.peers.iter().map(|peer| peer.name.as_str()).collect();
         let is_removed =
-            |link: &Link, _: &mut LinkHistory| link.peer().is_some_and(|peer| !peers.contains(peer));
+            |link: &ForecastLink, _: &mut LinkHistory| link.peer().is_some_and(|peer| !peers.contains(peer));
         self.unsaved.extend(self.links.histories.extract_if(.., is_removed).map(|(link, _)| link));
     }
 
     fn update_link(
         &mut self,
-        link: &Link,
+        link: &ForecastLink,
         reading: Option<&Reading>,
         now: Now,
         model: Option<&Model>,
@@ -217,7 +217,7 @@ impl Table {
         }
     }
 
-    pub(super) fn forecast(&self, link: &Link, horizon: Duration, now: Now) -> Option<RateForecast> {
+    pub(super) fn forecast(&self, link: &ForecastLink, horizon: Duration, now: Now) -> Option<RateForecast> {
         let prediction = self.links.predict(link, horizon.as_secs_f64(), now)?;
         let decision = self.links.decide(&prediction);
         let source = decision.unwrap_or(Source::Heuristic);
@@ -241,7 +241,7 @@ impl Table {
             let Summary { accuracy, skill, coverage, outcomes } = self.scores.summary(source)?;
             Some(ForecastScores { accuracy, skill, coverage, forecasts: outcomes as u64 })
         };
-        let link = |(link, history): (&Link, &LinkHistory)| LinkForecast {
+        let link = |(link, history): (&ForecastLink, &LinkHistory)| LinkForecast {
             name: link.to_string(),
             measured_bytes_per_s: self.busy.get(link).map(|busy| busy.wire.mean() as u64),
             bins: history.trace_bins() as u64,
@@ -268,13 +268,13 @@ impl Table {
         measured().map(|(link, history)| history.trace(link, bins_max)).collect()
     }
 
-    pub(super) fn history(&self, link: &Link) -> Option<&LinkHistory> {
+    pub(super) fn history(&self, link: &ForecastLink) -> Option<&LinkHistory> {
         self.links.histories.get(link)
     }
 }
 
 impl Links {
-    fn predict(&self, link: &Link, horizon_s: f64, now: Now) -> Option<Prediction> {
+    fn predict(&self, link: &ForecastLink, horizon_s: f64, now: Now) -> Option<Prediction> {
         let history = self.histories.get(link)?;
         let prediction = history.series.forecast(seconds(now), horizon_s)?;
         Some(if history.is_overrun {
@@ -285,7 +285,7 @@ impl Links {
     }
 
     /// The chosen forecast, unless it is only a lower bound.
-    fn capacity(&self, link: &Link, horizon_s: f64, now: Now) -> Option<Forecast> {
+    fn capacity(&self, link: &ForecastLink, horizon_s: f64, now: Now) -> Option<Forecast> {
         let prediction = self.predict(link, horizon_s, now)?;
         (prediction.evidence == Evidence::Capacity).then(|| prediction.select(self.source))
     }

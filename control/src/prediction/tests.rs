@@ -131,7 +131,7 @@ impl Node {
     }
 
     fn forecast(&self, link: &str) -> Option<RateForecast> {
-        self.predictions.forecast(&Link::parse(link).unwrap(), Duration::from_secs(10), self.now())
+        self.predictions.forecast(&ForecastLink::parse(link).unwrap(), Duration::from_secs(10), self.now())
     }
 
     #[track_caller]
@@ -405,7 +405,7 @@ fn the_traffic_of_orders_counts_for_the_site_and_does_not_make_a_path_look_slow(
     node.assert_forecast("to-paris", 4.0 * MB, true);
     node.assert_forecast("downlink", 3.0 * MB, true);
     let measured = |link| node.predictions.measured_capacity(&link, Duration::from_secs(10), node.now());
-    assert!(measured(Link::Uplink).is_some() && measured(Link::Downlink).is_none());
+    assert!(measured(ForecastLink::Uplink).is_some() && measured(ForecastLink::Downlink).is_none());
 }
 
 #[test]

@@ -146,7 +146,7 @@ pub(crate) fn read(state_dir: &Path, id: u64) -> Option<RolloutReport> {
 
 #[cfg(test)]
 mod tests {
-    use dwcp_fleet::rollout::{Plan, Profile};
+    use dwcp_fleet::rollout::{Profile, RolloutPlan};
 
     use super::*;
 
@@ -155,7 +155,8 @@ mod tests {
         let hostile = "<b>|[a](b)\n# c\x1b";
         let changes = BTreeMap::from([("version".to_owned(), hostile.to_owned())]);
         let profile = Profile::named("v3").unwrap();
-        let plan = Plan { id: 1, profile, changes: changes.clone(), members: vec![], started_ms: u64::MAX };
+        let plan =
+            RolloutPlan { id: 1, profile, changes: changes.clone(), members: vec![], started_ms: u64::MAX };
         let mut rollout = Rollout::start(plan, hostile);
         rollout.timeline[0].text = "<!channel>".into();
         let report = build(hostile, describe(&rollout, &Progress::default()), changes, Vec::new());

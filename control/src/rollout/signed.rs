@@ -87,7 +87,7 @@ const PREFIX: &str = r#"{"rollout":{"plan":"#;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_fleet::rollout::{Plan, Profile};
+    use dwcp_fleet::rollout::{Profile, RolloutPlan};
 
     use super::*;
 
@@ -99,7 +99,8 @@ mod tests {
             Signed::from_record(record.as_bytes()).is_some_and(|signed| signed.is_signed_by_owner(&roster))
         };
         let profile = Profile::named("v3").unwrap();
-        let plan = Plan { id: 1, profile, changes: Default::default(), members: vec![], started_ms: 5 };
+        let plan =
+            RolloutPlan { id: 1, profile, changes: Default::default(), members: vec![], started_ms: 5 };
         let own = Signed::new(Rollout::start(plan, "paris"), &key, &roster.cluster);
         let released = serde_json::to_string(&Signed { plan_json: None, ..own.clone() }).unwrap();
         assert_eq!(own.to_record(), released.as_bytes(), "version 0.2.0 writes the same record");

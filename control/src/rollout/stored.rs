@@ -117,14 +117,15 @@ const PERIODS_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_fleet::rollout::{Plan, Profile};
+    use dwcp_fleet::rollout::{Profile, RolloutPlan};
 
     use super::*;
 
     #[test]
     fn the_failing_peers_are_stored_and_a_file_without_them_is_read() {
         let profile = Profile::named("v3").unwrap();
-        let plan = Plan { id: 1, profile, changes: Default::default(), members: vec![], started_ms: 5 };
+        let plan =
+            RolloutPlan { id: 1, profile, changes: Default::default(), members: vec![], started_ms: 5 };
         let signed = Signed::unsigned(Rollout::start(plan, "oslo"));
         let released =
             serde_json::json!({"signed": signed, "member": "oslo", "is_settled": false, "undo": {}});

@@ -8,7 +8,8 @@ use dwcp_abi::wire::{ErrorCode, FailedEntry};
 use dwcp_fleet::order::{Omission, Report};
 
 use super::{
-    Lease, LocalPath, OrderKey, Origin, Part, PartOptions, PartState, PartStatus, PartnerStatus, SwarmError,
+    DeclaredPart, Lease, LocalPath, OrderKey, Origin, PartOptions, PartState, PartStatus, PartnerStatus,
+    SwarmError,
 };
 use crate::util::clean;
 
@@ -24,12 +25,12 @@ pub(super) fn encode(command: &Command<'_>) -> Result<Vec<u8>, SwarmError> {
     Ok([&(length as u32).to_le_bytes(), &buffer[..length]].concat())
 }
 
-pub(super) fn declare(part: &Part) -> Result<Vec<u8>, SwarmError> {
+pub(super) fn declare(part: &DeclaredPart) -> Result<Vec<u8>, SwarmError> {
     let (source, trust_anchor) = match &part.origin {
         Origin::Member { name, fingerprint } => (name.as_bytes(), *fingerprint),
         Origin::Stored { root } => (&[][..], *root),
     };
-    encode(&Command::Declare(ipc::Part {
+    encode(&Command::Declare(ipc::PartDeclaration {
         order: part.key,
         attempt: part.attempt,
         role: part.role,

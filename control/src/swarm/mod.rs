@@ -34,7 +34,7 @@ pub(crate) struct Swarms {
 impl Swarms {
     /// Replaces the set of parts. A part that is left out ends, and its partial files and state are deleted. Until the
     /// first call, the dataplane keeps the parts that it has. Parts beyond [`PARTS_MAX`] wait without a status.
-    pub(crate) fn set_parts(&self, parts: Vec<Part>) {
+    pub(crate) fn set_parts(&self, parts: Vec<DeclaredPart>) {
         lock(&self.table).set_parts(parts);
         self.wake.notify_one();
     }
@@ -156,10 +156,11 @@ impl Swarms {
         member: &str,
         direction: ProbeDirection,
         duration: Duration,
-    ) -> Result<Probe, SwarmError> {
+    ) -> Result<ProbeResult, SwarmError> {
         let (peer, sends) = (member.as_bytes(), direction == ProbeDirection::Send);
-        let command =
-            |token| Command::Probe(ipc::Probe { token, peer, sends, duration_ms: milliseconds(duration) });
+        let command = |token| {
+            Command::Probe(ipc::ProbeQuery { token, peer, sends, duration_ms: milliseconds(duration) })
+        };
         self.query(duration.saturating_add(SHORT_TIMEOUT), command).await?.probe.ok_or_else(no_result)
     }
 

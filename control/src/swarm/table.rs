@@ -12,8 +12,8 @@ use super::leases::Leases;
 use super::messages::{self, encode};
 use super::pool::{VerifyResult, damage};
 use super::{
-    Lease, OrderKey, PARTS_MAX, Part, PartState, PartStatus, PartnerStatus, Probe, Scan, Space, StoredCopy,
-    SwarmError, Totals,
+    DeclaredPart, Lease, OrderKey, PARTS_MAX, PartState, PartStatus, PartnerStatus, ProbeResult, Scan, Space,
+    StoredCopy, SwarmError, Totals,
 };
 use crate::util::clean;
 
@@ -35,7 +35,7 @@ pub(super) struct Table {
 }
 
 struct Entry {
-    part: Part,
+    part: DeclaredPart,
     is_sent: bool,
     /// The dataplane has [`PARTS_MAX`] other parts, so this one waits.
     is_waiting: bool,
@@ -59,14 +59,14 @@ struct Query {
 pub(super) struct Results {
     pub(super) scan: Option<Scan>,
     pub(super) space: Option<Space>,
-    pub(super) probe: Option<Probe>,
+    pub(super) probe: Option<ProbeResult>,
     pub(super) copies: Vec<StoredCopy>,
     pub(super) bytes: Option<Vec<u8>>,
     pub(super) verified: Option<VerifyResult>,
 }
 
 impl Table {
-    pub(super) fn set_parts(&mut self, parts: Vec<Part>) {
+    pub(super) fn set_parts(&mut self, parts: Vec<DeclaredPart>) {
         let mut previous = std::mem::take(&mut self.parts);
         let mut keys = Vec::new();
         for part in parts {
@@ -220,7 +220,7 @@ impl Table {
                 results.space = Some(Space { free_bytes: space.free_bytes, total_bytes: space.total_bytes });
             }),
             Report::Probed(probe) => self.with_results(probe.token, |results| {
-                results.probe = Some(Probe { bytes_per_s: probe.bytes_per_s, rtt_us: probe.rtt_us });
+                results.probe = Some(ProbeResult { bytes_per_s: probe.bytes_per_s, rtt_us: probe.rtt_us });
             }),
             Report::Verified(step) => {
                 self.with_results(step.token, |results| results.verified = Some(VerifyResult::Intact(step)));
@@ -258,7 +258,7 @@ impl Table {
 }
 
 impl Entry {
-    fn new(part: Part) -> Self {
+    fn new(part: DeclaredPart) -> Self {
         let upstream = Vec::new();
         Self {
             part,
@@ -275,7 +275,7 @@ impl Entry {
     fn take_commands(&mut self, bytes: &mut Vec<u8>) -> Result<(), SwarmError> {
         if !std::mem::replace(&mut self.is_sent, true) {
             let weight = self.weight.unwrap_or(self.part.weight);
-            bytes.extend(messages::declare(&Part { weight, ..self.part.clone() })?);
+            bytes.extend(messages::declare(&DeclaredPart { weight, ..self.part.clone() })?);
             self.leases.handle_declared(self.part.rate_limit);
         }
         if !std::mem::replace(&mut self.is_upstream_sent, true) {

@@ -14,7 +14,7 @@ pub(crate) type ManifestRoot = [u8; 32];
 /// This node's part in an order. `participants`, `forwards`, `paused` and `weight` can change within an attempt, and
 /// another `path` restarts it. Members have their peer names from the runtime configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Part {
+pub(crate) struct DeclaredPart {
     pub(crate) key: OrderKey,
     /// Another number restarts the part, which then resumes.
     pub(crate) attempt: u32,
@@ -183,7 +183,7 @@ pub(crate) enum ProbeDirection {
 
 /// The result of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Probe {
+pub(crate) struct ProbeResult {
     pub(crate) bytes_per_s: u64,
     pub(crate) rtt_us: u32,
 }

@@ -19,7 +19,7 @@ use crate::allocator::{ARRIVALS_MAX, Decisions, Estimate, Links, PeerJob, Planne
 use crate::app::App;
 use crate::fleet::deadlines::running_parts;
 use crate::jobs::Outgoing;
-use crate::prediction::Link;
+use crate::prediction::ForecastLink;
 use crate::state::NodeState;
 use crate::store::PageQuery;
 use crate::util::Now;
@@ -69,7 +69,7 @@ impl Rounds {
         drop(state);
         traffic.parts = running_parts(app);
         let forecast = |peer: Option<&str>, horizon| {
-            let link = peer.map_or(Link::Uplink, |peer| Link::ToPeer(peer.to_owned()));
+            let link = peer.map_or(ForecastLink::Uplink, |peer| ForecastLink::ToPeer(peer.to_owned()));
             app.predictions.forecast(&link, horizon, now).map(|forecast| Estimate {
                 low: forecast.low_bytes_per_s as f64,
                 median: forecast.bytes_per_s as f64,

@@ -20,8 +20,8 @@ use dwcp_abi::shm::{
 };
 use dwcp_abi::wire::TreeOptions;
 use dwcp_sys::clock::monotonic_ns;
-use dwcp_sys::ipc::{Link, receive_message};
-use dwcp_sys::shm::Part;
+use dwcp_sys::ipc::{DaemonLink, receive_message};
+use dwcp_sys::shm::MappedSection;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::DEADLINE;
@@ -50,7 +50,7 @@ pub(crate) enum KnownJob {
 }
 
 pub(crate) struct FakeDataplane {
-    pub(crate) link: Arc<Link>,
+    pub(crate) link: Arc<DaemonLink>,
     pub(crate) known: BTreeMap<u64, KnownJob>,
     pub(crate) snapshots: usize,
     /// The filters of the last send command.
@@ -67,8 +67,8 @@ pub(crate) struct FakeDataplane {
     pub(crate) workers_requested: Arc<AtomicU64>,
     /// The log level of the latest runtime configuration.
     pub(crate) log_level: Arc<Mutex<Option<LogLevel>>>,
-    commands: Vec<Consumer<Part>>,
-    events: Vec<Producer<Part>>,
+    commands: Vec<Consumer<MappedSection>>,
+    events: Vec<Producer<MappedSection>>,
     is_stopping: Arc<AtomicBool>,
     stream: Arc<Mutex<Option<UnixStream>>>,
     socket: PathBuf,
@@ -83,7 +83,7 @@ impl FakeDataplane {
 
     pub(crate) fn start_with_version(socket: PathBuf, instance: u64, workers: u16, version: u32) -> Self {
         std::fs::create_dir_all(socket.parent().unwrap()).unwrap();
-        let link = Arc::new(Link::create(workers, instance).unwrap());
+        let link = Arc::new(DaemonLink::create(workers, instance).unwrap());
         let listener = UnixListener::bind(&socket).unwrap();
         let attached = Attached { version, workers, instance, pid: 4242, fingerprint: [7; 32] };
         let (is_stopping, stream) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(None)));
@@ -340,7 +340,7 @@ impl Drop for FakeDataplane {
 
 fn serve(
     socket: &UnixStream,
-    link: &Link,
+    link: &DaemonLink,
     attached: &Attached,
     runtime_config: &mpsc::Sender<Vec<String>>,
     log_level: &Mutex<Option<LogLevel>>,
@@ -384,7 +384,7 @@ fn serve(
 }
 
 /// Publishes heartbeats dated an hour ahead, so that a busy test machine does not look like a stalled dataplane.
-fn heartbeat(link: &Link, jobs_of_peers: &AtomicU64, stop: &mpsc::Receiver<()>) {
+fn heartbeat(link: &DaemonLink, jobs_of_peers: &AtomicU64, stop: &mpsc::Receiver<()>) {
     let mut writers: Vec<_> = link.workers.iter().map(|worker| worker.region.stats_writer()).collect();
     let mut stats = WorkerStats::default();
     loop {

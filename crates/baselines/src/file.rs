@@ -14,12 +14,12 @@ use dwcp_fstree::FileStamp;
 /// callers must verify whatever they decode.
 #[derive(Debug)]
 pub struct FileBaseline {
-    parts: Vec<Part>,
+    parts: Vec<BackingFile>,
     held: BaselineRef,
 }
 
 #[derive(Debug)]
-struct Part {
+struct BackingFile {
     file: File,
     held: BaselineRef,
     /// If set, the file is usable only while it has this stamp.
@@ -31,7 +31,7 @@ impl FileBaseline {
     #[must_use]
     pub fn new(file: OwnedFd, id: ContentId, length: u64) -> Self {
         let held = BaselineRef { content: id, length };
-        Self { parts: vec![Part { file: File::from(file), held, seen: None }], held }
+        Self { parts: vec![BackingFile { file: File::from(file), held, seen: None }], held }
     }
 
     /// Wraps a file that is only used for a signature, without hashing it.
@@ -48,7 +48,7 @@ impl FileBaseline {
     #[must_use]
     pub fn compound(baselines: Vec<Self>) -> Option<Self> {
         let held: Vec<BaselineRef> = baselines.iter().map(Self::held).collect();
-        let parts: Vec<Part> = baselines.into_iter().flat_map(|baseline| baseline.parts).collect();
+        let parts: Vec<BackingFile> = baselines.into_iter().flat_map(|baseline| baseline.parts).collect();
         (!parts.is_empty()).then(|| Self { parts, held: compound(&held) })
     }
 
@@ -62,7 +62,7 @@ impl FileBaseline {
 
     /// Whether the data read so far may be used.
     pub(crate) fn is_usable(&self) -> bool {
-        self.parts.iter().all(Part::is_usable)
+        self.parts.iter().all(BackingFile::is_usable)
     }
 
     /// The baseline's file, unless it is a concatenation.
@@ -81,7 +81,7 @@ impl FileBaseline {
     /// # Errors
     /// Fails if a file cannot be read.
     pub fn verify(&self) -> io::Result<bool> {
-        for Part { file, held, .. } in &self.parts {
+        for BackingFile { file, held, .. } in &self.parts {
             if hash_content(file, held.length)? != Some(held.content) {
                 return Ok(false);
             }
@@ -101,7 +101,7 @@ impl FileBaseline {
     }
 
     /// Returns the part that contains `offset`, the offset within it, and how many of the wanted bytes it has.
-    fn locate(&self, mut offset: u64, wanted: usize) -> Option<(&Part, u64, usize)> {
+    fn locate(&self, mut offset: u64, wanted: usize) -> Option<(&BackingFile, u64, usize)> {
         for part in &self.parts {
             if offset < part.held.length {
                 let count = (part.held.length - offset).min(wanted as u64) as usize;
@@ -119,7 +119,7 @@ impl FileBaseline {
     pub fn load(&self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.held.length as usize];
         let mut rest = &mut bytes[..];
-        for Part { file, held, .. } in &self.parts {
+        for BackingFile { file, held, .. } in &self.parts {
             let (own, behind) = std::mem::take(&mut rest).split_at_mut(held.length as usize);
             file.read_exact_at(own, 0)?;
             rest = behind;
@@ -140,7 +140,7 @@ impl FileBaseline {
     }
 }
 
-impl Part {
+impl BackingFile {
     fn is_usable(&self) -> bool {
         self.seen.is_none_or(|seen| FileStamp::of_file(&self.file).is_ok_and(|now| now == seen))
     }

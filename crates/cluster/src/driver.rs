@@ -103,7 +103,7 @@ struct Incarnation {
     requested_epoch_config: Option<EpochConfig>,
     /// When this member requests the next epoch, if the state needs one.
     request_epoch_at: Option<Instant>,
-    probe: Option<Probe>,
+    probe: Option<PendingNoOp>,
     schedule: ProbeSchedule,
     /// Whether a write has succeeded since the replica started, which shows that the disk works.
     has_written: bool,
@@ -119,7 +119,7 @@ struct Incarnation {
 }
 
 /// A pending no-op command.
-struct Probe {
+struct PendingNoOp {
     name: TransactionId,
     since: Instant,
     /// Kept open, because a command without a waiter is dropped.
@@ -477,8 +477,9 @@ impl Incarnation {
     /// Periodically submits a no-op command, to measure whether and how fast the cluster makes progress.
     fn probe(&mut self, view: &Mutex<MemberStatus>, at: Time) {
         let now = Instant::now();
-        let is_over =
-            |probe: &mut Probe| !self.sessions.is_waiting(&probe.name) || now > probe.since + PROBE_TIMEOUT;
+        let is_over = |probe: &mut PendingNoOp| {
+            !self.sessions.is_waiting(&probe.name) || now > probe.since + PROBE_TIMEOUT
+        };
         if let Some(probe) = self.probe.take_if(is_over) {
             let is_deciding = !self.sessions.is_waiting(&probe.name);
             let mut view = view.lock().unwrap_or_else(PoisonError::into_inner);
@@ -493,7 +494,7 @@ impl Incarnation {
             let (reply, response) = oneshot::channel();
             let submission = Submission { command: vec![0, 0], name: None, then: None, reply };
             let name = self.submit(submission, at);
-            self.probe = name.map(|name| Probe { name, since: now, _answer: response });
+            self.probe = name.map(|name| PendingNoOp { name, since: now, _answer: response });
         }
     }
 }

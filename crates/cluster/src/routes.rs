@@ -23,7 +23,7 @@ pub(crate) struct Routes {
 
 #[derive(Debug, Default)]
 struct Tables {
-    links: BTreeMap<ReplicaId, Link>,
+    links: BTreeMap<ReplicaId, LinkSender>,
     /// The members that each voter has reported as reachable.
     beyond: BTreeMap<ReplicaId, MemberSet>,
 }
@@ -34,7 +34,7 @@ pub(crate) struct MemberSet(pub(crate) Vec<u8>);
 
 /// The sending end of a link's queue.
 #[derive(Debug, Clone)]
-pub(crate) struct Link {
+pub(crate) struct LinkSender {
     queue: mpsc::Sender<(ClusterFrameKind, Bytes)>,
     queued_bytes: Arc<AtomicUsize>,
 }
@@ -51,18 +51,18 @@ pub(crate) struct LinkWriter {
 pub(crate) struct Attachment<'a> {
     routes: &'a Routes,
     member: ReplicaId,
-    link: Link,
+    link: LinkSender,
 }
 
 impl Routes {
     /// Adds the link to `member`, replacing any earlier one.
-    pub(crate) fn attach(&self, member: ReplicaId, link: &Link) -> Attachment<'_> {
+    pub(crate) fn attach(&self, member: ReplicaId, link: &LinkSender) -> Attachment<'_> {
         self.tables().links.insert(member, link.clone());
         self.changed.notify_one();
         Attachment { routes: self, member, link: link.clone() }
     }
 
-    pub(crate) fn link(&self, member: ReplicaId) -> Option<Link> {
+    pub(crate) fn link(&self, member: ReplicaId) -> Option<LinkSender> {
         self.tables().links.get(&member).cloned()
     }
 
@@ -145,7 +145,7 @@ impl FromIterator<ReplicaId> for MemberSet {
     }
 }
 
-impl Link {
+impl LinkSender {
     pub(crate) fn new() -> (Self, LinkWriter) {
         let (sender, receiver) = mpsc::channel(QUEUE_MAX);
         let queued_bytes = Arc::new(AtomicUsize::new(0));

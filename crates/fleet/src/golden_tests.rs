@@ -5,11 +5,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::order::{
-    Change, Ledger, Ledgers, Membership, Order, Part, Progress, RawRecord, Report, SignedEnd, State,
+    Change, Ledger, Ledgers, Membership, Order, PartRecord, Progress, RawRecord, Report, SignedEnd, State,
     read_ledgers,
 };
 use crate::placement::{CopyRecord, Entry, Rule};
-use crate::rollout::{Plan, Rollout};
+use crate::rollout::{Rollout, RolloutPlan};
 
 const GOLDEN: &str = include_str!("../golden/0.2.0.txt");
 const SIGNATURE: [u8; 64] = [7; 64];
@@ -90,11 +90,11 @@ fn extended(text: &str, name: &str) -> String {
 fn records_keep_their_bytes() {
     assert_same_bytes::<Order>("order.");
     assert_same_bytes::<Change>("change.");
-    assert_same_bytes::<Part>("part.");
+    assert_same_bytes::<PartRecord>("part.");
     assert_same_bytes::<Progress>("progress.");
     assert_same_bytes::<Ledger>("ledger");
     assert_same_bytes::<Rule>("rule");
-    assert_same_bytes::<Plan>("signed.plan");
+    assert_same_bytes::<RolloutPlan>("signed.plan");
     assert_no_field_is_lost::<Entry>("dataset");
     assert_no_field_is_lost::<CopyRecord>("copy");
     assert_no_field_is_lost::<Rollout>("rollout");

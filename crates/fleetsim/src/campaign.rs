@@ -168,7 +168,7 @@ fn is_oversold(members: &[Member], running: &[Demand], now_ms: u64) -> bool {
         let from_here = due().filter(|demand| demand.sources.contains(name));
         let sent: u64 = from_here.filter_map(|demand| demand.bytes_left.values().min()).sum();
         let received: u64 = due().filter_map(|demand| demand.bytes_left.get(name)).sum();
-        let capacity = |link: &dwcp_fleet::calendar::Link| {
+        let capacity = |link: &dwcp_fleet::calendar::AccessLink| {
             link.forecast.map_or(0, |it| it.median * (deadline_ms - now_ms) / 1000)
         };
         new.sources.contains(name) && sent > capacity(&report.uplink)

@@ -6,7 +6,7 @@ use dwcp_swarm::{Config, Input, Item, Member, Output, Role, Swarm};
 
 /// The participants of one order. They are numbered from 0, which is the source.
 pub(crate) struct OrderSwarm {
-    pub(crate) parts: Vec<Part>,
+    pub(crate) parts: Vec<SimulatedPart>,
     seed: u64,
     pieces: u32,
     piece_bytes: f64,
@@ -14,14 +14,14 @@ pub(crate) struct OrderSwarm {
     /// The delay of a message. It is zero if it is much shorter than a step.
     delay_ns: u64,
     /// The items that wait on each link.
-    links: BTreeMap<Link, VecDeque<Upload>>,
+    links: BTreeMap<SimulatedLink, VecDeque<Upload>>,
     /// In the order of arrival.
     messages: VecDeque<Message>,
     /// The input of the last plan.
     planned: Vec<Node>,
 }
 
-pub(crate) struct Part {
+pub(crate) struct SimulatedPart {
     pub(crate) site: usize,
     core: Swarm,
     forwards: bool,
@@ -35,7 +35,7 @@ pub(crate) struct Part {
 
 /// The direction in which data flows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Link {
+pub(crate) struct SimulatedLink {
     pub(crate) from: Member,
     pub(crate) to: Member,
 }
@@ -49,7 +49,7 @@ struct Message {
     at_ns: u64,
     to: Member,
     /// The message is lost if this link closes.
-    link: Link,
+    link: SimulatedLink,
     input: Input,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Shape {
 
 impl OrderSwarm {
     pub(crate) fn new(shape: &Shape, forwards: impl Fn(usize) -> bool, timing: Timing, now_ns: u64) -> Self {
-        let part = |member: Member, site: usize| Part {
+        let part = |member: Member, site: usize| SimulatedPart {
             site,
             core: Swarm::new(Config {
                 role: if member == 0 { Role::Source } else { Role::Receiver },
@@ -111,14 +111,14 @@ impl OrderSwarm {
         swarm
     }
 
-    pub(crate) fn bytes_left(&self, part: &Part) -> u64 {
+    pub(crate) fn bytes_left(&self, part: &SimulatedPart) -> u64 {
         (f64::from(self.pieces - part.core.pieces_held()) * self.piece_bytes) as u64
     }
 
     /// Runs the planner if its input has changed. `node` describes a site, unless it is silent.
     pub(crate) fn plan(&mut self, now_ns: u64, node: impl Fn(usize) -> Option<Node>) {
         let describe =
-            |part: &Part| Some(Node { is_complete: part.completed_s.is_some(), ..node(part.site)? });
+            |part: &SimulatedPart| Some(Node { is_complete: part.completed_s.is_some(), ..node(part.site)? });
         let nodes: Vec<Node> = self.parts.iter().filter_map(describe).collect();
         if nodes == self.planned {
             return;
@@ -143,7 +143,7 @@ impl OrderSwarm {
 
     /// Closes the links of a participant that has been silent for too long.
     pub(crate) fn cut(&mut self, now_ns: u64, member: Member) {
-        let links: Vec<Link> =
+        let links: Vec<SimulatedLink> =
             self.links.keys().copied().filter(|it| it.from == member || it.to == member).collect();
         for link in links {
             self.close(now_ns, link);
@@ -158,12 +158,12 @@ impl OrderSwarm {
     }
 
     /// The links that have data to send.
-    pub(crate) fn busy_links(&self) -> impl Iterator<Item = Link> {
+    pub(crate) fn busy_links(&self) -> impl Iterator<Item = SimulatedLink> {
         self.links.iter().filter(|(_, queue)| !queue.is_empty()).map(|(link, _)| *link)
     }
 
     /// Sends up to `budget` bytes on a link, in the step that ends at `now_ns`.
-    pub(crate) fn send(&mut self, now_ns: u64, link: Link, mut budget: f64, reports_progress: bool) {
+    pub(crate) fn send(&mut self, now_ns: u64, link: SimulatedLink, mut budget: f64, reports_progress: bool) {
         if reports_progress && budget > 0.0 {
             self.handle(now_ns, link.to, Input::Progress { from: link.from });
         }
@@ -198,7 +198,8 @@ impl OrderSwarm {
     }
 
     fn perform(&mut self, now_ns: u64, me: Member, output: Output) {
-        let (inbound, outbound) = (|from| Link { from, to: me }, |to| Link { from: me, to });
+        let (inbound, outbound) =
+            (|from| SimulatedLink { from, to: me }, |to| SimulatedLink { from: me, to });
         match output {
             Output::Connect { to } if self.parts[usize::from(to)].is_down => {
                 self.post(now_ns, me, inbound(to), Input::Disconnected { to });
@@ -234,7 +235,7 @@ impl OrderSwarm {
         }
     }
 
-    fn post(&mut self, now_ns: u64, to: Member, link: Link, input: Input) {
+    fn post(&mut self, now_ns: u64, to: Member, link: SimulatedLink, input: Input) {
         assert!(
             self.messages.len() < MESSAGES_MAX,
             "the cores are in a loop: {:?}",
@@ -248,7 +249,7 @@ impl OrderSwarm {
         self.messages.push_back(Message { at_ns: now_ns + self.delay_ns, to, link, input });
     }
 
-    fn close(&mut self, now_ns: u64, link: Link) {
+    fn close(&mut self, now_ns: u64, link: SimulatedLink) {
         self.messages.retain(|message| message.link != link);
         if self.links.remove(&link).is_some() {
             self.handle(now_ns, link.from, Input::Left { from: link.to });

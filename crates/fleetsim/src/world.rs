@@ -2,12 +2,12 @@
 //! meters the links, plans the partners and schedules the links. All nodes see the same facts without delay.
 use dwcp_fleet::calendar::{Calendar, Demand, LinkReport, Member, Meter};
 use dwcp_fleet::planner::Node;
-use dwcp_fleet::quote::{Direction, Probe, probe_rounds};
+use dwcp_fleet::quote::{Direction, LinkProbe, probe_rounds};
 use dwcp_learn::allocator::steering::{CAP_MIN_BYTES_PER_S, Steering};
 use dwcp_learn::allocator::{self, Deadline, Job, Path, Priority, Queue, Rule, Weights};
 
 use crate::network::{Connection, fair_rates};
-use crate::swarm::{Link, OrderSwarm, Shape, Timing, name};
+use crate::swarm::{OrderSwarm, Shape, SimulatedLink, Timing, name};
 
 pub(crate) struct World {
     pub(crate) orders: Vec<Order>,
@@ -33,7 +33,7 @@ struct Control {
 /// A link of an order that has data to send.
 struct Flow {
     order: usize,
-    link: Link,
+    link: SimulatedLink,
 }
 
 impl World {
@@ -87,7 +87,7 @@ impl World {
             let (_, mut flows, mut capacities) = self.flows();
             let unlimited = capacities.len();
             capacities.extend([f64::INFINITY; 2]);
-            for Probe { member, direction, partners } in &round {
+            for LinkProbe { member, direction, partners } in &round {
                 for partner in partners {
                     let (from, to) =
                         if *direction == Direction::Uplink { (member, partner) } else { (partner, member) };
@@ -276,7 +276,7 @@ fn site_of(member: &str) -> usize {
     member[1..].parse().expect("every name comes from `name`")
 }
 
-const UNLIMITED: allocator::Link = allocator::Link { rate: f64::INFINITY, forecast: None };
+const UNLIMITED: allocator::LinkCapacity = allocator::LinkCapacity { rate: f64::INFINITY, forecast: None };
 const SECOND_NS: u64 = 1_000_000_000;
 const TICK_NS: u64 = SECOND_NS / 10;
 const LINK_TIMEOUT_S: f64 = 4.0;

@@ -3,7 +3,7 @@
 use crate::codec::lz4::{Lz4Encoder, scratch_length};
 
 /// Samples blocks. Holds LZ4's tables and a buffer for one sample.
-pub struct Probe {
+pub struct CompressibilityProbe {
     lz4: Lz4Encoder,
     scratch: Box<[u8]>,
 }
@@ -17,7 +17,7 @@ pub struct Estimate {
     pub entropy_thousandths: u32,
 }
 
-impl Probe {
+impl CompressibilityProbe {
     /// Allocates the probe's buffers.
     #[must_use]
     pub fn new() -> Self {
@@ -45,7 +45,7 @@ impl Probe {
     }
 }
 
-impl Default for Probe {
+impl Default for CompressibilityProbe {
     fn default() -> Self {
         Self::new()
     }
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn random_data_is_not_compressible() {
-        let mut probe = Probe::new();
+        let mut probe = CompressibilityProbe::new();
         for seed in 1..=500 {
             let plain = noise(64 * 1024, seed);
             let estimate = probe.estimate(&plain);
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn text_and_zeros_are_compressible() {
-        let mut probe = Probe::new();
+        let mut probe = CompressibilityProbe::new();
         let text = "A peer, disk or configuration may be wrong. ".repeat(2000).into_bytes();
         for plain in [text, vec![0; 1 << 20], vec![7; 100]] {
             let estimate = probe.estimate(&plain);
@@ -120,14 +120,14 @@ mod tests {
     fn uneven_bytes_without_matches_are_for_zstd_alone() {
         let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
         let plain: Vec<u8> = noise(1 << 16, 5).iter().map(|byte| alphabet[usize::from(byte & 63)]).collect();
-        let estimate = Probe::new().estimate(&plain);
+        let estimate = CompressibilityProbe::new().estimate(&plain);
         assert!(estimate.is_compressible() && !estimate.has_matches(), "{estimate:?}");
         assert!((700..=800).contains(&estimate.entropy_thousandths), "{estimate:?}");
     }
 
     #[test]
     fn any_length_has_an_estimate() {
-        let mut probe = Probe::new();
+        let mut probe = CompressibilityProbe::new();
         for length in (0..300).chain(4000..4200).chain(8190..8200) {
             let estimate = probe.estimate(&noise(length, 9));
             assert!(estimate.matches_thousandths <= 1000 && estimate.entropy_thousandths <= 1000);

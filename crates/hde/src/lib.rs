@@ -29,7 +29,7 @@ pub use archive::block::ArchiveBaseline;
 pub use archive::{ArchiveIndex, ArchiveMembers, ChangedMembers};
 pub use baseline::{Baseline, BaselineError, MemoryBaseline, content_id, id_of_digest};
 pub use codec_params::{Choice, ChoiceError};
-pub use compressibility::{Estimate, Probe};
+pub use compressibility::{CompressibilityProbe, Estimate};
 pub use concat_baseline::{PARTS_MAX, compound, parts_of};
 pub use decode::{Decoder, EmptyResolver, Resolver};
 pub use decode_error::DecodeError;

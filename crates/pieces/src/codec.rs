@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::manifest::PIECE_BYTES_MAX;
 use dwcp_hde::{
-    Baseline, Choice, ContentId, Decoder, Dictionary, EmptyResolver, Encoder, Limits, Probe, Resolver,
-    encoded_length_max,
+    Baseline, Choice, CompressibilityProbe, ContentId, Decoder, Dictionary, EmptyResolver, Encoder, Limits,
+    Resolver, encoded_length_max,
 };
 
 /// A block stays compressed only if that saves 2 %.
@@ -17,7 +17,7 @@ const LIMITS: Limits = match Limits::new(PIECE_BYTES_MAX, 1020) {
 thread_local! {
     static ENCODER: RefCell<Encoder> = RefCell::new(Encoder::new(LIMITS));
     static DECODER: RefCell<Decoder> = RefCell::new(Decoder::new(LIMITS));
-    static PROBE: RefCell<Probe> = RefCell::new(Probe::new());
+    static PROBE: RefCell<CompressibilityProbe> = RefCell::new(CompressibilityProbe::new());
 }
 
 /// Runs `encode` with this thread's encoder.

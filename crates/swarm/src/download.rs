@@ -2,7 +2,7 @@
 use std::collections::BTreeSet;
 
 use crate::bitmap::{Bitmap, mask_below, words_of};
-use crate::link::Link;
+use crate::link::UpstreamLink;
 use crate::picker::{latest_request, rarest};
 use crate::random::Random;
 use crate::{Config, Input, Item, Local, Member, Notice, Output, PARTNERS_MAX, PIPELINE_MAX, Request, Time};
@@ -10,7 +10,7 @@ use crate::{Config, Input, Item, Local, Member, Notice, Output, PARTNERS_MAX, PI
 #[derive(Debug)]
 pub(crate) struct Download {
     source: Option<Member>,
-    pub(crate) links: Vec<Link>,
+    pub(crate) links: Vec<UpstreamLink>,
     /// Pieces of the manifest that are not held, requested or being verified.
     wanted: Bitmap,
     /// The number of pieces that have been considered for `wanted`.
@@ -87,7 +87,7 @@ impl Download {
 
     pub(crate) fn add_link(&mut self, local: &mut Local, member: Member, rtt: Time) {
         self.remove_link(local, member);
-        let link = Link::new(member, self.source, rtt);
+        let link = UpstreamLink::new(member, self.source, rtt);
         // The source may have restarted, and must not hand out pieces that this node already has.
         if link.is_source {
             for word in 0..local.held.word_count() {
@@ -108,7 +108,7 @@ impl Download {
         self.segments.take_if(|fetch| fetch.from == member);
     }
 
-    pub(crate) fn link(&self, member: Member) -> Option<&Link> {
+    pub(crate) fn link(&self, member: Member) -> Option<&UpstreamLink> {
         self.links.iter().find(|link| link.member == member)
     }
 
@@ -124,7 +124,7 @@ impl Download {
     }
 
     pub(crate) fn in_flight(&self) -> u32 {
-        self.links.iter().map(Link::outstanding).sum::<u32>() + self.verifying.len() as u32
+        self.links.iter().map(UpstreamLink::outstanding).sum::<u32>() + self.verifying.len() as u32
     }
 
     /// Whether this node's storage or rate limit holds the download up, and not its partners.
@@ -348,7 +348,7 @@ impl Download {
         }
     }
 
-    fn link_mut(&mut self, member: Member) -> Option<&mut Link> {
+    fn link_mut(&mut self, member: Member) -> Option<&mut UpstreamLink> {
         self.links.iter_mut().find(|link| link.member == member)
     }
 }

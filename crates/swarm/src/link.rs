@@ -8,7 +8,7 @@ use crate::bitmap::Bitmap;
 use crate::{Local, MILLISECOND, Member, PIPELINE_MAX, Request, SECOND, Time};
 
 #[derive(Debug)]
-pub(crate) struct Link {
+pub(crate) struct UpstreamLink {
     pub(crate) member: Member,
     pub(crate) is_source: bool,
     pub(crate) rtt: Time,
@@ -42,7 +42,7 @@ pub(crate) struct Link {
     waited: f64,
 }
 
-impl Link {
+impl UpstreamLink {
     pub(crate) fn new(member: Member, source: Option<Member>, rtt: Time) -> Self {
         let is_source = source == Some(member);
         Self {

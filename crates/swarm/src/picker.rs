@@ -1,12 +1,17 @@
 //! Chooses the piece to request on a link: the rarest one, or in the end game one that a slow link would deliver late.
 use crate::bitmap::{Bitmap, pieces_of};
-use crate::link::Link;
+use crate::link::UpstreamLink;
 use crate::random::Random;
 use crate::{MILLISECOND, Time};
 
 /// Picks a wanted piece of `links[index]` that the fewest other forwarders have, breaking ties at random. Only the
 /// lowest candidates are compared, which bounds the work and the number of files that are written at once.
-pub(crate) fn rarest(links: &mut [Link], index: usize, wanted: &Bitmap, random: &mut Random) -> Option<u32> {
+pub(crate) fn rarest(
+    links: &mut [UpstreamLink],
+    index: usize,
+    wanted: &Bitmap,
+    random: &mut Random,
+) -> Option<u32> {
     let link = &mut links[index];
     let end = link.has.word_count().min(wanted.word_count());
     // The cursor keeps each pick from scanning the finished start of a large order again.
@@ -60,7 +65,7 @@ pub(crate) struct LateRequest {
 }
 
 /// Finds the latest request of another link that `links[index]` would serve in less than half the time.
-pub(crate) fn latest_request(links: &[Link], index: usize, now: Time) -> Option<LateRequest> {
+pub(crate) fn latest_request(links: &[UpstreamLink], index: usize, now: Time) -> Option<LateRequest> {
     // A reassignment discards what has arrived of the piece, and the waits are estimates, so the gain must be large.
     let (mut latest, mut found) = (2 * links[index].next_wait(now) + REASSIGN_MARGIN, None);
     for (link, other) in links.iter().enumerate().filter(|(link, _)| *link != index) {
@@ -88,7 +93,7 @@ mod tests {
     #[test]
     fn an_overdue_link_takes_no_piece_from_another_overdue_link() {
         let link = |member, pending: &[u32]| {
-            let mut link = Link::new(member, Some(0), 0);
+            let mut link = UpstreamLink::new(member, Some(0), 0);
             link.has.insert_range(0, 3);
             link.pending.extend(pending);
             link
@@ -101,7 +106,7 @@ mod tests {
     #[test]
     fn the_piece_with_the_fewest_copies_is_picked() {
         let link = |member, pieces: &[u32]| {
-            let mut link = Link::new(member, Some(0), 0);
+            let mut link = UpstreamLink::new(member, Some(0), 0);
             pieces.iter().for_each(|&piece| link.has.insert(piece));
             link
         };

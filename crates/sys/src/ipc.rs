@@ -1,6 +1,6 @@
 //! The IPC transport between control and dataplane: shared memory regions, their doorbells, and length-prefixed
-//! messages on the setup socket. The dataplane [creates](Link::create) the regions at startup and [offers](Link::offer)
-//! the same ones to every control process that [requests](Link::request) them. [`dwcp_abi::ipc`] defines the messages.
+//! messages on the setup socket. The dataplane [creates](DaemonLink::create) the regions at startup and [offers](DaemonLink::offer)
+//! the same ones to every control process that [requests](DaemonLink::request) them. [`dwcp_abi::ipc`] defines the messages.
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -19,11 +19,11 @@ use dwcp_abi::shm::{
 
 use crate::doorbell::{Doorbell, DoorbellError};
 use crate::fd_passing::{self, FdsError};
-use crate::shm::{Part, SharedMemory, ShmError};
+use crate::shm::{MappedSection, SharedMemory, ShmError};
 
 /// Everything that control and dataplane share.
 #[derive(Debug)]
-pub struct Link {
+pub struct DaemonLink {
     /// The node's region.
     pub node: NodeRegion,
     /// One per worker, by index.
@@ -86,7 +86,7 @@ pub enum LinkError {
     },
 }
 
-impl Link {
+impl DaemonLink {
     /// Creates regions and doorbells for `workers` workers. `instance` is a random number chosen at each start.
     ///
     /// # Errors
@@ -119,7 +119,7 @@ impl Link {
         Ok(())
     }
 
-    /// Dataplane side: reports why it cannot start, instead of calling [`Link::offer`].
+    /// Dataplane side: reports why it cannot start, instead of calling [`DaemonLink::offer`].
     ///
     /// # Errors
     /// [`LinkError::Socket`].
@@ -200,15 +200,15 @@ pub struct WorkerRegion {
 }
 
 impl WorkerRegion {
-    fn part(&self, section: &Section) -> Part {
-        Part::new(&self.memory, section)
+    fn part(&self, section: &Section) -> MappedSection {
+        MappedSection::new(&self.memory, section)
     }
 
     /// Control's end of the command ring. Ring the doorbell once after taking it.
     ///
     /// # Errors
     /// Never [`RingError::Corrupt`]: a damaged ring is started over.
-    pub fn command_producer(&self) -> Result<Producer<Part>, RingError> {
+    pub fn command_producer(&self) -> Result<Producer<MappedSection>, RingError> {
         producer(|| self.part(&COMMAND_RING))
     }
 
@@ -216,7 +216,7 @@ impl WorkerRegion {
     ///
     /// # Errors
     /// Never [`RingError::Corrupt`]: a damaged ring is started over.
-    pub fn command_consumer(&self) -> Result<Consumer<Part>, RingError> {
+    pub fn command_consumer(&self) -> Result<Consumer<MappedSection>, RingError> {
         consumer(|| self.part(&COMMAND_RING))
     }
 
@@ -224,7 +224,7 @@ impl WorkerRegion {
     ///
     /// # Errors
     /// Never [`RingError::Corrupt`]: a damaged ring is started over.
-    pub fn event_producer(&self) -> Result<Producer<Part>, RingError> {
+    pub fn event_producer(&self) -> Result<Producer<MappedSection>, RingError> {
         producer(|| self.part(&EVENT_RING))
     }
 
@@ -232,13 +232,13 @@ impl WorkerRegion {
     ///
     /// # Errors
     /// Never [`RingError::Corrupt`]: a damaged ring is started over.
-    pub fn event_consumer(&self) -> Result<Consumer<Part>, RingError> {
+    pub fn event_consumer(&self) -> Result<Consumer<MappedSection>, RingError> {
         consumer(|| self.part(&EVENT_RING))
     }
 
     /// The writer for the worker's statistics.
     #[must_use]
-    pub fn stats_writer(&self) -> WorkerStatsWriter<Part> {
+    pub fn stats_writer(&self) -> WorkerStatsWriter<MappedSection> {
         WorkerStatsWriter::attach(self.part(&WORKER_STATS))
     }
 
@@ -252,7 +252,7 @@ impl WorkerRegion {
 
     /// The writer for the worker's chunk latency traces.
     #[must_use]
-    pub fn traces_writer(&self) -> TracesWriter<Part> {
+    pub fn traces_writer(&self) -> TracesWriter<MappedSection> {
         TracesWriter::attach(self.part(&WORKER_TRACES))
     }
 
@@ -274,32 +274,32 @@ pub struct NodeRegion {
 impl NodeRegion {
     /// The writer for the node's statistics.
     #[must_use]
-    pub fn stats_writer(&self) -> NodeStatsWriter<Part> {
-        NodeStatsWriter::attach(Part::new(&self.memory, &NODE_STATS))
+    pub fn stats_writer(&self) -> NodeStatsWriter<MappedSection> {
+        NodeStatsWriter::attach(MappedSection::new(&self.memory, &NODE_STATS))
     }
 
     /// The writer for the feature report.
     #[must_use]
-    pub fn features_writer(&self) -> FeaturesWriter<Part> {
-        FeaturesWriter::attach(Part::new(&self.memory, &NODE_FEATURES))
+    pub fn features_writer(&self) -> FeaturesWriter<MappedSection> {
+        FeaturesWriter::attach(MappedSection::new(&self.memory, &NODE_FEATURES))
     }
 
     /// The writer for the eBPF status report.
     #[must_use]
-    pub fn kernel_writer(&self) -> FeaturesWriter<Part> {
-        FeaturesWriter::attach(Part::new(&self.memory, &NODE_EBPF))
+    pub fn kernel_writer(&self) -> FeaturesWriter<MappedSection> {
+        FeaturesWriter::attach(MappedSection::new(&self.memory, &NODE_EBPF))
     }
 
     /// The writer for the list of busiest flows.
     #[must_use]
-    pub fn flows_writer(&self) -> FlowsWriter<Part> {
-        FlowsWriter::attach(Part::new(&self.memory, &NODE_FLOWS))
+    pub fn flows_writer(&self) -> FlowsWriter<MappedSection> {
+        FlowsWriter::attach(MappedSection::new(&self.memory, &NODE_FLOWS))
     }
 
     /// The writer for the list of stalled storage.
     #[must_use]
-    pub fn stalls_writer(&self) -> FeaturesWriter<Part> {
-        FeaturesWriter::attach(Part::new(&self.memory, &NODE_STALLS))
+    pub fn stalls_writer(&self) -> FeaturesWriter<MappedSection> {
+        FeaturesWriter::attach(MappedSection::new(&self.memory, &NODE_STALLS))
     }
 
     /// A consistent copy of the list of stalled storage.
@@ -307,7 +307,7 @@ impl NodeRegion {
     /// # Errors
     /// Any [`PageError`].
     pub fn stalls(&self) -> Result<Features, PageError> {
-        Features::read(Part::new(&self.memory, &NODE_STALLS))
+        Features::read(MappedSection::new(&self.memory, &NODE_STALLS))
     }
 
     /// A consistent copy of the eBPF status report.
@@ -315,7 +315,7 @@ impl NodeRegion {
     /// # Errors
     /// Any [`PageError`].
     pub fn kernel(&self) -> Result<Features, PageError> {
-        Features::read(Part::new(&self.memory, &NODE_EBPF))
+        Features::read(MappedSection::new(&self.memory, &NODE_EBPF))
     }
 
     /// A consistent copy of the busiest flows.
@@ -323,7 +323,7 @@ impl NodeRegion {
     /// # Errors
     /// Any [`PageError`].
     pub fn flows(&self) -> Result<Flows, PageError> {
-        Flows::read(Part::new(&self.memory, &NODE_FLOWS))
+        Flows::read(MappedSection::new(&self.memory, &NODE_FLOWS))
     }
 
     /// A consistent copy of the node's statistics.
@@ -331,7 +331,7 @@ impl NodeRegion {
     /// # Errors
     /// [`PageError::Torn`] if the dataplane died while writing or misbehaves.
     pub fn stats(&self) -> Result<NodeStats, PageError> {
-        NodeStats::read(Part::new(&self.memory, &NODE_STATS))
+        NodeStats::read(MappedSection::new(&self.memory, &NODE_STATS))
     }
 
     /// A consistent copy of the feature report.
@@ -339,7 +339,7 @@ impl NodeRegion {
     /// # Errors
     /// Any [`PageError`].
     pub fn features(&self) -> Result<Features, PageError> {
-        Features::read(Part::new(&self.memory, &NODE_FEATURES))
+        Features::read(MappedSection::new(&self.memory, &NODE_FEATURES))
     }
 }
 
@@ -410,7 +410,7 @@ fn open_region(descriptor: OwnedFd, kind: RegionKind, instance: u64) -> Result<A
     Ok(Arc::new(memory))
 }
 
-fn producer(part: impl Fn() -> Part) -> Result<Producer<Part>, RingError> {
+fn producer(part: impl Fn() -> MappedSection) -> Result<Producer<MappedSection>, RingError> {
     match Producer::attach(part()) {
         Err(error @ RingError::Corrupt { .. }) => {
             tracing::warn!(%error, "ring is damaged: producer starts over");
@@ -420,7 +420,7 @@ fn producer(part: impl Fn() -> Part) -> Result<Producer<Part>, RingError> {
     }
 }
 
-fn consumer(part: impl Fn() -> Part) -> Result<Consumer<Part>, RingError> {
+fn consumer(part: impl Fn() -> MappedSection) -> Result<Consumer<MappedSection>, RingError> {
     match Consumer::attach(part()) {
         Err(error @ RingError::Corrupt { .. }) => {
             tracing::warn!(%error, "ring is damaged: consumer starts over");

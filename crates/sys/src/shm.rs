@@ -132,12 +132,12 @@ unsafe impl Sync for SharedMemory {}
 
 /// One section of a mapped region: keeps the mapping alive, so that a ring's end can be moved to another thread.
 #[derive(Debug, Clone)]
-pub struct Part {
+pub struct MappedSection {
     memory: Arc<SharedMemory>,
     words: Range<usize>,
 }
 
-impl Part {
+impl MappedSection {
     /// The part of `memory` that `section` describes. It is empty if the section is out of bounds.
     #[must_use]
     pub fn new(memory: &Arc<SharedMemory>, section: &Section) -> Self {
@@ -145,7 +145,7 @@ impl Part {
     }
 }
 
-impl Memory for Part {
+impl Memory for MappedSection {
     #[inline]
     fn words(&self) -> &[AtomicU64] {
         self.memory.words().get(self.words.clone()).unwrap_or_default()

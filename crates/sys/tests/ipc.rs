@@ -13,7 +13,7 @@ use dwcp_abi::shm::{
 };
 use dwcp_sys::doorbell::Doorbell;
 use dwcp_sys::fd_passing;
-use dwcp_sys::ipc::{Link, LinkError, receive_message, send_message};
+use dwcp_sys::ipc::{DaemonLink, LinkError, receive_message, send_message};
 use dwcp_sys::shm::{SharedMemory, ShmError};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -36,7 +36,7 @@ fn attached(workers: u16) -> Attached {
 }
 
 /// Runs a dataplane that answers one `Attach` with `answer`, and returns control's result.
-fn exchange(answer: impl FnOnce(&UnixStream) + Send) -> Result<(Attached, Link), LinkError> {
+fn exchange(answer: impl FnOnce(&UnixStream) + Send) -> Result<(Attached, DaemonLink), LinkError> {
     let (control, dataplane) = UnixStream::pair().unwrap();
     thread::scope(|scope| {
         scope.spawn(move || {
@@ -45,11 +45,11 @@ fn exchange(answer: impl FnOnce(&UnixStream) + Send) -> Result<(Attached, Link),
             assert!(matches!(Setup::decode(body).unwrap(), Setup::Attach(_)));
             answer(&dataplane);
         });
-        Link::request(&control, ATTACH)
+        DaemonLink::request(&control, ATTACH)
     })
 }
 
-fn request_from(link: &Link) -> Link {
+fn request_from(link: &DaemonLink) -> DaemonLink {
     let answer = attached(u16::try_from(link.workers.len()).unwrap());
     exchange(|socket| link.offer(socket, &answer).unwrap()).unwrap().1
 }
@@ -62,19 +62,19 @@ fn wait(doorbell: &Doorbell) {
 
 #[test]
 fn most_workers_attach_with_one_message() {
-    let link = Link::create(64, INSTANCE).unwrap();
+    let link = DaemonLink::create(64, INSTANCE).unwrap();
     let (answer, control) = exchange(|socket| link.offer(socket, &attached(64)).unwrap()).unwrap();
     assert_eq!(answer, attached(64));
     assert_eq!(control.workers.len(), 64);
-    assert!(matches!(Link::create(65, INSTANCE), Err(LinkError::Count { workers: 65, .. })));
-    assert!(matches!(Link::create(0, INSTANCE), Err(LinkError::Count { workers: 0, .. })));
+    assert!(matches!(DaemonLink::create(65, INSTANCE), Err(LinkError::Count { workers: 65, .. })));
+    assert!(matches!(DaemonLink::create(0, INSTANCE), Err(LinkError::Count { workers: 0, .. })));
 }
 
 /// Every command comes back as an event, both sides sleeping whenever they can.
 #[test]
 fn a_worker_echoes_commands_through_both_rings() {
     const ROUNDS: usize = 3_000;
-    let dataplane = Link::create(1, INSTANCE).unwrap();
+    let dataplane = DaemonLink::create(1, INSTANCE).unwrap();
     let control = request_from(&dataplane);
     let worker = &dataplane.workers[0];
     let peer = &control.workers[0];
@@ -132,7 +132,7 @@ fn a_worker_echoes_commands_through_both_rings() {
 
 #[test]
 fn a_control_that_restarts_finds_the_rings_as_they_were() {
-    let dataplane = Link::create(1, INSTANCE).unwrap();
+    let dataplane = DaemonLink::create(1, INSTANCE).unwrap();
     let mut events = dataplane.workers[0].region.event_producer().unwrap();
     let mut buffer = [0; 16];
     for round in 0..3_u8 {
@@ -155,7 +155,7 @@ fn a_control_that_restarts_finds_the_rings_as_they_were() {
 
 #[test]
 fn statistics_and_features_reach_control() {
-    let dataplane = Link::create(2, INSTANCE).unwrap();
+    let dataplane = DaemonLink::create(2, INSTANCE).unwrap();
     let control = request_from(&dataplane);
     let mut stats = WorkerStats::default();
     stats.add(WorkerCounter::BytesSent, 42);
@@ -172,7 +172,7 @@ fn statistics_and_features_reach_control() {
 
 #[test]
 fn a_reader_of_busy_statistics_gets_consistent_copies_only() {
-    let dataplane = Link::create(1, INSTANCE).unwrap();
+    let dataplane = DaemonLink::create(1, INSTANCE).unwrap();
     let control = request_from(&dataplane);
     let (stop, stopped) = mpsc::channel::<()>();
     thread::scope(|scope| {
@@ -195,7 +195,7 @@ fn a_reader_of_busy_statistics_gets_consistent_copies_only() {
 
 #[test]
 fn another_version_count_instance_or_memory_is_refused() {
-    let link = Link::create(2, INSTANCE).unwrap();
+    let link = DaemonLink::create(2, INSTANCE).unwrap();
     let refused = |answer: Attached| exchange(|socket| link.offer(socket, &answer).unwrap()).unwrap_err();
     let version = refused(Attached { version: IPC_VERSION + 1, ..attached(2) });
     assert!(matches!(version, LinkError::Version { .. }), "{version}");
@@ -220,7 +220,7 @@ fn another_version_count_instance_or_memory_is_refused() {
 fn a_dataplane_that_cannot_start_reports_the_reason() {
     let long = "ä".repeat(1000);
     for (why, length) in [("no such address", 15), (&long[..], 768)] {
-        match exchange(|socket| Link::decline(socket, why).unwrap()) {
+        match exchange(|socket| DaemonLink::decline(socket, why).unwrap()) {
             Err(LinkError::Unable(message)) => assert_eq!(message, why[..length]),
             other => panic!("{other:?}"),
         }
@@ -254,7 +254,7 @@ fn garbage_and_silence_on_the_socket_are_errors() {
 
 #[test]
 fn a_damaged_ring_is_reset_on_attach() {
-    let dataplane = Link::create(1, INSTANCE).unwrap();
+    let dataplane = DaemonLink::create(1, INSTANCE).unwrap();
     let (left, right) = UnixStream::pair().unwrap();
     dataplane.offer(&left, &attached(1)).unwrap();
     let (_, mut descriptors) = fd_passing::receive(right.as_fd(), &mut [0; 128], 4).unwrap();

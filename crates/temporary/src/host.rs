@@ -16,7 +16,7 @@ use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::link::{Event, Link};
+use crate::link::{Event, LinkEnd};
 use crate::message::{LaneOffer, Listen, Message, Peer, Prepare, Prepared};
 use crate::relay::Target;
 use crate::{Failure, NamedPaths, Node, Rings, Setup, confinement, join};
@@ -55,7 +55,7 @@ pub async fn serve(arguments: &[OsString]) -> Result<(), Failure> {
 }
 
 /// Answers requests until the link ends. The first one decides whether this process runs a node or joins one.
-async fn answer(link: &mut Link, confinement: Option<Confinement>) -> Result<(), Failure> {
+async fn answer(link: &mut LinkEnd, confinement: Option<Confinement>) -> Result<(), Failure> {
     match link.next().await {
         Event::Message(Message::Prepare(request)) => {
             prepare(&request, confinement, link).await?.serve(link).await
@@ -82,7 +82,7 @@ struct Host {
 }
 
 impl Host {
-    async fn serve(mut self, link: &mut Link) -> Result<(), Failure> {
+    async fn serve(mut self, link: &mut LinkEnd) -> Result<(), Failure> {
         let mut has_peer = false;
         loop {
             let event = tokio::select! {
@@ -115,7 +115,7 @@ impl Host {
 async fn prepare(
     request: &Prepare,
     confinement: Option<Confinement>,
-    link: &mut Link,
+    link: &mut LinkEnd,
 ) -> Result<Host, Failure> {
     let paths = NamedPaths::resolve(request, confinement)?;
     let offer = request.attached.filter(|offer| Node::accepts(*offer));
@@ -187,13 +187,13 @@ fn ssh_address() -> Option<IpAddr> {
 }
 
 /// Standard input and output are pipes or sockets, depending on the ssh server.
-fn open_link() -> io::Result<Link> {
+fn open_link() -> io::Result<LinkEnd> {
     let non_blocking = |stream: &dyn AsFd| -> io::Result<OwnedFd> {
         fcntl(stream.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         stream.as_fd().try_clone_to_owned()
     };
     let input = pipe::Receiver::from_owned_fd_unchecked(non_blocking(&io::stdin())?)?;
-    Ok(Link::open(input, pipe::Sender::from_owned_fd_unchecked(non_blocking(&io::stdout())?)?))
+    Ok(LinkEnd::open(input, pipe::Sender::from_owned_fd_unchecked(non_blocking(&io::stdout())?)?))
 }
 
 /// The argument that starts a far end.

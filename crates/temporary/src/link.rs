@@ -18,7 +18,7 @@ use super::message::Message;
 use super::relay::{Relay, Segment};
 
 /// One side of a link. Dropping it closes both directions.
-pub struct Link {
+pub struct LinkEnd {
     /// The connections inside the link.
     pub relay: Relay,
     frames: mpsc::Sender<Frame>,
@@ -63,7 +63,7 @@ impl From<Segment> for Frame {
     }
 }
 
-impl Link {
+impl LinkEnd {
     /// Sends the greeting, and serves both directions with tasks of the current runtime.
     pub fn open(
         input: impl AsyncRead + Unpin + Send + 'static,
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     async fn events_of(input: &[&[u8]]) -> Vec<Event> {
-        let mut link = Link::open(std::io::Cursor::new(input.concat()), tokio::io::sink());
+        let mut link = LinkEnd::open(std::io::Cursor::new(input.concat()), tokio::io::sink());
         let mut events = Vec::new();
         while !matches!(events.last(), Some(Event::Ended(_))) {
             events.push(link.next().await);
@@ -230,7 +230,7 @@ mod tests {
     #[tokio::test]
     async fn the_bytes_on_the_link_keep_their_form() {
         let (output, mut written) = tokio::io::duplex(100);
-        let mut link = Link::open(tokio::io::empty(), output);
+        let mut link = LinkEnd::open(tokio::io::empty(), output);
         link.send(Message::Ready).await;
         link.start_heartbeats();
         let expected = [HELLO, READY, b"\x01\0\0\0\0\0\0\0\0"].concat();

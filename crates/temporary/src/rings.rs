@@ -10,7 +10,7 @@ use dwcp_abi::shm::{Consumer, Producer, RECORD_BYTES_MAX};
 use dwcp_job::encode::encode;
 use dwcp_sys::doorbell::Doorbell;
 use dwcp_sys::ipc::WorkerLink;
-use dwcp_sys::shm::Part;
+use dwcp_sys::shm::MappedSection;
 use tokio::net::unix::pipe;
 
 use crate::Failure;
@@ -22,9 +22,9 @@ pub struct Rings {
 }
 
 struct Worker {
-    commands: Producer<Part>,
+    commands: Producer<MappedSection>,
     command_doorbell: Doorbell,
-    events: Consumer<Part>,
+    events: Consumer<MappedSection>,
     /// A non-blocking eventfd, which is read like a pipe.
     event_doorbell: pipe::Receiver,
 }

@@ -1,7 +1,7 @@
 //! Accuracy tests of the link model in virtual time: RTT, throughput at saturation and loss rate. `tests/tests/wan`
 //! uses real sockets to measure the error that the thread, devices and kernel add.
 use crate::direction::Direction;
-use crate::emulator::Link;
+use crate::emulator::LinkSpec;
 use crate::packet::Shape;
 use crate::relay::QUANTUM_NS;
 
@@ -95,7 +95,7 @@ impl Stream {
 }
 
 fn directions(link: &str, seed: u64) -> [Direction; 2] {
-    let link = Link::both_ways(link).unwrap();
+    let link = LinkSpec::both_ways(link).unwrap();
     let round_trip_ns = link.round_trip_ns();
     [link.there, link.back].map(|spec| Direction::new(spec, round_trip_ns, seed))
 }

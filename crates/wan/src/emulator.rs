@@ -17,7 +17,7 @@ use crate::spec::{Spec, SpecError};
 
 /// A link between two ends.
 #[derive(Debug, Clone)]
-pub struct Link {
+pub struct LinkSpec {
     /// From the first end to the second.
     pub there: Spec,
     /// From the second end to the first.
@@ -30,7 +30,7 @@ pub struct Link {
     pub offload: Offload,
 }
 
-impl Link {
+impl LinkSpec {
     /// Uses the same specification for both directions.
     ///
     /// # Errors
@@ -64,7 +64,7 @@ pub enum StartError {
 /// Returns the reason if this user cannot create a link on this machine.
 #[must_use]
 pub fn unavailable() -> Option<String> {
-    let probe = Link::both_ways("").map(|link| Emulator::start(&link).map(drop));
+    let probe = LinkSpec::both_ways("").map(|link| Emulator::start(&link).map(drop));
     probe.ok()?.err().map(|error| error.to_string())
 }
 
@@ -90,7 +90,7 @@ impl Emulator {
     ///
     /// # Errors
     /// Fails if a namespace or device cannot be created or configured.
-    pub fn start(link: &Link) -> Result<Self, StartError> {
+    pub fn start(link: &LinkSpec) -> Result<Self, StartError> {
         let ends = [
             Namespace::new().map_err(StartError::Namespace)?,
             Namespace::new().map_err(StartError::Namespace)?,

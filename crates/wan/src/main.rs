@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::Parser;
 use dwcp_wan::emulator::Offload;
 use dwcp_wan::star::{Star, Topology};
-use dwcp_wan::{Emulator, Link, Namespace, Spec, unavailable};
+use dwcp_wan::{Emulator, LinkSpec, Namespace, Spec, unavailable};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
@@ -75,7 +75,7 @@ fn main() -> ExitCode {
 
 fn run_link(arguments: &Arguments) -> Result<ExitCode, Box<dyn Error>> {
     let there = arguments.there.clone().unwrap_or_default();
-    let link = Link {
+    let link = LinkSpec {
         back: arguments.back.clone().unwrap_or_else(|| there.clone()),
         there,
         seed: arguments.seed,

@@ -86,11 +86,11 @@ pub(super) struct Interfaces {
 #[derive(Debug)]
 struct Attached {
     name: String,
-    links: BTreeMap<Hook, Link>,
+    links: BTreeMap<Hook, HookAttachment>,
 }
 
 #[derive(Debug)]
-enum Link {
+enum HookAttachment {
     /// A tcx link.
     Held(BpfLink),
     /// A clsact filter (kernels before 6.6).
@@ -134,9 +134,11 @@ impl Interfaces {
         self.attached.values().flat_map(|attached| {
             attached.links.iter().map(|(&hook, link)| {
                 let persistence = match link {
-                    Link::Held(BpfLink::Pinned(_)) => Some("pinned"),
-                    Link::Filter(Filter { is_persistent: true, .. }) => Some("persistent tc filter"),
-                    Link::Held(BpfLink::Open(_)) | Link::Filter(_) => None,
+                    HookAttachment::Held(BpfLink::Pinned(_)) => Some("pinned"),
+                    HookAttachment::Filter(Filter { is_persistent: true, .. }) => {
+                        Some("persistent tc filter")
+                    }
+                    HookAttachment::Held(BpfLink::Open(_)) | HookAttachment::Filter(_) => None,
                 };
                 (attached.name.as_str(), hook, persistence)
             })
@@ -252,13 +254,13 @@ impl Interfaces {
                 .into_iter()
                 .filter_map(|(hook, link)| {
                     let link = match (link, pins) {
-                        (Link::Held(held), Some(pins)) => {
-                            Link::Held(held.pinned(&pins.link(&hook.pin_name(index)))?)
+                        (HookAttachment::Held(held), Some(pins)) => {
+                            HookAttachment::Held(held.pinned(&pins.link(&hook.pin_name(index)))?)
                         }
-                        (Link::Held(held), None) => Link::Held(held.unpinned()?),
-                        (Link::Filter(mut filter), _) => {
+                        (HookAttachment::Held(held), None) => HookAttachment::Held(held.unpinned()?),
+                        (HookAttachment::Filter(mut filter), _) => {
                             filter.is_persistent = pins.is_some();
-                            Link::Filter(filter)
+                            HookAttachment::Filter(filter)
                         }
                     };
                     Some((hook, link))
@@ -318,12 +320,17 @@ struct Target<'a> {
     by_filters: bool,
 }
 
-fn attach(ebpf: &mut Ebpf, hook: Hook, target: Target<'_>, pins: Option<&Pins>) -> Result<Link, AttachError> {
+fn attach(
+    ebpf: &mut Ebpf,
+    hook: Hook,
+    target: Target<'_>,
+    pins: Option<&Pins>,
+) -> Result<HookAttachment, AttachError> {
     let program = program(ebpf, hook)?;
     let Target { index, name, by_filters } = target;
     if by_filters {
         let link = Some(attach_filter(program, hook, name)?);
-        return Ok(Link::Filter(Filter { link, is_persistent: pins.is_some() }));
+        return Ok(HookAttachment::Filter(Filter { link, is_persistent: pins.is_some() }));
     }
     let pin = pins.map(|pins| pins.link(&hook.pin_name(index)));
     let earlier = pin.as_ref().and_then(|pin| PinnedLink::from_pin(pin).ok()).map(FdLink::from);
@@ -349,8 +356,8 @@ fn attach(ebpf: &mut Ebpf, hook: Hook, target: Target<'_>, pins: Option<&Pins>) 
     };
     let held = BpfLink::Open(FdLink::try_from(program.take_link(id)?)?);
     match &pin {
-        Some(pin) => Ok(Link::Held(held.pinned(pin).ok_or("cannot pin the attachment")?)),
-        None => Ok(Link::Held(held)),
+        Some(pin) => Ok(HookAttachment::Held(held.pinned(pin).ok_or("cannot pin the attachment")?)),
+        None => Ok(HookAttachment::Held(held)),
     }
 }
 
@@ -398,10 +405,10 @@ const FILTER_REMEDY: &str = "give the other filters a priority above 49000, or u
 
 type AttachError = Box<dyn std::error::Error>;
 
-fn detach(link: Link) {
+fn detach(link: HookAttachment) {
     match link {
-        Link::Held(held) => drop(held.unpinned()),
-        Link::Filter(mut filter) => filter.is_persistent = false,
+        HookAttachment::Held(held) => drop(held.unpinned()),
+        HookAttachment::Filter(mut filter) => filter.is_persistent = false,
     }
 }
 

@@ -13,7 +13,7 @@ use dwcp_abi::shm::{NodeCounter, NodeStats};
 use dwcp_sys::clock::monotonic_ns;
 use dwcp_sys::dir_lock::DirLock;
 use dwcp_sys::fd_passing::peer_credentials;
-use dwcp_sys::ipc::{Link, LinkError, receive_message};
+use dwcp_sys::ipc::{DaemonLink, LinkError, receive_message};
 use dwcp_sys::service::Notifier;
 use dwcp_sys::state_dir::{self, RUNTIME_MODE};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -243,7 +243,7 @@ impl Server {
             )
             .inspect_err(|error| {
                 // Control shows the error. It is logged here in any case.
-                if let Err(send_error) = Link::decline(&socket, &error.to_string()) {
+                if let Err(send_error) = DaemonLink::decline(&socket, &error.to_string()) {
                     tracing::debug!(%send_error, "cannot send the start-up error to control");
                 }
             })?;

@@ -9,7 +9,7 @@ use std::time::Instant;
 use dwcp_abi::ipc::Attach;
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_sys::buffers::Preference;
-use dwcp_sys::ipc::Link;
+use dwcp_sys::ipc::DaemonLink;
 use dwcp_sys::proactor::{BackendChoice, Options};
 use dwcp_sys::topology::Topology;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -36,7 +36,7 @@ use dwcp_baselines::{ReceivedCatalog, SenderCache};
 /// A running dataplane.
 pub(super) struct Running {
     pub(super) node: Arc<SharedState>,
-    pub(super) link: Link,
+    pub(super) link: DaemonLink,
     pub(super) connector: Connector,
     pub(super) workers: Vec<WorkerUp>,
     pub(super) tunnels: Tunnels,
@@ -135,7 +135,7 @@ impl Running {
             Arc::clone(streams),
         ));
         node.rdma.set_numa_nodes(numa_nodes);
-        let link = Link::create(count, instance)?;
+        let link = DaemonLink::create(count, instance)?;
         let (tunnels, tunnel_inbox) = Tunnels::channel()?;
         let (swarms, swarm_inbox) = Swarms::channel()?;
         let new_address = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);

@@ -8,7 +8,7 @@ use ring::rand::{SystemRandom, generate};
 
 use super::context::Context;
 use super::inbox::Message;
-use super::link::Link;
+use super::link::PeerLink;
 use super::queries::Answer;
 use super::storage::Storage;
 use super::upstream::{Puller, Upstream};
@@ -43,7 +43,7 @@ impl Audit {
             progressed_at: cx.now,
             failure: None,
         };
-        let upstream = Upstream::new(Link::dial(query.peer.into(), LinkKind::Audit, query.order, 0, cx));
+        let upstream = Upstream::new(PeerLink::dial(query.peer.into(), LinkKind::Audit, query.order, 0, cx));
         Self { token: query.token, order: query.order, upstream, sample }
     }
 

@@ -9,11 +9,11 @@ use dwcp_pieces::Encoding;
 use dwcp_swarm::Member;
 
 use super::lane::Traffic;
-use super::link::{Link, LinkError, LinkReader};
+use super::link::{LinkError, LinkReader, PeerLink};
 use crate::shared::{PieceBuffer, PieceEvent};
 
 pub(super) struct Downstream {
-    pub(super) link: Link,
+    pub(super) link: PeerLink,
     pub(super) member: Member,
     /// The link of an audit bypasses the core.
     pub(super) is_audit: bool,
@@ -47,7 +47,7 @@ struct Reader<'a> {
 }
 
 impl Downstream {
-    pub(super) fn new(link: Link, member: Member, is_audit: bool) -> Self {
+    pub(super) fn new(link: PeerLink, member: Member, is_audit: bool) -> Self {
         Self {
             link,
             member,

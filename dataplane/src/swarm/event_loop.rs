@@ -20,9 +20,9 @@ use super::control::Control;
 use super::dialler::Dialler;
 use super::inbox::{Message, SwarmInbox};
 use super::lane::Lane;
-use super::link::Link;
-use super::part::Part;
-use super::probe::Probe;
+use super::link::PeerLink;
+use super::part::RunningPart;
+use super::probe::GoodputProbe;
 use super::queries::Queries;
 use crate::connector::Direction;
 use crate::shared::{PieceEvent, PieceLaneUp};
@@ -34,7 +34,7 @@ pub(super) struct EventLoop {
     control: Control,
     parts: Parts,
     queries: Queries,
-    probes: Vec<Probe>,
+    probes: Vec<GoodputProbe>,
     audits: Vec<Audit>,
     unassigned: Vec<Unassigned>,
     ticked_at: Instant,
@@ -111,7 +111,7 @@ impl EventLoop {
     fn timeout_ms(&self) -> u16 {
         let mut parts = self.parts.by_order.values();
         let has_links = self.cx.lane_count() > 0 || !self.probes.is_empty() || !self.audits.is_empty();
-        if has_links && parts.clone().any(Part::is_waiting_for_lease) {
+        if has_links && parts.clone().any(RunningPart::is_waiting_for_lease) {
             REFILL_MS
         } else if has_links || parts.any(|part| !part.is_complete()) {
             TICK_INTERVAL.saturating_sub(self.ticked_at.elapsed()).as_millis() as u16 + 1
@@ -162,13 +162,13 @@ impl EventLoop {
             Command::CheckPool(query) => self.queries.check_pool(&query, cx),
             Command::VerifyCopy(query) => self.queries.verify_copy(&query, cx),
             Command::MarkVerified(query) => self.queries.mark_verified(&query, cx),
-            Command::Probe(ipc::Probe { token, .. }) | Command::Audit(ipc::Audit { token, .. })
+            Command::Probe(ipc::ProbeQuery { token, .. }) | Command::Audit(ipc::Audit { token, .. })
                 if self.probes.len() + self.audits.len() >= 2 * QUERIES_MAX =>
             {
                 let text = "too many probes and verifications are in progress; retry later".to_owned();
                 self.control.answer(token, &Err((ErrorCode::Busy, text)));
             }
-            Command::Probe(query) => self.probes.push(Probe::dial(&query, cx)),
+            Command::Probe(query) => self.probes.push(GoodputProbe::dial(&query, cx)),
             Command::Audit(query) => match parts.by_order.get(&query.order).filter(|part| part.is_complete())
             {
                 Some(part) => self.audits.push(Audit::start(&query, part.storage.status().pieces, cx)),
@@ -269,7 +269,7 @@ impl EventLoop {
                 if of_peer >= PROBES_PER_PEER_MAX || accepted().count() >= QUERIES_MAX {
                     return Some(lane);
                 }
-                self.probes.push(Probe::accept(join, lane, &mut self.cx));
+                self.probes.push(GoodputProbe::accept(join, lane, &mut self.cx));
             }
             LinkKind::Forwarder | LinkKind::Leaf | LinkKind::Audit => {
                 let part =
@@ -281,10 +281,10 @@ impl EventLoop {
         None
     }
 
-    fn links(&mut self) -> impl Iterator<Item = &mut Link> {
+    fn links(&mut self) -> impl Iterator<Item = &mut PeerLink> {
         let probes = self.probes.iter_mut().map(|probe| &mut probe.link);
         let audits = self.audits.iter_mut().map(|audit| &mut audit.upstream.link);
-        self.parts.by_order.values_mut().flat_map(Part::links).chain(probes).chain(audits)
+        self.parts.by_order.values_mut().flat_map(RunningPart::links).chain(probes).chain(audits)
     }
 
     /// Returns whether more frames may be waiting.

@@ -11,7 +11,7 @@ use crate::connector::DialFailed;
 use crate::peer::PeerName;
 use crate::shared::{PartShare, PieceCommand, PieceEvent};
 
-pub(super) struct Link {
+pub(super) struct PeerLink {
     /// The dialler's number for the link.
     pub(super) id: u64,
     pub(super) peer: PeerName,
@@ -57,7 +57,7 @@ pub(super) trait LinkReader {
     fn handle_traffic(&mut self, lane: usize, traffic: Traffic);
 }
 
-impl Link {
+impl PeerLink {
     /// Starts a link. [`Self::maintain`] dials its lanes.
     pub(super) fn dial(
         peer: PeerName,

@@ -19,7 +19,7 @@ use dwcp_swarm::{Config, Input, Member, Output, Swarm};
 use super::context::Context;
 use super::control::{Control, error_fields};
 use super::lane::Lane;
-use super::link::Link;
+use super::link::PeerLink;
 use super::locations::refusal_of;
 use super::storage::{Completion, Disposal, Spec, Step, Storage, directory_name};
 use crate::peer::PeerName;
@@ -28,7 +28,7 @@ use partner::Partners;
 use pulling::Pulling;
 pub(super) use serving::Serving;
 
-pub(super) struct Part {
+pub(super) struct RunningPart {
     attempt: u32,
     spec: Spec,
     pub(super) storage: Storage,
@@ -56,8 +56,12 @@ pub(super) struct Part {
     pub(super) is_report_due: bool,
 }
 
-impl Part {
-    pub(super) fn new(declared: &ipc::Part<'_>, predecessors: Vec<Weak<()>>, cx: &mut Context) -> Self {
+impl RunningPart {
+    pub(super) fn new(
+        declared: &ipc::PartDeclaration<'_>,
+        predecessors: Vec<Weak<()>>,
+        cx: &mut Context,
+    ) -> Self {
         let spec = Spec::new(declared, cx);
         let mut partners = Partners::new(cx.now);
         let is_pulled = declared.role == Role::Receiver && !declared.source.is_empty();
@@ -97,12 +101,12 @@ impl Part {
     }
 
     /// Whether a declaration describes this attempt. A changed path or right restarts the part, so that it applies.
-    pub(super) fn continues(&self, declared: &ipc::Part<'_>) -> bool {
+    pub(super) fn continues(&self, declared: &ipc::PartDeclaration<'_>) -> bool {
         self.attempt == declared.attempt && self.spec.location.is(&declared.path)
     }
 
     /// Applies the settings that can change within an attempt.
-    pub(super) fn update(&mut self, declared: &ipc::Part<'_>, cx: &mut Context) {
+    pub(super) fn update(&mut self, declared: &ipc::PartDeclaration<'_>, cx: &mut Context) {
         (self.is_paused, self.serving.weight) = (declared.is_paused, declared.weight);
         self.serves = declared.forwards || declared.role == Role::Source;
         self.pulling.set_kind(if declared.forwards { LinkKind::Forwarder } else { LinkKind::Leaf });
@@ -160,7 +164,7 @@ impl Part {
     pub(super) fn accept(&mut self, join: &Join, lane: Lane, cx: &mut Context) {
         let Some(from) = self.partners.participant(lane.peer()) else { return };
         let is_audit = join.kind == LinkKind::Audit;
-        let has_replaced = self.serving.add(Link::accept(join.link, lane, cx.now), from, is_audit);
+        let has_replaced = self.serving.add(PeerLink::accept(join.link, lane, cx.now), from, is_audit);
         if !is_audit {
             if has_replaced {
                 self.handle(Input::Left { from }, cx);
@@ -169,7 +173,7 @@ impl Part {
         }
     }
 
-    pub(super) fn links(&mut self) -> impl Iterator<Item = &mut Link> {
+    pub(super) fn links(&mut self) -> impl Iterator<Item = &mut PeerLink> {
         self.pulling.links().chain(self.serving.links())
     }
 

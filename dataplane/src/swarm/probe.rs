@@ -8,12 +8,12 @@ use dwcp_abi::wire::{ErrorCode, JobShare};
 use super::context::Context;
 use super::inbox::Message;
 use super::lane::{Lane, Traffic};
-use super::link::{Link, LinkError, LinkReader};
+use super::link::{LinkError, LinkReader, PeerLink};
 use super::queries::Answer;
 use crate::shared::{PartShare, PieceCommand, PieceEvent};
 
-pub(super) struct Probe {
-    pub(super) link: Link,
+pub(super) struct GoodputProbe {
+    pub(super) link: PeerLink,
     /// The token of control's query, at the end that dialled.
     token: Option<u64>,
     sends: bool,
@@ -36,20 +36,20 @@ struct Reader {
     result: Option<u64>,
 }
 
-impl Probe {
-    pub(super) fn dial(query: &ipc::Probe<'_>, cx: &mut Context) -> Self {
+impl GoodputProbe {
+    pub(super) fn dial(query: &ipc::ProbeQuery<'_>, cx: &mut Context) -> Self {
         let kind = if query.sends { LinkKind::ProbeSend } else { LinkKind::ProbeReceive };
-        let mut link = Link::dial(query.peer.into(), kind, [0; 16], query.duration_ms, cx);
+        let mut link = PeerLink::dial(query.peer.into(), kind, [0; 16], query.duration_ms, cx);
         link.want_lanes(LANES);
         Self { token: Some(query.token), ..Self::new(link, query.sends, query.duration_ms, cx) }
     }
 
     pub(super) fn accept(join: &Join, lane: Lane, cx: &mut Context) -> Self {
-        let link = Link::accept(join.link, lane, cx.now);
+        let link = PeerLink::accept(join.link, lane, cx.now);
         Self::new(link, join.kind == LinkKind::ProbeReceive, join.duration_ms, cx)
     }
 
-    fn new(mut link: Link, sends: bool, duration_ms: u32, cx: &mut Context) -> Self {
+    fn new(mut link: PeerLink, sends: bool, duration_ms: u32, cx: &mut Context) -> Self {
         if sends {
             link.set_share(PartShare {
                 part: cx.next_serial(),

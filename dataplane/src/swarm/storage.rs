@@ -104,7 +104,7 @@ enum Opened {
 }
 
 impl Spec {
-    pub(super) fn new(part: &ipc::Part<'_>, cx: &Context) -> Self {
+    pub(super) fn new(part: &ipc::PartDeclaration<'_>, cx: &Context) -> Self {
         let signed = ManifestId::Signed { order: part.order, source: Fingerprint(part.trust_anchor) };
         Self {
             order: part.order,

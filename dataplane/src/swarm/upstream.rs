@@ -4,11 +4,11 @@ use std::time::Instant;
 use dwcp_abi::wire::swarm::{Frame, Item, LINK_LANES_MAX, Notice};
 
 use super::lane::Traffic;
-use super::link::{Link, LinkError, LinkReader};
+use super::link::{LinkError, LinkReader, PeerLink};
 use crate::shared::{PieceBuffer, PieceEvent};
 
 pub(super) struct Upstream {
-    pub(super) link: Link,
+    pub(super) link: PeerLink,
     /// The item that is arriving on each lane.
     incoming: [Option<Item>; LINK_LANES_MAX],
 }
@@ -31,7 +31,7 @@ struct Reader<'a, P> {
 }
 
 impl Upstream {
-    pub(super) fn new(link: Link) -> Self {
+    pub(super) fn new(link: PeerLink) -> Self {
         Self { link, incoming: Default::default() }
     }
 

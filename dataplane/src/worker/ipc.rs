@@ -16,7 +16,7 @@ use dwcp_hde::ObjectStats;
 use dwcp_sys::doorbell::Doorbell;
 use dwcp_sys::ipc::WorkerLink;
 use dwcp_sys::proactor::Proactor;
-use dwcp_sys::shm::Part;
+use dwcp_sys::shm::MappedSection;
 
 use super::WorkerError;
 use super::user_data::Token;
@@ -24,10 +24,10 @@ use crate::baselines::PruneResult;
 
 /// The worker's side of the shared-memory channel.
 pub(super) struct ControlChannel {
-    commands: Consumer<Part>,
-    events: Producer<Part>,
-    stats: WorkerStatsWriter<Part>,
-    traces: TracesWriter<Part>,
+    commands: Consumer<MappedSection>,
+    events: Producer<MappedSection>,
+    stats: WorkerStatsWriter<MappedSection>,
+    traces: TracesWriter<MappedSection>,
     command_doorbell: OwnedFd,
     event_doorbell: Doorbell,
     must_ring: bool,

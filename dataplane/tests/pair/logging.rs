@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use dwcp_abi::ipc::{Attach, ConfigEnd, IPC_VERSION, LogLevel, Setup, Transport};
 use dwcp_abi::shm::NodeCounter;
-use dwcp_sys::ipc::{Link, send_message};
+use dwcp_sys::ipc::{DaemonLink, send_message};
 
 use crate::node::{CLEAR, TIMEOUT, connect, program, transport};
 
@@ -25,7 +25,7 @@ fn log_level_follows_the_configuration() {
         lanes_max: 0,
         listen: b"",
     };
-    let (_, link) = Link::request(&socket, attach).unwrap();
+    let (_, link) = DaemonLink::request(&socket, attach).unwrap();
     // Each configuration is logged before its level applies.
     let levels = [LogLevel::Error, LogLevel::Debug, LogLevel::Warn, LogLevel::Info];
     for (generation, log_level) in (1..).zip(levels) {

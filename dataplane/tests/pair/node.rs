@@ -15,8 +15,8 @@ use dwcp_abi::ipc::{
 };
 use dwcp_abi::shm::{Consumer, NodeCounter, PageError, Producer, WorkerCounter};
 use dwcp_abi::wire::TreeOptions;
-use dwcp_sys::ipc::{Link, send_message};
-use dwcp_sys::shm::Part;
+use dwcp_sys::ipc::{DaemonLink, send_message};
+use dwcp_sys::shm::MappedSection;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockType, SockaddrStorage, bind, setsockopt, socket, sockopt,
@@ -75,9 +75,9 @@ pub(crate) struct Node {
 pub(crate) struct Control {
     socket: UnixStream,
     pub(crate) attached: Attached,
-    pub(crate) link: Link,
-    commands: Vec<Producer<Part>>,
-    pub(crate) events: Vec<Consumer<Part>>,
+    pub(crate) link: DaemonLink,
+    commands: Vec<Producer<MappedSection>>,
+    pub(crate) events: Vec<Consumer<MappedSection>>,
 }
 
 /// The parameters of a dataplane under test.
@@ -252,7 +252,7 @@ impl Node {
             lanes_max: 0,
             listen: self.listen.as_bytes(),
         };
-        let (attached, link) = Link::request(&socket, attach).unwrap();
+        let (attached, link) = DaemonLink::request(&socket, attach).unwrap();
         let commands = link.workers.iter().map(|worker| worker.region.command_producer().unwrap()).collect();
         let events = link.workers.iter().map(|worker| worker.region.event_consumer().unwrap()).collect();
         self.control = Some(Control { socket, attached, link, commands, events });

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::pool::Verify;
 use dwcp_abi::ipc::swarm::{
-    Audit, Command, Lease, PARTS_MAX, PartState, PathQuery, Probe, Report, Role, Scan,
+    Audit, Command, Lease, PARTS_MAX, PartState, PathQuery, ProbeQuery, Report, Role, Scan,
 };
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
 use nix::mount::MsFlags;
@@ -265,10 +265,12 @@ fn scans_free_space_and_probes_are_answered() {
         member.configure();
     }
     for (sends, rate_max) in [(true, 12_000_000), (false, 1_500_000)] {
-        let probed = a.query(&Command::Probe(Probe { token, peer: b"b", sends, duration_ms: 1000 })).unwrap();
+        let probed =
+            a.query(&Command::Probe(ProbeQuery { token, peer: b"b", sends, duration_ms: 1000 })).unwrap();
         assert!(matches!(probed[..], [Report::Probed(found)] if found.bytes_per_s < rate_max), "{probed:?}");
     }
-    let (_, text) =
-        a.query(&Command::Probe(Probe { token, peer: b"z", sends: true, duration_ms: 1000 })).unwrap_err();
+    let (_, text) = a
+        .query(&Command::Probe(ProbeQuery { token, peer: b"z", sends: true, duration_ms: 1000 }))
+        .unwrap_err();
     assert!(text.starts_with("cannot probe `z`"), "{text}");
 }

@@ -3,7 +3,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
-use dwcp_wan::{Emulator, Link, unavailable};
+use dwcp_wan::{Emulator, LinkSpec, unavailable};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -29,7 +29,7 @@ fn a_deadline_is_met_on_a_shared_link() {
     if let Some(reason) = unavailable() {
         return println!("skipped: {reason}");
     }
-    let emulator = Emulator::start(&Link::both_ways("rate=8500kbit,delay=10ms").unwrap()).unwrap();
+    let emulator = Emulator::start(&LinkSpec::both_ways("rate=8500kbit,delay=10ms").unwrap()).unwrap();
     let (directory, [near, far]) = (TempDir::new().unwrap(), Emulator::ADDRESSES);
     let places = [
         ("west", emulator.first(), format!("{near}:9000")),

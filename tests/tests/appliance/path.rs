@@ -5,7 +5,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use dwcp_wan::{Emulator, Link, unavailable};
+use dwcp_wan::{Emulator, LinkSpec, unavailable};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -77,7 +77,7 @@ impl Sites {
             println!("skipped: {reason}");
             return None;
         }
-        let emulator = Emulator::start(&Link::both_ways(link).unwrap()).unwrap();
+        let emulator = Emulator::start(&LinkSpec::both_ways(link).unwrap()).unwrap();
         let directory = TempDir::new().unwrap();
         let start = |name, end: usize, address: IpAddr| {
             let (home, listen) = (directory.path().join(name), format!("{address}:9000"));

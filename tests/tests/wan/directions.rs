@@ -2,7 +2,7 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use dwcp_wan::{Emulator, Link, Snapshot};
+use dwcp_wan::{Emulator, LinkSpec, Snapshot};
 
 use crate::{both_ways, start};
 
@@ -10,7 +10,7 @@ const REQUESTS: u8 = 20;
 
 #[test]
 fn directions_are_configured_independently() {
-    let link = Link { back: "duplicate=100%".parse().expect("a direction"), ..both_ways("") };
+    let link = LinkSpec { back: "duplicate=100%".parse().expect("a direction"), ..both_ways("") };
     let Some(emulator) = start(&link) else { return };
     let bind = |end: usize| UdpSocket::bind(SocketAddr::new(Emulator::ADDRESSES[end], 0));
     let first = emulator.first().run(|| bind(0)).unwrap();

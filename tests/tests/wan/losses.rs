@@ -4,7 +4,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use dwcp_wan::emulator::Offload;
-use dwcp_wan::{Emulator, Link};
+use dwcp_wan::{Emulator, LinkSpec};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::{both_ways, start};
@@ -25,10 +25,10 @@ fn the_loss_rate_is_as_configured() {
 
 #[test]
 fn a_seed_loses_the_same_datagrams_with_and_without_offload() {
-    let on = Link { seed: 77, ..both_ways("loss=2%") };
-    let off = Link { offload: Offload::Off, ..on.clone() };
-    let other = Link { seed: 78, ..on.clone() };
-    let run = |link: &Link, packing| datagrams(link, 10_000, packing).map(|(received, _)| received);
+    let on = LinkSpec { seed: 77, ..both_ways("loss=2%") };
+    let off = LinkSpec { offload: Offload::Off, ..on.clone() };
+    let other = LinkSpec { seed: 78, ..on.clone() };
+    let run = |link: &LinkSpec, packing| datagrams(link, 10_000, packing).map(|(received, _)| received);
     let Some(trains) = run(&on, Packing::Trains) else { return };
     assert!((9_500..9_900).contains(&trains.len()), "{}", trains.len());
     for (link, packing) in [(&on, Packing::Single), (&off, Packing::Trains), (&off, Packing::Single)] {
@@ -48,7 +48,7 @@ enum Packing {
 
 /// Sends numbered datagrams from the first end to the second, and returns those that arrived. Returns `None` if there
 /// is no link.
-fn datagrams(link: &Link, count: usize, packing: Packing) -> Option<(BTreeSet<u32>, dwcp_wan::Snapshot)> {
+fn datagrams(link: &LinkSpec, count: usize, packing: Packing) -> Option<(BTreeSet<u32>, dwcp_wan::Snapshot)> {
     let emulator = start(link)?;
     let bind = |end: usize| UdpSocket::bind(SocketAddr::new(Emulator::ADDRESSES[end], 0));
     let sender = emulator.first().run(|| bind(0)).unwrap();

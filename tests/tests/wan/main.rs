@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use dwcp_wan::{Emulator, Link, Snapshot, unavailable};
+use dwcp_wan::{Emulator, LinkSpec, Snapshot, unavailable};
 
 /// An emulator and the lock that serialises these tests, because concurrent emulators would delay each other.
 struct ExclusiveLink {
@@ -37,7 +37,7 @@ impl Deref for ExclusiveLink {
 }
 
 /// Starts a link, or prints a skip message with the reason.
-fn start(link: &Link) -> Option<ExclusiveLink> {
+fn start(link: &LinkSpec) -> Option<ExclusiveLink> {
     // A failed test poisons the lock but leaves no state behind.
     let guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(reason) = unavailable() {
@@ -48,8 +48,8 @@ fn start(link: &Link) -> Option<ExclusiveLink> {
     Some(ExclusiveLink { emulator, _guard: guard })
 }
 
-fn both_ways(spec: &str) -> Link {
-    Link::both_ways(spec).expect("a link's description")
+fn both_ways(spec: &str) -> LinkSpec {
+    LinkSpec::both_ways(spec).expect("a link's description")
 }
 
 /// Runs one of these tests as an unprivileged user.

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use dwcp_sys::socket::set_congestion_control;
 use dwcp_wan::emulator::Offload;
-use dwcp_wan::{Emulator, Link, Snapshot};
+use dwcp_wan::{Emulator, LinkSpec, Snapshot};
 
 use crate::{both_ways, start};
 
@@ -14,7 +14,7 @@ const BYTES: usize = 6 << 20;
 fn a_lossy_link_alters_nothing() {
     let spec = "rate=200mbit,delay=3ms,jitter=1ms,loss=1%,reorder=0.5%@2ms,duplicate=0.5%,outage=200ms+50ms";
     for offload in [Offload::On, Offload::Off] {
-        let Some(emulator) = start(&Link { offload, ..both_ways(spec) }) else { return };
+        let Some(emulator) = start(&LinkSpec { offload, ..both_ways(spec) }) else { return };
         let (sent, received) = through(&emulator, SocketAddr::new(Emulator::ADDRESSES[1], 0));
         assert_eq!(sent, received, "{offload:?}");
         let Snapshot { there, .. } = emulator.stop();
@@ -24,7 +24,7 @@ fn a_lossy_link_alters_nothing() {
 
 #[test]
 fn ipv6_and_large_packets_pass() {
-    let link = Link { mtu_bytes: 9_000, ..both_ways("rate=500mbit,delay=1ms,loss=0.5%") };
+    let link = LinkSpec { mtu_bytes: 9_000, ..both_ways("rate=500mbit,delay=1ms,loss=0.5%") };
     let Some(emulator) = start(&link) else { return };
     let (sent, received) = through(&emulator, SocketAddr::new(Emulator::ADDRESSES_6[1], 0));
     assert_eq!(sent, received);

@@ -41,22 +41,22 @@ const TOO_LITTLE_DATA: &str =
 
 /// The size of a training run.
 #[derive(Debug, Clone, Copy)]
-struct Plan {
+struct TrainingSize {
     steps: usize,
     batch: Shape,
     generated_traces: usize,
     learning_rate: f64,
 }
 
-const PLAN: Plan =
-    Plan { steps: 4000, batch: Shape { windows: 96, bins: 48 }, generated_traces: 2000, learning_rate: 0.01 };
+const PLAN: TrainingSize =
+    TrainingSize { steps: 4000, batch: Shape { windows: 96, bins: 48 }, generated_traces: 2000, learning_rate: 0.01 };
 
 /// Trains a model on four fifths of the data, and compares it with the heuristic on the rest.
 pub(crate) fn train(request: &Request) -> Result<Trained> {
     train_with(request, PLAN)
 }
 
-fn train_with(request: &Request, plan: Plan) -> Result<Trained> {
+fn train_with(request: &Request, plan: TrainingSize) -> Result<Trained> {
     let started = Instant::now();
     let mut all = Vec::new();
     for path in &request.data {
@@ -70,7 +70,7 @@ fn train_with(request: &Request, plan: Plan) -> Result<Trained> {
     let present = request.present.as_ref().filter(|file| Model::from_file(file).is_ok());
     let device = Device::flex().autodiff();
     let (start, plan) = match present.and_then(|file| Network::from_file(file, &device)) {
-        Some(network) => (network, Plan { learning_rate: plan.learning_rate / 5.0, ..plan }),
+        Some(network) => (network, TrainingSize { learning_rate: plan.learning_rate / 5.0, ..plan }),
         None => (Network::new(&mut rng, &device), plan),
     };
     let budget = request.budget.map(|budget| budget.saturating_sub(started.elapsed()));
@@ -105,7 +105,7 @@ fn train_with(request: &Request, plan: Plan) -> Result<Trained> {
 fn fit(
     mut network: Network,
     examples: &Examples,
-    plan: Plan,
+    plan: TrainingSize,
     budget: Option<Duration>,
     rng: &mut StdRng,
 ) -> Network {

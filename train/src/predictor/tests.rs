@@ -6,8 +6,8 @@ use dwcp_learn::predictor::{SHIPPED, model::OUTPUTS};
 
 use super::*;
 
-const TINY: Plan =
-    Plan { steps: 60, batch: Shape { windows: 24, bins: 16 }, generated_traces: 20, learning_rate: 0.02 };
+const TINY: TrainingSize =
+    TrainingSize { steps: 60, batch: Shape { windows: 24, bins: 16 }, generated_traces: 20, learning_rate: 0.02 };
 
 fn examples(seeds: std::ops::Range<u64>, rng: &mut StdRng) -> Examples {
     let recorded: Vec<Series> = seeds.map(|seed| generated::series(seed, 200)).collect();
@@ -57,7 +57,7 @@ fn equal_seeds_give_equal_models_and_too_little_data_is_an_error() {
         let present = Some(ModelFile::parse(SHIPPED).unwrap());
         let request =
             Request { data: vec![data.path().to_owned()], sources: Vec::new(), seed, budget: None, present };
-        train_with(&request, Plan { steps: 3, ..TINY })
+        train_with(&request, TrainingSize { steps: 3, ..TINY })
     };
     let first = run(100, 1).unwrap();
     assert!(first.model.card().parent.is_some() && first.validation.present.is_some());

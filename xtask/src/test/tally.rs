@@ -80,7 +80,7 @@ pub(super) enum Shown {
 
 /// The section of a test binary's output.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum OutputSection {
     /// One result line per test.
     #[default]
     Results,
@@ -94,7 +94,7 @@ enum Part {
 #[derive(Debug, Default)]
 pub(super) struct Reader {
     tally: Tally,
-    part: Part,
+    part: OutputSection,
     /// Whether a binary has started and not yet printed its result.
     is_running: bool,
     /// The tests of this binary that have failed so far.
@@ -122,15 +122,15 @@ impl Reader {
             };
         }
         match line {
-            "successes:" => self.part = Part::Successes,
-            "failures:" => self.part = Part::Failures,
+            "successes:" => self.part = OutputSection::Successes,
+            "failures:" => self.part = OutputSection::Failures,
             _ => {}
         }
-        if self.part == Part::Results && line.starts_with("running ") {
+        if self.part == OutputSection::Results && line.starts_with("running ") {
             self.end_early();
             self.is_running = true;
         }
-        if self.part != Part::Successes {
+        if self.part != OutputSection::Successes {
             self.note_failure(line);
             return if is_noise(line) { Shown::No } else { Shown::Yes };
         }
@@ -174,7 +174,7 @@ impl Reader {
     }
 
     fn reset_binary(&mut self) {
-        (self.part, self.is_running, self.reason_lines) = (Part::Results, false, 0);
+        (self.part, self.is_running, self.reason_lines) = (OutputSection::Results, false, 0);
         self.failed_tests.clear();
         self.long_running.clear();
         self.skipped_tests.clear();

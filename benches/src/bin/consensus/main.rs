@@ -26,7 +26,7 @@ use dwcp_benches::measure::{peak_resident_bytes, process_cpu};
 use dwcp_benches::report::load;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
-use dwcp_wan::{Emulator, Link, Namespace};
+use dwcp_wan::{Emulator, LinkSpec, Namespace};
 use row::{Row, site};
 
 /// Bytes of a transaction's payload.
@@ -73,7 +73,7 @@ fn main() -> Result<()> {
 fn measure(row: Row, scratch: &Scratch, window: Duration) -> Result<Option<WindowStats>> {
     let link = match row.delay_ms {
         0 => None,
-        delay_ms => match Emulator::start(&Link::both_ways(&format!("rate=1gbit,delay={delay_ms}ms"))?) {
+        delay_ms => match Emulator::start(&LinkSpec::both_ways(&format!("rate=1gbit,delay={delay_ms}ms"))?) {
             Ok(link) => Some(link),
             Err(error) => {
                 println!("bench consensus: skipped: a link of {delay_ms} ms: {error}");

@@ -40,7 +40,7 @@ fn main() -> Result<ExitCode> {
 }
 
 /// Whether a transfer over this link is below its target.
-fn misses(link: &Link, options: &Options) -> Result<bool> {
+fn misses(link: &LinkSettings, options: &Options) -> Result<bool> {
     let mut is_missed = false;
     for (name, sent) in measure(link, options)? {
         let share = options.bytes as f64 * 8.0 / sent.seconds / (link.mbit_per_s * 1e6);
@@ -62,7 +62,7 @@ fn misses(link: &Link, options: &Options) -> Result<bool> {
 const HEAD: &str = "link Mbit,ms,%     order   seconds   share  target    resent   busy";
 
 struct Options {
-    links: Vec<Link>,
+    links: Vec<LinkSettings>,
     bytes: u64,
     is_gate: bool,
     is_competing: bool,
@@ -79,7 +79,7 @@ impl Options {
                 "--beside" => options.is_competing = true,
                 "--first" => options.transfers = &TRANSFERS[..1],
                 "--bytes" => options.bytes = words.next().context("--bytes needs a number")?.parse()?,
-                word => options.links.push(Link::parse(word)?),
+                word => options.links.push(LinkSettings::parse(word)?),
             }
         }
         if options.links.is_empty() {
@@ -91,20 +91,20 @@ impl Options {
 
 /// The parameters of the forward direction. The reverse direction has the same delay, but no loss or rate limit.
 #[derive(Debug, Clone, Copy)]
-struct Link {
+struct LinkSettings {
     mbit_per_s: f64,
     rtt_ms: f64,
     loss_percent: f64,
 }
 
 /// A single connection with the host's default, CUBIC, reaches a utilisation of 0.90, 0.20 and 0.02 on these links.
-const LINKS: [Link; 3] = [
-    Link { mbit_per_s: 100.0, rtt_ms: 80.0, loss_percent: 0.0 },
-    Link { mbit_per_s: 100.0, rtt_ms: 80.0, loss_percent: 0.1 },
-    Link { mbit_per_s: 100.0, rtt_ms: 80.0, loss_percent: 1.0 },
+const LINKS: [LinkSettings; 3] = [
+    LinkSettings { mbit_per_s: 100.0, rtt_ms: 80.0, loss_percent: 0.0 },
+    LinkSettings { mbit_per_s: 100.0, rtt_ms: 80.0, loss_percent: 0.1 },
+    LinkSettings { mbit_per_s: 100.0, rtt_ms: 80.0, loss_percent: 1.0 },
 ];
 
-impl Link {
+impl LinkSettings {
     fn parse(word: &str) -> Result<Self> {
         let numbers: Vec<f64> = word.split(',').map(str::parse).collect::<Result<_, _>>().context(USAGE)?;
         let [mbit_per_s, rtt_ms, loss_percent] = numbers[..] else { bail!(USAGE) };
@@ -124,7 +124,7 @@ impl Link {
     }
 }
 
-impl std::fmt::Display for Link {
+impl std::fmt::Display for LinkSettings {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "{},{},{}", self.mbit_per_s, self.rtt_ms, self.loss_percent)
     }
@@ -144,7 +144,7 @@ struct Sent {
 /// The first transfer between two new nodes, and another a second later.
 const TRANSFERS: [&str; 2] = ["first", "next"];
 
-fn measure(link: &Link, options: &Options) -> Result<Vec<(&'static str, Sent)>> {
+fn measure(link: &LinkSettings, options: &Options) -> Result<Vec<(&'static str, Sent)>> {
     let scratch = Scratch::new()?;
     let (sender, _router, receiver) = build_topology(link)?;
     let mut pair = WanPair::start(&scratch, &sender, &receiver, SECOND)?;
@@ -231,7 +231,7 @@ impl Ticks {
 }
 
 /// Creates the sender, router and receiver namespaces.
-fn build_topology(link: &Link) -> Result<(Namespace, Namespace, Namespace)> {
+fn build_topology(link: &LinkSettings) -> Result<(Namespace, Namespace, Namespace)> {
     let [sender, router, receiver] = [Namespace::new()?, Namespace::new()?, Namespace::new()?];
     for (end, name, address) in [(&sender, "near", "10.79.0"), (&receiver, "far", "10.79.1")] {
         // Disable GSO batching, or netem would drop many segments at once.

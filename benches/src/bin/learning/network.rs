@@ -9,7 +9,7 @@ use dwcp_benches::emulated_link::{FIRST, SECOND};
 use dwcp_benches::full_node::{FullNode, Setup};
 use dwcp_benches::scratch::same;
 use dwcp_benches::setting;
-use dwcp_wan::{Emulator, Link, Spec};
+use dwcp_wan::{Emulator, LinkSpec, Spec};
 use serde_json::Value;
 
 /// What to start.
@@ -39,7 +39,8 @@ impl Topology<'_> {
     /// Starts the link and the nodes, runs `work`, and stops them.
     pub(crate) fn run<T>(&self, work: impl FnOnce(&Network) -> Result<T>) -> Result<Measured<T>> {
         let back = Spec { delay_ns: self.uplink.delay_ns, ..Spec::default() };
-        let emulator = Emulator::start(&Link { there: self.uplink.clone(), back, ..Link::both_ways("")? })?;
+        let emulator =
+            Emulator::start(&LinkSpec { there: self.uplink.clone(), back, ..LinkSpec::both_ways("")? })?;
         let result = work(&self.start_nodes(&emulator)?)?;
         Ok(Measured { result, void: emulator.stop()?.void() })
     }

@@ -2,7 +2,7 @@
 use std::fmt;
 
 use anyhow::Result;
-use dwcp_wan::Link;
+use dwcp_wan::LinkSpec;
 
 /// An emulated link.
 #[derive(Debug, Clone, PartialEq)]
@@ -45,12 +45,12 @@ impl Case {
         Self { number, rate_bits_per_s, rtt_ms, back_bits_per_s, loss, buffer_bdp }
     }
 
-    pub(crate) fn link(&self) -> Result<Link> {
+    pub(crate) fn link(&self) -> Result<LinkSpec> {
         let Self { rtt_ms, loss, buffer_bdp, .. } = self;
         let spec =
             |rate: u64| format!("rate={rate}bit,delay={}us,loss={loss},buffer={buffer_bdp}bdp", rtt_ms * 500);
         let back = spec(self.back_bits_per_s).parse()?;
-        Ok(Link { back, seed: self.number, ..Link::both_ways(&spec(self.rate_bits_per_s))? })
+        Ok(LinkSpec { back, seed: self.number, ..LinkSpec::both_ways(&spec(self.rate_bits_per_s))? })
     }
 
     /// How long iperf3 runs: long enough that slow start is a small part of it.

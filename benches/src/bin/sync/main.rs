@@ -17,7 +17,7 @@ use dwcp_benches::report::load;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
 use dwcp_benches::ssh_server::SshServer;
-use dwcp_wan::{Emulator, Link};
+use dwcp_wan::{Emulator, LinkSpec};
 
 fn main() -> Result<()> {
     if Command::new("rsync").arg("--version").output().is_err() {
@@ -133,7 +133,7 @@ impl<'a> Bench<'a> {
             println!("bench sync: skipped: {reason}");
             return Ok(None);
         }
-        let emulator = Emulator::start(&Link::both_ways(link)?)?;
+        let emulator = Emulator::start(&LinkSpec::both_ways(link)?)?;
         if route.is_filtered {
             // The kernel chooses the far node's port from this range. sshd's port is below it.
             emulator.second().ip("rule add ipproto tcp sport 32768-65534 blackhole")?;

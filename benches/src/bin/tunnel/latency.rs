@@ -9,7 +9,7 @@ use dwcp_abi::ipc::Transport;
 use dwcp_benches::node::{BBR, defaults};
 use dwcp_benches::scratch::{Incompressible, Scratch};
 use dwcp_benches::wan_pair::WanPair;
-use dwcp_wan::{Emulator, Link, Namespace};
+use dwcp_wan::{Emulator, LinkSpec, Namespace};
 use serde_json::{Value, json};
 
 use super::{allowing, listening};
@@ -86,7 +86,7 @@ impl Row {
 
 /// Uses a new link, so that no state carries over from another row.
 fn measure(scratch: &Scratch, route: Route, background: Background, seconds: u64) -> Result<Row> {
-    let emulator = Emulator::start(&Link::both_ways("rate=100mbit,delay=25ms")?)?;
+    let emulator = Emulator::start(&LinkSpec::both_ways("rate=100mbit,delay=25ms")?)?;
     let (near, far) = (emulator.first(), emulator.second());
     let target = serve(far)?;
     let through = format!("127.0.0.1:{}", target.port());

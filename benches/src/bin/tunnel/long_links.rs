@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use dwcp_benches::node::defaults;
 use dwcp_benches::scratch::{Incompressible, Scratch};
 use dwcp_benches::wan_pair::WanPair;
-use dwcp_wan::{Emulator, Link, Namespace, Spec};
+use dwcp_wan::{Emulator, LinkSpec, Namespace, Spec};
 use serde_json::{Value, json};
 
 use super::latency::{Route, connect};
@@ -66,7 +66,7 @@ impl Row {
 
 /// Uses a new link and new nodes, so that no state carries over from another row.
 fn measure(scratch: &Scratch, link: &str, route: Route, bytes: u64) -> Result<Row> {
-    let emulator = Emulator::start(&Link::both_ways(link)?)?;
+    let emulator = Emulator::start(&LinkSpec::both_ways(link)?)?;
     let (near, far) = (emulator.first(), emulator.second());
     let listener = far.run(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)))?;
     let port = listener.local_addr()?.port();

@@ -2,9 +2,9 @@
 use std::collections::BTreeMap;
 
 use dwcp_api::{ExplainedParticipant, LinkCapacity, OrderExplanation};
-use dwcp_fleet::calendar::{Demand, Link, Member, Rank};
+use dwcp_fleet::calendar::{AccessLink, Demand, Member, Rank};
 use dwcp_fleet::order::{Ledger, OrderId};
-use dwcp_fleet::planner::{PARTNERS_MAX, Plan};
+use dwcp_fleet::planner::{PARTNERS_MAX, PartnerPlan};
 
 use super::describe::outlook;
 use super::snapshot::Snapshot;
@@ -80,7 +80,7 @@ fn sharing(snapshot: &Snapshot, ledger: &Ledger, demand: &Demand) -> Vec<String>
     choices
 }
 
-fn forwarding(snapshot: &Snapshot, demand: &Demand, members: &[&Member], plan: &Plan) -> Vec<String> {
+fn forwarding(snapshot: &Snapshot, demand: &Demand, members: &[&Member], plan: &PartnerPlan) -> Vec<String> {
     let names = |keep: &dyn Fn(&Member) -> bool| -> Vec<String> {
         members.iter().filter(|member| keep(member)).map(|member| member.name.clone()).collect()
     };
@@ -123,7 +123,7 @@ fn listed(subject: &str, items: &[String]) -> Option<String> {
     (!items.is_empty()).then(|| format!("{subject}: {}.", items.join(", ")))
 }
 
-pub(crate) fn capacity(link: &Link, now_ms: u64) -> LinkCapacity {
+pub(crate) fn capacity(link: &AccessLink, now_ms: u64) -> LinkCapacity {
     let limit =
         link.limits.iter().filter(|limit| limit.from_s <= now_ms / 1000).max_by_key(|limit| limit.from_s);
     LinkCapacity {

@@ -8,7 +8,7 @@ use dwcp_fleet::calendar::{
 };
 
 use crate::app::App;
-use crate::prediction::Link;
+use crate::prediction::ForecastLink;
 use crate::util::week_time;
 
 /// Builds this node's report, and publishes it as a fact.
@@ -23,7 +23,7 @@ pub(crate) fn publish_report(app: &App) -> LinkReport {
             job.request.deadline.map(|deadline| deadline.at_ms).filter(|&at_ms| at_ms > now.unix_ms)?;
         Some(PromisedTransfer { bytes_left: job.bytes_left as u64, deadline_ms })
     });
-    let predicted = [Link::Uplink, Link::Downlink].map(|link| {
+    let predicted = [ForecastLink::Uplink, ForecastLink::Downlink].map(|link| {
         let forecast = app.predictions.measured_capacity(&link, HORIZON, now)?;
         (forecast.age_seconds <= PREDICTION_AGE_MAX_S).then_some(Forecast {
             low: forecast.low_bytes_per_s,
@@ -119,7 +119,7 @@ const WEEK_MINUTES: u64 = 7 * 24 * 60;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_fleet::calendar::Link;
+    use dwcp_fleet::calendar::AccessLink;
 
     use super::*;
 
@@ -130,8 +130,9 @@ mod tests {
         assert_eq!(limits(&config, NOW_S), [Vec::new(), Vec::new()]);
         config.fleet.downlink = "80Mbps".parse().unwrap();
         config.fleet.uplink = "08:00,8Mbps 18:00,off".parse().unwrap();
-        let [uplink, downlink] = limits(&config, NOW_S).map(|limits| Link { limits, ..Link::default() });
-        let at = |link: &Link, at_s: u64| link.lowest_limit(at_s as f64, at_s as f64 + 1.0);
+        let [uplink, downlink] =
+            limits(&config, NOW_S).map(|limits| ForecastLink { limits, ..ForecastLink::default() });
+        let at = |link: &ForecastLink, at_s: u64| link.lowest_limit(at_s as f64, at_s as f64 + 1.0);
         for at_s in (NOW_S..NOW_S + 6 * 86_400).step_by(1500) {
             let is_day = (8 * 60..18 * 60).contains(&week_time(at_s).minute_of_day);
             assert_eq!(at(&uplink, at_s), if is_day { 1e6 } else { f64::INFINITY });

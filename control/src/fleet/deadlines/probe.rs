@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::calendar::{Demand, LinkReport};
-use dwcp_fleet::quote::{Direction, PROBE_PARTNERS_MAX, Probe, probe_rounds};
+use dwcp_fleet::quote::{Direction, LinkProbe, PROBE_PARTNERS_MAX, probe_rounds};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -49,8 +49,8 @@ pub(super) async fn probe_links(app: &App, local: &Arc<LocalMember>, demand: &De
     }
 }
 
-async fn ask(local: Arc<LocalMember>, probe: Probe) -> Option<(String, LinkReport)> {
-    let Probe { member, direction, partners } = probe;
+async fn ask(local: Arc<LocalMember>, probe: LinkProbe) -> Option<(String, LinkReport)> {
+    let LinkProbe { member, direction, partners } = probe;
     let replica = local.roster().by_name(&member)?.replica;
     let request = serde_json::to_vec(&Request { direction, partners }).ok()?;
     let reply = local.call(replica, PROBE_SERVICE, request, CALL_TIMEOUT).await;

@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dwcp_fleet::calendar::{Calendar, Demand, Member};
 use dwcp_fleet::order::{Intent, Ledger, Order, OrderId, Outcome, Terms};
-use dwcp_fleet::planner::{self, Node, Plan, Reach};
+use dwcp_fleet::planner::{self, Node, PartnerPlan, Reach};
 use dwcp_fleet::quote::Direction;
 
 use crate::app::App;
@@ -81,7 +81,7 @@ impl Snapshot {
     }
 
     /// The partners of the participants that respond.
-    pub(crate) fn plan(&self, demand: &Demand) -> Plan {
+    pub(crate) fn plan(&self, demand: &Demand) -> PartnerPlan {
         let node = |name: &String| {
             let member = self.member(name).filter(|_| !self.silent.contains(name))?;
             let rate = |direction: Direction| {

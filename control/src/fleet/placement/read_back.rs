@@ -10,7 +10,7 @@ use super::pool::{copy_path, own_pool};
 use super::view::view;
 use crate::app::App;
 use crate::pools::ReadBack;
-use crate::swarm::{OrderKey, Origin, Part, PartOptions, PartState, Role, Stored};
+use crate::swarm::{DeclaredPart, OrderKey, Origin, PartOptions, PartState, Role, Stored};
 
 /// Checks `pieces` pieces of `holder`'s copy against this node's manifest.
 pub(crate) async fn read_back(
@@ -27,7 +27,7 @@ pub(crate) async fn read_back(
     };
     let peer = part.participants[0].clone();
     // The other member has not shown yet that it has the data, so it must not get any.
-    if let Err(error) = open(app, Part { forwards: false, ..part }, None).await {
+    if let Err(error) = open(app, DeclaredPart { forwards: false, ..part }, None).await {
         tracing::warn!(component = "itp", dataset = name, error, "cannot open this node's copy");
         return Outcome::Postponed;
     }
@@ -96,10 +96,10 @@ pub(super) fn close(app: &App, key: OrderKey) {
     app.orders.wake.notify_one();
 }
 
-fn part(app: &App, set: &DataSet, key: OrderKey, other: &RosterMember) -> Option<Part> {
+fn part(app: &App, set: &DataSet, key: OrderKey, other: &RosterMember) -> Option<DeclaredPart> {
     let mesh = app.mesh();
     let root = blake3::Hash::from_hex(&set.copy_at(&mesh.local()?.name)?.record.manifest).ok()?.into();
-    Some(Part {
+    Some(DeclaredPart {
         key,
         attempt: 0,
         role: Role::Holder,
@@ -119,7 +119,7 @@ fn part(app: &App, set: &DataSet, key: OrderKey, other: &RosterMember) -> Option
 }
 
 /// Declares a part and waits until the dataplane has opened it.
-async fn open(app: &App, part: Part, reader: Option<String>) -> Result<(), String> {
+async fn open(app: &App, part: DeclaredPart, reader: Option<String>) -> Result<(), String> {
     let (key, mut changes) = (part.key, app.swarms.watch());
     app.pools
         .lock()

@@ -1,12 +1,12 @@
 //! Tests of which commands the table sends, and when.
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::ipc::swarm::{Done, Probe as ProbeQuery};
+use dwcp_abi::ipc::swarm::{Done, ProbeQuery};
 
 use super::*;
 use crate::swarm::{LocalPath, Origin, PartOptions, Role};
 
-fn part(number: u8) -> Part {
-    Part {
+fn part(number: u8) -> DeclaredPart {
+    DeclaredPart {
         key: [number; 16],
         attempt: 1,
         role: Role::Receiver,
@@ -48,7 +48,7 @@ fn only_changes_are_sent_and_a_new_dataplane_gets_everything() {
     table.set_parts(vec![part(1), part(2)]);
     table.set_partners([1; 16], vec!["a".into()]);
     assert_eq!(commands(&mut table), ["retain 2", "declare 1", "partners", "declare 2"]);
-    table.set_parts(vec![part(1), Part { paused: true, ..part(2) }]);
+    table.set_parts(vec![part(1), DeclaredPart { paused: true, ..part(2) }]);
     table.set_partners([1; 16], vec!["a".into()]);
     assert_eq!(commands(&mut table), ["declare 2"]);
     table.set_parts(vec![part(1)]);
@@ -64,7 +64,7 @@ fn a_part_above_the_limit_waits_and_an_oversized_one_fails() {
     table.handle_connected();
     table.set_parts((0..=64).rev().map(part).collect());
     assert!(!commands(&mut table).contains(&"declare 0".to_owned()));
-    let oversized = Part { remote_path: vec![0; 20_000], ..part(1) };
+    let oversized = DeclaredPart { remote_path: vec![0; 20_000], ..part(1) };
     table.set_parts([part(0), oversized].into_iter().chain((2..64).map(part)).collect());
     assert_eq!(commands(&mut table), ["retain 64", "declare 0"]);
     assert!(table.status([1; 16]).unwrap().failure.unwrap().text.contains("limit of 16384 bytes"));

@@ -19,8 +19,8 @@ use dwcp_abi::shm::{Consumer, Producer, PushError, RECORD_BYTES_MAX, RingError};
 use dwcp_policy::Backoff;
 use dwcp_sys::doorbell::Doorbell;
 use dwcp_sys::fd_passing::FdsError;
-use dwcp_sys::ipc::{Link, LinkError};
-use dwcp_sys::shm::Part;
+use dwcp_sys::ipc::{DaemonLink, LinkError};
+use dwcp_sys::shm::MappedSection;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::app::App;
@@ -106,7 +106,7 @@ fn run(app: &Arc<App>, path: &PathBuf) {
     }
 }
 
-fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, Link), IpcError> {
+fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, DaemonLink), IpcError> {
     let connect = UnixStream::connect(path);
     let socket = connect.map_err(|error| IpcError::Connect { path: path.display().to_string(), error })?;
     socket.set_read_timeout(Some(SETUP_TIMEOUT)).map_err(LinkError::from)?;
@@ -115,7 +115,7 @@ fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, Link), Ipc
     let config = &settings.config;
     let cores = runtime_config::cores(config);
     let listen = config.peer_listen.to_string();
-    let (attached, link) = Link::request(&socket, runtime_config::attach(config, &cores, &listen))?;
+    let (attached, link) = DaemonLink::request(&socket, runtime_config::attach(config, &cores, &listen))?;
     app.config.set_dataplane_startup(StartupConfig::of(
         attached.instance,
         config,
@@ -125,7 +125,7 @@ fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, Link), Ipc
 }
 
 /// Serves one connection. Returns `Ok` if the app stops, and an error if the dataplane disconnects.
-fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> Result<(), IpcError> {
+fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: DaemonLink) -> Result<(), IpcError> {
     let mut generation = app.ipc.generation();
     let mut schedule = LimitWatcher::default();
     let mut model = ModelSender::default();
@@ -277,8 +277,8 @@ fn check_for_eof(mut socket: &UnixStream) -> Result<(), IpcError> {
 
 /// Control's ends of one worker's rings.
 struct Worker {
-    commands: Producer<Part>,
-    events: Consumer<Part>,
+    commands: Producer<MappedSection>,
+    events: Consumer<MappedSection>,
     command_doorbell: Doorbell,
     event_doorbell: Doorbell,
     buffer: Vec<u8>,
@@ -389,7 +389,7 @@ mod tests {
         let (ours, _theirs) = UnixStream::pair().unwrap();
         ours.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
         let attach = runtime_config::attach(&dwcp_config::Config::default(), &[], "");
-        let error = IpcError::from(Link::request(&ours, attach).unwrap_err());
+        let error = IpcError::from(DaemonLink::request(&ours, attach).unwrap_err());
         let reported = "the dataplane did not answer within 5 s; it may still be starting";
         assert_eq!(error.to_string(), reported);
     }

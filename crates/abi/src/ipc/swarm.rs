@@ -11,7 +11,7 @@ messages! {
         /// The first message: control's [`super::IPC_VERSION`].
         Version(u32) = 1,
         /// Starts or updates a part.
-        Declare(Part<'a>) = 2,
+        Declare(PartDeclaration<'a>) = 2,
         /// Ends every part whose order is not among these 16-byte keys, and deletes its state.
         Retain(&'a [u8]) = 3,
         /// Sets the members that a part pulls from.
@@ -23,7 +23,7 @@ messages! {
         /// Asks for a [`Report::Space`].
         Space(PathQuery<'a>) = 7,
         /// Asks for a [`Report::Probed`].
-        Probe(Probe<'a>) = 8,
+        Probe(ProbeQuery<'a>) = 8,
         /// Reads pieces back from another member's copy.
         Audit(Audit<'a>) = 9,
         /// Deletes a copy from a pool.
@@ -143,7 +143,7 @@ records! {
     }
 
     /// This node's part in an order. Only `participants`, `is_paused` and `weight` can change within an attempt.
-    pub struct Part<'a> {
+    pub struct PartDeclaration<'a> {
         /// The order's key, which is the same at every participant.
         pub order: [u8; 16],
         /// Another number restarts the part.
@@ -235,7 +235,7 @@ records! {
     }
 
     /// A measurement of the goodput between this node and a member.
-    pub struct Probe<'a> {
+    pub struct ProbeQuery<'a> {
         /// Echoed in the reports.
         pub token: u64,
         /// The member's peer name.

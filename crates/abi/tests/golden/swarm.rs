@@ -64,7 +64,7 @@ fn swarm_messages() {
     let page = ipc::ListingPage { tree, listing: order, offset: 1, bytes: dwcp_abi::ipc::LongBytes(b"page") };
     let commands = [
         ipc::Command::Version(0x0102),
-        ipc::Command::Declare(ipc::Part {
+        ipc::Command::Declare(ipc::PartDeclaration {
             order,
             attempt: 1,
             role: ipc::Role::Receiver,
@@ -94,7 +94,7 @@ fn swarm_messages() {
         }),
         ipc::Command::Scan(ipc::Scan { token, path, options, filters }),
         ipc::Command::Space(ipc::PathQuery { token, path }),
-        ipc::Command::Probe(ipc::Probe { token, peer, sends: true, duration_ms: 2 }),
+        ipc::Command::Probe(ipc::ProbeQuery { token, peer, sends: true, duration_ms: 2 }),
         ipc::Command::Audit(ipc::Audit { token, order, peer, pieces: 1 }),
         ipc::Command::RemoveCopy(ipc::PathQuery { token, path }),
         ipc::Command::ListCopies(ipc::PathQuery { token, path }),

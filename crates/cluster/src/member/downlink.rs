@@ -15,7 +15,7 @@ use crate::error::SubmitError;
 use crate::excerpt::publication::Subscriber;
 use crate::frame::read_frame_unless_silent;
 use crate::role::is_voter;
-use crate::routes::{Link, MemberSet, SILENCE_MAX};
+use crate::routes::{LinkSender, MemberSet, SILENCE_MAX};
 
 /// Serves a member that has sent a `Follow` frame, until the connection fails or the member is removed.
 pub(super) async fn serve(
@@ -28,7 +28,7 @@ pub(super) async fn serve(
     let replica = local.roster().by_fingerprint(&fingerprint).map(|member| member.replica);
     let replica = replica.ok_or(std::io::ErrorKind::PermissionDenied)?;
     let subscriber = Subscriber::new(fingerprint, &request, &local.publications.borrow());
-    let (link, writer) = Link::new();
+    let (link, writer) = LinkSender::new();
     link.send(ClusterFrameKind::Presence, local.presence(&local.reached()));
     let (input, output) = tokio::io::split(stream);
     let is_replaced = local.quotas.connect(replica);
@@ -47,7 +47,7 @@ struct Session<'a> {
     /// The member's ID at the start. It is that of a voter if the member is about to learn of its promotion.
     replica: ReplicaId,
     fingerprint: [u8; 32],
-    link: Link,
+    link: LinkSender,
     /// Signals that the non-voter may be waiting for an excerpt.
     has_called: Notify,
 }

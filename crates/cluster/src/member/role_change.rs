@@ -18,7 +18,7 @@ use crate::frame::read_frame_unless_silent;
 use crate::owner_key::OwnerKey;
 use crate::role::{self, Role};
 use crate::roster::RosterMember;
-use crate::routes::{Link, SILENCE_MAX};
+use crate::routes::{LinkSender, SILENCE_MAX};
 use crate::state_machine::State;
 
 /// The replica ID and the epoch with which a member starts in its new role.
@@ -183,7 +183,7 @@ impl LocalMember {
             }
         };
         // The writer only sends keepalives.
-        let (_link, writer) = Link::new();
+        let (_link, writer) = LinkSender::new();
         tokio::select! {
             result = reading => result,
             error = writer.run(output) => Err(error.into()),

@@ -19,7 +19,7 @@ use super::calls::ROUTED_BYTES_MAX;
 use crate::excerpt::receiver::{ExcerptError, Receiver};
 use crate::excerpt::{Excerpt, Signers};
 use crate::frame::{read_frame_unless_silent, write_frame};
-use crate::routes::{Link, MemberSet, SILENCE_MAX};
+use crate::routes::{LinkSender, MemberSet, SILENCE_MAX};
 use crate::state_machine::State;
 use crate::store::{Store, StoreError};
 use crate::text::clean;
@@ -180,7 +180,7 @@ impl Uplink {
         // A voter that has refused this member earlier had not applied its admission yet.
         self.failures.retain(|(_, error)| !matches!(error, UplinkError::Refused(_)));
         local.is_unknown_to_voters.send_replace(false);
-        let (link, writer) = Link::new();
+        let (link, writer) = LinkSender::new();
         let _attachment = local.routes.attach(voter.replica, &link);
         let (input, output) = tokio::io::split(stream);
         let has_quorum = watch::Sender::new(false);

@@ -8,7 +8,7 @@ use dwcp_abi::ipc::Fairness;
 
 use super::fairness::Bounds;
 use super::max_filter::MaxFilter;
-use super::probe::Probe;
+use super::probe::BandwidthProbe;
 use super::steady_state::SEGMENT_BYTES;
 use super::{RateController, Reason};
 use crate::io::Time;
@@ -92,7 +92,7 @@ impl RateController {
         // The other flow's queue invalidates what the steady state has concluded from the delay.
         (self.rate, self.bottleneck_rate, self.ambient_delay_ns) = (rate, rate, 0);
         (self.drain, self.draining) = (None, false);
-        (self.probe, self.streak) = (Probe::default(), 0);
+        (self.probe, self.streak) = (BandwidthProbe::default(), 0);
         self.reason = Reason::Queue;
         true
     }

@@ -39,7 +39,7 @@ pub use io::{Congestion, Demand, PathConfig, PathMode, PathSample, RateDecision,
 use jitter::Jitter;
 use lane_scaling::Scaling;
 use max_filter::MaxFilter;
-use probe::Probe;
+use probe::BandwidthProbe;
 use startup::Startup;
 
 /// The rate controller of one network path.
@@ -80,7 +80,7 @@ pub struct RateController {
     draining: bool,
     /// The current series of consecutive rate cuts.
     drain: Option<Drain>,
-    probe: Probe,
+    probe: BandwidthProbe,
     scaling: Scaling,
     /// The number of lanes that share the rate; 0 if unknown.
     busy_lanes: u16,
@@ -127,7 +127,7 @@ impl Default for RateController {
             congestion: Congestion::Bbr,
             draining: false,
             drain: None,
-            probe: Probe::default(),
+            probe: BandwidthProbe::default(),
             scaling: Scaling::new(PathConfig::default().lanes_min.into()),
             busy_lanes: 0,
             backlogged_intervals: 0,

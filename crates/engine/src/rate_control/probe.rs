@@ -4,7 +4,7 @@ use crate::io::Time;
 
 /// The state of the bandwidth probe.
 #[derive(Debug, Default, Clone, Copy)]
-pub(super) struct Probe {
+pub(super) struct BandwidthProbe {
     intervals: u32,
     queue_delay_ns: Time,
     /// The delivery rate before the probe, while one is running.
@@ -24,7 +24,7 @@ pub(super) enum ProbeDecision {
     Full,
 }
 
-impl Probe {
+impl BandwidthProbe {
     /// Whether a probe is running.
     pub(super) fn is_running(&self) -> bool {
         self.before.is_some()

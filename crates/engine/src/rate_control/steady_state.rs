@@ -4,7 +4,7 @@ use dwcp_abi::ipc::Fairness;
 
 use super::drain::{Drain, EFFECT_INTERVALS};
 use super::fairness::{Bounds, GAIN_MODEST};
-use super::probe::{self, Probe, ProbeDecision};
+use super::probe::{self, BandwidthProbe, ProbeDecision};
 use super::{BACKLOGGED_INTERVALS, DRAIN, LOSS_JUMP, RateController, Reason, USED};
 use crate::io::Time;
 
@@ -24,7 +24,7 @@ impl RateController {
             if let Some(carried) = self.cross_traffic.on_idle() {
                 (self.rate, self.bottleneck_rate) = (carried, carried);
             }
-            (self.drain, self.probe) = (None, Probe::default());
+            (self.drain, self.probe) = (None, BandwidthProbe::default());
             return;
         }
         self.scavenger.record(self.now, delivered);
@@ -69,12 +69,12 @@ impl RateController {
         if core::mem::take(&mut self.draining) {
             // The rate was below the bottleneck rate only to drain the queue.
             self.rate = self.rate.max(self.bottleneck_rate);
-            self.probe = Probe::default();
+            self.probe = BandwidthProbe::default();
         } else if queue_delay_ns > low && self.rate > self.bottleneck_rate || self.probe.is_running() {
             self.streak = 0;
             self.hold(delivered, queue_delay_ns);
         } else if delivered > self.rate * USED {
-            self.probe = Probe::default();
+            self.probe = BandwidthProbe::default();
             let gain = if is_contended && self.scavenger.may_return() { GAIN_MODEST } else { self.gain() };
             let lead = LEAD_MAX.max(1.0 + gain);
             // A rate far above the delivery rate would be untested, and would flood the buffer once the lanes use it.
@@ -85,7 +85,7 @@ impl RateController {
 
     /// Yields the path to other flows, down to the minimum rate.
     fn yield_to_others(&mut self) {
-        (self.drain, self.draining, self.probe, self.streak) = (None, false, Probe::default(), 0);
+        (self.drain, self.draining, self.probe, self.streak) = (None, false, BandwidthProbe::default(), 0);
         if let Some(rate) = self.scavenger.back_off(self.rate) {
             (self.rate, self.bottleneck_rate) = (rate, rate);
             self.reason = Reason::Queue;
@@ -102,7 +102,7 @@ impl RateController {
         bounds: Bounds,
     ) {
         let Bounds { low_ns: low, high_ns: high } = bounds;
-        self.probe = Probe::default();
+        self.probe = BandwidthProbe::default();
         self.streak = 0;
         let initial = Drain {
             rate: self.rate,

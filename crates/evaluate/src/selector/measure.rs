@@ -5,7 +5,7 @@ use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_hde::selector::{
     CANDIDATES, FeatureProbe, Features, Outcome, PerCandidate, candidate_index, reference_ns_per_byte,
 };
-use dwcp_hde::{Choice, Encoder, Estimate, Limits, Probe, encoded_length_max};
+use dwcp_hde::{Choice, CompressibilityProbe, Encoder, Estimate, Limits, encoded_length_max};
 use nix::time::{ClockId, clock_gettime};
 
 use super::sampling::Run;
@@ -51,7 +51,7 @@ pub struct MeasuredRun {
 pub struct Meter {
     speeds: Speeds,
     encoder: Encoder,
-    probe: Probe,
+    probe: CompressibilityProbe,
     feature_probe: FeatureProbe,
     out: Vec<u8>,
 }
@@ -63,7 +63,7 @@ impl Meter {
         Self {
             speeds,
             encoder: Encoder::new(limits),
-            probe: Probe::new(),
+            probe: CompressibilityProbe::new(),
             feature_probe: FeatureProbe::new(),
             out: vec![0; encoded_length_max(CHUNK_BYTES as usize)],
         }

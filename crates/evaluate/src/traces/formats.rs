@@ -6,7 +6,7 @@ use super::series::{self, VALUE_MAX};
 use super::table::{Table, decode};
 use super::timestamps::{TimeColumn, is_calendar};
 use super::units::{Dimension, Unit};
-use super::{Arrival, Content, Matrices, Part, Quantity, Sample, Series, Unreadable, json};
+use super::{Arrival, Content, LabelledContent, Matrices, Quantity, Sample, Series, Unreadable, json};
 
 /// Columns that number or identify the rows, and measure nothing.
 const INDEX_COLUMNS: &[&str] = &["", "id", "index", "no", "row", "unnamed:_0"];
@@ -21,14 +21,14 @@ const COLUMNS_MAX: usize = 64;
 ///
 /// # Errors
 /// If the format is unknown, or a number cannot be read with certainty.
-pub fn parse(bytes: &[u8]) -> Result<Vec<Part>, Unreadable> {
+pub fn parse(bytes: &[u8]) -> Result<Vec<LabelledContent>, Unreadable> {
     let text = decode(bytes)?;
     let text = text.trim_start_matches('\u{feff}');
     if json::is_json(text) {
         return json::parse(text);
     }
     let table = Table::new(text)?;
-    let only = |content| vec![Part { label: String::new(), content }];
+    let only = |content| vec![LabelledContent { label: String::new(), content }];
     if let Some(layouts) = named_layouts(&table).or_else(|| speedtest_layouts(&table)) {
         return read_all(&table, &layouts);
     }
@@ -140,7 +140,7 @@ struct Rows {
     is_change: bool,
 }
 
-fn read_all(table: &Table, layouts: &[Layout]) -> Result<Vec<Part>, Unreadable> {
+fn read_all(table: &Table, layouts: &[Layout]) -> Result<Vec<LabelledContent>, Unreadable> {
     let mut parts = Vec::new();
     let mut sparse = None;
     for layout in layouts {
@@ -152,7 +152,7 @@ fn read_all(table: &Table, layouts: &[Layout]) -> Result<Vec<Part>, Unreadable> 
         for (key, rows) in collect(table, layout)? {
             match read(table, layout, rows) {
                 Ok(series) => {
-                    parts.push(Part {
+                    parts.push(LabelledContent {
                         label: format!("{key} {name}").trim().to_owned(),
                         content: Content::Series(series),
                     });

@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use super::series;
 use super::units::{Dimension, Unit};
-use super::{Content, Part, Quantity, Sample, Unreadable};
+use super::{Content, LabelledContent, Quantity, Sample, Unreadable};
 
 /// The fields of all the formats. A file may hold several documents, because `iperf3 --logfile` appends.
 #[derive(Deserialize)]
@@ -72,7 +72,7 @@ pub(super) fn is_json(text: &str) -> bool {
     matches!((symbols.next(), symbols.next()), (Some('{'), _) | (Some('['), Some('{' | ']')))
 }
 
-pub(super) fn parse(text: &str) -> Result<Vec<Part>, Unreadable> {
+pub(super) fn parse(text: &str) -> Result<Vec<LabelledContent>, Unreadable> {
     let invalid = |error: serde_json::Error| Unreadable::Json(shortened(&error.to_string()));
     // `promtool query range -o json` prints only the result.
     if text.trim_start().starts_with('[') {
@@ -102,7 +102,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Part>, Unreadable> {
     }
 }
 
-fn prometheus(metrics: Vec<Metric>) -> Result<Vec<Part>, Unreadable> {
+fn prometheus(metrics: Vec<Metric>) -> Result<Vec<LabelledContent>, Unreadable> {
     let mut parts = Vec::new();
     for Metric { metric, values } in metrics {
         let name = metric.get("__name__").map_or("", String::as_str);
@@ -124,7 +124,7 @@ fn prometheus(metrics: Vec<Metric>) -> Result<Vec<Part>, Unreadable> {
         // A query often matches series that are empty or have just begun, and they must not spoil the others.
         if let Ok(series) = series::build(samples, name, dimension, Quantity::Other) {
             let label = metric.values().map(String::as_str).collect::<Vec<&str>>().join(" ");
-            parts.push(Part { label, content: Content::Series(series) });
+            parts.push(LabelledContent { label, content: Content::Series(series) });
         }
     }
     if parts.is_empty() { Err(Unreadable::NoRange) } else { Ok(parts) }
@@ -162,11 +162,11 @@ impl Iperf {
         }
     }
 
-    fn into_parts(self) -> Result<Vec<Part>, Unreadable> {
+    fn into_parts(self) -> Result<Vec<LabelledContent>, Unreadable> {
         let directions = ["forward", "reverse"].into_iter().zip(self.directions);
         let part = |(label, samples): (&str, Vec<Sample>)| {
             let series = series::build(samples, "", Some(Dimension::Rate), Quantity::Capacity)?;
-            Ok(Part { label: label.to_owned(), content: Content::Series(series) })
+            Ok(LabelledContent { label: label.to_owned(), content: Content::Series(series) })
         };
         directions.filter(|(_, samples)| !samples.is_empty()).map(part).collect()
     }

@@ -47,7 +47,7 @@ pub struct Trace {
 
 /// One of the things that a file holds.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Part {
+pub struct LabelledContent {
     /// The name of the column or the labels of the series, which distinguish it from the file's other parts.
     pub label: String,
     /// The data.
@@ -231,7 +231,7 @@ pub fn load(root: &Path) -> Result<Traces, EvalError> {
         read.map_err(|error| format!("cannot be read: {error}"))?;
         let parts = parse(&bytes).map_err(|reason| reason.to_string())?;
         let has_several = parts.len() > 1;
-        for Part { label, content } in parts {
+        for LabelledContent { label, content } in parts {
             values += content.values();
             // The `=` keeps the series of one file together in `Trace::is_held_out`, and a `/` would start a folder.
             let suffix =

@@ -3,7 +3,7 @@ use super::*;
 
 fn all_series(text: impl AsRef<[u8]>) -> Vec<Series> {
     let shown = String::from_utf8_lossy(text.as_ref());
-    let series = |part: Part| match part.content {
+    let series = |part: LabelledContent| match part.content {
         Content::Series(series) => series,
         other => panic!("{shown:?} gave {other:?}"),
     };

@@ -5,7 +5,7 @@
 //! bound, so an order on an unmeasured link needs no probe if its own rate meets its deadline.
 use dwcp_learn::predictor::RecentRate;
 
-use super::report::{Forecast, Limit, Link};
+use super::report::{AccessLink, Forecast, Limit};
 
 /// The estimate of one link. Times are seconds on any monotonic clock, and rates are bytes per second.
 #[derive(Debug, Clone, Default)]
@@ -108,7 +108,7 @@ impl Meter {
         predicted: Option<Forecast>,
         limits: Vec<Limit>,
         unix_s: u64,
-    ) -> Link {
+    ) -> AccessLink {
         let is_recent = |estimate: &Estimate| estimate.is_recent(now_s);
         let needs_probe =
             predicted.is_none() && !self.estimate.is_some_and(|it| it.probes > 0 && is_recent(&it));
@@ -119,7 +119,7 @@ impl Meter {
         let forecast = predicted.filter(|it| !is_outdone(it)).or(own.map(Estimate::forecast));
         let busy_percent =
             forecast.map_or(0.0, |it| 100.0 * self.mean_rate / it.median.max(1) as f64).min(100.0) as u8;
-        let link = Link { forecast, limits, planning_bytes_per_s: None, busy_percent, needs_probe };
+        let link = AccessLink { forecast, limits, planning_bytes_per_s: None, busy_percent, needs_probe };
         // A lower bound must not decide on partners: a node that had little to forward would be given even less.
         let measured = forecast.filter(|it| !it.is_lower_bound).map_or(f64::INFINITY, |it| it.median as f64);
         let rate = measured.min(link.lowest_limit(unix_s as f64, unix_s as f64 + 1.0));
@@ -127,7 +127,7 @@ impl Meter {
         if self.planning_rate.is_none_or(|planned| (rate / planned).max(planned / rate) > REPLANNING_RATIO) {
             self.planning_rate = Some(rate.max(1.0)).filter(|rate| rate.is_finite());
         }
-        Link { planning_bytes_per_s: self.planning_rate.map(|rate| rate as u64), ..link }
+        AccessLink { planning_bytes_per_s: self.planning_rate.map(|rate| rate as u64), ..link }
     }
 }
 

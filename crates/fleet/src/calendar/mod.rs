@@ -20,7 +20,7 @@ pub(crate) use fill::End;
 pub(crate) use job::{Constraint, Job};
 pub use meter::Meter;
 pub use report::{
-    Forecast, INCOMING_MAX, LIMITS_MAX, Limit, Link, LinkReport, PromisedTransfer, TRANSFERS_MAX,
+    AccessLink, Forecast, INCOMING_MAX, LIMITS_MAX, Limit, LinkReport, PromisedTransfer, TRANSFERS_MAX,
 };
 
 /// A member, and its report if it has published one.
@@ -127,7 +127,7 @@ impl Calendar {
         let mut sites: Vec<String> = members.iter().map(|member| member.site.clone()).collect();
         sites.sort_unstable();
         sites.dedup();
-        let mut links: Vec<Vec<Link>> = vec![Vec::new(); 2 * sites.len()];
+        let mut links: Vec<Vec<AccessLink>> = vec![Vec::new(); 2 * sites.len()];
         let (mut locations, mut transfers) = (BTreeMap::new(), Vec::new());
         for Member { name, site, report } in members {
             let site = sites.partition_point(|other| other < site);
@@ -142,12 +142,13 @@ impl Calendar {
             transfers.extend(open.take(INCOMING_MAX).map(|transfer| Job::of_incoming(site, *transfer)));
         }
         links.iter_mut().flatten().for_each(|link| link.limits.sort_by_key(|limit| limit.from_s));
-        let best = |links: &Vec<Link>| {
+        let best = |links: &Vec<AccessLink>| {
             links.iter().max_by_key(|link| link.forecast.map(|it| (!link.needs_probe, it.median)))?.forecast
         };
         let forecasts: Vec<Option<Forecast>> = links.iter().map(best).collect();
         let slots = slots(now_ms as f64 / 1000.0, &links, &forecasts);
-        let busy = |links: &Vec<Link>| links.iter().map(|link| f64::from(link.busy_percent) / 100.0).sum();
+        let busy =
+            |links: &Vec<AccessLink>| links.iter().map(|link| f64::from(link.busy_percent) / 100.0).sum();
         let utilisations = links.iter().map(busy).collect();
         Self { now_ms, sites, members: locations, forecasts, utilisations, slots, transfers }
     }
@@ -250,7 +251,7 @@ impl fmt::Display for Bottleneck {
     }
 }
 
-fn slots(now_s: f64, links: &[Vec<Link>], forecasts: &[Option<Forecast>]) -> Vec<Slot> {
+fn slots(now_s: f64, links: &[Vec<AccessLink>], forecasts: &[Option<Forecast>]) -> Vec<Slot> {
     let changes = links.iter().flatten().flat_map(|link| &link.limits).map(|limit| limit.from_s as f64);
     let mut bounds: Vec<f64> = changes.filter(|&at_s| at_s > now_s).chain([now_s]).collect();
     bounds.sort_by(f64::total_cmp);
@@ -258,7 +259,7 @@ fn slots(now_s: f64, links: &[Vec<Link>], forecasts: &[Option<Forecast>]) -> Vec
     bounds.truncate(SLOTS_MAX);
     bounds.push(f64::INFINITY);
     let slot = |bounds: &[f64]| {
-        let lowest = |links: &Vec<Link>| {
+        let lowest = |links: &Vec<AccessLink>| {
             links.iter().map(|link| link.lowest_limit(bounds[0], bounds[1])).fold(UNLIMITED, f64::min)
         };
         let limits: Vec<f64> = links.iter().map(lowest).collect();

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkReport {
     /// The sending direction.
-    pub uplink: Link,
+    pub uplink: AccessLink,
     /// The receiving direction.
-    pub downlink: Link,
+    pub downlink: AccessLink,
     /// Whether the member passes pieces on.
     pub forwards: bool,
     /// The member's plain transfers that have a promised deadline, at most [`TRANSFERS_MAX`].
@@ -20,7 +20,7 @@ pub struct LinkReport {
 
 /// One direction of a site's connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Link {
+pub struct AccessLink {
     /// The capacity before any limit; `None` if the link has never carried data.
     pub forecast: Option<Forecast>,
     /// The configured limits from now on, at most [`LIMITS_MAX`]. The last one never ends.
@@ -108,7 +108,7 @@ impl PromisedTransfer {
     }
 }
 
-impl Link {
+impl AccessLink {
     /// Lowers the forecast by the rate of traffic that does not yield to promises. The floor remains, because orders
     /// still get a small part of a full link.
     pub fn subtract_cross_traffic(&mut self, bytes_per_s: u64) {

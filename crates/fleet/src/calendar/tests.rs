@@ -3,9 +3,9 @@ use super::*;
 
 const MB: f64 = 1e6;
 
-fn link(rate: u64) -> Link {
+fn link(rate: u64) -> AccessLink {
     let forecast = Forecast { low: rate, median: rate, high: rate, is_lower_bound: false };
-    Link { forecast: Some(forecast), ..Link::default() }
+    AccessLink { forecast: Some(forecast), ..AccessLink::default() }
 }
 
 /// Members named `a`, `b` and so on, each with its uplink and downlink.
@@ -94,7 +94,7 @@ fn merged_limits_and_transfers_never_allow_more_and_fit_into_a_fact() {
     let transfers = (0..20).map(|at| PromisedTransfer { bytes_left: 1 << 44, deadline_ms: (1 << 41) + at });
     let transfers = PromisedTransfer::merge(transfers.collect(), TRANSFERS_MAX);
     assert_eq!(transfers.iter().map(|transfer| transfer.bytes_left).sum::<u64>(), 20 << 44);
-    let link = Link { limits, planning_bytes_per_s: Some(1 << 37), ..link(1 << 37) };
+    let link = AccessLink { limits, planning_bytes_per_s: Some(1 << 37), ..link(1 << 37) };
     let report = LinkReport {
         uplink: link.clone(),
         downlink: link,

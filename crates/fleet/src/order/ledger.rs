@@ -5,7 +5,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::change::{Change, change_key, current, is_signed_by_owner};
-use super::record::{End, Intent, Invalid, OnMiss, Order, OrderId, Outcome, Part, Role, Terms, part_key};
+use super::record::{
+    End, Intent, Invalid, OnMiss, Order, OrderId, Outcome, PartRecord, Role, Terms, part_key,
+};
 use super::retention::RUNNING_PER_AUTHOR_MAX;
 use super::standing::select_receivers;
 use super::swarm_key::swarm_key;
@@ -231,11 +233,11 @@ fn read_ledger(
     let (key, created_ms) = (record.key.to_owned(), order.created_ms);
     let mut ledger = Ledger { id, author: author.to_owned(), key, order, terms, revision, ends };
     if ledger.order.options.keep.is_some() {
-        let recorded = parse::<Part>(parts, &part_key(id));
+        let recorded = parse::<PartRecord>(parts, &part_key(id));
         let ends = recorded.filter_map(|(record, part)| Some((record.owner, part.end?))).collect();
         select_receivers(&mut ledger, known, &ends, membership);
     }
-    for (&RawRecord { owner, .. }, part) in parse::<Part>(parts, &part_key(id)) {
+    for (&RawRecord { owner, .. }, part) in parse::<PartRecord>(parts, &part_key(id)) {
         if owner == author || ledger.role(owner) == Some(Role::Source) {
             ledger.add_expired(&part.expired);
         }

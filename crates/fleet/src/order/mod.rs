@@ -25,7 +25,7 @@ pub use participant::{Action, Observation, WAIT_MS_MAX, expired_receivers, next_
 pub use progress::{END_DOMAIN, Phase, Progress, SignedEnd};
 pub use record::{
     Dataset, End, Intent, Invalid, Location, ORDERS, OnMiss, Order, OrderId, Outcome, PARTICIPANTS_MAX,
-    PARTS, PATH_BYTES_MAX, Part, Priority, Purpose, Quoted, Role, Safeguards, Terms, part_key,
+    PARTS, PATH_BYTES_MAX, PartRecord, Priority, Purpose, Quoted, Role, Safeguards, Terms, part_key,
 };
 pub use release::{Readiness, readiness, revertible_receivers};
 pub use report::{Omission, Report};

@@ -9,7 +9,7 @@ use crate::quote::Eta;
 
 /// The table of orders. The owner of a record is the order's author.
 pub const ORDERS: &str = "orders";
-/// The table of each participant's [`Part`], and of changes to an order's terms.
+/// The table of each participant's [`PartRecord`], and of changes to an order's terms.
 pub const PARTS: &str = "parts";
 /// The maximum number of sources and receivers of one order together.
 pub const PARTICIPANTS_MAX: usize = 256;
@@ -198,7 +198,7 @@ pub enum Intent {
 /// One member's record about an order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Part {
+pub struct PartRecord {
     /// The end of the member's own part.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<End>,
@@ -455,7 +455,7 @@ impl End {
     }
 }
 
-/// The key of a member's [`Part`] in [`PARTS`].
+/// The key of a member's [`PartRecord`] in [`PARTS`].
 pub fn part_key(id: OrderId) -> String {
     id.to_string()
 }

@@ -93,7 +93,7 @@ impl Tables {
     }
 
     fn put_end(&mut self, owner: &str, end: End) {
-        self.put(owner, part_key(1), &Part { end: Some(end), ..Part::default() });
+        self.put(owner, part_key(1), &PartRecord { end: Some(end), ..PartRecord::default() });
     }
 
     fn read_with(&self, membership: &Without, previous: &Ledgers) -> (Ledgers, Vec<Rejected>) {
@@ -203,7 +203,7 @@ fn the_state_follows_from_the_ends() {
 fn a_member_speaks_only_for_itself() {
     let mut tables = Tables::with_order();
     let cancel = change(1, Intent::Cancel);
-    let expire = |name: &str| Part { end: None, expired: [(name.to_owned(), 9)].into() };
+    let expire = |name: &str| PartRecord { end: None, expired: [(name.to_owned(), 9)].into() };
     for forger in ["lima", "bern"] {
         tables.put(forger, change_key(1), &cancel);
         tables.put(forger, part_key(1), &expire("lyon"));

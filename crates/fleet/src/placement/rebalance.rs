@@ -54,7 +54,7 @@ pub fn plan_rebalance(view: &View, requester: &str, strategy: Strategy) -> Vec<M
         let (size, used) = (node.pool_bytes as f64, view.used_bytes(name).saturating_sub(going) as f64);
         (name.as_str(), Pool { size, used, room: view.room(name), may_move: node.admits.contains(requester) })
     });
-    let mut plan = Plan { view, sets, pools: pools.collect(), moves: Vec::new() };
+    let mut plan = Rebalancer { view, sets, pools: pools.collect(), moves: Vec::new() };
     match strategy {
         Strategy::LeastLoaded => plan.even_out(),
         Strategy::Spread => plan.maximize(|_, _| true),
@@ -63,7 +63,7 @@ pub fn plan_rebalance(view: &View, requester: &str, strategy: Strategy) -> Vec<M
     plan.moves
 }
 
-struct Plan<'a> {
+struct Rebalancer<'a> {
     view: &'a View,
     sets: Vec<Planned<'a>>,
     pools: BTreeMap<&'a str, Pool>,
@@ -90,7 +90,7 @@ impl Pool {
     }
 }
 
-impl<'a> Plan<'a> {
+impl<'a> Rebalancer<'a> {
     /// Moves copies from the fullest pool to the emptiest one that can take any, until no move helps.
     fn even_out(&mut self) {
         let (used, size) =

@@ -57,9 +57,9 @@ pub struct Partners {
 
 /// The partners of all participants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Plan(BTreeMap<String, Partners>);
+pub struct PartnerPlan(BTreeMap<String, Partners>);
 
-impl Plan {
+impl PartnerPlan {
     /// The partners of a node. A node that is not in the plan has none.
     pub fn partners(&self, name: &str) -> Partners {
         self.0.get(name).cloned().unwrap_or_default()
@@ -70,7 +70,7 @@ impl Plan {
 /// ties, so that different orders use different paths.
 ///
 /// If too few nodes forward, some receivers get no partner until others are complete.
-pub fn plan(seed: u64, sources: &[String], nodes: &[Node]) -> Plan {
+pub fn plan(seed: u64, sources: &[String], nodes: &[Node]) -> PartnerPlan {
     let mut graph = Graph::new(seed, sources, nodes);
     let gateways = connect_within_sites(&mut graph);
     let mut receivers: Vec<usize> = gateways.iter().copied().filter(|&node| !graph[node].has_all).collect();
@@ -88,7 +88,7 @@ pub fn plan(seed: u64, sources: &[String], nodes: &[Node]) -> Plan {
     connect_ring(&mut graph, &fast);
     connect_tree(&mut graph, &gateways, &receivers);
     fill(&mut graph, &forwarders, &receivers);
-    Plan(graph.into_partners())
+    PartnerPlan(graph.into_partners())
 }
 
 /// Picks a gateway for each site and connects the site's other nodes to it in a tree, so that each piece crosses the

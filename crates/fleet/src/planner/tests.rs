@@ -20,11 +20,11 @@ fn nodes(count: usize) -> Vec<Node> {
     (0..count).map(node).collect()
 }
 
-fn from_first(nodes: &[Node]) -> Plan {
+fn from_first(nodes: &[Node]) -> PartnerPlan {
     plan(7, &["n0".into()], nodes)
 }
 
-fn reached(plan: &Plan, holders: Vec<String>) -> BTreeSet<String> {
+fn reached(plan: &PartnerPlan, holders: Vec<String>) -> BTreeSet<String> {
     let (mut reached, mut pending) = (BTreeSet::new(), holders);
     while let Some(name) = pending.pop() {
         if reached.insert(name.clone()) {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::calendar::{Bottleneck, Calendar, Constraint, Demand, End, Job, Level, Rank};
 use eta::Alone;
-pub use probe::{Direction, PROBE_PARTNERS_MAX, Probe, probe_rounds};
+pub use probe::{Direction, LinkProbe, PROBE_PARTNERS_MAX, probe_rounds};
 pub use watch::{Risk, Watch};
 
 /// The answer to a new order or a new deadline.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::calendar::{Demand, Link, LinkReport, Member};
+use crate::calendar::{AccessLink, Demand, LinkReport, Member};
 use crate::planner::PARTNERS_MAX;
 
 /// The most partners of one probe.
@@ -24,7 +24,7 @@ pub enum Direction {
 
 /// The measurement of one link.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Probe {
+pub struct LinkProbe {
     /// The member that measures its link.
     pub member: String,
     /// The direction that it measures.
@@ -35,7 +35,7 @@ pub struct Probe {
 
 impl LinkReport {
     /// One direction of the report.
-    pub fn link(&self, direction: Direction) -> &Link {
+    pub fn link(&self, direction: Direction) -> &AccessLink {
         match direction {
             Direction::Uplink => &self.uplink,
             Direction::Downlink => &self.downlink,
@@ -54,7 +54,7 @@ impl Demand {
 
 /// The probes that `demand` needs in one direction, in rounds. `members` are the members that respond. Uplinks should be
 /// probed first, because the partners for downlinks are chosen by them.
-pub fn probe_rounds(members: &[Member], demand: &Demand, direction: Direction) -> Vec<Vec<Probe>> {
+pub fn probe_rounds(members: &[Member], demand: &Demand, direction: Direction) -> Vec<Vec<LinkProbe>> {
     let is_source = |member: &Member| demand.sources.contains(&member.name);
     let is_receiver = |member: &Member| demand.bytes_left.contains_key(&member.name);
     let receiving_sites: BTreeSet<&str> =
@@ -65,7 +65,7 @@ pub fn probe_rounds(members: &[Member], demand: &Demand, direction: Direction) -
         }
         Direction::Downlink => is_receiver(it),
     };
-    let is_fresh = |link: &Link| link.forecast.is_some() && !link.needs_probe;
+    let is_fresh = |link: &AccessLink| link.forecast.is_some() && !link.needs_probe;
     let mut known_sites: BTreeSet<&str> =
         members.iter().filter(|it| is_fresh(it.report.link(direction))).map(|it| &*it.site).collect();
     let unknown: Vec<&Member> =
@@ -73,9 +73,9 @@ pub fn probe_rounds(members: &[Member], demand: &Demand, direction: Direction) -
     // Downlinks are usually faster than uplinks, so only half of them can be filled at once.
     let rounds = if direction == Direction::Uplink { 1 } else { 2 };
     let round = |round: &[&Member]| {
-        let mut probes: Vec<Probe> = round
+        let mut probes: Vec<LinkProbe> = round
             .iter()
-            .map(|it| Probe { member: it.name.clone(), direction, partners: Vec::new() })
+            .map(|it| LinkProbe { member: it.name.clone(), direction, partners: Vec::new() })
             .collect();
         let mut loads = vec![0.0; members.len()];
         for turn in 0..PROBE_PARTNERS_MAX {
@@ -95,7 +95,7 @@ pub fn probe_rounds(members: &[Member], demand: &Demand, direction: Direction) -
 }
 
 /// The member at another site, if there is one, whose opposite link has the most left for one more probe.
-fn best_partner(members: &[Member], loads: &[f64], prober: &Member, probe: &Probe) -> Option<usize> {
+fn best_partner(members: &[Member], loads: &[f64], prober: &Member, probe: &LinkProbe) -> Option<usize> {
     let has_other_sites = members.iter().any(|other| other.site != prober.site);
     let is_eligible = |it: &Member| {
         it.name != prober.name

@@ -3,12 +3,12 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::calendar::{Forecast, Limit, Link, LinkReport, Member, PromisedTransfer};
+use crate::calendar::{AccessLink, Forecast, Limit, LinkReport, Member, PromisedTransfer};
 
 /// Members whose links carry 800 to 1,250 bytes a second.
 fn members(count: usize) -> Vec<Member> {
     let forecast = Some(Forecast { low: 800, median: 1000, high: 1250, is_lower_bound: false });
-    let link = Link { forecast, ..Link::default() };
+    let link = AccessLink { forecast, ..AccessLink::default() };
     let report = LinkReport { uplink: link.clone(), downlink: link, forwards: true, ..LinkReport::default() };
     (0..count)
         .map(|n| Member { name: format!("n{n}"), site: format!("n{n}"), report: report.clone() })
@@ -76,7 +76,7 @@ fn an_unmeasured_link_is_named_unless_a_limit_decides() {
     assert_eq!(unknown.bottleneck, Some(Bottleneck::Downlink("n1".into())));
     members[1].report.downlink.limits = vec![Limit { from_s: 0, bytes_per_s: Some(10) }];
     assert_eq!(verdict(&members, &[], 9000), Verdict::Infeasible);
-    members[1].report.downlink = Link::default();
+    members[1].report.downlink = AccessLink::default();
     members[1].report.downlink.forecast =
         Some(Forecast { low: 8, median: 10, high: 12, is_lower_bound: true });
     assert_eq!(verdict(&members, &[], 9000), Verdict::Unknown);
@@ -165,10 +165,10 @@ fn extreme_reports_and_orders_give_ordered_intervals() {
 #[test]
 fn only_the_unknown_links_of_an_order_are_probed_and_once_for_each_site() {
     let mut members = members(5);
-    members[1..].iter_mut().for_each(|member| member.report.downlink = Link::default());
+    members[1..].iter_mut().for_each(|member| member.report.downlink = AccessLink::default());
     members[0].report.uplink.needs_probe = true;
     members[2].site = "n1".into();
-    let describe = |probe: &Probe| format!("{}: {}", probe.member, probe.partners.join(" "));
+    let describe = |probe: &LinkProbe| format!("{}: {}", probe.member, probe.partners.join(" "));
     let probes = |direction| -> Vec<String> {
         probe_rounds(&members, &order(0, 3, 1), direction).iter().flatten().map(describe).collect()
     };

@@ -17,5 +17,5 @@ pub use controller::Controller;
 pub use profile::{Profile, Step};
 pub use roll_call::MemberReport;
 pub use stalls::{StallDetector, WatchedTransfer};
-pub use state::{Action, Event, Phase, Plan, Rollout};
+pub use state::{Action, Event, Phase, Rollout, RolloutPlan};
 pub use tally::{Baseline, Proportion, Tally};

@@ -7,7 +7,7 @@ use super::{Comparison, Profile, Tally};
 
 /// What the operator approved. It never changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
+pub struct RolloutPlan {
     /// Greater than the ID of every earlier rollout.
     pub id: u64,
     /// The steps and thresholds.
@@ -89,7 +89,7 @@ pub struct Event {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Rollout {
     /// The plan.
-    pub plan: Plan,
+    pub plan: RolloutPlan,
     /// Counts the transitions.
     pub revision: u64,
     /// The index of the current step.
@@ -107,7 +107,7 @@ pub struct Rollout {
 impl Rollout {
     /// A rollout at its first step.
     #[must_use]
-    pub fn start(plan: Plan, member: &str) -> Self {
+    pub fn start(plan: RolloutPlan, member: &str) -> Self {
         let percent = plan.profile.steps.first().map_or(0, |step| step.percent);
         let event =
             Event { at_ms: plan.started_ms, member: member.into(), text: format!("started at {percent} %") };
@@ -200,7 +200,7 @@ pub(super) mod tests {
     pub(in crate::rollout) fn rollout(profile: Profile, members: usize) -> Rollout {
         let changes = (members > 0).then(|| ("mode".into(), "internet".into())).into_iter().collect();
         let members = (0..members).map(|number| number.to_string()).collect();
-        Rollout::start(Plan { id: 1, profile, changes, members, started_ms: 0 }, "a")
+        Rollout::start(RolloutPlan { id: 1, profile, changes, members, started_ms: 0 }, "a")
     }
 
     fn after(rollout: &Rollout, action: Action) -> Result<Rollout, String> {

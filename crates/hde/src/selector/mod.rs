@@ -25,7 +25,7 @@ pub use prediction::{
     CANDIDATES, PerCandidate, Prediction, RATIO_MIN, candidate_index, reference_ns_per_byte,
 };
 
-use crate::{Choice, Probe};
+use crate::{Choice, CompressibilityProbe};
 
 /// One in this many blocks is a [`Trial`].
 pub const TRIAL_ONE_IN: u32 = 100;
@@ -126,7 +126,7 @@ pub struct ObjectState {
 /// Selects a codec for each block.
 #[derive(Default)]
 pub struct CodecSelector {
-    probe: Probe,
+    probe: CompressibilityProbe,
     feature_probe: FeatureProbe,
     cost_model: CostModel,
     forest: Option<Arc<Forest>>,

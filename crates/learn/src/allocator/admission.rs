@@ -2,7 +2,7 @@
 //!
 //! The check builds the schedule that reservations follow, so the allocator can keep what it admits.
 
-use super::queue::{Capacities, Job, Link, Queue};
+use super::queue::{Capacities, Job, LinkCapacity, Queue};
 use super::reservation::{Schedule, due_s, promised_jobs};
 use super::selection::ROUNDING;
 
@@ -48,7 +48,7 @@ pub enum Bottleneck {
 pub fn check_deadline(queue: &Queue, job: &Job, due_in_s: f64) -> Quote {
     let feasibility = feasibility(queue, job, due_in_s);
     let (uplink, path) = (&queue.uplink, &queue.paths[job.path].link);
-    let low = queue.reservable(Link::low);
+    let low = queue.reservable(LinkCapacity::low);
     let alone_s = Schedule::new(&[*job], &low).finish_s[0];
     // If a refused job would be in time on its own, no link is too slow: the earlier promises are the cause.
     let is_refused = matches!(feasibility, Feasibility::AtRisk | Feasibility::Infeasible);
@@ -74,9 +74,9 @@ pub(super) fn feasibility(queue: &Queue, job: &Job, due_in_s: f64) -> Feasibilit
     let fits_at = |quantile| Calendar::new(queue, queue.reservable(quantile)).fits(job, due_in_s);
     if queue.uplink.forecast.is_none() || queue.paths[job.path].link.forecast.is_none() {
         Feasibility::Unknown
-    } else if fits_at(Link::low) {
+    } else if fits_at(LinkCapacity::low) {
         Feasibility::Promised
-    } else if fits_at(Link::median) {
+    } else if fits_at(LinkCapacity::median) {
         Feasibility::AtRisk
     } else {
         Feasibility::Infeasible

@@ -3,7 +3,7 @@
 
 use super::index::Weights;
 use super::ledger::Ledger;
-use super::queue::{FLOOR_SHARE, Job, Link, Queue};
+use super::queue::{FLOOR_SHARE, Job, LinkCapacity, Queue};
 use super::reservation::{due_s, reserve};
 use super::selection::{Selection, rank};
 
@@ -25,7 +25,7 @@ pub enum Rule {
 /// The rates respect the uplink, the paths and the jobs' limits, and every job is limited by one of those, so no link
 /// idles while a job could use it. This holds for any weights, including NaN.
 pub fn allocate(queue: &Queue, rule: &Rule) -> Vec<f64> {
-    let mut ledger = Ledger::new(&queue.jobs, queue.capacities(Link::current));
+    let mut ledger = Ledger::new(&queue.jobs, queue.capacities(LinkCapacity::current));
     let all = 0..queue.jobs.len();
     match rule {
         _ if queue.jobs.len() <= 1 => ledger.fill(all),
@@ -109,7 +109,7 @@ fn grant_floor(queue: &Queue, selection: &Selection, plain: &[usize], ledger: &m
     let lowest_of = |jobs: &[usize]| jobs.iter().copied().filter(|job| priority(job) == lowest).collect();
     let entitled_plain: Vec<usize> = lowest_of(plain);
     let entitled_late: Vec<usize> = lowest_of(&selection.given_up);
-    let mut floor = queue.capacities(Link::current);
+    let mut floor = queue.capacities(LinkCapacity::current);
     floor.uplink *= FLOOR_SHARE;
     // The floor of a fast uplink could take the whole of a slow path. If other jobs use that path too, the floor is
     // therefore limited to a share of the path.

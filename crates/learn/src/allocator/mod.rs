@@ -23,6 +23,6 @@ pub use admission::{Bottleneck, Feasibility, Quote, check_deadline};
 pub use allocation::{Rule, allocate, finish_times};
 pub use index::{FEATURES, Weights};
 pub use observation::{Measurement, OBSERVATION_NAMES, OBSERVATIONS, Observation};
-pub use queue::{Deadline, FLOOR_SHARE, Forecast, Job, Link, Path, Priority, Queue};
+pub use queue::{Deadline, FLOOR_SHARE, Forecast, Job, LinkCapacity, Path, Priority, Queue};
 pub use replay::{History, PairedScore, PastJob, replay};
 pub use yielding::{DECISION_INTERVAL_S, FACTOR_MIN, PathYield};

@@ -6,7 +6,7 @@ use dwcp_abi::wire::JobShare;
 #[derive(Clone, Debug, Default)]
 pub struct Queue {
     /// The link that all jobs share. If the jobs are incoming, this is the node's downlink.
-    pub uplink: Link,
+    pub uplink: LinkCapacity,
     /// One path for each peer.
     pub paths: Vec<Path>,
     /// The jobs that can send now. Ties in rank go to the earlier job.
@@ -15,7 +15,7 @@ pub struct Queue {
 
 /// The capacity of an uplink or a path.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Link {
+pub struct LinkCapacity {
     /// The rate that may be allocated now.
     pub rate: f64,
     /// The mean rate expected until the deadlines, or `None` if the link was never measured.
@@ -35,7 +35,7 @@ pub struct Forecast {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Path {
     /// The capacity available to this node.
-    pub link: Link,
+    pub link: LinkCapacity,
     /// The share of the peer's downlink that other senders use, from 0 to 1; 0 if unknown.
     pub contention: f64,
 }
@@ -107,7 +107,7 @@ impl Priority {
     }
 }
 
-impl Link {
+impl LinkCapacity {
     /// A link whose rate is known and constant.
     pub fn steady(rate: f64) -> Self {
         Self { rate, forecast: Some(Forecast { low: rate, median: rate }) }
@@ -171,7 +171,7 @@ impl Queue {
     }
 
     /// The capacities at one quantile.
-    pub(super) fn capacities(&self, quantile: fn(&Link) -> f64) -> Capacities {
+    pub(super) fn capacities(&self, quantile: fn(&LinkCapacity) -> f64) -> Capacities {
         Capacities {
             uplink: quantile(&self.uplink),
             paths: self.paths.iter().map(|path| quantile(&path.link)).collect(),
@@ -179,7 +179,7 @@ impl Queue {
     }
 
     /// The capacities at one quantile, less the floor: the most that reservations may take.
-    pub(super) fn reservable(&self, quantile: fn(&Link) -> f64) -> Capacities {
+    pub(super) fn reservable(&self, quantile: fn(&LinkCapacity) -> f64) -> Capacities {
         let mut capacities = self.capacities(quantile);
         capacities.uplink *= 1.0 - FLOOR_SHARE;
         capacities.paths.iter_mut().for_each(|path| *path *= 1.0 - FLOOR_SHARE);

@@ -6,17 +6,17 @@
 //! can only grow when an earlier job leaves the schedule.
 
 use super::ledger::Ledger;
-use super::queue::{Capacities, Job, Link, Queue};
+use super::queue::{Capacities, Job, LinkCapacity, Queue};
 
 /// Grants the jobs in `order` the rates at which all of them finish before their deadlines, with a margin. Reservations
 /// leave the floor, 5 % of each link, to the lowest priority.
 pub(super) fn reserve(queue: &Queue, order: &[usize], ledger: &mut Ledger) {
-    let schedule = Schedule::of(queue, order, &queue.reservable(Link::sustained));
+    let schedule = Schedule::of(queue, order, &queue.reservable(LinkCapacity::sustained));
     // A job that is paced for its deadline would end exactly on it, with no time to flush its files or to recover from
     // a stall.
     let target_s = |job: &Job| (due_s(job) - MARGIN_S).max(TARGET_SHARE_MIN * due_s(job));
     let scale = HEADROOM * schedule.load(queue, order, target_s);
-    ledger.within(queue.reservable(Link::current), |ledger| {
+    ledger.within(queue.reservable(LinkCapacity::current), |ledger| {
         preempt(queue, ledger);
         schedule.grant(order, scale, ledger);
         // Even the whole schedule is too slow for the margins. The links may be faster now than the schedule assumes,
@@ -31,11 +31,11 @@ pub(super) fn reserve(queue: &Queue, order: &[usize], ledger: &mut Ledger) {
 /// Until then they wait for earlier deadlines like any other job.
 fn preempt(queue: &Queue, ledger: &mut Ledger) {
     let order = promised_jobs(queue);
-    let admitted = Schedule::of(queue, &order, &queue.reservable(Link::low));
+    let admitted = Schedule::of(queue, &order, &queue.reservable(LinkCapacity::low));
     let scale = SLACK_FACTOR * admitted.load(queue, &order, due_s);
     // More capacity can make a promise late: an earlier job then takes the uplink from one whose own path is slow.
     let is_late_when_faster = || {
-        let faster = Schedule::of(queue, &order, &queue.reservable(Link::sustained));
+        let faster = Schedule::of(queue, &order, &queue.reservable(LinkCapacity::sustained));
         SLACK_FACTOR * faster.load(queue, &order, due_s) >= 1.0
     };
     if scale >= 1.0 || is_late_when_faster() {

@@ -5,7 +5,7 @@
 //! schedule one at a time, the most valuable first, and only if all of its deadlines still hold.
 
 use super::index::Weights;
-use super::queue::{Capacities, Job, Link, Queue};
+use super::queue::{Capacities, Job, LinkCapacity, Queue};
 use super::reservation::{SLACK_FACTOR, Schedule, due_s, promised_jobs};
 
 /// The jobs of a queue that have an open deadline, as indices.
@@ -73,14 +73,14 @@ struct FitTest<'a> {
 
 impl<'a> FitTest<'a> {
     fn new(queue: &'a Queue, promises: &[usize]) -> Self {
-        let cautious = queue.reservable(Link::sustained);
+        let cautious = queue.reservable(LinkCapacity::sustained);
         let mut latest_s = vec![None; queue.jobs.len()];
         for (job, finish_s) in promises.iter().zip(Schedule::of(queue, promises, &cautious).finish_s) {
             // A promise that is already short of slack must not get any later.
             let with_slack_s = due_s(&queue.jobs[*job]) / SLACK_FACTOR;
             latest_s[*job] = Some(with_slack_s.max(finish_s * (1.0 + ROUNDING)));
         }
-        Self { queue, expected: queue.capacities(Link::median), cautious, latest_s }
+        Self { queue, expected: queue.capacities(LinkCapacity::median), cautious, latest_s }
     }
 
     fn fits(&self, order: &[usize]) -> bool {

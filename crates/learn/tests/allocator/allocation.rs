@@ -1,7 +1,7 @@
 //! Tests of one allocation.
 
 use dwcp_learn::allocator::Priority::{High, Low, Normal};
-use dwcp_learn::allocator::{Forecast, Job, Link, Queue, Rule, Weights, allocate, finish_times};
+use dwcp_learn::allocator::{Forecast, Job, LinkCapacity, Queue, Rule, Weights, allocate, finish_times};
 use proptest::prelude::*;
 
 use crate::queues::{any_queue, any_weights, assert_close, config, due, job, promised, queue};
@@ -83,7 +83,7 @@ fn invalid_numbers_give_finite_rates() {
         let jobs = vec![promised(odd, 5.0), due(odd, invalid), odd, promised(job(1, Low, 10.0), 5.0)];
         let mut queue = queue(100.0, &[invalid, 40.0], jobs);
         assert!(rates(&queue).iter().sum::<f64>() <= 100.0 + 1e-6);
-        queue.uplink = Link::steady(invalid);
+        queue.uplink = LinkCapacity::steady(invalid);
         assert!(rates(&queue).iter().all(|rate| rate.is_finite() && *rate >= 0.0));
     }
 }

@@ -1,6 +1,8 @@
 //! Builds example queues and random queues.
 
-use dwcp_learn::allocator::{Deadline, FEATURES, Forecast, Job, Link, Path, Priority, Queue, Weights};
+use dwcp_learn::allocator::{
+    Deadline, FEATURES, Forecast, Job, LinkCapacity, Path, Priority, Queue, Weights,
+};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -9,8 +11,9 @@ pub(crate) fn config() -> ProptestConfig {
 }
 
 pub(crate) fn queue(uplink: f64, paths: &[f64], jobs: Vec<Job>) -> Queue {
-    let paths = paths.iter().map(|rate| Path { link: Link::steady(*rate), contention: 0.0 }).collect();
-    Queue { uplink: Link::steady(uplink), paths, jobs }
+    let paths =
+        paths.iter().map(|rate| Path { link: LinkCapacity::steady(*rate), contention: 0.0 }).collect();
+    Queue { uplink: LinkCapacity::steady(uplink), paths, jobs }
 }
 
 pub(crate) fn job(path: usize, priority: Priority, bytes: f64) -> Job {
@@ -44,9 +47,9 @@ pub(crate) fn any_queue() -> impl Strategy<Value = Queue> {
         .prop_map(|(uplink, paths, jobs)| Queue { uplink, paths, jobs })
 }
 
-fn any_link() -> impl Strategy<Value = Link> {
+fn any_link() -> impl Strategy<Value = LinkCapacity> {
     (10.0..100.0, 1.0..2.0, prop_oneof![Just(1.0), 1.0..3.0]).prop_map(
-        |(low, median, rate): (f64, f64, f64)| Link {
+        |(low, median, rate): (f64, f64, f64)| LinkCapacity {
             rate: low * rate,
             forecast: Some(Forecast { low, median: low * median }),
         },

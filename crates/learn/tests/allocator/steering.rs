@@ -2,7 +2,7 @@
 
 use dwcp_learn::allocator::Priority::{High, Low, Normal};
 use dwcp_learn::allocator::steering::{Share, Steering};
-use dwcp_learn::allocator::{Job, Link, Path, Queue, Rule, Weights};
+use dwcp_learn::allocator::{Job, LinkCapacity, Path, Queue, Rule, Weights};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::queues::{due, job, promised};
@@ -28,15 +28,15 @@ fn peer(path: usize) -> String {
 
 impl Network {
     fn new(uplink: f64, paths: &[f64], jobs: Vec<Job>) -> Self {
-        let link = Link { rate: f64::INFINITY, forecast: None };
+        let link = LinkCapacity { rate: f64::INFINITY, forecast: None };
         let queue = Queue { uplink: link, paths: vec![Path { link, contention: 0.0 }; paths.len()], jobs };
         let (shares, rng) = (vec![Share::default(); queue.jobs.len()], StdRng::seed_from_u64(1));
         Self { uplink, paths: paths.to_vec(), queue, steering: Steering::default(), shares, now_s: 0.0, rng }
     }
 
     fn with_forecast(mut self, rate: f64) -> Self {
-        self.queue.uplink.forecast = Link::steady(rate).forecast;
-        self.queue.paths.iter_mut().for_each(|path| path.link.forecast = Link::steady(rate).forecast);
+        self.queue.uplink.forecast = LinkCapacity::steady(rate).forecast;
+        self.queue.paths.iter_mut().for_each(|path| path.link.forecast = LinkCapacity::steady(rate).forecast);
         self
     }
 

@@ -82,7 +82,7 @@ pub(super) struct Region {
 
 /// `struct ibv_sge`.
 #[repr(C)]
-pub(super) struct Part {
+pub(super) struct ScatterGatherEntry {
     pub(super) address: u64,
     pub(super) length: u32,
     pub(super) local_key: u32,
@@ -93,7 +93,7 @@ pub(super) struct Part {
 pub(super) struct SendRequest {
     pub(super) id: u64,
     pub(super) next: *mut SendRequest,
-    pub(super) parts: *mut Part,
+    pub(super) parts: *mut ScatterGatherEntry,
     pub(super) part_count: c_int,
     pub(super) opcode: c_int,
     pub(super) flags: c_uint,
@@ -109,7 +109,7 @@ pub(super) struct SendRequest {
 pub(super) struct ReceiveRequest {
     pub(super) id: u64,
     pub(super) next: *mut ReceiveRequest,
-    pub(super) parts: *mut Part,
+    pub(super) parts: *mut ScatterGatherEntry,
     pub(super) part_count: c_int,
 }
 
@@ -304,7 +304,7 @@ const _: () = {
     assert!(offset_of!(Context, operations) == 8 && offset_of!(Context, async_fd) == 268);
     assert!(offset_of!(Pair, number) == 52 && offset_of!(Channel, fd) == 8);
     assert!(offset_of!(Region, local_key) == 36 && size_of::<Region>() == 48);
-    assert!(size_of::<Part>() == 16 && size_of::<SendRequest>() == 128);
+    assert!(size_of::<ScatterGatherEntry>() == 16 && size_of::<SendRequest>() == 128);
     assert!(offset_of!(SendRequest, immediate) == 36 && offset_of!(SendRequest, remote_key) == 48);
     assert!(size_of::<ReceiveRequest>() == 32 && size_of::<Completion>() == 48);
     assert!(offset_of!(Completion, immediate) == 24 && offset_of!(Completion, flags) == 36);

@@ -34,7 +34,7 @@ fn field_conditions() -> Vec<String> {
         fields!(Channel, "ibv_comp_channel", context: "context", fd: "fd"),
         fields!(Region, "ibv_mr", context: "context", domain: "pd", address: "addr", length: "length",
             handle: "handle", local_key: "lkey", remote_key: "rkey"),
-        fields!(Part, "ibv_sge", address: "addr", length: "length", local_key: "lkey"),
+        fields!(ScatterGatherEntry, "ibv_sge", address: "addr", length: "length", local_key: "lkey"),
         fields!(SendRequest, "ibv_send_wr", id: "wr_id", next: "next", parts: "sg_list", part_count: "num_sge",
             opcode: "opcode", flags: "send_flags", immediate: "imm_data", remote_address: "wr.rdma.remote_addr",
             remote_key: "wr.rdma.rkey"),
@@ -64,7 +64,7 @@ fn field_conditions() -> Vec<String> {
 fn size_conditions() -> Vec<String> {
     let exact = [
         ("ibv_srq_init_attr", size_of::<SharedCreation>()),
-        ("ibv_sge", size_of::<Part>()),
+        ("ibv_sge", size_of::<ScatterGatherEntry>()),
         ("ibv_send_wr", size_of::<SendRequest>()),
         ("ibv_recv_wr", size_of::<ReceiveRequest>()),
         ("ibv_wc", size_of::<Completion>()),

@@ -60,7 +60,7 @@ impl Verbs for Connected {
 
     fn write(&mut self, write: Write) -> Result<(), Errno> {
         let Write { offset, length, slot, immediate, signalled } = write;
-        let mut part = ffi::Part { address: 0, length, local_key: 0 };
+        let mut part = ffi::ScatterGatherEntry { address: 0, length, local_key: 0 };
         if length > 0 {
             let lent = self.lent.as_ref().ok_or(Errno::EFAULT)?;
             assert!(offset + length as usize <= lent.length, "write exceeds the registered memory");

@@ -116,7 +116,7 @@ pub(crate) struct Inbox {
 
 /// A range of received bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Part {
+pub(crate) struct ReceivedRange {
     /// Our slot.
     pub(crate) slot: u16,
     /// First byte in it.
@@ -157,10 +157,10 @@ impl Inbox {
     }
 
     /// The next unread bytes, within one slot.
-    pub(crate) fn front(&self) -> Option<Part> {
+    pub(crate) fn front(&self) -> Option<ReceivedRange> {
         let length = *self.full.front()?;
         let slot = (self.taken % u32::from(self.slots)) as u16;
-        Some(Part { slot, start: self.start, length: length - self.start })
+        Some(ReceivedRange { slot, start: self.start, length: length - self.start })
     }
 
     /// Consumes `bytes` bytes from the front.
@@ -247,10 +247,10 @@ mod tests {
         inbox.arrived(0, 10, 10).unwrap();
         inbox.arrived(1, 20, 20).unwrap();
         inbox.take(4);
-        assert_eq!(inbox.front(), Some(Part { slot: 0, start: 4, length: 6 }));
+        assert_eq!(inbox.front(), Some(ReceivedRange { slot: 0, start: 4, length: 6 }));
         assert_eq!(inbox.pending_credit(), None);
         inbox.take(6);
-        assert_eq!(inbox.front(), Some(Part { slot: 1, start: 0, length: 20 }));
+        assert_eq!(inbox.front(), Some(ReceivedRange { slot: 1, start: 0, length: 20 }));
         assert_eq!(inbox.pending_credit(), Some(1));
     }
 

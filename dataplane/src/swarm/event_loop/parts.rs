@@ -8,12 +8,12 @@ use std::sync::Weak;
 use dwcp_abi::ipc::swarm::{self as ipc, PARTS_MAX};
 
 use crate::swarm::context::Context;
-use crate::swarm::part::Part;
+use crate::swarm::part::RunningPart;
 use crate::swarm::storage::sweep;
 
 #[derive(Default)]
 pub(super) struct Parts {
-    pub(super) by_order: BTreeMap<[u8; 16], Part>,
+    pub(super) by_order: BTreeMap<[u8; 16], RunningPart>,
     /// Threads that may still use the directory of an ended part.
     closing: HashMap<[u8; 16], Vec<Weak<()>>>,
     /// The destination of each receiver in `by_order` or `closing`.
@@ -23,7 +23,7 @@ pub(super) struct Parts {
 }
 
 impl Parts {
-    pub(super) fn declare(&mut self, declared: &ipc::Part<'_>, cx: &mut Context) {
+    pub(super) fn declare(&mut self, declared: &ipc::PartDeclaration<'_>, cx: &mut Context) {
         let order = declared.order;
         if self.by_order.get(&order).is_none_or(|part| !part.continues(declared)) {
             let mut users = self.by_order.remove(&order).map(|part| part.close(true)).unwrap_or_default();
@@ -37,7 +37,7 @@ impl Parts {
                 users.extend(self.closing_writers(&destination));
                 self.destinations.insert(order, destination);
             }
-            self.by_order.insert(order, Part::new(declared, users, cx));
+            self.by_order.insert(order, RunningPart::new(declared, users, cx));
         }
         self.by_order.entry(order).and_modify(|part| part.update(declared, cx));
     }
@@ -67,11 +67,11 @@ impl Parts {
     /// is stalled may hold more than that, which the reserve absorbs.
     pub(super) fn serve(&mut self, cx: &mut Context) {
         let parts = || self.by_order.values();
-        let buffered = |part: &Part| part.serving.buffered() * part.piece_bytes();
+        let buffered = |part: &RunningPart| part.serving.buffered() * part.piece_bytes();
         let receive_share = BUDGET_BYTES / parts().filter(|part| part.is_receiving()).count().max(1);
         let send_share = BUDGET_BYTES / parts().filter(|part| !part.serving.is_empty()).count().max(1);
         let spare = |used: usize| (BUDGET_BYTES + RESERVE_BYTES).saturating_sub(used);
-        let receive_spare = spare(parts().map(Part::in_flight_bytes).sum());
+        let receive_spare = spare(parts().map(RunningPart::in_flight_bytes).sum());
         let send_spare = spare(parts().map(buffered).sum());
         for part in self.by_order.values_mut() {
             part.set_window(receive_share.min(part.in_flight_bytes() + receive_spare), cx);

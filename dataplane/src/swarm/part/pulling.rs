@@ -9,7 +9,7 @@ use super::bucket::Bucket;
 use super::partner::Partners;
 use crate::shared::PieceBuffer;
 use crate::swarm::context::Context;
-use crate::swarm::link::{Link, LinkError};
+use crate::swarm::link::{LinkError, PeerLink};
 use crate::swarm::storage::Storage;
 use crate::swarm::upstream::{Puller, Upstream};
 
@@ -67,7 +67,7 @@ impl Pulling {
         }
     }
 
-    pub(super) fn links(&mut self) -> impl Iterator<Item = &mut Link> {
+    pub(super) fn links(&mut self) -> impl Iterator<Item = &mut PeerLink> {
         self.links.values_mut().map(|upstream| &mut upstream.link)
     }
 
@@ -78,7 +78,7 @@ impl Pulling {
     /// A receiver has about eight lanes however few partners it has, because one TCP connection does not fill a long or
     /// lossy path. If it has only one possible partner, it starts with as many lanes as a transfer.
     pub(super) fn connect(&mut self, to: Member, partners: &Partners, cx: &mut Context) {
-        let mut link = Link::dial(partners.get(to).name.clone(), self.kind, self.order, 0, cx);
+        let mut link = PeerLink::dial(partners.get(to).name.clone(), self.kind, self.order, 0, cx);
         link.want_lanes(match partners.participant_count() {
             0 | 1 => cx.config.transport.initial_streams.into(),
             others => PARTNERS_MAX / others,

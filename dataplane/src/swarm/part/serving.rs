@@ -9,7 +9,7 @@ use super::partner::Partners;
 use crate::shared::{PartShare, PieceBuffer};
 use crate::swarm::context::Context;
 use crate::swarm::downstream::Downstream;
-use crate::swarm::link::{Link, LinkError};
+use crate::swarm::link::{LinkError, PeerLink};
 use crate::swarm::storage::Storage;
 
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub(in crate::swarm) struct Serving {
 }
 
 impl Serving {
-    pub(super) fn links(&mut self) -> impl Iterator<Item = &mut Link> {
+    pub(super) fn links(&mut self) -> impl Iterator<Item = &mut PeerLink> {
         self.links.iter_mut().map(|downstream| &mut downstream.link)
     }
 
@@ -45,7 +45,7 @@ impl Serving {
     }
 
     /// A member has one link for pulling and one for an audit. Returns whether it had such a link before.
-    pub(super) fn add(&mut self, link: Link, member: Member, is_audit: bool) -> bool {
+    pub(super) fn add(&mut self, link: PeerLink, member: Member, is_audit: bool) -> bool {
         let count = self.links.len();
         self.links.retain(|downstream| downstream.member != member || downstream.is_audit != is_audit);
         self.links.push(Downstream::new(link, member, is_audit));

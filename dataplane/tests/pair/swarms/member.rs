@@ -7,7 +7,7 @@ use std::time::Instant;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::IPC_VERSION;
 use dwcp_abi::ipc::swarm::{
-    Command, Lease, LocalPath, Part, PartReport, PartState, Report, Role, SOCKET, Totals, Versions,
+    Command, Lease, LocalPath, PartDeclaration, PartReport, PartState, Report, Role, SOCKET, Totals, Versions,
 };
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
 use dwcp_sys::ipc::{receive_message, send_message};
@@ -147,7 +147,7 @@ impl Member {
             .map_or(self.node.attached().fingerprint, |peer| peer.1);
         let prefixed = |name: &&str| [&(name.len() as u16).to_le_bytes(), name.as_bytes()].concat();
         let export = self.node.export();
-        self.send(&Command::Declare(Part {
+        self.send(&Command::Declare(PartDeclaration {
             order: [order; 16],
             attempt,
             role,

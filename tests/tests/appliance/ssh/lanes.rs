@@ -50,7 +50,7 @@ fn a_long_transfer_inside_ssh_uses_several_connections() {
     if let Some(reason) = dwcp_wan::unavailable() {
         return println!("skipped: {reason}");
     }
-    let link = dwcp_wan::Link::both_ways("rate=40mbit,delay=10ms").unwrap();
+    let link = dwcp_wan::LinkSpec::both_ways("rate=40mbit,delay=10ms").unwrap();
     let emulator = dwcp_wan::Emulator::start(&link).unwrap();
     let [near, far] = [emulator.first(), emulator.second()].map(|end| end.try_clone().unwrap());
     let Some(rig) = Rig::between(near, far) else { return };

@@ -15,7 +15,7 @@ use super::standby::KEPT_PARTS_MAX;
 use crate::app::App;
 use crate::fleet::orders::{self, Access};
 use crate::mesh::Mesh;
-use crate::swarm::{self, Origin, PARTS_MAX, Part};
+use crate::swarm::{self, DeclaredPart, Origin, PARTS_MAX};
 
 /// This node's parts.
 pub(super) struct Parts<'a> {
@@ -127,7 +127,7 @@ impl<'a> Parts<'a> {
         round: &Round<'_>,
         recorded: &Ledger,
         mut run: Option<Run>,
-        declared: &mut Vec<Part>,
+        declared: &mut Vec<DeclaredPart>,
     ) -> Progress {
         let (app, id) = (self.app, recorded.id);
         let mut ledger = orders::with_unrecorded_ends(app, recorded);
@@ -233,7 +233,7 @@ impl<'a> Parts<'a> {
             let versions =
                 orders::part_versions(round.mesh, author, &ledger.order, role, base.as_deref(), &access);
             let part = part(round, &ledger, role, access);
-            let part = part.map(|part| Part { attempt: run.attempt, versions, ..part });
+            let part = part.map(|part| DeclaredPart { attempt: run.attempt, versions, ..part });
             declared.extend(part.map(|part| run.standby.adapt(app, &ledger, round.name, &observation, part)));
         }
         progress.bytes_sent = run.standby.total_sent(progress.bytes_sent);
@@ -250,7 +250,7 @@ impl Drop for Parts<'_> {
 }
 
 /// The part as the dataplane runs it. Returns `None` while the source has no data address.
-fn part(round: &Round<'_>, ledger: &Ledger, role: Role, access: Access) -> Option<Part> {
+fn part(round: &Round<'_>, ledger: &Ledger, role: Role, access: Access) -> Option<DeclaredPart> {
     let (mesh, order) = (round.mesh, &ledger.order);
     let peer_name = |name: &str| Some(mesh.peer_name(&mesh.member_named(name)?.fingerprint)?.to_owned());
     let remote = if role == Role::Source { &order.into } else { &order.from };
@@ -267,7 +267,7 @@ fn part(round: &Round<'_>, ledger: &Ledger, role: Role, access: Access) -> Optio
         (role, Origin::Member { name, fingerprint: source.fingerprint })
     };
     let rank = order.receivers.iter().position(|name| name == round.name);
-    Some(Part {
+    Some(DeclaredPart {
         key: ledger.swarm_key(),
         attempt: 0,
         role,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_cluster::{LocalMember, Record, RecordId, RecordPut, RecordWrite, Records};
 use dwcp_fleet::order::{
-    Ledger, Ledgers, ORDERS, OrderId, PARTS, Part, archivable, expired_receivers, part_key,
+    Ledger, Ledgers, ORDERS, OrderId, PARTS, PartRecord, archivable, expired_receivers, part_key,
 };
 
 use crate::app::App;
@@ -68,9 +68,10 @@ fn puts(app: &App, local: &LocalMember, records: &Records, is_settled: bool) -> 
         }
         let id = RecordId::new(PARTS, local.fingerprint(), part_key(ledger.id));
         let record = records.get(PARTS, &id.owner, &id.key).filter(|record| !record.by_owner_key);
-        let stored: Part =
+        let stored: PartRecord =
             record.and_then(|record| serde_json::from_slice(&record.value).ok()).unwrap_or_default();
-        let mut part = Part { end: end.or(stored.end.as_ref()).cloned(), expired: stored.expired.clone() };
+        let mut part =
+            PartRecord { end: end.or(stored.end.as_ref()).cloned(), expired: stored.expired.clone() };
         for name in expired {
             part.expired.entry(name.to_owned()).or_insert(now_ms);
         }

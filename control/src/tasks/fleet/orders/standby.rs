@@ -7,7 +7,7 @@ use dwcp_fleet::order::{Ledger, Observation, Phase, Progress, Role};
 use crate::app::App;
 use crate::fleet::orders;
 use crate::gossip::facts::SILENT_AFTER;
-use crate::swarm::{self, Origin, PARTS_MAX, Part};
+use crate::swarm::{self, DeclaredPart, Origin, PARTS_MAX};
 
 /// The most finished parts that a receiver keeps. The other slots stay free for orders that run.
 pub(super) const KEPT_PARTS_MAX: usize = PARTS_MAX / 2;
@@ -35,8 +35,8 @@ impl Standby {
         ledger: &Ledger,
         name: &str,
         observation: &Observation,
-        part: Part,
-    ) -> Part {
+        part: DeclaredPart,
+    ) -> DeclaredPart {
         if ledger.order.options.keep.is_none() {
             return part;
         }
@@ -55,11 +55,11 @@ impl Standby {
         let role = if self.is_holder { swarm::Role::Holder } else { part.role };
         if !is_needed {
             // Another attempt closes the storage, and a paused attempt does not open it.
-            return Part { role, attempt: PARKED_ATTEMPT, paused: true, ..part };
+            return DeclaredPart { role, attempt: PARKED_ATTEMPT, paused: true, ..part };
         }
         // The role can change only with the attempt.
         let attempt = if self.is_holder { part.attempt | HOLDER_ATTEMPT } else { part.attempt };
-        Part { role, attempt, ..part }
+        DeclaredPart { role, attempt, ..part }
     }
 
     /// The bytes that the part has sent, given the dataplane's count, which starts at 0 with each attempt.
@@ -73,7 +73,13 @@ impl Standby {
 
     /// A late receiver prefers the finished ones. The source's files may have changed since they were hashed, and its
     /// withdrawal would fail a file that the others still have.
-    fn receiving(&mut self, app: &App, ledger: &Ledger, observation: &Observation, mut part: Part) -> Part {
+    fn receiving(
+        &mut self,
+        app: &App,
+        ledger: &Ledger,
+        observation: &Observation,
+        mut part: DeclaredPart,
+    ) -> DeclaredPart {
         let uses_source = self.uses_source.get_or_insert_with(|| {
             let ages = app.gossip.ages();
             !ledger.done_receivers().any(|name| ages.get(name).is_some_and(|age| *age < SILENT_AFTER))

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use capacity::Capacity;
 use path::{PathState, Progress};
-use plan::{DISTANT_S, PROBE_SLACK_S, Plan, required_rate, sufficient_rate, within_reach};
+use plan::{DISTANT_S, PROBE_SLACK_S, QueuePlan, required_rate, sufficient_rate, within_reach};
 
 use super::allocation::Rule;
 use super::queue::{Job, Queue};
@@ -90,7 +90,7 @@ impl Steering {
         self.measure(now_s, queue, peers);
         let capacity = self.planning_capacity(now_s, queue);
         let states: Vec<&PathState> = peers.iter().map(|peer| &self.paths[peer]).collect();
-        let plan = Plan::new(queue, &states, capacity, rule);
+        let plan = QueuePlan::new(queue, &states, capacity, rule);
         // A cap can waste capacity, so none is set if weights or TCP's own sharing give the right result.
         let is_contested = peers.len() > 1 && needs_ranking(queue);
         if is_contested && !self.is_probing && self.is_probe_due(now_s, queue, peers, &plan) {
@@ -147,7 +147,7 @@ impl Steering {
         capacity.min(queue.uplink.rate).max(1.0)
     }
 
-    fn is_probe_due(&self, now_s: f64, queue: &Queue, peers: &[String], plan: &Plan) -> bool {
+    fn is_probe_due(&self, now_s: f64, queue: &Queue, peers: &[String], plan: &QueuePlan) -> bool {
         // No probe can find more capacity than the configured limit allows.
         if self.capacity.peak() >= LIMIT_BINDS * queue.uplink.rate {
             return false;
@@ -161,7 +161,7 @@ impl Steering {
         self.affords_probe(queue, plan, PROBE_SLACK_S)
     }
 
-    fn affords_probe(&self, queue: &Queue, plan: &Plan, slack_min_s: f64) -> bool {
+    fn affords_probe(&self, queue: &Queue, plan: &QueuePlan, slack_min_s: f64) -> bool {
         if self.capacity.measured().is_some() {
             plan.affords_probe(slack_min_s, self.probed_s.is_none())
         } else {
@@ -171,7 +171,7 @@ impl Steering {
     }
 
     /// Whether the paths get about their allocation without any cap.
-    fn is_allocated_anyway(&self, peers: &[String], plan: &Plan) -> bool {
+    fn is_allocated_anyway(&self, peers: &[String], plan: &QueuePlan) -> bool {
         let excess =
             |(peer, planned): (&String, &f64)| Some((self.paths[peer].open_rate? - planned).max(0.0));
         let shift: Option<f64> = peers.iter().zip(&plan.paths).map(excess).sum();
@@ -204,7 +204,7 @@ impl Steering {
     }
 
     /// Runs while caps apply, and finds the paths that do not take what the caps free.
-    fn check_caps(&mut self, now_s: f64, peers: &[String], plan: &Plan) {
+    fn check_caps(&mut self, now_s: f64, peers: &[String], plan: &QueuePlan) {
         self.open_since_s = None;
         let capacity = self.capacity.peak();
         let has_spare = self.capacity.rate() < FULL * capacity;

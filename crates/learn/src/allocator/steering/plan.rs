@@ -3,11 +3,11 @@
 use super::path::PathState;
 use crate::allocator::allocation::{Rule, allocate};
 use crate::allocator::index::Weights;
-use crate::allocator::queue::{FLOOR_SHARE, Forecast, Job, Link, Queue, bounded};
+use crate::allocator::queue::{FLOOR_SHARE, Forecast, Job, LinkCapacity, Queue, bounded};
 use crate::allocator::selection::{ROUNDING, Selection};
 
 /// A queue at measured rates, and its allocation.
-pub(super) struct Plan {
+pub(super) struct QueuePlan {
     pub(super) queue: Queue,
     /// The rate of each job.
     pub(super) jobs: Vec<f64>,
@@ -21,7 +21,7 @@ pub(super) struct Plan {
     has_ceiling: bool,
 }
 
-impl Plan {
+impl QueuePlan {
     /// Allocates `capacity`. The `rate` of each link in `configured` is its limit, and `states` describes its paths.
     pub(super) fn new(configured: &Queue, states: &[&PathState], capacity: f64, rule: &Rule) -> Self {
         let mut queue = at_capacity(configured, capacity);
@@ -162,7 +162,7 @@ fn at_capacity(configured: &Queue, capacity: f64) -> Queue {
     // A deadline must not be given up because of noise in the measurement.
     let forecast = Some(Forecast { low, median: OPTIMISM * capacity });
     let mut queue = configured.clone();
-    queue.uplink = Link { rate: capacity, forecast };
+    queue.uplink = LinkCapacity { rate: capacity, forecast };
     for path in &mut queue.paths {
         let limit = path.link.rate;
         path.link.forecast = Some(Forecast { low: low.min(limit), median: (OPTIMISM * capacity).min(limit) });

@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use oracle::Oracle;
-use plan::Plan;
+use plan::RoundPlan;
 use sites::Sites;
 
 #[test]
@@ -35,7 +35,7 @@ fn data_sets_and_orders_survive_random_faults() {
     let mut oracle = Oracle::new(sites.iter().map(|member| member.home.clone()).collect());
     for index in 0..rounds {
         let _replay = Replay { first_seed, rounds: index + 1, binaries: binaries.clone() };
-        let plan = Plan::draw(first_seed.wrapping_add(index));
+        let plan = RoundPlan::draw(first_seed.wrapping_add(index));
         println!("round {} of {rounds}: {plan:?}", index + 1);
         let start = Instant::now();
         round::run(&plan, &sites, &mut oracle);

@@ -7,7 +7,7 @@ use super::tree::Tree;
 pub(super) type Offset = usize;
 
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(super) struct RoundPlan {
     pub(super) seed: u64,
     /// The data set that is stored before the faults, and the index of its author.
     pub(super) store: Store,
@@ -111,7 +111,7 @@ pub(super) struct Order {
     pub(super) small_files: usize,
 }
 
-impl Plan {
+impl RoundPlan {
     pub(super) fn draw(seed: u64) -> Self {
         let mut random = Random(blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof());
         let store = Store::draw(format!("set-{seed}"), &mut random);

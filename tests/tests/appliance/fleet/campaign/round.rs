@@ -9,11 +9,11 @@ use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant};
 
 use super::oracle::{Accepted, INBOX, Oracle};
-use super::plan::{Damage, DamageKind, Offset, Order, Outage, OutageDuration, Plan, Store};
+use super::plan::{Damage, DamageKind, Offset, Order, Outage, OutageDuration, RoundPlan, Store};
 use super::sites::{OUTBOX, SITES, Sites};
 use crate::fleet::member::{Member, Running};
 
-pub(super) fn run(plan: &Plan, sites: &Sites, oracle: &mut Oracle) {
+pub(super) fn run(plan: &RoundPlan, sites: &Sites, oracle: &mut Oracle) {
     let mut round =
         Round { plan, sites, oracle, victim: 0, start: Instant::now(), accepted: BTreeMap::new() };
     round.store_and_choose_victim();
@@ -65,7 +65,7 @@ pub(super) fn run(plan: &Plan, sites: &Sites, oracle: &mut Oracle) {
 }
 
 struct Round<'a> {
-    plan: &'a Plan,
+    plan: &'a RoundPlan,
     sites: &'a Sites,
     oracle: &'a mut Oracle,
     victim: usize,
