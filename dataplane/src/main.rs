@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dwcp_dataplane::ipc::{Paths, ServiceManager, serve};
-use dwcp_dataplane::listeners::Listeners;
-use dwcp_dataplane::logging;
+use dwcp_dataplane::network::listeners::Listeners;
+use dwcp_dataplane::process::logging;
 use dwcp_sys::identity::STATE_DIRECTORY;
 use dwcp_sys::service::{Notifier, inherited};
 use nix::sys::signal::{SigSet, Signal};

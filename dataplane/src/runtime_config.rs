@@ -13,8 +13,8 @@ use nix::sys::stat::Mode;
 
 use crate::connector::Routing;
 use crate::identity::Fingerprint;
+use crate::network::peer::PeerName;
 use crate::pacing::PathLimits;
-use crate::peer::PeerName;
 use crate::temporary::{LocalSources, Temporary};
 use dwcp_fstree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
 
@@ -41,7 +41,7 @@ pub struct RuntimeConfig {
     /// The eBPF policy.
     pub kernel: crate::bpf::Policy,
     /// The RDMA settings.
-    pub rdma: crate::rdma::RdmaConfig,
+    pub rdma: crate::network::rdma::RdmaConfig,
     /// Whether peers may start jobs on this node.
     pub open: bool,
     /// The compression selector's model.
@@ -156,7 +156,7 @@ impl Default for RuntimeConfig {
             tunnels: Vec::new(),
             tunnel_allow: Vec::new(),
             kernel: crate::bpf::Policy::default(),
-            rdma: crate::rdma::RdmaConfig::disabled(crate::rdma::DISABLED),
+            rdma: crate::network::rdma::RdmaConfig::disabled(crate::network::rdma::DISABLED),
             open: true,
             selector: SelectorModel::default(),
             temporary: None,

@@ -196,7 +196,7 @@ fn prepare_process(scale: Scale) {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         if std::env::var_os("DWCP_LOG_LEVEL").is_some() {
-            dwcp_dataplane::logging::start();
+            dwcp_dataplane::process::logging::start();
         }
         if scale == Scale::Small {
             dwcp_sys::process::use_one_arena();

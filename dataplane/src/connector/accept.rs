@@ -10,8 +10,8 @@ use nix::errno::Errno;
 
 use super::config::SocketOptions;
 use super::socket;
-use crate::backoff::Delays;
-use crate::listeners::Listeners;
+use crate::network::backoff::Delays;
+use crate::network::listeners::Listeners;
 
 /// One listening address.
 #[derive(Debug)]

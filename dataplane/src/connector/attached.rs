@@ -8,7 +8,7 @@ use std::time::Instant;
 use super::event_loop::EventLoop;
 use super::incarnation::Process;
 use super::{ConnectorConfig, Direction, LaneReady, Purpose};
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 /// One end of an attached lane.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use super::linger::{LINGER_TIMEOUT, Linger};
 use super::routes::Route;
 use super::signalling::SignallingConnection;
 use super::{DialFailed, DialFailure, LaneReady, Purpose};
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 impl EventLoop {
     pub(super) fn finish_handshake(&mut self, attempt: Attempt) {

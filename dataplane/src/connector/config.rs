@@ -5,7 +5,7 @@ use std::time::Duration;
 use dwcp_abi::ipc::MemberRoles;
 
 use crate::identity::Fingerprint;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 /// The settings that can change while the connector runs.
 #[derive(Debug, Clone)]

@@ -9,7 +9,7 @@ use super::Direction;
 use super::dial::Dial;
 use super::handshake::{Handshake, Progress};
 use super::linger::Linger;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 /// A connecting socket and its remote address.
 pub(super) type Connecting = (SocketAddr, TcpStream);

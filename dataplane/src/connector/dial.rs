@@ -13,7 +13,7 @@ use super::Purpose;
 use super::config::PeerEntry;
 use super::resolve::{Resolved, Resolver};
 use super::routes::Route;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 /// A request with lanes that have not been started.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use super::counters::FailureKind;
 use super::error::HandshakeError;
 use super::record_reader::RecordReadError;
 use crate::identity::Fingerprint;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 /// The context of a failed dial.
 #[derive(Debug, Clone, Copy)]

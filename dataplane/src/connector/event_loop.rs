@@ -35,8 +35,8 @@ use super::{
     socket,
 };
 use crate::identity::{Fingerprint, Identity};
-use crate::peer::PeerName;
-use crate::rdma::Rdma;
+use crate::network::peer::PeerName;
+use crate::network::rdma::Rdma;
 
 /// The resources that the thread is started with.
 pub(super) struct Parts {

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::identity::Fingerprint;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 /// The latest process of each peer.
 #[derive(Debug, Default)]

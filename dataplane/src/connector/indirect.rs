@@ -12,7 +12,7 @@ use super::dial::{Dial, Goal};
 use super::event_loop::EventLoop;
 use super::routes::Route;
 use super::{DialFailure, Direction, dial_error};
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 /// The calls in progress.
 pub(super) type Calls = BTreeMap<Ticket, Call>;

@@ -51,7 +51,7 @@ use dwcp_abi::wire::hello::{
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-pub use crate::peer::PeerName;
+pub use crate::network::peer::PeerName;
 pub(crate) use accept::is_resource_exhaustion;
 pub use attached::{AttachedLane, LaneParameters};
 pub use config::{Payload, PeerConfig, PeerEntry, Routing, SocketOptions};
@@ -62,8 +62,8 @@ pub use relay_setup::RelayLegs;
 pub use routes::Detour;
 
 use crate::identity::{Fingerprint, Identity};
-use crate::listeners::{Listeners, explain};
-use crate::rdma::Rdma;
+use crate::network::listeners::{Listeners, explain};
+use crate::network::rdma::Rdma;
 use crate::tls_record::LaneSecrets;
 use accept::Acceptor;
 

@@ -1,4 +1,4 @@
-//! Sets up a lane's RDMA queue pair after the handshake. Used by [`super::handshake`]; [`crate::rdma`] decides whether
+//! Sets up a lane's RDMA queue pair after the handshake. Used by [`super::handshake`]; [`crate::network::rdma`] decides whether
 //! RDMA is tried at all.
 //!
 //! The acceptor connects its queue pair before it answers, so nothing that the dialler writes arrives too early. If the
@@ -18,8 +18,8 @@ use nix::sys::eventfd::EventFd;
 
 use super::config::PeerEntry;
 use super::task::Task;
-use crate::peer::PeerName;
-use crate::rdma::Rdma;
+use crate::network::peer::PeerName;
+use crate::network::rdma::Rdma;
 
 /// What one side needs to set up a queue pair.
 #[derive(Debug, Clone)]

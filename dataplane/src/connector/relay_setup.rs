@@ -12,7 +12,7 @@ use super::event_loop::EventLoop;
 use super::indirect::AUXILIARY_TIMEOUT;
 use super::rendezvous::NOT_CONNECTED;
 use crate::identity::Fingerprint;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 /// Two connections whose bytes this node copies to each other.
 #[derive(Debug)]

@@ -11,9 +11,9 @@ use super::config::PeerEntry;
 use super::dial::Goal;
 use super::event_loop::EventLoop;
 use super::signalling::SignallingConnection;
-use crate::backoff::Backoff;
 use crate::identity::Fingerprint;
-use crate::peer::PeerName;
+use crate::network::backoff::Backoff;
+use crate::network::peer::PeerName;
 
 /// This node's signalling connections.
 #[derive(Default)]

@@ -10,7 +10,7 @@ use dwcp_abi::ipc::MemberRoles;
 
 use super::config::{PeerConfig, PeerEntry};
 use crate::identity::Fingerprint;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 /// A way to get a TCP connection to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use dwcp_hde::selector::{FOREST_BYTES_MAX, Forest, ModelRole};
 
 use crate::connector::{Payload, PeerEntry, SocketOptions};
 use crate::identity::Fingerprint;
-use crate::peer::PeerName;
-use crate::rdma::RdmaConfig;
+use crate::network::peer::PeerName;
+use crate::network::rdma::RdmaConfig;
 use crate::runtime_config::{Export, Peer, RuntimeConfig, SelectorModel, Tunnel, TunnelAllow};
 
 /// Maximum length of each list in a configuration.

@@ -16,10 +16,10 @@ use super::startup::{LANES_MAX, Running, Settings};
 use super::worker_count::default_workers;
 use crate::connector::{AttachedLane, ConnectorConfig, DialRequest, Direction, LaneParameters, Purpose};
 use crate::identity::Identity;
-use crate::lane_pool::LanePool;
-use crate::peer::PeerName;
+use crate::network::lane_pool::LanePool;
+use crate::network::peer::PeerName;
+use crate::network::recv_mode::RecvMode;
 use crate::pipes::Streams;
-use crate::recv_mode::RecvMode;
 use crate::runtime_config::{Peer, RuntimeConfig};
 use crate::temporary::Temporary;
 

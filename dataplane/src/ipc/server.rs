@@ -24,9 +24,9 @@ use super::startup::Running;
 use super::watchdog::Watchdog;
 use crate::connector::ConnectorError;
 use crate::identity::{Identity, IdentityError};
-use crate::kernel_features;
-use crate::listeners::Listeners;
+use crate::network::listeners::Listeners;
 use crate::pipes::Streams;
+use crate::process::kernel_features;
 use crate::worker::WorkerError;
 
 /// The dataplane's directories.
@@ -156,7 +156,7 @@ struct Status {
 impl Status {
     fn new() -> Self {
         let kernel = kernel_features::Kernel::new(crate::bpf::object_candidates());
-        let ebpf_line = format!("ebpf classifier\toff\t{}\n", crate::rdma::NO_CONFIG);
+        let ebpf_line = format!("ebpf classifier\toff\t{}\n", crate::network::rdma::NO_CONFIG);
         Self { published: None, kernel, ebpf_line, features_text: String::new() }
     }
 }
@@ -298,7 +298,7 @@ impl Server {
                     exports = config.exports.len(),
                     "applying configuration"
                 );
-                crate::logging::set_level(config.transport.log_level);
+                crate::process::logging::set_level(config.transport.log_level);
                 let config = Arc::new(config);
                 running.configure(&config);
                 self.status.kernel.set_peer_addresses(running.node.known_addresses());

@@ -21,10 +21,10 @@ use crate::connector::{
     Connector, ConnectorConfig, DialFailed, Direction, LaneReady, LaneSink, Purpose, RelayLegs,
 };
 use crate::identity::Identity;
-use crate::kernel_features::WorkerUp;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
+use crate::network::recv_mode::RecvMode;
 use crate::pipes::Streams;
-use crate::recv_mode::RecvMode;
+use crate::process::kernel_features::WorkerUp;
 use crate::runtime_config::RuntimeConfig;
 use crate::shared::{FirstSeen, Inbox, RoundRobin, SharedState, Stores, TunnelInbox, TunnelMessage, Tunnels};
 use crate::swarm::{self, SwarmInbox, Swarms};

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{JobKey, Owner};
 
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 use crate::shared::{SharedState, TreeReply};
 
 /// Logs at most one line per attempt, with the peer and its destination.

@@ -20,7 +20,7 @@ use super::stream_checkpoint::{CheckpointVerifier, CommittedParts, StreamCheckpo
 use super::stream_reorder::Parts;
 use super::stream_sink::Sink;
 use super::{Destination, nothing_unpacked};
-use crate::file_table::part_of;
+use crate::files::file_table::part_of;
 use crate::pipes::WriteEvent;
 use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};

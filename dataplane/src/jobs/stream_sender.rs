@@ -19,7 +19,7 @@ use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey};
 use super::stream_checkpoint::StreamCheckpoint;
 use super::stream_receiver::read_at;
 use super::{SendTree, SourcePaths};
-use crate::file_table::part_of;
+use crate::files::file_table::part_of;
 use crate::pipes::{PipeReader, ReadEvent};
 use crate::runtime_config::Refusal;
 use crate::shared::{Attempt, Inbox, ScanCommand, SharedState, TreeReply};

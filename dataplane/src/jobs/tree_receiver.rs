@@ -21,10 +21,10 @@ use super::pins::release_destination;
 use super::sync_job::{ReportFile, SyncJob};
 use super::watch_pin::WatchPin;
 use super::{FAILURE_LINES_MAX, add_line};
-use crate::current_file::FileTracker;
+use crate::files::current_file::FileTracker;
+use crate::files::stalls::ThreadWatch;
 use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
-use crate::stalls::ThreadWatch;
 use crate::temporary::PartialTag;
 use comparison::Comparisons;
 use dwcp_fstree::{

@@ -16,9 +16,9 @@ use dwcp_hde::{id_of_digest, parts_of};
 use super::pins::{Attempt, SourcePins};
 use super::sync_job::{SyncJob, await_report};
 use super::{Mailbox, Refusal, SourcePaths, add_line};
-use crate::current_file::FileTracker;
+use crate::files::current_file::FileTracker;
+use crate::files::stalls::ThreadWatch;
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
-use crate::stalls::ThreadWatch;
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
 use dwcp_fstree::{DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, Side, SparseDigests, holes};
 

@@ -9,7 +9,7 @@ use dwcp_engine::{LaneId, LaneWait};
 
 use super::piece_buffers::PieceBuffer;
 use crate::connector::Direction;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 /// A swarm lane that a worker has taken over.
 pub struct PieceLaneUp {

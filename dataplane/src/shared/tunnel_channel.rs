@@ -7,7 +7,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use crate::connector::{DialFailed, LaneReady, RelayLegs};
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 use crate::runtime_config::RuntimeConfig;
 
 /// A handle to the tunnel thread, usable from any thread.

@@ -1,7 +1,7 @@
 //! Tunnel statistics on their way from the tunnel thread to control. A worker turns them into events.
 use dwcp_abi::ipc::{Event, TunnelPeerStats, TunnelState, TunnelStats};
 
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 /// The statistics that have changed.
 #[derive(Debug, Default)]

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use crate::connector::{ConnectorHandle, DialRequest, Purpose};
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 pub(super) struct Dialler {
     connector: ConnectorHandle,

@@ -7,7 +7,7 @@ use dwcp_abi::wire::swarm::{Frame, Item};
 
 use super::context::Context;
 use super::stream::append_message;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 use crate::shared::{
     Inbox, PieceBuffer, PieceCommand, PieceEvent, PieceLaneCounters, PieceLaneUp, SharedState,
 };

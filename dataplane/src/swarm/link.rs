@@ -8,7 +8,7 @@ use dwcp_abi::wire::swarm::{Frame, Join, Keepalive, LINK_LANES_MAX, LinkKind};
 use super::context::Context;
 use super::lane::{Lane, Traffic};
 use crate::connector::DialFailed;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 use crate::shared::{PartShare, PieceCommand, PieceEvent};
 
 pub(super) struct PeerLink {

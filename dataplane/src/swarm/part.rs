@@ -22,7 +22,7 @@ use super::lane::Lane;
 use super::link::PeerLink;
 use super::locations::refusal_of;
 use super::storage::{Completion, Disposal, Spec, Step, Storage, directory_name};
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 use crate::runtime_config::Refusal;
 use partner::Partners;
 use pulling::Pulling;

@@ -22,7 +22,7 @@ use super::stats::Reporter;
 use super::target::Target;
 use crate::connector::resolve::Resolver;
 use crate::connector::{ConnectorHandle, DialFailure, DialRequest, Purpose, no_address, no_peer};
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 use crate::runtime_config::RuntimeConfig;
 use crate::shared::{Inbox, SharedState, TunnelInbox, TunnelMessage};
 

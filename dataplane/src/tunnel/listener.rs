@@ -4,7 +4,7 @@ use std::net::{TcpListener, TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
 use crate::connector::is_resource_exhaustion;
-use crate::listeners::{Listeners, explain};
+use crate::network::listeners::{Listeners, explain};
 use crate::runtime_config::Tunnel;
 use crate::shared::ListenerStats;
 
@@ -159,7 +159,7 @@ mod tests {
     use nix::errno::Errno;
 
     use super::*;
-    use crate::peer::PeerName;
+    use crate::network::peer::PeerName;
 
     #[test]
     fn a_port_is_free_when_its_tunnel_goes_though_the_service_manager_has_a_copy() {

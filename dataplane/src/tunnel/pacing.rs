@@ -7,10 +7,10 @@ use dwcp_sys::socket::{TcpStats, set_pacing_rate, tcp_stats};
 
 use super::lane::Lane;
 use super::peer::Peer;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
+use crate::network::tcp_control::CongestionState;
 use crate::runtime_config::RuntimeConfig;
 use crate::shared::SharedState;
-use crate::tcp_control::CongestionState;
 
 /// Tracks when the lanes were last measured.
 pub(super) struct Pacer {

@@ -18,9 +18,9 @@ use super::lane::{Lane, Progress};
 use super::local_socket::{LocalSocket, Role};
 use super::poller::{Ready, Source};
 use super::target::{Refusal, check_target};
-use crate::backoff::Backoff;
 use crate::connector::{Direction, LaneReady, Purpose, no_address};
-use crate::peer::PeerName;
+use crate::network::backoff::Backoff;
+use crate::network::peer::PeerName;
 use crate::shared::PeerReport;
 use stripes::{STRIPES_MAX, Stripes};
 

@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 use dwcp_engine::{ConnectionKey, TunnelLane};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 
 /// An event source.
 #[derive(Debug, Clone)]

@@ -14,7 +14,7 @@ use nix::sys::socket::{MsgFlags, recv};
 
 use super::poller::{Poller, Source};
 use crate::connector::RelayLegs;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 use crate::runtime_config::RuntimeConfig;
 
 /// All relayed connections.

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::listener::Listener;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 use crate::shared::{ListenerReport, PeerReport, TunnelReport};
 
 /// Remembers the last reported values, so that only changes are sent.

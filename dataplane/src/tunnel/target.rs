@@ -11,7 +11,7 @@ use dwcp_engine::ConnectionKey;
 
 use super::local_socket::reset_on_close;
 use crate::connector::{SocketOptions, socket};
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 use crate::runtime_config::RuntimeConfig;
 
 /// A target that is being connected.

@@ -10,7 +10,7 @@ use super::checksums::Checksums;
 use super::io_threads::IoThreads;
 use super::ipc::ControlChannel;
 use super::latency_trace::LatencyTracer;
-use crate::lane_pool::LanePool;
+use crate::network::lane_pool::LanePool;
 use crate::shared::SharedState;
 use crate::swarm::Swarms;
 

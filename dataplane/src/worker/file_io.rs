@@ -21,8 +21,8 @@ use super::context::Context;
 use super::io_threads::{Operation, ThreadId};
 use super::latency_trace::Stage;
 use super::user_data::Token;
-use crate::file_table::split_id;
-use crate::open_file::{Extent, Medium, OpenFile, WriteError};
+use crate::files::file_table::split_id;
+use crate::files::open_file::{Extent, Medium, OpenFile, WriteError};
 use crate::tree::DigestKind;
 
 /// A worker's chunk reads and writes, and the files that it has used recently.

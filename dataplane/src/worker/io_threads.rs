@@ -14,7 +14,7 @@ use dwcp_sys::proactor::{Errno, LentBytes, SharedBytes, Waker};
 use dwcp_sys::topology::pin_current_thread_to;
 
 use super::codec::{Decode, Encode};
-use crate::open_file::{Extent, OpenFile, WriteError};
+use crate::files::open_file::{Extent, OpenFile, WriteError};
 
 /// A worker's I/O threads.
 pub(super) struct IoThreads {

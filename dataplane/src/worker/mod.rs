@@ -38,7 +38,7 @@ use dwcp_sys::topology::{allowed_cores, pin_current_thread};
 pub use lane_io::UNSENT_BYTES;
 
 use crate::connector::ConnectorHandle;
-use crate::kernel_features::WorkerUp;
+use crate::process::kernel_features::WorkerUp;
 use crate::runtime_config::RuntimeConfig;
 use crate::shared::SharedState;
 use crate::swarm::Swarms;

@@ -11,7 +11,7 @@ use dwcp_dataplane::connector::{
     PeerConfig, PeerEntry, Purpose,
 };
 use dwcp_dataplane::identity::{Fingerprint, Identity};
-use dwcp_dataplane::peer::PeerName;
+use dwcp_dataplane::network::peer::PeerName;
 use nix::sys::socket::{AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, socket};
 
 /// Timeout for anything that a test expects to happen.

@@ -13,7 +13,7 @@ use dwcp_dataplane::connector::{
     Purpose,
 };
 use dwcp_dataplane::identity::{Fingerprint, Identity};
-use dwcp_dataplane::peer::PeerName;
+use dwcp_dataplane::network::peer::PeerName;
 
 use crate::node::{Named, Node, TIMEOUT};
 

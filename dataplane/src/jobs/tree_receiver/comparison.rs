@@ -11,7 +11,7 @@ use dwcp_fstree::DigestKind;
 use dwcp_sys::proactor::Errno;
 
 use super::Store;
-use crate::open_file::{Extent, OpenFile, WriteError};
+use crate::files::open_file::{Extent, OpenFile, WriteError};
 use crate::runtime_config::Refusal;
 use crate::shared::{SharedState, TreeReply};
 

@@ -7,7 +7,7 @@ use dwcp_abi::wire::BaselineRef;
 use dwcp_engine::{OpenedObject, TargetState};
 
 use super::Store;
-use crate::open_file::OpenFile;
+use crate::files::open_file::OpenFile;
 use crate::shared::TreeReply;
 use dwcp_baselines::{BaselineParts, FileBaseline, SignatureBuilder};
 use dwcp_fstree::{BulkWriter, Content, OpenPartial, Opening};
@@ -191,7 +191,7 @@ mod tests {
         let log = FailureLog::new(&node, job, b"in");
         Store {
             comparisons: super::super::Comparisons::new(&node, job.peer),
-            watch: crate::stalls::Stalls::default().watch_thread(job),
+            watch: crate::files::stalls::Stalls::default().watch_thread(job),
             node,
             worker: 0,
             job,

@@ -8,14 +8,14 @@ use dwcp_abi::wire::{ErrorCode, SyncFlag};
 use dwcp_fstree::{FetchScope, Filters, Options, Receiver, Root, Side, TreeError};
 
 use super::{Destination, ReceiveTree};
-use crate::clock_guard::abandoned_before_by_wall_clock;
+use crate::files::clock_guard::abandoned_before_by_wall_clock;
+use crate::files::stalls::ThreadWatch;
 use crate::jobs::backup_dir::BackupRequest;
 use crate::jobs::pins::{Attempt, destination_root};
 use crate::jobs::sync_job::{ReportFile, SyncJob};
 use crate::jobs::watch_pin::WatchPin;
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
-use crate::stalls::ThreadWatch;
 use crate::temporary::PartialTag;
 
 pub(super) struct Opened {

@@ -4,7 +4,7 @@ use std::time::Instant;
 use dwcp_abi::ipc::swarm::{PARTNER_REPORTS_MAX, PartnerReport, Report, Traffic};
 use dwcp_swarm::Member;
 
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 use crate::swarm::control::Control;
 
 pub(super) struct Partners {

@@ -6,7 +6,7 @@ use dwcp_engine::ConnectionKey;
 
 use super::EventLoop;
 use crate::connector::resolve::Resolved;
-use crate::peer::PeerName;
+use crate::network::peer::PeerName;
 use crate::tunnel::poller::Source;
 use crate::tunnel::target::{Refusal, Target, TargetAddress, check_target};
 

@@ -13,10 +13,10 @@ use dwcp_engine::{LaneWait, PathConfig, PathMode, Striping, TunnelLane};
 use dwcp_sys::socket::{TcpStats, congestion_control, tcp_stats};
 
 use super::Peer;
-use crate::backoff::Backoff;
+use crate::network::backoff::Backoff;
+use crate::network::tcp_control::{spare_thousandths, window_bytes};
 use crate::pacing::{Measurement, PacingDecision};
 use crate::shared::SharedState;
-use crate::tcp_control::{spare_thousandths, window_bytes};
 use crate::tunnel::event_loop::LoopContext;
 use crate::tunnel::lane::Lane;
 use crate::tunnel::pacing::change_rate;

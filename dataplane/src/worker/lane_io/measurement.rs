@@ -6,8 +6,8 @@ use dwcp_engine::{JobWait, PeerId};
 
 use super::lane::{Lane, LaneTable};
 use super::socket::{Sample, rtt_min_us};
+use crate::network::tcp_control::spare_thousandths;
 use crate::pacing::{FlowId, FlowMeasurement, Measurement, Starvation};
-use crate::tcp_control::spare_thousandths;
 use crate::worker::context::Context;
 
 pub(super) struct PeerMeasurement {

@@ -9,8 +9,8 @@ use dwcp_sys::socket::{
     set_user_timeout, tcp_stats,
 };
 
+use crate::network::tcp_control::{CongestionState, window_bytes};
 use crate::pacing::PacingDecision;
-use crate::tcp_control::{CongestionState, window_bytes};
 use crate::worker::context::Context;
 
 /// Limit on a socket's unsent bytes, unless it is the only lane on a short path: 10 ms at 100 Mbit/s.

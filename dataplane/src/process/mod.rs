@@ -1,4 +1,7 @@
 //! The limits and allocator settings of a process that runs a dataplane.
+pub mod kernel_features;
+pub mod logging;
+
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 /// Adapts this process to a dataplane. Call it before the dataplane starts.

@@ -13,7 +13,7 @@ use dwcp_sys::proactor::{Backend, Features};
 
 use crate::bpf::PinLocation;
 use crate::bpf::{Interfaces, Loading, Options, Policy, Programs, Report, Unavailable};
-use crate::rdma::NO_CONFIG;
+use crate::network::rdma::NO_CONFIG;
 
 /// A worker's start-up report.
 #[derive(Debug)]

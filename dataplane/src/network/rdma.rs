@@ -9,8 +9,8 @@ use dwcp_abi::wire::rdma::QueuePairInfo;
 use dwcp_sys::identity::Fingerprint;
 use dwcp_sys::rdma::{Device, PathOptions, PortRequest, Prepared, RdmaError, SharedReceives};
 
-use crate::backoff::Delays;
-use crate::peer::PeerName;
+use crate::network::backoff::Delays;
+use crate::network::peer::PeerName;
 
 /// The RDMA configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

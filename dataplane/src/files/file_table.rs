@@ -8,7 +8,7 @@ use dwcp_abi::wire::{PARTS_MAX, StreamPart};
 use dwcp_engine::FileId;
 
 use crate::baselines::{FileBaseline, PreparedBaseline};
-use crate::open_file::OpenFile;
+use crate::files::open_file::OpenFile;
 use crate::tree::{DigestKind, Partial, Zeros};
 
 /// The table.

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use crate::backoff::{Backoff, DIAL_DELAYS};
-use crate::peer::PeerName;
+use crate::network::backoff::{Backoff, DIAL_DELAYS};
+use crate::network::peer::PeerName;
 
 /// Lanes of all peers.
 #[derive(Debug, Default)]
