@@ -1,48 +1,30 @@
 //! `dwcp-control`, the control daemon. It serves the HTTP API, manages jobs, and configures and monitors the dataplane;
 //! payload never passes through it. This file starts and stops its threads and tasks.
-mod affinity;
 mod allocator;
 mod app;
 mod arguments;
 mod auth;
-mod deadlines;
-mod draining;
+mod cluster;
 mod fleet;
-mod gossip;
 mod health;
-mod history;
 mod hooks;
 mod http;
-mod http_post;
-mod incoming;
-mod jobs;
-mod log;
-mod log_buffer;
-mod mesh;
+mod ipc;
 mod metrics;
 mod models;
-mod nic_speed;
-mod offline_backup;
-mod orders;
-mod path_status;
+mod monitoring;
 mod peers;
-mod pools;
 mod prediction;
-mod recovery;
 mod rollout;
-mod roots;
 mod selector;
 mod settings;
-mod source_sample;
 mod state;
-mod stats;
 mod store;
 mod swarm;
 mod tasks;
-mod traces;
+mod transfers;
 mod tunnels;
 mod util;
-mod validation;
 mod watches;
 
 use std::path::PathBuf;
@@ -58,10 +40,10 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::app::{App, AppParts, NodeFiles};
 use crate::arguments::{Arguments, BackupCommand, Locations};
-use crate::draining::DrainMark;
-use crate::log_buffer::LogBuffer;
-use crate::roots::Roots;
+use crate::monitoring::log_buffer::LogBuffer;
 use crate::settings::{ActiveConfig, Sources};
+use crate::transfers::draining::DrainMark;
+use crate::transfers::roots::Roots;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
@@ -69,7 +51,7 @@ fn main() -> ExitCode {
         return run_backup_command(command, &arguments);
     }
     if !arguments.validate {
-        dwcp_log::report_panics(log::COMPONENT);
+        dwcp_log::report_panics(monitoring::log::COMPONENT);
         // SIGHUP stays pending until `serve` handles it. Blocking a valid signal cannot fail.
         let _blocked = SigSet::from(Signal::SIGHUP).thread_block();
     }
@@ -82,7 +64,7 @@ fn main() -> ExitCode {
             return Err(ExitCode::from(EXIT_CONFIG));
         }
         dwcp_log::report_error(
-            log::COMPONENT,
+            monitoring::log::COMPONENT,
             "invalid configuration",
             &[("error", &diagnostics.to_string())],
         );
@@ -102,18 +84,22 @@ fn main() -> ExitCode {
         return downgrade(&arguments, &settings.config.state, schema);
     }
     let log_buffer = Arc::new(LogBuffer::new(SystemTime::now().into()));
-    let level = log::start(settings.config.monitoring.log_level, Arc::clone(&log_buffer));
+    let level = monitoring::log::start(settings.config.monitoring.log_level, Arc::clone(&log_buffer));
     match run(&arguments, ActiveConfig::new(settings, sources, level), log_buffer) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            dwcp_log::report_error(log::COMPONENT, "cannot run", &[("error", &format!("{error:#}"))]);
+            dwcp_log::report_error(
+                monitoring::log::COMPONENT,
+                "cannot run",
+                &[("error", &format!("{error:#}"))],
+            );
             ExitCode::FAILURE
         }
     }
 }
 
 fn run_backup_command(command: BackupCommand, arguments: &Arguments) -> ExitCode {
-    let output = offline_backup::take(command, &arguments.state_dir)
+    let output = store::offline_backup::take(command, &arguments.state_dir)
         .and_then(|report| serde_json::to_string(&report).map_err(anyhow::Error::from));
     match output {
         Ok(report) => {
@@ -168,14 +154,14 @@ fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) 
     resume_previous_run(&app);
     tracing::info!(component = "control", version = env!("CARGO_PKG_VERSION"), "control started");
     let ipc_thread =
-        tasks::ipc::start(Arc::clone(&app), locations.dataplane_socket.clone()).context("IPC thread")?;
+        ipc::start(Arc::clone(&app), locations.dataplane_socket.clone()).context("IPC thread")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("runtime")?;
     let result = runtime.block_on(serve(&app, &locations));
     if result.is_ok() {
         app.files.drain_mark.set(false);
     }
     app.ipc.stop();
-    tasks::prediction::save(&app);
+    prediction::tasks::save(&app);
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     if ipc_thread.join().is_err() {
         tracing::error!(component = "link", "IPC thread panicked");

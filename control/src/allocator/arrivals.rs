@@ -1,7 +1,7 @@
 //! Formats the node's past sends as training data.
 use dwcp_api::{Direction, Timestamp};
 
-use crate::jobs::JobRecord;
+use crate::transfers::jobs::JobRecord;
 
 /// The number of most recent jobs that are read for training.
 pub(crate) const ARRIVALS_MAX: u16 = 10_000;

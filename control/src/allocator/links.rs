@@ -6,7 +6,7 @@ use dwcp_learn::allocator::steering::Steering;
 use dwcp_learn::allocator::{Deadline, FLOOR_SHARE, Forecast, Job, LinkCapacity, Path, Priority, Queue};
 
 use super::claims::as_limit;
-use crate::jobs::Outgoing;
+use crate::transfers::jobs::Outgoing;
 use crate::util::{Now, week_time};
 
 /// A forecast in bytes per second, before any configured limit.

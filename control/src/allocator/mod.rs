@@ -1,6 +1,6 @@
 //! The node's scheduler. It divides the uplink and the downlink among all claims by deadline and priority, and judges
 //! deadlines. The rules are in `dwcp_learn::allocator`; this module feeds them with the node's jobs, limits and
-//! forecasts. `tasks::allocator` owns the [`Planner`], and publishes its results in [`Allocator`].
+//! forecasts. [`tasks`] owns the [`Planner`], and publishes its results in [`Allocator`].
 mod arbiter;
 mod arrivals;
 mod claims;
@@ -9,10 +9,12 @@ mod links;
 mod node;
 #[cfg(test)]
 mod node_tests;
+pub(crate) mod operations;
 mod outlook;
 mod planner;
 mod recorder;
 mod statements;
+pub(crate) mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
 mod verdict;

@@ -9,7 +9,7 @@ use dwcp_learn::allocator::{Deadline, Priority};
 
 use super::tests::{at, job};
 use super::*;
-use crate::jobs::{Outgoing, Outlook};
+use crate::transfers::jobs::{Outgoing, Outlook};
 
 /// A node whose links carry 1 MB/s.
 #[derive(Default)]

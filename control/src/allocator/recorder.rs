@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dwcp_learn::allocator::{History, PastJob, Queue};
 
-use crate::jobs::Outgoing;
+use crate::transfers::jobs::Outgoing;
 
 /// The current hour. Hours do not overlap, so their scores are independent.
 #[derive(Default)]

@@ -64,7 +64,7 @@ impl IpcSignals {
     }
 
     /// Makes or withdraws a request to kill the attached dataplane.
-    pub(super) fn set_kill_request(&self, wants_kill: bool) {
+    pub(crate) fn set_kill_request(&self, wants_kill: bool) {
         self.wants_kill.store(wants_kill, Ordering::Release);
         self.wake();
     }
@@ -74,7 +74,7 @@ impl IpcSignals {
         self.wants_kill.swap(false, Ordering::AcqRel)
     }
 
-    pub(super) fn request_reattach(&self) {
+    pub(crate) fn request_reattach(&self) {
         self.wants_reattach.store(true, Ordering::Release);
         self.wake();
     }

@@ -10,17 +10,10 @@
 //! 3. The lock of any other part. Code that holds one takes no other lock of `App`. The exception is gossip, which
 //!    reads the cluster member's status under its lock.
 //! 4. The log buffer, because code may log under any lock.
-mod attachments;
 mod baselines;
-mod configuration;
-mod health;
 mod ipc_signals;
 mod listeners;
-mod membership;
-mod persist;
 mod pings;
-mod placement;
-mod rollout;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -32,45 +25,44 @@ use dwcp_sys::doorbell::Doorbell;
 
 use crate::allocator::Allocator;
 use crate::auth::tokens::Keyring;
-use crate::deadlines::Deadlines;
-use crate::draining::DrainMark;
-use crate::gossip::Gossip;
+use crate::cluster::gossip::Gossip;
+use crate::cluster::mesh::ActiveMesh;
+use crate::fleet::state::deadlines::Deadlines;
+use crate::fleet::state::orders::Orders;
+use crate::fleet::state::pools::Pools;
 use crate::health::HealthCache;
-use crate::history::RecentRates;
+use crate::health::validation::Validator;
 use crate::hooks::Arrivals;
-use crate::log_buffer::LogBuffer;
-use crate::mesh::ActiveMesh;
 use crate::models::Models;
-use crate::nic_speed::NicSpeeds;
-use crate::orders::Orders;
-use crate::pools::Pools;
+use crate::monitoring::history::RecentRates;
+use crate::monitoring::log_buffer::LogBuffer;
+use crate::monitoring::nic_speed::NicSpeeds;
+use crate::monitoring::stats::{HostLimits, HttpStats};
+use crate::monitoring::traces::Traces;
 use crate::prediction::Predictions;
 use crate::rollout::Rollouts;
-use crate::roots::Roots;
 use crate::selector::Selector;
 use crate::settings::ActiveConfig;
 use crate::state::NodeState;
-use crate::stats::{HostLimits, HttpStats};
 use crate::store::{LastBackup, Recovered, Store, StoreError};
 use crate::swarm::Swarms;
-use crate::traces::Traces;
+use crate::transfers::draining::DrainMark;
+use crate::transfers::roots::Roots;
 use crate::tunnels::Tunnels;
 use crate::util::{Now, lock, unix_ms};
-use crate::validation::Validator;
 use crate::watches::Watches;
 use baselines::PendingBaselineLists;
 use ipc_signals::IpcSignals;
 use listeners::ListenerStatus;
 pub(crate) use listeners::MetricsListener;
 use pings::PendingPings;
-pub(crate) use rollout::RolloutError;
 
 /// The shared state of the process.
 pub(crate) struct App {
     pub(crate) node_id: String,
     pub(crate) files: NodeFiles,
     pub(crate) config: ActiveConfig,
-    mesh: ActiveMesh,
+    pub(crate) mesh: ActiveMesh,
     pub(crate) store: Store,
     pub(crate) ipc: IpcSignals,
     pub(crate) pings: PendingPings,
@@ -169,7 +161,7 @@ impl App {
             sampler_wake: tokio::sync::Notify::new(),
             log_buffer,
             cluster: Cluster::new(&files.state_dir, dwcp_cluster::Timeouts::of(&settings.config))
-                .with_audience(crate::fleet::audience::audience),
+                .with_audience(crate::fleet::state::audience::audience),
             validator: Validator::default(),
             gossip: Gossip::default(),
             deadlines: Deadlines::default(),
@@ -193,7 +185,7 @@ impl App {
         let state_dir = state_dir.to_owned();
         Arc::new(Self::new(AppParts {
             files: NodeFiles { state_dir, store: file, drain_mark: DrainMark::default(), roots: None },
-            config: ActiveConfig::new(settings, sources, crate::log::detached_handle()),
+            config: ActiveConfig::new(settings, sources, crate::monitoring::log::detached_handle()),
             log_buffer: Arc::new(LogBuffer::new(std::time::SystemTime::UNIX_EPOCH.into())),
             store,
             recovered,

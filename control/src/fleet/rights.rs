@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use dwcp_config::{Access, Export, MemberSelector};
 
-use crate::mesh::{Member, Mesh};
+use crate::cluster::mesh::{Member, Mesh};
 use crate::util::clean;
 
 /// What an order does with a path.

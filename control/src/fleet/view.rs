@@ -9,7 +9,7 @@ use dwcp_cluster::{LocalMember, RosterMember};
 
 use super::{deadlines, orders, placement};
 use crate::app::App;
-use crate::gossip::facts::SILENT_AFTER;
+use crate::cluster::gossip::facts::SILENT_AFTER;
 
 /// The fleet as this node sees it. It may verify signatures, so call it on a blocking thread.
 pub(crate) fn fleet(app: &App, local: &LocalMember) -> FleetView {

@@ -8,11 +8,11 @@ use dwcp_config::Config;
 use dwcp_learn::model::Component as Learned;
 use dwcp_policy::{Component, Overall, RecoveryState, Report};
 
-use crate::gossip::GossipHealth;
+use crate::cluster::gossip::GossipHealth;
 use crate::models::Models;
-use crate::recovery::Recoverable;
+use crate::monitoring::stats::monotonic_ns;
 use crate::state::NodeState;
-use crate::stats::monotonic_ns;
+use crate::state::recovery::Recoverable;
 use crate::util::{FromPolicy, Now, ToPolicy};
 
 /// What triggered a health check.

@@ -1,7 +1,10 @@
 //! Node health. `App::check_health` evaluates and renders it once a second and after changes, and HTTP serves the
 //! cached result. The rules are in `dwcp_policy`.
 mod evaluate;
+pub(crate) mod operations;
 mod response;
+pub(crate) mod routes;
+pub(crate) mod validation;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

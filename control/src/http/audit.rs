@@ -19,30 +19,30 @@ use crate::auth::api_keys::AuditRecord;
 struct Detail(String);
 
 /// Attaches an audit detail to a response. It must not contain keys, tokens or other secrets.
-pub(super) fn changed(mut response: Response, detail: impl Into<String>) -> Response {
+pub(crate) fn changed(mut response: Response, detail: impl Into<String>) -> Response {
     response.extensions_mut().insert(Detail(detail.into()));
     response
 }
 
 /// Formats configuration keys with their old and new values.
-pub(super) fn keys(changes: &[KeyChange]) -> String {
+pub(crate) fn keys(changes: &[KeyChange]) -> String {
     let one = |change: &KeyChange| format!("{}: {} -> {}", change.key, change.from, change.to);
     changes.iter().map(one).collect::<Vec<_>>().join("; ")
 }
 
 /// A mutating request.
-pub(super) struct AuditedRequest<'a> {
-    pub(super) kind: PeerKind,
-    pub(super) caller: Option<Caller>,
-    pub(super) method: &'a Method,
-    pub(super) path: &'a str,
+pub(crate) struct AuditedRequest<'a> {
+    pub(crate) kind: PeerKind,
+    pub(crate) caller: Option<Caller>,
+    pub(crate) method: &'a Method,
+    pub(crate) path: &'a str,
     /// Empty if there is no query string.
-    pub(super) query: &'a str,
-    pub(super) id: &'a str,
+    pub(crate) query: &'a str,
+    pub(crate) id: &'a str,
 }
 
 /// Records a request and its status in the log and, durably, in the store.
-pub(super) fn note(app: &Arc<App>, request: AuditedRequest<'_>, response: &mut Response) {
+pub(crate) fn note(app: &Arc<App>, request: AuditedRequest<'_>, response: &mut Response) {
     let caller = request.caller.unwrap_or_else(|| Caller::anonymous(format!("{:?}", request.kind)));
     let attached = response.extensions_mut().remove::<Detail>();
     let detail = attached.map_or_else(|| request.query.to_owned(), |detail| detail.0);
@@ -79,7 +79,7 @@ fn sanitize(text: &str, chars_max: usize) -> String {
 #[utoipa::path(get, path = paths::AUDIT, tag = "access", params(AuditQuery),
     responses((status = 200, body = AuditList), (status = 400, body = Problem), (status = 403, body = Problem),
         (status = 507, body = Problem)))]
-pub(super) async fn audit(
+pub(crate) async fn audit(
     State(app): State<Arc<App>>,
     query: Result<Query<AuditQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
@@ -94,7 +94,8 @@ pub(super) async fn audit(
         Some(Err(_)) => return Err(ApiError::invalid("cursor must be the next_cursor of another page")),
     };
     // Fetch one extra record to detect whether another page follows.
-    let mut records = app.store.audited(below, limit + 1).await.map_err(super::auth::not_stored)?;
+    let mut records =
+        app.store.audited(below, limit + 1).await.map_err(crate::auth::routes::api_keys::not_stored)?;
     let has_more = records.len() > usize::from(limit);
     records.truncate(usize::from(limit));
     let next_cursor = records.last().filter(|_| has_more).map(|last| last.number.to_string());

@@ -39,15 +39,15 @@ pub(crate) enum PeerKind {
 
 /// The names in a verified client certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct CertificateNames {
+pub(crate) struct CertificateNames {
     /// Set only if the subject has exactly one common name.
-    pub(super) common_name: Option<String>,
-    pub(super) dns_names: Vec<String>,
+    pub(crate) common_name: Option<String>,
+    pub(crate) dns_names: Vec<String>,
 }
 
 impl CertificateNames {
     /// Extracts the names from a verified certificate, skipping those that cannot be parsed.
-    pub(super) fn of(certificate: &[u8]) -> Option<Arc<Self>> {
+    pub(crate) fn of(certificate: &[u8]) -> Option<Arc<Self>> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
         let mut names = parsed.subject().iter_common_name();
         let first = names.next().and_then(|name| name.as_str().ok()).map(str::to_owned);
@@ -64,7 +64,7 @@ impl CertificateNames {
 
 /// How the caller was authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AuthMethod {
+pub(crate) enum AuthMethod {
     /// As a user of this host.
     Local,
     ApiKey,
@@ -76,19 +76,19 @@ pub(super) enum AuthMethod {
 
 /// The identity of a caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Caller {
+pub(crate) struct Caller {
     /// For the audit log.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// The rate limiter's key.
-    pub(super) client: String,
-    pub(super) auth_method: AuthMethod,
-    pub(super) role: Option<Role>,
+    pub(crate) client: String,
+    pub(crate) auth_method: AuthMethod,
+    pub(crate) role: Option<Role>,
     /// Why authentication failed, if there is a more specific reason than missing credentials.
-    pub(super) why: Option<String>,
+    pub(crate) why: Option<String>,
 }
 
 impl Caller {
-    pub(super) fn anonymous(name: impl Into<String>) -> Self {
+    pub(crate) fn anonymous(name: impl Into<String>) -> Self {
         let name = name.into();
         Self { client: name.clone(), name, auth_method: AuthMethod::Nothing, role: None, why: None }
     }
@@ -103,7 +103,7 @@ impl Caller {
 }
 
 /// Determines the caller's name and role.
-pub(super) fn identify(
+pub(crate) fn identify(
     app: &App,
     kind: PeerKind,
     client_certificate: Option<&CertificateNames>,

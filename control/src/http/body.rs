@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use super::problem::ApiError;
 
 /// Parses the body as JSON. `what` names the expected content in error messages.
-pub(super) async fn read_json<T: DeserializeOwned>(
+pub(crate) async fn read_json<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: Body,
     what: &str,
@@ -16,7 +16,7 @@ pub(super) async fn read_json<T: DeserializeOwned>(
 }
 
 /// Like [`read_json`], for a route with its own limit.
-pub(super) async fn read_json_up_to<T: DeserializeOwned>(
+pub(crate) async fn read_json_up_to<T: DeserializeOwned>(
     bytes_max: usize,
     headers: &HeaderMap,
     body: Body,

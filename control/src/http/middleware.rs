@@ -28,11 +28,11 @@ struct RequestInfo<'a> {
 
 /// Marks requests to the dedicated metrics listener, which serves only this path.
 #[derive(Debug, Clone)]
-pub(super) struct MetricsOnly(pub(super) Arc<str>);
+pub(crate) struct MetricsOnly(pub(crate) Arc<str>);
 
 /// Wraps every handler. Mutating requests run in their own task, so that they complete and are audited even if the
 /// client disconnects and hyper drops the future.
-pub(super) async fn guard(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
+pub(crate) async fn guard(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     if !is_change(request.method()) {
         return handle_request(app, request, next).await;
     }
@@ -175,14 +175,14 @@ fn limit(app: &App, kind: PeerKind, caller: &Caller) -> Result<(), ApiError> {
 }
 
 /// The rate-limiting key of an address. IPv6 uses the /64, because one site controls all of it.
-pub(super) fn network(ip: IpAddr) -> String {
+pub(crate) fn network(ip: IpAddr) -> String {
     match ip {
         IpAddr::V4(ip) => ip.to_string(),
         IpAddr::V6(ip) => format!("{}/64", std::net::Ipv6Addr::from(u128::from(ip) >> 64 << 64)),
     }
 }
 
-pub(super) fn refuse(detail: &str) -> Result<(), ApiError> {
+pub(crate) fn refuse(detail: &str) -> Result<(), ApiError> {
     Err(ApiError::new(StatusCode::FORBIDDEN, Problem::PERMISSION, "Not permitted", detail))
 }
 
@@ -262,7 +262,7 @@ fn timeout_of(path: &str) -> Duration {
 }
 
 /// Whether the path needs no authentication.
-pub(super) fn is_public(path: &str) -> bool {
+pub(crate) fn is_public(path: &str) -> bool {
     let fixed = [
         paths::HEALTH,
         paths::READY,

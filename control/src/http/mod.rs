@@ -1,47 +1,17 @@
 //! The HTTP API: listeners, routes and limits. Handlers read the shared state and request changes through the app; none
 //! blocks on the dataplane.
-mod attachments;
-mod audit;
-mod auth;
-mod authn;
-mod backup;
-mod baselines;
-mod body;
-mod breakers;
-mod certificates;
-mod cluster;
-mod config;
+pub(crate) mod audit;
+pub(crate) mod authn;
+pub(crate) mod body;
 mod connection;
 mod connection_limits;
-mod deadlines;
-mod ebpf;
-mod events;
-mod fleet;
-mod history;
-mod incoming;
-mod invitations;
-mod latency;
 mod listeners;
-mod middleware;
-mod models;
+pub(crate) mod middleware;
 mod node;
 mod openapi;
-mod peers_exports;
-mod ping;
-mod prediction;
-mod probes;
-mod problem;
-mod rdma;
-mod rollout;
-mod roster;
-mod selector;
-mod status;
+pub(crate) mod problem;
+pub(crate) mod status;
 mod tls;
-mod tokens;
-mod transfers;
-mod tunnels;
-mod validation;
-mod watches;
 
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -131,7 +101,9 @@ fn start_metrics(app: &Arc<App>, locations: &Locations) {
     match result {
         Ok(listener) => {
             let path = monitoring.metrics_path.clone();
-            let routes = Router::new().route(&path, get(probes::metrics)).with_state(Arc::clone(app));
+            let routes = Router::new()
+                .route(&path, get(crate::health::routes::probes::metrics))
+                .with_state(Arc::clone(app));
             let only = middleware::MetricsOnly(path.into());
             let routes = with_fallbacks(routes, app).layer(Extension(only));
             tokio::spawn(connection::serve_tcp(listener, routes, Arc::clone(app)));
@@ -160,8 +132,8 @@ async fn start_selector(app: &Arc<App>) {
         );
     }
     let routes = Router::new()
-        .route(paths::HEALTH, get(selector::health))
-        .route(paths::COMPRESSION_SELECT, post(selector::select_codec));
+        .route(paths::HEALTH, get(crate::selector::routes::health))
+        .route(paths::COMPRESSION_SELECT, post(crate::selector::routes::select_codec));
     let (routes, app) = (with_fallbacks(routes.with_state(Arc::clone(app)), app), Arc::clone(app));
     tokio::spawn(async move { connection::serve_tcp(endpoint.wait(listener).await, routes, app).await });
 }
@@ -170,13 +142,13 @@ async fn start_selector(app: &Arc<App>) {
 fn router(app: &Arc<App>) -> Router {
     let mut router = Router::from(documented());
     for alias in paths::READY_ALIASES {
-        router = router.route(alias, get(probes::ready));
+        router = router.route(alias, get(crate::health::routes::probes::ready));
     }
     for alias in paths::LIVE_ALIASES {
-        router = router.route(alias, get(probes::live));
+        router = router.route(alias, get(crate::health::routes::probes::live));
     }
     if app.settings().config.monitoring.prometheus_enabled {
-        router = router.route(paths::METRICS, get(probes::metrics));
+        router = router.route(paths::METRICS, get(crate::health::routes::probes::metrics));
     }
     with_fallbacks(router.with_state(Arc::clone(app)), app)
 }
@@ -186,113 +158,31 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(status::index))
         .routes(routes!(status::version))
         .routes(routes!(openapi::description))
-        .routes(routes!(probes::health))
-        .routes(routes!(probes::ready))
-        .routes(routes!(probes::live))
         .routes(routes!(status::status))
         .routes(routes!(status::stats))
         .routes(routes!(status::peers))
-        .routes(routes!(ebpf::flows))
-        .routes(routes!(ebpf::kernel))
-        .routes(routes!(rdma::transport))
-        .routes(routes!(latency::latency))
-        .routes(routes!(ping::ping))
-        .routes(routes!(history::performance))
-        .routes(routes!(history::allocations))
-        .routes(routes!(history::rates))
-        .routes(routes!(fleet::view::show))
         .routes(routes!(node::components))
         .routes(routes!(node::compression))
-        .routes(routes!(deadlines::stats))
-        .routes(routes!(selector::select_codec))
         .routes(routes!(node::stats_of))
-        .routes(routes!(prediction::traces))
-        .routes(routes!(baselines::list, baselines::prune))
-        .routes(routes!(models::list, models::import))
-        .routes(routes!(models::export))
-        .routes(routes!(models::promote))
-        .routes(routes!(models::roll_back))
-        .routes(routes!(models::retrain))
-        .routes(routes!(models::job))
-        .routes(routes!(rollout::rollout_status, rollout::set_percentage))
-        .routes(routes!(rollout::start_rollout))
-        .routes(routes!(rollout::pause_rollout))
-        .routes(routes!(rollout::resume_rollout))
-        .routes(routes!(rollout::promote_rollout))
-        .routes(routes!(rollout::roll_back_rollout))
-        .routes(routes!(rollout::rollout_report))
         .routes(routes!(node::drain_status, node::drain, node::undrain))
         .routes(routes!(node::events))
         .routes(routes!(node::logs))
-        .routes(routes!(config::show, config::patch))
-        .routes(routes!(config::effective))
-        .routes(routes!(config::amst))
-        .routes(routes!(config::hde))
-        .routes(routes!(config::validate))
-        .routes(routes!(config::reload))
-        .routes(routes!(config::mode, config::set_mode))
-        .routes(routes!(peers_exports::set_peer, peers_exports::remove_peer))
-        .routes(routes!(peers_exports::set_export, peers_exports::remove_export))
-        .routes(routes!(transfers::list, transfers::create))
-        .routes(routes!(transfers::show, transfers::cancel, transfers::change))
-        .routes(routes!(attachments::report))
-        .routes(routes!(watches::list, watches::create))
-        .routes(routes!(watches::remove))
-        .routes(routes!(deadlines::quote))
-        .routes(routes!(transfers::pause))
-        .routes(routes!(transfers::resume))
-        .routes(routes!(events::follow))
-        .routes(routes!(incoming::list))
-        .routes(routes!(incoming::show))
-        .routes(routes!(fleet::orders::list, fleet::orders::create))
-        .routes(routes!(fleet::orders::show, fleet::orders::change, fleet::orders::cancel))
-        .routes(routes!(fleet::orders::withdraw))
-        .routes(routes!(fleet::orders::retry))
-        .routes(routes!(fleet::orders::revert))
-        .routes(routes!(fleet::orders::follow))
-        .routes(routes!(fleet::deadlines::quote))
-        .routes(routes!(fleet::deadlines::explain))
-        .routes(routes!(fleet::placement::list, fleet::placement::store))
-        .routes(routes!(fleet::placement::show))
-        .routes(routes!(fleet::placement::fetch))
-        .routes(routes!(fleet::placement::change))
-        .routes(routes!(fleet::placement::remove))
-        .routes(routes!(fleet::placement::verify))
-        .routes(routes!(fleet::placement::pools))
-        .routes(routes!(fleet::placement::rescan))
-        .routes(routes!(fleet::placement::evacuate, fleet::placement::cancel_evacuation))
-        .routes(routes!(fleet::placement::rebalance))
-        .routes(routes!(tunnels::list, tunnels::add, tunnels::remove))
-        .routes(routes!(breakers::list))
-        .routes(routes!(breakers::state))
-        .routes(routes!(breakers::reset))
-        .routes(routes!(backup::backup))
-        .routes(routes!(backup::restore))
-        .routes(routes!(auth::list, auth::create))
-        .routes(routes!(auth::revoke))
-        .routes(routes!(certificates::list))
-        .routes(routes!(tokens::issue))
-        .routes(routes!(tokens::keys, tokens::rotate))
         .routes(routes!(audit::audit))
-        .routes(routes!(validation::validate))
-        .routes(routes!(validation::installation))
-        .routes(routes!(validation::store))
-        .routes(routes!(cluster::init))
-        .routes(routes!(cluster::list, cluster::join, cluster::leave))
-        .routes(routes!(cluster::token))
-        .routes(routes!(roster::roster, invitations::enter))
-        .routes(routes!(roster::change_member))
-        .routes(routes!(roster::remove_member))
-        .routes(routes!(roster::change_role))
-        .routes(routes!(roster::set_owner_key))
-        .routes(routes!(roster::purge))
-        .routes(routes!(invitations::invite))
-        .routes(routes!(invitations::contact))
-        .routes(routes!(invitations::admit))
-        .routes(routes!(cluster::state))
-        .routes(routes!(cluster::read_value, cluster::put_value, cluster::delete_value))
-        .routes(routes!(cluster::consensus, cluster::change_consensus))
-        .routes(routes!(cluster::suspects))
+        .merge(crate::auth::routes::router())
+        .merge(crate::cluster::routes::router())
+        .merge(crate::fleet::routes::router())
+        .merge(crate::health::routes::router())
+        .merge(crate::models::routes::router())
+        .merge(crate::monitoring::routes::router())
+        .merge(crate::peers::routes::router())
+        .merge(crate::prediction::routes::router())
+        .merge(crate::rollout::routes::router())
+        .merge(crate::selector::routes::router())
+        .merge(crate::settings::routes::router())
+        .merge(crate::store::routes::router())
+        .merge(crate::transfers::routes::router())
+        .merge(crate::tunnels::routes::router())
+        .merge(crate::watches::routes::router())
 }
 
 fn with_fallbacks(router: Router, app: &Arc<App>) -> Router {
@@ -303,7 +193,7 @@ fn with_fallbacks(router: Router, app: &Arc<App>) -> Router {
 }
 
 /// Runs blocking work, such as an fsync, off the thread that serves requests.
-async fn run_blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, problem::ApiError> {
     let done = tokio::task::spawn_blocking(work).await;

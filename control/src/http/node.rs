@@ -18,13 +18,13 @@ use super::problem::ApiError;
 use super::status::json;
 use crate::app::App;
 use crate::health::Round;
-use crate::log_buffer::Buffer;
+use crate::monitoring::log_buffer::Buffer;
+use crate::monitoring::stats::DataplaneStats;
 use crate::state::ActiveCounts;
-use crate::stats::DataplaneStats;
 
 /// Lists the six components and their health.
 #[utoipa::path(get, path = paths::COMPONENTS, tag = "node", responses((status = 200, body = ComponentList)))]
-pub(super) async fn components(State(app): State<Arc<App>>) -> Response {
+pub(crate) async fn components(State(app): State<Arc<App>>) -> Response {
     let health = app.health.latest().health.components.clone();
     let one = |(component, name, function): &(Component, &str, &str)| {
         let ComponentHealth { status, detail } = of_component(&health, *component);
@@ -54,7 +54,7 @@ fn of_component(health: &Components, component: Component) -> ComponentHealth {
 
 /// Returns compression and delta encoding statistics.
 #[utoipa::path(get, path = paths::HDE_STATS, tag = "node", responses((status = 200, body = CompressionStats)))]
-pub(super) async fn compression(State(app): State<Arc<App>>) -> Response {
+pub(crate) async fn compression(State(app): State<Arc<App>>) -> Response {
     let settings = app.settings();
     let state = app.lock();
     let ratio = state.dataplane.rates().compression_ratio();
@@ -100,16 +100,22 @@ fn algorithms(stats: &DataplaneStats) -> BTreeMap<String, AlgorithmStats> {
 #[utoipa::path(get, path = paths::STATS_PATTERN, tag = "node",
     params(("component" = String, Path, description = "`transport`, `compression`, `prediction`, `sync` or `consensus`")),
     responses((status = 200, content_type = "application/json"), (status = 404, body = Problem), (status = 503, body = Problem)))]
-pub(super) async fn stats_of(
+pub(crate) async fn stats_of(
     app: State<Arc<App>>,
     Path(component): Path<String>,
 ) -> Result<Response, ApiError> {
     match component.as_str() {
         "transport" => Ok(super::status::stats(app).await),
         "compression" => Ok(compression(app).await),
-        "prediction" => Ok(super::prediction::stats(&app)),
-        "sync" => super::cluster::state(app).await,
-        "consensus" => super::cluster::consensus(app, Path(super::cluster::GROUP.into())).await,
+        "prediction" => Ok(crate::prediction::routes::stats(&app)),
+        "sync" => crate::cluster::routes::membership::state(app).await,
+        "consensus" => {
+            crate::cluster::routes::membership::consensus(
+                app,
+                Path(crate::cluster::routes::membership::GROUP.into()),
+            )
+            .await
+        }
         _ => {
             let detail =
                 "statistics exist only for transport, compression, prediction, sync, consensus and placement";
@@ -120,14 +126,14 @@ pub(super) async fn stats_of(
 
 /// Returns the drain status.
 #[utoipa::path(get, path = paths::DRAIN, tag = "node", responses((status = 200, body = DrainStatus)))]
-pub(super) async fn drain_status(State(app): State<Arc<App>>) -> Response {
+pub(crate) async fn drain_status(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &drain_response(&app))
 }
 
 /// Starts draining: the node accepts and starts no new transfers, and running ones finish. The drain lasts until it is
 /// cancelled with `DELETE` or control shuts down cleanly.
 #[utoipa::path(post, path = paths::DRAIN, tag = "node", responses((status = 202, body = DrainStatus)))]
-pub(super) async fn drain(State(app): State<Arc<App>>) -> Response {
+pub(crate) async fn drain(State(app): State<Arc<App>>) -> Response {
     set_draining(&app, true);
     json(StatusCode::ACCEPTED, &drain_response(&app))
 }
@@ -136,9 +142,9 @@ pub(super) async fn drain(State(app): State<Arc<App>>) -> Response {
 /// from now on.
 #[utoipa::path(delete, path = paths::DRAIN, tag = "node",
     responses((status = 200, body = DrainStatus), (status = 507, body = Problem)))]
-pub(super) async fn undrain(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
+pub(crate) async fn undrain(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     set_draining(&app, false);
-    let restore_given_up = super::backup::cancel_restore(&app).await?;
+    let restore_given_up = crate::store::routes::cancel_restore(&app).await?;
     Ok(json(StatusCode::OK, &DrainStatus { restore_given_up, ..drain_response(&app) }))
 }
 
@@ -174,7 +180,7 @@ fn drain_response(app: &App) -> DrainStatus {
 /// Lists node events: log records of level info, warn and error.
 #[utoipa::path(get, path = paths::EVENTS, tag = "node", params(EventQuery),
     responses((status = 200, body = EventList), (status = 400, body = Problem)))]
-pub(super) async fn events(
+pub(crate) async fn events(
     State(app): State<Arc<App>>,
     query: Result<Query<EventQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
@@ -185,7 +191,7 @@ pub(super) async fn events(
 /// Lists control's recent log records.
 #[utoipa::path(get, path = paths::LOGS, tag = "node", params(EventQuery),
     responses((status = 200, body = LogLines), (status = 400, body = Problem)))]
-pub(super) async fn logs(
+pub(crate) async fn logs(
     State(app): State<Arc<App>>,
     query: Result<Query<EventQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {

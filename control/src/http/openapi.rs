@@ -21,7 +21,7 @@ pub(super) async fn description() -> Response {
 /// Title, version and tags. Also lists `/metrics`, which is routed conditionally.
 #[derive(utoipa::OpenApi)]
 #[openapi(
-    paths(super::probes::metrics),
+    paths(crate::health::routes::probes::metrics),
     info(title = "DWCP control", description = "HTTP interface of a DWCP node. Errors are RFC 9457 problems.",
         license(name = "Apache-2.0", identifier = "Apache-2.0")),
     tags(

@@ -9,57 +9,57 @@ use super::middleware::MetricsOnly;
 
 /// An error response.
 #[derive(Debug)]
-pub(super) struct ApiError(Box<Problem>, Option<RateLimited>);
+pub(crate) struct ApiError(Box<Problem>, Option<RateLimited>);
 
 /// Details of a rate-limit rejection.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct RateLimited {
+pub(crate) struct RateLimited {
     /// The limit in requests per minute.
-    pub(super) per_minute: u32,
+    pub(crate) per_minute: u32,
     /// Time until the next request is allowed.
-    pub(super) seconds: u64,
+    pub(crate) seconds: u64,
 }
 
 impl ApiError {
-    pub(super) fn new(status: StatusCode, kind: &str, title: &str, detail: impl Into<String>) -> Self {
+    pub(crate) fn new(status: StatusCode, kind: &str, title: &str, detail: impl Into<String>) -> Self {
         Self(Box::new(Problem::new(kind, title, status.as_u16(), detail)), None)
     }
 
     /// 400: the request is malformed.
-    pub(super) fn invalid(detail: impl Into<String>) -> Self {
+    pub(crate) fn invalid(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, Problem::INVALID_REQUEST, "Invalid request", detail)
     }
 
     /// 422: the request is well formed but cannot be carried out.
-    pub(super) fn unprocessable(detail: impl Into<String>) -> Self {
+    pub(crate) fn unprocessable(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::INVALID_REQUEST, "Invalid request", detail)
     }
 
     /// 503: temporarily unavailable.
-    pub(super) fn refused(detail: impl Into<String>) -> Self {
+    pub(crate) fn refused(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, Problem::REFUSED, "Refused", detail)
     }
 
     /// 404: no such transfer.
-    pub(super) fn unknown_transfer(id: &str) -> Self {
+    pub(crate) fn unknown_transfer(id: &str) -> Self {
         let detail = format!("no transfer has the number {id} (`dwcp transfers` lists them)");
         Self::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_TRANSFER, "Unknown transfer", detail)
     }
 
     /// 429: the rate limit is exceeded.
-    pub(super) fn limited(limited: RateLimited) -> Self {
+    pub(crate) fn limited(limited: RateLimited) -> Self {
         let detail = format!("too many requests: retry in {} s (security.rate_limit)", limited.seconds);
         let status = StatusCode::TOO_MANY_REQUESTS;
         let Self(problem, _) = Self::new(status, Problem::RATE_LIMITED, "Too many requests", detail);
         Self(problem, Some(limited))
     }
 
-    pub(super) fn with_errors(mut self, errors: Vec<String>) -> Self {
+    pub(crate) fn with_errors(mut self, errors: Vec<String>) -> Self {
         self.0.errors = errors;
         self
     }
 
-    pub(super) fn with_nearest(mut self, nearest: Option<&str>) -> Self {
+    pub(crate) fn with_nearest(mut self, nearest: Option<&str>) -> Self {
         self.0.nearest = nearest.map(str::to_owned);
         self
     }
@@ -87,7 +87,7 @@ impl IntoResponse for ApiError {
 }
 
 /// Replaces the response body with the problem.
-pub(super) fn render(response: Response, problem: &Problem) -> Response {
+pub(crate) fn render(response: Response, problem: &Problem) -> Response {
     let (mut parts, _) = response.into_parts();
     let mut body = serde_json::to_vec(problem).unwrap_or_else(|_| b"{}".to_vec());
     body.push(b'\n');
@@ -97,7 +97,7 @@ pub(super) fn render(response: Response, problem: &Problem) -> Response {
 }
 
 /// 404: no route matches.
-pub(super) async fn unknown_endpoint(only: Option<Extension<MetricsOnly>>, uri: Uri) -> ApiError {
+pub(crate) async fn unknown_endpoint(only: Option<Extension<MetricsOnly>>, uri: Uri) -> ApiError {
     let unknown = |detail: String| {
         ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown endpoint", detail)
     };
@@ -109,7 +109,7 @@ pub(super) async fn unknown_endpoint(only: Option<Extension<MetricsOnly>>, uri: 
 }
 
 /// 405: the route does not support the method.
-pub(super) async fn unknown_method(method: Method) -> ApiError {
+pub(crate) async fn unknown_method(method: Method) -> ApiError {
     let detail = format!("this endpoint does not support {method}");
     ApiError::new(StatusCode::METHOD_NOT_ALLOWED, Problem::UNKNOWN_ENDPOINT, "Method not allowed", detail)
 }

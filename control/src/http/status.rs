@@ -15,12 +15,12 @@ use dwcp_api::{
 use serde::Serialize;
 
 use crate::app::App;
+use crate::monitoring::stats::pinned;
 use crate::prediction::ForecastLink;
 use crate::state::NodeState;
-use crate::stats::pinned;
 
 /// Builds a JSON response with a trailing newline.
-pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
+pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
     // Our responses have string keys and finite numbers, so serialization cannot fail.
     let mut body = serde_json::to_vec(value).unwrap_or_else(|_| b"{}".to_vec());
     body.push(b'\n');
@@ -32,7 +32,7 @@ pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
 
 /// Returns a summary of the node's status.
 #[utoipa::path(get, path = paths::STATUS, tag = "node", responses((status = 200, body = Status)))]
-pub(super) async fn status(State(app): State<Arc<App>>) -> Response {
+pub(crate) async fn status(State(app): State<Arc<App>>) -> Response {
     let settings = app.settings();
     let config = &settings.config;
     let uptime = app.now().uptime;
@@ -68,7 +68,7 @@ pub(super) async fn status(State(app): State<Arc<App>>) -> Response {
 }
 
 /// Converts the configured mode to the API type.
-pub(super) fn mode_in_use(config: &dwcp_config::Config) -> Mode {
+pub(crate) fn mode_in_use(config: &dwcp_config::Config) -> Mode {
     match config.mode {
         dwcp_config::Mode::Hybrid => Mode::Hybrid,
         dwcp_config::Mode::Datacenter => Mode::Datacenter,
@@ -112,7 +112,7 @@ fn cores(state: &NodeState) -> Vec<CoreStatus> {
 
 /// Returns all dataplane counters.
 #[utoipa::path(get, path = paths::STATS, tag = "node", responses((status = 200, body = Stats)))]
-pub(super) async fn stats(State(app): State<Arc<App>>) -> Response {
+pub(crate) async fn stats(State(app): State<Arc<App>>) -> Response {
     let state = app.lock();
     let stats = state.dataplane.stats().clone();
     drop(state);
@@ -169,7 +169,7 @@ fn classes(node: &NodeStats) -> Vec<BpfClass> {
 
 /// Lists the configured peers.
 #[utoipa::path(get, path = paths::PEERS, tag = "node", responses((status = 200, body = PeerList)))]
-pub(super) async fn peers(State(app): State<Arc<App>>) -> Response {
+pub(crate) async fn peers(State(app): State<Arc<App>>) -> Response {
     let now = app.now();
     let mut state = app.lock();
     let breakers = state.jobs.breakers.peer_stats(now);
@@ -184,13 +184,13 @@ pub(super) async fn peers(State(app): State<Arc<App>>) -> Response {
 
 /// Returns the name and version of the daemon.
 #[utoipa::path(get, path = paths::VERSION, tag = "node", responses((status = 200, content_type = "application/json")))]
-pub(super) async fn version() -> Response {
+pub(crate) async fn version() -> Response {
     json(StatusCode::OK, &serde_json::json!({ "name": "dwcp-control", "version": env!("CARGO_PKG_VERSION") }))
 }
 
 /// Serves a self-contained live status page.
 #[utoipa::path(get, path = "/", tag = "node", responses((status = 200, content_type = "text/html", body = String)))]
-pub(super) async fn index() -> Response {
+pub(crate) async fn index() -> Response {
     let mut response = Html(PAGE).into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(PAGE_POLICY));

@@ -7,8 +7,8 @@ use dwcp_abi::shm::{
 use dwcp_api::FeatureState;
 
 use super::page::{Buckets, Page};
+use crate::monitoring::stats::{DataplaneStats, monotonic_ns, pinned};
 use crate::state::NodeState;
-use crate::stats::{DataplaneStats, monotonic_ns, pinned};
 
 pub(super) fn transport(page: &mut Page, state: &NodeState, is_enabled: bool) {
     let stats = state.dataplane.stats();

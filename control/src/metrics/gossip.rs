@@ -1,6 +1,6 @@
 //! Gossip metrics. A node that does not gossip exports no samples, so no alert fires.
 use super::page::Page;
-use crate::gossip::Gossip;
+use crate::cluster::gossip::Gossip;
 
 /// Writes all gossip families.
 pub(super) fn gossip(page: &mut Page, gossip: &Gossip) {

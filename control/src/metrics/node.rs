@@ -7,10 +7,10 @@ use dwcp_policy::Component;
 
 use super::page::Page;
 use crate::app::App;
+use crate::monitoring::stats::HttpTotals;
+use crate::monitoring::stats::process::{ProcessStats, started_s};
 use crate::settings::Settings;
 use crate::state::NodeState;
-use crate::stats::HttpTotals;
-use crate::stats::process::{ProcessStats, started_s};
 use crate::util::{Now, ToPolicy};
 
 pub(super) fn configuration(page: &mut Page, state: &NodeState, settings: &Settings) {

@@ -2,7 +2,9 @@
 //! what it decided and how both rules scored. Nothing here calls a component, so the lock may be taken under any other.
 mod evidence;
 mod jobs;
+pub(crate) mod routes;
 mod slot;
+pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
 

@@ -6,8 +6,10 @@ mod eta;
 mod files;
 mod link;
 mod progress;
+pub(crate) mod routes;
 mod sampling;
 mod table;
+pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
 

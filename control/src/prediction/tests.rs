@@ -12,7 +12,7 @@ use dwcp_learn::predictor::{Model, SHIPPED};
 use tempfile::TempDir;
 
 use super::*;
-use crate::jobs::{Completion, JobRequest, RunningJob, WireBytes};
+use crate::transfers::jobs::{Completion, JobRequest, RunningJob, WireBytes};
 
 const MB: f64 = 1e6;
 

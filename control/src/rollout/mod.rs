@@ -1,9 +1,12 @@
 //! This node's part in a progressive rollout: its copy of the state, its measurements and its reports. The decisions are
-//! in `dwcp_fleet::rollout`, and `tasks::rollout` drives them.
+//! in `dwcp_fleet::rollout`, and [`tasks`] drives them.
 mod observer;
+pub(crate) mod operations;
 pub(crate) mod report;
+pub(crate) mod routes;
 mod signed;
 mod stored;
+pub(crate) mod tasks;
 pub(crate) mod webhook;
 
 use std::path::{Path, PathBuf};

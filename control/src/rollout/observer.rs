@@ -7,7 +7,7 @@ use dwcp_abi::shm::TraceRecord;
 use dwcp_api::TransferState;
 use dwcp_fleet::rollout::{Baseline, Comparison, StallDetector, Tally, WatchedTransfer};
 
-use crate::jobs::JobRecord;
+use crate::transfers::jobs::JobRecord;
 use crate::util::{Histogram, Now, RecentHistogram};
 
 /// How this node's transfers are assigned to the groups.

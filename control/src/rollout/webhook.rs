@@ -4,7 +4,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use serde_json::Value;
 
-use crate::http_post::{UnexpectedStatus, post_json};
+use crate::util::http_post::{UnexpectedStatus, post_json};
 
 /// Posts `message`, and repeats it while the server asks for that. `webhook` is a URL, or the path of a file with one.
 pub(crate) async fn notify(webhook: &str, message: &Value) -> anyhow::Result<()> {

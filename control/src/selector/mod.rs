@@ -1,6 +1,8 @@
 //! Control's side of the compression selector: the workers' trials and measurements, and the state of the REST service.
-//! The workers make the decisions for transfers; `tasks::ipc::selector` connects them to the model and its gate.
+//! The workers make the decisions for transfers; `ipc::selector` connects them to the model and its gate.
+pub(crate) mod routes;
 pub(crate) mod service;
+pub(crate) mod tasks;
 pub(crate) mod training_log;
 
 use std::collections::VecDeque;

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use dwcp_config::{Applies, Config, Diagnostics, Key};
 
 use super::{Persist, Settings, Sources, StartupConfig};
-use crate::log::{self, LevelHandle};
+use crate::monitoring::log::{self, LevelHandle};
 use crate::util::lock;
 
 /// The configuration that is in effect. `App` passes each change on to the components that use it.

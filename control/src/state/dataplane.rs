@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use dwcp_abi::shm::WorkerCounter;
 
-use crate::jobs::FinishedCounts;
-use crate::stats::{Attachment, DataplaneStats, Rates, monotonic_ns, process};
+use crate::monitoring::stats::{Attachment, DataplaneStats, Rates, monotonic_ns, process};
+use crate::transfers::jobs::FinishedCounts;
 use crate::util::{Histogram, Now};
 
 /// The attached dataplane, or the last one.

@@ -6,7 +6,7 @@ use dwcp_config::Config;
 
 use super::NodeState;
 use super::dataplane::Process;
-use crate::stats::Attachment;
+use crate::monitoring::stats::Attachment;
 use crate::util::{Now, clean};
 
 impl NodeState {

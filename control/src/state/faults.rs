@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use dwcp_api::{RecentError, Timestamp};
 use dwcp_cluster::ClusterHealth;
 
-use crate::gossip::GossipHealth;
+use crate::cluster::gossip::GossipHealth;
 use crate::store::StoreError;
 use crate::util::unix_ms;
 

@@ -7,18 +7,19 @@ mod dataplane;
 mod events;
 mod faults;
 mod peer_messages;
+pub(crate) mod recovery;
 
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_config::Config;
 
 use crate::auth::RateLimits;
 use crate::auth::api_keys::ApiKeys;
-use crate::history::PendingHistory;
-use crate::incoming::Incoming;
-use crate::jobs::{Jobs, RecoveredJobs};
+use crate::monitoring::history::PendingHistory;
 use crate::peers::Peers;
-use crate::recovery::Recoveries;
+use crate::state::recovery::Recoveries;
 use crate::store::{LastBackup, Recovered, StoreError};
+use crate::transfers::incoming::Incoming;
+use crate::transfers::jobs::{Jobs, RecoveredJobs};
 use crate::tunnels::Tunnels;
 use crate::util::Now;
 use dataplane::Dataplane;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dwcp_abi::ipc::{IncomingUrgency, LocalGrant};
 use dwcp_abi::wire::{RateGrant, Urgency};
 
-use crate::jobs::LEASE;
+use crate::transfers::jobs::LEASE;
 use crate::util::Now;
 
 /// The messages of the last few seconds.

@@ -1,6 +1,6 @@
 //! The history of rate and lane allocations, with one row per change. Part of the store.
 use super::database::{Database, Fault, Row, atomically};
-use crate::history::{Allocation, AllocationLimits, Scope, changes};
+use crate::monitoring::history::{Allocation, AllocationLimits, Scope, changes};
 
 pub(super) const TABLE: &str = "CREATE TABLE allocations (
     number INTEGER PRIMARY KEY AUTOINCREMENT,

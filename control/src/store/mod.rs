@@ -9,9 +9,11 @@ mod id_counter;
 mod in_doubt;
 mod incoming;
 mod jobs;
+pub(crate) mod offline_backup;
 mod open;
 mod performance;
 mod postgres;
+pub(crate) mod routes;
 mod schema;
 mod sqlite;
 #[cfg(test)]
@@ -27,8 +29,8 @@ use dwcp_api::TransferState;
 use tokio::sync::oneshot;
 
 use crate::auth::api_keys::{ApiKey, AuditRecord};
-use crate::history::{Allocation, Horizon, Sample};
-use crate::jobs::JobRecord;
+use crate::monitoring::history::{Allocation, Horizon, Sample};
+use crate::transfers::jobs::JobRecord;
 pub(crate) use backup::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, is_in_use, stage_restore};
 use database::{Database, Fault};
 pub(crate) use downgrade::downgrade;
@@ -159,7 +161,7 @@ pub(crate) struct Recovered {
     pub(crate) unfinished: Vec<JobRecord>,
     /// The first unused job ID.
     pub(crate) next_id: u64,
-    pub(crate) incoming: crate::incoming::RecoveredIncoming,
+    pub(crate) incoming: crate::transfers::incoming::RecoveredIncoming,
     pub(crate) keys: Vec<ApiKey>,
     /// Tunnels that operators added.
     pub(crate) tunnels: Vec<dwcp_config::Tunnel>,
@@ -267,7 +269,7 @@ impl Store {
         width_ms: u64,
     ) -> Result<Vec<Sample>, StoreError> {
         let samples = move |database: &mut dyn Database| performance::between(database, from_ms, until_ms);
-        Ok(crate::history::merge(self.run(samples).await?, width_ms))
+        Ok(crate::monitoring::history::merge(self.run(samples).await?, width_ms))
     }
 
     /// The allocation changes since `from_ms`, newest first.

@@ -2,7 +2,7 @@
 use dwcp_abi::shm::LATENCY_BUCKETS;
 
 use super::database::{Database, Fault, Row, atomically};
-use crate::history::{Sample, merge};
+use crate::monitoring::history::{Sample, merge};
 
 pub(super) const TABLE: &str = "CREATE TABLE performance (
     at_ms INTEGER PRIMARY KEY,

@@ -1,7 +1,10 @@
 //! Small definitions that many modules use. This module imports nothing from the rest of the crate.
+pub(crate) mod affinity;
 mod histogram;
+pub(crate) mod http_post;
 mod policy_types;
 mod sync;
+pub(crate) mod ticks;
 mod time;
 
 pub(crate) use dwcp_job::share::week_time;

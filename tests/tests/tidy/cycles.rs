@@ -2,6 +2,8 @@
 //!
 //! A dependency is a path that leads through the crate root with `crate` or `super`. A name that the root imports
 //! counts as a use of the module that it comes from. Test code and the root's own items are ignored.
+//!
+//! Control keeps each feature in one directory, so some modules of a feature belong to other [layers](LAYERS).
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::tokens::{Token, skip_group, text_at, tokens};
@@ -9,6 +11,10 @@ use crate::{File, holds};
 
 /// For each module, the modules that it uses and the location of the first use.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, String>>;
+
+/// The modules that a feature of control may have, and the top-level module that each of them counts as.
+const LAYERS: [(&str, &str); 4] =
+    [("routes", "http"), ("tasks", "tasks"), ("operations", "app"), ("state", "state")];
 
 /// A source file without its test code.
 struct Source<'a> {
@@ -86,9 +92,14 @@ fn graph<'a>(sources: &[Source<'a>]) -> Graph<'a> {
     }
     let mut graph = Graph::new();
     for source in sources {
-        let Some(&module) = source.module.first() else { continue };
-        for name in names_in_root(source) {
-            if let Some(&used) = owners.get(name.text).filter(|&&used| used != module) {
+        let Some(&top) = source.module.first() else { continue };
+        let has_layers = source.path.starts_with("control/");
+        let layer =
+            |name: &str| LAYERS.iter().find(|layer| has_layers && layer.0 == name).map(|layer| layer.1);
+        let module = source.module.get(1).and_then(|name| layer(name)).unwrap_or(top);
+        for (name, child) in names_in_root(source) {
+            let used = owners.get(name.text).map(|&owner| layer(child).unwrap_or(owner));
+            if let Some(used) = used.filter(|&used| used != module) {
                 let uses = graph.entry(module).or_default();
                 uses.entry(used).or_insert_with(|| format!("{}:{}", source.path, name.line));
             }
@@ -112,8 +123,8 @@ fn add_imports<'a>(root: &[Token<'a>], owners: &mut BTreeMap<&'a str, &'a str>) 
     }
 }
 
-/// The names that a file looks up in the crate root.
-fn names_in_root<'a>(source: &Source<'a>) -> Vec<Token<'a>> {
+/// The names that a file looks up in the crate root, each with the next segment of its path.
+fn names_in_root<'a>(source: &Source<'a>) -> Vec<(Token<'a>, &'a str)> {
     let tokens = &source.tokens[..];
     let (mut names, mut inline_module_ends, mut at) = (Vec::new(), Vec::new(), 0);
     while at < tokens.len() {
@@ -126,26 +137,31 @@ fn names_in_root<'a>(source: &Source<'a>) -> Vec<Token<'a>> {
             at += 2;
         }
         if at > start && (tokens[start].text == "crate" || (at - start) / 2 == depth) {
-            names.extend(first_segments(&tokens[at..]));
+            for path in paths(&tokens[at..]) {
+                let children = if text_at(path, 1) == "::" { paths(&path[2..]) } else { vec![&path[..0]] };
+                names.extend(children.into_iter().map(|child| (path[0], text_at(child, 0))));
+            }
         }
         at = at.max(start + 1);
     }
     names
 }
 
-/// The first segment of a path, or of each path in a `{…}` list.
-fn first_segments<'a>(path: &[Token<'a>]) -> Vec<Token<'a>> {
-    if text_at(path, 0) != "{" {
-        return path.first().copied().into_iter().collect();
+/// The tokens from the start of a path, or from the start of each path in a `{…}` list.
+fn paths<'a, 'b>(tokens: &'b [Token<'a>]) -> Vec<&'b [Token<'a>]> {
+    if text_at(tokens, 0) != "{" {
+        return vec![tokens];
     }
-    let (mut segments, mut at, end) = (Vec::new(), 1, skip_group(path, 0));
+    let end = skip_group(tokens, 0);
+    let mut paths = Vec::new();
+    let mut at = 1;
     while at < end {
-        if matches!(path[at - 1].text, "{" | ",") {
-            segments.push(path[at]);
+        if matches!(tokens[at - 1].text, "{" | ",") {
+            paths.push(&tokens[at..]);
         }
-        at = skip_group(path, at);
+        at = skip_group(tokens, at);
     }
-    segments
+    paths
 }
 
 /// Searches breadth first. Only modules that sort after `start` are visited, so each cycle is reported once.
@@ -213,4 +229,17 @@ fn tests_comments_and_inner_modules_form_no_cycle() {
     ] {
         assert_eq!(check_with(path, code), [""; 0], "{code}");
     }
+}
+
+#[test]
+fn a_feature_of_control_may_use_the_app_only_in_its_layers() {
+    let check_with = |path| {
+        check(&[
+            File::new("control/Cargo.toml", ""),
+            File::new("control/src/app.rs", "use crate::feature::State;"),
+            File::new(path, "use crate::app::App;"),
+        ])
+    };
+    assert_eq!(check_with("control/src/feature/routes.rs"), [""; 0]);
+    assert!(check_with("control/src/feature/table.rs")[0].contains("app -> feature -> app"));
 }

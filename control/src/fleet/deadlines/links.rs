@@ -131,8 +131,8 @@ mod tests {
         config.fleet.downlink = "80Mbps".parse().unwrap();
         config.fleet.uplink = "08:00,8Mbps 18:00,off".parse().unwrap();
         let [uplink, downlink] =
-            limits(&config, NOW_S).map(|limits| ForecastLink { limits, ..ForecastLink::default() });
-        let at = |link: &ForecastLink, at_s: u64| link.lowest_limit(at_s as f64, at_s as f64 + 1.0);
+            limits(&config, NOW_S).map(|limits| AccessLink { limits, ..AccessLink::default() });
+        let at = |link: &AccessLink, at_s: u64| link.lowest_limit(at_s as f64, at_s as f64 + 1.0);
         for at_s in (NOW_S..NOW_S + 6 * 86_400).step_by(1500) {
             let is_day = (8 * 60..18 * 60).contains(&week_time(at_s).minute_of_day);
             assert_eq!(at(&uplink, at_s), if is_day { 1e6 } else { f64::INFINITY });

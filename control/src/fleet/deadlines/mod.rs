@@ -1,5 +1,5 @@
 //! Quotes, promises and ETAs of orders. The rules are in `dwcp_fleet::{calendar, planner, quote}`; this module gives
-//! them the members' links and the orders' progress. `tasks::fleet::deadlines` runs the periodic work.
+//! them the members' links and the orders' progress. `fleet::tasks::deadlines` runs the periodic work.
 mod admission;
 mod describe;
 mod explain;

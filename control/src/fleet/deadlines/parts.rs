@@ -5,8 +5,8 @@ use dwcp_learn::allocator::{Deadline, Priority};
 use super::snapshot::coded;
 use crate::allocator::{OrderPart, PartLoad};
 use crate::app::App;
-use crate::jobs::LEASE;
 use crate::swarm::{PartState, PartStatus};
+use crate::transfers::jobs::LEASE;
 
 /// The parts that the dataplane runs.
 pub(crate) fn running_parts(app: &App) -> Vec<OrderPart> {

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::links::publish_report;
 use super::snapshot::{Snapshot, order_rates};
 use crate::app::App;
-use crate::deadlines::Dated;
+use crate::fleet::state::deadlines::Dated;
 use crate::swarm::ProbeDirection;
 
 /// The name of the service. A request is a [`Request`] in JSON, and the reply is the member's `LinkReport`.

@@ -7,8 +7,8 @@ use dwcp_fleet::planner::{self, Node, PartnerPlan, Reach};
 use dwcp_fleet::quote::Direction;
 
 use crate::app::App;
+use crate::cluster::gossip::facts::SILENT_AFTER;
 use crate::fleet::orders;
-use crate::gossip::facts::SILENT_AFTER;
 
 /// The fleet as this node sees it. It rests on gossip, so it is advice.
 pub(crate) struct Snapshot {

@@ -5,9 +5,9 @@ use dwcp_fleet::order::{Location, Order, OrderId, Role};
 use super::options::part_options;
 use super::versions::{resolve_base, resolve_release};
 use crate::app::App;
+use crate::cluster::mesh::Member;
 use crate::fleet::placement;
 use crate::fleet::rights::{self, Grant, Operation};
-use crate::mesh::Member;
 use crate::swarm::{LocalPath, PartOptions, Release, Stored};
 
 /// The local paths and the options of a part.

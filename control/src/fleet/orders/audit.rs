@@ -12,7 +12,7 @@ pub(crate) fn audit(app: &App, id: Option<OrderId>, author: &str, status: u16, d
         number: 0,
         at_ms: app.now().unix_ms,
         who: format!("member {}", clean(author.as_bytes())),
-        role: crate::incoming::AUDIT_ROLE.to_owned(),
+        role: crate::transfers::incoming::AUDIT_ROLE.to_owned(),
         method: "ORDER".to_owned(),
         path: id.map_or_else(|| paths::ORDERS.to_owned(), paths::order),
         status,

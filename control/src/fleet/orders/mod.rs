@@ -1,5 +1,5 @@
-//! Submits, changes and describes orders. The rules are in `dwcp_fleet::order`, the state is in `crate::orders`, and
-//! `tasks::fleet::orders` runs this node's parts.
+//! Submits, changes and describes orders. The rules are in `dwcp_fleet::order`, the state is in `crate::fleet::state::orders`, and
+//! `fleet::tasks::orders` runs this node's parts.
 mod access;
 mod audit;
 mod change;

@@ -7,8 +7,8 @@ use dwcp_fleet::order::{Ledger, Order, Role};
 
 use super::error::OrderError;
 use crate::app::App;
+use crate::cluster::gossip::facts::SILENT_AFTER;
 use crate::fleet::deadlines;
-use crate::gossip::facts::SILENT_AFTER;
 
 /// Refuses an order if one of its receivers could never connect to a participant that has the data.
 pub(super) async fn check_routes(app: &App, order: &Order) -> Result<(), OrderError> {

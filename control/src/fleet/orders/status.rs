@@ -16,8 +16,8 @@ use super::standing::{is_in_force, standing_notice};
 use super::submit::RANDOM_KEY_PREFIX;
 use super::support::announcers;
 use crate::app::App;
+use crate::cluster::gossip::facts::SILENT_AFTER;
 use crate::fleet::deadlines;
-use crate::gossip::facts::SILENT_AFTER;
 use crate::util::clean;
 
 /// One order, from the records or the archive.

@@ -6,7 +6,7 @@ use dwcp_fleet::placement::{DataSet, Denial, Transfer, View};
 use super::pool::{copy_path, local_pool, own_pool};
 use super::view::{set_of, view};
 use crate::app::App;
-use crate::mesh::Mesh;
+use crate::cluster::mesh::Mesh;
 use crate::swarm::{LocalPath, Stored};
 
 /// Resolves this node's copy for an order of `author`. `id` is `None` while the order is being submitted.

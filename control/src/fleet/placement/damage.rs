@@ -5,7 +5,7 @@ use dwcp_fleet::placement::Damage;
 
 use crate::app::App;
 use crate::fleet::orders::audit;
-use crate::pools::FoundDamage;
+use crate::fleet::state::pools::FoundDamage;
 
 /// Notes the damage that the dataplane has found while it served copies.
 pub(crate) fn note_damage_of_parts(app: &App) {

@@ -12,7 +12,7 @@ use super::view::view;
 use super::witnesses::{Testimony, ask_witnesses, end_inquiry};
 use crate::app::App;
 use crate::fleet::orders::OrderError;
-use crate::pools::Subject;
+use crate::fleet::state::pools::Subject;
 use crate::util::clean;
 
 /// Whether this node may leave.

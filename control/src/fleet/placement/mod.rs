@@ -1,5 +1,5 @@
 //! Stores, fetches, removes and moves data sets. The rules are in `dwcp_fleet::placement`, the state is in
-//! `crate::pools`, and `tasks::fleet::placement` maintains this node's copies. All data moves as orders.
+//! `crate::fleet::state::pools`, and `fleet::tasks::placement` maintains this node's copies. All data moves as orders.
 mod access;
 mod amendments;
 mod calls;

@@ -7,8 +7,8 @@ use dwcp_config::Export;
 use dwcp_fleet::placement::{LocalPool, Names, Rule, hex};
 
 use crate::app::App;
-use crate::mesh::{Member, Mesh};
-use crate::pools::{DiskCopy, Listing};
+use crate::cluster::mesh::{Member, Mesh};
+use crate::fleet::state::pools::{DiskCopy, Listing};
 use crate::swarm::{LocalPath, SwarmError};
 
 /// The export that is this node's pool.

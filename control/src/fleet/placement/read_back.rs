@@ -9,7 +9,7 @@ use super::calls::{Request, call, random_nonce};
 use super::pool::{copy_path, own_pool};
 use super::view::view;
 use crate::app::App;
-use crate::pools::ReadBack;
+use crate::fleet::state::pools::ReadBack;
 use crate::swarm::{DeclaredPart, OrderKey, Origin, PartOptions, PartState, Role, Stored};
 
 /// Checks `pieces` pieces of `holder`'s copy against this node's manifest.

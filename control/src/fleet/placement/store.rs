@@ -17,7 +17,7 @@ use super::view::view;
 use crate::app::App;
 use crate::fleet::orders::{self, OrderError, Submission};
 use crate::fleet::rights::{self, Grant, Operation};
-use crate::pools::Choice;
+use crate::fleet::state::pools::Choice;
 use crate::swarm::LocalPath;
 use crate::util::clean;
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::pool::{admitted, own_pool};
 use crate::app::App;
-use crate::pools::CachedView;
+use crate::fleet::state::pools::CachedView;
 use crate::util::clean;
 
 /// What a member announces about its pool. It is advice: the member checks each new copy itself.

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use super::calls::random_nonce;
 use super::verify::ask;
 use crate::app::App;
-use crate::pools::{Inquiry, Subject};
+use crate::fleet::state::pools::{Inquiry, Subject};
 
 /// One witness's answer about one data set.
 pub(super) struct Testimony {

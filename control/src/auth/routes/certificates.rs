@@ -1,0 +1,24 @@
+//! Route that reports on the HTTPS certificates.
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use dwcp_api::{CertificateList, Problem, paths};
+
+use crate::app::App;
+use crate::auth::certificates::{Files, check_files};
+use crate::http::problem::ApiError;
+use crate::http::status::json;
+
+/// Lists the HTTPS certificates with their expiry dates and any problems.
+#[utoipa::path(get, path = paths::CERTIFICATES, tag = "access",
+    responses((status = 200, body = CertificateList), (status = 403, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
+    let files = Files::of(&app.settings().config.security);
+    let (in_use, now_ms) = (app.listeners.certificates(), app.now().unix_ms);
+    // The files may be on unresponsive storage.
+    let checked = tokio::task::spawn_blocking(move || check_files(&files, &in_use, now_ms)).await;
+    let list = checked.map_err(|_| ApiError::refused("the certificates could not be read; see the log"))?;
+    Ok(json(StatusCode::OK, &list))
+}

@@ -1,0 +1,108 @@
+//! This node's entry into a cluster: the name and addresses that it publishes, and the join itself.
+use std::sync::Arc;
+use std::time::Duration;
+
+use dwcp_api::ClusterNode;
+use dwcp_cluster::{ClusterError, JoinPermit, LocalMember, NodeInfo, address_towards, advertise_address};
+
+use crate::app::App;
+
+impl App {
+    /// This node's advertised name, address and region, from the request and the configuration. `others` are the
+    /// addresses of nodes that must be able to reach it.
+    pub(crate) async fn node_info(
+        &self,
+        node: ClusterNode,
+        others: &[&str],
+    ) -> Result<NodeInfo, ClusterError> {
+        let settings = self.settings();
+        let consensus = &settings.config.consensus;
+        let configured = Some(consensus.address.clone()).filter(|address| !address.is_empty());
+        let address = match node.address.or(configured) {
+            Some(address) => Some(address),
+            None => advertise_address(consensus.listen, others).await.map(|address| address.to_string()),
+        };
+        let address = address.ok_or_else(|| {
+            ClusterError::Impossible(
+                "cannot determine the address at which other members reach this node; specify address (--address \
+                 HOST:PORT) or set consensus.address"
+                    .into(),
+            )
+        })?;
+        let name = node.node_id.unwrap_or_else(|| self.node_id.clone());
+        Ok(NodeInfo { name, address, region: node.region.unwrap_or_default() })
+    }
+
+    /// Joins a cluster. Waits briefly until the member has caught up, so that its roster is complete on return.
+    pub(crate) async fn join_cluster(
+        &self,
+        mut node: ClusterNode,
+        permit: &JoinPermit,
+    ) -> Result<Arc<LocalMember>, ClusterError> {
+        let consensus = self.settings().config.consensus.clone();
+        let contact = permit.contact();
+        // A failed attempt does not use up an invitation, so the node may guess its address.
+        let may_guess = matches!(permit, JoinPermit::Invitation(_));
+        let has_address = node.address.is_some() || !consensus.address.is_empty();
+        if !has_address && self.settings().config.fleet.dial_out {
+            node.address = Some(String::new());
+        } else if !has_address && may_guess && consensus.listen.ip().is_unspecified() {
+            node.address =
+                address_towards(consensus.listen, contact).await.map(|address| address.to_string());
+        }
+        let mut about = self.node_info(node, &[contact]).await?;
+        match self.cluster.join(&about, consensus.listen, permit, &self.data_address(&about.address)).await {
+            // The node is behind NAT or a firewall. An address that the operator has named is meant to work, so its
+            // failure remains an error.
+            Err(ClusterError::NotReachable(reason)) if !has_address && may_guess => {
+                tracing::warn!(component = "acp", reason, "joining as a member that only dials out");
+                about.address.clear();
+                let result =
+                    self.cluster.join(&about, consensus.listen, permit, &self.data_address("")).await;
+                result.map_err(|error| explain_failed_fallback(&reason, error))?;
+            }
+            result => result?,
+        }
+        let local = self.cluster.member()?;
+        let mut roster = local.watch_roster();
+        // The node is a member even if the wait times out.
+        drop(tokio::time::timeout(CATCH_UP_TIMEOUT, roster.wait_for(|roster| roster.is_caught_up)).await);
+        Ok(local)
+    }
+
+    /// The `host:port` at which members reach the dataplane, if they reach control at `cluster_address`. It is empty if
+    /// this node only dials out.
+    pub(crate) fn data_address(&self, cluster_address: &str) -> String {
+        let config = &self.settings().config;
+        if config.fleet.dial_out {
+            return String::new();
+        }
+        if !config.fleet.data_address.is_empty() {
+            return config.fleet.data_address.clone();
+        }
+        if cluster_address.is_empty() {
+            return String::new();
+        }
+        let (data, cluster) = (config.peer_listen.ip(), config.consensus.listen.ip());
+        if !data.is_unspecified() && !cluster.is_unspecified() && data != cluster {
+            return config.peer_listen.to_string();
+        }
+        let host = cluster_address.rsplit_once(':').map_or(cluster_address, |(host, _)| host);
+        format!("{host}:{}", config.peer_listen.port())
+    }
+}
+
+/// Gives both reasons if a node can join neither with its address, because of `reason`, nor without one.
+fn explain_failed_fallback(reason: &str, error: ClusterError) -> ClusterError {
+    let obstacle = match error {
+        // Only release 0.2.0 and earlier try to dial an empty address.
+        ClusterError::NotReachable(_) => "that needs a version after 0.2.0 on every member".to_owned(),
+        ClusterError::Refused(obstacle) => obstacle,
+        other => return other,
+    };
+    ClusterError::NotReachable(format!(
+        "{reason}. The node cannot join without an address either: {obstacle}"
+    ))
+}
+
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,0 +1,208 @@
+//! Routes by which the owner key brings nodes into a cluster: invitations, joins that a member starts, and joins by a
+//! node that holds the key.
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use dwcp_api::client::{Client, Endpoint};
+use dwcp_api::{
+    ClusterAdmission, ClusterAdmissionRequest, ClusterAttributes, ClusterContact, ClusterEntryRequest,
+    ClusterInvitationRequest, ClusterInvitations, ClusterMembers, ClusterNode, ClusterToken, Problem, paths,
+};
+use dwcp_cluster::{Attributes, ClusterError, Invitee, JoinPermit, OwnerKey, Terms};
+use dwcp_config::Identity;
+
+use super::membership::{create, failure, members};
+use super::roster::owner_key;
+use crate::app::App;
+use crate::http::audit::changed;
+use crate::http::body::read_json;
+use crate::http::problem::ApiError;
+use crate::http::status::json;
+
+/// Creates a cluster, or joins one with its owner key instead of an invitation.
+#[utoipa::path(post, path = paths::CLUSTER_ROSTER, tag = "cluster", request_body = ClusterEntryRequest,
+    responses((status = 201, body = ClusterMembers), (status = 400, body = Problem), (status = 409, body = Problem),
+        (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn enter(
+    State(app): State<Arc<App>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let request: ClusterEntryRequest = read_json(&headers, body, "a request to enter a cluster").await?;
+    let attributes = validate(request.attributes)?;
+    let key = request.owner_key.map(|secret| secret.0.parse::<OwnerKey>()).transpose().map_err(failure)?;
+    let (node_id, address, region) = (request.node_id, request.address, Some(attributes.region.clone()));
+    let node = ClusterNode { node_id, address, region };
+    let (local, detail) = match (&request.peer, &key) {
+        (None, _) => (create(&app, node, key.as_ref(), &attributes).await?, format!("created: {attributes}")),
+        (Some(peer), Some(key)) => {
+            let terms = terms(&app, attributes.clone(), LIFETIME_DEFAULT_S);
+            let permit =
+                JoinPermit::Invitation(app.cluster.invite_self(key, peer, terms).await.map_err(failure)?);
+            let local = app.join_cluster(node, &permit).await.map_err(failure)?;
+            (local, format!("admitted by {peer} with the owner key: {attributes}"))
+        }
+        (Some(_), None) => return Err(ApiError::invalid("a join through `peer` needs `owner_key`")),
+    };
+    if let Some(key) = &key {
+        app.cluster.store_membership_proof(key).map_err(failure)?;
+    }
+    Ok(changed(json(StatusCode::CREATED, &members(&local)), detail))
+}
+
+/// Creates invitations. Each admits one node without further approval. It needs the owner key, but no quorum.
+#[utoipa::path(post, path = paths::CLUSTER_INVITATIONS, tag = "cluster", request_body = ClusterInvitationRequest,
+    responses((status = 201, body = ClusterInvitations), (status = 400, body = Problem), (status = 404, body = Problem),
+        (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn invite(
+    State(app): State<Arc<App>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let request: ClusterInvitationRequest = read_json(&headers, body, "a request for invitations").await?;
+    let (count, lifetime_s) =
+        (request.count.unwrap_or(1), request.expires_in_seconds.unwrap_or(LIFETIME_DEFAULT_S));
+    if !(1..=COUNT_MAX).contains(&count) {
+        return Err(ApiError::unprocessable(format!("the count must be from 1 to {COUNT_MAX}")));
+    }
+    if !(1..=LIFETIME_MAX_S).contains(&lifetime_s) {
+        return Err(ApiError::unprocessable("an invitation's lifetime must be from 1 second to 30 days"));
+    }
+    let terms = terms(&app, validate(request.attributes)?, lifetime_s);
+    let local = app.cluster.member().map_err(failure)?;
+    let (key, peer) = (owner_key(&app, request.owner_key.as_ref())?, local.address().unwrap_or_default());
+    let invitation = |_| {
+        let token = local.invite(&key, &terms).map_err(failure)?.to_string();
+        Ok(ClusterToken {
+            schema: ClusterToken::SCHEMA,
+            token,
+            peer: peer.clone(),
+            expires_in_seconds: lifetime_s,
+        })
+    };
+    let invitations = (0..count).map(invitation).collect::<Result<_, ApiError>>()?;
+    let document = ClusterInvitations { schema: ClusterInvitations::SCHEMA, invitations };
+    let detail = format!("{count} invitations for {lifetime_s} s: {}", terms.attributes);
+    Ok(changed(json(StatusCode::CREATED, &document), detail))
+}
+
+/// Returns this node's fingerprint and cluster port, so that a member can invite it.
+#[utoipa::path(get, path = paths::CLUSTER_CONTACT, tag = "cluster",
+    responses((status = 200, body = ClusterContact), (status = 503, body = Problem)))]
+pub(crate) async fn contact(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
+    // The reason would reveal a path to an unauthenticated client.
+    let fingerprint =
+        app.cluster.fingerprint().map_err(|_| ApiError::refused("the node's identity is unusable"))?;
+    let config = &app.settings().config;
+    let listen = config.consensus.listen;
+    let configured = Some(config.consensus.address.clone()).filter(|address| !address.is_empty());
+    let is_alone = matches!(app.cluster.member(), Err(ClusterError::NotMember));
+    let expects_invitation = is_alone && config.fleet.expect.is_some();
+    if expects_invitation {
+        // The port opens up to a second after `fleet.expect` is set, and the caller connects to it next. If it cannot
+        // be opened, the caller's error names it.
+        drop(tokio::time::timeout(LISTEN_TIMEOUT, app.cluster.until_invitable()).await);
+    }
+    let document = ClusterContact {
+        schema: ClusterContact::SCHEMA,
+        identity: Identity(fingerprint).to_string(),
+        port: listen.port(),
+        address: configured.or_else(|| (!listen.ip().is_unspecified()).then(|| listen.to_string())),
+        expects_invitation,
+    };
+    Ok(json(StatusCode::OK, &document))
+}
+
+/// Brings another node into the cluster. It joins by itself if its `fleet.expect` names the owner key; otherwise the
+/// response holds an invitation for it.
+#[utoipa::path(post, path = paths::CLUSTER_ADMISSIONS, tag = "cluster", request_body = ClusterAdmissionRequest,
+    responses((status = 200, body = ClusterAdmission), (status = 400, body = Problem), (status = 404, body = Problem), (status = 409, body = Problem),
+        (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn admit(
+    State(app): State<Arc<App>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let request: ClusterAdmissionRequest = read_json(&headers, body, "an admission").await?;
+    let confirmed =
+        request.identity.map(|text| text.parse::<Identity>()).transpose().map_err(ApiError::invalid)?;
+    let (attributes, name) = (validate(request.attributes)?, request.node_id.unwrap_or_default());
+    let local = app.cluster.member().map_err(failure)?;
+    let key = owner_key(&app, request.owner_key.as_ref())?;
+    let (invitee, expects_invitation) = find_node(&request.address, name).await?;
+    let identity = Identity(invitee.fingerprint);
+    let roster = local.roster();
+    let is_connected = |replica| replica == local.me || local.reached().contains(&replica);
+    if let Some(member) = roster.by_fingerprint(&identity.0).filter(|member| is_connected(member.replica)) {
+        let detail = format!("the node at {} is already the member '{}'", request.address, member.name);
+        return Err(ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Already a member", detail));
+    }
+    let (schema, invitation, reason) = (ClusterAdmission::SCHEMA, None, None);
+    let mut admission =
+        ClusterAdmission { schema, identity: identity.to_string(), joined: false, invitation, reason };
+    let Some(confirmed) = confirmed else {
+        return Ok(changed(json(StatusCode::OK, &admission), format!("looked up {}", request.address)));
+    };
+    if confirmed != identity {
+        let detail =
+            format!("the node at {} has the fingerprint {identity}, not {confirmed}", request.address);
+        return Err(ApiError::unprocessable(detail));
+    }
+    let terms = Terms { node: Some(identity.0), ..terms(&app, attributes, LIFETIME_DEFAULT_S) };
+    let invitation = local.invite(&key, &terms).map_err(failure)?;
+    admission.reason = if expects_invitation {
+        app.cluster.send_invitation(&key, &invitation, &invitee).await.err().map(|error| error.to_string())
+    } else {
+        Some("the node has no fleet.expect, or is already in a cluster".into())
+    };
+    admission.joined = admission.reason.is_none();
+    admission.invitation = (!admission.joined).then(|| invitation.to_string());
+    let result = if admission.joined { "admitted" } else { "invited" };
+    let detail = format!("{result} {identity} at {}: {}", request.address, terms.attributes);
+    Ok(changed(json(StatusCode::OK, &admission), detail))
+}
+
+/// Queries a node's HTTP listener, and returns the node and whether it expects an invitation. The answer is not
+/// authenticated, so the operator must confirm the fingerprint.
+async fn find_node(address: &str, name: String) -> Result<(Invitee, bool), ApiError> {
+    let parts =
+        address.rsplit_once(':').filter(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+    let (host, _) = parts
+        .ok_or_else(|| ApiError::unprocessable("the address must be HOST:PORT, such as 10.0.1.55:8080"))?;
+    let contact = Client::new(Endpoint::Tcp(address.to_owned()), CONTACT_TIMEOUT).cluster_contact().await;
+    let contact = contact.map_err(|error| {
+        ApiError::refused(format!(
+            "cannot query the node at {address}: {error}. The address must be its api.listen, and it must run a newer \
+             version than 0.1.0. Alternatively, create an invitation with `dwcp cluster token`"
+        ))
+    })?;
+    let identity: Identity = contact
+        .identity
+        .parse()
+        .map_err(|_| ApiError::refused(format!("the node at {address} sent an invalid fingerprint")))?;
+    let address = contact.address.unwrap_or_else(|| format!("{host}:{}", contact.port));
+    Ok((Invitee { fingerprint: identity.0, address, name }, contact.expects_invitation))
+}
+
+fn validate(attributes: ClusterAttributes) -> Result<Attributes, ApiError> {
+    let ClusterAttributes { site, region, labels } = attributes;
+    let attributes = Attributes { site, region, labels };
+    attributes.validate().map_err(ApiError::unprocessable)?;
+    Ok(attributes)
+}
+
+pub(crate) fn terms(app: &App, attributes: Attributes, lifetime_s: u64) -> Terms {
+    Terms { attributes, expires_at: app.now().unix_ms / 1000 + lifetime_s, node: None }
+}
+
+/// Bounds the size of a response.
+const COUNT_MAX: u16 = 127;
+pub(crate) const LIFETIME_DEFAULT_S: u64 = 3600;
+const LIFETIME_MAX_S: u64 = 30 * 24 * 3600;
+/// Shorter than the caller's `CONTACT_TIMEOUT`.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(4);
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);

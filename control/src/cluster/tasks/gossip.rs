@@ -1,0 +1,110 @@
+//! The gossip task. It passes messages between the cluster's connections and this node's replica, and publishes this
+//! node's status at every `sync.sync_interval`.
+use std::sync::Arc;
+use std::time::Duration;
+
+use dwcp_abi::shm::WorkerCounter;
+use dwcp_api::NodeReport;
+use dwcp_cluster::LocalMember;
+
+use crate::app::App;
+use crate::cluster::gossip::{GossipState, Publisher, now};
+use crate::monitoring::stats::monotonic_ns;
+
+/// Runs gossip whenever this node is a member and gossip is enabled.
+pub(crate) async fn run(app: Arc<App>) {
+    loop {
+        match app.cluster.member() {
+            Ok(local) if is_enabled(&app, &local) => {
+                participate(&app, &local).await;
+                *app.gossip.lock() = None;
+            }
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// A fleet needs gossip, and has no member of a release that lacks it.
+fn is_enabled(app: &App, local: &LocalMember) -> bool {
+    app.settings().config.sync.enabled || local.roster().is_fleet_enabled
+}
+
+/// Runs until this node leaves the cluster or gossip is disabled.
+async fn participate(app: &Arc<App>, local: &Arc<LocalMember>) {
+    let mut messages = local.subscribe_to_gossip();
+    let Some(gossip) = GossipState::new(local, &app.settings().config.sync) else {
+        // The roster does not include this node yet; a later one will.
+        return tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    let mut due_ns = monotonic_ns();
+    *app.gossip.lock() = Some(gossip);
+    let mut publisher = Publisher::new(&app.files.state_dir);
+    loop {
+        let pause = Duration::from_nanos(due_ns.saturating_sub(monotonic_ns()));
+        tokio::select! {
+            message = messages.recv() => {
+                let Some((from, bytes, _permit)) = message else { return };
+                if let Some(gossip) = app.gossip.lock().as_mut() {
+                    gossip.follow_roster(local.roster());
+                    gossip.handle_message(from, &bytes);
+                }
+            }
+            () = tokio::time::sleep(pause) => {
+                let settings = app.settings();
+                let is_member = app.cluster.member().is_ok_and(|now| Arc::ptr_eq(&now, local));
+                if !is_member || !is_enabled(app, local) {
+                    return;
+                }
+                publisher.list_baselines().await;
+                let (report, bytes_sent) = sample(app);
+                let is_busy = is_busy(app);
+                if let Some(gossip) = app.gossip.lock().as_mut() {
+                    gossip.recover_from_clock_step(now());
+                }
+                app.gossip.write_facts();
+                let mut slot = app.gossip.lock();
+                let Some(gossip) = slot.as_mut() else { return };
+                let mut sync = settings.config.sync.clone();
+                if local.roster().is_fleet_enabled {
+                    sync.sync_interval = sync.sync_interval.min(FLEET_INTERVAL_MAX);
+                }
+                gossip.follow(local, &sync);
+                publisher.publish(gossip, &report, bytes_sent);
+                gossip.handle_timeout();
+                gossip.set_busy(is_busy);
+                gossip.start_star_round(&local.neighbours());
+                due_ns = monotonic_ns() + sync.sync_interval.as_nanos() as u64;
+            }
+        }
+        if let Some(gossip) = app.gossip.lock().as_mut() {
+            gossip.dispatch_outputs(local);
+        }
+    }
+}
+
+/// Whether an order or a rollout depends on how soon this node gets the facts of others.
+fn is_busy(app: &App) -> bool {
+    let has_order = app.orders.ledgers().values().any(|ledger| !ledger.state().is_final());
+    has_order || app.gossip.publishes(crate::rollout::tasks::TOPIC)
+}
+
+/// This node's status, and the dataplane's count of uncompressed bytes sent.
+fn sample(app: &App) -> (NodeReport, u64) {
+    let health = app.health.latest().health.clone();
+    let state = app.lock();
+    let deltas = state.dataplane.stats().deltas();
+    let report = NodeReport {
+        health: health.status,
+        circuit_breaker: health.circuit_breaker,
+        streams: state.dataplane.stats().sum(WorkerCounter::Lanes),
+        transfers: state.jobs.active() as u64,
+        throughput_bytes_per_s: state.dataplane.rates().goodput(),
+        baselines: deltas.baselines,
+        baseline_bytes: deltas.baseline_bytes,
+    };
+    (report, state.dataplane.stats().sum(WorkerCounter::PlainBytesSent))
+}
+
+/// A longer interval would make healthy members look silent.
+const FLEET_INTERVAL_MAX: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);

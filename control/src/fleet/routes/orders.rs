@@ -1,0 +1,336 @@
+//! Routes to submit, list, show, change, cancel, retry, revert and follow orders, and to withdraw from one.
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::Response;
+use axum::response::sse::Event;
+use dwcp_api::{
+    EVENT_FINISHED, EVENT_PROGRESS, Order, OrderAction, OrderChange, OrderList, OrderQuery, Problem, Role,
+    SafeguardedOrderRequest, paths,
+};
+use dwcp_fleet::order::{Intent, OrderId, Terms};
+use tokio::sync::mpsc;
+
+use crate::app::App;
+use crate::fleet::orders::{self, OrderError, Submission, Submitted};
+use crate::http::audit::changed;
+use crate::http::authn::Caller;
+use crate::http::body::read_json;
+use crate::http::problem::ApiError;
+use crate::http::status::json;
+use crate::transfers::routes::jobs::idempotency_key;
+use crate::util::clean;
+
+/// Submits an order with this node as its author. The response follows the participants' checks, the scan of the source
+/// and the cluster's decision. After the problem `urn:dwcp:problem:in-doubt`, the order may still be created: repeat the
+/// request with the same idempotency key.
+#[utoipa::path(post, path = paths::ORDERS, tag = "orders", operation_id = "create_order", request_body = SafeguardedOrderRequest,
+    params(("idempotency-key" = Option<String>, Header, description = "1 to 64 letters, digits, `-`, `_`, `.`: a repeated request with the same key returns the original order \
+     and creates no new one")),
+    responses((status = 201, body = Order), (status = 400, body = Problem), (status = 403, body = Problem),
+        (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
+        (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn create(
+    State(app): State<Arc<App>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let key = idempotency_key(&headers)?;
+    let request: SafeguardedOrderRequest = read_json(&headers, body, "an order").await?;
+    let Submitted { id, is_replay } = submit(&app, &request, key.as_deref()).await?;
+    crate::fleet::deadlines::await_verdict(&app, id).await?;
+    let mut response = json(StatusCode::CREATED, &find(&app, id)?);
+    if let Ok(location) = HeaderValue::from_str(&paths::order(id)) {
+        response.headers_mut().insert(header::LOCATION, location);
+    }
+    if is_replay {
+        response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
+    }
+    let SafeguardedOrderRequest { source, path, to, into, delete, .. } = request;
+    let deletion = if delete { ", with deletion" } else { "" };
+    Ok(changed(response, format!("order {id}: {source}:{path} to {to} into {into}{deletion}")))
+}
+
+async fn submit(
+    app: &Arc<App>,
+    request: &SafeguardedOrderRequest,
+    key: Option<&str>,
+) -> Result<Submitted, OrderError> {
+    // A repeated request gets its order even if the deadline has passed or the quorum has gone since.
+    let replay = || {
+        let Some(key) = key else { return Ok(None) };
+        let mut timeless = request.clone();
+        timeless.by = None;
+        orders::replayed(app, key, &orders::resolve(app, &timeless)?)
+    };
+    let attempt = async {
+        if let Some(submitted) = replay()? {
+            return Ok(submitted);
+        }
+        orders::submit(app, Submission { order: orders::resolve(app, request)?, key: key.map(str::to_owned) })
+            .await
+    };
+    attempt.await.or_else(|error| {
+        let error = orders::unless_in_doubt(app, key, error);
+        // An earlier write with this key may have been applied during the attempt.
+        replay().ok().flatten().ok_or(error)
+    })
+}
+
+/// Lists the cluster's orders, the unfinished ones first.
+#[utoipa::path(get, path = paths::ORDERS, tag = "orders", operation_id = "list_orders", params(OrderQuery),
+    responses((status = 200, body = OrderList), (status = 400, body = Problem)))]
+pub(crate) async fn list(
+    State(app): State<Arc<App>>,
+    query: Result<Query<OrderQuery>, QueryRejection>,
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
+    let limit = query.limit.unwrap_or(OrderQuery::LIMIT_DEFAULT);
+    if limit == 0 || limit > OrderQuery::LIMIT_MAX {
+        return Err(ApiError::invalid(format!("limit must be from 1 to {}", OrderQuery::LIMIT_MAX)));
+    }
+    let (local, stale_s) = {
+        let book = app.orders.lock();
+        (query.local.unwrap_or(false).then(|| book.name.clone()), book.stale_s())
+    };
+    let mut matching = orders::list(&app).filter(|order| {
+        let has_part =
+            |name: &String| order.sources.iter().chain(&order.receivers).any(|part| part.name == *name);
+        query.state.is_none_or(|state| order.state == state)
+            && query.member.iter().chain(&local).all(has_part)
+    });
+    let orders = matching.by_ref().take(usize::from(limit)).collect();
+    let omitted = matching.count() as u64;
+    Ok(json(StatusCode::OK, &OrderList { schema: OrderList::SCHEMA, orders, omitted, stale_s }))
+}
+
+/// Returns one order, with the state of each participant.
+#[utoipa::path(get, path = paths::ORDER_PATTERN, tag = "orders", operation_id = "show_order",
+    params(("id" = u64, Path, description = "Order ID")),
+    responses((status = 200, body = Order), (status = 404, body = Problem)))]
+pub(crate) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
+    Ok(json(StatusCode::OK, &find(&app, parse_id(&id)?)?))
+}
+
+/// Changes an order's priority or deadline, or pauses, resumes or cancels it. At any member but its author, this needs
+/// the owner key.
+#[utoipa::path(patch, path = paths::ORDER_PATTERN, tag = "orders", operation_id = "change_order",
+    request_body = OrderChange, params(("id" = u64, Path, description = "Order ID")),
+    responses((status = 200, body = Order), (status = 400, body = Problem), (status = 403, body = Problem),
+        (status = 404, body = Problem), (status = 409, body = Problem), (status = 413, body = Problem),
+        (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn change(
+    State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let change: OrderChange = read_json(&headers, body, "a change of an order").await?;
+    apply(&app, &caller, parse_id(&id)?, change).await
+}
+
+/// Cancels an order. Receivers keep the files that are complete.
+#[utoipa::path(delete, path = paths::ORDER_PATTERN, tag = "orders", operation_id = "cancel_order",
+    params(("id" = u64, Path, description = "Order ID")),
+    responses((status = 200, body = Order), (status = 403, body = Problem), (status = 404, body = Problem),
+        (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn cancel(
+    State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let change = OrderChange { action: Some(OrderAction::Cancel), ..OrderChange::default() };
+    apply(&app, &caller, parse_id(&id)?, change).await
+}
+
+async fn apply(
+    app: &Arc<App>,
+    caller: &Caller,
+    id: OrderId,
+    mut change: OrderChange,
+) -> Result<Response, ApiError> {
+    let current = |id| orders::current_version(app, id).map_or(id, |ledger| ledger.id);
+    let mut id = current(id);
+    let is_author = find(app, id)?.author == app.orders.lock().name;
+    let owner_key = match change.owner_key.take() {
+        Some(text) => Some(
+            app.cluster
+                .owner_key(Some(&text))
+                .map_err(|error| OrderError::Denied(vec![error.to_string()]))?,
+        ),
+        // The key that this node stores is for its administrators.
+        None if !is_author && caller.role == Some(Role::Admin) => app.cluster.owner_key(None).ok(),
+        None => None,
+    };
+    let deadline_ms = match change.by.as_deref() {
+        None => None,
+        Some("none") => Some(None),
+        Some(text) => Some(Some(orders::parse_deadline(app, text)?)),
+    };
+    let intent = change.action.map(|action| match action {
+        OrderAction::Pause => Intent::Pause,
+        OrderAction::Resume => Intent::Run,
+        OrderAction::Cancel => Intent::Cancel,
+    });
+    let edit = |terms: &mut Terms| {
+        *terms = Terms {
+            priority: change.priority.map_or(terms.priority, orders::priority),
+            deadline_ms: deadline_ms.unwrap_or(terms.deadline_ms),
+            best_effort: change.best_effort.unwrap_or(terms.best_effort),
+            on_miss: change.on_miss.map_or(terms.on_miss, orders::on_miss),
+            intent: intent.unwrap_or(terms.intent),
+            quote: terms.quote,
+        };
+    };
+    let mut result = orders::change(app, id, owner_key.as_ref(), edit).await;
+    // The next version of a watched source may have replaced the order meanwhile.
+    while current(id) != id {
+        id = current(id);
+        result = orders::change(app, id, owner_key.as_ref(), edit).await;
+    }
+    result?;
+    let authority = if owner_key.is_some() { " with the owner key" } else { "" };
+    let detail = format!("order {id}{authority}: {}", serde_json::to_string(&change).unwrap_or_default());
+    Ok(changed(json(StatusCode::OK, &find(app, id)?), detail))
+}
+
+/// Ends this node's part of an order; the other participants continue. It needs no quorum.
+#[utoipa::path(post, path = paths::ORDER_WITHDRAW_PATTERN, tag = "orders", operation_id = "withdraw_order",
+    params(("id" = u64, Path, description = "Order ID")),
+    responses((status = 200, body = Order), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(crate) async fn withdraw(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let id = parse_id(&id)?;
+    orders::withdraw(&app, id).await?;
+    Ok(json(StatusCode::OK, &find(&app, id)?))
+}
+
+/// Submits a new order, with this node as its author, for the receivers at which an ended order has failed. A receiver
+/// to which a later order has written the same paths is left out.
+#[utoipa::path(post, path = paths::ORDER_RETRY_PATTERN, tag = "orders", operation_id = "retry_order",
+    params(("id" = u64, Path, description = "Order ID")),
+    responses((status = 201, body = Order), (status = 403, body = Problem), (status = 404, body = Problem),
+        (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn retry(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
+    let id = parse_id(&id)?;
+    follow_up(&app, orders::retry(&app, id)?, &format!("retry of order {id}")).await
+}
+
+/// Submits a new order, with this node as its author, that returns the receivers of an ended atomic order to their
+/// previous release. An order in force is cancelled first.
+#[utoipa::path(post, path = paths::ORDER_REVERT_PATTERN, tag = "orders", operation_id = "revert_order",
+    params(("id" = u64, Path, description = "Order ID")),
+    responses((status = 201, body = Order), (status = 403, body = Problem), (status = 404, body = Problem),
+        (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn revert(
+    State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let id = parse_id(&id)?;
+    // Members that are selected later would otherwise still get the reverted release.
+    if orders::is_in_force(&app, id) {
+        orders::check_revertible(&app, id)?;
+        let change = OrderChange { action: Some(OrderAction::Cancel), ..OrderChange::default() };
+        apply(&app, &caller, id, change).await?;
+    }
+    follow_up(&app, orders::revert(&app, id)?, &format!("revert of order {id}")).await
+}
+
+async fn follow_up(
+    app: &Arc<App>,
+    order: dwcp_fleet::order::Order,
+    what: &str,
+) -> Result<Response, ApiError> {
+    let id = orders::submit(app, Submission { order, key: None }).await?.id;
+    Ok(changed(json(StatusCode::CREATED, &find(app, id)?), format!("order {id}: {what}")))
+}
+
+/// Streams server-sent events for an order: `progress` whenever it changes and `finished` when it ends.
+#[utoipa::path(get, path = paths::ORDER_EVENTS_PATTERN, tag = "orders", operation_id = "follow_order",
+    params(("id" = u64, Path, description = "Order ID")),
+    responses((status = 200, content_type = "text/event-stream", body = String), (status = 404, body = Problem),
+        (status = 503, body = Problem)))]
+pub(crate) async fn follow(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let id = parse_id(&id)?;
+    find(&app, id)?;
+    crate::transfers::routes::events::stream(move |events| async move { send_all(&app, id, &events).await })
+}
+
+async fn send_all(app: &App, id: OrderId, events: &mpsc::Sender<Result<Event, Infallible>>) {
+    let (mut changed, mut last) = (app.orders.watch(), None);
+    while let Some(order) = orders::status(app, id) {
+        if last.as_ref() != Some(&order) {
+            let name = if order.state.is_final() { EVENT_FINISHED } else { EVENT_PROGRESS };
+            let event = Event::default().event(name).data(serde_json::to_string(&order).unwrap_or_default());
+            if events.send(Ok(event)).await.is_err() || order.state.is_final() {
+                return;
+            }
+            last = Some(order);
+        }
+        tokio::time::sleep(PAUSE).await;
+        tokio::select! {
+            Ok(()) = changed.changed() => {}
+            () = tokio::time::sleep(REFRESH) => {}
+            () = events.closed() => return,
+        }
+    }
+}
+
+/// An ID that is not a number is reported as an unknown order.
+pub(crate) fn parse_id(text: &str) -> Result<OrderId, ApiError> {
+    text.parse().map_err(|_| unknown(format!("'{}' is not the number of an order", clean(text.as_bytes()))))
+}
+
+fn find(app: &App, id: OrderId) -> Result<Order, ApiError> {
+    orders::status(app, id).ok_or_else(|| match app.orders.lock().rejected.iter().find(|it| it.id == id) {
+        Some(rejected) => {
+            unknown(format!("order {id} is not valid, and no member runs it: {}", rejected.reason))
+        }
+        None => OrderError::Unknown(id).into(),
+    })
+}
+
+fn unknown(detail: String) -> ApiError {
+    ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ORDER, "Unknown order", detail)
+}
+
+impl From<OrderError> for ApiError {
+    fn from(error: OrderError) -> Self {
+        let detail = error.to_string();
+        let conflict = |kind, title| Self::new(StatusCode::CONFLICT, kind, title, &detail);
+        match error {
+            OrderError::Invalid(_) => Self::unprocessable(detail),
+            OrderError::Denied(refusals) => {
+                Self::new(StatusCode::FORBIDDEN, Problem::PERMISSION, "Not permitted", detail)
+                    .with_errors(refusals)
+            }
+            OrderError::NoSpace(refusals) => conflict(Problem::REFUSED, "Refused").with_errors(refusals),
+            OrderError::NotMember(_) | OrderError::Unsupported(_) => conflict(Problem::REFUSED, "Refused"),
+            OrderError::Deadline(..) => conflict(Problem::DEADLINE, "Deadline refused"),
+            OrderError::Conflict(_) => conflict(Problem::CONFLICT, "Conflict"),
+            OrderError::Finished(_) => conflict(Problem::FINISHED, "Finished"),
+            OrderError::Unavailable(_) => Self::refused(detail),
+            OrderError::InDoubt(_) => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, Problem::IN_DOUBT, "In doubt", detail)
+            }
+            OrderError::Unknown(_) => unknown(detail),
+        }
+    }
+}
+
+/// Gossip changes the progress without a notification.
+const REFRESH: Duration = Duration::from_millis(400);
+const PAUSE: Duration = Duration::from_millis(100);

@@ -1,0 +1,177 @@
+//! This node's knowledge of the cluster's orders: the ledgers read from the records, its own unrecorded ends, and the
+//! archive of ended orders. `fleet::orders` and `fleet::tasks::orders` act on it.
+mod files;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Instant;
+
+use dwcp_fleet::order::{End, Intent, Ledger, Ledgers, OrderId, Rejected};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
+
+use crate::util::lock;
+use files::Files;
+
+/// The orders, and the files that preserve this node's part in them.
+pub(crate) struct Orders {
+    book: Mutex<Book>,
+    /// Held while the files are read or written, so that an older state never overwrites a newer one.
+    files: tokio::sync::Mutex<Files>,
+    /// Held while the records are read, for the same reason.
+    pub(crate) reading: tokio::sync::Mutex<()>,
+    changed: watch::Sender<()>,
+    /// Wakes the task that runs this node's parts.
+    pub(crate) wake: Notify,
+}
+
+/// The state behind the lock.
+#[derive(Debug, Default)]
+pub(crate) struct Book {
+    /// This node's name in the cluster; empty until it is known.
+    pub(crate) name: String,
+    /// The valid orders in the records. Until the member has caught up, they are those of the journal.
+    pub(crate) ledgers: Arc<Ledgers>,
+    /// The order records that are not valid.
+    pub(crate) rejected: Vec<Rejected>,
+    /// Ended orders, including those whose records were deleted.
+    pub(crate) archive: Ledgers,
+    pub(crate) own: Own,
+    /// Set while this node has no quorum, or has not caught up with the cluster.
+    pub(crate) stale_since: Option<Instant>,
+}
+
+/// The facts about orders that only this node knows.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Own {
+    /// The open orders whose part this node has started.
+    pub(crate) started: BTreeSet<OrderId>,
+    /// The ends of its parts that are not in the records yet.
+    pub(crate) ends: BTreeMap<OrderId, End>,
+    /// The receivers that are unreachable, and the time in milliseconds since the Unix epoch at which that began.
+    pub(crate) away_since_ms: BTreeMap<String, u64>,
+    /// The idempotency keys of orders whose writes have no result yet, and the time of each last write.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) in_doubt: BTreeMap<String, u64>,
+}
+
+impl Own {
+    /// Notes that the order with this key is being written. Returns whether an earlier write is in doubt.
+    pub(crate) fn mark_in_doubt(&mut self, key: &str, now_ms: u64) -> bool {
+        let was_in_doubt = self.is_in_doubt(key, now_ms);
+        self.in_doubt.insert(key.to_owned(), now_ms);
+        if self.in_doubt.len() > IN_DOUBT_MAX {
+            let oldest = self.in_doubt.iter().min_by_key(|entry| *entry.1).map(|entry| entry.0.clone());
+            self.in_doubt.retain(|key, _| Some(key) != oldest.as_ref());
+        }
+        was_in_doubt
+    }
+
+    /// Whether a write of the order with this key may still be applied.
+    pub(crate) fn is_in_doubt(&self, key: &str, now_ms: u64) -> bool {
+        self.in_doubt.get(key).is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) < IN_DOUBT_MS_MAX)
+    }
+}
+
+impl Orders {
+    pub(crate) fn new(state_dir: &Path) -> Self {
+        Self {
+            book: Mutex::default(),
+            files: tokio::sync::Mutex::new(Files::new(state_dir)),
+            reading: tokio::sync::Mutex::default(),
+            changed: watch::Sender::new(()),
+            wake: Notify::new(),
+        }
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Book> {
+        lock(&self.book)
+    }
+
+    /// The valid orders in the records. They include only recorded ends.
+    pub(crate) fn ledgers(&self) -> Arc<Ledgers> {
+        Arc::clone(&self.lock().ledgers)
+    }
+
+    /// One order, from the records or the archive.
+    pub(crate) fn ledger(&self, id: OrderId) -> Option<Arc<Ledger>> {
+        let book = self.lock();
+        book.ledgers.get(&id).or_else(|| book.archive.get(&id)).cloned()
+    }
+
+    /// The orders in the records and in the archive.
+    pub(crate) fn all(&self) -> Ledgers {
+        let book = self.lock();
+        book.archive.iter().chain(book.ledgers.iter()).map(|(id, ledger)| (*id, Arc::clone(ledger))).collect()
+    }
+
+    /// Fires when a ledger changes or one of this node's parts ends.
+    pub(crate) fn watch(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    /// Notifies the watchers and the task.
+    pub(crate) fn notify(&self) {
+        self.changed.send_replace(());
+        self.wake.notify_one();
+    }
+
+    /// Replaces the state with the one stored for `cluster`. The files of any other cluster are deleted.
+    pub(crate) async fn open(&self, cluster: Option<[u8; 32]>) {
+        let _reading = self.reading.lock().await;
+        let mut files = self.files.lock().await;
+        *self.lock() = files.open(cluster).await;
+        self.notify();
+    }
+
+    /// Writes what has changed since the last successful call. The state in memory stays valid if that fails.
+    pub(crate) async fn save(&self) {
+        let mut files = self.files.lock().await;
+        let changes = files.changes(&self.lock());
+        files.write(changes).await;
+    }
+}
+
+impl Book {
+    /// Adopts newly read ledgers, and archives the orders that have ended or whose records have gone.
+    pub(crate) fn replace_ledgers(&mut self, ledgers: Ledgers) {
+        for (id, gone) in self.ledgers.iter().filter(|(id, _)| !ledgers.contains_key(id)) {
+            let mut ledger = Ledger::clone(gone);
+            if let Some(end) = self.own.ends.get(id) {
+                ledger.add_end(&self.name, end.clone());
+            }
+            if ledger.is_open() {
+                ledger.terms.intent = Intent::Cancel;
+            }
+            self.archive.insert(*id, Arc::new(ledger));
+        }
+        for (id, ledger) in ledgers.iter().filter(|(_, ledger)| ledger.state().is_final()) {
+            if self.archive.get(id) != Some(ledger) {
+                self.archive.insert(*id, Arc::clone(ledger));
+            }
+        }
+        while self.archive.len() > ARCHIVE_MAX {
+            self.archive.pop_first();
+        }
+        let name = &self.name;
+        let own_ledger = |id: &OrderId| ledgers.get(id).filter(|ledger| !ledger.excludes(name));
+        self.own.ends.retain(|id, end| own_ledger(id).is_some_and(|it| it.ends.get(name) != Some(end)));
+        self.own.started.retain(|id| own_ledger(id).is_some_and(|ledger| ledger.is_open()));
+        self.own.in_doubt.retain(|key, _| !ledgers.values().any(|it| it.author == *name && it.key == *key));
+        self.ledgers = Arc::new(ledgers);
+    }
+
+    /// The seconds for which the ledgers may have missed changes.
+    pub(crate) fn stale_s(&self) -> Option<u64> {
+        self.stale_since.map(|since| since.elapsed().as_secs())
+    }
+}
+
+const ARCHIVE_MAX: usize = 1000;
+const IN_DOUBT_MAX: usize = 256;
+const IN_DOUBT_MS_MAX: u64 = 24 * 3600 * 1000;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,63 @@
+//! One round on this node's links: meters their traffic, and publishes the report on which quotes rest.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dwcp_api::IncomingDirection;
+
+use crate::app::App;
+use crate::cluster::mesh::Mesh;
+use crate::fleet::deadlines::{limits, order_rates, publish_report};
+use crate::util::Now;
+
+/// The state that lasts from round to round.
+#[derive(Default)]
+pub(super) struct Metering {
+    last_round: Option<Duration>,
+    /// The configuration from which the limits were computed, and the hour in which they were.
+    limits_of: Option<(Arc<Mesh>, u64)>,
+    /// The wire bytes of each incoming attempt whose sender has stated no urgency, as of the last round.
+    unscheduled_bytes: BTreeMap<u64, u64>,
+}
+
+impl Metering {
+    pub(super) fn run(&mut self, app: &App) {
+        let (mesh, now) = (app.mesh(), app.now());
+        let elapsed_s =
+            self.last_round.replace(now.uptime).map_or(1.0, |last| (now.uptime - last).as_secs_f64());
+        self.update_limits(app, &mesh, now);
+        let traffic = order_rates(app);
+        let unscheduled = self.unscheduled_bytes(app, now) / elapsed_s.max(f64::EPSILON);
+        {
+            let mut board = app.deadlines.lock();
+            // Chunks arrive in bursts, so one round is too short to give a rate.
+            board.unscheduled_bytes_per_s = f64::midpoint(board.unscheduled_bytes_per_s, unscheduled).floor();
+            for (meter, rate) in board.meters.iter_mut().zip(traffic) {
+                meter.handle_traffic(now.uptime.as_secs_f64(), rate * elapsed_s);
+            }
+        }
+        publish_report(app);
+    }
+
+    fn update_limits(&mut self, app: &App, mesh: &Arc<Mesh>, now: Now) {
+        let hour = now.unix_ms / 3_600_000;
+        if !self.limits_of.as_ref().is_some_and(|of| Arc::ptr_eq(&of.0, mesh) && of.1 == hour) {
+            let limits = limits(&mesh.config, now.unix_ms / 1000);
+            app.deadlines.lock().limits = limits;
+            self.limits_of = Some((Arc::clone(mesh), hour));
+        }
+    }
+
+    /// The wire bytes that senders without a scheduler have delivered since the last round.
+    fn unscheduled_bytes(&mut self, app: &App, now: Now) -> f64 {
+        let state = app.lock();
+        let unscheduled = state.incoming.moving().filter(|(serial, transfer)| {
+            transfer.direction == IncomingDirection::Receive
+                && state.peer_messages.urgency(*serial, now).is_none()
+        });
+        let current = unscheduled.map(|(serial, transfer)| (serial, transfer.counts.bytes_wire)).collect();
+        let before = std::mem::replace(&mut self.unscheduled_bytes, current);
+        let added = |(serial, bytes): (&u64, &u64)| Some(bytes.saturating_sub(*before.get(serial)?) as f64);
+        self.unscheduled_bytes.iter().filter_map(added).sum()
+    }
+}

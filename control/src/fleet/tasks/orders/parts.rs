@@ -1,0 +1,316 @@
+//! Applies the order rules to this node's parts, declares the result to the dataplane, and publishes the progress.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dwcp_cluster::LocalMember;
+use dwcp_fleet::order::{
+    Action, Claim, Clearance, Intent, Ledger, Location, Observation, OrderId, Outcome, Phase, Progress, Role,
+    State, base_path, clearance, next_action,
+};
+
+use super::claims::Claims;
+use super::run::Run;
+use super::standby::KEPT_PARTS_MAX;
+use crate::app::App;
+use crate::cluster::mesh::Mesh;
+use crate::fleet::orders::{self, Access};
+use crate::swarm::{self, DeclaredPart, Origin, PARTS_MAX};
+
+/// This node's parts.
+pub(super) struct Parts<'a> {
+    app: &'a Arc<App>,
+    /// The parts that are declared to the dataplane.
+    runs: BTreeMap<OrderId, Run>,
+    claims: Claims,
+    /// Whether this update has passed a part that waits for an earlier order.
+    has_waiting_part: bool,
+    /// The finished parts of standing orders that this update has kept.
+    kept_parts: usize,
+    /// Whether this update could not decide about a started part. Leaving it out would delete its partial files.
+    is_undecided: bool,
+    /// The orders for which this node publishes a fact, and when each fact was last needed.
+    published: BTreeMap<OrderId, Instant>,
+    /// Since when this node has been draining or disabled.
+    held_since: Option<Instant>,
+}
+
+/// The inputs of one update.
+struct Round<'a> {
+    mesh: &'a Mesh,
+    name: &'a str,
+    claims: Vec<Claim>,
+    now: Instant,
+    now_ms: u64,
+    /// Whether the node is draining or disabled. It then starts no part and forwards nothing.
+    is_held: bool,
+    /// Whether the records are known to be current since control started.
+    is_caught_up: bool,
+}
+
+impl<'a> Parts<'a> {
+    pub(super) fn new(app: &'a Arc<App>) -> Self {
+        Self {
+            app,
+            runs: BTreeMap::new(),
+            claims: Claims::default(),
+            has_waiting_part: false,
+            kept_parts: 0,
+            is_undecided: false,
+            published: BTreeMap::new(),
+            held_since: None,
+        }
+    }
+
+    pub(super) fn update(&mut self, local: &LocalMember) {
+        let app = self.app;
+        let (mesh, now) = (app.mesh(), Instant::now());
+        let is_held = !mesh.config.enabled || app.lock().jobs.is_draining();
+        self.held_since = is_held.then(|| self.held_since.unwrap_or(now));
+        let (name, ledgers, own) = {
+            let book = app.orders.lock();
+            (book.name.clone(), Arc::clone(&book.ledgers), book.own.clone())
+        };
+        let round = Round {
+            mesh: &mesh,
+            name: &name,
+            claims: self.claims.update(app, &mesh, &ledgers),
+            now,
+            now_ms: app.now().unix_ms,
+            is_held,
+            is_caught_up: local.records().is_caught_up(),
+        };
+        let mut previous = std::mem::take(&mut self.runs);
+        let is_open =
+            |it: &&Ledger| it.is_open() || previous.contains_key(&it.id) || own.ends.contains_key(&it.id);
+        let mut open: Vec<&Ledger> = ledgers.values().map(AsRef::as_ref).filter(is_open).collect();
+        // The dataplane removes the partial files of a part that is left out, so started parts keep their slots.
+        open.sort_by_key(|ledger| !own.started.contains(&ledger.id));
+        let mut declared = Vec::new();
+        self.has_waiting_part = false;
+        self.kept_parts = 0;
+        for ledger in open {
+            let Some(role) = ledger.role(&name) else {
+                // If a standing order selected this node again, the end in a lingering fact would count.
+                if self.published.remove(&ledger.id).is_some() {
+                    orders::retract_progress(app, ledger.id);
+                }
+                continue;
+            };
+            let is_started = own.started.contains(&ledger.id);
+            let resumed = || (is_started && ledger.is_open()).then(|| Run::new(role, ledger.terms, now));
+            let run = previous.remove(&ledger.id).or_else(resumed);
+            let progress = self.step(&round, ledger, run, &mut declared);
+            // A standing order may last for years, and its recorded ends need no facts.
+            if ledger.keeps_parts() && ledger.ends.contains_key(&name) && ledger.state().is_final() {
+                continue;
+            }
+            orders::publish_progress(app, local, ledger.id, progress);
+            self.published.insert(ledger.id, now);
+        }
+        declared.extend(app.pools.read_back_parts());
+        if !std::mem::take(&mut self.is_undecided) {
+            app.swarms.set_parts(declared);
+        }
+        self.published.retain(|id, needed_at| {
+            let is_kept = now.duration_since(*needed_at) < FACT_LINGER;
+            if !is_kept {
+                orders::retract_progress(app, *id);
+            }
+            is_kept
+        });
+    }
+
+    /// Takes the next action in one order, and returns the part's progress.
+    fn step(
+        &mut self,
+        round: &Round<'_>,
+        recorded: &Ledger,
+        mut run: Option<Run>,
+        declared: &mut Vec<DeclaredPart>,
+    ) -> Progress {
+        let (app, id) = (self.app, recorded.id);
+        let mut ledger = orders::with_unrecorded_ends(app, recorded);
+        let (Some(role), Some(author)) = (ledger.role(round.name), round.mesh.member_named(&ledger.author))
+        else {
+            // The mesh follows the roster with a short delay, so this is not a denial.
+            self.is_undecided |= run.is_some() && !round.is_caught_up;
+            return Progress::default();
+        };
+        let is_revert = ledger.order.options.reverted().is_some();
+        if is_revert && role == Role::Source {
+            return Progress { phase: Phase::Running, ..Progress::default() };
+        }
+        let access = orders::access(app, author, Some(id), &ledger.order, role);
+        if access.is_err() && ledger.order.dataset.is_some() && !round.is_caught_up {
+            // The data set's record may not have been read yet.
+            self.is_undecided |= run.is_some() && !round.is_caught_up;
+            return Progress::default();
+        }
+        let mut observation = Observation { now_ms: round.now_ms, ..Observation::default() };
+        // A part that never starts must expire too, or the order would keep its slot at every participant.
+        if let Some(since) = self.held_since.filter(|_| run.is_none()) {
+            let age_ms = round.now_ms.saturating_sub(ledger.order.created_ms);
+            observation.stalled_ms = age_ms.min(round.now.duration_since(since).as_millis() as u64);
+        }
+        if let Some(run) = &mut run {
+            run.handle_status(app.swarms.status(ledger.swarm_key()), round.now);
+            if std::mem::replace(&mut run.terms, ledger.terms) != ledger.terms {
+                orders::audit(app, Some(id), &ledger.author, 200, &describe_terms(&ledger));
+            }
+            while let Some(partner) = run.poll_banned() {
+                let detail =
+                    format!("{partner} served a piece that failed verification, and is no longer used");
+                orders::audit(app, Some(id), &ledger.author, 502, &detail);
+            }
+            observation = run.observe(round.now, round.now_ms);
+        }
+        observation.denial = access.as_ref().err().cloned();
+        observation.clearance = clearance(&round.claims, id);
+        let is_receiving = role == Role::Receiver && !ledger.ends.contains_key(round.name);
+        if let Some(run) = run.as_mut().filter(|_| is_receiving) {
+            observation.result =
+                run.arrival.advance(app, &ledger, round.name, access.as_ref().ok(), &observation);
+        }
+        let mut action = next_action(&ledger, round.name, &observation);
+        if is_receiving && run.as_ref().is_some_and(|run| run.arrival.is_running()) {
+            action = Action::Run;
+        }
+        let has_served =
+            role == Role::Source && matches!(&action, Action::End(end) if end.outcome == Outcome::Done);
+        if has_served && run.as_mut().is_some_and(|run| !run.has_final_counters(round.now)) {
+            action = Action::Run;
+        }
+        if let Action::End(end) = action {
+            let end = run.as_ref().map_or(end.clone(), |run| run.complete(&ledger, end));
+            orders::audit_end(app, &ledger, &end);
+            ledger.add_end(round.name, end.clone());
+            app.orders.lock().own.ends.insert(id, end);
+            app.orders.notify();
+            action = next_action(&ledger, round.name, &observation);
+        }
+        let mut progress = run.as_ref().map(|run| run.progress(&ledger, round.now)).unwrap_or_default();
+        progress.end = ledger.ends.get(round.name).cloned();
+        if is_receiving && action == Action::Run && run.is_some() && observation.result.is_none() {
+            let stalled = Duration::from_millis(observation.stalled_ms);
+            progress.route_error = orders::route_error(app, &ledger, stalled).filter(|_| !progress.is_ready);
+        }
+        if action == Action::Wait {
+            // A part that has started is left out too. It must examine the files that the earlier order leaves.
+            app.orders.lock().own.started.remove(&id);
+            if observation.denial.is_some() {
+                return Progress { phase: Phase::Queued, refusal: observation.denial, ..Progress::default() };
+            }
+            self.has_waiting_part = true;
+            let Clearance::After(earlier) = observation.clearance else { return Progress::default() };
+            return Progress { phase: Phase::Queued, waits_for: Some(earlier), ..Progress::default() };
+        }
+        if action == Action::Forward && ledger.state().is_final() {
+            self.kept_parts += 1;
+            if self.kept_parts > KEPT_PARTS_MAX {
+                action = Action::Stop;
+            }
+        }
+        let (Action::Run | Action::Pause | Action::Forward, Ok(access)) = (action, access) else {
+            app.orders.lock().own.started.remove(&id);
+            return progress;
+        };
+        // Later orders must leave a slot for a waiting part, because their receivers elsewhere may wait for its order.
+        let slots = PARTS_MAX - usize::from(self.has_waiting_part);
+        if run.is_none() && (round.is_held || declared.len() >= slots) {
+            return Progress { phase: if round.is_held { Phase::Held } else { Phase::Queued }, ..progress };
+        }
+        let mut run = run.unwrap_or_else(|| {
+            app.orders.lock().own.started.insert(id);
+            orders::audit(app, Some(id), &ledger.author, 202, &describe_part(&ledger, role));
+            Run::new(role, ledger.terms, round.now)
+        });
+        if ledger.state() == State::Paused {
+            run.handle_pause(round.now);
+        }
+        if !is_revert {
+            let base = run.base.get_or_init(|| base_path(&ledger, &app.orders.all()));
+            let versions =
+                orders::part_versions(round.mesh, author, &ledger.order, role, base.as_deref(), &access);
+            let part = part(round, &ledger, role, access);
+            let part = part.map(|part| DeclaredPart { attempt: run.attempt, versions, ..part });
+            declared.extend(part.map(|part| run.standby.adapt(app, &ledger, round.name, &observation, part)));
+        }
+        progress.bytes_sent = run.standby.total_sent(progress.bytes_sent);
+        self.runs.insert(id, run);
+        progress
+    }
+}
+
+impl Drop for Parts<'_> {
+    /// The facts would otherwise reach the next cluster that this node joins.
+    fn drop(&mut self) {
+        self.published.keys().for_each(|id| orders::retract_progress(self.app, *id));
+    }
+}
+
+/// The part as the dataplane runs it. Returns `None` while the source has no data address.
+fn part(round: &Round<'_>, ledger: &Ledger, role: Role, access: Access) -> Option<DeclaredPart> {
+    let (mesh, order) = (round.mesh, &ledger.order);
+    let peer_name = |name: &str| Some(mesh.peer_name(&mesh.member_named(name)?.fingerprint)?.to_owned());
+    let remote = if role == Role::Source { &order.into } else { &order.from };
+    let (role, origin) = if order.from == Location::Pool {
+        let root = blake3::Hash::from_hex(order.dataset.as_ref()?.manifest.as_ref()?).ok()?;
+        let role = if role == Role::Source { swarm::Role::Holder } else { swarm::Role::Receiver };
+        (role, Origin::Stored { root: root.into() })
+    } else {
+        let source = mesh.member_named(order.sources.first()?)?;
+        let (role, name) = match role {
+            Role::Source => (swarm::Role::Source, source.name.clone()),
+            Role::Receiver => (swarm::Role::Receiver, peer_name(&source.name)?),
+        };
+        (role, Origin::Member { name, fingerprint: source.fingerprint })
+    };
+    let rank = order.receivers.iter().position(|name| name == round.name);
+    Some(DeclaredPart {
+        key: ledger.swarm_key(),
+        attempt: 0,
+        role,
+        path: access.release.map_or(access.data, |release| release.directory),
+        remote_path: remote.path().filter(|_| order.dataset.is_none()).unwrap_or_default().into(),
+        options: access.options,
+        origin,
+        participants: ledger.swarm().filter(|name| *name != round.name).filter_map(peer_name).collect(),
+        rank: rank.unwrap_or(0) as u16,
+        stored: access.stored,
+        forwards: rank.is_none() || (mesh.config.fleet.forward && !round.is_held),
+        rate_limit: orders::rate_limit(order, round.now_ms),
+        paused: ledger.state() == State::Paused,
+        weight: ledger.terms.priority.weight(),
+        versions: swarm::Versions::default(),
+    })
+}
+
+fn describe_part(ledger: &Ledger, role: Role) -> String {
+    let order = &ledger.order;
+    let place = |location: &Location| location.path().unwrap_or("the pool").to_owned();
+    let (from, into, sources) = (place(&order.from), place(&order.into), order.sources.join(","));
+    match role {
+        Role::Source => format!("part started: send {from} to {}", order.receivers.join(", ")),
+        Role::Receiver if order.delete => {
+            format!("part started: receive {sources}:{from} into {into}, with deletion")
+        }
+        Role::Receiver => format!("part started: receive {sources}:{from} into {into}"),
+    }
+}
+
+fn describe_terms(ledger: &Ledger) -> String {
+    let terms = ledger.terms;
+    let deadline = terms
+        .deadline_ms
+        .map_or_else(|| "none".to_owned(), |ms| dwcp_api::Timestamp::from_unix_ms(ms).to_string());
+    let priority = format!("{:?}", terms.priority).to_lowercase();
+    match terms.intent {
+        Intent::Run => format!("terms changed: running, priority {priority}, deadline {deadline}"),
+        Intent::Pause => format!("terms changed: paused, priority {priority}, deadline {deadline}"),
+        Intent::Cancel => "terms changed: cancelled".to_owned(),
+    }
+}
+
+/// A fact stays this long after its order has ended, so that members whose records lag still see the end.
+const FACT_LINGER: Duration = Duration::from_secs(10);

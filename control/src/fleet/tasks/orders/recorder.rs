@@ -1,0 +1,131 @@
+//! Writes this node's records about orders whenever there is a quorum: the ends of its parts and the receivers that have
+//! expired. It also deletes the records that are no longer needed.
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use dwcp_cluster::{LocalMember, Record, RecordId, RecordPut, RecordWrite, Records};
+use dwcp_fleet::order::{
+    Ledger, Ledgers, ORDERS, OrderId, PARTS, PartRecord, archivable, expired_receivers, part_key,
+};
+
+use crate::app::App;
+use crate::cluster::gossip::facts::SILENT_AFTER;
+use crate::util::ticks;
+
+pub(super) async fn run(app: &App, local: &LocalMember) {
+    let (mut changed, mut quorum_since) = (app.orders.watch(), None);
+    let mut ended_at = BTreeMap::new();
+    loop {
+        changed.mark_unchanged();
+        let has_quorum = app.orders.lock().stale_since.is_none();
+        quorum_since = has_quorum.then(|| quorum_since.unwrap_or_else(Instant::now));
+        if let Some(since) = quorum_since {
+            let (records, ledgers) = (local.records(), app.orders.ledgers());
+            let puts = puts(app, local, &records, since.elapsed() >= SETTLE_TIME);
+            let deletes = deletes(app, local, &records, &archivable_ids(app, &ledgers, &mut ended_at));
+            if (!puts.is_empty() || !deletes.is_empty())
+                && let Err(error) =
+                    local.write_records(RecordWrite { conditions: Vec::new(), puts, deletes }).await
+            {
+                tracing::warn!(component = "fleet", %error, "cannot write the records of orders; retrying");
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        }
+        tokio::select! {
+            Ok(()) = changed.changed() => {}
+            () = ticks::until_next(super::TICK) => {}
+        }
+    }
+}
+
+/// The records of this node's parts that are out of date. A node that has only just reached the quorum cannot tell yet
+/// which members are unreachable, so it expires none until `is_settled`.
+fn puts(app: &App, local: &LocalMember, records: &Records, is_settled: bool) -> Vec<RecordPut> {
+    let (now_ms, ages) = (app.now().unix_ms, app.gossip.ages());
+    let mut book = app.orders.lock();
+    let ledgers = std::sync::Arc::clone(&book.ledgers);
+    if is_settled {
+        let running = ledgers.values().filter(|ledger| !ledger.state().is_final());
+        let receivers: BTreeSet<&str> = running.flat_map(|ledger| ledger.active_receivers()).collect();
+        let away =
+            receivers.into_iter().filter(|name| ages.get(*name).is_some_and(|age| *age >= SILENT_AFTER));
+        let known = &book.own.away_since_ms;
+        book.own.away_since_ms =
+            away.map(|name| (name.to_owned(), known.get(name).copied().unwrap_or(now_ms))).collect();
+    }
+    let away_ms = |name: &str| {
+        book.own
+            .away_since_ms
+            .get(name)
+            .filter(|_| is_settled)
+            .map_or(0, |since| now_ms.saturating_sub(*since))
+    };
+    let put = |ledger: &Ledger| {
+        let (end, expired) =
+            (book.own.ends.get(&ledger.id), expired_receivers(ledger, &book.name, now_ms, away_ms));
+        if end.is_none() && expired.is_empty() {
+            return None;
+        }
+        let id = RecordId::new(PARTS, local.fingerprint(), part_key(ledger.id));
+        let record = records.get(PARTS, &id.owner, &id.key).filter(|record| !record.by_owner_key);
+        let stored: PartRecord =
+            record.and_then(|record| serde_json::from_slice(&record.value).ok()).unwrap_or_default();
+        let mut part =
+            PartRecord { end: end.or(stored.end.as_ref()).cloned(), expired: stored.expired.clone() };
+        for name in expired {
+            part.expired.entry(name.to_owned()).or_insert(now_ms);
+        }
+        (part != stored).then(|| RecordPut { id, value: serde_json::to_vec(&part).unwrap_or_default() })
+    };
+    ledgers.values().filter_map(|ledger| put(ledger)).take(PUTS_MAX).collect()
+}
+
+/// This node's orders whose records should go. `ended_at` has the time at which it saw each order end.
+fn archivable_ids(
+    app: &App,
+    ledgers: &Ledgers,
+    ended_at: &mut BTreeMap<OrderId, Instant>,
+) -> BTreeSet<OrderId> {
+    ended_at.retain(|id, _| ledgers.contains_key(id));
+    for ledger in ledgers.values().filter(|ledger| !ledger.is_open()) {
+        ended_at.entry(ledger.id).or_insert_with(Instant::now);
+    }
+    let ended_for_ms =
+        |ledger: &Ledger| ended_at.get(&ledger.id).map_or(0, |at| at.elapsed().as_millis() as u64);
+    let book = app.orders.lock();
+    let invalid =
+        book.rejected.iter().filter(|rejected| rejected.author == book.name).map(|rejected| rejected.id);
+    archivable(ledgers, &book.name, ended_for_ms).iter().map(|ledger| ledger.id).chain(invalid).collect()
+}
+
+/// This node's archived orders, and its records about orders that no longer exist or no longer select it. Any member may
+/// delete the records of a member that has left; the first member in the roster does so.
+fn deletes(app: &App, local: &LocalMember, records: &Records, archived: &BTreeSet<OrderId>) -> Vec<RecordId> {
+    let (roster, me) = (local.roster(), local.fingerprint());
+    let ages = app.gossip.ages();
+    let mut present =
+        roster.members.iter().filter(|it| ages.get(&it.name).is_none_or(|age| *age < SILENT_AFTER));
+    let is_first = present.next().is_some_and(|member| member.fingerprint == me);
+    let is_orphan = |record: &Record| is_first && roster.by_fingerprint(&record.owner).is_none();
+    let ids: BTreeSet<OrderId> = records.table(ORDERS).map(|record| record.serial).collect();
+    let has_order = |record: &Record| {
+        record.key.split('.').next().and_then(|id| id.parse().ok()).is_some_and(|id| ids.contains(&id))
+    };
+    let orders =
+        records.table(ORDERS).filter(|it| (it.owner == me && archived.contains(&it.serial)) || is_orphan(it));
+    let parts = records.table(PARTS).filter(|it| !has_order(it) && (it.owner == me || is_orphan(it)));
+    let orders = orders.map(|record| RecordId::new(ORDERS, record.owner, record.key.clone()));
+    let parts = parts.map(|record| RecordId::new(PARTS, record.owner, record.key.clone()));
+    let name = app.orders.lock().name.clone();
+    let ledgers = app.orders.ledgers();
+    let excluding = ledgers.values().filter(|ledger| ids.contains(&ledger.id) && ledger.excludes(&name));
+    let ends = excluding.map(|ledger| RecordId::new(PARTS, me, part_key(ledger.id)));
+    let ends = ends.filter(|id| records.get(PARTS, &id.owner, &id.key).is_some());
+    orders.chain(parts).chain(ends).take(DELETES_MAX).collect()
+}
+
+/// These keep one write within the cluster's limits on its operations and bytes.
+const PUTS_MAX: usize = 8;
+const DELETES_MAX: usize = 128;
+const SETTLE_TIME: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(2);

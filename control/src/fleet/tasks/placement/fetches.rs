@@ -1,0 +1,60 @@
+//! Ends those of this node's fetches that cannot complete, with an error that names what is missing.
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use dwcp_fleet::order::{End, Ledger, OrderId, Outcome, State};
+
+use crate::app::App;
+use crate::fleet::{orders, placement};
+use crate::util::ticks;
+
+/// A fetch for which no source has the whole data set.
+struct Doomed {
+    /// The sum of the bytes that it has received and verified.
+    progress: u64,
+    progressed_at: Instant,
+}
+
+pub(super) async fn run(app: &App) {
+    let mut doomed = BTreeMap::<OrderId, Doomed>::new();
+    loop {
+        ticks::until_next(TICK).await;
+        let name = app.orders.lock().name.clone();
+        let ledgers = app.orders.ledgers();
+        let mut previous = std::mem::take(&mut doomed);
+        for ledger in ledgers.values().filter(|it| it.author == name && it.state() == State::Running) {
+            let Some(obstacle) = placement::fetch_obstacle(app, ledger) else { continue };
+            let Some(status) = app.swarms.status(ledger.swarm_key()) else { continue };
+            // A part that has all pieces is only finishing. An old status says nothing about the progress.
+            let has_all_pieces = status.root.is_some() && status.verified_bytes >= status.total_bytes;
+            if obstacle.is_temporary || has_all_pieces || status.age >= PATIENCE {
+                continue;
+            }
+            // Damaged copies may add up to an intact one, so the fetch continues for as long as data arrives.
+            let progress = status.received_bytes.saturating_add(status.verified_bytes);
+            let stalled = previous.remove(&ledger.id).filter(|before| before.progress == progress);
+            let fetch = stalled.unwrap_or(Doomed { progress, progressed_at: Instant::now() });
+            if fetch.progressed_at.elapsed() < PATIENCE {
+                doomed.insert(ledger.id, fetch);
+            } else {
+                fail(app, ledger, &obstacle.text, status.verified_bytes).await;
+            }
+        }
+    }
+}
+
+async fn fail(app: &App, ledger: &Ledger, reason: &str, bytes: u64) {
+    if app.orders.lock().own.ends.contains_key(&ledger.id) {
+        return;
+    }
+    let error = format!("the data set is incomplete: {reason}");
+    let end = End { bytes, ..End::new(Outcome::Failed, app.now().unix_ms, error) };
+    orders::audit_end(app, ledger, &end);
+    app.orders.lock().own.ends.insert(ledger.id, end);
+    app.orders.notify();
+    app.orders.save().await;
+}
+
+const TICK: Duration = Duration::from_secs(1);
+/// The time without progress after which such a fetch fails.
+const PATIENCE: Duration = Duration::from_secs(10);

@@ -1,0 +1,189 @@
+//! Runs the program that an export names after an arrival. No shell is involved, and the details of the arrival reach
+//! the program only as environment variables, so a peer cannot influence what runs.
+mod location;
+pub(crate) mod tasks;
+
+use std::collections::VecDeque;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use dwcp_api::{IncomingDirection, IncomingTransfer, TransferState};
+use dwcp_config::Export;
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use tokio::io::AsyncReadExt as _;
+use tokio::process::{ChildStderr, Command};
+use tokio::sync::Notify;
+
+use crate::util::{clean, lock};
+pub(crate) use location::{WritableExport, export_on_path, writable_exports};
+
+/// One run of a hook.
+#[derive(Debug)]
+pub(crate) struct Hook {
+    program: PathBuf,
+    timeout: Duration,
+    export: String,
+    writable_exports: Vec<WritableExport>,
+    /// The names without their prefix `DWCP_HOOK_`.
+    variables: Vec<(&'static str, OsString)>,
+}
+
+/// Why a hook has failed. The author of an order sees the text, so it has neither the program's path nor its output.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HookError {
+    #[error("could not be started: {0}")]
+    Start(std::io::Error),
+    #[error(
+        "was not started, because a peer could replace its program; move that out of the writable exports"
+    )]
+    Replaceable,
+    #[error("has failed ({0})")]
+    Status(std::process::ExitStatus),
+    #[error("was killed after its time limit of {0:?}")]
+    Timeout(Duration),
+}
+
+impl Hook {
+    /// The export's hook, if it has one, for an arrival at the path `below` the export. `all` has the node's exports.
+    pub(crate) fn of(export: &Export, below: &[u8], all: &[Export]) -> Option<Self> {
+        if export.hook.as_os_str().is_empty() {
+            return None;
+        }
+        let mut destination = export.path.clone();
+        let components = below.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b"."));
+        destination.extend(components.map(std::ffi::OsStr::from_bytes));
+        Some(Self {
+            program: export.hook.clone(),
+            timeout: export.hook_timeout.unwrap_or(Export::HOOK_TIMEOUT),
+            export: export.name.clone(),
+            writable_exports: writable_exports(all),
+            variables: vec![("EXPORT", export.name.clone().into()), ("DESTINATION", destination.into())],
+        })
+    }
+
+    /// Adds the variable `DWCP_HOOK_<name>`.
+    #[must_use]
+    pub(crate) fn with(mut self, name: &'static str, value: impl Into<OsString>) -> Self {
+        self.variables.push((name, value.into()));
+        self
+    }
+
+    /// Runs the program, and logs the result with the start of its error output.
+    pub(crate) async fn run(self) -> Result<(), HookError> {
+        let mut output = Vec::new();
+        let result = self.execute(&mut output).await;
+        let export = &self.export;
+        let program = self.program.display();
+        let output = clean(output.trim_ascii());
+        match &result {
+            Ok(()) => tracing::info!(component = "hooks", export, %program, output, "the hook has run"),
+            Err(error) => tracing::error!(component = "hooks", export, %program, output, "the hook {error}"),
+        }
+        result
+    }
+
+    /// Runs before each start, because symbolic links can change while the configuration does not.
+    async fn check_location(&self) -> Result<(), HookError> {
+        let program = self.program.clone();
+        let exports = self.writable_exports.clone();
+        let search = tokio::task::spawn_blocking(move || export_on_path(&program, &exports).is_some());
+        match tokio::time::timeout(self.timeout, search).await {
+            Ok(Ok(false)) => Ok(()),
+            Ok(Ok(true)) => Err(HookError::Replaceable),
+            Ok(Err(error)) => Err(HookError::Start(error.into())),
+            // The file system of an export or of the program is stalled.
+            Err(elapsed) => Err(HookError::Start(elapsed.into())),
+        }
+    }
+
+    async fn execute(&self, output: &mut Vec<u8>) -> Result<(), HookError> {
+        self.check_location().await?;
+        let mut command = Command::new(&self.program);
+        // Control's environment may have secrets, and the socket of its service manager.
+        command.env_clear().env("PATH", SEARCH_PATH);
+        command.envs(self.variables.iter().map(|(name, value)| (format!("DWCP_HOOK_{name}"), value)));
+        command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(HookError::Start)?;
+        let group = child.id().map(|id| Pid::from_raw(id.cast_signed()));
+        let mut reading = std::pin::pin!(read_start(child.stderr.take(), output));
+        let waiting = async {
+            tokio::select! {
+                biased;
+                () = &mut reading => child.wait().await,
+                // A background process of the hook may keep the pipe open.
+                status = child.wait() => {
+                    let _is_complete = tokio::time::timeout(OUTPUT_LINGER, &mut reading).await;
+                    status
+                }
+            }
+        };
+        match tokio::time::timeout(self.timeout, waiting).await {
+            Ok(Ok(status)) if status.success() => Ok(()),
+            Ok(Ok(status)) => Err(HookError::Status(status)),
+            Ok(Err(error)) => Err(HookError::Start(error)),
+            Err(_) => {
+                // The group may have ended just now.
+                let _killed = group.map(|group| killpg(group, Signal::SIGKILL));
+                Err(HookError::Timeout(self.timeout))
+            }
+        }
+    }
+}
+
+/// Reads a pipe to its end, so that the writer never blocks, and keeps the first bytes.
+async fn read_start(pipe: Option<ChildStderr>, output: &mut Vec<u8>) {
+    let Some(mut pipe) = pipe else { return };
+    let mut buffer = [0; OUTPUT_BYTES_MAX];
+    while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
+        output.extend_from_slice(&buffer[..count.min(OUTPUT_BYTES_MAX - output.len())]);
+    }
+}
+
+/// The transfers of peers whose hooks have not run yet.
+#[derive(Default)]
+pub(crate) struct Arrivals {
+    queue: Mutex<VecDeque<IncomingTransfer>>,
+    added: Notify,
+}
+
+impl Arrivals {
+    /// Queues an ended transfer if it has delivered everything to an export with a hook.
+    pub(crate) fn handle_end(&self, transfer: &IncomingTransfer, exports: &[Export]) {
+        let has_arrived = transfer.direction == IncomingDirection::Receive
+            && transfer.state == TransferState::Done
+            && !transfer.dry_run;
+        let has_hook = |export: &Export| {
+            transfer.export.as_ref() == Some(&export.name) && !export.hook.as_os_str().is_empty()
+        };
+        if !has_arrived || !exports.iter().any(has_hook) {
+            return;
+        }
+        let mut queue = lock(&self.queue);
+        if queue.len() == QUEUED_MAX {
+            tracing::error!(component = "hooks", transfer = %transfer.id, "the hook is skipped: {QUEUED_MAX} others wait");
+            return;
+        }
+        queue.push_back(transfer.clone());
+        self.added.notify_one();
+    }
+
+    /// Waits for the oldest queued transfer.
+    pub(crate) async fn next(&self) -> IncomingTransfer {
+        loop {
+            if let Some(transfer) = lock(&self.queue).pop_front() {
+                return transfer;
+            }
+            self.added.notified().await;
+        }
+    }
+}
+
+const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const OUTPUT_BYTES_MAX: usize = 1024;
+const OUTPUT_LINGER: Duration = Duration::from_millis(100);
+const QUEUED_MAX: usize = 1024;

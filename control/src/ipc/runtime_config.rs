@@ -1,0 +1,219 @@
+//! Converts the configuration into the dataplane's runtime configuration, which is sent in full on every attach and
+//! reload.
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::UnixStream;
+
+use dwcp_abi::ipc::{
+    ALL_PEERS, Access, Admission, Attach, ConfigEnd, Export, IPC_VERSION, Peer, Rdma, RelayRate, Setup,
+    Tunnel, TunnelAllow,
+};
+use dwcp_config::{Backend, Config, Cores, ExportPeers, Hugepages, Workers};
+use dwcp_job::transport::transport;
+use dwcp_sys::ipc::{LinkError, send_message};
+
+use super::bandwidth_schedule::Limits;
+use crate::cluster::mesh::Mesh;
+
+/// Sends the transport settings, peers, members and their roles, exports, tunnels, eBPF and RDMA settings and the admission state, followed by
+/// `ConfigEnd`. `tunnels` includes both configured and operator-added tunnels.
+pub(super) fn send(
+    socket: &UnixStream,
+    mesh: &Mesh,
+    tunnels: &[dwcp_config::Tunnel],
+    limits: &Limits,
+    admission: Admission,
+    generation: u64,
+) -> Result<(), LinkError> {
+    let config = &mesh.config;
+    send_message(socket, &Setup::Transport(transport(config, limits.total)))?;
+    for (number, (peer, &pacing_bytes_per_s)) in config.peers.iter().zip(&limits.peers).enumerate() {
+        let (name, address) = (peer.name.as_bytes(), peer.address.as_bytes());
+        let (fingerprint, stay_connected) = (peer.identity.0, peer.stay_connected);
+        let peer = Peer { name, fingerprint, address, pacing_bytes_per_s, stay_connected };
+        let is_configured = number < mesh.configured_peers().len();
+        send_message(socket, &if is_configured { Setup::Peer(peer) } else { Setup::Member(peer) })?;
+    }
+    for roles in mesh.membership().roles() {
+        send_message(socket, &Setup::Roles(roles))?;
+    }
+    // A disabled node relays nothing.
+    let bytes_per_s = if config.enabled { config.fleet.relay.bytes_per_s() } else { 0 };
+    send_message(socket, &Setup::Relay(RelayRate { bytes_per_s }))?;
+    for export in &config.exports {
+        let Some(peers) = allowed(mesh, export) else { continue };
+        send_message(
+            socket,
+            &Setup::Export(Export {
+                name: export.name.as_bytes(),
+                path: export.path.as_os_str().as_bytes(),
+                access: access(export.access),
+                peers: &peers,
+                privileged: export.privileged,
+            }),
+        )?;
+    }
+    for tunnel in tunnels {
+        let listen = tunnel.listen.to_string();
+        let (peer, target) = (tunnel.peer.as_bytes(), tunnel.target.as_bytes());
+        send_message(socket, &Setup::Tunnel(Tunnel { listen: listen.as_bytes(), peer, target }))?;
+    }
+    // A disabled node allows no tunnel targets.
+    for allow in config.tunnels.allow.iter().filter(|_| config.enabled) {
+        // In the IPC message, an empty value matches everything.
+        let (peer, host) = (allow.peer.as_deref().unwrap_or(""), allow.host.as_deref().unwrap_or(""));
+        send_message(
+            socket,
+            &Setup::TunnelAllow(TunnelAllow {
+                peer: peer.as_bytes(),
+                host: host.as_bytes(),
+                port_first: *allow.ports.start(),
+                port_last: *allow.ports.end(),
+            }),
+        )?;
+    }
+    super::ebpf_config::send(socket, config)?;
+    let transport = &config.transport;
+    send_message(
+        socket,
+        &Setup::Rdma(Rdma {
+            wanted: transport.enable_rdma,
+            device: transport.rdma_device.as_bytes(),
+            // Configuration validation limits these three to less than 256.
+            port: u8::try_from(transport.rdma_port).unwrap_or(0),
+            traffic_class: u8::try_from(transport.rdma_traffic_class).unwrap_or(0),
+            service_level: u8::try_from(transport.rdma_service_level).unwrap_or(0),
+            pkey_index: transport.rdma_pkey_index,
+        }),
+    )?;
+    send_message(socket, &Setup::Admission(admission))?;
+    send_message(socket, &Setup::ConfigEnd(ConfigEnd { generation }))
+}
+
+/// Builds the dataplane's startup configuration. `cores` and `listen` are already encoded.
+pub(super) fn attach<'a>(config: &Config, cores: &'a [u8], listen: &'a str) -> Attach<'a> {
+    Attach {
+        version: IPC_VERSION,
+        workers: match config.dataplane.workers {
+            Workers::Auto => 0,
+            Workers::Count(count) => count,
+        },
+        cores,
+        backend: match config.dataplane.backend {
+            Backend::Auto => 0,
+            Backend::IoUring => 1,
+            Backend::Epoll => 2,
+        },
+        hugepages: config.dataplane.hugepages == Hugepages::Auto,
+        buffer_bytes: config
+            .dataplane
+            .buffer_memory
+            .0
+            .min(config.resources.buffer_bytes_max().unwrap_or(u64::MAX)),
+        workers_max: config.resources.workers_max().unwrap_or(0),
+        lanes_max: config.resources.lanes_max().unwrap_or(0),
+        listen: listen.as_bytes(),
+    }
+}
+
+/// Encodes the configured CPUs as `u16` values. An empty list selects them from the topology.
+pub(super) fn cores(config: &Config) -> Vec<u8> {
+    match &config.dataplane.cores {
+        Cores::Auto => Vec::new(),
+        Cores::List(cores) => cores.iter().flat_map(|core| core.to_le_bytes()).collect(),
+    }
+}
+
+/// Encodes the names of the peers and members that may use the export. Returns `None` for an export that is simply
+/// closed, because an empty list means all peers in the IPC message.
+fn allowed(mesh: &Mesh, export: &dwcp_config::Export) -> Option<Vec<u8>> {
+    let mut names: Vec<&[u8]> = match &export.peers {
+        ExportPeers::All => vec![ALL_PEERS],
+        ExportPeers::Only(names) => names.iter().map(String::as_bytes).collect(),
+    };
+    names.extend(mesh.direct_members(export).map(str::as_bytes));
+    if names.is_empty() {
+        if export.members.is_none() && export.pool.is_none() {
+            return None;
+        }
+        // Orders use this export, and a peer should learn that it lacks the right, not that the export is missing.
+        names.push(NO_PEER);
+    }
+    let mut list = Vec::new();
+    for name in names {
+        // Names are at most 71 bytes long.
+        list.extend_from_slice(&(name.len() as u16).to_le_bytes());
+        list.extend_from_slice(name);
+    }
+    Some(list)
+}
+
+/// A name that no peer can have.
+const NO_PEER: &[u8] = b"/";
+
+fn access(access: dwcp_config::Access) -> Access {
+    match access {
+        dwcp_config::Access::Read => Access::Read,
+        dwcp_config::Access::Write => Access::Write,
+        dwcp_config::Access::ReadWrite => Access::ReadWrite,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dwcp_abi::codec::Encoded;
+    use dwcp_abi::ipc;
+
+    use super::*;
+    use crate::cluster::mesh::{Member, Membership};
+
+    fn names(mesh: &Mesh) -> Option<Vec<String>> {
+        let list = allowed(mesh, &mesh.config.exports[0])?;
+        Some(ipc::strings(&list).map(|name| String::from_utf8_lossy(name.unwrap()).into_owned()).collect())
+    }
+
+    #[test]
+    fn no_export_is_sent_with_an_empty_list() {
+        for (keys, expected) in [
+            ("access: read", Some("*")),
+            ("peers: []", None),
+            ("members: all", Some("paris")),
+            ("members: all, peers: all", Some("* paris")),
+            ("members: region=us", Some("/")),
+            ("members: all, pool: 1GB", Some("/")),
+        ] {
+            let yaml = format!("exports: [{{name: e, path: /e, {keys}}}]");
+            let mesh = Mesh::for_test(&yaml, &[("here", "eu"), ("paris", "eu")]);
+            assert_eq!(names(&mesh).map(|names| names.join(" ")).as_deref(), expected, "{keys}");
+        }
+    }
+
+    /// Every member has a longest name that a configured peer has too, and the export's own list is at its limit.
+    #[test]
+    fn the_largest_cluster_fits_into_one_message() {
+        let name = |number: u8| format!("{number:064}");
+        let peers = (0..=255).map(|number| {
+            let mut identity = dwcp_config::Identity([number; 32]);
+            identity.0[0] = !number;
+            format!("{{name: '{}', identity: '{identity}'}}", name(number))
+        });
+        let (peers, listed): (Vec<String>, Vec<String>) = (peers.collect(), (0..106).map(name).collect());
+        let yaml = format!(
+            "peers: [{}]\nexports: [{{name: e, path: /e, members: all, peers: '{}'}}]",
+            peers.join(","),
+            listed.join(",")
+        );
+        let members = (0..128).map(|number| Member {
+            name: name(number),
+            fingerprint: [number; 32],
+            data_address: Some("192.0.2.1:9000".into()),
+            ..Member::default()
+        });
+        let membership = Membership { local: [0; 32], members: members.collect() };
+        let mesh = Mesh::new(&dwcp_config::parse(&yaml, "f.yaml").unwrap(), membership);
+        assert_eq!((mesh.config.peers.len(), names(&mesh).unwrap().len()), (256 + 127, 106 + 127));
+        let peers = allowed(&mesh, &mesh.config.exports[0]).unwrap();
+        let export =
+            Export { name: b"e", path: b"/e", access: Access::Read, peers: &peers, privileged: false };
+        Setup::Export(export).encode(&mut vec![0; ipc::ENVELOPE_MAX]).unwrap();
+    }
+}

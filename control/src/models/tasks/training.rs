@@ -1,0 +1,96 @@
+//! Runs a training job on the node's own records. The new model becomes active only if it beats both the heuristic and
+//! the active model on held-out data; otherwise it becomes the candidate.
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use dwcp_api::{TrainingJob, TrainingResult};
+use dwcp_learn::model::Component;
+use dwcp_models::{Progress, TRAINER_NAME, Trained, Training};
+
+use crate::app::App;
+use crate::models::StartError;
+
+/// The parameters of a job.
+pub(crate) struct Request {
+    /// The result of [`trainer`].
+    pub(crate) program: PathBuf,
+    pub(crate) component: Component,
+    pub(crate) seed: u64,
+    pub(crate) budget: Duration,
+}
+
+/// The path of `dwcp-train`, which every kind of installation puts next to this program. Blocks.
+///
+/// # Errors
+/// A message for the operator if it is not there.
+pub(crate) fn trainer() -> Result<PathBuf, String> {
+    let own_path = std::env::current_exe().map_err(|error| format!("cannot find {TRAINER_NAME}: {error}"))?;
+    let program = own_path.with_file_name(TRAINER_NAME);
+    if !program.is_file() {
+        return Err(format!("{} is missing; install it next to dwcp-control to retrain", program.display()));
+    }
+    Ok(program)
+}
+
+/// Stores a job and starts it. Blocks until it is stored.
+pub(crate) fn start(app: &Arc<App>, request: Request) -> Result<TrainingJob, StartError> {
+    let job = app.models.training.start(request.component)?;
+    let (id, owner) = (job.id, Arc::clone(app));
+    tracing::info!(component = "ml", job = id, part = request.component.name(), "training started");
+    // The trainer dies with the thread that starts it, so that thread cannot come from a pool.
+    let spawned = std::thread::Builder::new().name("training".into()).spawn(move || {
+        let outcome = run(&owner, &request).map_err(|error| format!("{error:#}"));
+        owner.models.training.finish(id, outcome);
+    });
+    if let Err(error) = spawned {
+        app.models.training.finish(id, Err(format!("cannot start a thread: {error}")));
+    }
+    Ok(job)
+}
+
+fn run(app: &Arc<App>, request: &Request) -> anyhow::Result<TrainingResult> {
+    let (component, directory) = (request.component, &app.models.directory);
+    let (data, scratch) = (directory.training_data(component), directory.path().join("scratch"));
+    std::fs::create_dir_all(&data)
+        .and_then(|()| write_training_data(app, component, &data))
+        .with_context(|| format!("cannot write the training data to {}", data.display()))?;
+    // A crash may have left files here. If they cannot be removed, the trainer overwrites them or fails.
+    drop(std::fs::remove_dir_all(&scratch));
+    std::fs::create_dir_all(&scratch).with_context(|| format!("cannot create {}", scratch.display()))?;
+    let present = app.models.active(component).model.ok();
+    let training = Training {
+        program: &request.program,
+        component,
+        data: &[data],
+        seed: request.seed,
+        budget: request.budget,
+        present: present.as_ref(),
+        scratch: &scratch,
+        progress: Progress::Hidden,
+    };
+    let trained = training.run().map_err(|error| anyhow::Error::msg(error.to_string()));
+    drop(std::fs::remove_dir_all(&scratch));
+    let Trained { model, mut result } = trained?;
+    // If an operator changed the active model meanwhile, the new model was compared with an outdated one, so it is not
+    // activated.
+    result.improved &= app.models.active(component).id() == present.map(|model| model.file().id());
+    let stored = if result.improved { directory.activate(&model) } else { directory.propose(&model) };
+    app.models.reload(component);
+    stored.map_err(|error| anyhow::Error::msg(error.to_string()))?;
+    Ok(result)
+}
+
+/// Writes the records that a component keeps in memory or in the store to `directory`.
+fn write_training_data(app: &App, component: Component, directory: &Path) -> io::Result<()> {
+    match component {
+        // The selector's log is already there.
+        Component::Compression => Ok(()),
+
+        Component::Predictor => app.predictions.write_traces(directory).map(drop),
+
+        Component::Allocator => crate::allocator::tasks::write_training_data(app, directory),
+    }
+}

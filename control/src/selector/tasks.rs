@@ -1,0 +1,24 @@
+//! Writes the compression selector's trials to the training log.
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::app::App;
+use crate::selector::training_log::TrainingLog;
+
+/// Trials that arrive within this time are written together.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) async fn run(app: Arc<App>) {
+    let (log, mut is_failing) = (TrainingLog::new(&app.files.state_dir), false);
+    loop {
+        let (trials, writer) = (app.selector.take_unwritten().await, log.clone());
+        let written = tokio::task::spawn_blocking(move || writer.append(&trials)).await;
+        let error = written.unwrap_or_else(|error| Err(error.into())).err();
+        if let (Some(error), false) = (&error, is_failing) {
+            let directory = log.directory().display();
+            tracing::warn!(component = "hde", %directory, %error, "cannot write the selector's training log; transfers are not affected");
+        }
+        is_failing = error.is_some();
+        tokio::time::sleep(WRITE_INTERVAL).await;
+    }
+}

@@ -1,0 +1,388 @@
+//! Routes to create, list, show, change, cancel, pause and resume transfers. A request is fully validated before it
+//! becomes a job, and is durable before the response is sent.
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::Response;
+use dwcp_abi::wire::LISTS_BYTES_MAX;
+use dwcp_api::{
+    Direction, Problem, SafeguardedRequest, Transfer, TransferChange, TransferId, TransferList,
+    TransferQuery, paths,
+};
+use dwcp_job::check::{Invalid, check_limit, check_paths, check_request, check_size};
+use dwcp_policy::{Admission, Refusal};
+
+use crate::app::App;
+use crate::http::audit::changed;
+use crate::http::body::{read_json, read_json_up_to};
+use crate::http::problem::ApiError;
+use crate::http::status::json;
+use crate::state::NodeState;
+use crate::store::PageQuery;
+use crate::transfers::jobs::{CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord};
+
+/// Submits a transfer. It is durable when the response is sent.
+#[utoipa::path(post, path = paths::TRANSFERS, tag = "transfers", request_body = SafeguardedRequest,
+    params(("idempotency-key" = Option<String>, Header, description = "1 to 64 letters, digits, `-`, `_`, `.`: a repeated request with the same key returns the original transfer \
+     and creates no new one")),
+    responses((status = 201, body = Transfer), (status = 400, body = Problem), (status = 409, body = Problem),
+        (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem),
+        (status = 503, body = Problem), (status = 507, body = Problem)))]
+pub(crate) async fn create(
+    State(app): State<Arc<App>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let key = idempotency_key(&headers)?;
+    let request: SafeguardedRequest =
+        read_json_up_to(REQUEST_BYTES_MAX, &headers, body, "a transfer request").await?;
+    request.check_sync().map_err(ApiError::unprocessable)?;
+    let (sync, lists) = SyncRecord::encode(&request.sync).map_err(ApiError::unprocessable)?;
+    let parsed = super::deadlines::parse(&request, app.now().unix_ms);
+    let deadline = parsed.as_ref().ok().copied().flatten();
+    let (mut request, safeguards) = request.into_parts();
+    check_request(&request, &safeguards)?;
+    request.peer = resolve_peer(&app, &request.peer)?;
+    let request = Arc::new(JobRequest { deadline, sync, ..request.with_safeguards(safeguards).into() });
+    check_size(&request.parameters())?;
+    if let Some(key) = &key
+        && let Some(response) = replay(&app, key, &request).await?
+    {
+        return Ok(response);
+    }
+    // A repeated request gets its transfer even if the deadline has passed since.
+    parsed?;
+    if !request.sync.0.is_empty() {
+        super::attachments::store(&app, &request.sync, lists).await?;
+    }
+    let is_enabled = app.settings().config.enabled;
+    let admitted = app.change(|state, now| {
+        if !state.jobs.is_recovered() {
+            return Err(not_stored(state));
+        }
+        if key.as_ref().is_some_and(|key| state.jobs.find_key(key).is_some()) {
+            return Err(conflict("another request with this Idempotency-Key is in progress; retry"));
+        }
+        let admission = Admission { active_max: JOBS_ACTIVE_MAX };
+        admission.admit(is_enabled, state.jobs.is_draining(), state.jobs.active()).map_err(refused)?;
+        Ok(state.jobs.create(Arc::clone(&request), key, now))
+    });
+    let (id, durable) = admitted?;
+    if durable.await != Ok(true) {
+        return Err(not_stored(&app.lock()));
+    }
+    if let Some(roots) = &app.files.roots {
+        roots.pin(id, &request).await;
+        if app.lock().jobs.watch(id).is_none() {
+            // The job ended before its roots were pinned, so release them here.
+            roots.release(id);
+        }
+    }
+    if let Some(deadline) = deadline {
+        super::deadlines::await_outlook(&app, id, deadline).await;
+    }
+    created(&app, id).await
+}
+
+/// Validates a transfer of files without creating it. Returns the peer's name in the dataplane.
+pub(crate) fn check_send(app: &App, request: &SafeguardedRequest) -> Result<String, ApiError> {
+    request.check_sync().map_err(ApiError::unprocessable)?;
+    let (sync, _) = SyncRecord::encode(&request.sync).map_err(ApiError::unprocessable)?;
+    let (plain, safeguards) = request.clone().into_parts();
+    check_request(&plain, &safeguards)?;
+    check_paths(&plain)?;
+    let peer = resolve_peer(app, &plain.peer)?;
+    let job = JobRequest { sync, peer: peer.clone(), ..plain.with_safeguards(safeguards).into() };
+    check_size(&job.parameters())?;
+    Ok(peer)
+}
+
+fn not_stored(state: &NodeState) -> ApiError {
+    let detail = format!("nothing was started: {}", store_error_text(state));
+    ApiError::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
+}
+
+/// The store's error message, which includes the fix. The store may have recovered since.
+fn store_error_text(state: &NodeState) -> &str {
+    state.faults.store_error().unwrap_or("the job store rejected the write; see /health?verbose=true")
+}
+
+async fn created(app: &App, id: u64) -> Result<Response, ApiError> {
+    let transfer = find(app, id).await?;
+    let mut response = json(StatusCode::CREATED, &transfer);
+    if let Ok(location) = HeaderValue::from_str(&paths::transfer(TransferId(id))) {
+        response.headers_mut().insert(header::LOCATION, location);
+    }
+    Ok(changed(response, summary(&transfer)))
+}
+
+/// Describes a transfer for the audit log.
+fn summary(transfer: &Transfer) -> String {
+    let Transfer { id, peer, sources, destination, .. } = transfer;
+    let first = sources.first().map(ToString::to_string).unwrap_or_default();
+    let more = match sources.len() {
+        0 | 1 => String::new(),
+        count => format!(" and {} more", count - 1),
+    };
+    match transfer.direction {
+        Direction::Send => format!("transfer {id}: send {first}{more} to {peer}:{destination}"),
+        Direction::Fetch => format!("transfer {id}: fetch {peer}:{first}{more} into {destination}"),
+    }
+}
+
+/// Parses the `Idempotency-Key` header.
+pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
+    let Some(value) = headers.get("idempotency-key") else { return Ok(None) };
+    let usable = |key: &&str| {
+        (1..=64).contains(&key.len()) && key.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    };
+    match value.to_str().ok().filter(usable) {
+        Some(key) => Ok(Some(key.to_owned())),
+        None => Err(ApiError::invalid("Idempotency-Key must be 1 to 64 letters, digits, `-`, `_` or `.`")),
+    }
+}
+
+/// Replays the response to an earlier request with the same key.
+async fn replay(app: &App, key: &str, request: &JobRequest) -> Result<Option<Response>, ApiError> {
+    let active_job = app.lock().jobs.find_key(key);
+    let found = match active_job {
+        Some(found) => Some(found),
+        None => app.store.by_key(key.to_owned()).await.map_err(unreadable)?,
+    };
+    let Some(record) = found else { return Ok(None) };
+    // An operator may have changed the priority or the limit since the first request, so neither is compared.
+    let mut first = JobRequest::clone(&record.request);
+    first.options.priority = request.options.priority;
+    first.options.bandwidth_limit.clone_from(&request.options.bandwidth_limit);
+    // A relative deadline resolves to a different time in each request, so it is not compared either.
+    first.deadline = request.deadline;
+    // `--delete-before` lowers `max_delete` by the deletions of its first transfer, which differ between runs.
+    if first.safeguards.max_delete.is_some() && request.safeguards.max_delete.is_some() {
+        first.safeguards.max_delete = request.safeguards.max_delete;
+    }
+    if first != *request {
+        return Err(conflict("this Idempotency-Key was used for another transfer: use a new one"));
+    }
+    if find(app, record.id).await.is_err() {
+        return Err(conflict("the first request with this Idempotency-Key is not durable yet; retry"));
+    }
+    let mut response = created(app, record.id).await?;
+    response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
+    Ok(Some(response))
+}
+
+fn conflict(detail: &str) -> ApiError {
+    ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Conflict", detail)
+}
+
+impl From<Invalid> for ApiError {
+    fn from(invalid: Invalid) -> Self {
+        match invalid {
+            Invalid::Malformed(detail) => Self::invalid(detail),
+            Invalid::Unprocessable(detail) => Self::unprocessable(detail),
+        }
+    }
+}
+
+/// The peer's name in the dataplane. A member that is also a configured peer can be given by either name.
+fn resolve_peer(app: &App, peer: &str) -> Result<String, ApiError> {
+    if let Some(name) = app.mesh().resolve_peer(peer) {
+        return Ok(name.to_owned());
+    }
+    let state = app.lock();
+    let nearest = dwcp_config::nearest(peer, state.peers.names());
+    let name: String = peer.chars().filter(|c| !c.is_control()).take(64).collect();
+    let detail = match state.peers.names().next() {
+        Some(_) => format!("no peer is called '{name}': `dwcp peers` lists them"),
+        None => "there are no peers yet: `dwcp peers add` adds one".to_owned(),
+    };
+    let failure =
+        ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::UNKNOWN_PEER, "Unknown peer", detail);
+    Err(failure.with_nearest(nearest))
+}
+
+fn refused(refusal: Refusal) -> ApiError {
+    match refusal {
+        Refusal::Disabled => ApiError::refused("the node is disabled (enabled: false in the configuration)"),
+        Refusal::Draining => {
+            ApiError::refused("the node is draining: `dwcp undrain` makes it accept transfers again")
+        }
+        Refusal::Full { active_max } => {
+            ApiError::refused(format!("{active_max} transfers are unfinished, which is the limit"))
+        }
+    }
+}
+
+/// Lists a page of transfers, newest first.
+#[utoipa::path(get, path = paths::TRANSFERS, tag = "transfers", params(TransferQuery),
+    responses((status = 200, body = TransferList), (status = 400, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn list(
+    State(app): State<Arc<App>>,
+    query: Result<Query<TransferQuery>, QueryRejection>,
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
+    let limit = query.limit.unwrap_or(TransferQuery::LIMIT_DEFAULT);
+    if limit == 0 || limit > TransferQuery::LIMIT_MAX {
+        return Err(ApiError::invalid(format!("limit must be from 1 to {}", TransferQuery::LIMIT_MAX)));
+    }
+    let below = match query.cursor.as_deref().map(str::parse) {
+        None => None,
+        Some(Ok(below)) => Some(below),
+        Some(Err(_)) => return Err(ApiError::invalid("cursor must be the next_cursor of another page")),
+    };
+    let wanted = |transfer: &Transfer| {
+        query.state.is_none_or(|state| transfer.state == state)
+            && query.peer.as_ref().is_none_or(|peer| transfer.peer == *peer)
+            && below.is_none_or(|below| transfer.id.0 < below)
+    };
+    // Fetch one extra record to detect whether another page follows.
+    let more = usize::from(limit) + 1;
+    let mut transfers = stored(&app, &query, below, limit + 1).await?;
+    let now_ms = app.now().unix_ms;
+    let active_job: Vec<Transfer> =
+        app.lock().jobs.list().map(|(record, live)| record.document(live, now_ms)).collect();
+    transfers.retain(|stored| !active_job.iter().any(|active_job| active_job.id == stored.id));
+    transfers.extend(active_job.into_iter().filter(wanted));
+    transfers.sort_by_key(|transfer| std::cmp::Reverse(transfer.id));
+    transfers.truncate(more);
+    let has_more = transfers.len() == more;
+    transfers.truncate(usize::from(limit));
+    let next_cursor = transfers.last().filter(|_| has_more).map(|last| last.id.to_string());
+    Ok(json(StatusCode::OK, &TransferList { schema: TransferList::SCHEMA, transfers, next_cursor }))
+}
+
+/// Reads a page from the store. The caller replaces unfinished jobs with their newer in-memory state.
+async fn stored(
+    app: &App,
+    query: &TransferQuery,
+    below: Option<u64>,
+    limit: u16,
+) -> Result<Vec<Transfer>, ApiError> {
+    if query.state.is_some_and(|state| !state.is_final()) {
+        return Ok(Vec::new());
+    }
+    let query = PageQuery { state: query.state, peer: query.peer.clone(), below, limit };
+    let page = app.store.page(query).await.map_err(unreadable)?;
+    Ok(page.iter().map(|record| record.document(LiveStats::default(), app.now().unix_ms)).collect())
+}
+
+/// Returns one transfer.
+#[utoipa::path(get, path = paths::TRANSFER_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
+    responses((status = 200, body = Transfer), (status = 404, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
+    let document = find(&app, parse_id(&id)?).await?;
+    Ok(json(StatusCode::OK, &document))
+}
+
+/// Cancels a transfer. Its state changes once the dataplane confirms.
+#[utoipa::path(delete, path = paths::TRANSFER_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
+    responses((status = 202, body = Transfer), (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn cancel(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let id = parse_id(&id)?;
+    let outcome = app.change(|state, now| state.jobs.cancel(id, now));
+    respond_when_durable(&app, id, outcome).await
+}
+
+/// Changes a transfer's priority or bandwidth limit, even while it runs.
+#[utoipa::path(patch, path = paths::TRANSFER_PATTERN, tag = "transfers", request_body = TransferChange,
+    params(("id" = u64, Path, description = "Transfer ID")),
+    responses((status = 202, body = Transfer), (status = 400, body = Problem), (status = 404, body = Problem),
+        (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
+        (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn change(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let change: TransferChange = read_json(&headers, body, "a change of a transfer").await?;
+    let id = parse_id(&id)?;
+    check_limit(change.bandwidth_limit.as_deref().unwrap_or_default())?;
+    let priority = change.priority.map(|priority| format!("priority: {}", priority.name()));
+    let limit = change.bandwidth_limit.as_ref().map(|limit| format!("bandwidth_limit: {limit}"));
+    let detail = priority.into_iter().chain(limit).collect::<Vec<_>>().join("; ");
+    let outcome = app.change(|state, _| state.jobs.change(id, change));
+    Ok(changed(respond_when_durable(&app, id, outcome).await?, detail))
+}
+
+/// Pauses a transfer. Its state changes once the dataplane has ended the attempt.
+#[utoipa::path(post, path = paths::TRANSFER_PAUSE_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
+    responses((status = 202, body = Transfer), (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn pause(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
+    let id = parse_id(&id)?;
+    let outcome = app.change(|state, _| state.jobs.pause(id));
+    respond_when_durable(&app, id, outcome).await
+}
+
+/// Resumes a paused transfer, reusing the data already transferred.
+#[utoipa::path(post, path = paths::TRANSFER_RESUME_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
+    responses((status = 202, body = Transfer), (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn resume(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let id = parse_id(&id)?;
+    let outcome = app.change(|state, _| state.jobs.resume(id));
+    respond_when_durable(&app, id, outcome).await
+}
+
+/// Waits until a command is durable, then builds the response.
+async fn respond_when_durable(app: &App, id: u64, outcome: CommandResult) -> Result<Response, ApiError> {
+    match outcome {
+        CommandResult::Accepted(durable) => {
+            if durable.await != Ok(true) {
+                return Err(ApiError::refused(store_error_text(&app.lock())));
+            }
+        }
+        CommandResult::Already => {}
+        CommandResult::Late => {
+            let detail = format!("transfer {id} is ending");
+            return Err(ApiError::new(StatusCode::CONFLICT, Problem::FINISHED, "Finished", detail));
+        }
+        CommandResult::Stream => {
+            let detail =
+                format!("transfer {id} is a stream: its input cannot be reread, so it cannot be paused");
+            return Err(conflict(&detail));
+        }
+        CommandResult::Unknown => {
+            let document = find(app, id).await?;
+            let detail = format!("transfer {id} has ended already: {}", document.state.name());
+            return Err(ApiError::new(StatusCode::CONFLICT, Problem::FINISHED, "Finished", detail));
+        }
+    }
+    Ok(json(StatusCode::ACCEPTED, &find(app, id).await?))
+}
+
+/// An ID that is not a number is reported as an unknown transfer.
+pub(crate) fn parse_id(text: &str) -> Result<u64, ApiError> {
+    text.parse().map_err(|_| {
+        ApiError::unknown_transfer(&text.chars().filter(|c| !c.is_control()).take(32).collect::<String>())
+    })
+}
+
+/// One transfer, from memory or from the store.
+pub(crate) async fn find(app: &App, id: u64) -> Result<Transfer, ApiError> {
+    if let Some((record, live)) = active_job(app, id) {
+        return Ok(record.document(live, app.now().unix_ms));
+    }
+    let stored = app.store.one(id).await.map_err(unreadable)?;
+    let record = stored.ok_or_else(|| ApiError::unknown_transfer(&id.to_string()))?;
+    Ok(record.document(LiveStats::default(), app.now().unix_ms))
+}
+
+fn active_job(app: &App, id: u64) -> Option<(crate::transfers::jobs::JobRecord, LiveStats)> {
+    app.lock().jobs.show(id)
+}
+
+fn unreadable(error: crate::store::StoreError) -> ApiError {
+    ApiError::refused(error.to_string())
+}
+
+/// The longest lists of patterns and paths take about this much as JSON.
+pub(crate) const REQUEST_BYTES_MAX: usize = 2 * LISTS_BYTES_MAX;

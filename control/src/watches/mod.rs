@@ -1,0 +1,105 @@
+//! The stored watches and their status. The routes add and remove them, and [`tasks`] runs them.
+mod key_file;
+pub(crate) mod routes;
+pub(crate) mod tasks;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use dwcp_api::{SafeguardedRequest, Timestamp, Watch, WatchState};
+use tokio::sync::{MappedMutexGuard, MutexGuard, Notify};
+
+use crate::store::{Store, StoreError, StoredWatch};
+use crate::util::{lock, printable, unix_ms};
+pub(crate) use key_file::KeyFile;
+
+/// All watches.
+#[derive(Default)]
+pub(crate) struct Watches {
+    /// `None` until the store has been read. The lock is held while a change is written to the store.
+    table: tokio::sync::Mutex<Option<WatchTable>>,
+    /// Signals a new watch.
+    pub(crate) added: Notify,
+}
+
+pub(crate) type WatchTable = BTreeMap<u64, Arc<ActiveWatch>>;
+
+/// One watch.
+pub(crate) struct ActiveWatch {
+    pub(crate) id: u64,
+    pub(crate) request: SafeguardedRequest,
+    /// Set if the watch's batches become next versions of this standing order, and not transfers.
+    pub(crate) first_order: Option<u64>,
+    pub(crate) pins: Mutex<Vec<u8>>,
+    /// Tells the watch's task to stop.
+    pub(crate) removed: Notify,
+    status: Mutex<Watch>,
+}
+
+impl Watches {
+    /// Locks the table, and reads it from the store if that has not succeeded yet.
+    pub(crate) async fn table(&self, store: &Store) -> Result<MappedMutexGuard<'_, WatchTable>, StoreError> {
+        let mut table = self.table.lock().await;
+        if table.is_none() {
+            *table = Some(
+                store.watches().await?.into_iter().map(|watch| (watch.id, ActiveWatch::new(watch))).collect(),
+            );
+        }
+        Ok(MutexGuard::map(table, Option::get_or_insert_default))
+    }
+}
+
+impl ActiveWatch {
+    pub(crate) fn new(StoredWatch { id, request, first_order, pins }: StoredWatch) -> Arc<Self> {
+        let status = Watch {
+            schema: Watch::SCHEMA,
+            id,
+            peer: request.peer.clone(),
+            sources: request.sources.clone(),
+            destination: request.destination.clone(),
+            options: request.options.clone(),
+            state: WatchState::Starting,
+            transfer: None,
+            order: None,
+            last_change_at: None,
+            last_error: None,
+            last_error_at: None,
+            transfers: 0,
+            full_comparisons: 0,
+        };
+        Arc::new(Self {
+            id,
+            request,
+            first_order,
+            pins: Mutex::new(pins),
+            removed: Notify::new(),
+            status: Mutex::new(status),
+        })
+    }
+
+    pub(crate) fn status(&self) -> Watch {
+        lock(&self.status).clone()
+    }
+
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Watch)) {
+        change(&mut lock(&self.status));
+    }
+
+    /// Records an error, and logs it unless it repeats the last one.
+    pub(crate) fn note_error(&self, error: &str) {
+        let error: String = printable(error).collect();
+        let mut status = lock(&self.status);
+        if status.last_error.as_ref() != Some(&error) {
+            tracing::warn!(component = "watches", watch = self.id, error, "a watch has an error");
+        }
+        (status.last_error, status.last_error_at) = (Some(error), Some(Timestamp::from_unix_ms(unix_ms())));
+    }
+
+    pub(crate) fn suspend(&self, reason: &str) {
+        self.note_error(reason);
+        self.update(|status| status.state = WatchState::Suspended);
+    }
+}
+
+/// Each watch takes an inotify instance, of which a user has 128 by default.
+pub(crate) const WATCHES_MAX: usize = 64;

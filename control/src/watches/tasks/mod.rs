@@ -1,0 +1,295 @@
+//! Runs the stored watches. Each has a watcher in the dataplane, which alone can see the sources, and a task here that
+//! turns the watcher's batches into jobs. A new watcher begins with a full comparison, so no change is lost in a
+//! restart of either daemon.
+mod standing;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use dwcp_api::watcher::{BatchOutcome, Event, Watcher, destination_change};
+use dwcp_api::{ChangeBatch, Timestamp, TransferId, TransferState, WatchState};
+use dwcp_policy::{Admission, Refusal};
+
+use crate::app::App;
+use crate::store::StoredWatch;
+use crate::transfers::jobs::{JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord};
+use crate::transfers::roots::Roots;
+use crate::util::{lock, unix_ms};
+use crate::watches::{ActiveWatch, KeyFile};
+
+/// Starts a task for each watch.
+pub(crate) async fn run(app: Arc<App>) {
+    let mut started: BTreeMap<u64, Arc<ActiveWatch>> = BTreeMap::new();
+    let mut orders = app.orders.watch();
+    loop {
+        orders.mark_unchanged();
+        let is_reconciled = standing::reconcile(&app).await;
+        // A watch must find the jobs that it has left behind.
+        let is_recovered = app.lock().jobs.is_recovered();
+        let table = if is_recovered { app.watches.table(&app.store).await.ok() } else { None };
+        let Some(table) = table.map(|table| table.clone()) else {
+            tokio::time::sleep(RECONNECT_PAUSE).await;
+            continue;
+        };
+        for (id, watch) in &table {
+            if !started.get(id).is_some_and(|known| Arc::ptr_eq(known, watch)) {
+                let (app, watch) = (Arc::clone(&app), Arc::clone(watch));
+                tokio::spawn(
+                    WatchTask { app, watch, last_full: None, last_done: None, last_failed: None }.run(),
+                );
+            }
+        }
+        started = table;
+        tokio::select! {
+            () = app.watches.added.notified() => {}
+            Ok(()) = orders.changed() => {}
+            () = tokio::time::sleep(RECONNECT_PAUSE), if !is_reconciled => {}
+        }
+    }
+}
+
+struct WatchTask {
+    app: Arc<App>,
+    watch: Arc<ActiveWatch>,
+    /// The history keeps only the last successful full comparison, successful batch of changes and failed transfer.
+    last_full: Option<u64>,
+    last_done: Option<u64>,
+    last_failed: Option<u64>,
+}
+
+/// How the transfer of a batch ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ended {
+    With(BatchOutcome),
+    /// The receiver does not have the watch's destination.
+    DestinationChanged,
+}
+
+impl WatchTask {
+    async fn run(mut self) {
+        let watch = Arc::clone(&self.watch);
+        tokio::select! {
+            () = self.keep_running() => {}
+            () = watch.removed.notified() => {}
+        }
+        let Some(TransferId(job)) = watch.status().transfer else { return };
+        // A job cannot be cancelled until its creation is durable, which signals a change.
+        let Some(mut changed) = self.app.lock().jobs.watch(job) else { return };
+        loop {
+            self.app.change(|state, now| drop(state.jobs.cancel(job, now)));
+            if tokio::time::timeout(RECONNECT_PAUSE, changed.changed()).await.is_ok_and(|open| open.is_err())
+            {
+                return;
+            }
+        }
+    }
+
+    async fn keep_running(&mut self) {
+        let Some(roots) = self.app.files.roots.clone() else { return };
+        // Cancelling the job of the previous control process would discard its partial files.
+        let prefix = self.key_prefix();
+        let jobs: Vec<_> = self.app.lock().jobs.list().map(|(record, _)| (record.id, record.key)).collect();
+        for (job, _) in
+            jobs.iter().filter(|(_, key)| key.as_ref().is_some_and(|key| key.starts_with(&prefix)))
+        {
+            self.watch.update(|status| {
+                (status.state, status.transfer) = (WatchState::Sending, Some(TransferId(*job)))
+            });
+            self.await_end(*job).await;
+        }
+        if let Some(first) = self.watch.first_order {
+            standing::await_delivery(&self.app, &self.watch, first).await;
+        }
+        loop {
+            let Err(error) = self.follow_watcher(&roots).await;
+            // The dataplane may start later than control, or be restarting.
+            self.watch.suspend(&format!("{error:#}"));
+            tokio::time::sleep(RECONNECT_PAUSE).await;
+        }
+    }
+
+    async fn follow_watcher(&mut self, roots: &Roots) -> anyhow::Result<Infallible> {
+        let watch = Arc::clone(&self.watch);
+        let pins = lock(&watch.pins).clone();
+        let key_file = self.open_key_file(roots).await.context("cannot store the key of the watch")?;
+        let resumed = Watcher::resume_in_dataplane(
+            &roots.runtime,
+            watch.id,
+            &watch.request,
+            &pins,
+            key_file.checkpoint_s,
+        );
+        let mut watcher = resumed.await.context(NO_WATCHER)?;
+        watch.update(|status| status.state = WatchState::Starting);
+        let mut suspension = None;
+        let mut lacks_destination = false;
+        loop {
+            let event = match (watcher.next().await, suspension.take()) {
+                // A watcher that cannot start reports the reason and ends.
+                (Err(_), Some(reason)) => bail!("{reason}"),
+                (event, _) => event.context(NO_WATCHER)?,
+            };
+            match event {
+                Event::Pinned(pins) => {
+                    self.store_pins(pins).await?;
+                    watcher.answer(BatchOutcome::Done).await.context(NO_WATCHER)?;
+                }
+                Event::Batch(batch) => {
+                    let ended = self.run_batch(&batch, key_file.key).await.unwrap_or_else(|error| {
+                        watch.note_error(&format!("{error:#}"));
+                        Ended::With(BatchOutcome::Failed)
+                    });
+                    watch.update(|status| status.transfer = None);
+                    // After a refused batch of paths, a full comparison may still rebuild the destination.
+                    lacks_destination =
+                        ended == Ended::DestinationChanged && batch == ChangeBatch::EVERYTHING;
+                    let answered = match ended {
+                        Ended::With(outcome) => watcher.answer(outcome).await,
+                        Ended::DestinationChanged => watcher.answer_destination_changed().await,
+                    };
+                    answered.context(NO_WATCHER)?;
+                }
+                Event::Waiting { has_retries } => {
+                    // An older checkpoint only makes the next watcher compare more files.
+                    if let Some(Err(error)) =
+                        watcher.checkpoint_s().map(|time| key_file.store_checkpoint(time))
+                    {
+                        tracing::debug!(component = "watches", watch = watch.id, %error, "a checkpoint is not stored");
+                    }
+                    let state = match (lacks_destination, has_retries) {
+                        (true, _) => WatchState::Suspended,
+                        (false, true) => WatchState::Retrying,
+                        (false, false) => WatchState::Watching,
+                    };
+                    watch.update(|status| status.state = state);
+                }
+                Event::Suspended(reason) => watch.suspend(suspension.insert(reason)),
+                Event::Warning(warning) => watch.note_error(&warning),
+            }
+        }
+    }
+
+    async fn open_key_file(&self, roots: &Roots) -> anyhow::Result<KeyFile> {
+        let state = roots.state.clone();
+        let id = self.watch.id;
+        Ok(tokio::task::spawn_blocking(move || KeyFile::open(&state, id)).await??)
+    }
+
+    async fn store_pins(&self, pins: Vec<u8>) -> anyhow::Result<()> {
+        let Self { app, watch, .. } = self;
+        // The lock keeps this write from restoring a watch that is being removed.
+        let table = app.watches.table(&app.store).await?;
+        ensure!(table.get(&watch.id).is_some_and(|known| Arc::ptr_eq(known, watch)), "the watch was removed");
+        app.store
+            .write_watch(StoredWatch {
+                id: watch.id,
+                request: watch.request.clone(),
+                first_order: watch.first_order,
+                pins: pins.clone(),
+            })
+            .await?;
+        *lock(&watch.pins) = pins;
+        Ok(())
+    }
+
+    async fn run_batch(&mut self, batch: &ChangeBatch, key: u64) -> anyhow::Result<Ended> {
+        if let Some(first) = self.watch.first_order {
+            return standing::send_version(&self.app, &self.watch, first)
+                .await
+                .map(|()| Ended::With(BatchOutcome::Done));
+        }
+        let job = self.submit(batch, key).await?;
+        self.await_end(job).await;
+        let record = self.app.store.one(job).await?.context("the transfer is missing from the history")?;
+        let transfer = record.document(LiveStats::default(), unix_ms());
+        let outcome = match transfer.state {
+            TransferState::Done => BatchOutcome::Done,
+            TransferState::Partial => BatchOutcome::Partial,
+            _ => BatchOutcome::Failed,
+        };
+        if outcome != BatchOutcome::Failed {
+            self.watch.update(|status| status.last_change_at = Some(Timestamp::from_unix_ms(unix_ms())));
+        }
+        if outcome != BatchOutcome::Done {
+            let error = transfer.error.as_deref().unwrap_or(transfer.state.name());
+            self.watch.note_error(error);
+        }
+        let previous = match outcome {
+            BatchOutcome::Done if *batch == ChangeBatch::EVERYTHING => self.last_full.replace(job),
+            BatchOutcome::Done => self.last_done.replace(job),
+            BatchOutcome::Partial | BatchOutcome::Failed => self.last_failed.replace(job),
+        };
+        if let Some(previous) = previous
+            && let Err(error) = self.app.store.delete_batch(previous).await
+        {
+            tracing::debug!(component = "watches", job = previous, %error, "a batch stays in the history");
+        }
+        let is_refused = outcome == BatchOutcome::Failed
+            && transfer.error.as_deref().and_then(destination_change).is_some();
+        Ok(if is_refused { Ended::DestinationChanged } else { Ended::With(outcome) })
+    }
+
+    /// Creates the job of a batch.
+    async fn submit(&self, batch: &ChangeBatch, watch_key: u64) -> anyhow::Result<u64> {
+        let Self { app, watch, .. } = self;
+        let encode = |batch: &ChangeBatch| {
+            let request = watch.request.for_batch(batch).in_watch(watch_key);
+            let (sync, lists) = SyncRecord::encode(&request.sync).ok()?;
+            Some((JobRequest { sync, ..request.into() }, lists))
+                .filter(|(request, _)| dwcp_job::encode::fits_the_ring(&request.parameters()))
+        };
+        // The paths may not fit next to very long filters.
+        let encoded = encode(batch).or_else(|| encode(&ChangeBatch::EVERYTHING));
+        let (request, lists) = encoded.context("the sources and filters are too long for one transfer")?;
+        if lists.is_some() {
+            app.store_lists(&request.sync, lists).await.context("cannot store the lists of a transfer")?;
+        }
+        let (request, is_enabled) = (Arc::new(request), app.settings().config.enabled);
+        let key = format!("{}{}:{}", self.key_prefix(), unix_ms(), watch.status().transfers);
+        let admitted = app.change(|state, now| {
+            let admission = Admission { active_max: JOBS_ACTIVE_MAX };
+            let admitted = admission.admit(is_enabled, state.jobs.is_draining(), state.jobs.active());
+            admitted.map(|()| state.jobs.create(Arc::clone(&request), Some(key), now))
+        });
+        let (job, durable) = admitted.map_err(|refusal| match refusal {
+            Refusal::Disabled => anyhow!("the node is disabled"),
+            Refusal::Draining => anyhow!("the node is draining"),
+            Refusal::Full { active_max } => {
+                anyhow!("{active_max} transfers are unfinished, which is the limit")
+            }
+        })?;
+        watch.update(|status| {
+            (status.state, status.transfer) = (WatchState::Sending, Some(TransferId(job)));
+            status.transfers += 1;
+            status.full_comparisons += u64::from(*batch == ChangeBatch::EVERYTHING);
+        });
+        ensure!(durable.await == Ok(true), "the job store rejected a transfer; see `dwcp status`");
+        if let Some(roots) = &app.files.roots {
+            roots.pin(job, &request).await;
+            if app.lock().jobs.watch(job).is_none() {
+                // The job ended before its roots were pinned, so release them here.
+                roots.release(job);
+            }
+        }
+        Ok(job)
+    }
+
+    async fn await_end(&self, job: u64) {
+        let changed = self.app.lock().jobs.watch(job);
+        if let Some(mut changed) = changed {
+            while changed.changed().await.is_ok() {}
+        }
+        self.watch.update(|status| status.transfer = None);
+    }
+
+    /// The start of the idempotency keys of this watch's jobs. A client's key cannot contain a colon.
+    fn key_prefix(&self) -> String {
+        format!("watch:{}:", self.watch.id)
+    }
+}
+
+const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
+const NO_WATCHER: &str = "no connection to the dataplane";
