@@ -108,7 +108,9 @@ impl Node {
 
     /// Starts `dwcp` against this node.
     pub(crate) fn spawn(&self, arguments: &[&str]) -> Child {
-        let log = File::create(self.home.join("command.log")).unwrap();
+        // An earlier command may still be running, and would overwrite this one's output at its own offset.
+        let log = File::options().create(true).append(true).open(self.home.join("command.log")).unwrap();
+        log.set_len(0).unwrap();
         let mut command = dwcp();
         command.arg("--socket").arg(self.home.join("run/control.sock")).args(arguments);
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap()
