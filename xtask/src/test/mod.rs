@@ -147,7 +147,6 @@ fn suite(session: &mut Session, scope: Scope) {
     if let Some(checks) = checks {
         session.step("background checks", || checks?.end());
     }
-    session.step("documentation tests", doc_tests);
 }
 
 /// Downloads use the network and the build uses the CPU, so most of the set-up runs beside the build.
@@ -171,6 +170,8 @@ fn set_up_and_build(session: &mut Session, scope: Scope) {
 /// Every check that the project has.
 fn all(session: &mut Session) {
     suite(session, Scope::All);
+    // rustdoc analyses every library to find the few examples, which takes minutes.
+    session.step("documentation tests", doc_tests);
     session.step(LOOM_STEP, static_checks::loom);
     campaigns(session);
     session.step(MIXED_STEP, last_release::mixed);
