@@ -180,8 +180,7 @@ pub(super) fn read_owner_key(option: &OwnerKeyOption) -> Result<Option<OwnerKeyS
     if !(KEY_BYTES_MIN..=KEY_BYTES_MAX).contains(&read.map_err(|error| unusable(&error.to_string()))?) {
         return Err(unusable(&format!("a key file has {KEY_BYTES_MIN} to {KEY_BYTES_MAX} bytes")));
     }
-    let text = String::from_utf8(bytes)
-        .unwrap_or_else(|binary| binary.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect());
+    let text = String::from_utf8(bytes).unwrap_or_else(|binary| hex::encode(binary.as_bytes()));
     Ok(Some(OwnerKeySecret(text)))
 }
 

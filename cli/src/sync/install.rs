@@ -138,7 +138,7 @@ fn local_program(machine: &str) -> Result<PathBuf, CliError> {
 
 /// The digest as sha256sum(1) prints it.
 fn sha256(bytes: &[u8]) -> String {
-    Fingerprint::of_certificate(bytes).0.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Fingerprint::of_certificate(bytes).0)
 }
 
 /// The local note that a host has the program, which saves later runs a failed login.

@@ -61,9 +61,8 @@ pub(crate) fn new_key(
     random: &[u8; RANDOM_BYTES],
     created_ms: u64,
 ) -> (ApiKey, String) {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let id = hex(&random[..ID_BYTES]);
-    let text = format!("{PREFIX}{id}_{}", hex(&random[ID_BYTES..]));
+    let id = hex::encode(&random[..ID_BYTES]);
+    let text = format!("{PREFIX}{id}_{}", hex::encode(&random[ID_BYTES..]));
     let digest = *blake3::hash(text.as_bytes()).as_bytes();
     (ApiKey { id, name, role, digest, created_ms, expires_ms }, text)
 }

@@ -468,9 +468,7 @@ fn tunnel_frames() {
                 tunnel_frame(*kind, 0, 0, offset, &held, &mut bytes)
             }
         };
-        write!(text, "{kind:?} ").unwrap();
-        bytes[..length.unwrap()].iter().for_each(|byte| write!(text, "{byte:02x}").unwrap());
-        text.push('\n');
+        writeln!(text, "{kind:?} {}", hex::encode(&bytes[..length.unwrap()])).unwrap();
     }
     assert_golden("tunnel_frames.txt", &text);
 }
@@ -496,7 +494,7 @@ fn kept_versions() {
     };
     let mut bytes = [0; 100];
     let length = note.encode_framed(&mut bytes).unwrap();
-    let text: String = bytes[..length].iter().map(|byte| format!("{byte:02x}")).collect();
+    let text = hex::encode(&bytes[..length]);
     assert_golden("kept_versions.txt", &format!("{text}\n"));
 }
 
@@ -506,9 +504,7 @@ fn partial_files() {
         (std::array::from_fn(|index| index as u8), std::array::from_fn(|index| 0xa0 + index as u8));
     let header = PartialHeader { boot, path, size: 0x0100_0203, mtime_s: -2, mtime_ns: 0x1112_1314 };
     let mut text = format!("version {PARTIAL_VERSION}\nwritten {CHUNK_WRITTEN}\n");
-    for byte in header.to_bytes() {
-        write!(text, "{byte:02x}").unwrap();
-    }
+    text.push_str(&hex::encode(header.to_bytes()));
     let layout = PartialLayout::of(header.size).unwrap();
     writeln!(text, "\nchunks {}\nheader {}", layout.chunks, layout.header_at).unwrap();
     writeln!(text, "written {}\nsynced {}\nend {}", layout.written_at, layout.synced_at, layout.end).unwrap();
@@ -518,10 +514,7 @@ fn partial_files() {
 fn hex<'a>(value: &impl Encoded<'a>) -> String {
     let mut bytes = [0; 1024];
     let length = value.encode(&mut bytes).unwrap();
-    bytes[..length].iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").unwrap();
-        text
-    })
+    hex::encode(&bytes[..length])
 }
 
 #[test]
@@ -533,7 +526,7 @@ fn clusters() {
     let candidate = ReplicatedCandidate { node, requested_at: 5, certificate, signature };
     let mut text = String::new();
     let mut line = |name: &str, bytes: &[u8]| {
-        let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits = hex::encode(bytes);
         writeln!(text, "{name} {digits}").unwrap();
     };
     let mut bytes = [0; 512];

@@ -17,7 +17,7 @@ pub struct JoinToken {
 impl fmt::Display for JoinToken {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(PREFIX)?;
-        self.secret.iter().chain(&self.fingerprint.0).try_for_each(|byte| write!(formatter, "{byte:02x}"))
+        write!(formatter, "{}{}", hex::encode(self.secret), hex::encode(self.fingerprint.0))
     }
 }
 

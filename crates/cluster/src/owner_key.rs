@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use crate::error::ClusterError;
 use crate::signature::{SecretKey, Statement};
-use crate::text::{from_hex, hex};
+use crate::text::from_hex;
 
 /// The secret owner key.
 #[derive(Debug, Clone)]
@@ -30,7 +30,7 @@ impl OwnerKey {
         let path = file(directory, &self.public());
         let write = || {
             let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&path)?;
-            writeln!(file, "{SECRET_PREFIX}{}", hex(&self.0.0))?;
+            writeln!(file, "{SECRET_PREFIX}{}", hex::encode(self.0.0))?;
             file.sync_all()?;
             std::fs::File::open(directory)?.sync_all()
         };
@@ -78,7 +78,7 @@ impl FromStr for OwnerKey {
 
 /// The file name depends on the key, so a new key never overwrites one that another cluster still uses.
 pub(crate) fn file(directory: &Path, public: &[u8; 32]) -> PathBuf {
-    directory.join(format!("owner-{}.key", hex(&public[..8])))
+    directory.join(format!("owner-{}.key", hex::encode(&public[..8])))
 }
 
 /// Formats a public owner key as `fleet.expect` takes it.

@@ -1,4 +1,4 @@
-//! Sanitises the names and addresses that other members send, and converts keys to and from hexadecimal digits.
+//! Sanitises the names and addresses that other members send, and parses keys.
 use dwcp_abi::wire::CLUSTER_TEXT_BYTES_MAX;
 
 /// Returns valid UTF-8 of bounded length, with control characters replaced by spaces.
@@ -13,20 +13,10 @@ pub(crate) fn printable(bytes: &[u8]) -> Option<&str> {
     (text.len() <= CLUSTER_TEXT_BYTES_MAX && !text.chars().any(char::is_control)).then_some(text)
 }
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Parses exactly `2 * N` hexadecimal digits.
 pub(crate) fn from_hex<const N: usize>(digits: &str) -> Option<[u8; N]> {
-    if digits.len() != 2 * N {
-        return None;
-    }
-    let digit = |character: u8| char::from(character).to_digit(16);
     let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(digits.as_bytes().chunks_exact(2)) {
-        *byte = (digit(pair[0])? << 4 | digit(pair[1])?) as u8;
-    }
+    hex::decode_to_slice(digits, &mut bytes).ok()?;
     Some(bytes)
 }
 

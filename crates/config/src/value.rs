@@ -315,15 +315,7 @@ pub(crate) fn parse_hex(text: &str, algorithm: &str) -> Option<[u8; 32]> {
     let text = text.replace(|c: char| c.is_whitespace() || ":=-".contains(c), "").to_ascii_lowercase();
     let digits = text.strip_prefix(algorithm).unwrap_or(&text);
     let digits = digits.strip_prefix("fingerprint").unwrap_or(digits);
-    if digits.len() != 64 {
-        return None;
-    }
-    let nibble = |digit: u8| char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok());
-    let mut bytes = [0; 32];
-    for (byte, pair) in bytes.iter_mut().zip(digits.as_bytes().chunks_exact(2)) {
-        *byte = nibble(pair[0])? << 4 | nibble(pair[1])?;
-    }
-    Some(bytes)
+    hex::FromHex::from_hex(digits).ok()
 }
 
 /// Reads a list of scalars as if it were one comma-separated scalar.

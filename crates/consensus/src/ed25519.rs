@@ -129,10 +129,7 @@ mod tests {
     use crate::types::ReplicaId;
 
     fn bytes<const N: usize>(text: &str) -> [u8; N] {
-        let digits: Vec<u8> =
-            text.bytes().map(|digit| (digit as char).to_digit(16).expect("hex") as u8).collect();
-        assert_eq!(digits.len(), 2 * N);
-        core::array::from_fn(|at| 16 * digits[2 * at] + digits[2 * at + 1])
+        hex::decode(text).unwrap().try_into().unwrap()
     }
 
     fn keys(random: &[u8; 32], me: u16) -> Ed25519 {

@@ -189,14 +189,14 @@ impl Fingerprint {
     /// The first eight bytes in hexadecimal, enough to distinguish the nodes on one host.
     #[must_use]
     pub fn short(&self) -> String {
-        self.0.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(&self.0[..8])
     }
 }
 
 impl std::fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(PREFIX)?;
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -210,21 +210,9 @@ impl FromStr for Fingerprint {
     type Err = FingerprintError;
 
     fn from_str(text: &str) -> Result<Self, FingerprintError> {
-        let digits = text.strip_prefix(PREFIX).ok_or(FingerprintError)?.as_bytes();
-        if digits.len() != 64 {
-            return Err(FingerprintError);
-        }
-        let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-        }
-        Ok(Self(bytes))
+        let digits = text.strip_prefix(PREFIX).ok_or(FingerprintError)?;
+        hex::FromHex::from_hex(digits).map(Self).map_err(|_| FingerprintError)
     }
-}
-
-fn digit(character: u8) -> Result<u8, FingerprintError> {
-    let value = char::from(character).to_digit(16).ok_or(FingerprintError)?;
-    u8::try_from(value).map_err(|_| FingerprintError)
 }
 
 fn generate() -> Result<(Identity, String), IdentityError> {

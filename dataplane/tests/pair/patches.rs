@@ -66,7 +66,7 @@ impl Fixture {
 
 /// Hex lines, which compress to about half.
 fn text(seed: u64) -> Vec<u8> {
-    let line = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";
+    let line = |bytes: &[u8]| hex::encode(bytes) + "\n";
     let lines = bytes(LENGTH / 2, seed * 7 + 1).chunks(30).map(line).collect::<String>();
     lines.into_bytes()
 }

@@ -24,8 +24,7 @@ impl Recording {
     pub(crate) fn load(release: &Release, fixture: &str) -> Self {
         let parse = |line: &str| {
             let from = if line.starts_with('>') { Side::Dialler } else { Side::Acceptor };
-            let byte = |at: usize| u8::from_str_radix(&line[at..at + 2], 16).unwrap();
-            Message { from, bytes: (2..line.len()).step_by(2).map(byte).collect() }
+            Message { from, bytes: hex::decode(&line[2..]).unwrap() }
         };
         Self { messages: release.read(fixture).lines().map(parse).collect() }
     }
@@ -33,7 +32,7 @@ impl Recording {
     pub(crate) fn save(&self, release: &Release, fixture: &str) {
         let line = |message: &Message| {
             let arrow = if message.from == Side::Dialler { '>' } else { '<' };
-            let hex: String = message.bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            let hex = hex::encode(&message.bytes);
             format!("{arrow} {hex}\n")
         };
         fs::write(release.fixture(fixture), self.messages.iter().map(line).collect::<String>()).unwrap();

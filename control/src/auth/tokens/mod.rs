@@ -118,7 +118,7 @@ impl Keyring {
             role: request.role,
             iat: now_s,
             exp: now_s + request.lifetime_s,
-            jti: hex(&number),
+            jti: hex::encode(number),
         };
         let signer = self.current.as_ref().ok_or(KeyringError::NoRandom)?;
         Ok((jws::sign(&claims, &signer.id, &signer.pair), claims))
@@ -170,7 +170,7 @@ impl Signer {
 
     fn new(pkcs8: Vec<u8>, created_ms: u64) -> Option<Self> {
         let pair = Ed25519KeyPair::from_pkcs8(&pkcs8).ok()?;
-        let id = hex(&blake3::hash(pair.public_key().as_ref()).as_bytes()[..ID_BYTES]);
+        let id = hex::encode(&blake3::hash(pair.public_key().as_ref()).as_bytes()[..ID_BYTES]);
         Some(Self { id, pair, pkcs8: Secret(pkcs8), created_ms })
     }
 
@@ -218,10 +218,6 @@ fn read(file: &Path) -> Result<Option<Stored>, String> {
     opened.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     // The parser's error could quote key material.
     serde_json::from_slice(&bytes).map(Some).map_err(|_| "it is damaged".into())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// The key file in the state directory.

@@ -153,7 +153,7 @@ impl Mesh {
 fn free_name(peers: &[Peer], member: &Member) -> Option<String> {
     if !dwcp_config::is_selector_word(&member.name) {
         // Release 0.1.0 admitted members with any printable name.
-        let digits: String = member.fingerprint[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits = hex::encode(&member.fingerprint[..8]);
         return Some(format!("member+{digits}")).filter(|name| peers.iter().all(|peer| peer.name != *name));
     }
     let names = [member.name.clone(), format!("{}+member", member.name)];

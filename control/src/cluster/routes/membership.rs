@@ -432,7 +432,7 @@ pub(crate) fn members(local: &LocalMember) -> ClusterMembers {
     members.extend(non_voters);
     ClusterMembers {
         schema: ClusterMembers::SCHEMA,
-        cluster: local.cluster().iter().map(|byte| format!("{byte:02x}")).collect(),
+        cluster: hex::encode(local.cluster()),
         replica: local.me.0,
         let_go: local.is_removed(),
         epoch: epoch_config.map_or(0, |epoch_config| epoch_config.epoch),

@@ -258,7 +258,7 @@ fn document(app: &App, local: &LocalMember) -> ClusterRoster {
     let file = roster.owner_key.and_then(|public| app.cluster.owner_key_file(&public));
     ClusterRoster {
         schema: ClusterRoster::SCHEMA,
-        cluster: roster.cluster.iter().map(|byte| format!("{byte:02x}")).collect(),
+        cluster: hex::encode(roster.cluster),
         replica: local.me.0,
         deciding: local.view().is_deciding,
         owner_key: roster.owner_key.as_ref().map(owner_key_text),

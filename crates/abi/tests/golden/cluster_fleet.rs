@@ -12,7 +12,7 @@ macro_rules! pin {
         let mut bytes = [0; 1024];
         let length = $value.encode(&mut bytes).unwrap();
         assert_eq!($type::decode(&bytes[..length]), Ok($value));
-        let digits: String = bytes[..length].iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits = hex::encode(&bytes[..length]);
         writeln!($text, "{} {digits}", stringify!($type)).unwrap();
     )+};
 }

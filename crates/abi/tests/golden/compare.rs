@@ -9,7 +9,7 @@ use super::assert_golden;
 fn hex<'a>(value: &impl Encoded<'a>) -> String {
     let mut bytes = [0; 256];
     let length = value.encode(&mut bytes).unwrap();
-    bytes[..length].iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&bytes[..length])
 }
 
 #[test]

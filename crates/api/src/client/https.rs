@@ -161,7 +161,7 @@ impl ServerCertVerifier for Verifier {
                 }
             }
         };
-        let digits: String = shown.iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits = hex::encode(shown);
         self.refused.get_or_init(|| (format!("sha256:{digits}"), reason));
         Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))
     }

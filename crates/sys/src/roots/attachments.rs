@@ -21,7 +21,7 @@ impl Attachments {
     /// The file with the lists that have this digest.
     #[must_use]
     pub fn lists(&self, digest: &[u8; 32]) -> PathBuf {
-        let name: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+        let name = hex::encode(digest);
         self.0.join(name).with_extension("lists")
     }
 
