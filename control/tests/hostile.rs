@@ -4,6 +4,9 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
+
 use crate::support;
 use crate::support::{Site, TRANSFER};
 
@@ -63,13 +66,8 @@ fn request(method: &str, path: &str, body: &str) -> Vec<u8> {
 }
 
 fn mutate(source: &[u8], seed: u64) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    let mut next = |bound: usize| {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        (state % bound.max(1) as u64) as usize
-    };
+    let mut random = SplitMix64::seed_from_u64(seed);
+    let mut next = |bound: usize| (random.next_u64() % bound.max(1) as u64) as usize;
     let words = [
         "\r\n",
         "\0",

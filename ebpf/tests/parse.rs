@@ -6,6 +6,8 @@ use dwcp_ebpf::parse::{
     EXTENSIONS_MAX, Kind, PROTOCOL_TCP, PROTOCOL_UDP, Packet, ParseError, ParsedHeaders, Segment,
     VLAN_TAGS_MAX,
 };
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use frames::{Case, DSCP, Expected, IPV4, IPV6, cases, ethernet, extended, ipv4, ipv6, tcp, udp};
 
@@ -182,12 +184,11 @@ fn every_cut_is_truncated_and_never_a_wrong_port() {
 
 #[test]
 fn random_bytes_never_panic() {
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
+    let mut random = SplitMix64::seed_from_u64(1);
     for round in 0..200_000_u32 {
         let mut bytes = Vec::new();
         for _ in 0..(round % 96) / 8 {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            bytes.extend((state ^ (state >> 29)).to_le_bytes());
+            bytes.extend(random.next_u64().to_le_bytes());
         }
         if bytes.len() > 15 {
             let kinds = [[0x08, 0x00, 0x45], [0x86, 0xdd, 0x60], [0x81, 0x00, 0x00], [0x08, 0x00, 0x4f]];

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use dwcp_config::{
     Changes, Config, ExportPeers, Layer, Overrides, Workers, load, load_with, locate, parse, reference,
 };
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 fn findings(text: &str) -> Vec<String> {
     match parse(text, "f.yaml") {
@@ -389,13 +391,8 @@ fn mutated_files_are_refused_or_read_but_never_break_the_loader() {
 
 /// Applies a few edits: flips bits, deletes or duplicates runs, inserts YAML syntax, or truncates.
 fn mutate(source: &[u8], seed: u64) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    let mut next = |bound: usize| {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        (state % bound.max(1) as u64) as usize
-    };
+    let mut random = SplitMix64::seed_from_u64(seed);
+    let mut next = |bound: usize| (random.next_u64() % bound.max(1) as u64) as usize;
     let words = [
         "&a ",
         "*a",

@@ -68,7 +68,7 @@ fn decode_named(
 
 /// A new version with moved, deleted, repeated and inserted ranges, and changed bytes.
 fn edited(baseline: &[u8], seed: u64, edits: usize) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    let mut state = seed;
     let mut plain = baseline.to_vec();
     for _ in 0..edits {
         let at = (next(&mut state) % (plain.len() as u64 + 1)) as usize;
@@ -108,7 +108,9 @@ fn blocks(baseline: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
 
 #[test]
 fn unchanged_block_is_encoded_as_offset() {
-    let baseline = mixed(300_000, 5);
+    // In data that repeats itself, the first match may be at another offset.
+    let mut state = 5;
+    let baseline: Vec<u8> = (0..300_000).map(|_| next(&mut state) as u8).collect();
     for (start, hint) in [(0, 0), (4096, 4096), (777, 0), (100_001, 5)] {
         let (codec, block) = encode(&baseline[start..start + 200_000 - start], &baseline, hint);
         assert_eq!(
@@ -224,7 +226,7 @@ fn corrupt_payload_with_valid_header_is_rejected() {
     let baseline = [mixed(60_000, 2), text(60_000)].concat();
     let originals = blocks(&baseline);
     for seed in 1..=3_000_u64 {
-        let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        let mut state = seed;
         let (block, plain) = &originals[(next(&mut state) % originals.len() as u64) as usize];
         let mut block = block.clone();
         let body = BLOCK_HEADER_BYTES + CONTENT_ID_BYTES;

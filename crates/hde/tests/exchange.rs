@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use crate::data::{limits, mixed, next, text};
 
 fn noise(length: usize, seed: u64) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    let mut state = seed;
     (0..length).map(|_| next(&mut state) as u8).collect()
 }
 

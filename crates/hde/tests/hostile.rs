@@ -212,7 +212,7 @@ fn changes_in_the_coded_bytes_of_large_blocks_are_errors() {
     let mut decoder = Decoder::new(limits());
     let originals = blocks(&plain);
     for seed in 1..=2_000_u64 {
-        let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        let mut state = seed;
         let mut block = originals[(next(&mut state) % originals.len() as u64) as usize].clone();
         for _ in 0..=next(&mut state) % 4 {
             let coded = (block.len() - BLOCK_HEADER_BYTES) as u64;

@@ -52,7 +52,7 @@ impl Download {
             depth_min: 1,
             has_one_partner: false,
             next_link: 0,
-            random: Random(config.seed),
+            random: Random::new(config.seed),
         }
     }
 

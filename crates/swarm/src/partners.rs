@@ -51,7 +51,7 @@ impl Partners {
             draining: BTreeMap::new(),
             advanced_at: None,
             completed_at: None,
-            random: Random(!config.seed),
+            random: Random::new(!config.seed),
         }
     }
 

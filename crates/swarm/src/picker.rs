@@ -114,10 +114,11 @@ mod tests {
             [link(0, &[200]), link(1, &[1, 70, 200, 300]), link(2, &[1, 70, 200]), link(3, &[1, 70])];
         let mut wanted = Bitmap::default();
         wanted.insert_range(0, 300);
-        assert_eq!(rarest(&mut links, 1, &wanted, &mut Random(1)), Some(200), "300 is not wanted");
+        assert_eq!(rarest(&mut links, 1, &wanted, &mut Random::new(1)), Some(200), "300 is not wanted");
         wanted.remove(200);
-        let picks: Vec<_> = (0..20).map(|seed| rarest(&mut links, 1, &wanted, &mut Random(seed))).collect();
+        let picks: Vec<_> =
+            (0..20).map(|seed| rarest(&mut links, 1, &wanted, &mut Random::new(seed))).collect();
         assert!(picks.contains(&Some(1)) && picks.contains(&Some(70)), "ties are broken at random");
-        assert_eq!(rarest(&mut links, 0, &wanted, &mut Random(1)), None);
+        assert_eq!(rarest(&mut links, 0, &wanted, &mut Random::new(1)), None);
     }
 }

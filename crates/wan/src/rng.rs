@@ -1,28 +1,22 @@
 //! The emulator's random number generator: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number
 //! Generators, OOPSLA 2014). It is not cryptographically secure.
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 /// A seeded stream of numbers.
 #[derive(Debug, Clone)]
-pub(crate) struct Rng(u64);
+pub(crate) struct Rng(SplitMix64);
 
 impl Rng {
     /// Creates an independent stream for each purpose, so that draws for one do not affect the others.
     pub(crate) fn new(seed: u64, purpose: u64) -> Self {
-        let mut mixer = Self(seed ^ purpose.wrapping_mul(0xd1b5_4a32_d192_ed03));
-        Self(mixer.next())
-    }
-
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        let mut mixer = SplitMix64::seed_from_u64(seed ^ purpose.wrapping_mul(0xd1b5_4a32_d192_ed03));
+        Self(SplitMix64::seed_from_u64(mixer.next_u64()))
     }
 
     /// A uniform value in 0.0..1.0.
     pub(crate) fn share(&mut self) -> f64 {
-        (self.next() >> 11) as f64 / (1_u64 << 53) as f64
+        (self.0.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
     /// Returns true with this probability. Always consumes one value from the stream.
@@ -37,7 +31,7 @@ mod tests {
 
     #[test]
     fn seeds_and_purposes_differ_and_repeat() {
-        let first = |seed, purpose| Rng::new(seed, purpose).next();
+        let first = |seed, purpose| Rng::new(seed, purpose).0.next_u64();
         assert_eq!(first(1, 2), first(1, 2));
         assert_ne!(first(1, 2), first(2, 1));
         assert_ne!(first(1, 2), first(1, 3));

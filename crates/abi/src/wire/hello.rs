@@ -258,7 +258,10 @@ fn magic_value(bytes: &[u8]) -> u64 {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
+    use rand_xoshiro::SplitMix64;
+    use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
+
     use super::*;
 
     const HELLO: Hello = Hello {
@@ -373,14 +376,6 @@ pub(super) mod tests {
         assert_eq!(range(5, 1).common(range(1, 5)), None);
     }
 
-    /// xorshift64 (Marsaglia 2003): the seed in a failure's message replays it.
-    pub(in crate::wire) fn next(state: &mut u64) -> u64 {
-        *state ^= *state << 13;
-        *state ^= *state >> 7;
-        *state ^= *state << 17;
-        *state
-    }
-
     #[test]
     fn mutated_messages_never_panic_and_valid_ones_round_trip() {
         let originals = [
@@ -390,15 +385,15 @@ pub(super) mod tests {
             framed(&HandshakeMessage::Pair(PAIR)),
         ];
         for seed in 1..=20_000_u64 {
-            let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-            let mut bytes = originals[(next(&mut state) % 4) as usize].clone();
-            for _ in 0..=next(&mut state) % 4 {
-                let at = (next(&mut state) % bytes.len() as u64) as usize;
-                match next(&mut state) % 4 {
-                    0 => bytes[at] ^= 1 << (next(&mut state) % 8),
-                    1 => bytes[at] = next(&mut state) as u8,
+            let mut random = SplitMix64::seed_from_u64(seed);
+            let mut bytes = originals[(random.next_u64() % 4) as usize].clone();
+            for _ in 0..=random.next_u64() % 4 {
+                let at = (random.next_u64() % bytes.len() as u64) as usize;
+                match random.next_u64() % 4 {
+                    0 => bytes[at] ^= 1 << (random.next_u64() % 8),
+                    1 => bytes[at] = random.next_u64() as u8,
                     2 => bytes.truncate(at.max(1)),
-                    _ => bytes.insert(at, next(&mut state) as u8),
+                    _ => bytes.insert(at, random.next_u64() as u8),
                 }
             }
             let Ok(Some((message, taken))) = HandshakeMessage::decode_framed(&bytes) else { continue };

@@ -241,7 +241,9 @@ pub fn tunnel_frame<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::hello::tests::next;
+    use rand_xoshiro::SplitMix64;
+    use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
+
     use super::super::{BaselineRef, CONTENT_ID_BYTES, ContentId};
     use super::*;
 
@@ -335,14 +337,14 @@ mod tests {
     fn mutated_payloads_never_panic_and_valid_ones_round_trip() {
         let samples = samples();
         for seed in 1..=20_000_u64 {
-            let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-            let sample = &samples[(next(&mut state) % samples.len() as u64) as usize];
+            let mut random = SplitMix64::seed_from_u64(seed);
+            let sample = &samples[(random.next_u64() % samples.len() as u64) as usize];
             let mut payload = sample[TUNNEL_HEADER_BYTES..].to_vec();
-            for _ in 0..=next(&mut state) % 3 {
-                let at = (next(&mut state) % (payload.len() as u64 + 1)) as usize;
-                match next(&mut state) % 3 {
+            for _ in 0..=random.next_u64() % 3 {
+                let at = (random.next_u64() % (payload.len() as u64 + 1)) as usize;
+                match random.next_u64() % 3 {
                     0 => payload.truncate(at),
-                    1 => payload.insert(at, next(&mut state) as u8),
+                    1 => payload.insert(at, random.next_u64() as u8),
                     _ => payload.iter_mut().skip(at).take(1).for_each(|byte| *byte = byte.wrapping_add(1)),
                 }
             }

@@ -7,6 +7,8 @@ mod probft;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use crate::bullshark::Bullshark;
 use crate::core::commands::client_of;
@@ -68,7 +70,7 @@ pub(crate) trait ByzantineMessages: Protocol {
 struct ByzantineReplica<P> {
     node: Node<P>,
     behaviour: ByzantineBehaviour,
-    random: u64,
+    random: SplitMix64,
     outputs: VecDeque<Output>,
     received: VecDeque<Bytes>,
 }
@@ -133,19 +135,17 @@ pub fn term_voted_in(bytes: &[u8]) -> Option<u64> {
 
 impl<P: ByzantineMessages> ByzantineReplica<P> {
     fn new(node: Node<P>, behaviour: ByzantineBehaviour, seed: u64) -> Self {
-        Self { node, behaviour, random: seed, outputs: VecDeque::new(), received: VecDeque::new() }
-    }
-
-    /// SplitMix64 (Steele, Lea, Flood 2014).
-    fn next(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        Self {
+            node,
+            behaviour,
+            random: SplitMix64::seed_from_u64(seed),
+            outputs: VecDeque::new(),
+            received: VecDeque::new(),
+        }
     }
 
     fn rarely(&mut self, one_in: u64) -> bool {
-        self.next().is_multiple_of(one_in)
+        self.random.next_u64().is_multiple_of(one_in)
     }
 
     /// Tries to block the peers' commands by using up their sequence numbers.
@@ -189,7 +189,7 @@ impl<P: ByzantineMessages> ByzantineReplica<P> {
             }
             message.encoded()
         } else if self.behaviour.poisons {
-            let random = self.next();
+            let random = self.random.next_u64();
             poisoned(self.node.core(), CoreMessage::decoded(body).ok()?, random)?.encoded()
         } else {
             return Some(bytes);
@@ -210,7 +210,7 @@ impl<P: ByzantineMessages> ByzantineReplica<P> {
                 replies = P::echo(self.node.core(), &message);
             }
             if self.behaviour.fabricates && self.rarely(8) {
-                let random = self.next();
+                let random = self.random.next_u64();
                 replies.extend(P::fabricated(self.node.core(), &message, random));
             }
         }
@@ -235,14 +235,14 @@ impl<P: ByzantineMessages> ByzantineReplica<P> {
         if !self.rarely(6) {
             return;
         }
-        let old = (self.next() % self.received.len() as u64) as usize;
+        let old = (self.random.next_u64() % self.received.len() as u64) as usize;
         let mut bytes = self.received[old].to_vec();
         if self.rarely(2) {
-            let at = (self.next() % bytes.len() as u64) as usize;
-            bytes[at] ^= 1 << (self.next() % 8);
+            let at = (self.random.next_u64() % bytes.len() as u64) as usize;
+            bytes[at] ^= 1 << (self.random.next_u64() % 8);
         }
         if self.rarely(4) {
-            bytes.truncate((self.next() % (bytes.len() as u64 + 1)) as usize);
+            bytes.truncate((self.random.next_u64() % (bytes.len() as u64 + 1)) as usize);
         }
         self.outputs.push_back(Output::Send { to: from, bytes: bytes.into() });
     }

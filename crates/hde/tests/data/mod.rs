@@ -1,5 +1,7 @@
 //! Data that all tests share.
 use dwcp_hde::Limits;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 /// Longest block of the tests.
 pub(crate) const PLAIN_MAX: u32 = 1 << 20;
@@ -8,17 +10,15 @@ pub(crate) fn limits() -> Limits {
     Limits::new(PLAIN_MAX, 1100).unwrap()
 }
 
-/// xorshift64 (Marsaglia 2003).
+/// Replaces `state` with the next random number, and returns it.
 pub(crate) fn next(state: &mut u64) -> u64 {
-    *state ^= *state << 13;
-    *state ^= *state >> 7;
-    *state ^= *state << 17;
+    *state = SplitMix64::seed_from_u64(*state).next_u64();
     *state
 }
 
 /// A mix of repeated strings, runs and random bytes, in proportions that depend on the seed.
 pub(crate) fn mixed(length: usize, seed: u64) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    let mut state = seed;
     let mut plain: Vec<u8> = Vec::with_capacity(length + 600);
     while plain.len() < length {
         let run = 1 + (next(&mut state) % 512) as usize;

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use super::*;
 use BatchOutcome::{DestinationChanged, Done, Failed, Partial};
 use Change::{Attributes, Contents, Removed};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -184,11 +186,8 @@ fn deletions_wait_for_the_end_of_a_burst_up_to_a_limit() {
 #[test]
 fn every_change_is_covered_by_a_later_successful_batch() {
     for seed in 1..=200_u64 {
-        let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let mut random = |bound: u64| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (state >> 33) % bound
-        };
+        let mut generator = SplitMix64::seed_from_u64(seed);
+        let mut random = |bound: u64| generator.next_u64() % bound;
         let (mut schedule, mut now) = (Schedule::new(seed % 2 == 0, 600, Duration::ZERO), ms(0));
         let mut stale: BTreeSet<(Vec<u8>, bool)> = BTreeSet::new();
         let mut in_flight: Option<(Batch, Vec<_>)> = None;
