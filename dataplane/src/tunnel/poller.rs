@@ -2,10 +2,12 @@
 //! a closed socket is ignored.
 use std::collections::HashMap;
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd as _};
+use std::time::Duration;
 
 use dwcp_engine::{ConnectionKey, TunnelLane};
-use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Poll, Token};
 
 use crate::network::peer::PeerName;
 
@@ -36,15 +38,16 @@ pub(super) struct Ready {
 
 /// The epoll instance and its registered sources.
 pub(super) struct Poller {
-    epoll: Epoll,
+    poll: Poll,
+    events: Events,
     known: HashMap<u64, Source>,
     next: u64,
 }
 
 impl Poller {
     pub(super) fn new() -> io::Result<Self> {
-        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
-        Ok(Self { epoll, known: HashMap::new(), next: 0 })
+        let events = Events::with_capacity(EVENTS_PER_ITERATION);
+        Ok(Self { poll: Poll::new()?, events, known: HashMap::new(), next: 0 })
     }
 
     /// Allocates a unique number.
@@ -56,8 +59,9 @@ impl Poller {
     /// Registers a socket for edge-triggered read and write events until it is closed. Returns its number.
     pub(super) fn add(&mut self, socket: &impl AsFd, source: Source) -> io::Result<u64> {
         let number = self.number();
-        let flags = EpollFlags::EPOLLIN | EpollFlags::EPOLLOUT | EpollFlags::EPOLLRDHUP | EpollFlags::EPOLLET;
-        self.epoll.add(socket.as_fd(), EpollEvent::new(flags, number))?;
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        let descriptor = socket.as_fd().as_raw_fd();
+        self.poll.registry().register(&mut SourceFd(&descriptor), Token(number as usize), interest)?;
         self.known.insert(number, source);
         Ok(number)
     }
@@ -73,26 +77,17 @@ impl Poller {
     }
 
     /// Sleeps until something is ready or `timeout_ms` have passed.
-    pub(super) fn wait(&self, timeout_ms: u16, ready: &mut Vec<(Source, Ready)>) -> io::Result<()> {
-        let mut events = [EpollEvent::empty(); EVENTS_PER_ITERATION];
-        let count = match self.epoll.wait(&mut events, EpollTimeout::from(timeout_ms)) {
-            Ok(count) => count,
-            Err(nix::errno::Errno::EINTR) => 0,
-            Err(error) => return Err(error.into()),
-        };
-        for event in &events[..count] {
-            let Some(source) = self.known.get(&event.data()) else { continue };
-            let flags = event.events();
-            let broken = flags.contains(EpollFlags::EPOLLERR);
-            let hung_up = flags.intersects(EpollFlags::EPOLLHUP | EpollFlags::EPOLLRDHUP);
-            ready.push((
-                source.clone(),
-                Ready {
-                    readable: broken || hung_up || flags.contains(EpollFlags::EPOLLIN),
-                    writable: broken || flags.contains(EpollFlags::EPOLLOUT),
-                    broken,
-                },
-            ));
+    pub(super) fn wait(&mut self, timeout_ms: u16, ready: &mut Vec<(Source, Ready)>) -> io::Result<()> {
+        match self.poll.poll(&mut self.events, Some(Duration::from_millis(timeout_ms.into()))) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
+            result => result?,
+        }
+        for event in &self.events {
+            let Some(source) = self.known.get(&(event.token().0 as u64)) else { continue };
+            let broken = event.is_error();
+            let readable = broken || event.is_read_closed() || event.is_readable();
+            let writable = broken || event.is_writable();
+            ready.push((source.clone(), Ready { readable, writable, broken }));
         }
         Ok(())
     }
