@@ -3,7 +3,6 @@
 //! An [`Origin`] scans and hashes an order's source, and signs its manifest. A [`Sink`] verifies manifest segments and
 //! pieces from any partner, and builds the tree through `dwcp_fstree`. A [`Pool`] holds stored copies. All three serve
 //! segments and pieces through [`Holder`], as opaque bytes. See `docs/design/orders.md`.
-mod bitmap;
 mod block;
 mod codec;
 mod content;

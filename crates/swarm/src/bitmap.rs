@@ -1,8 +1,9 @@
 //! A growing set of piece numbers, which is read and sent 64 pieces at a time.
+use std::ops::Range;
 
 /// A set of piece numbers.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Bitmap {
+pub struct Bitmap {
     words: Vec<u64>,
     count: u32,
 }
@@ -21,15 +22,27 @@ impl Bitmap {
         self.words.get(word as usize).copied().unwrap_or(0)
     }
 
-    pub(crate) fn contains(&self, piece: u32) -> bool {
+    /// Whether the piece is in the set.
+    #[must_use]
+    pub fn contains(&self, piece: u32) -> bool {
         self.word(piece / 64) & bit(piece) != 0
     }
 
-    pub(crate) fn insert(&mut self, piece: u32) {
-        self.insert_bits(piece / 64, bit(piece));
+    /// The number of these pieces that are in the set.
+    #[must_use]
+    pub fn count_in(&self, pieces: &Range<u32>) -> u32 {
+        words_of(pieces.start, pieces.end).map(|(word, mask)| (self.word(word) & mask).count_ones()).sum()
     }
 
-    pub(crate) fn remove(&mut self, piece: u32) {
+    /// Adds a piece, and returns whether it was new.
+    pub fn insert(&mut self, piece: u32) -> bool {
+        let is_new = !self.contains(piece);
+        self.insert_bits(piece / 64, bit(piece));
+        is_new
+    }
+
+    /// Removes a piece, if it is in the set.
+    pub fn remove(&mut self, piece: u32) {
         self.remove_bits(piece / 64, bit(piece));
     }
 
@@ -104,6 +117,7 @@ mod tests {
         set.insert_range(128, 3);
         set.insert_range(500, 0);
         assert_eq!(set.count(), 71);
+        assert_eq!([0..64, 63..129, 130..900, 70..70].map(|pieces| set.count_in(&pieces)), [4, 66, 1, 0]);
         assert!(!set.contains(59) && set.contains(60) && set.contains(130) && !set.contains(131));
         let mut except = Bitmap::default();
         except.insert_range(0, 129);

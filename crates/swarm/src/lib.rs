@@ -15,7 +15,7 @@ mod upload;
 
 use std::collections::VecDeque;
 
-use bitmap::Bitmap;
+pub use bitmap::Bitmap;
 use download::Download;
 pub use dwcp_abi::wire::swarm::{Item, Notice, PIPELINE_MAX, Request};
 use partners::Partners;

@@ -107,7 +107,7 @@ mod tests {
     fn the_piece_with_the_fewest_copies_is_picked() {
         let link = |member, pieces: &[u32]| {
             let mut link = UpstreamLink::new(member, Some(0), 0);
-            pieces.iter().for_each(|&piece| link.has.insert(piece));
+            pieces.iter().for_each(|&piece| _ = link.has.insert(piece));
             link
         };
         let mut links =

@@ -71,7 +71,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/learn", &["abi", "hde"]),
     ("crates/log", &[]),
     ("crates/models", &["api", "learn", "sys"]),
-    ("crates/pieces", &["abi", "baselines", "engine", "fstree", "hde", "sys"]),
+    ("crates/pieces", &["abi", "baselines", "engine", "fstree", "hde", "swarm", "sys"]),
     ("crates/policy", &[]),
     ("crates/swarm", &["abi"]),
     ("crates/sys", &["abi"]),

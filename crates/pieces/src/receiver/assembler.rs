@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex, OnceLock};
 use dwcp_abi::disk::PieceMark;
 use dwcp_abi::wire::ErrorCode;
 use dwcp_fstree::{Escaped, TreeReader};
+use dwcp_swarm::Bitmap;
 
 use super::ledger::{Ledger, Via};
 use super::old_files::OldFiles;
 use super::state::State;
 use super::tree::{PartialFile, TreeWriter};
-use crate::bitmap::Bitmap;
 use crate::block::Withdrawn;
 use crate::error::Error;
 use crate::manifest::{Extent, Manifest, Piece};
@@ -228,7 +228,7 @@ impl Assembler {
         let Some(partial) = self.tree.partial(object(pieces), entry)? else {
             return self.give_up(shared, piece).map(|()| true);
         };
-        if partial.is_new && lock(&shared.ledger).held.count(pieces) > 0 {
+        if partial.is_new && lock(&shared.ledger).held.count_in(pieces) > 0 {
             let text = format!("{}: its partial file was removed; it is received again", Escaped(entry.name));
             return Err(Error::new(ErrorCode::Again, text));
         }
@@ -239,7 +239,7 @@ impl Assembler {
         let is_complete = {
             let mut ledger = lock(&shared.ledger);
             ledger.hold(piece.number, piece.length.into(), via);
-            ledger.held.contains(pieces.end - 1) && ledger.held.count(pieces) as usize == pieces.len()
+            ledger.held.contains(pieces.end - 1) && ledger.held.count_in(pieces) as usize == pieces.len()
         };
         if is_complete && self.tree.commit(object(pieces))? {
             shared.state.mark(pieces.clone(), PieceMark::Placed);

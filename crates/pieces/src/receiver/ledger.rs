@@ -2,7 +2,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use crate::bitmap::Bitmap;
+use dwcp_swarm::Bitmap;
+
 use crate::block::Withdrawn;
 
 /// The in-memory state of a receiver's pieces.
