@@ -3,6 +3,7 @@
 mod arguments;
 mod as_rsync;
 mod bwlimit;
+mod checks;
 mod commands;
 mod configuration;
 mod context;

@@ -3,7 +3,7 @@ use super::checks::{
     components, flags, health, infrastructure, integration, monitoring, performance, security,
 };
 use super::facts::Facts;
-use super::finding::Outcome;
+use crate::checks::finding::Outcome;
 
 /// A group of checks, and its row of the decision matrix.
 pub(super) struct Category {

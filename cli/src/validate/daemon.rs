@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::finding::{Finding, Known, SUDO, skip};
 use super::system::System;
-use crate::doctor::host::field;
+use crate::checks::finding::{Finding, Known, SUDO, skip};
+use crate::checks::host::field;
 
 pub(super) const CONTROL_UNIT: &str = "dwcp-manager.service";
 pub(super) const DATAPLANE_UNIT: &str = "dwcp-dataplane.service";

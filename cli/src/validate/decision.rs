@@ -5,7 +5,7 @@ use dwcp_api::{DeploymentEnvironment, NodeValidation, Timestamp, ValidationCheck
 use serde::Serialize;
 
 use super::catalogue::{CATEGORIES, CHECKS, Category, Check, TRANSFER_CHECK};
-use super::finding::{self, printable, skip};
+use crate::checks::finding::{self, printable, skip};
 use crate::exit::Code;
 
 /// The complete result, and the content of the JSON report. All its text is safe to print.

@@ -12,11 +12,11 @@ use dwcp_config::Config;
 use tokio::task::JoinSet;
 
 use super::daemon::Daemon;
-use super::finding::{Finding, Known, Outcome, fail, skip};
 use super::loopback::{self, Loopback};
 use super::metrics::Metrics;
 use super::probes::{self, Load, Targets};
 use super::system::System;
+use crate::checks::finding::{Finding, Known, Outcome, fail, skip};
 use crate::configuration;
 
 /// All that is known about the node.

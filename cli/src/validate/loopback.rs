@@ -18,9 +18,9 @@ use dwcp_api::{
 use nix::fcntl::OFlag;
 use serde_json::{Value, json};
 
-use super::finding::{Finding, Known, Outcome, SUDO, fail, skip};
 use super::probes;
 use super::system::System;
+use crate::checks::finding::{Finding, Known, Outcome, SUDO, fail, skip};
 use crate::{configuration, units};
 
 /// The name of the temporary peer and export.

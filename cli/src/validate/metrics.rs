@@ -1,7 +1,7 @@
 //! Reads the node's metrics in Prometheus text format 0.0.4.
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::finding::{Known, fail};
+use crate::checks::finding::{Known, fail};
 
 /// One scrape.
 pub(super) struct Metrics {

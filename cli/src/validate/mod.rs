@@ -8,7 +8,6 @@ mod checks;
 mod daemon;
 mod decision;
 mod facts;
-mod finding;
 mod loopback;
 mod metrics;
 mod probes;
@@ -25,6 +24,7 @@ use dwcp_api::client::{Client, ClientError};
 use dwcp_api::{DeploymentEnvironment, ExpectedSettings, NodeValidation};
 
 use crate::arguments::Validate;
+use crate::checks::finding;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;

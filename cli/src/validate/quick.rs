@@ -2,10 +2,10 @@
 use dwcp_api::client::Client;
 use dwcp_api::{ComponentState, HealthStatus, ValidationCheck, ValidationStatus};
 
-use super::finding::{self, Finding, Known, Outcome, fail, skip};
 use super::loopback::{self, Loopback};
 use super::metrics::Metrics;
 use super::system::System;
+use crate::checks::finding::{self, Finding, Known, Outcome, fail, skip};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;

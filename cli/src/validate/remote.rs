@@ -6,7 +6,7 @@ use dwcp_api::{ExpectedSettings, NodeValidation, ValidationRequest};
 
 use super::catalogue::CHECKS;
 use super::facts::concurrently;
-use super::finding::{self, skip};
+use crate::checks::finding::{self, skip};
 use crate::context::Context;
 use crate::exit::CliError;
 use crate::units;

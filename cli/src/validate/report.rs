@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use dwcp_api::{DeploymentEnvironment, ValidationCheck, ValidationStatus};
 
 use super::decision::{CategoryResult, CheckResult, NodeResult, Report, Tally, Verdict};
-use crate::doctor::shown;
+use crate::checks::{self, Check, shown};
 use crate::exit::CliError;
-use crate::output::{Colour, Tone};
+use crate::output::Colour;
 use crate::table::{Align, Table};
 
 /// The output on the terminal. For several nodes it omits the checks that passed.
@@ -45,14 +45,13 @@ pub(super) fn text(report: &Report, saved: Option<&Path>, colour: Colour) -> Str
 }
 
 fn text_line(id: &str, title: &str, result: &ValidationCheck, colour: Colour) -> String {
-    let tone = match result.status {
-        ValidationStatus::Pass => Tone::Good,
-        ValidationStatus::Fail => Tone::Bad,
-        ValidationStatus::Skip => Tone::Odd,
+    let verdict = match result.status {
+        ValidationStatus::Pass => checks::Verdict::Ok,
+        ValidationStatus::Fail => checks::Verdict::Fail,
+        ValidationStatus::Skip => checks::Verdict::Skipped,
     };
-    let line =
-        format!("{}  {id}  {title:<26}  {}\n", colour.paint(tone, word(result.status)), result.evidence);
-    line + &result.fix.as_ref().map(|fix| format!("{:38}→ {fix}\n", "")).unwrap_or_default()
+    let check = Check::new(format!("{id}  {title}"), verdict, result.evidence.clone());
+    Check { next: result.fix.clone(), ..check }.render(word(result.status), 30, colour)
 }
 
 pub(super) fn markdown(report: &Report) -> String {

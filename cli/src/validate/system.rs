@@ -10,7 +10,7 @@ use nix::fcntl::OFlag;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::time::{ClockId, clock_gettime};
 
-use crate::doctor::host::Host;
+use crate::checks::host::Host;
 use crate::server::locate;
 
 /// Everything that the checks learn without the API or the network.

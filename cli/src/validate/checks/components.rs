@@ -4,8 +4,8 @@ use std::time::SystemTime;
 use dwcp_api::{ComponentState, Timestamp};
 
 use super::logs::{self, Line};
+use crate::checks::finding::{Outcome, fail};
 use crate::validate::facts::Facts;
-use crate::validate::finding::{Outcome, fail};
 
 pub(in crate::validate) fn component(facts: &Facts<'_>, id: &str) -> Outcome {
     let (list, metrics) = (facts.components.as_ref()?, facts.metrics.as_ref()?);

@@ -3,10 +3,10 @@ use std::path::Path;
 
 use dwcp_config::Config;
 
-use crate::doctor::{self, shown};
+use crate::checks::finding::{Outcome, SUDO, all, fail, skip};
+use crate::checks::{self, Check, shown};
 use crate::units;
 use crate::validate::facts::Facts;
-use crate::validate::finding::{Outcome, SUDO, all, fail, from_doctor, skip};
 use crate::validate::loopback;
 use crate::view::DataplaneView;
 
@@ -24,8 +24,8 @@ pub(super) fn usable(facts: &Facts<'_>) -> Outcome {
         // Control's sandbox hides both the dataplane's root and granted paths, so doctor's checks would be wrong here.
         all(config.exports.iter().map(|export| exists_for_dataplane(&mut view, &export.path)))?;
     } else {
-        let checks = doctor::exports::checks(host, pid, &config);
-        all(doctor::exports::compared(checks, &config, &mut view).into_iter().map(from_doctor))?;
+        let checks = checks::exports::checks(host, pid, &config);
+        all(checks::exports::compared(checks, &config, &mut view).into_iter().map(Check::outcome))?;
     }
     Ok(summary(&config))
 }

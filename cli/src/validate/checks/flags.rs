@@ -2,8 +2,8 @@
 use dwcp_api::Mode;
 
 use super::each_daemon;
+use crate::checks::finding::{Outcome, fail};
 use crate::validate::facts::Facts;
-use crate::validate::finding::{Outcome, fail};
 
 pub(in crate::validate) fn rollout(facts: &Facts<'_>) -> Outcome {
     let percent = facts.metrics.as_ref()?.value("dwcp_v3_rollout_percentage")?;

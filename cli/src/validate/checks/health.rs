@@ -1,16 +1,15 @@
 //! Checks H1 to H7: both daemons run, the database is intact, the probes succeed, and nothing has crashed.
 use std::time::Duration;
 
-use dwcp_api::HealthStatus;
-
 use super::each_daemon;
+use crate::checks::finding::{Known, Outcome, all, fail};
+use crate::checks::{self, Check};
+use crate::units;
 use crate::validate::daemon::{Daemon, Process};
 use crate::validate::facts::Facts;
-use crate::validate::finding::{Known, Outcome, all, fail, from_doctor};
-use crate::{doctor, units};
 
 pub(in crate::validate) fn dataplane(facts: &Facts<'_>) -> Outcome {
-    let attached = || from_doctor(doctor::node::dataplane(facts.status.as_ref()?));
+    let attached = || checks::node::dataplane(facts.status.as_ref()?).outcome();
     all([attached(), running(&facts.daemons[1])])
 }
 
@@ -47,10 +46,8 @@ pub(in crate::validate) fn store(facts: &Facts<'_>) -> Outcome {
 }
 
 pub(in crate::validate) fn health(facts: &Facts<'_>) -> Outcome {
-    let health = facts.health.as_ref()?;
-    let reason = health.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
-    let evidence = format!("the node is {}{reason}", health.status.name());
-    if health.status == HealthStatus::Unhealthy { Err(fail(evidence, "dwcp doctor")) } else { Ok(evidence) }
+    let check = checks::node::health(facts.health.as_ref()?, None);
+    Check { evidence: format!("the node is {}", check.evidence), ..check }.outcome()
 }
 
 pub(in crate::validate) fn ready(facts: &Facts<'_>) -> Outcome {

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use super::{each_daemon, exports};
-use crate::doctor::{self, Verdict, shown};
+use crate::checks::finding::{Known, Outcome, SUDO, all, fail, skip};
+use crate::checks::{self, Check, Verdict, shown};
 use crate::validate::daemon::{Daemon, Process, Unit};
 use crate::validate::facts::Facts;
-use crate::validate::finding::{Known, Outcome, SUDO, all, fail, from_doctor, skip};
 
 pub(in crate::validate) fn account(facts: &Facts<'_>) -> Outcome {
     if !facts.is_packaged() {
@@ -67,8 +67,8 @@ fn each_unit(facts: &Facts<'_>, check: impl Fn(&str, &Unit) -> Outcome) -> Outco
 pub(in crate::validate) fn ports(facts: &Facts<'_>) -> Outcome {
     let config = facts.config.as_ref()?;
     // Of doctor's verdicts, only a failure is conclusive: it names another process that has the port.
-    let mut owners = doctor::ports::checks(&facts.system.host, config, true).into_iter();
-    owners.find(|check| check.verdict == Verdict::Fail).map(from_doctor).transpose()?;
+    let mut owners = checks::ports::checks(&facts.system.host, config, true).into_iter();
+    owners.find(|check| check.verdict == Verdict::Fail).map(Check::outcome).transpose()?;
     let http = facts.installation.as_ref()?.http_address.as_deref().unwrap_or_default();
     if facts.idle.as_ref()?.latencies.is_empty() {
         return Err(fail(format!("/health does not return 200 at {http}"), "dwcp doctor"));
@@ -108,9 +108,9 @@ pub(in crate::validate) fn credentials(facts: &Facts<'_>) -> Outcome {
     let state = state_directory(facts)?;
     // Doctor accepts a missing key, because the first start creates it. This node has started.
     metadata(facts, &state.join("identity.pem"))?;
-    let identity = doctor::node::identity(&facts.system.host.locate(state));
-    let certificates = facts.certificates.as_ref()?.findings.iter().map(doctor::node::certificate);
-    all([identity].into_iter().chain(certificates).map(from_doctor))
+    let identity = checks::node::identity(&facts.system.host.locate(state));
+    let certificates = facts.certificates.as_ref()?.findings.iter().map(checks::node::certificate);
+    all([identity].into_iter().chain(certificates).map(Check::outcome))
 }
 
 pub(in crate::validate) fn versions(facts: &Facts<'_>) -> Outcome {

@@ -2,9 +2,9 @@
 use std::io::ErrorKind;
 
 use super::milliseconds;
+use crate::checks::finding::{Finding, Outcome, all, fail, skip};
 use crate::units;
 use crate::validate::facts::{Facts, Port};
-use crate::validate::finding::{Finding, Outcome, all, fail, skip};
 
 pub(in crate::validate) fn round_trip(facts: &Facts<'_>) -> Outcome {
     Ok(format!("the dataplane answered a request in {}", milliseconds(*facts.round_trip.as_ref()?)))

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use dwcp_api::Timestamp;
 use serde::Deserialize;
 
+use crate::checks::finding::{Known, SUDO, fail, skip};
 use crate::validate::daemon::{CONTROL_UNIT, DATAPLANE_UNIT};
 use crate::validate::facts::Facts;
-use crate::validate::finding::{Known, SUDO, fail, skip};
 
 /// The fields that every log line has.
 #[derive(Deserialize)]

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::daemon::Daemon;
 use super::facts::Facts;
-use super::finding::{Outcome, all};
+use crate::checks::finding::{Outcome, all};
 
 /// Applies a check to control and to the dataplane.
 fn each_daemon(facts: &Facts<'_>, check: impl Fn(&Daemon) -> Outcome) -> Outcome {

@@ -7,10 +7,10 @@ use dwcp_api::Timestamp;
 use serde_json::Value;
 
 use super::logs;
-use crate::doctor::shown;
+use crate::checks::finding::{Known, Outcome, all, fail, skip};
+use crate::checks::shown;
 use crate::units;
 use crate::validate::facts::Facts;
-use crate::validate::finding::{Known, Outcome, all, fail, skip};
 
 pub(in crate::validate) fn scraping(facts: &Facts<'_>) -> Outcome {
     let now_ms = Timestamp::from(SystemTime::now()).unix_ms();

@@ -5,9 +5,9 @@ use dwcp_config::Algorithm;
 use dwcp_hde::{BlockCodec, Choice, Encoder, Limits, encoded_length_max};
 
 use super::milliseconds;
+use crate::checks::finding::{Finding, Outcome, fail, skip};
 use crate::units;
 use crate::validate::facts::{CONCURRENCY, Facts};
-use crate::validate::finding::{Finding, Outcome, fail, skip};
 use crate::validate::loopback;
 
 pub(in crate::validate) fn throughput(facts: &Facts<'_>) -> Outcome {

@@ -2,9 +2,9 @@
 use std::path::Path;
 
 use super::each_daemon;
+use crate::checks::finding::{Known, Outcome, SUDO, fail, skip};
 use crate::validate::daemon::{CONTROL_UNIT, Daemon, View};
 use crate::validate::facts::Facts;
-use crate::validate::finding::{Known, Outcome, SUDO, fail, skip};
 use crate::{grant, units};
 
 pub(in crate::validate) fn user(facts: &Facts<'_>) -> Outcome {

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::control::{Control, State, serve};
-use crate::doctor::host::Host;
+use crate::checks::host::Host;
 use crate::validate::checks::monitoring::REQUIRED_METRICS;
 use crate::validate::facts::Facts;
 use crate::validate::probes::Targets;

@@ -11,7 +11,7 @@ use crate::tune::WINDOW_BYTES;
 use crate::units;
 
 /// Runs all host checks. Privileges and limits are those of the dataplane if it is running, otherwise of this command.
-pub(super) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -> Vec<Check> {
+pub(crate) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -> Vec<Check> {
     let process = dataplane_pid.map_or_else(|| "self".to_owned(), |pid| pid.to_string());
     let whose = if dataplane_pid.is_some() { "the dataplane" } else { "this command" };
     let mut checks = vec![
@@ -36,7 +36,7 @@ pub(super) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -
 
 /// Lets the dataplane's probe override the io_uring sysctl: a container may block what the sysctl allows, and
 /// privileges may allow what it blocks.
-pub(super) fn apply_probe(checks: &mut [Check], features: &[Feature]) {
+pub(crate) fn apply_probe(checks: &mut [Check], features: &[Feature]) {
     let feature_named = |name: &str| features.iter().find(|feature| feature.name == name);
     let found = checks.iter_mut().find(|check| check.id == "io_uring");
     let (Some(backend), Some(found)) = (feature_named("io backend"), found) else { return };
@@ -130,7 +130,7 @@ fn capabilities(host: &Host, process: &str, whose: &str) -> Check {
 }
 
 /// The effective capabilities of a process, as a bit mask.
-pub(super) fn effective(host: &Host, process: &str) -> Option<u64> {
+pub(crate) fn effective(host: &Host, process: &str) -> Option<u64> {
     let status = host.text(&format!("proc/{process}/status"))?;
     u64::from_str_radix(field(&status, "CapEff:")?, 16).ok()
 }

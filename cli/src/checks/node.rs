@@ -18,7 +18,7 @@ use crate::exit::{CliError, Code};
 use crate::output::plain;
 
 /// Checks the configuration. A file that this user cannot read is only a warning.
-pub(super) fn config(config: &Result<Loaded, Diagnostics>, is_closed: bool) -> Check {
+pub(crate) fn config(config: &Result<Loaded, Diagnostics>, is_closed: bool) -> Check {
     match config {
         Ok(Loaded { warnings, .. }) if !warnings.is_empty() => {
             let evidence = format!("valid, with {} warning(s); the first: {}", warnings.len(), warnings[0]);
@@ -61,7 +61,7 @@ pub(crate) fn identity(state_directory: &Path) -> Check {
 }
 
 /// The daemon's reports about itself.
-pub(super) struct Daemon {
+pub(crate) struct Daemon {
     endpoint: String,
     answer: Result<(Status, Health), CliError>,
     /// Absent with an older daemon.
@@ -76,11 +76,11 @@ pub(super) struct Daemon {
     /// Addresses of tunnels that are not listening, and their errors.
     not_listening: Vec<(String, String)>,
     /// The effective configuration.
-    pub(super) config: Option<ConfigDocument>,
+    pub(crate) config: Option<ConfigDocument>,
 }
 
 impl Daemon {
-    pub(super) async fn query(client: &Client) -> Self {
+    pub(crate) async fn query(client: &Client) -> Self {
         let mut daemon = Self::new(client.endpoint().to_string(), query(client).await);
         if let Err(CliError { code: Code::Timeout, .. }) = &daemon.answer {
             // Every further request would time out too.
@@ -120,22 +120,22 @@ impl Daemon {
         }
     }
 
-    pub(super) fn is_reachable(&self) -> bool {
+    pub(crate) fn is_reachable(&self) -> bool {
         self.answer.is_ok()
     }
 
-    pub(super) fn status(&self) -> Option<&Status> {
+    pub(crate) fn status(&self) -> Option<&Status> {
         self.answer.as_ref().ok().map(|(status, _)| status)
     }
 
-    pub(super) fn dataplane_pid(&self) -> Option<u32> {
+    pub(crate) fn dataplane_pid(&self) -> Option<u32> {
         self.status().and_then(|status| status.dataplane.pid)
     }
 
     /// The identity check. It uses the fingerprint that the daemon reports, because the daemon may have a different
     /// state directory from the one that `found` checked. `found` is returned if it failed or if the daemon reports no
     /// fingerprint.
-    pub(super) fn identity(&self, found: Check) -> Check {
+    pub(crate) fn identity(&self, found: Check) -> Check {
         match self.status().and_then(|status| status.fingerprint.as_deref()) {
             Some(fingerprint) if found.verdict != Verdict::Fail => Check::ok("identity", plain(fingerprint)),
             _ => found,
@@ -143,7 +143,7 @@ impl Daemon {
     }
 
     /// The state directory that the daemon reports, or `given` if it is not running.
-    pub(super) fn state_directory<'a>(&'a self, given: &'a Path) -> Option<&'a Path> {
+    pub(crate) fn state_directory<'a>(&'a self, given: &'a Path) -> Option<&'a Path> {
         match &self.answer {
             Ok((status, _)) => status.state_directory.as_deref().map(Path::new),
             Err(CliError { code: Code::Unreachable, .. }) => Some(given),
@@ -151,7 +151,7 @@ impl Daemon {
         }
     }
 
-    pub(super) fn checks(&self) -> Vec<Check> {
+    pub(crate) fn checks(&self) -> Vec<Check> {
         let (status, health) = match &self.answer {
             Ok(answer) => answer,
             Err(failure) => {
@@ -167,7 +167,7 @@ impl Daemon {
         };
         let mut checks = vec![
             Check::ok("daemon", format!("answers at {}, version {}", self.endpoint, status.build_version)),
-            health_check(health, self.breakers.as_ref()),
+            self::health(health, self.breakers.as_ref()),
             transfers(status.enabled, self.is_draining),
             dataplane(status),
         ];
@@ -245,7 +245,8 @@ async fn query(client: &Client) -> Result<(Status, Health), CliError> {
     Ok((client.status().await?, client.health().await?))
 }
 
-fn health_check(health: &Health, breakers: Option<&CircuitBreakers>) -> Check {
+/// The health that the daemon reports.
+pub(crate) fn health(health: &Health, breakers: Option<&CircuitBreakers>) -> Check {
     let mut evidence = health.status.name().to_owned();
     if !health.unhealthy_components.is_empty() {
         evidence.push_str(&format!(": {}", health.unhealthy_components.join(", ")));
@@ -298,7 +299,7 @@ pub(crate) fn dataplane(status: &Status) -> Check {
 }
 
 /// Checks all peers concurrently. Only a running `node` can authenticate the process that listens at a peer's port.
-pub(super) async fn peers(config: &Config, node: Option<&Client>) -> Vec<Check> {
+pub(crate) async fn peers(config: &Config, node: Option<&Client>) -> Vec<Check> {
     if config.peers.is_empty() {
         // A running node also lists the members of its cluster.
         if let Some(node) = node
@@ -446,7 +447,7 @@ mod tests {
             let peers = vec![PeerBreaker { peer: "paris".into(), breaker: breaker(state) }];
             let node = breaker(BreakerState::Closed);
             let breakers = CircuitBreakers { schema: CircuitBreakers::SCHEMA, node, peers };
-            health_check(&health, Some(&breakers)).next.unwrap()
+            super::health(&health, Some(&breakers)).next.unwrap()
         };
         assert_eq!(next(BreakerState::Open), "dwcp circuit-breaker state");
         assert_eq!(next(BreakerState::HalfOpen), "dwcp circuit-breaker state");

@@ -8,7 +8,7 @@ use super::{Check, shown};
 use crate::units;
 
 /// Checks the space available to unprivileged users. `None` means that the directory is unknown.
-pub(super) fn check(state_directory: Option<&Path>) -> Check {
+pub(crate) fn check(state_directory: Option<&Path>) -> Check {
     let Some(state_directory) = state_directory else {
         return Check::skipped(ID, "the node's state directory on this host is unknown");
     };
@@ -19,7 +19,7 @@ pub(super) fn check(state_directory: Option<&Path>) -> Check {
 }
 
 /// The file system that holds a directory, or will once it is created. `None` if this user cannot access it.
-pub(super) fn disk(directory: &Path) -> Option<Statvfs> {
+pub(crate) fn disk(directory: &Path) -> Option<Statvfs> {
     let place = directory.ancestors().find(|place| !matches!(place.try_exists(), Ok(false)))?;
     statvfs(place).ok()
 }

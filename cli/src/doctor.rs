@@ -1,24 +1,15 @@
 //! `dwcp doctor`: checks the host, the configuration and the daemon, and suggests a fix for each finding. It changes
-//! nothing. Host information is read under a root directory, so that tests can supply a fake host.
-//! `dwcp validate` reuses the checks that are visible outside this module.
-mod disk_space;
-pub(crate) mod exports;
-pub(crate) mod host;
-pub(crate) mod node;
-pub(crate) mod ports;
-mod role;
-
-use std::path::Path;
-
+//! nothing.
 use dwcp_sys::identity::STATE_DIRECTORY;
 use serde::Serialize;
 
 use crate::arguments::{Doctor, StateDirectory};
+use crate::checks::host::{self, Host};
+use crate::checks::{Check, Verdict, disk_space, exports, node, ports, role};
 use crate::configuration::{self, Node};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
-use crate::output::{self, Colour, Tone, plain, quoted};
-use host::Host;
+use crate::output::{self, Colour};
 
 /// Runs every check. Exits 1 if any fails.
 pub(crate) async fn run(context: &Context, arguments: &Doctor) -> Result<Code, CliError> {
@@ -91,98 +82,21 @@ struct Report {
     checks: Vec<Check>,
 }
 
-/// The result of one check.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Check {
-    /// Stable name.
-    pub(crate) id: String,
-    pub(crate) verdict: Verdict,
-    /// The finding.
-    pub(crate) evidence: String,
-    /// The suggested fix.
-    pub(crate) next: Option<String>,
-}
-
-/// Outcome of a check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Verdict {
-    /// No problem.
-    Ok,
-    /// The node works, but not optimally.
-    Warn,
-    /// The node cannot work properly.
-    Fail,
-    /// The check could not be run.
-    Skipped,
-}
-
-impl Verdict {
-    fn word(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Warn => "warn",
-            Self::Fail => "FAIL",
-            Self::Skipped => "skip",
-        }
-    }
-
-    fn tone(self) -> Tone {
-        match self {
-            Self::Ok => Tone::Good,
-            Self::Warn | Self::Skipped => Tone::Odd,
-            Self::Fail => Tone::Bad,
-        }
-    }
-}
-
-impl Check {
-    fn new(id: impl Into<String>, verdict: Verdict, evidence: impl Into<String>) -> Self {
-        Self { id: id.into(), verdict, evidence: evidence.into(), next: None }
-    }
-
-    fn ok(id: impl Into<String>, evidence: impl Into<String>) -> Self {
-        Self::new(id, Verdict::Ok, evidence)
-    }
-
-    fn warn(id: impl Into<String>, evidence: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { next: Some(next.into()), ..Self::new(id, Verdict::Warn, evidence) }
-    }
-
-    fn fail(id: impl Into<String>, evidence: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { next: Some(next.into()), ..Self::new(id, Verdict::Fail, evidence) }
-    }
-
-    fn skipped(id: impl Into<String>, evidence: impl Into<String>) -> Self {
-        Self::new(id, Verdict::Skipped, evidence)
-    }
-}
-
-/// Shell-quotes a path, because a fix may use it in a command.
-pub(crate) fn shown(path: &Path) -> String {
-    quoted(&path.to_string_lossy())
-}
-
 fn render(checks: &[Check], colour: Colour) -> String {
     let width = checks.iter().map(|check| check.id.chars().count()).max().unwrap_or(0);
-    let mut text = String::new();
-    for check in checks {
-        let word = colour.paint(check.verdict.tone(), &format!("{:<4}", check.verdict.word()));
-        let id = plain(&check.id);
-        for (number, line) in check.evidence.lines().enumerate() {
-            let line = plain(line);
-            match number {
-                0 => text.push_str(&format!("{word}  {id:<width$}  {line}\n")),
-                _ => text.push_str(&format!("{:width$}  {line}\n", "", width = width + 6)),
-            }
-        }
-        if let Some(next) = &check.next {
-            text.push_str(&format!("{:width$}  → {}\n", "", plain(next), width = width + 6));
-        }
-    }
+    let text: String = checks.iter().map(|check| check.render(word(check.verdict), width, colour)).collect();
     let count = |verdict| checks.iter().filter(|check| check.verdict == verdict).count();
-    let (good, odd, bad) = (count(Verdict::Ok), count(Verdict::Warn), count(Verdict::Fail));
-    text + &format!("\n{good} ok, {odd} could be better, {bad} failed, {} skipped\n", count(Verdict::Skipped))
+    let [good, odd, bad, skipped] = [Verdict::Ok, Verdict::Warn, Verdict::Fail, Verdict::Skipped].map(count);
+    text + &format!("\n{good} ok, {odd} could be better, {bad} failed, {skipped} skipped\n")
+}
+
+fn word(verdict: Verdict) -> &'static str {
+    match verdict {
+        Verdict::Ok => "ok",
+        Verdict::Warn => "warn",
+        Verdict::Fail => "FAIL",
+        Verdict::Skipped => "skip",
+    }
 }
 
 #[cfg(test)]

@@ -2,28 +2,26 @@
 use dwcp_api::client::ClientError;
 use dwcp_api::{ValidationCheck, ValidationStatus};
 
-use crate::doctor::{self, Verdict};
-
 /// The evidence of a pass, or the reason why the check did not pass.
-pub(super) type Outcome = Result<String, Finding>;
+pub(crate) type Outcome = Result<String, Finding>;
 /// A fact, or the outcome of every check that needs it.
-pub(super) type Known<T> = Result<T, Finding>;
+pub(crate) type Known<T> = Result<T, Finding>;
 
 /// Why a check failed or was skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Finding {
-    pub(super) status: ValidationStatus,
-    pub(super) evidence: String,
-    pub(super) fix: String,
+pub(crate) struct Finding {
+    pub(crate) status: ValidationStatus,
+    pub(crate) evidence: String,
+    pub(crate) fix: String,
 }
 
 /// The subject is not in order.
-pub(super) fn fail(evidence: impl Into<String>, fix: impl Into<String>) -> Finding {
+pub(crate) fn fail(evidence: impl Into<String>, fix: impl Into<String>) -> Finding {
     Finding { status: ValidationStatus::Fail, evidence: evidence.into(), fix: fix.into() }
 }
 
 /// The subject could not be inspected.
-pub(super) fn skip(reason: impl Into<String>, fix: impl Into<String>) -> Finding {
+pub(crate) fn skip(reason: impl Into<String>, fix: impl Into<String>) -> Finding {
     Finding { status: ValidationStatus::Skip, evidence: reason.into(), fix: fix.into() }
 }
 
@@ -46,17 +44,8 @@ impl From<ClientError> for Finding {
     }
 }
 
-/// Adopts a check of `dwcp doctor`. Its warnings pass, because the node works.
-pub(super) fn from_doctor(check: doctor::Check) -> Outcome {
-    match check.verdict {
-        Verdict::Ok | Verdict::Warn => Ok(check.evidence),
-        Verdict::Fail => Err(fail(check.evidence, check.next.unwrap_or_else(|| "dwcp doctor".to_owned()))),
-        Verdict::Skipped => Err(skip(check.evidence, SUDO)),
-    }
-}
-
 /// Combines the outcomes of a check's parts. A failure takes precedence over a skip.
-pub(super) fn all(outcomes: impl IntoIterator<Item = Outcome>) -> Outcome {
+pub(crate) fn all(outcomes: impl IntoIterator<Item = Outcome>) -> Outcome {
     let outcomes: Vec<Outcome> = outcomes.into_iter().collect();
     for status in [ValidationStatus::Fail, ValidationStatus::Skip] {
         let findings = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
@@ -80,7 +69,7 @@ fn join<'a>(texts: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// The result as the API and the reports show it.
-pub(super) fn result(id: &str, outcome: Outcome) -> ValidationCheck {
+pub(crate) fn result(id: &str, outcome: Outcome) -> ValidationCheck {
     let (status, evidence, fix) = match outcome {
         Ok(evidence) => (ValidationStatus::Pass, evidence, None),
         Err(Finding { status, evidence, fix }) => (status, evidence, Some(fix)),
@@ -94,7 +83,7 @@ pub(super) fn result(id: &str, outcome: Outcome) -> ValidationCheck {
 }
 
 /// One bounded line without passwords, and without characters that a terminal interprets or XML 1.0 forbids.
-pub(super) fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     let mut line = String::new();
     for character in dwcp_config::mask_passwords(text).chars() {
         if line.len() >= TEXT_BYTES_MAX {
@@ -114,5 +103,5 @@ pub(super) fn printable(text: &str) -> String {
 }
 
 /// The fix for a check that lacks permission.
-pub(super) const SUDO: &str = "run `sudo dwcp validate` on the node";
+pub(crate) const SUDO: &str = "run `sudo dwcp validate` on the node";
 const TEXT_BYTES_MAX: usize = 600;

@@ -17,7 +17,7 @@ struct Minimum {
 }
 
 /// Runs all checks for a role.
-pub(super) fn checks(host: &Host, role: HostRole, is_strict: bool, state_directory: &Path) -> Vec<Check> {
+pub(crate) fn checks(host: &Host, role: HostRole, is_strict: bool, state_directory: &Path) -> Vec<Check> {
     let least = minimum(role);
     let compare = |id: &str, found: Option<u64>, least: u64, show: fn(u64) -> String| {
         let id = format!("role.{id}");
