@@ -1,10 +1,25 @@
-//! Rules for every Markdown file: the repository paths that it names exist, and its relative links lead to a tracked
+//! Rules for every Markdown file: the repository paths and identifiers that it names exist, and its relative links lead to a tracked
 //! file and, if they have an anchor, to a heading in that file. Links from alert rules to the runbook are checked too.
 use std::collections::BTreeSet;
 
 use crate::{File, holds};
 
 const ALERT_RULES: &str = "configs/prometheus/dwcp.rules.yml";
+/// Names of other programs and of the kernel, and names that our code builds at run time.
+const FOREIGN_NAMES: &[&str] = &[
+    "ControlMaster",
+    "DWCP_HOOK_NAME",
+    "GLIBC_TUNABLES",
+    "IN_CREATE",
+    "IN_MOVED_TO",
+    "cmd_rsync",
+    "copy_file_range",
+    "data_classes",
+    "dwcp_memory_",
+    "entropy_bits_per_byte",
+    "go_memstats_",
+    "x86_rep_movsb_threshold",
+];
 
 fn named_paths_exist(files: &[File]) -> Vec<String> {
     let known = known_paths(files);
@@ -24,6 +39,36 @@ fn named_paths_exist(files: &[File]) -> Vec<String> {
         }
     }
     complaints
+}
+
+/// An identifier exists if it occurs in a file that is not a document. The changelog also names removed ones.
+fn identifiers_exist(files: &[File]) -> Vec<String> {
+    let sources = files.iter().filter(|file| !file.path.ends_with(".md"));
+    let texts = sources.flat_map(|file| [file.path.as_str(), file.text().unwrap_or_default()]);
+    let known: BTreeSet<&str> = texts.flat_map(identifiers).collect();
+    // A document may give only the start of a name, as in a family of metrics or a filter of tests.
+    let is_known = |name: &str| known.range(name..).next().is_some_and(|found| found.starts_with(name));
+    let mut complaints = Vec::new();
+    for document in documents(files).filter(|document| document.path != "CHANGELOG.md") {
+        for line in lines(document).into_iter().filter(|line| line.kind == Kind::Prose) {
+            let names = line.text.split('`').skip(1).step_by(2).flat_map(identifiers);
+            for name in names.filter(|name| !is_known(name) && !FOREIGN_NAMES.contains(name)) {
+                complaints.push(format!("{}:{}: `{name}` does not exist", document.path, line.number));
+            }
+        }
+    }
+    complaints
+}
+
+/// The words in snake case, and the camel-case ones that start with a capital.
+fn identifiers(text: &str) -> impl Iterator<Item = &str> {
+    let words = text.as_bytes().split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
+    let is_identifier = |word: &&[u8]| match word {
+        [b'A'..=b'Z', b'a'..=b'z', rest @ ..] => rest.iter().any(u8::is_ascii_uppercase),
+        [b'A'..=b'Z' | b'a'..=b'z', rest @ ..] => rest.contains(&b'_'),
+        _ => false,
+    };
+    words.filter(is_identifier).filter_map(|word| std::str::from_utf8(word).ok())
 }
 
 fn links_resolve(files: &[File]) -> Vec<String> {
@@ -179,6 +224,15 @@ fn a_missing_path_is_reported_in_any_document() {
         complaints("`cli/`, `cli/src`, `Cargo.toml`, `/metrics`, `application/json`, `a::b`, `dwcp send`")
             .is_empty()
     );
+}
+
+#[test]
+fn documents_name_only_identifiers_that_exist() {
+    holds(identifiers_exist);
+    let source = || File::new("a.rs", "struct LaneState { bytes_sent: u64 }");
+    let complaints = |text: &str| identifiers_exist(&[File::new("page.md", text), source()]);
+    assert_eq!(complaints("`LaneState::bytes_sent`, `bytes_*`, `dwcp send` and plain_text"), [""; 0]);
+    assert_eq!(complaints("`LaneStatus` and `lane.bytes_lost`").len(), 2);
 }
 
 #[test]

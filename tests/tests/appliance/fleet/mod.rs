@@ -5,6 +5,7 @@ mod campaign;
 mod data;
 mod harness;
 mod joining;
+mod manual;
 mod member;
 mod mesh;
 mod nat;
