@@ -140,14 +140,16 @@ async fn a_non_voter_does_not_rely_on_one_voter_of_four() {
     let (paris, key) = founder().await;
     let lyon = Node::new("lyon").join(&paris, &key, Role::Voter).await;
     let nice = Node::new("nice").join(&paris, &key, Role::Voter).await;
-    let metz = Node::new("metz").join(&paris, &key, Role::Voter).await;
-    let voters = [&paris, &lyon, &nice, &metz];
     // The short election timeout makes the non-voter check its voter every 3 s.
     let settings = "mode: datacenter\nconsensus: {election_timeout: 100ms, heartbeat_interval: 20ms}";
     let timeouts = Timeouts::of(&dwcp_config::parse(settings, "f.yaml").unwrap());
     let mut shop = Node::dialling_out("shop");
     shop.cluster = Cluster::new(shop.directory.path(), timeouts);
     let shop = shop.join(&paris, &key, Role::NonVoter).await;
+    // The fourth voter joins last, because later admissions need the approvals that control gives.
+    let metz = Node::new("metz").join(&paris, &key, Role::Voter).await;
+    let voters = [&paris, &lyon, &nice, &metz];
+    until(|| shop.local().confirmations_needed() == 2).await;
     let put = ReplicatedPut { key: b"greeting", value: b"hello", expected: u64::MAX };
     paris.local().submit(&ReplicatedCommand::Put(put), None).await.unwrap();
 

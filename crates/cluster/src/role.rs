@@ -1,11 +1,14 @@
 //! Voters and non-voters. A member's replica ID determines its role: consensus can encode only the IDs of voters, so no
 //! message or signature of a non-voter can count as a vote.
+use std::collections::BTreeMap;
 use std::ops::Range;
 
-use dwcp_consensus::{REPLICAS_MAX, ReplicaId};
+use dwcp_consensus::{Member, REPLICAS_MAX, ReplicaId};
 
 use crate::attributes::Attributes;
-use crate::fleet_state::Members;
+
+/// The members by replica ID.
+pub(crate) type Members = BTreeMap<ReplicaId, Member>;
 
 /// Whether a member takes part in consensus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +68,7 @@ pub(crate) fn is_voter(replica: ReplicaId) -> bool {
 }
 
 /// The members of the next epoch.
-pub(crate) fn voters(members: &Members) -> impl Iterator<Item = &dwcp_consensus::Member> {
+pub(crate) fn voters(members: &Members) -> impl Iterator<Item = &Member> {
     members.range(..ReplicaId(FIRST_NON_VOTER)).map(|(_, member)| member)
 }
 

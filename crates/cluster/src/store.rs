@@ -8,8 +8,6 @@ use dwcp_abi::wire::{ExcerptChange, ExcerptEntry, ExcerptKey, LongBytes};
 use dwcp_consensus::{Anchor, Bytes, Ed25519, Key, Reader, Wire};
 use rusqlite::{Connection, OptionalExtension};
 
-use crate::excerpt::Excerpt;
-
 /// Why the records cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -111,24 +109,26 @@ impl Store {
         })
     }
 
-    /// Reads a non-voter's excerpt and its proof, which the caller must verify.
-    pub(crate) fn excerpt(&self) -> Result<(Excerpt, Vec<u8>), StoreError> {
+    /// Passes each entry of a non-voter's excerpt to `apply`. Returns the proof, which the caller must verify.
+    pub(crate) fn read_excerpt(
+        &self,
+        mut apply: impl FnMut(&ExcerptChange<'_>),
+    ) -> Result<Vec<u8>, StoreError> {
         let rows: Vec<(u8, Vec<u8>, Vec<u8>)> = self.unusable(|connection| {
             let mut statement = connection.prepare("SELECT section, key, value FROM excerpt")?;
             let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
             rows.collect()
         })?;
-        let mut excerpt = Excerpt::default();
         let mut proof = Vec::new();
         for (section, key, value) in rows {
             if section == PROOF_SECTION {
                 proof = value;
             } else {
                 let name = ExcerptKey { section, key: &key };
-                excerpt.apply(&ExcerptChange::Put(ExcerptEntry { name, value: LongBytes(&value) }));
+                apply(&ExcerptChange::Put(ExcerptEntry { name, value: LongBytes(&value) }));
             }
         }
-        Ok((excerpt, proof))
+        Ok(proof)
     }
 
     /// Changes the excerpt and replaces its proof, atomically.

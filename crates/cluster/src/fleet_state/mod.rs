@@ -18,15 +18,13 @@ use crate::encoding::to_vec;
 use crate::kv::Values;
 use crate::outcome::Outcome;
 use crate::proposals::{Approvals, Voters};
+pub(crate) use crate::role::Members;
 use crate::role::{self, ROLE_LABEL, Role};
 use crate::signature::{Purpose, SecretKey, Statement};
 use crate::text::{clean, printable};
 use crate::{announcement, invitation, restriction};
 use record_store::RecordStore;
 use used_set::UsedSet;
-
-/// The members by replica ID.
-pub(crate) type Members = BTreeMap<ReplicaId, Member>;
 
 /// The state that exists once the cluster has applied a signed action.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use crate::pending::CommandResponse;
 
 impl LocalMember {
     /// The number of voters that include an honest one.
-    pub(super) fn confirmations_needed(&self) -> usize {
+    pub(crate) fn confirmations_needed(&self) -> usize {
         Signers::of(&self.anchor.borrow().epoch_config).needed
     }
 

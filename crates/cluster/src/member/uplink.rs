@@ -95,7 +95,8 @@ impl Uplink {
     ) -> Result<Self, StoreError> {
         let store = Store::open_existing(file)?;
         let mut receiver = Receiver::new(local.cluster, local.fingerprint, outputs.anchor.borrow().clone());
-        let (excerpt, proof) = store.excerpt()?;
+        let mut excerpt = Excerpt::default();
+        let proof = store.read_excerpt(|change| _ = excerpt.apply(change))?;
         match receiver.restore(excerpt, &proof) {
             Ok(state) => outputs.publish_excerpt(&local, state, &receiver.anchor),
             // A voter sends the whole excerpt again.
