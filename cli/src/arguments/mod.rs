@@ -55,10 +55,12 @@ pub(crate) use transfers::{
 };
 pub(crate) use validate::Validate;
 
+pub(crate) const HELP_WIDTH_MAX: usize = 100;
+
 /// Transfer data between sites and manage the local DWCP node.
 #[derive(Debug, Parser)]
 #[command(name = "dwcp", version = dwcp_version::WITH_COMMIT, about, after_long_help = EXIT_CODES)]
-#[command(max_term_width = crate::help::WIDTH_MAX, disable_help_subcommand = true)]
+#[command(max_term_width = HELP_WIDTH_MAX, disable_help_subcommand = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,

@@ -8,6 +8,7 @@ mod tests;
 use clap::builder::{PossibleValue, StyledStr};
 use clap::{Arg, ArgAction, Command};
 
+use crate::arguments::HELP_WIDTH_MAX;
 pub(crate) use examples::with_examples;
 pub(crate) use intent::{Intent, intent};
 
@@ -70,7 +71,7 @@ fn command_list(root: &Command, title: &str, names: &'static str) -> String {
     let commands = names.split(' ').filter_map(|name| root.find_subcommand(name));
     let commands = commands.enumerate().map(|(index, command)| command.clone().display_order(index));
     let mut list = Command::new("list").subcommands(commands).disable_help_subcommand(true);
-    list = list.max_term_width(WIDTH_MAX).help_template("{subcommands}");
+    list = list.max_term_width(HELP_WIDTH_MAX).help_template("{subcommands}");
     let lines = list.render_help().ansi().to_string();
     format!("{}\n{}", heading(root, title), lines.trim_end())
 }
@@ -84,8 +85,10 @@ fn heading(command: &Command, title: &str) -> String {
 fn entries(command: &Command) -> (Vec<&str>, Vec<&str>) {
     let own = command.get_arguments().filter(|argument| !argument.is_hide_set() && !argument.is_global_set());
     let (operands, options): (Vec<&Arg>, Vec<&Arg>) = own.partition(|argument| argument.is_positional());
-    let (used, unused): (Vec<&Arg>, Vec<&Arg>) =
+    let (mut used, unused): (Vec<&Arg>, Vec<&Arg>) =
         options.into_iter().partition(|option| examples::use_option(command, option));
+    // The examples use more options than fit, and one long text would displace several short ones.
+    used.sort_by_cached_key(|option| option.get_help().map(|help| help.to_string().len()));
     let subcommands = command.get_subcommands().map(Command::get_name);
     let important = subcommands.chain(used.into_iter().chain(operands).map(id));
     (important.collect(), unused.into_iter().map(id).collect())
@@ -160,4 +163,3 @@ const GROUPS: [(&str, &str); 5] = [
 const ROOT_HEAD: &str = "{about}\n\n{usage-heading} {usage}\n\n";
 /// A terminal of 24 lines also has to show the next prompt.
 const SCREEN_LINES: usize = 23;
-pub(crate) const WIDTH_MAX: usize = 100;

@@ -47,7 +47,8 @@ fn every_summary_has_examples_and_fits_one_screen() {
         // An example that is too long would be wrapped, and could not be pasted.
         let examples = StyledStr::from(examples::section(command)).to_string();
         let has_examples = examples.contains("\n  dwcp") && page.contains(&examples);
-        let is_named = |subcommand: &Command| page.contains(&format!(" {}", subcommand.get_name()));
+        let is_named =
+            |subcommand: &Command| page.split([' ', ',', '\n']).any(|word| word == subcommand.get_name());
         let has_subcommands = is_root(command) || command.get_subcommands().all(is_named);
         if !(fits && has_examples && has_subcommands) {
             wrong.push(page);
