@@ -32,11 +32,17 @@ struct Tampering {
     /// The number of further reads of bulk data in which a bit is flipped, and of which a byte is dropped.
     flips: AtomicUsize,
     drops: AtomicUsize,
+    /// Damages everything after the start of each connection, so that handshakes succeed but no piece arrives.
+    is_total: AtomicBool,
     seen: Mutex<Vec<u8>>,
 }
 
 impl Tampering {
-    fn apply(&self, bytes: &mut Vec<u8>) {
+    /// `carried` is the number of bytes in this direction so far, including `bytes`.
+    fn apply(&self, bytes: &mut Vec<u8>, carried: usize) {
+        if self.is_total.load(SeqCst) && carried > 16_384 {
+            bytes.iter_mut().for_each(|byte| *byte = byte.wrapping_add(1));
+        }
         self.seen.lock().unwrap().extend_from_slice(bytes);
         let take =
             |count: &AtomicUsize| count.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok();
@@ -72,11 +78,13 @@ fn forward(from: &str, to: &str, tampering: &Arc<Tampering>) {
 
 fn copy(mut input: TcpStream, mut output: TcpStream, is_relayed: &AtomicBool, tampering: &Tampering) {
     let mut buffer = vec![0; 1 << 16];
+    let mut carried = 0;
     while let Ok(count @ 1..) = input.read(&mut buffer) {
+        carried += count;
         let mut bytes = buffer[..count].to_vec();
         is_relayed.fetch_or(bytes.starts_with(&BIND_MAGIC), SeqCst);
         if is_relayed.load(SeqCst) {
-            tampering.apply(&mut bytes);
+            tampering.apply(&mut bytes, carried);
         }
         if output.write_all(&bytes).is_err() {
             break;
@@ -144,7 +152,7 @@ fn a_relay_sees_only_ciphertext_keeps_its_rate_and_cannot_damage_data() {
 #[test]
 fn an_order_names_a_relay_that_keeps_altering_data_and_survives_its_restart() {
     let (listen, published) = (address(), address());
-    let tampering = Arc::new(Tampering { flips: usize::MAX.into(), ..Tampering::default() });
+    let tampering = Arc::new(Tampering { is_total: true.into(), ..Tampering::default() });
     forward(&published, &listen, &tampering);
     let fleet = Fleet::form_with(3, |index| match index {
         0 => json!({"peer": {"listen": listen}, "fleet": {"relay": "16Mbps", "data_address": published}}),
@@ -161,7 +169,7 @@ fn an_order_names_a_relay_that_keeps_altering_data_and_survives_its_restart() {
     });
     assert!(!copy.exists());
 
-    tampering.flips.store(0, SeqCst);
+    tampering.is_total.store(false, SeqCst);
     let before = metric(paris, "dwcp_relay_bytes_total");
     paris.until("data flows", || (metric(paris, "dwcp_relay_bytes_total") > before + 1e6).then_some(()));
     paris.restart();
