@@ -309,15 +309,15 @@ impl Node {
                 port_last: *port,
             })
         }));
+        // The verifier would take a second for each node, and the programs would leave pins behind. `bpf` tests them.
+        messages.push(Setup::Ebpf(Ebpf {
+            enabled: false,
+            cgroup: b"",
+            guard: GuardMode::Off,
+            guard_source_per_s: 1,
+            guard_total_per_s: 1,
+        }));
         if self.bulk_bytes_per_s > 0 {
-            // Disable the eBPF programs, which would leave pins behind.
-            messages.push(Setup::Ebpf(Ebpf {
-                enabled: false,
-                cgroup: b"",
-                guard: GuardMode::Off,
-                guard_source_per_s: 1,
-                guard_total_per_s: 1,
-            }));
             messages.push(Setup::Class(Class {
                 class: 1,
                 flow_bytes_per_s: self.bulk_bytes_per_s,

@@ -59,7 +59,8 @@ fn each_kind_of_traffic_is_counted_in_its_class_at_both_ends() {
     };
     // East uses another peer port, so west cannot classify its lanes by its own listening port.
     let (west_at, east_at) = ("10.79.0.1:9000", "10.79.0.2:9443");
-    let more = ["10.79.0.1:6000", "10.79.0.2:6000"].map(|at| format!("consensus: {{listen: \"{at}\"}}\n"));
+    let more = ["10.79.0.1:6000", "10.79.0.2:6000"]
+        .map(|at| format!("consensus: {{listen: \"{at}\"}}\nebpf: {{enabled: true}}\n"));
     let west = start(&near, "west", west_at, &more[0]);
     let east = start(&far, "east", east_at, &more[1]);
     west.add_peer_with(&east, east_at, &more[0]);

@@ -257,6 +257,8 @@ fn write_configuration(
     workers: u16,
     lists: &str,
 ) -> PathBuf {
+    // The verifier takes a second of CPU time for each node, so a test must ask for eBPF.
+    let ebpf = if lists.contains("ebpf:") { "" } else { "ebpf: {enabled: false}\n" };
     let text = format!(
         "node: {{name: {name}}}\n\
          peer: {{listen: \"{listen}\"}}\n\
@@ -264,7 +266,7 @@ fn write_configuration(
          monitoring: {{metrics_port: 0}}\n\
          dataplane: {{workers: {workers}}}\n\
          recovery: {{backoff: [{pause}]}}\n\
-         {lists}"
+         {ebpf}{lists}"
     );
     let path = home.join("dwcp.yaml");
     fs::write(&path, text).unwrap();

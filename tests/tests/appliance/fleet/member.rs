@@ -75,6 +75,8 @@ impl Member {
             "api": {"listen": "127.0.0.1:0"},
             "monitoring": {"metrics_port": 0},
             "dataplane": {"workers": 1},
+            // The verifier would take a second of CPU time for each node.
+            "ebpf": {"enabled": false},
             "recovery": {"backoff": ["100ms"]},
         });
         merge(&mut configuration, settings);

@@ -40,7 +40,6 @@ impl Sites {
             json!({
                 "peer": {"listen": format!("{host}:9000")},
                 "consensus": {"listen": format!("{host}:6000")},
-                "ebpf": {"enabled": false},
             })
         };
         let fleet = Fleet::start_on(hosts.collect(), settings);

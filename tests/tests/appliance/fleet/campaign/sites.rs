@@ -72,7 +72,6 @@ impl Sites {
                 // At this rate, a large order is still running when the outage starts.
                 "transport": {"pacing_rate": "16Mbps"},
                 "fleet": {"repair_after": "2s"},
-                "ebpf": {"enabled": false},
             })
         };
         let fleet = Fleet::form_on(hosts, settings);
