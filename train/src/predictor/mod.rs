@@ -48,8 +48,12 @@ struct TrainingSize {
     learning_rate: f64,
 }
 
-const PLAN: TrainingSize =
-    TrainingSize { steps: 4000, batch: Shape { windows: 96, bins: 48 }, generated_traces: 2000, learning_rate: 0.01 };
+const PLAN: TrainingSize = TrainingSize {
+    steps: 4000,
+    batch: Shape { windows: 96, bins: 48 },
+    generated_traces: 2000,
+    learning_rate: 0.01,
+};
 
 /// Trains a model on four fifths of the data, and compares it with the heuristic on the rest.
 pub(crate) fn train(request: &Request) -> Result<Trained> {

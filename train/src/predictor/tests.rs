@@ -6,8 +6,12 @@ use dwcp_learn::predictor::{SHIPPED, model::OUTPUTS};
 
 use super::*;
 
-const TINY: TrainingSize =
-    TrainingSize { steps: 60, batch: Shape { windows: 24, bins: 16 }, generated_traces: 20, learning_rate: 0.02 };
+const TINY: TrainingSize = TrainingSize {
+    steps: 60,
+    batch: Shape { windows: 24, bins: 16 },
+    generated_traces: 20,
+    learning_rate: 0.02,
+};
 
 fn examples(seeds: std::ops::Range<u64>, rng: &mut StdRng) -> Examples {
     let recorded: Vec<Series> = seeds.map(|seed| generated::series(seed, 200)).collect();
