@@ -1,6 +1,6 @@
 //! Shared code of the benchmarks:
 //! - [`data`] loads the data sets, and [`scratch`] creates files in memory.
-//! - [`measure`] reads CPU time, and [`report`] turns rounds into tables and ratios.
+//! - [`measure`] reads CPU time, and [`report`] turns rounds into tables and ratios. [`chart`] draws them.
 //! - [`node`] is a dataplane for which the benchmark acts as control. [`loopback_pair`] runs two dataplanes on
 //!   loopback. [`wan_pair`] runs two at the ends of an [`emulated_link`], optionally with a [`competing_flow`].
 //! - [`full_node`] runs both daemons and is queried over [`http`].
@@ -11,6 +11,7 @@
 //! `DWCP_BENCH_ROUNDS` and `DWCP_BENCH_MIB` set the rounds and the volume; `DWCP_BENCH_DATAPLANE` selects another build
 //! of the dataplane.
 pub mod blocking_copy;
+pub mod chart;
 pub mod competing_flow;
 pub mod data;
 mod disk;

@@ -10,7 +10,6 @@
 mod client;
 mod costs;
 mod etcd;
-mod plot;
 mod replica;
 mod row;
 mod signatures;
@@ -50,17 +49,13 @@ fn main() -> Result<()> {
     );
     let is_wanted = |names: &[&str]| arguments.iter().all(|word| names.contains(&word.as_str()));
     for (table, rows) in Row::tables() {
-        let mut measured = Vec::new();
         for row in rows {
             if is_wanted(&[table, row.protocol.name(), row.durability.name()]) {
-                measured.extend(measure(row, &scratch, window)?.map(|stats| (row, stats)));
+                measure(row, &scratch, window)?;
             }
         }
         if table == "raft" && is_wanted(&[table, "etcd"]) {
             etcd::measure(&scratch)?;
-        }
-        if table == "scaling" && !measured.is_empty() {
-            println!("{}", plot::write(&measured)?.display());
         }
     }
     if is_wanted(&["costs"]) {
@@ -69,15 +64,15 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Returns `None` if the row needs an emulated link and this machine cannot create one.
-fn measure(row: Row, scratch: &Scratch, window: Duration) -> Result<Option<WindowStats>> {
+/// Measures and prints a row. It is skipped if it needs an emulated link and this machine cannot create one.
+fn measure(row: Row, scratch: &Scratch, window: Duration) -> Result<()> {
     let link = match row.delay_ms {
         0 => None,
         delay_ms => match Emulator::start(&LinkSpec::both_ways(&format!("rate=1gbit,delay={delay_ms}ms"))?) {
             Ok(link) => Some(link),
             Err(error) => {
                 println!("bench consensus: skipped: a link of {delay_ms} ms: {error}");
-                return Ok(None);
+                return Ok(());
             }
         },
     };
@@ -101,7 +96,7 @@ fn measure(row: Row, scratch: &Scratch, window: Duration) -> Result<Option<Windo
     if let Some(void) = counted.and_then(|counted| counted.void()) {
         println!("  {void}");
     }
-    Ok(Some(stats))
+    Ok(())
 }
 
 fn show(row: &Row, stats: &WindowStats, resident_bytes: u64) {

@@ -203,13 +203,13 @@ impl<'a> Bench<'a> {
         Ok(command)
     }
 
-    fn close(self) -> Result<()> {
-        let Some((server, emulator)) = self.remote else { return Ok(()) };
+    /// Returns whether the results are valid, which they are not if the emulator fell behind.
+    fn close(self) -> Result<bool> {
+        let Some((server, emulator)) = self.remote else { return Ok(true) };
         drop(server);
-        if let Some(reason) = emulator.stop()?.void() {
-            println!("bench sync: {reason}");
-        }
-        Ok(())
+        let Some(reason) = emulator.stop()?.void() else { return Ok(true) };
+        println!("bench sync: {reason}");
+        Ok(false)
     }
 }
 
