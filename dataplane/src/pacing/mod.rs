@@ -262,6 +262,9 @@ impl Path {
         self.peak.add(arrived, now);
         self.totals.add(&sample, rtt_ns);
         self.control.set_busy_lanes(self.busy(now));
+        if sample.starved.is_inflight_limited() {
+            self.control.on_inflight_limited();
+        }
         self.control.handle(&PathSample {
             interval_ns,
             delivered_bytes: sample.delivered_bytes,

@@ -10,12 +10,14 @@ pub struct Starvation {
     storage: u32,
     buffer: u32,
     work: u32,
+    inflight_limit: u32,
     jobs: JobWait,
 }
 
 impl Starvation {
     /// No lane is starved.
-    pub const NONE: Self = Self { cpu: 0, storage: 0, buffer: 0, work: 0, jobs: JobWait::Nothing };
+    pub const NONE: Self =
+        Self { cpu: 0, storage: 0, buffer: 0, work: 0, inflight_limit: 0, jobs: JobWait::Nothing };
 
     /// No lane is counted yet, and the jobs wait for `jobs`.
     #[must_use]
@@ -30,6 +32,7 @@ impl Starvation {
             LaneWait::Storage => self.storage += 1,
             LaneWait::Buffer => self.buffer += 1,
             LaneWait::Work => self.work += 1,
+            LaneWait::InflightLimit => self.inflight_limit += 1,
             LaneWait::Nothing => {}
         }
     }
@@ -40,11 +43,12 @@ impl Starvation {
         self.storage += other.storage;
         self.buffer += other.buffer;
         self.work += other.work;
+        self.inflight_limit += other.inflight_limit;
         self.jobs = self.jobs.max(other.jobs);
     }
 
-    /// The number of starved lanes. Lanes without a buffer do not count, because the lanes that hold the buffers may
-    /// fill the path.
+    /// The number of starved lanes. Lanes that wait for a buffer or for the in-flight limit do not count, because the
+    /// other lanes may fill the path.
     #[must_use]
     pub const fn lanes(&self) -> u32 {
         self.cpu + self.storage + self.work
@@ -58,6 +62,11 @@ impl Starvation {
     /// Whether a significant part of the lanes has no buffer, in addition to the `busy` ones.
     pub(super) const fn lacks_buffers(&self, busy: u32) -> bool {
         self.buffer * 4 > busy
+    }
+
+    /// Whether the in-flight limit keeps a lane idle.
+    pub(super) const fn is_inflight_limited(&self) -> bool {
+        self.inflight_limit > 0
     }
 
     /// The main cause. It is `None` if the lanes are idle only because their jobs are starting or finishing.

@@ -205,6 +205,11 @@ impl RateController {
         self.busy_lanes = lanes;
     }
 
+    /// Records that the in-flight limit kept some lanes idle during the next sample.
+    pub fn on_inflight_limited(&mut self) {
+        self.startup.on_inflight_limited();
+    }
+
     /// Processes a sample.
     pub fn handle(&mut self, sample: &PathSample) {
         if sample.interval_ns == 0 || sample.rtt_ns == 0 || sample.rtt_min_ns == 0 {
@@ -371,9 +376,12 @@ impl RateController {
         self.queue_delay_ns = queue_delay_ns;
         let (rtt_min_ns, backlogged_intervals, lanes) =
             (self.rtt_min_ns, self.backlogged_intervals, self.config.lanes_min);
+        // Under the in-flight limit, the rate grows in steps. A pause between two steps does not show a full path,
+        // unless the delay is too high for jitter.
+        let is_held_back = self.startup.is_inflight_limited() && queue_delay_ns < rtt_min_ns * 3 / 4;
         // One high delay may be jitter, so the path must then look full for several intervals.
-        let has_jitter = self.jitter.is_seen() && self.fairness != Fairness::Background;
-        let full_intervals_min = if has_jitter { JITTER_FULL_INTERVALS } else { 1 };
+        let is_doubtful = (self.jitter.is_seen() || is_held_back) && self.fairness != Fairness::Background;
+        let full_intervals_min = if is_doubtful { JITTER_FULL_INTERVALS } else { 1 };
         let queue_delay_ns = queue_delay_ns.saturating_sub(self.ambient_delay_ns);
         let interval = startup::Interval {
             arrived,

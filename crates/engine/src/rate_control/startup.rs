@@ -21,6 +21,8 @@ pub(super) struct Startup {
     backlogged_intervals: u32,
     /// Consecutive intervals in which the path looked full.
     full: u32,
+    /// The number of further intervals whose delivery rate reflects the in-flight limit.
+    inflight_limited_intervals: u32,
     /// The rate limits of the last two intervals; 0 means unlimited.
     allowed: [f64; 2],
 }
@@ -51,6 +53,7 @@ impl Default for Startup {
             previous: None,
             backlogged_intervals: 0,
             full: 0,
+            inflight_limited_intervals: 0,
             allowed: [0.0; 2],
         }
     }
@@ -60,6 +63,15 @@ impl Startup {
     /// Whether the delivery rate is still growing.
     pub(super) fn is_growing(&self) -> bool {
         self.is_growing
+    }
+
+    pub(super) fn on_inflight_limited(&mut self) {
+        self.inflight_limited_intervals = INFLIGHT_LIMIT_LAG_INTERVALS;
+    }
+
+    /// Whether the in-flight limit may have held back the data that arrives now.
+    pub(super) fn is_inflight_limited(&self) -> bool {
+        self.inflight_limited_intervals > 0
     }
 
     /// The highest delivery rate of any interval, in bytes per second.
@@ -83,6 +95,7 @@ impl Startup {
             full_intervals_min,
             ..
         } = interval;
+        self.inflight_limited_intervals = self.inflight_limited_intervals.saturating_sub(1);
         self.is_growing = arrived > self.peak * GROWING;
         // The sender has paused before the path was full. The lanes keep their windows, so without a remembered rate
         // the next job would start with a burst that builds a queue.
@@ -161,5 +174,8 @@ const INITIAL_WINDOW_BYTES: f64 = 14_600.0;
 /// The lowest limit, in initial windows per lane and RTT. It lets the lanes double their windows twice before any
 /// measurement, because feedback lags by two RTTs.
 const FREE_WINDOWS: f64 = 4.0;
+/// Lanes that the in-flight limit has kept idle start with their initial window, and need this many intervals to deliver
+/// as much as the others.
+const INFLIGHT_LIMIT_LAG_INTERVALS: u32 = 6;
 /// A retransmission ratio that only a buffer overflow explains.
 const LOSS_CERTAIN: f64 = 0.2;

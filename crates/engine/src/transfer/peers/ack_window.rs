@@ -32,6 +32,10 @@ impl AckWindow {
         self.was_limiting = true;
     }
 
+    pub(crate) fn was_limiting(&self) -> bool {
+        self.was_limiting
+    }
+
     pub(crate) fn on_acknowledged(&mut self, wire_bytes: u64, rtt_ns: Time, now: Time) {
         let period = PERIOD_MIN.max(rtt_ns.saturating_mul(PERIOD_RTTS));
         if now.saturating_sub(self.period_start) >= period {

@@ -19,6 +19,8 @@ pub enum LaneWait {
     Buffer,
     /// No job has queued work.
     Work,
+    /// There is work, but the peer's in-flight limit holds it back.
+    InflightLimit,
     /// The lane is idle on purpose: it is on standby, or flow control or a job's rate limit holds its work back.
     Nothing,
 }
@@ -46,10 +48,12 @@ impl SendSide {
             LaneWait::Nothing
         } else if self.fair_queue.runnable(lane.peer).next().is_none() {
             LaneWait::Work
-        } else if self.has_buffer(cx, lane.peer) {
-            LaneWait::Nothing
-        } else {
+        } else if !self.has_buffer(cx, lane.peer) {
             LaneWait::Buffer
+        } else if cx.peers.get(lane.peer).is_some_and(|peer| peer.ack_window.was_limiting()) {
+            LaneWait::InflightLimit
+        } else {
+            LaneWait::Nothing
         }
     }
 
