@@ -111,7 +111,7 @@ pub(super) fn admit(
         return Err(Answer::Invalid(reason));
     }
     if !mesh.config.enabled || app.lock().jobs.is_draining() {
-        return Err(Answer::Unavailable(format!("{node} is draining or disabled")));
+        return Err(Answer::Unavailable(format!("{node} {DRAINING}")));
     }
     Ok(Admitted { order, role, path: access.data, options: access.options, node: node.clone() })
 }
@@ -149,6 +149,8 @@ async fn check_destination(app: &App, path: &LocalPath, options: &PartOptions) -
     Ok(Answer::Accepts { free_bytes: app.swarms.space(path).await?.free_bytes })
 }
 
+/// The end of the answer of a participant that has read the order but takes no work. Release 0.2.0 has the same words.
+pub(super) const DRAINING: &str = "is draining or disabled";
 /// Shorter than the HTTP timeout of a submission.
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(9 * 60);
 const SPACE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -276,6 +276,7 @@ mod tests {
     use dwcp_fleet::order::Purpose;
 
     use super::*;
+    use crate::fleet::orders::check::DRAINING;
 
     fn order(terms: Terms) -> Order {
         Order {
@@ -343,6 +344,16 @@ mod tests {
         let [full, absent] = &warnings(&order, &[FULL, down()])[..] else { panic!("not two warnings") };
         assert!(full.starts_with("lima has only 99 bytes") && absent.contains("wait for oslo"));
         assert!(warnings(&order, &[Answer::Accepts { free_bytes: 100 }]).is_empty());
+    }
+
+    #[test]
+    fn a_draining_receiver_shows_that_it_understands_the_options() {
+        let mut order = order(Terms::default());
+        order.safeguards.max_delete = Some(1);
+        let draining = Answer::Unavailable(format!("oslo {DRAINING}"));
+        assert!(check_understood(&order, &[SCANNED, FULL, draining], &[]).is_ok());
+        assert!(check_understood(&order, &[SCANNED, FULL, down()], &[]).is_err());
+        assert!(check_understood(&order, &[SCANNED, FULL, down()], &["oslo".into()]).is_ok());
     }
 
     #[test]

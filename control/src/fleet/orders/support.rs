@@ -2,7 +2,7 @@
 //! the order, which would then never end.
 use dwcp_fleet::order::Order;
 
-use super::check::Answer;
+use super::check::{Answer, DRAINING};
 use super::error::OrderError;
 use super::options::names;
 use crate::app::App;
@@ -37,6 +37,8 @@ pub(super) fn check_understood(
     let options = options.join(", ");
     let fixes = order.participants().zip(answers).filter_map(|(name, answer)| match answer {
         Answer::Invalid(reason) if reason.ends_with(NOT_UNDERSTOOD) => Some(format!("upgrade {name}")),
+        // The participant has read the order, so its announcement does not need to have arrived.
+        Answer::Unavailable(reason) if reason.ends_with(DRAINING) => None,
         Answer::Unavailable(_) if !announcers.iter().any(|announcer| announcer == name) => {
             Some(format!("start {name}, whose version is not known"))
         }
