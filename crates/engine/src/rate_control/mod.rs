@@ -378,7 +378,7 @@ impl RateController {
             (self.rtt_min_ns, self.backlogged_intervals, self.config.lanes_min);
         // Under the in-flight limit, the rate grows in steps. A pause between two steps does not show a full path,
         // unless the delay is too high for jitter.
-        let is_held_back = self.startup.is_inflight_limited() && queue_delay_ns < rtt_min_ns * 3 / 4;
+        let is_held_back = self.startup.is_inflight_limited(arrived) && queue_delay_ns < rtt_min_ns * 3 / 4;
         // One high delay may be jitter, so the path must then look full for several intervals.
         let is_doubtful = (self.jitter.is_seen() || is_held_back) && self.fairness != Fairness::Background;
         let full_intervals_min = if is_doubtful { JITTER_FULL_INTERVALS } else { 1 };

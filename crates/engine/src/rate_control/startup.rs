@@ -69,9 +69,10 @@ impl Startup {
         self.inflight_limited_intervals = INFLIGHT_LIMIT_LAG_INTERVALS;
     }
 
-    /// Whether the in-flight limit may have held back the data that arrives now.
-    pub(super) fn is_inflight_limited(&self) -> bool {
-        self.inflight_limited_intervals > 0
+    /// Whether the in-flight limit may have held back the data that arrives now, at `arrived` bytes per second.
+    pub(super) fn is_inflight_limited(&self, arrived: f64) -> bool {
+        // On a slow path the limit always keeps lanes idle, although the other lanes fill the path.
+        self.inflight_limited_intervals > 0 && arrived.max(self.peak) > SLOW_PATH_BYTES_PER_S
     }
 
     /// The highest delivery rate of any interval, in bytes per second.
@@ -177,5 +178,7 @@ const FREE_WINDOWS: f64 = 4.0;
 /// Lanes that the in-flight limit has kept idle start with their initial window, and need this many intervals to deliver
 /// as much as the others.
 const INFLIGHT_LIMIT_LAG_INTERVALS: u32 = 6;
+/// Up to 10 Mbit/s, the initial windows of a few lanes fill a path with an RTT of tens of milliseconds.
+const SLOW_PATH_BYTES_PER_S: f64 = 1.25e6;
 /// A retransmission ratio that only a buffer overflow explains.
 const LOSS_CERTAIN: f64 = 0.2;

@@ -215,11 +215,11 @@ fn the_limit_of_a_resumed_startup_is_not_a_measured_rate() {
 /// On a radio link, the delay is above its minimum from the first sample on.
 #[test]
 fn startup_outlasts_a_pause_that_the_inflight_limit_causes() {
-    let phase_after_pause = |is_inflight_limited, others_ns| {
+    let phase_after_pause = |is_inflight_limited, others_ns, rate| {
         let mut run = Run::new(12.5e6, 40, 0.0);
         run.link.others_ns = others_ns;
         for _ in 0..6 {
-            run.own = 2e6;
+            run.own = rate;
             if is_inflight_limited {
                 run.control.on_inflight_limited();
             }
@@ -227,10 +227,11 @@ fn startup_outlasts_a_pause_that_the_inflight_limit_causes() {
         }
         run.control.phase
     };
-    assert_eq!(phase_after_pause(true, 15e6), Phase::Starting);
-    assert_eq!(phase_after_pause(false, 15e6), Phase::Steady);
+    assert_eq!(phase_after_pause(true, 15e6, 2e6), Phase::Starting);
+    assert_eq!(phase_after_pause(false, 15e6, 2e6), Phase::Steady);
     // A slow link is full although the limit keeps lanes idle.
-    assert_eq!(phase_after_pause(true, 40e6), Phase::Steady);
+    assert_eq!(phase_after_pause(true, 40e6, 2e6), Phase::Steady);
+    assert_eq!(phase_after_pause(true, 15e6, 1e6), Phase::Steady);
 }
 
 /// At 4 Mbit/s, one RTT of 10 ms carries only three segments.
