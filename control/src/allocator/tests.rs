@@ -46,12 +46,15 @@ pub(crate) fn at(seconds: u64) -> Now {
     Now { uptime: Duration::from_secs(seconds), unix_ms: START_MS + 1000 * seconds }
 }
 
+fn judge(config: &Config, estimate: Option<Estimate>, jobs: Vec<Outgoing>) -> Vec<Outlook> {
+    judge_all(&Links { config, now: at(0), orders: OrderLoad::default(), forecast: &|_, _| estimate }, jobs)
+}
+
 /// Judges until every job has an outlook, because a round may run out of time.
-fn judge(config: &Config, estimate: Option<Estimate>, mut jobs: Vec<Outgoing>) -> Vec<Outlook> {
-    let links = Links { config, now: at(0), orders: OrderLoad::default(), forecast: &|_, _| estimate };
+fn judge_all(links: &Links, mut jobs: Vec<Outgoing>) -> Vec<Outlook> {
     let (mut planner, mut outlooks) = (Planner::default(), std::collections::BTreeMap::new());
     for _ in 0..jobs.len() {
-        outlooks.extend(planner.judge(&mut jobs, &links));
+        outlooks.extend(planner.judge(&mut jobs, links));
     }
     outlooks.into_values().collect()
 }
@@ -150,11 +153,11 @@ fn a_promise_needs_the_pessimistic_size_and_a_refusal_needs_a_sample() {
 
 #[test]
 fn jobs_are_promised_only_what_orders_leave() {
-    let (config, mut planner) = (Config::default(), Planner::default());
+    let config = Config::default();
     let orders = OrderLoad { reserved_bytes_per_s: 4e6 };
     let links = Links { config: &config, now: at(0), orders, forecast: &|_, _| Some(MEASURED) };
-    let mut jobs = [job(1, 50.0, 100), job(2, 300.0, 100)];
-    let states: Vec<DeadlineState> = planner.judge(&mut jobs, &links).iter().map(|it| it.1.state).collect();
+    let outlooks = judge_all(&links, vec![job(1, 50.0, 100), job(2, 300.0, 100)]);
+    let states: Vec<DeadlineState> = outlooks.iter().map(|outlook| outlook.state).collect();
     assert_eq!(states, [Feasible, AtRisk]);
 }
 
