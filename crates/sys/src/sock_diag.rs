@@ -87,6 +87,7 @@ const RESPONSE_BYTES_MAX: usize = 4096;
 mod tests {
     use super::*;
     use std::net::{TcpListener, TcpStream};
+    use std::time::{Duration, Instant};
 
     use nix::sys::socket::{setsockopt, sockopt};
 
@@ -106,11 +107,13 @@ mod tests {
             setsockopt(&stream, sockopt::Ipv4Tos, &(43 << 2)).unwrap();
             assert_eq!(owner(client, server).unwrap(), Owner { user, dscp: 43 });
             drop(stream);
-            assert_eq!(
-                owner(client, server).unwrap().user,
-                None,
-                "a closed socket must not appear as root's"
-            );
+            // A child process that another test has forked keeps the socket open until it calls exec. The kernel lists
+            // a closed socket for a minute, so the wait cannot hide a wrong owner.
+            let deadline = Instant::now() + Duration::from_secs(5);
+            while owner(client, server).unwrap().user.is_some() {
+                assert!(Instant::now() < deadline, "a closed socket must not appear as root's");
+                std::thread::sleep(Duration::from_millis(1));
+            }
         }
     }
 
