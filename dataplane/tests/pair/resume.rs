@@ -42,7 +42,9 @@ impl Fixture {
         tree(&source, &SIZES);
         sender.send(1, &[&source], "data/");
         let arrived = receiver.export().join("source");
-        receiver.until("a few chunks are there", |_| held(&arrived) > 2 * u64::from(CHUNK_BYTES));
+        // The second largest file has chunks too, and may arrive before the largest one has begun.
+        let wanted = SIZES[2] as u64 + 2 * u64::from(CHUNK_BYTES);
+        receiver.until("a few chunks of the largest file are there", |_| held(&arrived) > wanted);
         Self { directory, sender, receiver, proxy }
     }
 
