@@ -163,6 +163,29 @@ async fn a_non_voter_does_not_rely_on_one_voter_of_four() {
     until(|| shop.local().neighbours().first().is_some_and(|voter| *voter != own[0])).await;
 }
 
+#[tokio::test]
+async fn an_idempotent_call_runs_once_at_a_time_and_survives_its_loss() {
+    let (paris, key) = founder().await;
+    let shop = Node::dialling_out("shop").join(&paris, &key, Role::NonVoter).await;
+    let kiosk = Node::dialling_out("kiosk").join(&paris, &key, Role::NonVoter).await;
+    shop.roster(|roster| roster.members.len() == 3).await;
+    let local = shop.local();
+    let to = kiosk.local().me;
+    until(|| local.reached().contains(&to)).await;
+    let mut calls = kiosk.local().serve("caller");
+    let answer =
+        tokio::spawn(async move { local.call_idempotent(to, "caller", Vec::new(), 4 * TIMEOUT).await });
+    let _unanswered = timeout(TIMEOUT, calls.recv()).await.unwrap().unwrap();
+    let longer_than_a_retransmission = std::time::Duration::from_secs(4);
+    assert!(timeout(longer_than_a_retransmission, calls.recv()).await.is_err(), "the service ran twice");
+
+    // The restart loses the call, and the caller's own connection stays open.
+    kiosk.halt().await;
+    kiosk.cluster.resume(kiosk.listen).await.unwrap();
+    kiosk.serve_callers();
+    assert_eq!(answer.await.unwrap(), Ok(shop.local().me.0.to_le_bytes().into()));
+}
+
 /// A voter can alter the frames that it passes on, and a non-voter can name any sender.
 #[tokio::test]
 async fn a_call_in_the_name_of_another_member_is_dropped() {

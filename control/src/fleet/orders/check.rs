@@ -47,7 +47,7 @@ pub(super) async fn ask(app: Arc<App>, local: Arc<LocalMember>, name: String, or
     let request = serde_json::to_vec(order.as_ref()).unwrap_or_default();
     let reply = tokio::select! {
         biased;
-        reply = local.call(replica, CHECK_SERVICE, request, timeout) => reply,
+        reply = local.call_idempotent(replica, CHECK_SERVICE, request, timeout) => reply,
         () = silence(&app, &name) => return unavailable("is unreachable"),
     };
     let text = |text: String| clean(text.as_bytes());

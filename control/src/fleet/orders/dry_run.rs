@@ -84,7 +84,7 @@ async fn call(
     let replica = replica.ok_or_else(|| format!("{name} is not a member"))?;
     let reply = tokio::select! {
         biased;
-        reply = local.call(replica, DRY_RUN_SERVICE, request, SCAN_TIMEOUT) => reply,
+        reply = local.call_idempotent(replica, DRY_RUN_SERVICE, request, SCAN_TIMEOUT) => reply,
         () = silence(&app, &name) => Err(CallError::Unreachable),
     };
     match reply.as_deref() {

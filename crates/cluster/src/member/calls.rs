@@ -1,6 +1,6 @@
 //! Requests and replies between the control daemons of two members, over the authenticated member connections. A call is
-//! sent once: if the connection breaks, the caller gets a timeout.
-use std::collections::BTreeMap;
+//! sent once, unless it is idempotent: if the connection breaks, the caller gets a timeout.
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -31,7 +31,16 @@ pub(crate) struct Calls {
     services: Mutex<BTreeMap<Vec<u8>, mpsc::Sender<Call>>>,
     /// By called member and ID, so that no other member can answer a call.
     waiting: Mutex<BTreeMap<(ReplicaId, u64), oneshot::Sender<Answer>>>,
+    /// The calls that a service is still answering, by caller and ID. The callers' quotas bound its size.
+    running: Mutex<BTreeSet<(ReplicaId, u64)>>,
     next_id: AtomicU64,
+}
+
+/// How often a request is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    Once,
+    UntilAnswered,
 }
 
 type Answer = Result<Vec<u8>, ClusterCallStatus>;
@@ -39,7 +48,12 @@ type Answer = Result<Vec<u8>, ClusterCallStatus>;
 impl Calls {
     /// `first_id` must be random, so that a late reply to an earlier process matches no call.
     pub(crate) fn new(first_id: u64) -> Self {
-        Self { services: Mutex::default(), waiting: Mutex::default(), next_id: AtomicU64::new(first_id) }
+        Self {
+            services: Mutex::default(),
+            waiting: Mutex::default(),
+            running: Mutex::default(),
+            next_id: AtomicU64::new(first_id),
+        }
     }
 
     /// Closes the channels of all services.
@@ -93,6 +107,29 @@ impl LocalMember {
         request: Vec<u8>,
         timeout: Duration,
     ) -> Result<Vec<u8>, CallError> {
+        self.call_with(Delivery::Once, to, service, request, timeout).await
+    }
+
+    /// As [`Self::call`], for a service that may run twice. The request is retransmitted until it is answered, because
+    /// the caller cannot see a voter on the way fail, and would otherwise wait for its whole timeout.
+    pub async fn call_idempotent(
+        &self,
+        to: ReplicaId,
+        service: &str,
+        request: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, CallError> {
+        self.call_with(Delivery::UntilAnswered, to, service, request, timeout).await
+    }
+
+    async fn call_with(
+        &self,
+        delivery: Delivery,
+        to: ReplicaId,
+        service: &str,
+        request: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, CallError> {
         if request.len() > request_bytes_max(service.as_bytes()) {
             return Err(CallError::TooLarge);
         }
@@ -102,9 +139,18 @@ impl LocalMember {
             tokio::time::timeout_at(deadline, async { await_answer(answer?).await }).await
         } else {
             self.await_connection(to, timeout.min(CONNECT_TIMEOUT)).await?;
-            let answer = self.send_call(to, service, &request, deadline)?;
+            let id = self.calls.next_id.fetch_add(1, Ordering::Relaxed);
+            let mut answer = self.expect_reply(to, id)?;
+            self.send_call(to, id, service, &request, deadline);
             tokio::time::timeout_at(deadline, async {
-                answer.await.unwrap_or(Err(ClusterCallStatus::Dropped))
+                loop {
+                    if let Ok(answer) = tokio::time::timeout(RETRANSMIT_INTERVAL, &mut answer).await {
+                        return answer.unwrap_or(Err(ClusterCallStatus::Dropped));
+                    }
+                    if delivery == Delivery::UntilAnswered && self.may_retransmit(to) {
+                        self.send_call(to, id, service, &request, deadline);
+                    }
+                }
             })
             .await
         };
@@ -131,18 +177,7 @@ impl LocalMember {
         if self.connections.outdated().contains(&to) { Err(CallError::Unsupported) } else { Ok(()) }
     }
 
-    fn send_call(
-        &self,
-        to: ReplicaId,
-        service: &str,
-        request: &[u8],
-        deadline: tokio::time::Instant,
-    ) -> Result<oneshot::Receiver<Answer>, CallError> {
-        let id = self.calls.next_id.fetch_add(1, Ordering::Relaxed);
-        let timeout_ms =
-            deadline.saturating_duration_since(tokio::time::Instant::now()).as_millis() as u32 + 1;
-        let frame =
-            to_vec(&ClusterCall { id, timeout_ms, service: service.as_bytes(), request: LongBytes(request) });
+    fn expect_reply(&self, to: ReplicaId, id: u64) -> Result<oneshot::Receiver<Answer>, CallError> {
         let mut waiting = lock(&self.calls.waiting);
         waiting.retain(|_, caller| !caller.is_closed());
         if waiting.len() >= WAITING_MAX || self.is_congested(to) {
@@ -150,14 +185,37 @@ impl LocalMember {
         }
         let (caller, answer) = oneshot::channel();
         waiting.insert((to, id), caller);
-        drop(waiting);
-        self.send_to_member(to, ClusterFrameKind::Call, frame);
         Ok(answer)
+    }
+
+    /// Version 0.2.0 would start its service again for each copy. Copies must not pile up for a member that is down.
+    fn may_retransmit(&self, to: ReplicaId) -> bool {
+        let is_older = self.connections.unrestricted().contains(&to);
+        !is_older && self.reached().contains(&to) && !self.is_congested(to)
+    }
+
+    fn send_call(
+        &self,
+        to: ReplicaId,
+        id: u64,
+        service: &str,
+        request: &[u8],
+        deadline: tokio::time::Instant,
+    ) {
+        let timeout_ms =
+            deadline.saturating_duration_since(tokio::time::Instant::now()).as_millis() as u32 + 1;
+        let frame =
+            to_vec(&ClusterCall { id, timeout_ms, service: service.as_bytes(), request: LongBytes(request) });
+        self.send_to_member(to, ClusterFrameKind::Call, frame);
     }
 
     /// Passes a call frame to its service, and sends the reply when the service has answered.
     pub(crate) fn handle_call(self: &Arc<Self>, from: ReplicaId, body: &[u8]) {
         let Ok(ClusterCall { id, timeout_ms, service, request }) = ClusterCall::decode(body) else { return };
+        // This is a retransmission, and the first copy has arrived.
+        if lock(&self.calls.running).contains(&(from, id)) {
+            return;
+        }
         let Some(permit) = self.quotas.try_acquire_call(from) else {
             return self.send_reply(from, id, &Err(ClusterCallStatus::Busy));
         };
@@ -169,13 +227,14 @@ impl LocalMember {
         let fingerprint =
             move |local: &Self| local.roster().by_replica(from).map(|member| member.fingerprint);
         let (caller, local) = (fingerprint(self), Arc::downgrade(self));
+        lock(&self.calls.running).insert((from, id));
         tokio::spawn(async move {
             let answer = tokio::time::timeout(timeout, await_answer(answer)).await;
             drop(permit);
+            let Some(local) = local.upgrade() else { return };
+            lock(&local.calls.running).remove(&(from, id));
             // Another node may have been admitted with the caller's replica ID in the meantime.
-            if let (Ok(answer), Some(local)) =
-                (answer, local.upgrade().filter(|local| fingerprint(local) == caller))
-            {
+            if let Some(answer) = answer.ok().filter(|_| fingerprint(&local) == caller) {
                 local.send_reply(from, id, &answer);
             }
         });
@@ -220,6 +279,7 @@ const FRAMING_BYTES: usize = 1024;
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// Longer than the pause between two attempts to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
+const RETRANSMIT_INTERVAL: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The calls that one service may leave unread. This is the quota of eight members.
 const SERVICE_QUEUE_MAX: usize = 256;
