@@ -372,7 +372,8 @@ mod tests {
             held
         });
         let versions = versions.collect();
-        wait_until(kept, |stats| stats.kept_bytes <= 3_900_000);
+        // A version can be found by its file before the store has counted it.
+        wait_until(kept, |stats| usize::try_from(stats.kept) == Ok(count) && stats.kept_bytes <= 3_900_000);
         versions
     }
 

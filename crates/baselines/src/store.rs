@@ -285,7 +285,13 @@ impl Store {
     /// Records a use of the version.
     pub(crate) fn used(&self, content: ContentId) {
         let now = SystemTime::now();
-        self.lock().touch(content, since_epoch(now));
+        // The record and the note change together, so that a restart finds the same time. A version that is still being
+        // stored has a note but no record yet.
+        let mut versions = self.lock();
+        if versions.record(content).is_none() {
+            return;
+        }
+        versions.touch(content, since_epoch(now));
         if let Err(error) = self.notes.touch(content, now) {
             tracing::debug!(%error, "cannot update the last-use time of a stored baseline");
         }
