@@ -1,4 +1,4 @@
-//! Pins the bytes that members of release 0.2.0 write, sign and hash. A failure here would split a mixed cluster, so
+//! Pins the bytes that members of each release write, sign and hash. A failure here would split a mixed cluster, so
 //! change the code and not the golden file. A new field must be omitted while it has its default value.
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -11,7 +11,7 @@ use crate::order::{
 use crate::placement::{CopyRecord, Entry, Rule};
 use crate::rollout::{Rollout, RolloutPlan};
 
-const GOLDEN: &str = include_str!("../golden/0.2.0.txt");
+const GOLDEN: &str = concat!(include_str!("../golden/0.2.0.txt"), include_str!("../golden/0.3.0.txt"));
 const SIGNATURE: [u8; 64] = [7; 64];
 const ID: u64 = 9;
 
@@ -34,7 +34,7 @@ fn assert_same_bytes<T: Serialize + DeserializeOwned>(prefix: &str) {
     }
 }
 
-/// For a record that is neither signed nor hashed, and in which release 0.2.0 ignores unknown fields.
+/// For a record that is neither signed nor hashed, and in which the releases ignore unknown fields.
 fn assert_no_field_is_lost<T: Serialize + DeserializeOwned>(name: &str) {
     fn contains(written: &Value, pinned: &Value) -> bool {
         match pinned {
@@ -96,7 +96,9 @@ fn records_keep_their_bytes() {
     assert_same_bytes::<Rule>("rule");
     assert_same_bytes::<RolloutPlan>("signed.plan");
     assert_no_field_is_lost::<Entry>("dataset");
+    assert_no_field_is_lost::<Entry>("dataset.amended");
     assert_no_field_is_lost::<CopyRecord>("copy");
+    assert_no_field_is_lost::<CopyRecord>("copy.damaged");
     assert_no_field_is_lost::<Rollout>("rollout");
 }
 
