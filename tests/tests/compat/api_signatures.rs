@@ -18,6 +18,7 @@ use dwcp_abi::wire::PatternError;
 use dwcp_api::client::*;
 use dwcp_api::watcher::*;
 use dwcp_api::*;
+use serde_json::{Map, Value};
 use tokio::net::UnixStream;
 
 macro_rules! readable_fields {

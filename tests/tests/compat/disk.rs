@@ -20,9 +20,9 @@ pub(crate) fn create() {
     bind(Path::new(BOOT_ID), "/proc/sys/kernel/random/boot_id");
 }
 
-/// Unmounts the file system of [`create`], and writes it to `archive` without the logs and sockets of nodes `a` and `b`.
+/// Unmounts the file system of [`create`], and writes it to `archive` without the nodes' logs and sockets.
 pub(crate) fn save(archive: &Path) {
-    for name in ["a", "b"] {
+    for name in ["a", "b", "c"].into_iter().filter(|name| Path::new(&path(name)).exists()) {
         fs::remove_file(path(&format!("{name}.log"))).unwrap();
         fs::remove_dir_all(path(&format!("{name}/run"))).unwrap();
     }

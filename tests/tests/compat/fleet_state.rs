@@ -9,7 +9,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::node::{Node, RELAY, path, random_bytes, read, until, write};
-use crate::releases::{Release, check_each_since_0_2};
+use crate::releases::{Release, check_each_since};
 use crate::state::{assert_contains, pick};
 use crate::{current_binaries, disk};
 
@@ -17,7 +17,7 @@ pub(crate) const FIXTURE: &str = "fleet.tar.xz";
 
 #[test]
 fn this_build_takes_over_the_cluster_of_each_release() {
-    check_each_since_0_2(|release| {
+    check_each_since("0.2.0", |release| {
         let expected = restore(release);
         let [a, b] = ['a', 'b'].map(|name| Node::start(name, &current_binaries()));
         // A member can agree on a change only after it has caught up with its records.

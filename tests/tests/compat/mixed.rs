@@ -7,7 +7,8 @@
 use std::fs;
 use std::path::Path;
 
-use crate::node::{Node, path, random_bytes, read, sandboxed, until, write};
+use crate::node::{Node, dwcp, path, random_bytes, read, sandboxed, until, write};
+use crate::relay_state::{assert_order_is_relayed, join_dialling_out};
 use crate::ssh_startup::sync_through;
 use crate::{binaries_in, current_binaries};
 
@@ -29,13 +30,17 @@ fn a_cluster_works_at_each_step_of_a_rolling_upgrade() {
         replicate(&b, &members, "from-upgraded");
         replicate(&c, &members, "from-released");
         store(&b, &members, "by-upgraded");
-        for refused in [
+        for command in [
             "replicate b:shared/from-upgraded --to all --into shared/ --keep",
             "datasets change by-upgraded --copies 3",
         ] {
-            let output = b.output(refused);
-            let error = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.code() == Some(5) && error.contains("upgrade "), "{refused}: {error}");
+            if is_0_2(&released) {
+                let output = b.output(command);
+                let error = String::from_utf8_lossy(&output.stderr);
+                assert!(output.status.code() == Some(5) && error.contains("upgrade "), "{command}: {error}");
+            } else {
+                b.run(command);
+            }
         }
         store(&c, &members, "by-released");
 
@@ -48,17 +53,7 @@ fn a_cluster_works_at_each_step_of_a_rolling_upgrade() {
         }
         until("every holder deletes its copies", || members.iter().all(|member| copies_at(member) == 0));
 
-        // The release knows no roles, so they wait for the last upgrade.
-        for refused in ["cluster demote b", "cluster token --non-voter"] {
-            let output = a.output(refused);
-            let error = String::from_utf8_lossy(&output.stderr);
-            assert!(!output.status.success() && error.contains("upgrade c"), "{refused}: {error}");
-        }
-        let c = upgrade(c);
-        until("every member has announced its version", || {
-            !a.run("cluster status").contains("needs an upgrade")
-        });
-        a.run("cluster owner-key create --replace");
+        let c = if is_0_2(&released) { upgrade_last_0_2_member(&a, c) } else { c };
         a.run("cluster demote c");
         until("c follows a voter", || {
             let own = c.try_json("cluster list").map(|list| list["members"][2]["votes"].clone());
@@ -68,39 +63,74 @@ fn a_cluster_works_at_each_step_of_a_rolling_upgrade() {
     });
 }
 
-/// `c` runs the release. The tests of routes between newer members are in `appliance/fleet`.
+/// Release 0.2.0 knows no roles, so they wait for the last upgrade.
+fn upgrade_last_0_2_member(a: &Node, c: Node) -> Node {
+    for refused in ["cluster demote b", "cluster token --non-voter"] {
+        let output = a.output(refused);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("upgrade c"), "{refused}: {error}");
+    }
+    let c = upgrade(c);
+    until("every member has announced its version", || !a.run("cluster status").contains("needs an upgrade"));
+    a.run("cluster owner-key create --replace");
+    c
+}
+
 #[test]
-fn the_release_is_reached_through_a_relay_but_has_no_partners_that_dial_out() {
+fn relays_work_with_the_release() {
     let Some(released) = binaries_in(VARIABLE) else { return };
-    sandboxed(|| {
-        let [a, b, c] = ['a', 'b', 'c'].map(|name| Node::start(name, &released));
-        Node::form_cluster(&[&a, &b, &c]);
-        let (a, b) = (upgrade(a), upgrade(b));
-        let assert_refused = |node: &Node, command: &str, fix: &str| {
-            let output = node.output(command);
-            let error = String::from_utf8_lossy(&output.stderr);
-            assert!(!output.status.success() && error.contains(fix), "{command}: {error}");
-        };
+    let check = if is_0_2(&released) { check_relay_to_0_2 } else { check_relay_in_each_role };
+    sandboxed(|| check(&released));
+}
 
-        a.run("config set fleet.relay=1Gbps");
-        // Nothing listens on this port.
-        b.run(&format!("peers add c 127.0.0.3:9 {}", c.identity()));
-        write_tree("c/shared/tree");
-        b.run("copy c:shared/tree b:shared/");
-        assert_same_tree("c/shared/tree", "b/shared/tree");
+/// `b` runs this build and `c` the release. Both are non-voters that dial out, and `a` is their voter and their relay.
+fn check_relay_in_each_role(released: &Path) {
+    let [a, c] = ['a', 'c'].map(|name| Node::start(name, released));
+    let b = Node::start('b', &current_binaries());
+    Node::form_cluster(&[&a]);
+    a.run("config set fleet.relay=1Gbps");
+    join_dialling_out(&b, &a);
+    join_dialling_out(&c, &a);
+    assert_order_is_relayed(&b, &a, &c, "first");
+    assert_order_is_relayed(&c, &a, &b, "second");
 
-        b.run("config set fleet.dial_out=true");
-        until("b has withdrawn its address", || b.run("cluster status").contains("dials out"));
-        until("b's mesh has followed", || {
-            !b.output("copy b:shared/tree c:shared/ --dry-run").status.success()
+    let a = upgrade(a);
+    for member in [&b, &c] {
+        until("the non-voter has reconnected", || {
+            member.output("cluster set relay upgraded").status.success()
         });
-        assert_refused(&b, "copy c:shared/tree b:shared/", "upgrade c");
-        assert_refused(&c, "copy b:shared/tree c:shared/", "upgrade c");
+    }
+    assert_order_is_relayed(&b, &a, &c, "third");
+    assert_order_is_relayed(&c, &a, &b, "fourth");
+}
 
-        let d = Node::start('d', &current_binaries());
-        d.run("config set fleet.dial_out=true");
-        assert_refused(&d, &format!("cluster join --token {}", a.run("cluster token").trim()), "upgrade c");
-    });
+/// `c` runs release 0.2.0, which is reached through a relay but has no partners that dial out.
+fn check_relay_to_0_2(released: &Path) {
+    let [a, b, c] = ['a', 'b', 'c'].map(|name| Node::start(name, released));
+    Node::form_cluster(&[&a, &b, &c]);
+    let (a, b) = (upgrade(a), upgrade(b));
+    let assert_refused = |node: &Node, command: &str, fix: &str| {
+        let output = node.output(command);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains(fix), "{command}: {error}");
+    };
+
+    a.run("config set fleet.relay=1Gbps");
+    // Nothing listens on this port.
+    b.run(&format!("peers add c 127.0.0.3:9 {}", c.identity()));
+    write_tree("c/shared/tree");
+    b.run("copy c:shared/tree b:shared/");
+    assert_same_tree("c/shared/tree", "b/shared/tree");
+
+    b.run("config set fleet.dial_out=true");
+    until("b has withdrawn its address", || b.run("cluster status").contains("dials out"));
+    until("b's mesh has followed", || !b.output("copy b:shared/tree c:shared/ --dry-run").status.success());
+    assert_refused(&b, "copy c:shared/tree b:shared/", "upgrade c");
+    assert_refused(&c, "copy b:shared/tree c:shared/", "upgrade c");
+
+    let d = Node::start('d', &current_binaries());
+    d.run("config set fleet.dial_out=true");
+    assert_refused(&d, &format!("cluster join --token {}", a.run("cluster token").trim()), "upgrade c");
 }
 
 #[test]
@@ -122,6 +152,11 @@ fn sync_pushes_and_pulls_with_the_release_at_either_end() {
             }
         }
     });
+}
+
+/// The programs of release 0.2.0 report the version 0.1.0.
+fn is_0_2(binaries: &Path) -> bool {
+    dwcp(binaries).arg("--version").output().unwrap().stdout.starts_with(b"dwcp 0.1.0")
 }
 
 fn upgrade(node: Node) -> Node {

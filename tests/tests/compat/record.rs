@@ -10,7 +10,10 @@ use std::path::Path;
 
 use crate::node::sandboxed;
 use crate::releases::Release;
-use crate::{api_listing, binaries_in, fleet_state, ssh_startup, state, surface, swarm, transfer};
+use crate::{
+    api_listing, binaries_in, fleet_state, relay_state, signalling, ssh_startup, state, surface, swarm,
+    transfer,
+};
 
 #[test]
 fn a_release_is_recorded_on_request() {
@@ -27,8 +30,11 @@ fn a_release_is_recorded_on_request() {
     record_once(surface::FIXTURE, surface::record);
     record_once(transfer::FIXTURE, transfer::record);
     record_once(ssh_startup::FIXTURE, ssh_startup::record);
+    record_once(ssh_startup::ATTACHED_FIXTURE, ssh_startup::record_attached);
     record_once(state::FIXTURE, state::record);
     record_once(fleet_state::FIXTURE, fleet_state::record);
-    // This recording starts from the previous one.
+    record_once(relay_state::FIXTURE, relay_state::record);
+    // These recordings start from the previous two.
     record_once(swarm::FIXTURE, swarm::record);
+    record_once(signalling::FIXTURE, signalling::record);
 }

@@ -30,15 +30,19 @@ pub(crate) fn check_each(check: impl Fn(&Release) + Sync) {
     run(&Release::all(), check);
 }
 
-/// Like [`check_each`], but without 0.1.0, which has neither orders nor `dwcp sync`.
-pub(crate) fn check_each_since_0_2(check: impl Fn(&Release) + Sync) {
+/// Like [`check_each`], but without the releases before `first`, which lack the feature.
+pub(crate) fn check_each_since(first: &str, check: impl Fn(&Release) + Sync) {
     let mut releases = Release::all();
-    releases.retain(|release| release.version != "0.1.0");
+    releases.retain(|release| numbers(&release.version) >= numbers(first));
     run(&releases, check);
 }
 
 pub(crate) fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/release")
+}
+
+fn numbers(version: &str) -> Vec<u32> {
+    version.split('.').map(|number| number.parse().unwrap()).collect()
 }
 
 fn run(releases: &[Release], check: impl Fn(&Release) + Sync) {

@@ -2,6 +2,7 @@
 //!
 //! The fixture holds the remote shell's arguments, and then the bytes that each end wrote to it during a push. Each test
 //! plays one end with its own fingerprint in place of the recorded one, up to the handshake of the first lane.
+//! A second fixture holds a push whose data stays inside the remote shell, on an attached lane.
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::net::TcpListener;
@@ -13,29 +14,23 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::node::{ROOT, dwcp, path, read, until_some, write};
+use crate::node::{ROOT, dwcp, path, read, until, until_some, write};
 use crate::recording::{Recording, Side};
-use crate::releases::{Release, check_each_since_0_2};
+use crate::releases::{Release, check_each_since};
 use crate::state::assert_contains;
 use crate::tls_peer::Lane;
 use crate::{current_binaries, transfer};
 
 pub(crate) const FIXTURE: &str = "ssh-startup.txt";
+pub(crate) const ATTACHED_FIXTURE: &str = "ssh-attached.txt";
 
 #[test]
 fn a_released_command_can_start_this_build_as_its_far_end() {
-    check_each_since_0_2(|release| {
-        let recorded = Startup::load(release);
+    check_each_since("0.2.0", |release| {
+        let recorded = Startup::load(release, FIXTURE);
         let identity = Identity::generate().unwrap();
-        let mut command = dwcp(&current_binaries());
-        // The remote shell takes the host and the program, and passes the other arguments on.
-        command.args(recorded.arguments.split_whitespace().skip(2)).current_dir(ROOT).env("TMPDIR", ROOT);
-        let mut far = Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
-        // The far end needs a pipe as its output. The thread ends with that process.
-        let mut output = far.0.stdout.take().unwrap();
-        let mut file = File::create(path("from-far")).unwrap();
-        std::thread::spawn(move || std::io::copy(&mut output, &mut file));
-        let input = with_fingerprint(&recorded.from_near, &identity);
+        let mut far = start_far_end(&recorded);
+        let input = with_fingerprint(&only(&recorded.from_near, &[MESSAGE, HEARTBEAT]), &identity);
         far.0.stdin.as_mut().unwrap().write_all(&input).unwrap();
 
         let expected = messages(&recorded.from_far);
@@ -47,6 +42,7 @@ fn a_released_command_can_start_this_build_as_its_far_end() {
                 // These differ from run to run.
                 "fingerprint" | "socket" => assert!(prepared[field].is_string(), "{prepared}"),
                 "port" => assert!(prepared[field].is_u64(), "{prepared}"),
+                "attached" => assert_offer_covers(&prepared[field], value),
                 _ => assert_eq!(prepared[field], *value, "{field}"),
             }
         }
@@ -59,14 +55,14 @@ fn a_released_command_can_start_this_build_as_its_far_end() {
 
 #[test]
 fn this_build_can_start_a_released_far_end() {
-    check_each_since_0_2(|release| {
-        let recorded = Startup::load(release);
+    check_each_since("0.2.0", |release| {
+        let recorded = Startup::load(release, FIXTURE);
         let identity = Identity::generate().unwrap();
         let port = &messages(&recorded.from_far)[0]["prepared"]["port"];
         let listener = TcpListener::bind(format!("127.0.0.1:{port}")).unwrap();
         // The answer to `echo` would start the deadline for reaching the port, which a busy machine could miss.
         let mut answers = frames(&recorded.from_far);
-        answers.retain(|frame| !frame.ends_with(b"\"echo\""));
+        answers.retain(|frame| frame[0] < OPEN && !frame.ends_with(b"\"echo\""));
         write("from-far", with_fingerprint(&[GREETING, &answers.concat()].concat(), &identity));
         let shell = "echo \"$@\" > arguments; cat from-far; cat > from-near; exit";
         let _near = Process(push(&current_binaries(), shell).spawn().unwrap());
@@ -75,12 +71,20 @@ fn this_build_can_start_a_released_far_end() {
         let mut lane = until_some("the near node dials", || Lane::accept(&identity, &listener).ok());
         let session = Recording::load(release, transfer::FIXTURE);
         assert_eq!(lane.receive().unwrap()[6..9], session.sent_by(Side::Dialler)[0][6..9], "the Hello");
+        // A far end without attached lanes would connect such a lane to its TLS port.
+        if messages(&recorded.from_far)[0]["prepared"]["attached"].is_null() {
+            wait_for_messages("from-near", 1);
+            assert_eq!(only(&read("from-near"), &[OPEN, DATA, CLOSE]), GREETING);
+        }
         assert_eq!(read("arguments"), recorded.arguments.as_bytes());
         let mut expected = messages(&recorded.from_near);
         let requests = wait_for_messages("from-near", expected.len());
         let fingerprint = &requests[1]["start"]["fingerprint"];
         assert_eq!(*fingerprint, lane.peer_fingerprint);
         expected[1]["start"]["fingerprint"] = fingerprint.clone();
+        if let Some(offer) = expected[0]["prepare"].as_object_mut().unwrap().remove("attached") {
+            assert_offer_covers(&requests[0]["prepare"]["attached"], &offer);
+        }
         // The release ignores unknown fields, but fails on an unknown message.
         assert_eq!(requests.len(), expected.len(), "{requests:?}");
         for (request, expected) in requests.iter().zip(&expected) {
@@ -89,16 +93,61 @@ fn this_build_can_start_a_released_far_end() {
     });
 }
 
+#[test]
+fn a_released_command_can_push_to_this_build_on_an_attached_lane() {
+    check_each_since("0.3.0", |release| {
+        let recorded = Startup::load(release, ATTACHED_FIXTURE);
+        let mut far = start_far_end(&recorded);
+        let input = far.0.stdin.as_mut().unwrap();
+        input.write_all(&only(&recorded.from_near, &[MESSAGE])).unwrap();
+        wait_for_messages("from-far", 1);
+        input.write_all(&only(&recorded.from_near, &[OPEN, DATA])[GREETING.len()..]).unwrap();
+        until("the file arrives", || Path::new(&path("copy/file")).exists());
+        assert_eq!(read("copy/file"), b"content");
+    });
+}
+
 pub(crate) fn record(release: &Release, binaries: &Path) {
+    record_push(binaries, &[]).save(release, FIXTURE);
+}
+
+pub(crate) fn record_attached(release: &Release, binaries: &Path) {
+    record_push(binaries, &[("DWCP_SYNC_PORTS", "none")]).save(release, ATTACHED_FIXTURE);
+}
+
+fn record_push(binaries: &Path, variables: &[(&str, &str)]) -> Recording {
     let shell = "echo \"$@\" > arguments; shift; tee from-near | \"$@\" | tee from-far";
     let mut command = push(binaries, shell);
+    command.envs(variables.iter().copied());
     let status = command.env("PATH", format!("{}:/usr/bin:/bin", binaries.display())).status().unwrap();
     assert!(status.success() && read("copy/file") == b"content");
     let mut recording = Recording::default();
     recording.push(Side::Dialler, read("arguments"));
     recording.push(Side::Dialler, read("from-near"));
     recording.push(Side::Acceptor, read("from-far"));
-    recording.save(release, FIXTURE);
+    recording
+}
+
+/// Starts this build with the recorded arguments. Its output goes to the file `from-far`.
+fn start_far_end(recorded: &Startup) -> Process {
+    let mut command = dwcp(&current_binaries());
+    // The remote shell takes the host and the program, and passes the other arguments on.
+    command.args(recorded.arguments.split_whitespace().skip(2)).current_dir(ROOT).env("TMPDIR", ROOT);
+    let mut far = Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+    // The far end needs a pipe as its output. The thread ends with that process.
+    let mut output = far.0.stdout.take().unwrap();
+    let mut file = File::create(path("from-far")).unwrap();
+    std::thread::spawn(move || std::io::copy(&mut output, &mut file));
+    far
+}
+
+/// Asserts that an offer of attached lanes includes the release's. Only the instance differs from run to run.
+fn assert_offer_covers(offer: &Value, released: &Value) {
+    assert_eq!(offer["versions"][0], released["versions"][0], "the oldest version");
+    let features = released["features"].as_u64().unwrap();
+    assert_eq!(offer["features"].as_u64().unwrap() & features, features);
+    assert_eq!(offer["chunk_length_max"], released["chunk_length_max"]);
+    assert!(offer["instance"].is_u64(), "{offer}");
 }
 
 /// `dwcp sync` in [`ROOT`], with `script` as its remote shell.
@@ -123,8 +172,8 @@ struct Startup {
 }
 
 impl Startup {
-    fn load(release: &Release) -> Self {
-        let mut messages = Recording::load(release, FIXTURE).messages.into_iter();
+    fn load(release: &Release, fixture: &str) -> Self {
+        let mut messages = Recording::load(release, fixture).messages.into_iter();
         let mut next = || messages.next().unwrap().bytes;
         Self { arguments: String::from_utf8(next()).unwrap(), from_near: next(), from_far: next() }
     }
@@ -151,15 +200,22 @@ fn wait_for_messages(file: &str, count: usize) -> Vec<Value> {
     })
 }
 
-/// The JSON messages in one end's output, without its heartbeats.
+/// The JSON messages in one end's output, without its heartbeats and lanes.
 fn messages(output: &[u8]) -> Vec<Value> {
     let mut frames = frames(output);
-    frames.retain(|frame| frame[0] != HEARTBEAT);
+    frames.retain(|frame| ![HEARTBEAT, OPEN, DATA, CLOSE].contains(&frame[0]));
     let parse = |frame: &&[u8]| {
         assert_eq!(frame[0], MESSAGE, "the kind of the frame");
         serde_json::from_slice(&frame[HEADER_BYTES..]).unwrap()
     };
     frames.iter().map(parse).collect()
+}
+
+/// One end's output with only the frames of these kinds.
+fn only(output: &[u8], kinds: &[u8]) -> Vec<u8> {
+    let mut frames = frames(output);
+    frames.retain(|frame| kinds.contains(&frame[0]));
+    [GREETING, &frames.concat()].concat()
 }
 
 /// The complete frames in one end's output.
@@ -187,3 +243,6 @@ const GREETING: &[u8] = b"\0dwcp-temporary-node\0\x01";
 const HEADER_BYTES: usize = 9;
 const MESSAGE: u8 = 0;
 const HEARTBEAT: u8 = 1;
+const OPEN: u8 = 2;
+const DATA: u8 = 3;
+const CLOSE: u8 = 4;

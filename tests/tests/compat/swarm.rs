@@ -14,14 +14,14 @@ use crate::current_binaries;
 use crate::fleet_state::{self, running_files};
 use crate::node::{Node, RELAY, TIMEOUT, path, read, until, until_some};
 use crate::recording::{Recording, Side};
-use crate::releases::{Release, check_each_since_0_2};
+use crate::releases::{Release, check_each_since};
 use crate::tls_peer::Lane;
 
 pub(crate) const FIXTURE: &str = "swarm.txt";
 
 #[test]
 fn this_build_receives_an_order_from_a_released_source() {
-    check_each_since_0_2(|release| {
+    check_each_since("0.2.0", |release| {
         let recording = Recording::load(release, FIXTURE);
         let requests = recording.sent_by(Side::Dialler);
         let replies = recording.sent_by(Side::Acceptor);
@@ -63,7 +63,7 @@ fn this_build_receives_an_order_from_a_released_source() {
 
 #[test]
 fn a_released_receiver_can_take_an_order_from_this_build() {
-    check_each_since_0_2(|release| {
+    check_each_since("0.2.0", |release| {
         let recording = Recording::load(release, FIXTURE);
         let requests = recording.sent_by(Side::Dialler);
         let replies = recording.sent_by(Side::Acceptor);
@@ -111,7 +111,10 @@ fn a_released_receiver_can_take_an_order_from_this_build() {
 pub(crate) fn record(release: &Release, binaries: &Path) {
     fleet_state::restore(release);
     let listener = TcpListener::bind(RELAY).unwrap();
-    let _nodes = ['a', 'b'].map(|name| Node::start(name, binaries));
+    let source = Node::start('a', binaries);
+    // On loopback, the source would otherwise compress no piece.
+    source.run("config set compression.enable_adaptive=false");
+    let _receiver = Node::start('b', binaries);
     let (mut recording, mut lanes) = until_some("the receiver joins", || {
         let mut recording = Recording::default();
         let mut to_source = None;
@@ -173,7 +176,7 @@ fn connect(hello: &[u8]) -> io::Result<(Lane, Vec<u8>)> {
     Ok((lane, welcome))
 }
 
-fn identity_of(name: char) -> Identity {
+pub(crate) fn identity_of(name: char) -> Identity {
     Identity::load_or_create(Path::new(&path(&format!("{name}/state")))).unwrap()
 }
 

@@ -64,6 +64,10 @@ impl Lane {
         Self { frame_length: swarm_frame_length, ..self }
     }
 
+    pub(crate) fn with_signals(self) -> Self {
+        Self { frame_length: signal_length, ..self }
+    }
+
     #[track_caller]
     pub(crate) fn send(&mut self, message: &[u8]) {
         self.try_send(message).expect("the lane is open");
@@ -123,6 +127,11 @@ fn job_frame_length(bytes: &[u8]) -> Option<usize> {
 /// The frame of a swarm lane starts with a 32-bit length.
 fn swarm_frame_length(bytes: &[u8]) -> Option<usize> {
     Some(4 + u32::from_le_bytes(*bytes.first_chunk()?) as usize)
+}
+
+/// A signal starts with a 16-bit length.
+fn signal_length(bytes: &[u8]) -> Option<usize> {
+    Some(2 + usize::from(u16::from_le_bytes(*bytes.first_chunk()?)))
 }
 
 /// Asserts that the node has agreed to the release's protocol, and returns the node's fingerprint.

@@ -60,8 +60,15 @@ fn replay(lane: &mut Lane, release: &Release, side: Side) -> Vec<Vec<u8>> {
     let start = Instant::now();
     let mut received = Vec::<Vec<u8>>::new();
     let mut awaited = Vec::new();
+    let mut chunks = 0;
     for message in Recording::load(release, FIXTURE).messages {
         let kind = message.bytes[0];
+        chunks += usize::from(kind == CHUNK);
+        // A sender splits the file only if it has measured the RTT by then. The node may thus send fewer chunks than
+        // the release did, so the later ones are neither awaited nor acknowledged.
+        if side == Side::Acceptor && chunks > 1 && [CHUNK, ACK].contains(&kind) {
+            continue;
+        }
         if message.from == side {
             lane.send(&message.bytes);
             continue;
@@ -134,6 +141,7 @@ fn files() -> [(&'static str, Vec<u8>); 2] {
 
 const RECEIVER: &str = "127.0.0.2:9000";
 // The first byte of a message, as the releases number them.
+const CHUNK: u8 = 1;
 const ACK: u8 = 3;
 const JOB_OPEN: u8 = 4;
 const JOB_DONE: u8 = 10;
