@@ -32,16 +32,13 @@ pub(crate) fn fleet(app: &App, local: &LocalMember) -> FleetView {
     }
 }
 
-/// The traffic of this node's workers and of its parts in orders.
+/// The traffic of this node's workers, which carry both transfers and orders.
 pub(crate) fn own_traffic(app: &App) -> MemberTraffic {
     let mut traffic = MemberTraffic::default();
     let mut add = |sent: u64, received: u64| {
         traffic.send_rate_bytes_per_s = traffic.send_rate_bytes_per_s.saturating_add(sent);
         traffic.receive_rate_bytes_per_s = traffic.receive_rate_bytes_per_s.saturating_add(received);
     };
-    for (_, part) in app.swarms.statuses().iter().filter(|entry| entry.1.age < SILENT_AFTER) {
-        add(part.send_bytes_per_s, part.receive_bytes_per_s);
-    }
     let state = app.lock();
     let workers = if state.dataplane.is_attached() { state.dataplane.stats().workers.len() } else { 0 };
     for core in (0..workers).filter_map(|index| state.dataplane.rates().core(index)) {

@@ -2,7 +2,7 @@
 use std::borrow::Cow;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
-use dwcp_abi::wire::manifest::{PieceEncoding, WITHDRAWAL_DOMAIN, Withdrawal};
+use dwcp_abi::wire::manifest::{PIECE_BYTES_MAX, PieceEncoding, WITHDRAWAL_DOMAIN, Withdrawal};
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference};
 use dwcp_hde::Choice;
 use dwcp_sys::checksum::crc32c;
@@ -44,6 +44,19 @@ pub fn uncompressed_content(block: &[u8]) -> Option<&[u8]> {
     let (header, content) = block.strip_prefix(&BLOCK_PREFIX)?.split_first_chunk()?;
     let header = BlockHeader::from_bytes(header).ok()?;
     (header.codec == BlockCodec::Raw && header.plain_length as usize == content.len()).then_some(content)
+}
+
+/// The length of the content that a block decodes to, according to its header; `None` if the block is malformed. The
+/// block is not verified, so the result is suitable only for statistics.
+#[must_use]
+pub fn content_bytes(block: &[u8]) -> Option<u32> {
+    let mut reader = Reader::new(block);
+    if matches!(PieceEncoding::read(&mut reader).ok()?, PieceEncoding::Withdrawal) {
+        // The source's statement precedes the content.
+        Withdrawal::read(&mut reader).ok()?;
+    }
+    let header = BlockHeader::from_bytes(reader.rest().first_chunk()?).ok()?;
+    (header.plain_length <= PIECE_BYTES_MAX).then_some(header.plain_length)
 }
 
 /// Sizes `block` for a piece, and returns the place of its content. That place is not cleared.

@@ -20,7 +20,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 
-pub use block::{BLOCK_PREFIX, block_bytes, uncompressed_content};
+pub use block::{BLOCK_PREFIX, block_bytes, content_bytes, uncompressed_content};
 pub use dwcp_abi::wire::manifest::{
     BLOCK_BYTES_MAX, PIECE_BYTES_MAX, PIECES_MAX, SEGMENT_BYTES_MAX, SEGMENTS_MAX,
 };

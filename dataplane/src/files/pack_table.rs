@@ -17,27 +17,34 @@ struct Table {
     packs: HashMap<PackId, Pack>,
 }
 
-#[derive(Debug)]
-struct Pack {
-    bytes: Arc<Vec<u8>>,
-    is_sent: bool,
+/// A filled pack.
+#[derive(Debug, Clone)]
+pub struct Pack {
+    /// The encoded pack.
+    pub bytes: Arc<Vec<u8>>,
+    /// The total size of the files whose content it carries.
+    pub content_bytes: u64,
+    /// Whether it has been sent before.
+    pub is_sent: bool,
 }
 
 impl PackTable {
     /// Adds a pack and returns its ID.
-    pub fn insert(&self, pack: Vec<u8>) -> PackId {
+    pub fn insert(&self, pack: Vec<u8>, content_bytes: u64) -> PackId {
         let mut table = self.lock();
         table.last += 1;
         let id = PackId(table.last);
-        table.packs.insert(id, Pack { bytes: Arc::new(pack), is_sent: false });
+        table.packs.insert(id, Pack { bytes: Arc::new(pack), content_bytes, is_sent: false });
         id
     }
 
-    /// Returns the pack for sending, unless it was removed, and whether it has been sent before.
-    pub fn to_send(&self, id: PackId) -> Option<(Arc<Vec<u8>>, bool)> {
+    /// Returns the pack for sending, unless it was removed, and marks it as sent for the next call.
+    pub fn to_send(&self, id: PackId) -> Option<Pack> {
         let mut table = self.lock();
         let pack = table.packs.get_mut(&id)?;
-        Some((Arc::clone(&pack.bytes), std::mem::replace(&mut pack.is_sent, true)))
+        let unmarked = pack.clone();
+        pack.is_sent = true;
+        Some(unmarked)
     }
 
     /// Removes the pack. Returns its buffer for reuse, unless another thread is reading it.

@@ -51,9 +51,9 @@ counters! {
         ChunksResent = 15, "chunks_resent", Counter;
         /// Retransmitted bytes, including framing.
         BytesResent = 16, "bytes_resent", Counter;
-        /// Uncompressed bytes that the receiver acknowledged.
+        /// Content bytes sent in chunks, packs and pieces, before compression and delta encoding. Retransmissions count.
         PlainBytesSent = 17, "plain_bytes_sent", Counter;
-        /// Uncompressed bytes received and written.
+        /// Content bytes received in chunks, packs and pieces, at their decoded size.
         PlainBytesReceived = 18, "plain_bytes_received", Counter;
         /// Objects that are complete at the receiver.
         ObjectsSent = 19, "objects_sent", Counter;

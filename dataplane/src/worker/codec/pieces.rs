@@ -5,7 +5,7 @@ use dwcp_abi::ipc::Transport;
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_engine::PeerId;
 use dwcp_hde::{Encoder, Limits, encoded_length_max};
-use dwcp_pieces::{BLOCK_PREFIX, PIECE_BYTES_MAX, uncompressed_content};
+use dwcp_pieces::{BLOCK_PREFIX, PIECE_BYTES_MAX, content_bytes, uncompressed_content};
 
 use super::selection::ObjectKey;
 use super::{Block, Codec, count_block, limits_for};
@@ -39,7 +39,7 @@ impl Codec {
         block: &mut PieceBuffer,
     ) {
         cx.stats.add(Counter::ChunksSent, 1);
-        cx.stats.add(Counter::PlainBytesSent, block.len() as u64);
+        cx.stats.add(Counter::PlainBytesSent, content_bytes(block).map_or(0, u64::from));
         let object = ObjectKey { job: part, object: u64::from(piece / PIECES_PER_OBJECT) };
         // A delta, or a block that a forwarder has received compressed, is passed on as it is.
         let plain = uncompressed_content(block);

@@ -62,7 +62,7 @@ impl JobTable {
                 let lines = self.failures.entry(job).or_default();
                 lines.extend(failures.into_iter().filter(|line| !line.is_empty()));
                 lines.truncate(FAILURE_LINES_MAX);
-                let pack = cx.node.packs.insert(pack);
+                let pack = cx.node.packs.insert(pack, bytes);
                 cx.input(Input::Filled { job, pack, entries, bytes, objects, failures: count, end });
             }
             TreeReply::Offers { job, offers } => cx.input(Input::Offers { job, offers }),
@@ -70,7 +70,7 @@ impl JobTable {
                 cx.input(Input::OffersChecked { job, offer_id, missing, held });
             }
             TreeReply::DirMetadataFilled { job, pack, entries, end } => {
-                let pack = cx.node.packs.insert(pack);
+                let pack = cx.node.packs.insert(pack, 0);
                 cx.input(Input::DirMetadataFilled { job, pack, entries, end });
             }
             TreeReply::Prepared { job, object, whole } => {

@@ -12,6 +12,7 @@ use dwcp_sys::checksum::crc32c;
 use dwcp_sys::proactor::{BufferId, Errno, Span};
 
 use super::lane::{CloseReason, Lane, LaneResult, Sending};
+use crate::files::pack_table::Pack;
 use crate::tls_record::{RecordError, sealed_length};
 use crate::tree::DigestKind;
 use crate::worker::buffer_layout::{self, DATA, LARGE_BYTES, SMALL_BYTES};
@@ -83,9 +84,11 @@ impl Lane {
         staging: &mut BufferId,
         pack: &OutgoingPack,
     ) -> LaneResult {
-        let Some((bytes, is_retransmission)) = cx.node.packs.to_send(pack.id) else {
+        let Some(Pack { bytes, content_bytes, is_sent: is_retransmission }) = cx.node.packs.to_send(pack.id)
+        else {
             return Err(CloseReason::new(ErrorCode::Io, "a pack was dropped before it was acknowledged"));
         };
+        cx.stats.add(Counter::PlainBytesSent, content_bytes);
         let contents = PackContents { bytes: &bytes, is_retransmission };
         if let Some(length) = codec.compress_pack(cx, &self.info, pack.meta.job, contents) {
             let head = PackHead { plain_length: bytes.len() as u32, ..pack.head };

@@ -25,5 +25,6 @@ mod router;
 mod rule_changes;
 mod setup;
 mod standing;
+mod traffic;
 mod validation;
 mod verdicts;

@@ -10,10 +10,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use dwcp_abi::shm::WorkerCounter as Counter;
+use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_abi::wire::swarm::Frame;
 use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode};
 use dwcp_engine::{BURST_BYTES_PER_S, LaneId, LaneWait};
+use dwcp_pieces::content_bytes;
 use dwcp_sys::proactor::Span;
 
 use super::LaneIo;
@@ -21,7 +22,7 @@ use super::lane::{CloseReason, Keys, Lane, LaneResult};
 use super::receive::protocol_error;
 use super::socket::UNSENT_BYTES;
 use crate::connector::Direction;
-use crate::shared::{PartShare, PieceCommand, PieceEvent, PieceLaneCounters, PieceLaneUp};
+use crate::shared::{PartShare, PieceBuffers, PieceCommand, PieceEvent, PieceLaneCounters, PieceLaneUp};
 use crate::tls_record::sealed_length;
 use crate::worker::buffer_layout::SMALL_BYTES;
 use crate::worker::codec::Codec;
@@ -115,9 +116,21 @@ impl PieceLane {
     }
 
     /// Handles received plaintext. Returns whether the swarm thread must be woken.
-    fn read(&mut self, cx: &Context, bytes: &[u8]) -> Result<bool, String> {
+    fn read(
+        &mut self,
+        buffers: &PieceBuffers,
+        stats: &mut WorkerStats,
+        bytes: &[u8],
+    ) -> Result<bool, String> {
         let mut is_urgent = false;
-        let data_bytes = self.reader.feed(bytes, &cx.node.piece_buffers, |event| {
+        let data_bytes = self.reader.feed(bytes, buffers, |event| {
+            // The other items are segments of the manifest, which hold no file content.
+            if let PieceEvent::Item(item, block) = &event
+                && item.piece().is_some()
+            {
+                stats.add(Counter::ChunksReceived, 1);
+                stats.add(Counter::PlainBytesReceived, content_bytes(block).map_or(0, u64::from));
+            }
             // The start of an item matters only for timeouts, which the swarm thread checks on its own clock.
             is_urgent |= !matches!(event, PieceEvent::Frame(Frame::Begin(_)));
             self.events.emit(event);
@@ -151,12 +164,14 @@ impl Lane {
         if let Some(keys) = &mut self.keys {
             keys.decryption.on_received(count);
             while let Some(plain) = keys.decryption.next_record(cx, self.inbound)? {
-                is_urgent |= pieces.read(cx, plain).map_err(|error| protocol_error(cx, error))?;
+                let read = pieces.read(&cx.node.piece_buffers, &mut cx.stats, plain);
+                is_urgent |= read.map_err(|error| protocol_error(cx, error))?;
             }
             keys.decryption.compact(&mut cx.proactor, self.inbound);
         } else {
             let plain = cx.proactor.bytes(Span { buffer: self.inbound, start: 0, length: count });
-            is_urgent = pieces.read(cx, plain).map_err(|error| protocol_error(cx, error))?;
+            let read = pieces.read(&cx.node.piece_buffers, &mut cx.stats, plain);
+            is_urgent = read.map_err(|error| protocol_error(cx, error))?;
         }
         // This is backpressure: a peer must not fill memory faster than the swarm thread reads.
         if pieces.counters.unread_bytes.load(Relaxed) > UNREAD_BYTES_MAX {
