@@ -1,16 +1,28 @@
-//! Coverage-guided fuzzing of the decoders. libFuzzer runs the target in [`targets`] that `DWCP_FUZZ` selects. `cargo
-//! xtask fuzz` builds this with the required instrumentation.
+//! Coverage-guided fuzzing of the decoders. libFuzzer runs the target that `DWCP_FUZZ` selects. `cargo xtask fuzz`
+//! builds this with the required instrumentation.
 #![no_main]
 mod targets;
+// A dependency on the dataplane would build and instrument all of it.
+#[cfg(feature = "tls")]
+#[path = "../../dataplane/src/tls_record/mod.rs"]
+pub mod tls_record;
+#[cfg(feature = "tls")]
+mod tls_target;
 
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
 use targets::{TARGETS, Target};
 
+/// The targets that need a feature of this crate.
+const OPTIONAL_TARGETS: &[Target] = &[
+    #[cfg(feature = "tls")]
+    Target { name: "tls", run: tls_target::records, seeds: tls_target::seeds },
+];
+
 static CHOSEN: LazyLock<&Target> = LazyLock::new(|| {
     let name = std::env::var("DWCP_FUZZ").unwrap_or_default();
-    let found = TARGETS.iter().find(|target| target.name == name);
+    let found = TARGETS.iter().chain(OPTIONAL_TARGETS).find(|target| target.name == name);
     found.unwrap_or_else(|| panic!("DWCP_FUZZ={name} names no target"))
 });
 

@@ -6,8 +6,8 @@ use anyhow::{Context as _, Result};
 
 use crate::{Outcome, shell, suggest};
 
-/// Must match `fuzz/src/targets.rs`.
-const TARGETS: [&str; 19] = [
+/// Must match `fuzz/src/targets.rs` and `fuzz/src/main.rs`.
+const TARGETS: [&str; 20] = [
     "wire",
     "link",
     "head",
@@ -27,6 +27,7 @@ const TARGETS: [&str; 19] = [
     "weights",
     "trace",
     "tracejson",
+    "tls",
 ];
 
 /// Default duration of each target.
@@ -105,7 +106,9 @@ fn build() -> Result<PathBuf> {
     // An explicit target keeps the instrumentation out of build scripts.
     let host = host()?;
     shell::run(
-        cargo("build").args(["--release", "--locked", "--target", &host]).env("RUSTFLAGS", INSTRUMENTATION),
+        cargo("build")
+            .args(["--release", "--all-features", "--locked", "--target", &host])
+            .env("RUSTFLAGS", INSTRUMENTATION),
     )?;
     Ok(directory().join(host).join("release/dwcp-fuzz"))
 }

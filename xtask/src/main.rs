@@ -159,7 +159,7 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "fuzz",
         arguments: "[TARGET]... [--seconds N]",
-        summary: "fuzz the decoders, guided by coverage, a minute each: wire, link, head, pack, block, archive, dictionary, signature, patch, consensus, state",
+        summary: "fuzz the decoders, guided by coverage, a minute each: wire, link, head, pack, block, archive, dictionary, signature, patch, consensus, state, tls",
         run: fuzz::run,
     },
     Command {

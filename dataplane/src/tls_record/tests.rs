@@ -1,4 +1,7 @@
 //! Tests the record layer against rustls, and with corrupted input.
+#[path = "../../../fuzz/src/tls_target.rs"]
+mod fuzz_target;
+
 use std::io::{Read as _, Write as _};
 
 use rustls::{CipherSuite, Connection};
@@ -60,6 +63,20 @@ fn open_all(opener: &mut Opener, bytes: &[u8]) -> Result<Vec<u8>, RecordError> {
         }
     }
     Ok(plain)
+}
+
+#[test]
+fn the_fuzz_target_survives_its_seeds_and_their_mutations() {
+    for seed in fuzz_target::seeds() {
+        fuzz_target::records(&seed);
+        for position in 0..seed.len() {
+            for mask in [1, 2, 0x40] {
+                let mut mutated = seed.clone();
+                mutated[position] ^= mask;
+                fuzz_target::records(&mutated);
+            }
+        }
+    }
 }
 
 #[test]
