@@ -224,6 +224,45 @@ fn a_name_without_address_is_reported() {
 }
 
 #[test]
+fn running_and_queued_dials_move_to_a_new_address_without_a_failure() {
+    let near = Node::open_with(|config| config.limits.dialling_per_peer_max = 1);
+    let far = Node::open();
+    far.knows("near", &near, Payload::Encrypted);
+    let _old_dial = dial_silent_address(&near, &far);
+    near.knows("far", &far, Payload::Encrypted);
+    for _ in 0..3 {
+        let lane = near.lane();
+        assert_eq!((lane.token, lane.dialled), (7, Some(far.address().to_string())));
+        assert_eq!(far.lane().dialled, None);
+    }
+    let stats = near.connector.counters().stats();
+    assert_eq!((stats.failed, stats.timed_out), (0, 0));
+}
+
+#[test]
+fn removing_a_peer_ends_its_running_and_queued_dials() {
+    let near = Node::open_with(|config| config.limits.dialling_per_peer_max = 1);
+    let mut old_dial = dial_silent_address(&near, &Node::open());
+    near.set_config(peer_config(&[]));
+    for lanes in [1, 2] {
+        let failed = near.failure();
+        assert_eq!((failed.failure, failed.lanes), (DialFailure::NoPeer, lanes));
+    }
+    old_dial.read_to_end(&mut Vec::new()).expect("the dial is closed");
+}
+
+/// Requests three lanes to `far` at an address that never answers, and returns the first connection that arrives there.
+fn dial_silent_address(near: &Node, far: &Node) -> TcpStream {
+    let (address, listener) = connector_support::silent_listener();
+    let peer_config = peer_config(&[("far", far.fingerprint(), &address.to_string())]);
+    near.set_config(PeerConfig { connect_timeout: 10 * TIMEOUT, ..peer_config });
+    near.dial("far", 3, 7);
+    let (stream, _) = listener.accept().expect("a dial");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("timeout");
+    stream
+}
+
+#[test]
 fn a_peer_that_never_answers_costs_no_more_than_the_timeout() {
     let near = Node::open();
     let peer = Identity::generate().expect("identity").fingerprint();

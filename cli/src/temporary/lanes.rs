@@ -174,7 +174,7 @@ impl Lanes<'_> {
     }
 
     /// The far port's address, if there is no other candidate. Dials to a wrong one, such as the private address of a
-    /// host behind NAT, would occupy the connector until they time out.
+    /// host behind NAT, could reach an unrelated host.
     fn only_address(&self, named: &[SocketAddr]) -> Option<SocketAddr> {
         let address = self.ssh_address()?;
         let is_only = named.iter().all(|named| named.ip() == address);

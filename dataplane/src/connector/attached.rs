@@ -87,6 +87,7 @@ impl EventLoop {
             secrets: None,
             pair: None,
             remote,
+            dialled: None,
             is_attached: true,
             detour: None,
         });

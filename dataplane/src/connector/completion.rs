@@ -73,7 +73,9 @@ impl EventLoop {
             return self.report_failure(origin, remote, &stale.into());
         }
         let mut detour = None;
+        let mut dialled = None;
         if let Origin::Dialled(dial) = origin {
+            dialled = Some(dial.peer.address.clone());
             detour = self.history.record_success(peer, &dial.route, now);
             if dial.route == Route::Direct {
                 self.queue.prefer(peer, remote);
@@ -95,6 +97,7 @@ impl EventLoop {
             secrets,
             pair,
             remote,
+            dialled,
             is_attached: false,
             detour,
         });
@@ -180,7 +183,7 @@ impl EventLoop {
         self.report_failed_dial(waiting.goal, DialFailed { peer, token, purpose, lanes, failure, reason });
     }
 
-    fn report_failed_dial(&mut self, goal: Goal, failed: DialFailed) {
+    pub(super) fn report_failed_dial(&mut self, goal: Goal, failed: DialFailed) {
         match goal {
             Goal::Lane => self.parts.sink.dial_failed(failed),
             Goal::Signalling => self.handle_signalling_failed(&failed.peer, &failed.reason),

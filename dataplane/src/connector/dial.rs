@@ -203,7 +203,7 @@ impl DialQueue {
         unresolved.map(|waiting| waiting.resolve_by).min()
     }
 
-    fn take_if(&mut self, matches: impl Fn(&QueuedDial) -> bool) -> Vec<QueuedDial> {
+    pub(super) fn take_if(&mut self, matches: impl Fn(&QueuedDial) -> bool) -> Vec<QueuedDial> {
         let all = std::mem::take(&mut self.waiting);
         let (taken, kept): (VecDeque<_>, VecDeque<_>) = all.into_iter().partition(matches);
         self.waiting = kept;

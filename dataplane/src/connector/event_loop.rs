@@ -164,13 +164,14 @@ impl EventLoop {
         for acceptor in &self.parts.acceptors {
             acceptor.set_options(&peer_config.socket);
         }
-        self.peer_config = peer_config;
+        let previous = std::mem::replace(&mut self.peer_config, peer_config);
         self.is_configured = true;
         self.history.forget_removed_peers(&self.peer_config);
         self.configure_signalling();
+        self.follow_address_changes(&previous);
     }
 
-    fn queue_dial(&mut self, request: DialRequest) {
+    pub(super) fn queue_dial(&mut self, request: DialRequest) {
         let DialRequest { peer, lanes, token, purpose } = request;
         let refuse =
             |failure, reason| DialFailed { peer: peer.clone(), token, purpose, lanes, failure, reason };

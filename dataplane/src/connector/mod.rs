@@ -8,6 +8,7 @@
 //!
 //! If a member cannot be dialled, the connection comes from another [route](routes). The handshake is the same.
 mod accept;
+mod address_change;
 mod attached;
 mod completion;
 mod config;
@@ -139,6 +140,8 @@ pub struct LaneReady {
     pub pair: Option<QueuePair>,
     /// The socket's remote address. It is unspecified for an attached lane.
     pub remote: SocketAddr,
+    /// The peer's configured address when the dial started; `None` if the lane was accepted or attached.
+    pub dialled: Option<String>,
     /// Whether the lane is an [`AttachedLane`].
     pub is_attached: bool,
     /// Set if this node has dialled the lane through a relay. Hold it while the lane is open.
@@ -293,6 +296,9 @@ pub trait LaneSink: Send {
     fn lane_ready(&mut self, lane: LaneReady);
     /// Requested lanes could not be established.
     fn dial_failed(&mut self, failed: DialFailed);
+    /// A peer was added, or its address has changed. All earlier results of dials concern the previous address, and all
+    /// later ones the new address.
+    fn address_changed(&mut self, _peer: &PeerName) {}
     /// Two processes use a peer's identity. `text` gives their addresses and the fix.
     fn peer_cloned(&mut self, _peer: &PeerName, _text: &str) {}
     /// A peer has not responded, as `text` explains, either at an address that accepts connections or through a relay.
@@ -469,6 +475,7 @@ impl Drop for Connector {
 
 impl ConnectorHandle {
     /// Replaces the configuration. It also applies to handshakes in progress, which fail if their peer was removed.
+    /// Pending dials start again if the address of their peer has changed.
     pub fn set_config(&self, config: Arc<PeerConfig>) {
         // Sending fails only if the connector has stopped.
         if self.commands.send(Command::SetConfig(config)).is_ok() {

@@ -91,7 +91,7 @@ impl Embedded {
     pub fn set_peer(&self, peer: Peer, transport: Transport) {
         let name = peer.name.clone();
         // The workers must see the pending dials when they see the address, or they would dial the same lanes.
-        let lanes = if peer.address.is_empty() { 0 } else { self.lane_pool().restart(&name) };
+        let lanes = if peer.address.is_empty() { 0 } else { self.lane_pool().dial_requested(&name) };
         let generation = self.running.node.config_generation() + 1;
         let mut config =
             RuntimeConfig { generation, transport, peers: vec![peer], ..RuntimeConfig::default() };

@@ -316,6 +316,11 @@ impl LaneSink for Sink {
         }
     }
 
+    fn address_changed(&mut self, peer: &PeerName) {
+        self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner).reset_backoff(peer);
+        self.tunnels.post(TunnelMessage::AddressChanged(peer.clone()));
+    }
+
     fn relay_ready(&mut self, legs: RelayLegs) {
         self.tunnels.post(TunnelMessage::Relay(legs));
     }

@@ -38,18 +38,28 @@ impl LanePool {
         state.dial(wanted, now)
     }
 
-    /// Records a worker's request for [`Self::restart`].
+    /// Records a worker's request for [`Self::dial_requested`].
     pub fn record_request(&mut self, peer: &PeerName, lanes: u16) {
         self.peers.entry(peer.clone()).or_default().requested = lanes;
     }
 
-    /// Forgets the dials to a peer's previous address. Returns how many lanes to dial at its new one, at least one.
-    pub fn restart(&mut self, peer: &PeerName) -> u16 {
+    /// Returns how many lanes to dial so that the latest request, or one lane, is pending. Established lanes do not
+    /// count, because the new ones replace them.
+    pub fn dial_requested(&mut self, peer: &PeerName) -> u16 {
         let state = self.peers.entry(peer.clone()).or_default();
+        let missing = state.requested.max(1).saturating_sub(state.dialling);
+        state.dialling += missing;
+        missing
+    }
+
+    /// Forgets the failures at a peer's previous address. Pending dials still count, because the connector starts them
+    /// again at the new address.
+    pub fn reset_backoff(&mut self, peer: &PeerName) {
+        let Some(state) = self.peers.get_mut(peer) else { return };
         state.failures = 0;
         state.not_before = None;
-        state.dialling = state.requested.max(1);
-        state.dialling
+        state.redial = Backoff::default();
+        state.full = Backoff::default();
     }
 
     /// Maintains one lane to a peer, or doubles the current number up to `most`. Returns how many to dial now.
@@ -89,6 +99,10 @@ impl LanePool {
     pub fn failed(&mut self, peer: &PeerName, now: Instant) {
         let state = self.peers.entry(peer.clone()).or_default();
         state.dialling = state.dialling.saturating_sub(1);
+        // Lanes that are dialled together fail together, and must double the delay only once.
+        if state.is_delayed(now) {
+            return;
+        }
         let pause = DIAL_DELAYS.nth(state.failures);
         state.failures = state.failures.saturating_add(1);
         state.not_before = Some(now + pause);
@@ -132,9 +146,14 @@ impl LanePool {
 }
 
 impl PeerLanes {
+    /// Whether the delay after a failed dial is still running.
+    fn is_delayed(&self, now: Instant) -> bool {
+        self.not_before.is_some_and(|instant| now < instant)
+    }
+
     /// Returns how many lanes to dial now to reach `wanted`.
     fn dial(&mut self, wanted: u16, now: Instant) -> u16 {
-        if self.not_before.is_some_and(|instant| now < instant) {
+        if self.is_delayed(now) {
             return 0;
         }
         // The first lane is always dialled, because nothing can progress without it.
@@ -181,6 +200,30 @@ mod tests {
         pool.down(&peer);
         assert_eq!(pool.want(&peer, 0, 6, start + DIAL_DELAYS.min), 1);
         assert_eq!(pool.lanes(&peer), (1, 6));
+    }
+
+    #[test]
+    fn dials_that_fail_together_count_as_one_failure() {
+        let mut pool = LanePool::default();
+        let now = Instant::now();
+        let peer = PeerName::from("b");
+        assert_eq!(pool.want(&peer, 0, 16, now), 16);
+        (0..16).for_each(|_| pool.failed(&peer, now));
+        assert_eq!(pool.want(&peer, 0, 16, now + DIAL_DELAYS.min), 1);
+    }
+
+    #[test]
+    fn a_new_address_ends_the_backoff_and_keeps_pending_dials() {
+        let mut pool = LanePool::default();
+        let now = Instant::now();
+        let peer = PeerName::from("b");
+        assert_eq!(pool.want(&peer, 0, 4, now), 4);
+        (0..3).for_each(|_| pool.failed(&peer, now));
+        pool.refused(&peer, now);
+        pool.reset_backoff(&peer);
+        assert_eq!(pool.want(&peer, 0, 4, now), 3);
+        pool.record_request(&peer, 6);
+        assert_eq!(pool.dial_requested(&peer), 2);
     }
 
     #[test]

@@ -36,6 +36,9 @@ pub enum TunnelMessage {
     Lane(Box<LaneReady>),
     /// A dial for tunnel lanes failed.
     DialFailed(DialFailed),
+    /// A peer has a new address. The connector sends this after the last lane to the previous address, and before the
+    /// first lane to the new one.
+    AddressChanged(PeerName),
     /// Relay the bytes between two members.
     Relay(RelayLegs),
     /// Measure the RTT.

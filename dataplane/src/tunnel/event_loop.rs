@@ -220,10 +220,19 @@ impl EventLoop {
                         peer.dial_failed(failed.lanes, failed.reason.clone(), cx);
                     });
                 }
+                TunnelMessage::AddressChanged(name) => self.follow_address_change(&name),
                 TunnelMessage::Relay(legs) => self.relay.add(legs, &self.config, &mut self.poller),
                 TunnelMessage::Ping { peer, token } => self.ping(&peer, token),
                 TunnelMessage::Stop => self.is_stopping = true,
             }
+        }
+    }
+
+    fn follow_address_change(&mut self, name: &PeerName) {
+        if self.peers.contains_key(name) {
+            self.with_peer(name, Peer::handle_address_change);
+            // Housekeeping dials the replacements.
+            self.next_housekeeping = Instant::now();
         }
     }
 

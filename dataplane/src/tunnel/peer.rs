@@ -41,7 +41,7 @@ pub(super) struct Peer {
     /// Delays dials after one failed, or after the peer closed a lane without sending anything.
     backoff: Backoff,
     last_dial_error: Option<String>,
-    /// The last lane was lost, and not closed by this node.
+    /// The last lane was lost, or was closed because the peer has a new address.
     lost_last_lane: bool,
     last_used: Instant,
     /// Pending pings: token and deadline.
@@ -346,6 +346,25 @@ impl Peer {
             return;
         }
         // Only the dialler closes an idle lane, because the acceptor cannot know why it is kept open.
+        self.close_dialled_lanes(cx);
+    }
+
+    /// Closes the lanes to the peer's previous address, and forgets the failures there. The connections continue on the
+    /// lanes that replace them.
+    pub(super) fn handle_address_change(&mut self, cx: &mut LoopContext<'_>) {
+        let had_lane = self.has_lane();
+        self.close_dialled_lanes(cx);
+        // The peer may have connections on those lanes, and no address at which it could dial this node.
+        self.lost_last_lane |= had_lane && !self.has_lane();
+        if !self.sockets.is_empty() {
+            self.last_used = cx.now;
+        }
+        self.backoff = Backoff::default();
+        self.stripes.backoff = Backoff::default();
+        self.last_dial_error = None;
+    }
+
+    fn close_dialled_lanes(&mut self, cx: &mut LoopContext<'_>) {
         for id in std::mem::take(&mut self.dialled) {
             self.mux.handle_lane_down(id, cx.time);
             self.remove_lane(id, cx);

@@ -1,4 +1,5 @@
 //! Tests of real dataplanes over loopback, with the test acting as control.
+mod address_change;
 mod commands;
 mod compression;
 mod data;

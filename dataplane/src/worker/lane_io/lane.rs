@@ -140,12 +140,9 @@ impl Lane {
                 return None;
             }
         };
-        let (end, dialled) = match ready.direction {
-            Direction::Dialled if ready.is_attached => (LaneEnd::Dialled, None),
-            Direction::Dialled => {
-                (LaneEnd::Dialled, cx.node.config().peer(&ready.peer).map(|peer| peer.address.clone()))
-            }
-            Direction::Accepted => (LaneEnd::Accepted, None),
+        let end = match ready.direction {
+            Direction::Dialled => LaneEnd::Dialled,
+            Direction::Accepted => LaneEnd::Accepted,
         };
         let holder = (ready.features & FEATURE_DICTIONARIES != 0)
             .then(|| Holder::new(ready.fingerprint, ready.incarnation.number()));
@@ -168,7 +165,7 @@ impl Lane {
             end,
             fingerprint: ready.fingerprint,
             peer_crc: checksum(&ready.peer.0),
-            dialled,
+            dialled: ready.dialled,
             detour: ready.detour,
             is_attached: ready.is_attached,
             incarnation: ready.incarnation,
