@@ -1,17 +1,20 @@
 //! Measures this node's transfers by group: errors, stalls, goodput, and the latency of the data path.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use dwcp_abi::ipc::is_in_rollout;
 use dwcp_abi::shm::TraceRecord;
 use dwcp_api::TransferState;
-use dwcp_fleet::rollout::{Baseline, Comparison, StallDetector, Tally, WatchedTransfer};
+use dwcp_fleet::rollout::{
+    Baseline, Comparison, GoodputSample, GoodputStrata, StallDetector, Tally, WatchedTransfer,
+};
 
 use crate::transfers::jobs::JobRecord;
 use crate::util::{Histogram, Now, RecentHistogram};
 
 /// How this node's transfers are assigned to the groups.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) enum Role {
     /// By their ID, with this share in the canary.
     Split(u8),
@@ -58,8 +61,8 @@ pub(crate) struct Observer {
     newest_ns: BTreeMap<usize, u64>,
     /// The slowest timed chunk of each recent job.
     slowest: BTreeMap<u64, Duration>,
-    /// The start and the slowest chunk of the last ended transfers, for the baseline.
-    history: VecDeque<(u64, Duration)>,
+    /// The period and the slowest chunk of the last ended transfers, for the baseline.
+    history: VecDeque<(Range<u64>, Duration)>,
     /// Ended transfers wait for two ticks, because the workers publish their chunks' times with a delay.
     ended: [Vec<Ended>; 2],
     /// The peers whose circuit breakers were not closed at the last tick.
@@ -72,8 +75,9 @@ pub(crate) struct Observer {
 struct Ended {
     id: u64,
     started_ms: u64,
+    finished_ms: u64,
     has_failed: bool,
-    goodput: Option<f64>,
+    goodput: Option<GoodputSample>,
 }
 
 struct Step {
@@ -82,6 +86,8 @@ struct Step {
     latency_max: Duration,
     at_start: Vitals,
     tallies: Comparison,
+    /// The goodput in the role of a member.
+    strata: GoodputStrata,
     /// Running transfers whose goodput is already counted.
     sampled: BTreeSet<u64>,
     /// The detectors of the control group and of the canary.
@@ -108,23 +114,30 @@ impl Default for Observer {
 impl Observer {
     /// Starts to measure a step. Only transfers that start from now on count.
     pub(crate) fn begin(&mut self, role: Role, latency_max: Duration, at_start: Vitals, now: Now) {
-        let (tallies, sampled, stalls) = Default::default();
-        self.step =
-            Some(Step { role, since_ms: now.unix_ms, latency_max, at_start, tallies, sampled, stalls });
+        self.step = Some(Step {
+            role,
+            since_ms: now.unix_ms,
+            latency_max,
+            at_start,
+            tallies: Comparison::default(),
+            strata: GoodputStrata::default(),
+            sampled: BTreeSet::new(),
+            stalls: Default::default(),
+        });
     }
 
     pub(crate) fn stop(&mut self) {
         self.step = None;
     }
 
-    /// Adds the latencies of the latest transfers to a baseline, selected by their start. The store does not have them.
+    /// Adds the latencies of the latest transfers to a baseline, selected by their period. The store does not have them.
     pub(crate) fn add_latencies(
         &self,
         baseline: &mut Baseline,
         latency_max: Duration,
-        is_included: impl Fn(u64) -> bool,
+        is_included: impl Fn(&Range<u64>) -> bool,
     ) {
-        let earlier = self.history.iter().filter(|transfer| is_included(transfer.0));
+        let earlier = self.history.iter().filter(|transfer| is_included(&transfer.0));
         earlier.for_each(|transfer| baseline.slow.count(transfer.1 > latency_max));
     }
 
@@ -175,7 +188,7 @@ impl Observer {
         let Some((step, started_ms)) = self.step.as_mut().zip(job.started_ms) else { return };
         let is_due = started_ms >= step.since_ms && now.unix_ms.saturating_sub(started_ms) >= LONG_MS;
         if let Some(goodput) = goodput(job, now.unix_ms).filter(|_| is_due && step.sampled.insert(job.id)) {
-            step.tally(job.id).count_goodput(goodput);
+            step.count_goodput(job.id, goodput);
         }
     }
 
@@ -221,13 +234,13 @@ impl Observer {
         self.ended.swap(0, 1);
         for ended in std::mem::take(&mut self.ended[0]) {
             let latency = self.slowest.remove(&ended.id);
-            self.history.extend(latency.map(|latency| (ended.started_ms, latency)));
+            self.history.extend(latency.map(|latency| (ended.started_ms..ended.finished_ms, latency)));
             if let Some(step) = self.step.as_mut().filter(|step| ended.started_ms >= step.since_ms) {
-                step.count(&ended, latency);
+                step.count(ended, latency);
             }
         }
         self.history.drain(..self.history.len().saturating_sub(JOBS_MAX));
-        let Step { role, at_start, tallies, .. } = self.step.as_ref()?;
+        let Step { role, at_start, tallies, strata, .. } = self.step.as_ref()?;
         let is_alarmed = is_rejected
             || at_start.is_ready && !vitals.is_ready
             || vitals.restarts >= at_start.restarts + RESTARTS_MAX
@@ -239,7 +252,7 @@ impl Observer {
             &mut own.canary
         };
         if let Role::Member { baseline, .. } = role {
-            *group = group.relative_to(baseline);
+            *group = group.relative_to(baseline, strata);
         }
         group.alarms = is_alarmed.into();
         Some(own)
@@ -262,7 +275,7 @@ impl Step {
         if is_canary { &mut self.tallies.canary } else { &mut self.tallies.control }
     }
 
-    fn count(&mut self, ended: &Ended, latency: Option<Duration>) {
+    fn count(&mut self, ended: Ended, latency: Option<Duration>) {
         let (was_sampled, latency_max) = (self.sampled.remove(&ended.id), self.latency_max);
         let tally = self.tally(ended.id);
         tally.errors.count(ended.has_failed);
@@ -270,7 +283,14 @@ impl Step {
             tally.slow.count(latency > latency_max);
         }
         if let Some(goodput) = ended.goodput.filter(|_| !was_sampled) {
-            tally.count_goodput(goodput);
+            self.count_goodput(ended.id, goodput);
+        }
+    }
+
+    fn count_goodput(&mut self, job: u64, sample: GoodputSample) {
+        match self.role {
+            Role::Split(_) => self.tally(job).count_goodput(sample.bytes_per_s),
+            Role::Member { .. } => self.strata.count(sample),
         }
     }
 }
@@ -284,6 +304,7 @@ impl Ended {
         (counts && !job.request.options.dry_run).then(|| Self {
             id: job.id,
             started_ms: job.started_ms.unwrap_or(job.created_ms),
+            finished_ms: job.finished_ms.unwrap_or(u64::MAX),
             has_failed,
             goodput: goodput.and_then(|finished_ms| self::goodput(job, finished_ms)),
         })
@@ -303,11 +324,16 @@ fn watched_transfer(job: &JobRecord) -> Option<WatchedTransfer<'_>> {
     (!job.is_paused && !job.is_cancelled && !job.request.is_stream()).then_some(transfer)
 }
 
-/// Bytes per second until `until_ms`, unless the user or a process sets the job's pace.
-fn goodput(job: &JobRecord, until_ms: u64) -> Option<f64> {
+/// The goodput until `until_ms`, unless the user or a process sets the job's pace.
+fn goodput(job: &JobRecord, until_ms: u64) -> Option<GoodputSample> {
     let is_free = job.request.options.bandwidth_limit.is_empty() && !job.request.is_stream();
     let elapsed_ms = until_ms.saturating_sub(job.started_ms?).max(1);
-    is_free.then(|| job.counts.bytes_moved as f64 * 1000.0 / elapsed_ms as f64)
+    let bytes_left = job.counts.bytes_total.saturating_sub(job.counts.bytes_done);
+    is_free.then(|| GoodputSample {
+        peer: job.request.peer.clone(),
+        size_bytes: job.counts.bytes_moved.saturating_add(bytes_left),
+        bytes_per_s: job.counts.bytes_moved as f64 * 1000.0 / elapsed_ms as f64,
+    })
 }
 
 /// Summarises ended jobs.
@@ -315,7 +341,7 @@ pub(crate) fn baseline(jobs: &[JobRecord]) -> Baseline {
     let mut baseline = Baseline::default();
     for ended in jobs.iter().filter_map(Ended::of) {
         baseline.errors.count(ended.has_failed);
-        ended.goodput.into_iter().for_each(|goodput| baseline.count_goodput(goodput));
+        ended.goodput.into_iter().for_each(|goodput| baseline.goodput.count(goodput));
     }
     baseline
 }
@@ -357,7 +383,8 @@ mod tests {
         }
         assert_eq!(observer.latency.snapshot().get_sample_count(), 2);
         // The third transfer started before the step.
-        let ended = |id, started_ms| Ended { id, started_ms, has_failed: false, goodput: Some(1.0) };
+        let ended =
+            |id, started_ms| Ended { id, started_ms, finished_ms: 1001, has_failed: false, goodput: None };
         observer.ended[1].extend([ended(1, 1000), ended(2, 1000), ended(3, 999)]);
         let canary = observer.tick(WELL, false).unwrap().canary;
         assert_eq!((canary.errors.all, canary.slow.all, canary.slow.bad), (2, 2, 1));

@@ -56,10 +56,10 @@ impl Stored {
         periods.split_off(periods.len().saturating_sub(PERIODS_MAX))
     }
 
-    /// Whether a transfer that started at this time belongs to the node's baseline.
-    pub(crate) fn is_in_baseline(&self, started_ms: u64) -> bool {
-        started_ms < self.rollout().plan.started_ms
-            && !self.disturbed_ms.iter().any(|period| period.contains(&started_ms))
+    /// Whether a transfer that ran during this period belongs to the node's baseline.
+    pub(crate) fn is_in_baseline(&self, ran_ms: &Range<u64>) -> bool {
+        let overlaps = |period: &Range<u64>| period.start <= ran_ms.end && ran_ms.start < period.end;
+        ran_ms.end < self.rollout().plan.started_ms && !self.disturbed_ms.iter().any(overlaps)
     }
 
     /// Whether this node was a member when the rollout started.
@@ -121,15 +121,32 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn the_failing_peers_are_stored_and_a_file_without_them_is_read() {
+    /// A rollout that started at 50 ms, read from a file without the optional fields.
+    fn released() -> Stored {
         let profile = Profile::named("v3").unwrap();
         let plan =
-            RolloutPlan { id: 1, profile, changes: Default::default(), members: vec![], started_ms: 5 };
+            RolloutPlan { id: 1, profile, changes: Default::default(), members: vec![], started_ms: 50 };
         let signed = Signed::unsigned(Rollout::start(plan, "oslo"));
         let released =
             serde_json::json!({"signed": signed, "member": "oslo", "is_settled": false, "undo": {}});
-        let mut stored: Stored = serde_json::from_str(&released.to_string()).unwrap();
+        serde_json::from_str(&released.to_string()).unwrap()
+    }
+
+    #[test]
+    fn the_baseline_excludes_transfers_that_overlap_a_rollout() {
+        let mut stored = released();
+        stored.disturbed_ms.push(20..30);
+        for ran_ms in [10..19, 30..49] {
+            assert!(stored.is_in_baseline(&ran_ms), "{ran_ms:?}");
+        }
+        for ran_ms in [10..25, 10..40, 25..40, 40..55] {
+            assert!(!stored.is_in_baseline(&ran_ms), "{ran_ms:?}");
+        }
+    }
+
+    #[test]
+    fn the_failing_peers_are_stored_and_a_file_without_them_is_read() {
+        let mut stored = released();
         assert!(stored.failing_before.is_empty());
         stored.failing_before.insert("paris".into());
         let directory = tempfile::tempdir().unwrap();

@@ -193,8 +193,8 @@ async fn begin(app: &App, stored: &Stored) {
 /// goodput, and the status says that samples are missing.
 async fn baseline_jobs(app: &App, stored: &Stored) -> Vec<JobRecord> {
     let is_included = |job: &JobRecord| {
-        job.finished_ms.is_some_and(|ms| ms < stored.rollout().plan.started_ms)
-            && stored.is_in_baseline(job.started_ms.unwrap_or(job.created_ms))
+        let started_ms = job.started_ms.unwrap_or(job.created_ms);
+        job.finished_ms.is_some_and(|finished_ms| stored.is_in_baseline(&(started_ms..finished_ms)))
     };
     let (mut jobs, mut below) = (Vec::new(), None);
     for _ in 0..PAGES_MAX {

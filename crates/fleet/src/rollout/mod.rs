@@ -3,6 +3,7 @@
 //! A [`Rollout`] is the replicated state. Every member runs a [`Controller`] on the same [`Comparison`], and the first one
 //! that records an [`Action`] decides, so no member is indispensable.
 mod analysis;
+mod baseline;
 mod controller;
 mod profile;
 mod roll_call;
@@ -13,9 +14,10 @@ mod state;
 mod tally;
 
 pub use analysis::{Comparison, Verdict};
+pub use baseline::{Baseline, GoodputSample, GoodputStrata};
 pub use controller::Controller;
 pub use profile::{Profile, Step};
 pub use roll_call::MemberReport;
 pub use stalls::{StallDetector, WatchedTransfer};
 pub use state::{Action, Event, Phase, Rollout, RolloutPlan};
-pub use tally::{Baseline, Proportion, Tally};
+pub use tally::{Proportion, Tally};

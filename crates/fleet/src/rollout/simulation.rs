@@ -7,7 +7,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_distr::{Distribution as _, StandardNormal};
 
 use super::state::tests::rollout;
-use super::{Comparison, Controller, Event, Phase, Profile, Tally};
+use super::{Baseline, Comparison, Controller, Event, GoodputSample, GoodputStrata, Phase, Profile, Tally};
 
 /// What a change does to a transfer.
 #[derive(Debug, Clone, Copy)]
@@ -32,12 +32,21 @@ fn normal(random: &mut StdRng) -> f64 {
 
 impl Member {
     /// `load` is the logarithm of a factor that affects the goodput of both groups.
-    fn transfer(&self, random: &mut StdRng, effect: Effect, load: f64, tally: &mut Tally) {
+    fn transfer(
+        &self,
+        random: &mut StdRng,
+        effect: Effect,
+        load: f64,
+        tally: &mut Tally,
+        samples: &mut GoodputStrata,
+    ) {
         let has_failed = random.random_bool(self.errors + effect.errors);
         tally.errors.count(has_failed);
         tally.slow.count(random.random_bool(0.005 + effect.slow));
         if !has_failed {
-            tally.count_goodput(effect.goodput * (self.log_goodput + load + 0.7 * normal(random)).exp());
+            let bytes_per_s = effect.goodput * (self.log_goodput + load + 0.7 * normal(random)).exp();
+            tally.count_goodput(bytes_per_s);
+            samples.count(GoodputSample { peer: String::new(), size_bytes: 1 << 30, bytes_per_s });
         }
     }
 }
@@ -50,9 +59,12 @@ fn run(seed: u64, is_of_nodes: bool, effect: Effect) -> Phase {
         errors: if random.random_bool(0.2) { 0.03 } else { 0.002 },
     };
     let mut members = Vec::from_iter((0..MEMBERS).map(member));
-    let mut baselines = [Tally::default(); MEMBERS];
-    for (member, baseline) in members.iter_mut().zip(&mut baselines) {
-        (0..300).for_each(|_| member.transfer(random, HARMLESS, 0.0, baseline));
+    let mut baselines = Vec::new();
+    for member in &mut members {
+        let mut tally = Tally::default();
+        let mut goodput = GoodputStrata::default();
+        (0..300).for_each(|_| member.transfer(random, HARMLESS, 0.0, &mut tally, &mut goodput));
+        baselines.push(Baseline { errors: tally.errors, slow: tally.slow, goodput });
         member.log_goodput += 0.1 * normal(random);
     }
     let profile = Profile { is_automatic: true, ..Profile::named("v3").unwrap() };
@@ -61,6 +73,7 @@ fn run(seed: u64, is_of_nodes: bool, effect: Effect) -> Phase {
     while state.phase == Phase::Running {
         let canaries = Vec::from_iter(state.canaries().iter().map(|name| name.parse::<usize>().unwrap()));
         let (mut controller, mut tallies) = (Controller::new(now), [Comparison::default(); MEMBERS]);
+        let mut samples = vec![GoodputStrata::default(); MEMBERS];
         state = loop {
             now += Duration::from_secs(30);
             let load = 0.3 * (now.as_secs_f64() / 86_400.0 * std::f64::consts::TAU).sin();
@@ -72,16 +85,14 @@ fn run(seed: u64, is_of_nodes: bool, effect: Effect) -> Phase {
             };
             let Comparison { canary, control } = &mut tallies[index];
             let (effect, tally) = if is_canary { (effect, canary) } else { (HARMLESS, control) };
-            members[index].transfer(random, effect, load, tally);
+            members[index].transfer(random, effect, load, tally, &mut samples[index]);
+            if is_of_nodes {
+                *tally = tally.relative_to(&baselines[index], &samples[index]);
+            }
             let mut sum = Comparison::default();
-            for (index, own) in tallies.iter().enumerate() {
-                match (is_of_nodes, canaries.contains(&index)) {
-                    (false, _) => {
-                        (sum.canary, sum.control) = (sum.canary + own.canary, sum.control + own.control)
-                    }
-                    (true, true) => sum.canary = sum.canary + own.canary.relative_to(&baselines[index]),
-                    (true, false) => sum.control = sum.control + own.control.relative_to(&baselines[index]),
-                }
+            for own in &tallies {
+                sum.canary = sum.canary + own.canary;
+                sum.control = sum.control + own.control;
             }
             let sum = sum.at_step(&state);
             if let Some((action, text)) = controller.poll(now, &state, &sum) {

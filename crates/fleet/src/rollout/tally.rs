@@ -40,10 +40,33 @@ pub(super) struct Goodput {
     sum: f64,
     squares: f64,
     /// The variance of `sum` from errors that all samples of one member share.
-    shared_variance: f64,
+    pub(super) shared_variance: f64,
 }
 
 impl Goodput {
+    /// One sample.
+    pub(super) fn of(bytes_per_s: f64) -> Self {
+        let logarithm = bytes_per_s.max(1.0).ln();
+        Self { count: 1, sum: logarithm, squares: logarithm * logarithm, shared_variance: 0.0 }
+    }
+
+    /// Subtracts the mean of `before` from every sample.
+    pub(super) fn relative_to(self, before: Self) -> Self {
+        let samples = self.count as f64;
+        let mean = before.mean();
+        Self {
+            count: self.count,
+            sum: self.sum - samples * mean,
+            squares: self.squares - 2.0 * mean * self.sum + samples * mean * mean,
+            shared_variance: samples * samples * before.variance_of_mean(),
+        }
+    }
+
+    /// Whether the samples are relative to their members' baselines. Only such samples share an error.
+    pub(super) fn is_relative(self) -> bool {
+        self.shared_variance > 0.0
+    }
+
     pub(super) fn mean(self) -> f64 {
         self.sum / self.count as f64
     }
@@ -52,6 +75,19 @@ impl Goodput {
         let count = self.count as f64;
         let variance = ((self.squares - self.sum * self.mean()) / (count - 1.0)).max(0.0);
         variance / count + self.shared_variance / (count * count)
+    }
+}
+
+impl Add for Goodput {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            count: self.count.saturating_add(other.count),
+            sum: bounded(self.sum + other.sum),
+            squares: bounded(self.squares + other.squares),
+            shared_variance: bounded(self.shared_variance + other.shared_variance),
+        }
     }
 }
 
@@ -80,34 +116,10 @@ pub struct Tally {
     pub(super) slow_before: Proportion,
 }
 
-/// A member's own transfers before a rollout.
-pub type Baseline = Tally;
-
 impl Tally {
     /// Records one transfer's goodput.
     pub fn count_goodput(&mut self, bytes_per_s: f64) {
-        let logarithm = bytes_per_s.max(1.0).ln();
-        self.goodput.count += 1;
-        self.goodput.sum += logarithm;
-        self.goodput.squares += logarithm * logarithm;
-    }
-
-    /// Expresses one member's tally relative to its own baseline, so that members with different links can be compared
-    /// (difference in differences). Without a baseline, its goodput says nothing.
-    #[must_use]
-    pub fn relative_to(self, baseline: &Baseline) -> Self {
-        let mut goodput = Goodput::default();
-        if baseline.goodput.count >= super::profile::TRANSFERS_MIN {
-            let Goodput { count, sum, squares, .. } = self.goodput;
-            let (samples, before) = (count as f64, baseline.goodput.mean());
-            goodput = Goodput {
-                count,
-                sum: sum - samples * before,
-                squares: squares - 2.0 * before * sum + samples * before * before,
-                shared_variance: samples * samples * (baseline.goodput.variance_of_mean() + DRIFT * DRIFT),
-            };
-        }
-        Self { goodput, errors_before: baseline.errors, slow_before: baseline.slow, ..self }
+        self.goodput = self.goodput + Goodput::of(bytes_per_s);
     }
 }
 
@@ -115,7 +127,6 @@ impl Add for Tally {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
-        let (ours, theirs) = (self.goodput, other.goodput);
         Self {
             errors: self.errors + other.errors,
             slow: self.slow + other.slow,
@@ -123,12 +134,7 @@ impl Add for Tally {
             stalled: self.stalled.saturating_add(other.stalled),
             missing: self.missing.saturating_add(other.missing),
             silent: self.silent.saturating_add(other.silent),
-            goodput: Goodput {
-                count: ours.count.saturating_add(theirs.count),
-                sum: bounded(ours.sum + theirs.sum),
-                squares: bounded(ours.squares + theirs.squares),
-                shared_variance: bounded(ours.shared_variance + theirs.shared_variance),
-            },
+            goodput: self.goodput + other.goodput,
             errors_before: self.errors_before + other.errors_before,
             slow_before: self.slow_before + other.slow_before,
         }
@@ -139,6 +145,3 @@ impl Add for Tally {
 fn bounded(sum: f64) -> f64 {
     sum.clamp(-1e100, 1e100)
 }
-
-/// The assumed standard deviation of a member's goodput from one period to the next, without any change.
-const DRIFT: f64 = 0.1;

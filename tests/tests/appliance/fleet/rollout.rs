@@ -45,16 +45,14 @@ fn value(node: &Member, key: &str) -> String {
 #[test]
 fn a_harmful_change_is_rolled_back_and_a_harmless_one_completes() {
     let (url, messages) = collector();
-    // The pacing rate keeps the usual goodput steady on a busy host. An idle lane sends its first 64 KiB at once, so
-    // each node has one lane, and the file is much larger than that.
+    // The pacing rate keeps the usual goodput steady on a busy host.
     let fleet = Fleet::form_with(4, |index| {
-        json!({"transport": {"pacing_rate": "16Mbps", "min_streams": 1, "initial_streams": 1, "max_streams": 1},
-             "compression": {"enable_delta_encoding": false},
+        json!({"transport": {"pacing_rate": "4Mbps"}, "compression": {"enable_delta_encoding": false},
              "rollout": {"webhook": if index == 2 { &url } else { "" }}})
     });
     for node in fleet.iter() {
         node.export("data", "--access write --members all");
-        write_random(&node.home.join("file"), 800 << 10, 1);
+        write_random(&node.home.join("file"), 200 << 10, 1);
     }
     std::thread::scope(|scope| {
         for (index, node) in fleet.iter().enumerate() {
@@ -70,7 +68,7 @@ fn a_harmful_change_is_rolled_back_and_a_harmless_one_completes() {
     let refused = fleet[1].run("rollout start mode=internet");
     assert!(refused.code != 0 && refused.stderr.contains("owner key"), "{}", refused.stderr);
 
-    fleet[0].ok(&format!("rollout start {KEY}=3200kbps --steps 25:1h,100:1h --interval 1s"));
+    fleet[0].ok(&format!("rollout start {KEY}=800kbps --steps 25:1h,100:1h --interval 1s"));
     let rollout = work_until_the_end(&fleet);
     assert_eq!((&rollout["state"], &rollout["percent"]), (&json!("rolled_back"), &json!(25)), "{rollout}");
     let message = messages.recv_timeout(std::time::Duration::from_secs(120)).unwrap();
@@ -84,9 +82,6 @@ fn a_harmful_change_is_rolled_back_and_a_harmless_one_completes() {
     fleet.iter().for_each(|node| node.until("it has started", || started(node)));
     fleet[0].restart();
     let rollout = work_until_the_end(&fleet);
-    for node in fleet.iter() {
-        eprintln!("DUMP {} {}", node.name, node.get("/api/v1/dwcp/transfers?limit=500").unwrap());
-    }
     assert_eq!(rollout["state"], "complete", "{rollout}");
     for node in fleet.iter() {
         node.until("the report", || node.get(&format!("{ROLLOUT}/reports/2")));
