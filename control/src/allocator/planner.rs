@@ -1,6 +1,6 @@
 //! One round of the scheduler: fresh outlooks for the deadlines, and the share of each claim.
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dwcp_learn::allocator::{History, Queue};
 
@@ -10,7 +10,7 @@ use super::node::{Decisions, Node, Sends};
 use super::outlook::{Question, judge};
 use super::recorder::Recorder;
 use crate::transfers::jobs::{Outgoing, Outlook};
-use crate::util::Now;
+use crate::util::{Clock, Now};
 
 /// The state that lasts from round to round.
 #[derive(Default)]
@@ -45,8 +45,13 @@ impl Planner {
     }
 
     /// Judges new deadlines first, then those that were judged longest ago, until the round's time budget is used up.
-    pub(crate) fn judge(&mut self, jobs: &mut [Outgoing], links: &Links) -> Vec<(u64, Outlook)> {
-        let (start, now) = (Instant::now(), links.now.uptime);
+    pub(crate) fn judge(
+        &mut self,
+        jobs: &mut [Outgoing],
+        links: &Links,
+        clock: Clock<'_>,
+    ) -> Vec<(u64, Outlook)> {
+        let stop_at = clock() + JUDGING_TIME_MAX;
         let due =
             |at: usize| links.due_in_s(&jobs[at]).filter(|due_in_s| *due_in_s > 0.0).map(|due| (at, due));
         let mut open: Vec<(usize, f64)> = (0..jobs.len()).filter_map(due).collect();
@@ -56,10 +61,10 @@ impl Planner {
         let mut outlooks = Vec::new();
         for (at, due_in_s) in open {
             // Each round judges at least one deadline, so that all get their turn however slow the checks are.
-            if !outlooks.is_empty() && start.elapsed() > JUDGING_TIME_MAX {
+            if !outlooks.is_empty() && clock() > stop_at {
                 break;
             }
-            self.judged_at.insert(jobs[at].id, now);
+            self.judged_at.insert(jobs[at].id, links.now.uptime);
             let outlook =
                 judge(&Question { job: &jobs[at], jobs, due_in_s }, links, &self.node.uplink.steering);
             // The next deadline of this round must respect the promise.

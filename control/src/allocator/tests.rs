@@ -10,7 +10,7 @@ use dwcp_learn::model::ModelFile;
 
 use super::*;
 use crate::transfers::jobs::{Deadline, JobRequest, Outgoing, Outlook, WireBytes};
-use crate::util::Now;
+use crate::util::{Now, fake_clock};
 
 const START_MS: u64 = 1_800_000_000_000;
 /// 80 Mbit/s, and 40 Mbit/s at the low end.
@@ -50,13 +50,9 @@ fn judge(config: &Config, estimate: Option<Estimate>, jobs: Vec<Outgoing>) -> Ve
     judge_all(&Links { config, now: at(0), orders: OrderLoad::default(), forecast: &|_, _| estimate }, jobs)
 }
 
-/// Judges until every job has an outlook, because a round may run out of time.
 fn judge_all(links: &Links, mut jobs: Vec<Outgoing>) -> Vec<Outlook> {
-    let (mut planner, mut outlooks) = (Planner::default(), std::collections::BTreeMap::new());
-    for _ in 0..jobs.len() {
-        outlooks.extend(planner.judge(&mut jobs, links));
-    }
-    outlooks.into_values().collect()
+    let outlooks = Planner::default().judge(&mut jobs, links, &fake_clock(Duration::ZERO));
+    outlooks.into_iter().map(|(_, outlook)| outlook).collect()
 }
 
 #[track_caller]
@@ -82,6 +78,27 @@ fn the_forecast_decides_the_outlook() {
     assert_outlook(&alone(Some(MEASURED), waiting), AtRisk, "the transfer is waiting to start");
     let paused = Outgoing { state: TransferState::Paused, ..job(1, 1.0, 100) };
     assert_outlook(&alone(Some(MEASURED), paused), AtRisk, "the transfer is paused");
+}
+
+#[test]
+fn a_round_that_runs_out_of_time_leaves_the_other_deadlines_to_the_next() {
+    let config = Config::default();
+    let mut jobs = [1, 2, 3].map(|id| job(id, 1.0, 100));
+    let mut planner = Planner::default();
+    let mut judged = |second, each_ms| {
+        let links = Links {
+            config: &config,
+            now: at(second),
+            orders: OrderLoad::default(),
+            forecast: &|_, _| Some(MEASURED),
+        };
+        let outlooks = planner.judge(&mut jobs, &links, &fake_clock(Duration::from_millis(each_ms)));
+        Vec::from_iter(outlooks.into_iter().map(|(id, _)| id))
+    };
+    assert_eq!(judged(0, 11), [1, 2]);
+    assert_eq!(judged(1, 1000), [3]);
+    assert_eq!(judged(2, 1000), [1]);
+    assert_eq!(judged(3, 10), [2, 3, 1]);
 }
 
 #[test]

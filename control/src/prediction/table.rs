@@ -1,7 +1,7 @@
 //! Holds the histories of all links and updates them once a second. Queries return the forecast of the rule (heuristic
 //! or model) that the gate has chosen.
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dwcp_api::{ForecastScores, LinkForecast, PeerPath, PredictionStats, RateForecast, TransferEta};
 use dwcp_config::Config;
@@ -14,11 +14,13 @@ use super::link::{ForecastLink, LinkHistory, Trace};
 use super::progress::{IncomingFlow, Progress};
 use super::sampling::{self, Reading};
 use crate::transfers::jobs::{Completion, RunningJob};
-use crate::util::{Histogram, Now};
+use crate::util::{Clock, Histogram, Now};
 
 /// The node's traffic at one tick.
 pub(crate) struct Observation<'a> {
     pub(crate) now: Now,
+    /// Times the update of each link.
+    pub(crate) clock: Clock<'a>,
     pub(crate) config: &'a Config,
     pub(crate) jobs: Vec<RunningJob>,
     pub(crate) completions: Vec<Completion>,
@@ -106,6 +108,7 @@ impl Table {
     ) -> TickResult {
         let Observation {
             now,
+            clock,
             config,
             jobs,
             completions,
@@ -141,7 +144,14 @@ impl Table {
         let mut result = TickResult::default();
         self.has_reconfigured = false;
         for link in self.links.histories.keys().cloned().collect::<Vec<_>>() {
-            self.update_link(&link, readings.get(&link), now, active.map(|active| active.model), &mut result);
+            self.update_link(
+                &link,
+                readings.get(&link),
+                now,
+                clock,
+                active.map(|active| active.model),
+                &mut result,
+            );
         }
         let capacity = |link: &ForecastLink, horizon_s| self.links.capacity(link, horizon_s, now);
         result.etas = self.etas.issue(&eta::Context {
@@ -172,6 +182,7 @@ impl Table {
         link: &ForecastLink,
         reading: Option<&Reading>,
         now: Now,
+        clock: Clock<'_>,
         model: Option<&Model>,
         result: &mut TickResult,
     ) {
@@ -184,14 +195,15 @@ impl Table {
         self.has_reconfigured |= is_reconfigured;
         let handle = |reading| self.busy.entry(link.clone()).or_default().handle_reading(reading);
         let samples: Vec<Sample> = reading.map(handle).unwrap_or_default();
-        let started = Instant::now();
+        let started = clock();
         let update = history.update(seconds(now), &samples, model);
+        let took = clock().saturating_sub(started);
         if is_reconfigured || reading.is_some() || update.has_new_bin {
             self.unsaved.insert(link.clone());
         }
         if update.has_new_bin {
-            self.latency.observe(started.elapsed());
-            history.is_overrun = started.elapsed() > UPDATE_TIME_MAX;
+            self.latency.observe(took);
+            history.is_overrun = took > UPDATE_TIME_MAX;
             *if history.is_datacenter {
                 &mut self.datacenter_predictions
             } else {

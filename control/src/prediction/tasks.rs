@@ -39,6 +39,7 @@ fn tick(app: &App) {
     let now = app.now();
     let observation = Observation {
         now,
+        clock: &|| app.now().uptime,
         config: &mesh.config,
         jobs: state.jobs.running(),
         completions: state.jobs.take_completions(),

@@ -6,13 +6,14 @@ use dwcp_api::{
     Counts, Direction, EtaBasis, PathLimit, PathMode, PathText, PeerPath, Timestamp, TransferEta,
 };
 use dwcp_config::Config;
-use dwcp_learn::gate::Source;
+use dwcp_learn::gate::{Fallback, Source};
 use dwcp_learn::model::ModelFile;
 use dwcp_learn::predictor::{Model, SHIPPED};
 use tempfile::TempDir;
 
 use super::*;
 use crate::transfers::jobs::{Completion, JobRequest, RunningJob, WireBytes};
+use crate::util::fake_clock;
 
 const MB: f64 = 1e6;
 
@@ -23,6 +24,8 @@ struct Node {
     config: Config,
     model: Option<(Model, Source)>,
     second: u64,
+    /// How long the update of one link takes.
+    update_time: Duration,
     jobs: Vec<RunningJob>,
     /// The verdict on every busy path.
     limit: PathLimit,
@@ -46,6 +49,7 @@ impl Node {
             config,
             model: None,
             second: 0,
+            update_time: Duration::ZERO,
             jobs: Vec::new(),
             limit: PathLimit::Queue,
             wire_ratio: 1.0,
@@ -112,6 +116,7 @@ impl Node {
         self.predictions.handle_tick(
             Observation {
                 now,
+                clock: &fake_clock(self.update_time),
                 config,
                 jobs,
                 completions,
@@ -347,13 +352,25 @@ fn the_gate_chooses_the_source_and_receives_losses_and_drift() {
     assert_eq!(node.forecast("to-paris").unwrap().source, "heuristic");
     node.model.as_mut().unwrap().1 = Source::Model;
     node.tick(10.0 * MB);
-    // An overloaded machine may exceed the time limit.
-    let forecast = node.forecast("to-paris").unwrap();
-    assert!(
-        forecast.model.as_deref() == Some("0123") || forecast.fallback.as_deref() == Some("overrun"),
-        "{forecast:?}"
-    );
+    assert_eq!(node.forecast("to-paris").unwrap().model.as_deref(), Some("0123"));
     assert!((0..20).any(|_| node.tick(MB).has_drifted));
+}
+
+#[test]
+fn the_heuristic_forecasts_until_the_next_bin_if_an_update_overruns() {
+    let mut node = Node::new();
+    node.model = Some((Model::from_file(&ModelFile::parse(SHIPPED).unwrap()).unwrap(), Source::Model));
+    node.start(Direction::Send, "paris", 1e6 * MB);
+    node.run(60, 10.0 * MB);
+    for (update_ms, expected) in [(101, Err(Fallback::Overrun)), (100, Ok(Source::Model))] {
+        node.update_time = Duration::from_millis(update_ms);
+        // A bin takes two ticks.
+        let decisions = Vec::from_iter((0..2).flat_map(|_| node.tick(10.0 * MB).decisions));
+        assert_eq!(decisions, [expected]);
+        let forecast = node.forecast("to-paris").unwrap();
+        assert_eq!(forecast.fallback.as_deref(), expected.err().map(Fallback::name));
+        assert_eq!(forecast.source == "heuristic", expected.is_err());
+    }
 }
 
 #[test]

@@ -12,4 +12,6 @@ pub(crate) use dwcp_job::text::{clean, printable};
 pub(crate) use histogram::{Histogram, RecentHistogram};
 pub(crate) use policy_types::{FromPolicy, ToPolicy};
 pub(crate) use sync::lock;
-pub(crate) use time::{Now, unix_ms};
+#[cfg(test)]
+pub(crate) use time::fake_clock;
+pub(crate) use time::{Clock, Now, unix_ms};

@@ -80,12 +80,14 @@ impl Rounds {
         };
         let links =
             Links { config: &settings.config, now, orders: app.deadlines.order_load(), forecast: &forecast };
-        let mut outlooks = self.planner.judge(&mut jobs.clone(), &links);
+        let clock = || app.now().uptime;
+        let mut outlooks = self.planner.judge(&mut jobs.clone(), &links, &clock);
         if !fetches.is_empty() {
             let circumstances = app.circumstances(&settings.config);
             let judge = &mut self.fetch_judge;
-            outlooks
-                .extend(circumstances.with_links(Direction::Fetch, |links| judge.judge(&mut fetches, links)));
+            outlooks.extend(
+                circumstances.with_links(Direction::Fetch, |links| judge.judge(&mut fetches, links, &clock)),
+            );
         }
         self.planner.set_path_caps(self.yielding.poll(app, &jobs, &paths));
         let start = Instant::now();

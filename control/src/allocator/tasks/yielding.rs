@@ -1,7 +1,7 @@
 //! Asks the MADDPG actor how much each busy path should yield to other senders behind its bottleneck, and returns the
 //! caps for the scheduler. The guards are in `dwcp_learn::allocator::PathYield`. The heuristic never yields.
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dwcp_api::{Direction, PeerPath};
 use dwcp_learn::allocator::{
@@ -12,7 +12,7 @@ use dwcp_learn::model::Component;
 
 use crate::app::App;
 use crate::transfers::jobs::Outgoing;
-use crate::util::Now;
+use crate::util::{Clock, Now};
 
 /// The state of the path to each peer.
 #[derive(Default)]
@@ -38,7 +38,8 @@ impl Yielding {
         jobs: &[Outgoing],
         paths: &BTreeMap<String, PeerPath>,
     ) -> BTreeMap<String, f64> {
-        self.poll_at(app.now(), jobs, paths, |jobs, observation| factor(app, jobs, observation))
+        let clock = || app.now().uptime;
+        self.poll_at(app.now(), jobs, paths, |jobs, observation| factor(app, jobs, observation, &clock))
     }
 
     fn poll_at(
@@ -115,12 +116,12 @@ impl PathState {
 
 /// The factor of the acting rule. The model also runs in shadow mode, so that its time and its fallbacks are known
 /// before it acts.
-fn factor(app: &App, jobs: &[&Outgoing], observation: &Observation) -> f64 {
+fn factor(app: &App, jobs: &[&Outgoing], observation: &Observation, clock: Clock<'_>) -> f64 {
     let choice = app.models.allocator().for_jobs(jobs.iter().map(|job| job.id));
     let learned = choice.loaded.and_then(|loaded| {
-        let start = Instant::now();
+        let start = clock();
         let factor = loaded.model.factor(observation);
-        let took = start.elapsed();
+        let took = clock().saturating_sub(start);
         app.allocator.inference_times.observe(took);
         let factor = if took > INFERENCE_TIME_MAX { Err(Fallback::Overrun) } else { factor };
         factor.inspect_err(|reason| app.models.count_fallbacks(Component::Allocator, *reason, 1)).ok()
@@ -156,6 +157,7 @@ mod tests {
 
     use super::*;
     use crate::allocator::tests::{at, job};
+    use crate::util::fake_clock;
 
     fn report(now: Now, rate: u64, rtt_us: u32) -> BTreeMap<String, PeerPath> {
         let path = json!({"mode": "internet", "limit": "queue", "rtt_us": rtt_us, "rtt_min_us": 40_000,
@@ -187,17 +189,20 @@ mod tests {
     }
 
     #[test]
-    fn the_actor_acts_only_in_learned_mode() {
+    fn the_actor_acts_only_in_learned_mode_and_within_its_time_limit() {
         let state = tempfile::tempdir().unwrap();
         let app = App::for_test(state.path());
         let without_deadline = [0.0, 0.0, 0.0, 0.0, 0.5, 0.1, 0.5, 1.0];
-        assert_eq!(factor(&app, &[], &without_deadline), 1.0);
+        let factor_after = |took| factor(&app, &[], &without_deadline, &fake_clock(took));
+        assert_eq!(factor_after(Duration::ZERO), 1.0);
         let mut config = dwcp_config::Config::default();
         config.ml.allocator = dwcp_config::MlMode::Learned;
         app.models.configure(&config);
-        // An overloaded machine may exceed the time limit.
-        let has_overrun =
-            || app.models.status(Component::Allocator).counters.fallbacks[Fallback::Overrun as usize] > 0;
-        assert!(factor(&app, &[], &without_deadline) < 0.5 || has_overrun());
+        let overruns =
+            || app.models.status(Component::Allocator).counters.fallbacks[Fallback::Overrun as usize];
+        assert!(factor_after(INFERENCE_TIME_MAX) < 0.5);
+        assert_eq!(overruns(), 0);
+        assert_eq!(factor_after(INFERENCE_TIME_MAX + Duration::from_nanos(1)), 1.0);
+        assert_eq!(overruns(), 1);
     }
 }
