@@ -7,12 +7,13 @@ use std::{
 
 use dwcp_abi::bpf::{Class, GuardDecision};
 use dwcp_dataplane::bpf::{GuardMode, GuardPolicy, Policy, Programs};
+use dwcp_sys::socket::tcp_stats;
 
 use crate::support::{Pair, inside, object_or_skip, options};
 
 const TRIES: usize = 20;
-/// TCP retransmits a SYN after one second, so a connection established sooner was not rate-limited.
-const AT_ONCE: Duration = Duration::from_millis(900);
+/// Connect timeout for attempts that are expected to succeed.
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Connect timeout for attempts that are expected to be dropped.
 const SOON: Duration = Duration::from_millis(120);
 
@@ -20,10 +21,13 @@ fn guarded(mode: GuardMode) -> Policy {
     Policy { guard: GuardPolicy { mode, source_per_s: 4, total_per_s: 1_000_000 }, ..Policy::default() }
 }
 
-/// Counts how many of [`TRIES`] connections from the far side are established in time.
+/// Counts how many of [`TRIES`] connections from the far side are established by their first SYN.
 fn connects(far: &str, to: SocketAddr, timeout: Duration) -> usize {
-    let connects_in_time = move |_: &usize| TcpStream::connect_timeout(&to, timeout).is_ok();
-    inside(far, move || (0..TRIES).filter(connects_in_time).count()).join().unwrap()
+    let passes = move |_: &usize| {
+        let stream = TcpStream::connect_timeout(&to, timeout);
+        stream.is_ok_and(|stream| tcp_stats(&stream).unwrap().retransmits == 0)
+    };
+    inside(far, move || (0..TRIES).filter(passes).count()).join().unwrap()
 }
 
 #[test]
@@ -38,14 +42,15 @@ fn unknown_sources_are_rate_limited_and_peers_are_not() {
         let [peer, other] = [(); 2].map(|()| TcpListener::bind("10.77.0.1:0").unwrap());
         let [peer_at, other_at] = [&peer, &other].map(|listener| listener.local_addr().unwrap());
         let mut programs = Programs::load(options(object, vec![(peer_at.port(), Class::Bulk)])).unwrap();
-        assert_eq!(connects(&far, peer_at, AT_ONCE), TRIES, "it is off by default");
+        assert_eq!(connects(&far, peer_at, TIMEOUT), TRIES, "it is off by default");
         programs.apply(&guarded(GuardMode::On)).unwrap();
         assert!(programs.guards(), "{}", programs.report().text());
         let passed = connects(&far, peer_at, SOON);
         assert!((1..15).contains(&passed), "{passed} of {TRIES}");
-        assert_eq!(connects(&far, other_at, AT_ONCE), TRIES, "another port");
+        assert!(connects(&far, peer_at, TIMEOUT) < TRIES, "a dropped SYN shows as a retransmission");
+        assert_eq!(connects(&far, other_at, TIMEOUT), TRIES, "another port");
         programs.set_known(["10.77.0.2".parse().unwrap()].into()).unwrap();
-        assert_eq!(connects(&far, peer_at, AT_ONCE), TRIES, "a peer");
+        assert_eq!(connects(&far, peer_at, TIMEOUT), TRIES, "a peer");
         let counts = programs.guarded().unwrap();
         assert!(
             counts[GuardDecision::SourceRate as usize] > 0 && counts[GuardDecision::Known as usize] >= 40,
@@ -54,7 +59,7 @@ fn unknown_sources_are_rate_limited_and_peers_are_not() {
         programs.apply(&Policy::default()).unwrap();
         assert!(!programs.guards());
         let before = programs.guarded().unwrap();
-        assert_eq!(connects(&far, peer_at, AT_ONCE), TRIES);
+        assert_eq!(connects(&far, peer_at, TIMEOUT), TRIES);
         assert_eq!(programs.guarded().unwrap(), before, "off is off");
     });
     body.join().unwrap();

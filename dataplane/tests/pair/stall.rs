@@ -1,6 +1,5 @@
 //! One stalled lane among several does not delay the job.
 use std::fs;
-use std::time::{Duration, Instant};
 
 use crate::data::bytes;
 use crate::node::{CLEAR, Shape, address, pair_over};
@@ -10,6 +9,7 @@ fn send_past_a_lane_that_stalls(shape: Shape) {
     let listen = address();
     let proxy = ThrottleProxy::of_some(&listen, 3_000_000, 1);
     let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &proxy.address);
+    let log = sender.restart_logged();
     for node in [&mut sender, &mut receiver] {
         (node.transport.read_timeout_ms, node.transport.write_timeout_ms) = (60_000, 60_000);
     }
@@ -17,13 +17,15 @@ fn send_past_a_lane_that_stalls(shape: Shape) {
     receiver.know(&[sender.named("peer", "")]);
     let source = directory.path().join("large");
     fs::write(&source, bytes(60_000_000, 1)).unwrap();
-    let started = Instant::now();
     sender.send(1, &[&source], "data/");
     let end = sender.end_of(1);
     end.assert_done();
     assert_eq!(end.attempt, 1);
-    // The nodes' lane timeout is a minute, and the kernel's is 25 s.
-    assert!(started.elapsed() < Duration::from_secs(24), "{:?}", started.elapsed());
+    // The job must not have waited for a timeout of either node or of the kernel, so only the stall detector may have
+    // closed a lane.
+    let log = fs::read_to_string(log).unwrap();
+    let mut lost = log.lines().filter(|line| line.contains("lane lost"));
+    assert!(lost.all(|line| line.contains("stalled while other lanes made progress")), "{log}");
     assert!(fs::read(&source).unwrap() == fs::read(receiver.export().join("large")).unwrap());
     // The stalled data arrives late and changes nothing.
     proxy.open();

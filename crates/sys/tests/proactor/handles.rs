@@ -1,7 +1,8 @@
 //! Removed descriptors are closed, even with operations in flight.
+use std::fs::File;
 use std::io::{Read, Write};
+use std::os::unix::fs::FileExt as _;
 use std::os::unix::net::UnixStream;
-use std::time::{Duration, Instant};
 
 use dwcp_sys::proactor::{BufferId, Errno, Proactor, Span, Wait};
 
@@ -115,15 +116,24 @@ fn drop_with_operations_in_flight(rig: &mut Rig) {
     let (ours, mut theirs) = UnixStream::pair().expect("socketpair");
     let handle = other.add(ours.into()).expect("a slot");
     let span = Span { buffer: BufferId(0), start: 0, length: CHUNK_BYTES };
+    // Another test may map the same address after the drop, so a marker identifies this mapping.
+    let marker = format!("{:?}", std::thread::current().id()).into_bytes();
+    let buffer = other.bytes_mut(span);
+    buffer[..marker.len()].copy_from_slice(&marker);
+    let address = buffer.as_ptr().addr() as u64;
+    let memory = File::open("/proc/self/mem").expect("open");
+    let is_mapped = || {
+        let mut found = vec![0; marker.len()];
+        memory.read_exact_at(&mut found, address).is_ok() && found == marker
+    };
     other.recv_all(handle, span, 1);
     other.recv_all(handle, Span { buffer: BufferId(1), ..span }, 2);
     other.send_all(handle, Span { buffer: BufferId(2), ..span }, 3);
     let mut out = Vec::new();
     other.turn(Wait::Now, &mut out).expect("turn");
-    let before = Instant::now();
+    assert!(is_mapped());
     drop(other);
-    // Buffers are leaked only after a wait of five seconds.
-    assert!(before.elapsed() < Duration::from_millis(4900), "nothing had to be leaked");
+    assert!(!is_mapped(), "the buffers were leaked");
     theirs.set_read_timeout(Some(TIMEOUT)).expect("time-out");
     let mut rest = Vec::new();
     theirs.read_to_end(&mut rest).expect("the descriptor is closed");
