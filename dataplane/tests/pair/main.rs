@@ -37,6 +37,7 @@ mod renamed;
 mod resume;
 mod retirement;
 mod rings;
+mod short_path;
 mod sparse;
 mod stall;
 mod stalled_storage;

@@ -86,7 +86,9 @@ impl Pacer {
         policy: &mut CodecPolicy,
         peer: PeerId,
     ) -> Duration {
-        if lanes.of_peer(peer).all(|lane| lane.is_attached) {
+        // A peer without lanes must not count as attached, because the engine would treat its path as long from then on.
+        let has_lanes = lanes.of_peer(peer).next().is_some();
+        if has_lanes && lanes.of_peer(peer).all(|lane| lane.is_attached) {
             return self.attached.report(cx, lanes, policy, peer);
         }
         let PeerMeasurement { path: mut measured, flows, job_bytes } = measure(cx, lanes, peer);
