@@ -6,7 +6,6 @@ mod tree;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::ops::Range;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -17,7 +16,8 @@ use case::Case;
 use nix::unistd::{getegid, geteuid};
 use tempfile::TempDir;
 
-const QUICK_SEEDS: Range<u64> = 0..60;
+/// The default number of seeds. They start at `DWCP_FIRST_SEED`.
+const SEEDS: u64 = 60;
 /// Cases mostly wait for processes and for the disk.
 const THREADS: usize = 4;
 const NOBODY: (u32, u32) = (65534, 65534);
@@ -81,7 +81,8 @@ fn agrees(seed: u64, programs: &Path) -> bool {
     report.extend(expected.difference(&found).map(|line| format!("  rsync: {line}\n")));
     report.extend(found.difference(&expected).map(|line| format!("  dwcp:  {line}\n")));
     report.extend(rsync_errors.lines().chain(errors.lines()).map(|line| format!("  stderr: {line}\n")));
-    println!("{report}");
+    let end = seed + 1;
+    println!("{report}  replay: DWCP_SEEDS={seed}..{end} cargo test -p dwcp-tests --test differential");
     false
 }
 
@@ -90,7 +91,8 @@ fn sync_does_what_rsync_does() {
     if Command::new("rsync").arg("--version").output().is_err() {
         return println!("skipped: rsync is not installed");
     }
-    let seeds = std::env::var("DWCP_SEEDS").map_or(QUICK_SEEDS, |text| {
+    let first: u64 = std::env::var("DWCP_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
+    let seeds = std::env::var("DWCP_SEEDS").map_or(first..first + SEEDS, |text| {
         let (first, end) = text.split_once("..").expect("DWCP_SEEDS is FIRST..END");
         first.parse().unwrap()..end.parse().unwrap()
     });

@@ -83,7 +83,7 @@ const OPTIONS: [(&str, Steps); 15] = [
     ("--image", |session| with_binaries(session, |session| session.step(IMAGE_STEP, container::image))),
     ("--package", |session| with_binaries(session, package_alone)),
     ("--machine", |session| with_binaries(session, machine)),
-    ("--campaigns", |session| with_binaries(session, campaigns)),
+    ("--campaigns", |session| with_binaries(session, |session| campaigns(session, &[]))),
     ("--mixed", |session| with_binaries(session, |session| session.step(MIXED_STEP, last_release::mixed))),
     ("--links", |session| session.step(LINKS_STEP, vm::long_links)),
 ];
@@ -97,7 +97,7 @@ enum Scope {
     Default,
     /// What CI runs.
     Full,
-    /// Every seed of the simulators.
+    /// New seeds, and ten times as many for the simulators.
     All,
 }
 
@@ -129,9 +129,9 @@ fn suite(session: &mut Session, scope: Scope) {
             (scope >= Scope::Full).then(|| threads.spawn(|| package::test(&suites, System::fastest())));
         session.step("tests", || {
             let (variables, suites) = match scope {
-                Scope::All => (Vec::new(), suites.clone()),
+                Scope::All => (seeds::exploring(), suites.clone()),
                 Scope::Quick | Scope::Default | Scope::Full => {
-                    (seeds::tenth(), suites::shortened(suites.clone()))
+                    (seeds::first_tenth(), suites::shortened(suites.clone()))
                 }
             };
             Runner::from_environment(variables)?.run(Queues::new(suites), &mut std::io::stdout())
@@ -169,11 +169,12 @@ fn set_up_and_build(session: &mut Session, scope: Scope) {
 
 /// Every check that the project has.
 fn all(session: &mut Session) {
+    seeds::print_replay();
     suite(session, Scope::All);
     // rustdoc analyses every library to find the few examples, which takes minutes.
     session.step("documentation tests", doc_tests);
     session.step(LOOM_STEP, static_checks::loom);
-    campaigns(session);
+    campaigns(session, &seeds::exploring());
     session.step(MIXED_STEP, last_release::mixed);
     machine(session);
     session.step(LINKS_STEP, vm::long_links);
@@ -183,6 +184,8 @@ fn all(session: &mut Session) {
     session.step("the feature hwloc", static_checks::hwloc);
     session.step("licences and sources of dependencies", dependencies::terms);
     session.step("security advisories of dependencies", dependencies::advisories);
+    // Long logs are often truncated to their tail, which lists the failures.
+    seeds::print_replay();
 }
 
 /// Clippy on all three workspaces.
@@ -212,12 +215,12 @@ fn interface(session: &mut Session) {
     session.step("TLS versions and cipher suites", api_conformance::tls);
 }
 
-fn campaigns(session: &mut Session) {
+fn campaigns(session: &mut Session, variables: &[(&str, String)]) {
     let run = |filter, rounds| {
         let mut cargo = build::workspace("test");
         cargo.args(["--test", "appliance", "--", filter, "--show-output"]);
         // A campaign prints nothing until it ends, so the watchdog for silent tests would kill a long one.
-        checked(cargo.env("DWCP_CAMPAIGN_ROUNDS", rounds))
+        checked(cargo.env("DWCP_CAMPAIGN_ROUNDS", rounds).envs(variables.iter().cloned()))
     };
     session.step("the watch campaign", || run("watch::campaign", "100"));
     session.step("the fleet campaign", || run("fleet::campaign", "30"));

@@ -1,56 +1,55 @@
-//! Chooses the seeds of an ordinary run: one tenth of those that `--all` runs. The commit selects the tenth, so that a
-//! run is repeatable and successive commits cover all seeds.
-use crate::shell;
+//! Selects the seeds of a run. Every seeded test has fixed seeds by default, and `.cargo/config.toml` fixes that of the
+//! property tests. An ordinary run only shortens the simulators, and `--all` explores new seeds.
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    sync::LazyLock,
+};
 
-/// The variables that select a simulator's seeds.
-struct Simulator {
-    count_variable: &'static str,
-    first_variable: &'static str,
-    /// A tenth of the simulator's default number of seeds.
-    count: u64,
-}
-
-const SIMULATORS: [Simulator; 4] = [
-    Simulator { count_variable: "DWCP_SIM_SEEDS", first_variable: "DWCP_SIM_FIRST", count: 100 },
-    Simulator { count_variable: "DWCP_TUNNEL_SEEDS", first_variable: "DWCP_TUNNEL_FIRST", count: 100 },
-    Simulator { count_variable: "DWCP_CONSENSUS_SEEDS", first_variable: "DWCP_CONSENSUS_FIRST", count: 25 },
-    Simulator { count_variable: "DWCP_CRDT_SEEDS", first_variable: "DWCP_CRDT_FIRST", count: 100 },
-];
-
-/// The environment that selects this commit's seeds. It is empty if the user has set a number of seeds.
-pub(super) fn tenth() -> Vec<(&'static str, String)> {
+/// The environment that limits the simulators to the first tenth of their seeds. It is empty if the user has set a
+/// number of seeds.
+pub(super) fn first_tenth() -> Vec<(&'static str, String)> {
     let is_seed_count = |name: &str| name.starts_with("DWCP_") && name.ends_with("SEEDS");
     if std::env::vars_os().any(|(name, _)| is_seed_count(&name.to_string_lossy())) {
         return Vec::new();
     }
-    let commit = shell::try_output(shell::command("git").args(["rev-parse", "HEAD"]));
-    variables(&commit.unwrap_or_default())
+    TENTHS.map(|(name, count)| (name, count.to_string())).into()
 }
 
-fn variables(commit: &str) -> Vec<(&'static str, String)> {
-    // A source archive has no commit, and runs the first tenth.
-    let number = commit.get(..8).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    let tenth = number.unwrap_or_default() % 10;
-    let mut variables = Vec::new();
-    for simulator in &SIMULATORS {
-        variables.push((simulator.count_variable, simulator.count.to_string()));
-        variables.push((simulator.first_variable, (tenth * simulator.count).to_string()));
-    }
-    variables
+/// The environment that gives the simulators, the differential test, the property tests and the campaigns new seeds.
+pub(super) fn exploring() -> Vec<(&'static str, String)> {
+    [FIRST_SEED, "PROPTEST_RNG_SEED", "DWCP_CAMPAIGN_SEED"].map(|name| (name, SEED.to_string())).into()
 }
+
+/// Prints the seed of [`exploring`], and how to use it again.
+pub(super) fn print_replay() {
+    let seed = *SEED;
+    println!("the seed of this run is {seed}");
+    println!("  replay the run:  {FIRST_SEED}={seed} cargo xtask test --all");
+    let assignments = Vec::from_iter(exploring().iter().map(|(name, value)| format!("{name}={value}")));
+    println!("  replay one test: {} cargo xtask test NAME", assignments.join(" "));
+}
+
+/// The user's seed, or a random one. A random seed has 32 bits, so that tests can add to it and scale it.
+static SEED: LazyLock<u64> = LazyLock::new(|| {
+    let chosen = std::env::var(FIRST_SEED).ok().and_then(|text| text.parse().ok());
+    chosen.unwrap_or_else(|| RandomState::new().hash_one(()) >> 32)
+});
+
+const FIRST_SEED: &str = "DWCP_FIRST_SEED";
+/// The variable that sets each simulator's number of seeds, and a tenth of its default.
+const TENTHS: [(&str, u64); 4] = [
+    ("DWCP_SIM_SEEDS", 100),
+    ("DWCP_TUNNEL_SEEDS", 100),
+    ("DWCP_CONSENSUS_SEEDS", 25),
+    ("DWCP_CRDT_SEEDS", 100),
+];
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
+    /// Without the variable, proptest takes its seed from the operating system.
     #[test]
-    fn commits_select_each_tenth_and_nothing_beyond() {
-        let first = |commit: &str| variables(commit).into_iter().find(|(name, _)| *name == "DWCP_SIM_FIRST");
-        let commits =
-            ["0000000aff", "0000000bff", "0000000cff", "00000012ff", "00000013ff", "00000014ff", ""];
-        assert_eq!(
-            commits.map(|commit| first(commit).unwrap().1),
-            ["0", "100", "200", "800", "900", "0", "0"]
-        );
+    fn tests_run_with_a_seed_for_proptest() {
+        let seed = std::env::var("PROPTEST_RNG_SEED").expect(".cargo/config.toml sets the variable");
+        assert!(seed.parse::<u64>().is_ok(), "{seed}");
     }
 }

@@ -1,6 +1,6 @@
 //! Deterministic simulation of replicas in virtual time.
 //!
-//! `DWCP_CONSENSUS_SEEDS` or `DWCP_SEEDS` sets the number of seeds (default 250), starting at `DWCP_CONSENSUS_FIRST`.
+//! `DWCP_CONSENSUS_SEEDS` or `DWCP_SEEDS` sets the number of seeds (default 250), starting at `DWCP_FIRST_SEED`.
 //! Expensive sweeps run a fraction of them. The value `endless` runs until interrupted, and prints progress every
 //! thousand seeds with `-- --nocapture`.
 //!

@@ -105,7 +105,7 @@ fn run_with_replay_check(sweep: Sweep, seed: u64) -> Summary {
 fn sweep(protocol: Sweep) {
     let seeds = protocol.seeds();
     // The first seed is scaled like the number of seeds, so that consecutive ranges leave no gaps.
-    let first = number("DWCP_CONSENSUS_FIRST", 0).saturating_mul(protocol.share()) / SEEDS;
+    let first = number("DWCP_FIRST_SEED", 0).saturating_mul(protocol.share()) / SEEDS;
     let mut failed = Vec::new();
     let mut total = Summary::default();
     for seed in first..first.saturating_add(seeds) {

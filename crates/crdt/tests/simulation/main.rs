@@ -1,6 +1,6 @@
 //! Deterministic simulation of replicas in virtual time. A failing seed prints the command that replays it.
 //!
-//! `DWCP_CRDT_SEEDS` or `DWCP_SEEDS` sets the number of seeds, starting at `DWCP_CRDT_FIRST`.
+//! `DWCP_CRDT_SEEDS` or `DWCP_SEEDS` sets the number of seeds, starting at `DWCP_FIRST_SEED`.
 mod hostile;
 mod mutants;
 mod oracle;
@@ -26,7 +26,7 @@ fn run(seed: u64, mutation: Option<Mutation>) -> Summary {
 #[test]
 fn replicas_converge_under_faults() {
     let seeds = number("DWCP_CRDT_SEEDS", number("DWCP_SEEDS", 1000));
-    let first = number("DWCP_CRDT_FIRST", 0);
+    let first = number("DWCP_FIRST_SEED", 0);
     let mut failed = Vec::new();
     let mut total = Summary::default();
     for seed in first..first + seeds {

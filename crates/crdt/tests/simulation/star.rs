@@ -145,7 +145,8 @@ fn the_traffic_of_an_idle_spoke_does_not_depend_on_the_size_of_the_cluster() {
 
 #[test]
 fn rows_converge_despite_losses_restarts_moves_and_new_roles() {
-    for seed in 0..number("DWCP_SEEDS", 200) {
+    let first = number("DWCP_FIRST_SEED", 0);
+    for seed in first..first + number("DWCP_SEEDS", 200) {
         let mut cluster = Cluster::new(7, seed);
         cluster.loss_percent = 20;
         for _ in 0..40 {

@@ -126,10 +126,10 @@ fn windows_grow_if_the_reader_keeps_up() {
     assert!(ended.held_max > 256 * 1024, "{}: the window never grew", ended.held_max);
 }
 
-/// The seeds of a test that runs a `divisor`th as many as the others. `DWCP_TUNNEL_FIRST` is the number to skip.
+/// The seeds of a test that runs a `divisor`th as many as the others. `DWCP_FIRST_SEED` is the number to skip.
 fn selected(divisor: u64) -> std::ops::RangeInclusive<u64> {
     let skipped =
-        std::env::var("DWCP_TUNNEL_FIRST").ok().and_then(|text| text.parse().ok()).unwrap_or(0) / divisor;
+        std::env::var("DWCP_FIRST_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(0) / divisor;
     skipped + 1..=skipped + seeds().div_ceil(divisor)
 }
 

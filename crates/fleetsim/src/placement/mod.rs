@@ -100,11 +100,12 @@ mod tests {
         assert!(rate >= 0.99, "{rate}");
     }
 
-    /// `DWCP_PLACEMENT_SEEDS` raises the number of runs.
+    /// `DWCP_PLACEMENT_SEEDS` raises the number of runs, and `DWCP_FIRST_SEED` sets the first seed.
     #[test]
     fn faults_break_no_invariant() {
         let seeds = std::env::var("DWCP_PLACEMENT_SEEDS").map_or(4, |count| count.parse().unwrap());
-        for seed in 0..seeds {
+        let first: u64 = std::env::var("DWCP_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
+        for seed in first..first + seeds {
             let safety = faults(seed);
             assert_eq!(safety, Safety { deletions: safety.deletions, ..Safety::default() }, "seed {seed}");
             assert!(safety.deletions >= 5, "seed {seed}: {safety:?}");

@@ -4,10 +4,9 @@ use dwcp_learn::allocator::{
     Deadline, FEATURES, Forecast, Job, LinkCapacity, Path, Priority, Queue, Weights,
 };
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 pub(crate) fn config() -> ProptestConfig {
-    ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() }
+    ProptestConfig { failure_persistence: None, ..ProptestConfig::default() }
 }
 
 pub(crate) fn queue(uplink: f64, paths: &[f64], jobs: Vec<Job>) -> Queue {

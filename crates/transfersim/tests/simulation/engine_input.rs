@@ -377,14 +377,14 @@ fn random_number(rng: &mut Rng) -> u64 {
 #[test]
 fn engine_survives_arbitrary_peer_input() {
     let seeds = std::env::var("DWCP_INPUT_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(150);
-    let first = std::env::var("DWCP_INPUT_SEED").ok().and_then(|text| text.parse().ok());
-    for seed in first.map_or(0..seeds, |seed| seed..seed + 1) {
+    let first: u64 = std::env::var("DWCP_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
+    for seed in first..first + seeds {
         let survived = std::panic::catch_unwind(|| {
             let mut node = Node::new(seed);
             (0..3000).for_each(|_| node.step());
             node.shut_down();
         });
-        let line = "cargo test -p dwcp-transfersim anything_from_a_peer -- --nocapture";
-        assert!(survived.is_ok(), "DWCP_INPUT_SEED={seed} {line}");
+        let line = "cargo test -p dwcp-transfersim arbitrary_peer_input -- --nocapture";
+        assert!(survived.is_ok(), "DWCP_FIRST_SEED={seed} DWCP_INPUT_SEEDS=1 {line}");
     }
 }

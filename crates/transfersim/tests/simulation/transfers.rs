@@ -5,7 +5,7 @@ use std::thread;
 
 use dwcp_transfersim as sim;
 
-/// The default number of seeds. `DWCP_SIM_SEEDS` overrides it, and `DWCP_SIM_FIRST` sets the first seed.
+/// The default number of seeds. `DWCP_SIM_SEEDS` overrides it, and `DWCP_FIRST_SEED` sets the first seed.
 const SEEDS: u64 = 1000;
 
 /// The combined results of several seeds.
@@ -53,7 +53,7 @@ fn every_seed_keeps_the_invariants() {
     let number = |name: &str, default_value: u64| {
         std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default_value)
     };
-    let (first, seeds) = (number("DWCP_SIM_FIRST", 0), number("DWCP_SIM_SEEDS", SEEDS));
+    let (first, seeds) = (number("DWCP_FIRST_SEED", 0), number("DWCP_SIM_SEEDS", SEEDS));
     let next = AtomicU64::new(first);
     let some = || {
         let mut total = Total::default();
