@@ -1,11 +1,12 @@
 //! Remote access: TLS 1.3, API keys, roles, rate limits and the audit log.
 use dwcp_api::client::{Client, ClientError, Endpoint, Https, Login, Trust};
 use dwcp_sys::identity::Fingerprint;
+use dwcp_testkit::{TIMEOUT, until};
 use rustls::pki_types::CertificateDer;
 use serde_json::Value;
 
 use crate::support::https::{Authority, certify, request, secure};
-use crate::support::{Control, DEADLINE, Site, TRANSFER, wait_for};
+use crate::support::{Control, Site, TRANSFER};
 
 const KEYS: &str = "/api/v1/auth/keys";
 
@@ -131,7 +132,7 @@ fn client_rejects_untrusted_certificates() {
     let authority = control.tls_address.as_ref().unwrap().replace("127.0.0.1", "localhost");
     let status = |trust: Option<Trust>, login: Option<Login>| {
         let https = Https { authority: authority.clone(), trust, login };
-        let client = Client::new(Endpoint::Https(Box::new(https)), DEADLINE);
+        let client = Client::new(Endpoint::Https(Box::new(https)), TIMEOUT);
         runtime.block_on(client.status())
     };
     let login = || Some(Login::Bearer(text.clone()));
@@ -190,7 +191,7 @@ fn valid_certificate_is_reloaded_and_invalid_one_is_ignored() {
             .contains("\ndwcp_tls_certificate_expiry_timestamp_seconds{cert=\"server\"} ")
     );
     std::fs::write(site.path("server.crt"), "no certificate").unwrap();
-    wait_for("the wrong certificate to be noticed", || {
+    until("the wrong certificate to be noticed", || {
         let errors = control.get("/health?verbose=true").json();
         let found =
             errors["recent_errors"].as_array()?.iter().any(|error: &Value| error["type"] == "certificate");
@@ -198,7 +199,7 @@ fn valid_certificate_is_reloaded_and_invalid_one_is_ignored() {
     });
     assert!(is_served(&first));
     let second = certify(&site);
-    wait_for("the new certificate", || is_served(&second).then_some(()));
+    until("the new certificate", || is_served(&second).then_some(()));
     assert!(!is_served(&first));
 }
 
@@ -216,7 +217,7 @@ fn invalid_certificate_is_reported_and_does_not_block_startup() {
     assert!(document["recent_errors"].as_array().unwrap().iter().any(is_it), "{document}");
     assert_eq!(control.submit(), 1, "the socket still accepts transfers");
     let trusted = certify(&site);
-    let address = wait_for("HTTPS", || {
+    let address = until("HTTPS", || {
         let log = control.get("/api/v1/dwcp/logs?component=http").json();
         let line = log["lines"].as_array()?.iter().find(|line| line["message"] == "HTTPS listening")?;
         line["fields"]["address"].as_str().map(str::to_owned)

@@ -3,7 +3,9 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::process::{Output, Stdio};
 
-use crate::support::{Control, Site, wait_for};
+use dwcp_testkit::until;
+
+use crate::support::{Control, Site};
 
 const BACKUP: &str = "/api/v1/dwcp/backup";
 const DRAIN: &str = "/api/v1/dwcp/drain";
@@ -110,7 +112,7 @@ fn restore(site: &Site, copy: &[u8], midway: impl FnOnce()) -> String {
     .unwrap();
     let (first, rest) = copy.split_at(length / 2);
     stream.write_all(first).unwrap();
-    wait_for("the upload to start", || {
+    until("the upload to start", || {
         let mut files = std::fs::read_dir(site.path("state")).unwrap().flatten();
         files.any(|file| file.file_name().to_string_lossy().contains("db.aside")).then_some(())
     });

@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Attached, IPC_VERSION};
+use dwcp_testkit::{TIMEOUT, until};
 
 use crate::support;
+use crate::support::Site;
 use crate::support::dataplane::FakeDataplane;
-use crate::support::{DEADLINE, Site, wait_for};
 
 /// A complete response to `Attach`, but without its file descriptors.
 fn attached(workers: u16) -> Vec<u8> {
@@ -26,12 +27,12 @@ fn accept(listener: &UnixListener) -> UnixStream {
         match listener.accept() {
             Ok((mut stream, _)) => {
                 stream.set_nonblocking(false).unwrap();
-                stream.set_read_timeout(Some(DEADLINE)).unwrap();
+                stream.set_read_timeout(Some(TIMEOUT)).unwrap();
                 let mut request = [0; 64];
                 assert!(stream.read(&mut request).unwrap() > 0, "control asked nothing");
                 return stream;
             }
-            Err(_) if begin.elapsed() < DEADLINE => std::thread::park_timeout(Duration::from_millis(5)),
+            Err(_) if begin.elapsed() < TIMEOUT => std::thread::park_timeout(Duration::from_millis(5)),
             Err(error) => panic!("control does not try again: {error}"),
         }
     }
@@ -72,7 +73,7 @@ fn invalid_dataplane_is_reported_and_the_real_one_attached() {
     drop((silent, listener));
     std::fs::remove_file(&socket).unwrap();
     let mut dataplane = FakeDataplane::start(socket, 77, 1);
-    wait_for("the real one", || {
+    until("the real one", || {
         (control.get("/api/v1/dwcp/status").json()["dataplane"]["connected"] == true).then_some(())
     });
     let received = dataplane.next();

@@ -1,6 +1,8 @@
 //! The baselines API: the dataplane's multi-part response is reassembled, and nothing is deleted by accident.
+use dwcp_testkit::until;
+
 use crate::support::dataplane::FakeDataplane;
-use crate::support::{Control, Response, Site, wait_for};
+use crate::support::{Control, Response, Site};
 
 const BASELINES: &str = "/api/v1/dwcp/hde/baselines";
 
@@ -11,7 +13,7 @@ fn request(control: &Control, dataplane: &mut FakeDataplane, method: &str, query
         let requester = scope.spawn(|| {
             let request =
                 || Some(control.request(method, &path, "")).filter(|response| response.status == 200);
-            wait_for("the dataplane's list", request)
+            until("the dataplane's list", request)
         });
         while !requester.is_finished() {
             dataplane.answer_some();

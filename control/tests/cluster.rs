@@ -5,12 +5,12 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use dwcp_testkit::{TIMEOUT, until};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::support;
 use crate::support::nodes::{GROUP, MEMBERS, Node, cluster};
-use crate::support::{DEADLINE, wait_for};
 
 #[test]
 fn standalone_node_reports_no_cluster_and_rejects_bad_joins() {
@@ -60,28 +60,28 @@ fn four_nodes_make_progress_while_one_restarts() {
         let sender = (victim + 1) % 4;
         let begin = Instant::now();
         let key = format!("while/{victim}/gone");
-        wait_for("a decision without one of four", || nodes[sender].put(&key, "yes"));
+        until("a decision without one of four", || nodes[sender].put(&key, "yes"));
         println!("decided {:?} after member {victim} was killed", begin.elapsed());
         for count in 0..10 {
             nodes[sender].put(&format!("while/{victim}/{count}"), "more").expect("decided");
         }
         nodes[victim].start();
-        let back = wait_for("the member to be back", || nodes[victim].value(&key));
+        let back = until("the member to be back", || nodes[victim].value(&key));
         assert_eq!(back, "yes");
     }
     // A member that is connected but silent, as behind a failed link.
     nodes[2].control().signal(Signal::SIGSTOP);
-    wait_for("a decision past a silent member", || nodes[0].put("while/silent", "yes"));
+    until("a decision past a silent member", || nodes[0].put("while/silent", "yes"));
     nodes[2].control().signal(Signal::SIGCONT);
-    assert_eq!(wait_for("the silent member", || nodes[2].value("while/silent")), "yes");
+    assert_eq!(until("the silent member", || nodes[2].value("while/silent")), "yes");
     // Acknowledged writes survive a crash of all members.
     let last = nodes[2].put("plan/b", "kept").expect("decided");
     nodes.iter_mut().for_each(Node::kill);
     nodes.iter_mut().for_each(Node::start);
-    let value = wait_for("the cluster after a power failure", || nodes[1].value("plan/b"));
+    let value = until("the cluster after a power failure", || nodes[1].value("plan/b"));
     assert_eq!(value, "kept");
     let position = || nodes[1].consensus()["position"].as_u64().filter(|position| *position >= last);
-    wait_for("the position to be shown", position);
+    until("the position to be shown", position);
 }
 
 /// A member's records are not overwritten while another process holds its port.
@@ -96,7 +96,7 @@ fn member_keeps_its_records_while_its_port_is_in_use() {
     nodes[0].start();
     let consensus =
         || nodes[0].request("GET", "/health", &Value::Null).1["components"]["acp_consensus"].clone();
-    let component = wait_for("health to report it", || {
+    let component = until("health to report it", || {
         Some(consensus()).filter(|consensus| consensus["status"] == "degraded")
     });
     assert!(component["detail"].as_str().unwrap().contains(address), "{component}");
@@ -109,7 +109,7 @@ fn member_keeps_its_records_while_its_port_is_in_use() {
         assert!(problem["detail"].as_str().unwrap().contains("do not delete its records in"), "{problem}");
     }
     drop(thief);
-    let after = wait_for("the member to start", || {
+    let after = until("the member to start", || {
         let (status, members) = nodes[0].request("GET", MEMBERS, &Value::Null);
         (status == 200).then_some(members)
     });
@@ -134,7 +134,7 @@ fn member_with_stale_records_catches_up() {
     nodes[3].kill();
     copy("", ".old");
     nodes[3].start();
-    wait_for("its own write", || nodes[3].put("since/then", "kept"));
+    until("its own write", || nodes[3].put("since/then", "kept"));
     nodes[3].kill();
     copy(".old", "");
     nodes[3].start();
@@ -142,7 +142,7 @@ fn member_with_stale_records_catches_up() {
     // Read only once per iteration. The member catches up through the decisions that the others make between reads.
     let known = || nodes[3].request("GET", "/api/v1/dwcp/cluster/values/since/then", &Value::Null).1;
     while known()["value"] != "kept" {
-        assert!(begin.elapsed() < DEADLINE, "{}", nodes[3].consensus());
+        assert!(begin.elapsed() < TIMEOUT, "{}", nodes[3].consensus());
         nodes[0].put("meanwhile", "decided").expect("three of four are enough");
     }
     println!("back after {:?}", begin.elapsed());
@@ -153,7 +153,7 @@ fn member_with_stale_records_catches_up() {
 fn member_without_a_quorum_can_force_leave_and_init_again() {
     let mut nodes = cluster(2);
     nodes[1].kill();
-    wait_for("the loss to be noticed", || (nodes[0].consensus()["reached"] == 0).then_some(()));
+    until("the loss to be noticed", || (nodes[0].consensus()["reached"] == 0).then_some(()));
     // A client that sets a wait time is told within it which members are unreachable.
     let headers = ["host: localhost", "prefer: wait=1"];
     let put = r#"{"value": "1"}"#;
@@ -239,7 +239,7 @@ fn member_that_lost_its_records_is_not_dialled_until_it_rejoins() {
         drop(std::fs::remove_file(nodes[2].site.path("state").join(file)));
     }
     nodes[2].start();
-    wait_for("the member to be back", || {
+    until("the member to be back", || {
         let mut request = nodes[1].join_token();
         request["address"] = json!("127.0.0.1:1");
         let (status, response) = nodes[2].request("POST", MEMBERS, &request);
@@ -266,7 +266,7 @@ fn node_joins_a_cluster_with_a_large_state() {
     let joiner = Node::new(2);
     let (status, response) = joiner.request("POST", MEMBERS, &nodes[0].join_token());
     assert_eq!(status, 201, "{response}");
-    assert_eq!(wait_for("the newcomer to know it", || joiner.value("much/7/149")), long);
+    assert_eq!(until("the newcomer to know it", || joiner.value("much/7/149")), long);
 }
 
 #[test]
@@ -284,7 +284,7 @@ fn values_survive_protocol_changes_and_a_removal() {
             assert_eq!(status, 200, "{response}");
         }
         for node in &nodes {
-            wait_for("the epoch everywhere", || (node.epoch() >= epoch).then_some(()));
+            until("the epoch everywhere", || (node.epoch() >= epoch).then_some(()));
             assert_eq!(node.consensus()["algorithm"], algorithm);
         }
         nodes[0].put(algorithm, "stored").expect("decided");
@@ -296,8 +296,8 @@ fn values_survive_protocol_changes_and_a_removal() {
     let (status, response) = nodes[2].request("DELETE", MEMBERS, &Value::Null);
     assert_eq!(status, 200, "{response}");
     assert_eq!(nodes[2].request("GET", MEMBERS, &Value::Null).0, 404, "it is alone again");
-    wait_for("the others to continue", || nodes[3].put("after", "three"));
-    wait_for("three members", || {
+    until("the others to continue", || nodes[3].put("after", "three"));
+    until("three members", || {
         let (_, list) = nodes[0].request("GET", MEMBERS, &Value::Null);
         (list["members"].as_array()?.len() == 3).then_some(())
     });
@@ -384,7 +384,7 @@ fn gossip_works_without_a_quorum() {
     nodes[2].kill();
     nodes[0].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "stale"), ("node-3", "stale")]);
     let health = || nodes[0].request("GET", "/health", &Value::Null).1["components"]["ass_sync"].clone();
-    wait_for("health to report it", || (health()["status"] == "degraded").then_some(()));
+    until("health to report it", || (health()["status"] == "degraded").then_some(()));
     nodes[1].control().signal(Signal::SIGCONT);
     let begin = Instant::now();
     nodes[0].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "stale")]);
@@ -393,7 +393,7 @@ fn gossip_works_without_a_quorum() {
     nodes[1].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "stale")]);
     nodes[2].start();
     nodes.iter().for_each(|node| node.wait_for_freshness(&all));
-    wait_for("health to be back", || {
+    until("health to be back", || {
         (nodes[0].request("GET", "/health", &Value::Null).1["components"]["ass_sync"]["status"] == "healthy")
             .then_some(())
     });
@@ -408,7 +408,7 @@ fn byzantine_member_does_not_stop_consensus() {
             // The others approve automatically, possibly after this request returns.
             let status = nodes[0].request("PUT", GROUP, &json!({ "algorithm": algorithm })).0;
             assert!([200, 409].contains(&status), "{status}");
-            nodes.iter().for_each(|node| wait_for("the epoch", || (node.epoch() >= 4).then_some(())));
+            nodes.iter().for_each(|node| until("the epoch", || (node.epoch() >= 4).then_some(())));
         }
         nodes[1].put("before", "all").expect("decided");
         // The view determines the leader.
@@ -425,13 +425,13 @@ fn byzantine_member_does_not_stop_consensus() {
             for round in 0..30 {
                 let (key, value) = (format!("despite/{round}"), round.to_string());
                 let sender = honest[round % 3];
-                wait_for("a decision despite the Byzantine member", || sender.put(&key, &value));
+                until("a decision despite the Byzantine member", || sender.put(&key, &value));
                 let reader = honest[(round + 1) % 3];
-                let read = wait_for("an answer despite the Byzantine member", || reader.value(&key));
+                let read = until("an answer despite the Byzantine member", || reader.value(&key));
                 assert_eq!(read, value, "{algorithm}: two members, two answers");
             }
             // The Byzantine member may not have sent anything yet.
-            wait_for("an invalid message to be refused", || {
+            until("an invalid message to be refused", || {
                 let received = nodes[(byzantine + 1) % 4].consensus();
                 (received["messages"]["refused"].as_u64() > Some(0)).then_some(())
             });
@@ -464,7 +464,7 @@ fn malformed_messages_do_not_stop_the_cluster() {
         let (_, state) = nodes[0].request("GET", "/api/v1/dwcp/cluster/state", &Value::Null);
         state["exchange"]["refused"].as_u64().filter(|refused| *refused > 0)
     };
-    println!("{} refused", wait_for("garbage to be refused", refused));
+    println!("{} refused", until("garbage to be refused", refused));
     nodes[0].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "stale")]);
     nodes[1].put("through/garbage", "yes").expect("decided");
     drop(byzantine);

@@ -1,14 +1,14 @@
 //! Cluster-wide changes: a single member cannot make one, even if it is compromised, but operators can.
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dwcp_consensus::ByzantineBehaviour;
+use dwcp_testkit::until;
 use serde_json::{Value, json};
 
 use crate::support;
 use crate::support::nodes::{GROUP, MEMBERS, Node, cluster, unite};
-use crate::support::wait_for;
 
 fn members(node: &Node) -> usize {
     node.request("GET", MEMBERS, &Value::Null).1["members"].as_array().map_or(0, Vec::len)
@@ -33,7 +33,7 @@ fn one_member_cannot_change_the_cluster_alone() {
         // By then it has submitted each proposal several times.
         let received =
             || nodes[0].value(support::byzantine::TRACE)?.parse::<u32>().ok().filter(|count| *count > 35);
-        wait_for("the Byzantine member's commands", received);
+        until("the Byzantine member's commands", received);
         for node in &nodes[..3] {
             assert_eq!(members(node), 4, "it had a member removed");
             let consensus = node.consensus();
@@ -51,15 +51,15 @@ fn one_member_cannot_change_the_cluster_alone() {
         let is_gone = response["members"].as_array().is_some_and(|members| members.len() == 3);
         assert_eq!(is_gone, status == 200, "{response}");
     }
-    wait_for("the member to go", || (members(&nodes[2]) == 3).then_some(()));
+    until("the member to go", || (members(&nodes[2]) == 3).then_some(()));
     // The removed member was down, and learns of its removal when it reconnects.
     nodes[3].start();
-    wait_for("it to know", || {
+    until("it to know", || {
         let health = nodes[3].request("GET", "/health", &Value::Null).1;
         let detail = health["components"]["acp_consensus"]["detail"].as_str().unwrap_or_default().to_owned();
         detail.contains("was removed from the cluster").then_some(())
     });
-    wait_for("commands to report it", || {
+    until("commands to report it", || {
         let (headers, put) = (["host: localhost", "prefer: wait=1"], r#"{"value": "1"}"#);
         let path = "/api/v1/dwcp/cluster/values/late";
         let response = nodes[3].control().request_tcp("PUT", path, &headers, put).json();
@@ -69,7 +69,7 @@ fn one_member_cannot_change_the_cluster_alone() {
         is_reported.then_some(())
     });
     // The removed member reconnects periodically. During each attempt it does not know that it was removed, so retry.
-    wait_for("it to be alone", || (nodes[3].request("DELETE", MEMBERS, &Value::Null).0 == 200).then_some(()));
+    until("it to be alone", || (nodes[3].request("DELETE", MEMBERS, &Value::Null).0 == 200).then_some(()));
     assert_eq!(nodes[3].request("GET", MEMBERS, &Value::Null).0, 404);
 }
 
@@ -91,7 +91,7 @@ fn cluster_settings_need_two_of_four_approvals() {
     assert_eq!(status, 200, "{response}");
     let is_used = |node: &Node| setting(node, "transport.max_streams") == (json!(300), json!("cluster"));
     for node in &nodes {
-        wait_for("the setting everywhere", || is_used(node).then_some(()));
+        until("the setting everywhere", || is_used(node).then_some(()));
     }
     // A restarted node applies the cached setting before it reaches any member.
     nodes[3].kill();
@@ -104,7 +104,7 @@ fn cluster_settings_need_two_of_four_approvals() {
         assert_eq!(nodes[member].request("PUT", percent, &json!({ "value": "25" })).0, expected);
     }
     let shown = |node: &Node| node.request("GET", "/api/v1/dwcp/status", &Value::Null).1;
-    wait_for("the percentage", || (shown(&nodes[1])["rollout_percentage"] == 25).then_some(()));
+    until("the percentage", || (shown(&nodes[1])["rollout_percentage"] == 25).then_some(()));
 }
 
 /// Datacenter mode assumes crash faults only, so the policy chooses Raft after a few samples.
@@ -115,12 +115,9 @@ fn adaptive_policy_switches_the_protocol() {
     unite(&nodes);
     nodes[0].put("before", "pbft").expect("decided");
     let begin = Instant::now();
-    while nodes[3].consensus()["algorithm"] != "raft" {
-        assert!(begin.elapsed() < Duration::from_secs(120), "{}", nodes[3].consensus());
-        std::thread::park_timeout(Duration::from_millis(200));
-    }
+    until("the protocol is Raft", || nodes[3].consensus()["algorithm"] == "raft");
     println!("changed after {:?}", begin.elapsed());
-    assert_eq!(wait_for("the next epoch", || nodes[3].value("before")), "pbft");
+    assert_eq!(until("the next epoch", || nodes[3].value("before")), "pbft");
     // In this mode the others approve automatically.
     assert_eq!(nodes[1].request("PUT", GROUP, &json!({ "algorithm": "bullshark" })).0, 200);
 }
@@ -141,20 +138,20 @@ fn member_with_a_full_disk_stops_until_space_is_freed() {
         let health = nodes[3].request("GET", "/health", &Value::Null).1;
         health["components"]["acp_consensus"]["status"].as_str().unwrap_or_default().to_owned()
     };
-    let detail = wait_for("the member to notice", || {
-        wait_for("the others to continue", || nodes[0].put("more", &long));
+    let detail = until("the member to notice", || {
+        until("the others to continue", || nodes[0].put("more", &long));
         nodes[3].consensus()["trouble"].as_str().map(str::to_owned)
     });
     assert!(detail.contains("Free disk space"), "{detail}");
-    wait_for("health to report it", || (health() == "degraded").then_some(()));
+    until("health to report it", || (health() == "degraded").then_some(()));
     assert_eq!(nodes[3].consensus()["deciding"], false);
     nodes[0].put("without", "the fourth").expect("decided");
 
     std::fs::remove_file(&filler).unwrap();
     drop(file);
-    assert_eq!(wait_for("the member to be back", || nodes[3].value("without")), "the fourth");
-    wait_for("health to be back", || (health() == "healthy").then_some(()));
+    assert_eq!(until("the member to be back", || nodes[3].value("without")), "the fourth");
+    until("health to be back", || (health() == "healthy").then_some(()));
     // Its vote counts again: with another member down, the quorum needs it.
     nodes[2].kill();
-    wait_for("a decision with it", || nodes[0].put("with", "the fourth"));
+    until("a decision with it", || nodes[0].put("with", "the fourth"));
 }

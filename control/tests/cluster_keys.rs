@@ -1,14 +1,14 @@
 //! A key of a replicated value reaches the daemon unchanged, whatever characters it has.
 use dwcp_api::ClusterPut;
 use dwcp_api::client::{Client, Endpoint};
+use dwcp_testkit::TIMEOUT;
 
 use crate::support;
-use crate::support::DEADLINE;
 
 #[test]
 fn keys_are_not_normalised_or_confused() {
     let nodes = support::nodes::cluster(1);
-    let client = Client::new(Endpoint::Tcp(nodes[0].control().address.clone()), DEADLINE);
+    let client = Client::new(Endpoint::Tcp(nodes[0].control().address.clone()), TIMEOUT);
     let put = |value: &str| ClusterPut { value: value.into(), expected_version: None };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {

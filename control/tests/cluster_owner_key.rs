@@ -1,8 +1,8 @@
 //! In a cluster with an owner key, a member without that key can leave, but cannot take another member's rights.
+use dwcp_testkit::until;
 use serde_json::{Value, json};
 
 use crate::support::nodes::{MEMBERS, Node, cluster};
-use crate::support::wait_for;
 
 const ROSTER: &str = "/api/v1/dwcp/cluster/roster";
 
@@ -36,7 +36,7 @@ fn one_member_of_three_cannot_take_the_name_or_the_settings_of_another() {
     let mut request = nodes[0].join_token();
     request["region"] = json!("here");
     assert_eq!(outsider.request("POST", MEMBERS, &request).0, 201);
-    let entry = wait_for("the new member", || {
+    let entry = until("the new member", || {
         let roster = nodes[0].request("GET", ROSTER, &Value::Null).1;
         roster["members"].as_array()?.iter().find(|member| member["name"] == "node-4").cloned()
     });

@@ -2,11 +2,12 @@
 use std::sync::atomic::Ordering;
 
 use dwcp_abi::ipc::{Event, LogLevel, PathDecision, PathLimit, TunnelPeerStats};
+use dwcp_testkit::until;
 use serde_json::Value;
 
 use crate::support;
+use crate::support::Site;
 use crate::support::dataplane::{FakeDataplane, Received};
-use crate::support::{Site, wait_for};
 
 const CONFIG: &str = "/api/v1/dwcp/config";
 
@@ -108,7 +109,7 @@ fn startup_settings_apply_only_when_the_dataplane_restarts() {
 
     // This control started with the new value, but the dataplane did not.
     let control = site.start();
-    wait_for("the dataplane to be known again", || {
+    until("the dataplane to be known again", || {
         (control.get(CONFIG).json()["restart_required"] == waiting).then_some(())
     });
     let back =
@@ -128,7 +129,7 @@ fn log_level_reaches_the_dataplane_immediately() {
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
     let wait_for_level = |level: LogLevel| {
-        wait_for("a plan", || (*dataplane.log_level.lock().unwrap() == Some(level)).then_some(()));
+        until("a plan", || (*dataplane.log_level.lock().unwrap() == Some(level)).then_some(()));
     };
     wait_for_level(LogLevel::Info);
     assert_eq!(control.request("PATCH", CONFIG, r#"{"monitoring.log_level": "debug"}"#).status, 200);
@@ -220,7 +221,7 @@ fn invalid_files_fall_back_to_the_last_good_configuration() {
     let site = Site::new();
     site.configure("mode: internet\n");
     let mut control = site.start();
-    wait_for("the node to run by it", || site.path("state/last-good.yaml").exists().then_some(()));
+    until("the node to run by it", || site.path("state/last-good.yaml").exists().then_some(()));
     control.kill();
     drop(control);
     site.configure("mode: datacenter\ntransport: {max_strems: 300}\n");
@@ -243,7 +244,7 @@ fn invalid_files_fall_back_to_the_last_good_configuration() {
     site.configure("mode: datacenter\n");
     assert_eq!(control.request("POST", "/api/v1/dwcp/config/reload", "").status, 200);
     assert_eq!(control.get("/api/v1/dwcp/mode").json()["mode"], "datacenter");
-    wait_for("health to forget it", || {
+    until("health to forget it", || {
         let health = control.get("/health?verbose=true").json();
         let is_part = |part: &Value| part["name"] == "configuration";
         (!health["parts"].as_array()?.iter().any(is_part)).then_some(())
@@ -277,7 +278,7 @@ fn drain_refuses_transfers_until_it_ends() {
     let ready = control.get("/ready");
     assert!(ready.status == 503 && ready.text().contains("draining"), "{}", ready.text());
     dataplane.finish(id, 1, dwcp_abi::ipc::Outcome::Done);
-    wait_for("drained", || (control.get("/api/v1/dwcp/drain").json()["drained"] == true).then_some(()));
+    until("drained", || (control.get("/api/v1/dwcp/drain").json()["drained"] == true).then_some(()));
     assert_eq!(control.get("/api/v1/dwcp/status").json()["drained"], true);
     // A drain also waits for peers' transfers and connections, which a stop would cut off too.
     let connections = TunnelPeerStats {
@@ -294,7 +295,7 @@ fn drain_refuses_transfers_until_it_ends() {
     };
     dataplane.emit(0, &Event::TunnelPeer(connections));
     dataplane.jobs_of_peers.store(2, Ordering::Relaxed);
-    wait_for("what peers do", || {
+    until("what peers do", || {
         let status = control.get("/api/v1/dwcp/drain").json();
         let others = (status["peer_transfers"].as_u64(), status["connections"].as_u64());
         let is_reported = others == (Some(2), Some(3)) && status["peers"][0] == "paris";
@@ -316,9 +317,9 @@ fn drain_survives_a_crash_and_ends_with_a_clean_stop() {
     let mut control = site.start();
     assert_eq!(control.get("/api/v1/dwcp/drain").json()["draining"], true);
     assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris", "admission closed"]);
-    wait_for("the reason", || control.get("/ready").text().contains("draining").then_some(()));
+    until("the reason", || control.get("/ready").text().contains("draining").then_some(()));
     control.signal(nix::sys::signal::Signal::SIGTERM);
-    assert!(control.child.wait().unwrap().success());
+    assert!(control.child.exit_status().unwrap().success());
     drop(control);
     let control = site.start();
     assert_eq!(control.get("/api/v1/dwcp/drain").json()["draining"], false);
@@ -372,7 +373,7 @@ fn path_decisions_are_events_with_a_reason() {
         dataplane.emit(0, &Event::Decision(decision));
     }
     let events_of = |component: &str, count| {
-        wait_for("its events", || {
+        until("its events", || {
             let list = control.get(&format!("/api/v1/dwcp/events?component={component}")).json();
             let events = list["events"].as_array().unwrap().clone();
             Some(events).filter(|events| events.len() >= count)

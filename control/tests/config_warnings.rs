@@ -1,4 +1,5 @@
 //! Warnings about settings without effect, and the handling of values that could prevent control from starting.
+use dwcp_testkit::until;
 use serde_json::{Value, json};
 
 use crate::support;
@@ -111,9 +112,7 @@ fn a_password_in_an_existing_audit_record_is_masked() {
     let site = Site::new();
     let mut control = site.start();
     set(&control, &json!({"mode": "internet"}));
-    support::wait_for("the record", || {
-        control.get("/api/v1/dwcp/audit").text().contains("internet").then_some(())
-    });
+    until("the record", || control.get("/api/v1/dwcp/audit").text().contains("internet").then_some(()));
     control.kill();
     let database = rusqlite::Connection::open(site.path("state/control.db")).unwrap();
     database

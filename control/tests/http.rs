@@ -7,11 +7,12 @@ use std::process::Stdio;
 
 use dwcp_abi::ipc::{Outcome, TUNNEL_TARGET_DSCP};
 use dwcp_abi::shm::{NodeCounter, NodeStats};
+use dwcp_testkit::until;
 use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::support;
 use crate::support::dataplane::{FakeDataplane, Received};
-use crate::support::{Site, TRANSFER, wait_for};
+use crate::support::{Site, TRANSFER};
 
 const TRANSFERS: &str = "/api/v1/dwcp/transfers";
 
@@ -184,7 +185,7 @@ fn health_response_has_a_fixed_length() {
     assert_eq!(length % 512, 0);
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 2);
     let until = |what: &str, wanted: &dyn Fn(&serde_json::Value) -> bool| {
-        wait_for(what, || {
+        until(what, || {
             let response = control.get("/health");
             assert_eq!(response.body.len(), length);
             Some(response.json()).filter(wanted)
@@ -217,10 +218,10 @@ fn dataplane_exit_is_detected_immediately() {
     let control = site.start();
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 2);
     let status = || control.get("/health").json()["status"].as_str().unwrap().to_owned();
-    wait_for("healthy", || (status() == "healthy").then_some(()));
+    until("healthy", || (status() == "healthy").then_some(()));
     let begin = std::time::Instant::now();
     drop(dataplane);
-    wait_for("degraded", || (status() != "healthy").then_some(()));
+    until("degraded", || (status() != "healthy").then_some(()));
     let took = begin.elapsed();
     // The target is one second and milliseconds are typical. The margin is for a busy machine.
     assert!(took < std::time::Duration::from_secs(30), "it took {took:?}");
@@ -233,9 +234,9 @@ fn stalled_worker_is_reported() {
     site.configure_with("health_check_interval: 10m", "recovery: {backoff: [10m]}\n");
     let control = site.start();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 2);
-    wait_for("healthy", || (control.get("/health").json()["status"] == "healthy").then_some(()));
+    until("healthy", || (control.get("/health").json()["status"] == "healthy").then_some(()));
     dataplane.stop_heartbeats();
-    let health = wait_for("degraded", || {
+    let health = until("degraded", || {
         Some(control.get("/health").json()).filter(|health| health["status"] != "healthy")
     });
     let detail = health["components"]["amst_transport"]["detail"].as_str().unwrap();
@@ -253,7 +254,7 @@ fn a_dataplane_that_cannot_accept_connections_is_degraded_until_it_can() {
         let mut stats = NodeStats::default();
         stats.set(NodeCounter::AcceptFailedNs, failed_ns);
         dataplane.link.node.stats_writer().publish(&stats);
-        let detail = wait_for(wanted, || {
+        let detail = until(wanted, || {
             let (state, detail) = control.part("dataplane");
             (state == wanted).then_some(detail)
         });
@@ -268,7 +269,7 @@ fn stalled_storage_degrades_the_node_and_is_named_until_it_responds() {
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let health_once = |status: &str, stalls: &str| {
         dataplane.link.node.stalls_writer().publish(stalls);
-        wait_for(status, || {
+        until(status, || {
             let health = control.get("/health").json();
             let is_named = health["error"].as_str().is_some_and(|error| error.contains("storage"));
             (health["status"] == status && is_named != stalls.is_empty()).then_some(health)
@@ -287,11 +288,9 @@ fn open_breaker_delays_transfers_without_failing_them() {
     site.configure_with("health_check_interval: 1s", FAIL_FAST);
     let control = site.start();
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
-    wait_for("ready", || (control.get("/ready").status == 200).then_some(()));
+    until("ready", || (control.get("/ready").status == 200).then_some(()));
     drop(dataplane);
-    wait_for("the breaker to open", || {
-        (control.get("/circuit-breaker/state").json() == "open").then_some(())
-    });
+    until("the breaker to open", || (control.get("/circuit-breaker/state").json() == "open").then_some(()));
     let id = control.submit();
     let breakers = control.get("/api/v1/dwcp/circuit-breakers").json();
     assert_eq!(
@@ -317,7 +316,7 @@ fn responses_and_metrics_report_the_dataplane() {
     let site = Site::new();
     let control = site.start();
     let _dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 2);
-    let metrics = wait_for("cores in the metrics", || {
+    let metrics = until("cores in the metrics", || {
         Some(control.get("/metrics").text())
             .filter(|text| text.contains("dwcp_dataplane_core_streams{core=\"1001\",worker=\"1\"} 5"))
     });
@@ -362,7 +361,7 @@ fn rollout_percentage_follows_the_cluster_value() {
     assert!(control.get("/metrics").text().contains(&format!("{ROLLOUT}100\n")));
     let members = support::nodes::cluster(1);
     members[0].put("rollout/percent", "25").expect("decided");
-    let status = wait_for("the percentage", || {
+    let status = until("the percentage", || {
         let status = members[0].control().get("/api/v1/dwcp/status").json();
         Some(status).filter(|status| status["rollout_percentage"] == 25)
     });
@@ -437,7 +436,7 @@ fn sigterm_stops_control_cleanly() {
     let site = Site::new();
     let mut control = site.start();
     control.signal(nix::sys::signal::Signal::SIGTERM);
-    assert!(control.child.wait().unwrap().success());
+    assert!(control.child.exit_status().unwrap().success());
     assert!(!site.path("run/control.sock").exists());
 }
 
@@ -446,7 +445,7 @@ fn compression_is_shown_by_algorithm() {
     let site = Site::new();
     let _dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 2);
     let control = site.start();
-    let algorithms = wait_for("figures", || {
+    let algorithms = until("figures", || {
         let stats = control.get("/api/v1/dwcp/hde/stats").json();
         stats["algorithms"]["zstd"].is_object().then(|| stats["algorithms"].clone())
     });

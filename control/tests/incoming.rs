@@ -1,10 +1,11 @@
 //! Transfers that peers start: the API, the audit log and the metrics, across a crash of control.
 use dwcp_abi::ipc::{Event, Outcome};
+use dwcp_testkit::until;
 use serde_json::{Value, json};
 
 use crate::support::dataplane::{FakeDataplane, Received};
 use crate::support::incoming::{ended, running};
-use crate::support::{Control, Site, wait_for};
+use crate::support::{Control, Site};
 
 fn page(control: &Control, query: &str) -> (Vec<String>, Value) {
     let list = control.get(&format!("/api/v1/dwcp/incoming{query}")).json();
@@ -58,7 +59,7 @@ fn result_repeated_after_a_crash_is_recorded_once() {
         dataplane.emit(0, &Event::IncomingEnded(ended(5, Outcome::Done)));
         assert_eq!(dataplane.next(), Received::ForgetIncoming(5));
         assert_eq!(page(&control, "").0, ["in-1 done"]);
-        let audit = wait_for("the audit log", || {
+        let audit = until("the audit log", || {
             control.get("/api/v1/dwcp/audit").json()["entries"].as_array().cloned()
         });
         assert_eq!((audit.len(), &audit[0]["who"]), (1, &json!("peer paris")));

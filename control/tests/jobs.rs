@@ -5,11 +5,12 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Counts, Event, JobProgress, JobState, LaneChange, Outcome};
 use dwcp_abi::wire::{JobChanges, TreeOptions};
 use dwcp_sys::ipc::{DaemonLink, receive_message};
+use dwcp_testkit::until;
 use nix::sys::signal::Signal;
 
 use crate::support;
 use crate::support::dataplane::{FakeDataplane, Received};
-use crate::support::{Site, TRANSFER, wait_for};
+use crate::support::{Site, TRANSFER};
 
 const FIRST: u64 = 0x1111;
 const SECOND: u64 = 0x2222;
@@ -60,7 +61,7 @@ fn transfer_reports_why_the_dataplane_cannot_start() {
     // The dataplane exits, and nothing listens until its successor starts.
     drop((socket, listener));
     let id = control.submit();
-    let waiting = wait_for("the reason", || Some(control.transfer(id)).filter(|it| it["error"].is_string()));
+    let waiting = until("the reason", || Some(control.transfer(id)).filter(|it| it["error"].is_string()));
     let error = waiting["error"].as_str().unwrap();
     assert!(error.contains("the dataplane cannot start: 192.0.2.1:7433"), "{error}");
     assert_eq!(waiting["state"], "queued");
@@ -80,7 +81,7 @@ fn transfer_to_a_down_peer_reports_the_last_dial_error() {
     let (state, counts) = (JobState::Connecting, Counts::NOTHING);
     let waits = JobProgress { job: id, attempt: 1, state, scanned: false, lanes: 0, counts };
     dataplane.emit(0, &Event::Progress(waits));
-    let waiting = wait_for("the reason", || Some(control.transfer(id)).filter(|it| it["error"].is_string()));
+    let waiting = until("the reason", || Some(control.transfer(id)).filter(|it| it["error"].is_string()));
     assert_eq!(waiting["error"], "no route to it");
 }
 
@@ -169,10 +170,10 @@ fn a_new_dataplane_gets_unfinished_jobs_as_a_new_attempt() {
     assert_eq!(dataplane.next(), start(id, 1));
     drop(dataplane);
     control.wait_for_state(id, "interrupted");
-    wait_for("not ready", || (control.get("/ready").status == 503).then_some(()));
+    until("not ready", || (control.get("/ready").status == 503).then_some(()));
 
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), SECOND, 3);
-    let received = wait_for("the second attempt", || {
+    let received = until("the second attempt", || {
         Some(dataplane.next()).filter(|received| matches!(received, Received::Start { .. }))
     });
     assert_eq!(received, start(id, 2));
@@ -210,7 +211,7 @@ fn cancelling_is_durable_and_reaches_the_dataplane() {
 
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 1);
     let id = control.submit();
-    let received = wait_for("the start", || {
+    let received = until("the start", || {
         Some(dataplane.next()).filter(|received| matches!(received, Received::Start { .. }))
     });
     assert_eq!(received, start(id, 1));
@@ -241,7 +242,7 @@ fn a_paused_job_stays_paused_through_kill_9_of_control() {
     drop(control);
     let mut control = site.start();
     let received =
-        wait_for("the pause", || Some(dataplane.next()).filter(|received| *received == Received::Pause(id)));
+        until("the pause", || Some(dataplane.next()).filter(|received| *received == Received::Pause(id)));
     assert_eq!(received, Received::Pause(id));
     dataplane.finish(id, 1, Outcome::Interrupted);
     control.wait_for_state(id, "paused");
@@ -256,13 +257,13 @@ fn a_paused_job_stays_paused_through_kill_9_of_control() {
     assert!(dataplane.nothing_starts_within(std::time::Duration::from_millis(1500)));
     // The previous control may have died before it stored the end of the attempt. The new control then queries the
     // dataplane.
-    wait_for("the job to stay paused", || {
+    until("the job to stay paused", || {
         dataplane.answer_some();
         (control.transfer(id)["state"] == "paused").then_some(())
     });
     assert_eq!(submit(&control, "pause"), 202);
     assert_eq!(submit(&control, "resume"), 202);
-    let received = wait_for("the second attempt", || {
+    let received = until("the second attempt", || {
         Some(dataplane.next()).filter(|received| matches!(received, Received::Start { .. }))
     });
     assert_eq!(received, start(id, 2));
@@ -296,7 +297,7 @@ fn priority_and_limit_changes_reach_every_attempt() {
     assert_eq!(control.transfer(id)["options"]["bandwidth_limit"], "8Mbps");
 
     dataplane.finish(id, 1, Outcome::Interrupted);
-    let received = wait_for("the second attempt", || {
+    let received = until("the second attempt", || {
         Some(dataplane.next()).filter(|received| matches!(received, Received::Start { .. }))
     });
     assert_eq!(received, start(id, 2));
@@ -319,7 +320,7 @@ fn interrupted_job_is_retried() {
     assert_eq!(dataplane.next(), Received::Forget(id));
     assert_eq!(control.transfer(id)["state"], "interrupted");
     assert_eq!(control.request("DELETE", "/api/v1/dwcp/drain", "").status, 200);
-    let received = wait_for("the second attempt", || {
+    let received = until("the second attempt", || {
         Some(dataplane.next()).filter(|received| matches!(received, Received::Start { .. }))
     });
     assert_eq!(received, start(id, 2));
@@ -347,7 +348,7 @@ fn garbage_in_the_event_ring_is_counted_and_survived() {
     dataplane.wait_for_more(snapshots);
     dataplane.progress(id, 1, 60);
     let running =
-        wait_for("progress", || Some(control.transfer(id)).filter(|job| job["counts"]["bytes_done"] == 60));
+        until("progress", || Some(control.transfer(id)).filter(|job| job["counts"]["bytes_done"] == 60));
     assert_eq!(running["state"], "running");
     let metrics = control.get("/metrics").text();
     let counted =
@@ -365,7 +366,7 @@ fn reload_sends_a_runtime_config_only_if_it_is_valid() {
     assert_eq!(dataplane.next(), start(id, 1));
     std::fs::write(site.path("dwcp.yaml"), "peers: [\n").unwrap();
     control.signal(Signal::SIGHUP);
-    wait_for("the failed reload", || {
+    until("the failed reload", || {
         control.get("/metrics").text().contains("\ndwcp_config_loaded 0\n").then_some(())
     });
     let digits = "ab".repeat(32);
@@ -376,7 +377,7 @@ fn reload_sends_a_runtime_config_only_if_it_is_valid() {
     // The running job's peer was removed, so the job waits for it.
     assert_eq!(dataplane.next(), Received::Pause(id));
     dataplane.finish(id, 1, Outcome::Interrupted);
-    wait_for("the job to report what it waits for", || {
+    until("the job to report what it waits for", || {
         let error = control.transfer(id)["error"].as_str().unwrap_or_default().to_owned();
         error.contains("paris is not in the configuration").then_some(())
     });
@@ -394,7 +395,7 @@ fn ipc_version_mismatch_is_reported() {
     let site = Site::new();
     let _dataplane = FakeDataplane::start_with_version(site.dataplane_socket(), FIRST, 1, 99);
     let control = site.start();
-    wait_for("unhealthy, and why", || {
+    until("unhealthy, and why", || {
         let health = control.get("/health");
         let error = health.json()["error"].as_str().unwrap_or_default().to_owned();
         (health.status == 503 && error.contains("99") && error.contains("version")).then_some(())

@@ -5,8 +5,10 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use dwcp_testkit::until;
+
 use crate::support::dataplane::FakeDataplane;
-use crate::support::{Control, Site, wait_for};
+use crate::support::{Control, Site};
 
 /// promtool's warnings about metric names that must stay for compatibility, or that match such a name.
 const ALLOWED: &[&str] = &[
@@ -30,7 +32,7 @@ const EXTERNAL_SERIES: &[&str] = &[
 
 /// Exercises everything that creates a series, and returns the metrics page.
 fn page(control: &Control, dataplane: &mut FakeDataplane, copy: &Path) -> String {
-    wait_for("ready", || (control.get("/ready").status == 200).then_some(()));
+    until("ready", || (control.get("/ready").status == 200).then_some(()));
     let id = control.submit();
     dataplane.next();
     dataplane.progress(id, 1, 40);

@@ -2,11 +2,12 @@
 use dwcp_api::{ModelBytes, ModelExport};
 use dwcp_learn::catalog::AnyModel;
 use dwcp_learn::model::{Card, Component, MODEL_BYTES_MAX, ModelFile, encode};
+use dwcp_testkit::until;
 use serde_json::{Value, json};
 
 use crate::support;
 use crate::support::dataplane::FakeDataplane;
-use crate::support::{Control, Site, wait_for};
+use crate::support::{Control, Site};
 
 const MODELS: &str = "/api/v1/dwcp/ml/models";
 
@@ -81,7 +82,7 @@ fn a_corrupt_model_degrades_its_component_until_it_is_rolled_back() {
     let _dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
     let health = |status: &str| -> Value {
-        wait_for(status, || Some(control.get("/health").json()).filter(|health| health["status"] == status))
+        until(status, || Some(control.get("/health").json()).filter(|health| health["status"] == status))
     };
     let models =
         control.get("/api/v1/dwcp/status").json()["state_directory"].as_str().unwrap().to_owned() + "/models";

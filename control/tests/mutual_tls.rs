@@ -3,10 +3,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dwcp_api::client::{Client, Endpoint, Https, Login, Trust};
 use dwcp_sys::identity::Fingerprint;
+use dwcp_testkit::{TIMEOUT, until};
 use rustls::pki_types::CertificateDer;
 
 use crate::support::https::{Authority, ClientIdentity, request_as, secure};
-use crate::support::{Control, DEADLINE, Site, wait_for};
+use crate::support::{Control, Site};
 
 const STATUS: &str = "/api/v1/dwcp/status";
 const MODE: &str = "/api/v1/dwcp/mode";
@@ -60,7 +61,7 @@ fn is_accepted(control: &Control, trusted: &CertificateDer<'static>, identity: &
         trust: Some(Trust::Fingerprint(Fingerprint::of_certificate(trusted).0)),
         login: Some(Login::Certificate(login.into_bytes())),
     };
-    let client = Client::new(Endpoint::Https(Box::new(https)), DEADLINE);
+    let client = Client::new(Endpoint::Https(Box::new(https)), TIMEOUT);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(client.status()).is_ok()
 }
@@ -149,7 +150,7 @@ fn subjects_and_ca_change_without_a_restart() {
 
     let next = Authority::new();
     std::fs::write(site.path("ca.crt"), &next.pem).unwrap();
-    wait_for("the old CA to be rejected", || code(Some(&node)).is_none().then_some(()));
+    until("the old CA to be rejected", || code(Some(&node)).is_none().then_some(()));
     assert_eq!(code(Some(&next.issue("node-1.example", &[], 2100))), Some(200));
     let list = control.get("/api/v1/dwcp/certificates").json();
     let names: Vec<_> = list["certificates"].as_array().unwrap().iter().map(|one| &one["name"]).collect();

@@ -5,11 +5,12 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use dwcp_testkit::until;
 use serde_json::{Value, json};
 
 use crate::support;
 use crate::support::dataplane::FakeDataplane;
-use crate::support::{Control, Site, TRANSFER, wait_for};
+use crate::support::{Control, Site, TRANSFER};
 
 const FLEET: &str = "/api/v1/dwcp/fleet";
 
@@ -52,7 +53,7 @@ fn page_loads_its_data_and_escapes_names() {
     site.configure("node: {name: '<b id=x>berlin</b>'}\n");
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 2);
     let control = site.start();
-    wait_for("ready", || (control.get("/ready").status == 200).then_some(()));
+    until("ready", || (control.get("/ready").status == 200).then_some(()));
     let id = control.submit();
     dataplane.next();
     let dry_run = TRANSFER.replace(r#""direction""#, r#""options":{"dry_run":true},"direction""#);
@@ -96,11 +97,9 @@ fn a_killed_member_is_shown_as_unreachable() {
         let fleet = node.control().get(FLEET).json();
         fleet["members"].as_array()?.iter().find(|member| member["name"] == "node-2").cloned()
     };
-    wait_for("the other member's traffic", || {
-        other(&nodes[0]).filter(|member| member["traffic"].is_object())
-    });
+    until("the other member's traffic", || other(&nodes[0]).filter(|member| member["traffic"].is_object()));
     nodes[1].kill();
-    let dead = wait_for("its loss", || other(&nodes[0]).filter(|member| member["state"] == "unreachable"));
+    let dead = until("its loss", || other(&nodes[0]).filter(|member| member["state"] == "unreachable"));
     assert_eq!(dead["traffic"], Value::Null);
     let Some(document) = opened(&nodes[0].control().address) else { return };
     let sites = table(&document, "sites");

@@ -1,10 +1,11 @@
 //! Ports that another process holds are reported and retried, and do not stop control.
 use std::net::{TcpListener, TcpStream};
 
+use dwcp_testkit::until;
 use serde_json::Value;
 
+use crate::support::Site;
 use crate::support::https::{request, secure};
-use crate::support::{Site, wait_for};
 
 #[test]
 fn ports_in_use_are_reported_and_bound_once_they_are_free() {
@@ -27,7 +28,7 @@ fn ports_in_use_are_reported_and_bound_once_they_are_free() {
     assert_eq!(control.submit(), 1, "the socket still accepts transfers");
 
     drop((http, https));
-    wait_for("both ports to be taken", || {
+    until("both ports to be taken", || {
         let is_open = |address: &str| TcpStream::connect(address).is_ok();
         (is_open(&http_address) && is_open(&https_address)).then_some(())
     });

@@ -3,9 +3,10 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use base64::Engine as _;
+use dwcp_testkit::until;
 use serde_json::{Value, json};
 
-use crate::support::{Control, Site, wait_for};
+use crate::support::{Control, Site};
 
 const SELECT: &str = "/api/v1/compression/select";
 
@@ -100,7 +101,7 @@ fn exchange(address: &str, head: &str, body: &str) -> (u16, Value) {
 }
 
 fn selector_address(control: &Control) -> String {
-    wait_for("the selector's listener", || {
+    until("the selector's listener", || {
         let logs = control.get("/api/v1/dwcp/logs").text();
         let (_, rest) = logs.split_once("selector listening on ")?;
         Some(rest.split('"').next()?.to_owned())
@@ -125,7 +126,7 @@ fn its_own_listener_serves_only_health_and_selection_and_survives_a_corrupt_mode
 
     std::fs::create_dir_all(site.path("state/models")).unwrap();
     std::fs::write(site.path("state/models/compression_selector.safetensors"), "corrupt").unwrap();
-    let health = wait_for("the model to be rejected", || {
+    let health = until("the model to be rejected", || {
         Some(get("/health").1).filter(|now| now["model_loaded"] == false)
     });
     assert_eq!(health["status"], "degraded");

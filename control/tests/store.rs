@@ -6,16 +6,17 @@ use std::process::Command;
 use std::time::Duration;
 
 use dwcp_abi::ipc::Outcome;
+use dwcp_testkit::until;
 
 use crate::support::dataplane::{FakeDataplane, Received};
-use crate::support::{Control, Site, TRANSFER, wait_for};
+use crate::support::{Control, Site, TRANSFER};
 
 const INSTANCE: u64 = 0x2222;
 const QUICK: &str = "recovery: {backoff: [200ms], max_retries: 100}\n";
 
 /// Asserts that the store fails for this reason and that everything else is still served.
 fn assert_store_fails(control: &Control, reason: &str) {
-    let reported = wait_for("health to report it", || {
+    let reported = until("health to report it", || {
         let (status, detail) = control.part("store");
         (status != "healthy").then_some(detail)
     });
@@ -29,7 +30,7 @@ fn assert_store_fails(control: &Control, reason: &str) {
 }
 
 fn recovered(control: &Control) {
-    wait_for("the store", || (control.part("store").0 == "healthy").then_some(()));
+    until("the store", || (control.part("store").0 == "healthy").then_some(()));
 }
 
 fn start(job: u64, attempt: u32) -> Received {
@@ -51,7 +52,7 @@ fn full_disk_refuses_transfers_until_space_is_freed() {
     let mut file = std::fs::File::create(&filler).unwrap();
     let page = [1; 4096];
     while file.write_all(&page).is_ok() {}
-    let taken = wait_for("an order to be refused", || {
+    let taken = until("an order to be refused", || {
         let response = control.request("POST", "/api/v1/dwcp/transfers", TRANSFER);
         if response.status == 201 {
             assert!(matches!(dataplane.next(), Received::Start { .. }), "an accepted job is started");
@@ -63,7 +64,7 @@ fn full_disk_refuses_transfers_until_space_is_freed() {
     // The result cannot be stored, so the dataplane must not forget it.
     dataplane.finish(first, 1, Outcome::Done);
     assert!(dataplane.nothing_within(Duration::from_millis(600)), "forgotten too early");
-    wait_for("the transfer to report why it waits", || {
+    until("the transfer to report why it waits", || {
         let transfer = control.transfer(first);
         let error = transfer["error"].as_str()?;
         (transfer["state"] == "finishing" && error.contains("full. Free disk space in /")).then_some(())
@@ -94,7 +95,7 @@ fn read_only_state_directory_does_not_stop_running_jobs() {
     let mount = "mount --bind \"$state\" \"$state\" && mount -o remount,ro,bind \"$state\"";
     let Some(control) = site.start_behind(mount) else { return };
     assert_store_fails(&control, "its permissions");
-    wait_for("the dataplane", || {
+    until("the dataplane", || {
         (control.get("/api/v1/dwcp/status").json()["dataplane"]["connected"] == true).then_some(())
     });
     dataplane.progress(id, 1, 60);

@@ -1,9 +1,10 @@
 //! Access tokens: issuing, authorisation and invalidation.
+use dwcp_testkit::until;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::support::https::{request, secure};
-use crate::support::{Control, Site, TRANSFER, wait_for};
+use crate::support::{Control, Site, TRANSFER};
 
 const TOKEN: &str = "/api/v1/auth/token";
 const TOKEN_KEYS: &str = "/api/v1/auth/token-keys";
@@ -108,7 +109,7 @@ fn tokens_can_be_disabled_and_corrupt_keys_are_reported() {
     assert_eq!(control.request("PATCH", "/api/v1/dwcp/config", on).status, 200);
     assert!(is_known(&control, &text));
     control.signal(Signal::SIGTERM);
-    control.child.wait().unwrap();
+    control.child.exit_status().unwrap();
     drop(control);
 
     let file = site.path("state/token-keys.json");
@@ -121,5 +122,5 @@ fn tokens_can_be_disabled_and_corrupt_keys_are_reported() {
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "{damaged");
     assert_eq!(control.request("POST", TOKEN_KEYS, "").status, 200);
     let text = token(&control, "read");
-    wait_for("tokens to be accepted again", || is_known(&control, &text).then_some(()));
+    until("tokens to be accepted again", || is_known(&control, &text).then_some(()));
 }

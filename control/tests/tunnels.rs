@@ -1,9 +1,10 @@
 //! The tunnels API: a tunnel is added durably or not at all, is part of every runtime configuration, and is listed with
 //! the dataplane's statistics.
 use dwcp_abi::ipc::{Event, TunnelPeerStats, TunnelState, TunnelStats};
+use dwcp_testkit::until;
 
 use crate::support::dataplane::FakeDataplane;
-use crate::support::{Control, Response, Site, wait_for};
+use crate::support::{Control, Response, Site};
 
 const TUNNELS: &str = "/api/v1/dwcp/tunnels";
 const DATABASE: &str = r#"{"listen":"15432","peer":"paris","target":"127.0.0.1:5432"}"#;
@@ -64,7 +65,7 @@ fn added_tunnel_persists_and_reaches_the_dataplane() {
             lanes_lost: 6,
         }),
     );
-    let list = wait_for("the dataplane's statistics", || {
+    let list = until("the dataplane's statistics", || {
         let list = control.get(TUNNELS).json();
         (list["peers"][0]["lanes"] == 2).then_some(list)
     });
@@ -157,7 +158,7 @@ fn ping_reports_the_rtt_or_an_error() {
     // Retry pings that time out.
     let is_answer = |response: &Response| response.status == 200 && response.json()["rtt_ns"].is_u64();
     let response = std::thread::scope(|scope| {
-        let requester = scope.spawn(|| wait_for("a dataplane", || Some(ping("paris")).filter(is_answer)));
+        let requester = scope.spawn(|| until("a dataplane", || Some(ping("paris")).filter(is_answer)));
         while !requester.is_finished() {
             dataplane.answer_some();
         }

@@ -12,10 +12,6 @@ use crate::transfers::jobs::{JobRecord, JobRequest};
 
 mod in_doubt;
 
-#[path = "../../tests/postgres/server.rs"]
-#[expect(dead_code, reason = "the behaviour tests use the rest")]
-mod server;
-
 fn job(id: u64, finished_ms: Option<u64>) -> JobRecord {
     let request = JobRequest {
         direction: Direction::Send,
@@ -207,21 +203,10 @@ fn history_is_merged_and_pruned() {
 
 #[test]
 fn history_is_the_same_on_a_server() {
-    let Some(server) = server::Server::new() else { return };
+    let Some(server) = dwcp_testkit::postgres::Server::new() else { return };
     let url = format!("postgres://dwcp@127.0.0.1:{}/postgres", server.port);
     let state = dwcp_config::State { postgres_url: url, ..dwcp_config::State::default() };
     check_history(&mut super::postgres::Postgres::open(super::Server::new(&state).unwrap()).unwrap());
-}
-
-/// The polling helper that the shared PostgreSQL test server needs.
-fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    for _ in 0..6000 {
-        if let Some(found) = poll() {
-            return found;
-        }
-        std::thread::park_timeout(std::time::Duration::from_millis(20));
-    }
-    panic!("timed out waiting for {what}");
 }
 
 /// The WAL has a header, then frames of a header and a page (SQLite documentation, fileformat2.html, section 4.1).

@@ -1,14 +1,14 @@
 //! The PostgreSQL backend, including server outages. The tests start Debian's server, and are skipped with a message if
 //! it is not installed.
 mod pooler;
-mod server;
 mod tls;
 
 use dwcp_abi::ipc::Outcome;
-use server::Server;
+use dwcp_testkit::postgres::Server;
+use dwcp_testkit::until;
 
 use crate::support::dataplane::{FakeDataplane, Received};
-use crate::support::{self, Control, Site, TRANSFER, wait_for};
+use crate::support::{self, Control, Site, TRANSFER};
 
 const INSTANCE: u64 = 0x1111;
 
@@ -88,7 +88,7 @@ fn control_waits_for_a_server_that_is_down_at_startup() {
     server.start();
     dataplane.wait_for_more(snapshots);
     control.wait_for_state(first, "running");
-    wait_for("health", || (store_state(&control) == "healthy").then_some(()));
+    until("health", || (store_state(&control) == "healthy").then_some(()));
     dataplane.finish(first, 1, Outcome::Done);
     assert_eq!(dataplane.next(), Received::Forget(first));
     assert_eq!(control.submit(), first + 1);
@@ -114,7 +114,7 @@ fn nothing_acknowledged_is_lost_when_control_or_the_server_dies() {
     server.crash();
     let refused = control.request("POST", "/api/v1/dwcp/transfers", TRANSFER);
     assert!(refused.status >= 500, "{}: {}", refused.status, refused.text());
-    wait_for("health to report it", || {
+    until("health to report it", || {
         let health = control.get("/health").json();
         (health["status"] != "healthy" && store_state(&control) != "healthy").then_some(())
     });
@@ -125,7 +125,7 @@ fn nothing_acknowledged_is_lost_when_control_or_the_server_dies() {
     server.start();
     assert_eq!(dataplane.next(), Received::Forget(first));
     control.wait_for_state(first, "done");
-    wait_for("health", || (store_state(&control) == "healthy").then_some(()));
+    until("health", || (store_state(&control) == "healthy").then_some(()));
     let second = control.submit();
     assert!(second > first);
     assert_eq!(
@@ -251,6 +251,6 @@ fn login_needs_a_trusted_certificate_and_the_right_password() {
         "the password must not be logged"
     );
     std::fs::write(site.path("password"), "correct horse\n").unwrap();
-    wait_for("the store", || (store_state(&control) == "healthy").then_some(()));
+    until("the store", || (store_state(&control) == "healthy").then_some(()));
     assert_eq!(control.transfer(id)["state"], "queued");
 }

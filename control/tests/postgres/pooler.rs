@@ -4,9 +4,11 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-use super::server::Server;
+use dwcp_testkit::postgres::Server;
+use dwcp_testkit::until;
+
 use super::{configure, startup_error};
-use crate::support::{Site, wait_for};
+use crate::support::Site;
 
 const PGBOUNCER: &str = "/usr/sbin/pgbouncer";
 
@@ -33,7 +35,7 @@ impl Pooler {
         let mut command = Command::new(PGBOUNCER);
         command.arg(server.path("pgbouncer.ini")).uid(owner.uid()).gid(owner.gid()).stderr(Stdio::null());
         let pooler = Self(command.spawn().unwrap());
-        wait_for("PgBouncer", || UnixStream::connect(server.path(".s.PGSQL.1")).ok());
+        until("PgBouncer", || UnixStream::connect(server.path(".s.PGSQL.1")).ok());
         Some(pooler)
     }
 }

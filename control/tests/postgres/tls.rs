@@ -1,7 +1,8 @@
 //! libpq's TLS parameters against a real server, with certificates made as the PostgreSQL manual describes.
 use std::process::Command;
 
-use super::server::Server;
+use dwcp_testkit::postgres::Server;
+
 use super::{configure, startup_error, store_state};
 use crate::support::Site;
 

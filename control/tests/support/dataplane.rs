@@ -22,9 +22,8 @@ use dwcp_abi::wire::TreeOptions;
 use dwcp_sys::clock::monotonic_ns;
 use dwcp_sys::ipc::{DaemonLink, receive_message};
 use dwcp_sys::shm::MappedSection;
+use dwcp_testkit::TIMEOUT;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
-use super::DEADLINE;
 
 /// A command from control. Snapshot requests are answered automatically and not reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,7 +149,7 @@ impl FakeDataplane {
     /// Control's next command to any worker. Answers snapshot requests while it waits.
     pub(crate) fn next(&mut self) -> Received {
         let begin = Instant::now();
-        while begin.elapsed() < DEADLINE {
+        while begin.elapsed() < TIMEOUT {
             if let Some(command) = self.poll() {
                 return command;
             }
@@ -191,7 +190,7 @@ impl FakeDataplane {
     pub(crate) fn wait_for_snapshots(&mut self, count: usize) {
         let begin = Instant::now();
         while self.snapshots < count {
-            assert!(begin.elapsed() < DEADLINE, "no snapshot was asked for");
+            assert!(begin.elapsed() < TIMEOUT, "no snapshot was asked for");
             assert_eq!(self.poll(), None);
         }
     }
@@ -200,7 +199,7 @@ impl FakeDataplane {
     pub(crate) fn wait_for_more(&mut self, snapshots: usize) {
         let begin = Instant::now();
         while self.snapshots <= snapshots {
-            assert!(begin.elapsed() < DEADLINE, "no snapshot was asked for");
+            assert!(begin.elapsed() < TIMEOUT, "no snapshot was asked for");
             self.poll();
         }
     }

@@ -6,27 +6,29 @@ pub(crate) mod incoming;
 pub(crate) mod member;
 pub(crate) mod nodes;
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
+use dwcp_testkit::{Log, Permits, Process, process, until};
 use serde_json::Value;
 
-/// A generous timeout for busy machines. Only a failing test waits this long.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 const IDENTITY: &str = "sha256:00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 
 /// A directory with everything that a control needs.
 pub(crate) struct Site {
     directory: tempfile::TempDir,
+    log: Log,
+    _permits: Permits,
 }
 
 impl Site {
     pub(crate) fn new() -> Self {
-        let site = Self { directory: tempfile::tempdir().unwrap() };
+        let directory = tempfile::tempdir().unwrap();
+        let log = Log::open("control", &directory.path().join("control.log")).unwrap();
+        let site = Self { directory, log, _permits: Permits::take(1) };
         site.configure("");
         site
     }
@@ -68,21 +70,19 @@ impl Site {
 
     /// Starts the command from [`Self::command`], or a wrapper that execs it.
     pub(crate) fn launch(&self, command: &mut Command) -> Control {
-        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut tls_address = None;
-        let address = loop {
-            let line = lines.next().expect("control ended before it listened").unwrap();
-            let line: Value = serde_json::from_str(&line).unwrap_or_else(|_| panic!("no JSON line: {line}"));
-            if line["message"] == "HTTPS listening" {
-                tls_address = line["address"].as_str().map(str::to_owned);
-            }
-            if line["message"] == "listening" {
-                break line["address"].as_str().unwrap().to_owned();
-            }
+        let earlier_bytes = self.log.text().len();
+        let mut child = Process::spawn(self.log.capture(command).unwrap()).unwrap();
+        let logged_address = |message: &str| {
+            let log = self.log.text();
+            let lines = log[earlier_bytes..].split_inclusive('\n').filter(|line| line.ends_with('\n'));
+            let mut events = lines.map(|line| serde_json::from_str::<Value>(line).expect(line));
+            events.find(|event| event["message"] == message)?["address"].as_str().map(str::to_owned)
         };
-        // Drain the log, or the child would block.
-        std::thread::spawn(move || lines.map_while(Result::ok).for_each(|line| eprintln!("{line}")));
+        let address = until("control listens", || {
+            assert_eq!(child.try_wait().unwrap(), None, "control ended before it listened");
+            logged_address("listening")
+        });
+        let tls_address = logged_address("HTTPS listening");
         Control { child, socket: self.path("run/control.sock"), address, tls_address }
     }
 
@@ -111,17 +111,11 @@ impl Site {
 
 /// A running control. Killed when dropped.
 pub(crate) struct Control {
-    pub(crate) child: Child,
+    pub(crate) child: Process,
     socket: PathBuf,
     pub(crate) address: String,
     /// The HTTPS address, if a certificate is configured.
     pub(crate) tls_address: Option<String>,
-}
-
-impl Drop for Control {
-    fn drop(&mut self) {
-        self.kill();
-    }
 }
 
 /// An HTTP response.
@@ -150,13 +144,11 @@ impl Response {
 impl Control {
     /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(&mut self) {
-        let _ = self.child.kill();
-        self.child.wait().unwrap();
+        self.child.kill();
     }
 
     pub(crate) fn signal(&self, signal: nix::sys::signal::Signal) {
-        let pid = nix::unistd::Pid::from_raw(i32::try_from(self.child.id()).unwrap());
-        nix::sys::signal::kill(pid, signal).unwrap();
+        process::signal(self.child.id(), signal);
     }
 
     /// A request over the unix socket.
@@ -184,7 +176,7 @@ impl Control {
     /// The health status and detail of one component.
     pub(crate) fn part(&self, name: &str) -> (String, String) {
         // The component is absent until the first health check.
-        let part = wait_for(name, || {
+        let part = until(name, || {
             let health = self.get("/health?verbose=true").json();
             health["parts"].as_array()?.iter().find(|part| part["name"] == name).cloned()
         });
@@ -207,7 +199,7 @@ impl Control {
 
     /// Waits for the transfer to reach `state`, and returns it.
     pub(crate) fn wait_for_state(&self, id: u64, state: &str) -> Value {
-        wait_for(&format!("transfer {id} to be {state}"), || {
+        until(&format!("transfer {id} to be {state}"), || {
             Some(self.transfer(id)).filter(|transfer| transfer["state"] == state)
         })
     }
@@ -232,16 +224,4 @@ fn exchange(mut stream: impl Read + Write, head: &str, body: &str) -> Response {
     let head = String::from_utf8_lossy(&bytes[..end]).into_owned();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
     Response { status, head, body: bytes[end + 4..].to_vec() }
-}
-
-/// Polls until there is a result. Panics after [`DEADLINE`].
-pub(crate) fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let begin = Instant::now();
-    while begin.elapsed() < DEADLINE {
-        if let Some(found) = poll() {
-            return found;
-        }
-        std::thread::park_timeout(Duration::from_millis(20));
-    }
-    panic!("timed out waiting for {what}");
 }

@@ -2,9 +2,10 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use dwcp_testkit::{Permits, until};
 use serde_json::{Value, json};
 
-use super::{Control, Site, wait_for};
+use super::{Control, Site};
 
 pub(crate) const MEMBERS: &str = "/api/v1/dwcp/cluster/members";
 pub(crate) const GROUP: &str = "/api/v1/dwcp/consensus/cluster";
@@ -70,7 +71,7 @@ impl Node {
     /// Sends a request for a replicated value. Retries after a timeout, as clients do, because four members share this
     /// machine and its disk.
     fn agree(&self, method: &str, key: &str, body: &Value) -> (u16, Value) {
-        wait_for("an agreement", || {
+        until("an agreement", || {
             let response = self.request(method, &format!("/api/v1/dwcp/cluster/values/{key}"), body);
             (!timed_out(&response.1)).then_some(response)
         })
@@ -116,7 +117,7 @@ impl Node {
     pub(crate) fn wait_for_freshness(&self, wanted: &[(&str, &str)]) {
         let wanted: BTreeMap<String, String> =
             wanted.iter().map(|(name, freshness)| ((*name).to_owned(), (*freshness).to_owned())).collect();
-        wait_for("the expected gossip state", || (self.freshness() == wanted).then_some(()));
+        until("the expected gossip state", || (self.freshness() == wanted).then_some(()));
     }
 
     pub(crate) fn epoch(&self) -> u64 {
@@ -126,6 +127,7 @@ impl Node {
 
 /// Starts a cluster with `count` members.
 pub(crate) fn cluster(count: u8) -> Vec<Node> {
+    let _reserved = Permits::reserve(count.into());
     let nodes: Vec<Node> = (1..=count).map(Node::new).collect();
     unite(&nodes);
     nodes
@@ -136,7 +138,7 @@ pub(crate) fn unite(nodes: &[Node]) {
     let (status, response) = nodes[0].request("POST", "/api/v1/dwcp/cluster", &json!({ "region": "here" }));
     assert_eq!(status, 201, "{response}");
     for node in &nodes[1..] {
-        let request = wait_for("a node to be admitted", || {
+        let request = until("a node to be admitted", || {
             let request = nodes[0].voter_invitation();
             let (status, response) = node.request("POST", MEMBERS, &request);
             assert!(status == 201 || timed_out(&response), "{response}");

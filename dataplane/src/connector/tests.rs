@@ -71,11 +71,10 @@ impl Node {
     }
 
     fn until(&self, condition: impl Fn(ConnectorStats) -> bool) {
-        let started = Instant::now();
-        while !condition(self.connector.counters().stats()) {
-            assert!(started.elapsed() < TIMEOUT, "{:?}", self.connector.counters().stats());
-            thread::yield_now();
-        }
+        dwcp_testkit::Wait::up_to(TIMEOUT).until("the counters match", || {
+            let stats = self.connector.counters().stats();
+            condition(stats).then_some(()).ok_or_else(|| format!("{stats:?}"))
+        });
     }
 
     fn failure(&self) -> DialFailed {

@@ -236,11 +236,8 @@ fn relays_replace_a_direct_path_and_each_other_until_it_is_back() {
     transfer(near, far, 8_000_000);
 
     caller.configure(&members, Node::address);
-    let deadline = Instant::now() + TIMEOUT;
-    while !lanes[1][0].detour.as_ref().unwrap().is_obsolete() {
-        assert!(Instant::now() < deadline, "the direct path is not probed");
-        thread::sleep(Duration::from_millis(50));
-    }
+    dwcp_testkit::Wait::up_to(TIMEOUT)
+        .until("the direct path is probed", || lanes[1][0].detour.as_ref().unwrap().is_obsolete());
     assert_eq!(relay_of(&caller.connect(&target)[0]), None);
 
     drop(target);

@@ -7,10 +7,11 @@ use std::{net::TcpListener, time::Instant};
 
 use dwcp_abi::bpf::{Class, ClassPolicy};
 use dwcp_dataplane::bpf::{Policy, Programs, Selector};
+use dwcp_testkit::until;
 
 use crate::{
     pacing::{Stream, listen_at},
-    support::{Pair, inside, ip, object_or_skip, options, until},
+    support::{Pair, inside, ip, object_or_skip, options},
 };
 
 /// The class, destination address, number of connections and share of the rate of each aggregate.

@@ -11,12 +11,13 @@ use aya::{
 };
 use dwcp_abi::bpf::{Class, Direction};
 use dwcp_dataplane::bpf::{GuardMode, GuardPolicy, Options, Policy, Programs, Selector};
+use dwcp_testkit::until;
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
 };
 
-use crate::support::{Pair, inside, object_or_skip, options, until};
+use crate::support::{Pair, inside, object_or_skip, options};
 
 /// An ELF object (elf(5)) with one classifier, `accept_all`: `r0 = TC_ACT_OK; exit`.
 fn accepting_object() -> Vec<u8> {

@@ -15,11 +15,12 @@ use aya::maps::{HashMap, Map, MapData};
 use dwcp_abi::bpf::{Class, ClassPolicy, FlowKeyWords, FlowState, FlowWords};
 use dwcp_dataplane::bpf::{Interfaces, Options, Policy, Programs, Selector};
 use dwcp_sys::socket::{pacing_rate, set_pacing_rate, tcp_stats};
+use dwcp_testkit::until;
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockType, SockaddrIn, connect, getsockopt, setsockopt, socket, sockopt,
 };
 
-use crate::support::{Pair, inside, object_or_skip, options, until};
+use crate::support::{Pair, inside, object_or_skip, options};
 
 /// A connection that sends as fast as it can until it is dropped.
 pub(crate) struct Stream {

@@ -2,8 +2,6 @@
 use std::{
     path::{Path, PathBuf},
     process::Command,
-    thread::sleep,
-    time::{Duration, Instant},
 };
 
 use dwcp_abi::bpf::Class;
@@ -83,16 +81,6 @@ pub(crate) fn ip(arguments: &[&str]) -> Result<(), String> {
     Err(format!("ip {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim()))
 }
 
-/// Polls until the condition holds. The kernel does some work asynchronously, and later under load.
-#[track_caller]
-pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        sleep(Duration::from_millis(10));
-    }
-}
-
 /// Runs `body` on a new thread inside a network namespace.
 pub(crate) fn inside<T: Send + 'static>(
     namespace: &str,
@@ -109,5 +97,3 @@ pub(crate) fn inside<T: Send + 'static>(
 pub(crate) fn options(object: PathBuf, ports: Vec<(u16, Class)>) -> Options {
     Options { objects: vec![object], interfaces: Interfaces::External, ports, pins: None, by_filters: false }
 }
-
-const TIMEOUT: Duration = Duration::from_secs(60);

@@ -10,13 +10,14 @@ use std::{
 
 use dwcp_abi::bpf::{Class, Direction};
 use dwcp_dataplane::bpf::{Interfaces, Policy, Programs, Selector, Unavailable};
+use dwcp_testkit::until;
 use nix::{
     errno::Errno,
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
 };
 
-use crate::support::{Pair, inside, ip, object_or_skip, options, until};
+use crate::support::{Pair, inside, ip, object_or_skip, options};
 
 /// Sends `length` bytes from near to far and waits until the far side has them all.
 fn send(near: &str, listener: TcpListener, length: usize) {

@@ -3,7 +3,7 @@ use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_dataplane::connector::{
@@ -12,6 +12,7 @@ use dwcp_dataplane::connector::{
 };
 use dwcp_dataplane::identity::{Fingerprint, Identity};
 use dwcp_dataplane::network::peer::PeerName;
+use dwcp_testkit::Wait;
 use nix::sys::socket::{AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, socket};
 
 /// Timeout for anything that a test expects to happen.
@@ -113,12 +114,10 @@ impl Node {
 
     /// Waits until the counters satisfy the condition.
     pub(crate) fn until(&self, condition: impl Fn(Seen) -> bool) {
-        let started = Instant::now();
-        let counters = self.connector.counters();
-        while !condition(Seen { stats: counters.stats() }) {
-            assert!(started.elapsed() < TIMEOUT, "{:?}", counters.stats());
-            std::thread::yield_now();
-        }
+        Wait::up_to(TIMEOUT).until("the counters match", || {
+            let stats = self.connector.counters().stats();
+            condition(Seen { stats }).then_some(()).ok_or_else(|| format!("{stats:?}"))
+        });
     }
 
     pub(crate) fn connect(&self) -> TcpStream {

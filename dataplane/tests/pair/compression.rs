@@ -1,8 +1,10 @@
 //! Compression reduces the bytes on the wire and preserves the content.
 use std::fs;
 
+use dwcp_testkit::address;
+
 use crate::data::{assert_same, bytes};
-use crate::node::{CLEAR, Node, Shape, address};
+use crate::node::{CLEAR, Node, Shape};
 
 #[test]
 fn every_codec_saves_wire_bytes_and_changes_none() {

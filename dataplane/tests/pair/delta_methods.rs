@@ -4,11 +4,11 @@ use std::path::Path;
 use std::process::Command;
 
 use dwcp_abi::shm::WorkerCounter;
+use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes};
-use crate::node::{CLEAR, Node, Shape, address, pair_over};
-use crate::throttle_proxy::ThrottleProxy;
+use crate::node::{CLEAR, Node, Shape, pair_over};
 
 const MIB: usize = 1 << 20;
 const FAST: u64 = 100_000_000;
@@ -19,14 +19,14 @@ struct Fixture {
     sender: Node,
     receiver: Node,
     /// Throttles the first lane.
-    proxy: ThrottleProxy,
+    proxy: FaultProxy,
 }
 
 impl Fixture {
     /// Two nodes that have transferred `previous`, with this number of lanes and rate in bytes per second.
     fn new(shape: Shape, lanes: u16, rate: u64, previous: &[u8]) -> Self {
         let listen = address();
-        let proxy = ThrottleProxy::of_some(&listen, u64::MAX, 1);
+        let proxy = FaultProxy::stalling_some_after(&listen, u64::MAX, 1);
         let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &proxy.address);
         for node in [&mut sender, &mut receiver] {
             node.enable_deltas();

@@ -6,12 +6,12 @@ use std::time::Instant;
 
 use dwcp_abi::ipc::{BaselinesQuery, Command};
 use dwcp_abi::shm::WorkerCounter;
+use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes};
 use crate::events::{End, ObservedEvent};
-use crate::node::{CLEAR, Node, Shape, TIMEOUT, address, pair_over};
-use crate::throttle_proxy::ThrottleProxy;
+use crate::node::{CLEAR, Node, Shape, TIMEOUT, pair_over};
 
 /// Larger than a baseline that is searched in memory.
 const LARGE: usize = 40_000_000;
@@ -21,7 +21,7 @@ struct Fixture {
     directory: TempDir,
     sender: Node,
     receiver: Node,
-    proxy: ThrottleProxy,
+    proxy: FaultProxy,
     jobs: u64,
 }
 
@@ -29,7 +29,7 @@ impl Fixture {
     /// Two nodes that have transferred two files, on a path slow enough for deltas.
     fn new(shape: Shape) -> Self {
         let listen = address();
-        let proxy = ThrottleProxy::new(&listen, u64::MAX);
+        let proxy = FaultProxy::stalling_after(&listen, u64::MAX);
         let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &proxy.address);
         for node in [&mut sender, &mut receiver] {
             node.enable_deltas();

@@ -10,11 +10,12 @@ use dwcp_abi::wire::{
 use dwcp_dataplane::connector::Payload;
 use dwcp_dataplane::identity::Fingerprint;
 use dwcp_hde::Dictionary;
+use dwcp_testkit::address;
 use tempfile::TempDir;
 
 use crate::data::assert_same;
 use crate::hostile_peer::{HostilePeer, frame};
-use crate::node::{CLEAR, Named, Node, Shape, address, whole};
+use crate::node::{CLEAR, Named, Node, Shape, whole};
 
 /// One of many documents that differ in their numbers.
 pub(crate) fn document(number: u32) -> String {

@@ -2,15 +2,15 @@
 use std::fs;
 
 use dwcp_abi::ipc::Outcome;
+use dwcp_testkit::{FaultProxy, address};
 
 use crate::data::{assert_same, tree};
-use crate::node::{CLEAR, address, pair_over};
-use crate::throttle_proxy::ThrottleProxy;
+use crate::node::{CLEAR, pair_over};
 
 #[test]
 fn draining_node_postpones_new_jobs_and_finishes_running_ones() {
     let listen = address();
-    let proxy = ThrottleProxy::new(&listen, 4_000_000);
+    let proxy = FaultProxy::stalling_after(&listen, 4_000_000);
     let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &proxy.address);
     let (source, into) = (directory.path().join("source"), directory.path().join("into"));
     tree(&source, &[100, 12_000_000]);

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::TreeOptions;
+use dwcp_testkit::{FaultProxy, address};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use tempfile::TempDir;
 
 use crate::data::{assert_no_corrupt_file, bytes, files, is_temporary, tree};
-use crate::node::{CLEAR, Node, address, pair, pair_over};
-use crate::throttle_proxy::ThrottleProxy;
+use crate::node::{CLEAR, Node, pair, pair_over};
 
 const REST: [usize; 3] = [50, 100_000, 700_000];
 
@@ -21,7 +21,7 @@ struct Moving {
     directory: TempDir,
     sender: Node,
     receiver: Node,
-    proxy: ThrottleProxy,
+    proxy: FaultProxy,
 }
 
 impl Moving {
@@ -31,7 +31,7 @@ impl Moving {
 
     fn treated(tree_options: TreeOptions) -> Self {
         let listen = address();
-        let proxy = ThrottleProxy::new(&listen, 2_000_000);
+        let proxy = FaultProxy::stalling_after(&listen, 2_000_000);
         let (directory, mut sender, receiver) = pair_over(CLEAR, &listen, &proxy.address);
         // Most of it must be unread when it changes.
         sender.transport.send_buffer_size = 64 * 1024;

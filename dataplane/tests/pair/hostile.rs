@@ -13,13 +13,14 @@ use dwcp_abi::wire::{
 };
 use dwcp_dataplane::connector::Payload;
 use dwcp_hde::{Choice, Encoder, Limits, PreparedDictionary};
+use dwcp_testkit::address;
 use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes, files, tree};
 use crate::dictionaries::{document, learned};
 use crate::events::ObservedEvent;
 use crate::hostile_peer::{HostilePeer, Line, answer, frame, header};
-use crate::node::{CLEAR, Named, Node, Shape, address};
+use crate::node::{CLEAR, Named, Node, Shape};
 
 /// A malicious peer, its victim and an honest node.
 struct Fixture {

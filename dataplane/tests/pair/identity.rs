@@ -3,9 +3,10 @@ use std::net::TcpListener;
 
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::shm::NodeCounter;
+use dwcp_testkit::address;
 
 use crate::events::{End, ObservedEvent};
-use crate::node::{CLEAR, Named, Node, Shape, address, pair, whole};
+use crate::node::{CLEAR, Named, Node, Shape, pair, whole};
 
 /// Runs a job to `peer` at the address `dial`. `plans` configures the receiver and returns the fingerprint that the
 /// sender expects.

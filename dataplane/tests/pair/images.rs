@@ -7,11 +7,11 @@ use dwcp_abi::ipc::{Access, Counts, Outcome, PauseJob};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_baselines::COMPARED_BYTES_MIN;
 use dwcp_fstree::holes;
+use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
 use crate::data::{files, is_temporary};
-use crate::node::{CLEAR, Node, Shape, address, pair_over};
-use crate::throttle_proxy::ThrottleProxy;
+use crate::node::{CLEAR, Node, Shape, pair_over};
 
 /// The last segment is short and ends within a page.
 const SIZE: usize = COMPARED_BYTES_MIN as usize + 70_005;
@@ -22,7 +22,7 @@ struct Fixture {
     directory: TempDir,
     sender: Node,
     receiver: Node,
-    proxy: ThrottleProxy,
+    proxy: FaultProxy,
     jobs: u64,
 }
 
@@ -30,7 +30,7 @@ impl Fixture {
     /// Two nodes on a path that is slow enough for deltas. The sender stores no baselines.
     fn new(shape: Shape, access: Access) -> Self {
         let listen = address();
-        let proxy = ThrottleProxy::new(&listen, u64::MAX);
+        let proxy = FaultProxy::stalling_after(&listen, u64::MAX);
         let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &proxy.address);
         for node in [&mut sender, &mut receiver] {
             node.enable_deltas();

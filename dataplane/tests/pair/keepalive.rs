@@ -5,11 +5,12 @@ use std::path::Path;
 
 use dwcp_abi::ipc::TunnelState;
 use dwcp_abi::shm::WorkerCounter;
+use dwcp_testkit::address;
 use tempfile::TempDir;
 
 use crate::data::{assert_same, tree};
 use crate::events::ObservedEvent;
-use crate::node::{CLEAR, Node, TIMEOUT, address, pair};
+use crate::node::{CLEAR, Node, TIMEOUT, pair};
 use crate::tunnels::{echo, exchange};
 
 /// A site that cannot be dialled, and the hub that it stays connected to.

@@ -2,12 +2,12 @@
 use std::path::PathBuf;
 
 use dwcp_abi::ipc::Outcome;
+use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
 use crate::data::{assert_no_corrupt_file, assert_same, files, is_temporary, tree};
 use crate::events::ObservedEvent;
-use crate::node::{CLEAR, Node, address, pair_over};
-use crate::throttle_proxy::ThrottleProxy;
+use crate::node::{CLEAR, Node, pair_over};
 
 const SIZES: [usize; 7] = [100, 70_000, 300_000, 5_000_000, 5_000_001, 3_000_000, 12];
 /// Enough for the handshakes, the pack and a few chunks.
@@ -18,13 +18,13 @@ struct Fixture {
     directory: TempDir,
     sender: Node,
     receiver: Node,
-    proxy: ThrottleProxy,
+    proxy: FaultProxy,
 }
 
 impl Fixture {
     fn new() -> Self {
         let listen = address();
-        let proxy = ThrottleProxy::new(&listen, FIRST);
+        let proxy = FaultProxy::stalling_after(&listen, FIRST);
         let (directory, mut sender, receiver) = pair_over(CLEAR, &listen, &proxy.address);
         let source = directory.path().join("source");
         tree(&source, &SIZES);

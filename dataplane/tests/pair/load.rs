@@ -5,9 +5,10 @@ use std::path::PathBuf;
 
 use dwcp_abi::ipc::Transport;
 use dwcp_abi::shm::WorkerCounter;
+use dwcp_testkit::address;
 
 use crate::data::{assert_same, files, tree};
-use crate::node::{CLEAR, Node, Shape, address, pair};
+use crate::node::{CLEAR, Node, Shape, pair};
 
 /// The limit on a dataplane's resident memory under any load.
 const RESIDENT_MAX: u64 = 256 << 20;

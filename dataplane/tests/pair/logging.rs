@@ -5,8 +5,9 @@ use std::process::Stdio;
 use dwcp_abi::ipc::{Attach, ConfigEnd, IPC_VERSION, LogLevel, Setup, Transport};
 use dwcp_abi::shm::NodeCounter;
 use dwcp_sys::ipc::{DaemonLink, send_message};
+use dwcp_testkit::until;
 
-use crate::node::{CLEAR, TIMEOUT, connect, program, transport};
+use crate::node::{CLEAR, connect, program, transport};
 
 #[test]
 fn log_level_follows_the_configuration() {
@@ -33,12 +34,9 @@ fn log_level_follows_the_configuration() {
         send_message(&socket, &Setup::Transport(transport)).unwrap();
         send_message(&socket, &Setup::ConfigEnd(ConfigEnd { generation })).unwrap();
     }
-    let begin = std::time::Instant::now();
+
     let generation = || link.node.stats().map_or(0, |stats| stats.value(NodeCounter::ConfigGeneration));
-    while generation() != levels.len() as u64 {
-        assert!(begin.elapsed() < TIMEOUT, "the plan is not in force");
-        std::thread::yield_now();
-    }
+    until("the configuration is applied", || generation() == levels.len() as u64);
     process.kill().unwrap();
     let mut log = String::new();
     process.stderr.take().unwrap().read_to_string(&mut log).unwrap();

@@ -14,9 +14,6 @@ mod exports;
 mod fetch;
 mod files;
 mod filters;
-#[path = "../../../crates/fstree/tests/fuse_support/mod.rs"]
-#[expect(dead_code, reason = "the tests of dwcp-fstree use the rest")]
-mod fuse_support;
 mod hostile;
 mod hostile_peer;
 mod identity;
@@ -43,7 +40,6 @@ mod stall;
 mod stalled_storage;
 mod streams;
 mod swarms;
-mod throttle_proxy;
 mod tunnels;
 
 use std::fs;

@@ -6,11 +6,11 @@ use std::path::Path;
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::{Outcome, StreamDirection};
 use dwcp_abi::wire::{JobChanges, PART_BYTES, TreeOptions};
+use dwcp_testkit::fuse::{Mock, Quirks};
 use nix::errno::Errno;
 
 use crate::data::{assert_same, bytes, files, tree};
 use crate::events::End;
-use crate::fuse_support::{Mock, Quirks};
 use crate::node::{CLEAR, Node, Shape, pair};
 use crate::streams::{connect, send_bytes};
 

@@ -2,12 +2,10 @@
 //! reattach. Commands are in [`super::commands`] and events in [`super::events`].
 use std::collections::HashMap;
 use std::fs;
-use std::net::{SocketAddr, TcpStream};
-use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command as Process};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
 use dwcp_abi::ipc::{
     Access, Admission, Attach, Attached, Class, ConfigEnd, Ebpf, Export, Fairness, GuardMode, IPC_VERSION,
@@ -17,20 +15,14 @@ use dwcp_abi::shm::{Consumer, NodeCounter, PageError, Producer, WorkerCounter};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_sys::ipc::{DaemonLink, send_message};
 use dwcp_sys::shm::MappedSection;
-use nix::sys::signal::{Signal, kill};
-use nix::sys::socket::{
-    AddressFamily, SockFlag, SockType, SockaddrStorage, bind, setsockopt, socket, sockopt,
-};
-use nix::unistd::Pid;
+use dwcp_testkit::{Log, Permits, Process, Wait, address};
 use tempfile::TempDir;
 
 use crate::events::End;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
-/// Polling interval. Busy polling would take a CPU from the processes under test.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// If this file exists at startup, the node logs to it.
-const LOG: &str = "log";
+/// Reading shared memory is cheap, and some tests must act while a transfer still runs.
+pub(crate) const WAIT: Wait = Wait::up_to(TIMEOUT).every(Duration::from_millis(1));
 
 pub(crate) const CLEAR: Shape = Shape { workers: 1, backend: 0, encrypt: false };
 
@@ -65,7 +57,9 @@ pub(crate) struct Node {
     generation: u64,
     shape: Shape,
     listen: String,
-    process: Child,
+    process: Process,
+    pub(crate) log: Log,
+    _permits: Permits,
     control: Option<Control>,
     /// Job results received so far.
     pub(crate) ends: HashMap<u64, End>,
@@ -127,18 +121,6 @@ pub(crate) fn transport(shape: Shape) -> Transport {
     }
 }
 
-/// Reserves an address for the life of this process. A bound socket holds the port but does not listen, so that a node
-/// can still listen on it (SO_REUSEADDR, socket(7)).
-pub(crate) fn address() -> String {
-    let kept = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
-    setsockopt(&kept, sockopt::ReuseAddr, &true).unwrap();
-    bind(kept.as_raw_fd(), &SockaddrStorage::from(SocketAddr::from(([127, 0, 0, 1], 0)))).unwrap();
-    let kept = TcpStream::from(kept);
-    let address = kept.local_addr().unwrap().to_string();
-    std::mem::forget(kept);
-    address
-}
-
 /// A sender and a receiver that know each other as `peer`.
 pub(crate) fn pair(shape: Shape) -> (TempDir, Node, Node) {
     let address = address();
@@ -158,7 +140,9 @@ pub(crate) fn pair_over(shape: Shape, listen: &str, dial: &str) -> (TempDir, Nod
 impl Node {
     pub(crate) fn start(root: &Path, shape: Shape, listen: &str) -> Self {
         fs::create_dir_all(root.join("export")).unwrap();
-        let process = spawn(root);
+        let permits = Permits::take(1);
+        let log = Log::open(&root.file_name().unwrap().to_string_lossy(), &root.join("log")).unwrap();
+        let process = spawn(&mut program(root), &log);
         let listen = listen.to_owned();
         let (root, transport) = (root.to_owned(), transport(shape));
         let (control, ends) = (None, HashMap::new());
@@ -181,6 +165,8 @@ impl Node {
             shape,
             listen,
             process,
+            log,
+            _permits: permits,
             control,
             ends,
         };
@@ -197,38 +183,24 @@ impl Node {
     /// A clean shutdown with SIGTERM, followed by a new process.
     pub(crate) fn stop_and_restart(&mut self) {
         self.control = None;
-        kill(Pid::from_raw(self.process.id() as i32), Signal::SIGTERM).unwrap();
-        assert!(self.process.wait().unwrap().success());
+        assert!(self.process.stop().unwrap().success());
         self.restart();
     }
 
-    /// `kill -9`, followed by a new process that logs warnings to the returned file.
-    pub(crate) fn restart_logged(&mut self) -> PathBuf {
-        let log = self.root.join(LOG);
-        fs::write(&log, "").unwrap();
-        self.kill_and_restart();
-        log
-    }
-
-    /// [`Self::restart_logged`], with a variable in the environment of the new process.
-    pub(crate) fn restart_with(&mut self, variable: &str, value: &str) -> PathBuf {
-        let log = self.root.join(LOG);
+    /// `kill -9`, followed by a new process with a variable in its environment.
+    pub(crate) fn restart_with(&mut self, variable: &str, value: &str) {
         self.kill();
-        let mut program = program(&self.root);
-        program.env(variable, value).env("DWCP_LOG_LEVEL", "warn").stderr(fs::File::create(&log).unwrap());
-        self.process = program.spawn().unwrap();
+        self.process = spawn(program(&self.root).env(variable, value), &self.log);
         self.attach();
-        log
     }
 
     pub(crate) fn kill(&mut self) {
         self.control = None;
-        self.process.kill().unwrap();
-        self.process.wait().unwrap();
+        self.process.kill();
     }
 
     pub(crate) fn restart(&mut self) {
-        self.process = spawn(&self.root);
+        self.process = spawn(&mut program(&self.root), &self.log);
         self.ends.clear();
         self.attach();
     }
@@ -392,13 +364,15 @@ impl Node {
     }
 
     /// Polls until the condition holds.
+    #[track_caller]
     pub(crate) fn until(&mut self, what: &str, mut condition: impl FnMut(&mut Self) -> bool) {
-        let deadline = Instant::now() + TIMEOUT;
-        while !condition(self) {
-            assert!(Instant::now() < deadline, "not in time: {what}");
-            self.assert_alive();
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        WAIT.until(what, || {
+            let holds = condition(self);
+            if !holds {
+                self.assert_alive();
+            }
+            holds
+        });
     }
 
     pub(crate) fn assert_alive(&mut self) {
@@ -429,49 +403,24 @@ impl Node {
     }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        // The test may have killed it already.
-        drop(self.process.kill());
-        drop(self.process.wait());
-    }
-}
-
-fn spawn(root: &Path) -> Child {
-    if let Ok(log) = fs::File::options().append(true).open(root.join(LOG)) {
-        return program(root).env("DWCP_LOG_LEVEL", "warn").stderr(log).spawn().unwrap();
-    }
-    let level = std::env::var("DWCP_LOG_LEVEL").unwrap_or("error".to_owned());
-    program(root).env("DWCP_LOG_LEVEL", level).spawn().unwrap()
+fn spawn(program: &mut Command, log: &Log) -> Process {
+    let level = std::env::var("DWCP_LOG_LEVEL").unwrap_or("info".to_owned());
+    Process::spawn(log.capture(program.env("DWCP_LOG_LEVEL", level)).unwrap()).unwrap()
 }
 
 /// The dataplane command, with its directories under `root`.
-pub(crate) fn program(root: &Path) -> Process {
-    let mut program = Process::new(env!("CARGO_BIN_EXE_dwcp-dataplane"));
+pub(crate) fn program(root: &Path) -> Command {
+    let mut program = Command::new(env!("CARGO_BIN_EXE_dwcp-dataplane"));
     program.arg("--state-dir").arg(root.join("state")).arg("--runtime-dir").arg(root.join("run"));
     program
 }
 
 /// Connects with retries. A killed process leaves its socket file behind, so a refusal may only mean "not yet".
 pub(crate) fn connect(path: &Path) -> UnixStream {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match UnixStream::connect(path) {
-            Ok(socket) => return socket,
-            Err(error) => assert!(Instant::now() < deadline, "{}: {error}", path.display()),
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    WAIT.until(&format!("{} accepts", path.display()), || UnixStream::connect(path))
 }
 
 /// Reads a statistics page. The seqlock read fails while its writer is preempted in mid-update, so this retries.
-pub(crate) fn whole<T>(mut read: impl FnMut() -> Result<T, PageError>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match read() {
-            Ok(copy) => return copy,
-            Err(error) => assert!(Instant::now() < deadline, "{error}"),
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+pub(crate) fn whole<T>(read: impl FnMut() -> Result<T, PageError>) -> T {
+    WAIT.until("the page is consistent", read)
 }

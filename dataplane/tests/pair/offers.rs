@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::ipc::{Command, Counts, Outcome, PauseJob};
 use dwcp_abi::wire::TreeOptions;
+use dwcp_testkit::{FaultProxy, address};
 
 use crate::data::{assert_same, bytes, files, is_temporary};
-use crate::node::{CLEAR, address, pair, pair_over};
-use crate::throttle_proxy::ThrottleProxy;
+use crate::node::{CLEAR, pair, pair_over};
 
 const DIRECTORIES: usize = 20;
 const FILES: usize = 20;
@@ -107,7 +107,7 @@ fn a_fetch_counts_what_it_has() {
 #[test]
 fn another_attempt_sends_only_the_small_files_that_are_missing() {
     let listen = address();
-    let proxy = ThrottleProxy::new(&listen, TOTAL / 2);
+    let proxy = FaultProxy::stalling_after(&listen, TOTAL / 2);
     let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &proxy.address);
     let (source, arrived) = (directory.path().join("source"), receiver.export().join("source"));
     many(&source);

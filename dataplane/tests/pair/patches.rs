@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::TreeOptions;
+use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes};
-use crate::node::{CLEAR, Node, address, pair_over};
-use crate::throttle_proxy::ThrottleProxy;
+use crate::node::{CLEAR, Node, pair_over};
 
 const FILES: u64 = 50;
 const LENGTH: usize = 60_000;
@@ -17,7 +17,7 @@ struct Fixture {
     directory: TempDir,
     sender: Node,
     receiver: Node,
-    proxy: ThrottleProxy,
+    proxy: FaultProxy,
     /// Wire bytes of the job that sent all files in full.
     whole: u64,
 }
@@ -26,7 +26,7 @@ impl Fixture {
     /// A tree that was sent and then overwritten at the receiver by another tool.
     fn new() -> Self {
         let listen = address();
-        let proxy = ThrottleProxy::new(&listen, u64::MAX);
+        let proxy = FaultProxy::stalling_after(&listen, u64::MAX);
         let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &proxy.address);
         for node in [&mut sender, &mut receiver] {
             node.enable_deltas();
@@ -101,7 +101,7 @@ fn baseline_change_in_mid_transfer_restarts_the_job() {
     fixture.proxy.allow(12_000);
     fixture.sender.send(2, &[&source], "data/");
     let Fixture { proxy, receiver, .. } = &mut fixture;
-    receiver.until("differences are under way", |_| proxy.is_shut());
+    receiver.until("differences are under way", |_| proxy.is_stalled());
     for number in 0..FILES {
         fs::write(fixture.arrived().join(number.to_string()), text(number + FILES)).unwrap();
     }

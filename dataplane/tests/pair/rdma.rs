@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 use dwcp_abi::ipc::{Command as Order, Outcome, ShareJob};
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::JobShare;
+use dwcp_testkit::address;
 use tempfile::TempDir;
 
 use crate::data::{assert_no_corrupt_file, assert_same, bytes, tree};
-use crate::node::{CLEAR, Node, Shape, TIMEOUT, address, pair_over, whole};
+use crate::node::{CLEAR, Node, Shape, TIMEOUT, pair_over, whole};
 use crate::swarms::member::{Declaration, SOURCE, members, receiver};
 
 const SIZES: [usize; 8] = [0, 1, 4096, 131_073, 524_287, 524_289, 3 << 20, 6_000_001];

@@ -1,18 +1,18 @@
 //! A job that fails for lack of a resource at the receiver is logged there once. If the disk is full, the data received
 //! so far is kept.
 use std::fs;
-use std::path::Path;
 
 use dwcp_abi::ipc::Outcome;
 use nix::mount::MsFlags;
 
 use crate::data::{assert_same, bytes, tree};
 use crate::files::Mounted;
-use crate::node::{CLEAR, pair};
+use crate::node::{CLEAR, Node, pair};
 
 /// Counts the log lines that contain the peer, its destination and this reason.
-fn lines(log: &Path, path: &str, reason: &str) -> usize {
-    let (text, path) = (fs::read_to_string(log).unwrap(), format!("\"path\":\"{path}\""));
+fn lines(node: &Node, path: &str, reason: &str) -> usize {
+    let text = node.log.text();
+    let path = format!("\"path\":\"{path}\"");
     let named = |line: &&str| line.contains("\"peer\":\"peer\"") && line.contains(&path);
     text.lines().filter(named).filter(|line| line.contains(reason)).count()
 }
@@ -20,21 +20,20 @@ fn lines(log: &Path, path: &str, reason: &str) -> usize {
 #[test]
 fn a_receiver_logs_once_why_a_job_of_a_peer_failed_there() {
     let (directory, mut sender, mut receiver) = pair(CLEAR);
-    let log = receiver.restart_logged();
-    receiver.know(&[sender.named("peer", "")]);
+
     let source = directory.path().join("large");
     fs::write(&source, bytes(5_000_000, 1)).unwrap();
 
     fs::remove_dir(receiver.export()).unwrap();
     sender.send(1, &[&source], "data/gone/");
     sender.end_of(1).assert_outcome(Outcome::Failed, &["No such file"]);
-    receiver.until("its log names the directory", |_| lines(&log, "data/gone/", "No such file") == 1);
+    receiver.until("its log names the directory", |node| lines(node, "data/gone/", "No such file") == 1);
 
     fs::create_dir(receiver.export()).unwrap();
     let Some(_small) = Mounted::new(receiver.export(), MsFlags::empty(), "size=3m") else { return };
     sender.send(2, &[&source], "data/");
     sender.end_of(2).assert_outcome(Outcome::NoSpace, &["No space left"]);
-    receiver.until("its log names the disk", |_| lines(&log, "data/", "No space left") == 1);
+    receiver.until("its log names the disk", |node| lines(node, "data/", "No space left") == 1);
 }
 
 #[test]

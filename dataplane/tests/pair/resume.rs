@@ -7,12 +7,12 @@ use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::disk::{PARTIAL_HEADER_BYTES, PartialHeader, PartialLayout, written_runs};
 use dwcp_abi::ipc::{CancelJob, Command, Outcome, PauseJob};
 use dwcp_abi::wire::{CHUNK_BYTES, JobChanges};
+use dwcp_testkit::{FaultProxy, address};
 use tempfile::TempDir;
 
 use crate::data::{assert_no_corrupt_file, assert_same, bytes, files, is_temporary, tree};
 use crate::events::End;
-use crate::node::{CLEAR, Node, address, pair_over};
-use crate::throttle_proxy::ThrottleProxy;
+use crate::node::{CLEAR, Node, pair_over};
 
 const SIZES: [usize; 4] = [100, 70_000, 1_500_000, 24_000_001];
 const TOTAL: u64 = 100 + 70_000 + 1_500_000 + 24_000_001;
@@ -28,13 +28,13 @@ struct Fixture {
     directory: TempDir,
     sender: Node,
     receiver: Node,
-    proxy: ThrottleProxy,
+    proxy: FaultProxy,
 }
 
 impl Fixture {
     fn new() -> Self {
         let listen = address();
-        let proxy = ThrottleProxy::new(&listen, FIRST);
+        let proxy = FaultProxy::stalling_after(&listen, FIRST);
         let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &proxy.address);
         sender.transport.initial_streams = 2;
         sender.know(&[receiver.named("peer", &proxy.address)]);

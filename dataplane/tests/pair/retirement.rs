@@ -2,15 +2,15 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
 
 use dwcp_abi::ipc::TunnelState;
 use dwcp_abi::shm::{NodeCounter, WorkerCounter};
+use dwcp_testkit::address;
 use tempfile::TempDir;
 
 use crate::data::bytes;
 use crate::events::ObservedEvent;
-use crate::node::{CLEAR, Node, Shape, TIMEOUT, address, pair, whole};
+use crate::node::{CLEAR, Node, Shape, TIMEOUT, pair, whole};
 use crate::tunnels::echo;
 
 const FILE_BYTES: usize = 48 << 20;
@@ -19,14 +19,16 @@ struct Fixture {
     directory: TempDir,
     near: Node,
     far: Node,
-    logs: [PathBuf; 2],
+
     entrance: String,
 }
 
 impl Fixture {
     fn new() -> Self {
         let (directory, mut near, mut far) = pair(Shape { workers: 2, encrypt: true, ..CLEAR });
-        let logs = [&mut near, &mut far].map(|node| node.restart_with("DWCP_RETIREMENT_RECORDS", "200"));
+        for node in [&mut near, &mut far] {
+            node.restart_with("DWCP_RETIREMENT_RECORDS", "200");
+        }
         let (entrance, target) = (address(), echo());
         let (host, port) = target.rsplit_once(':').unwrap();
         far.allow = vec![(host.to_owned(), port.parse().unwrap())];
@@ -34,13 +36,13 @@ impl Fixture {
         near.transport.initial_streams = 4;
         far.know(&[near.named("peer", "")]);
         near.know(&[far.named("peer", far.address())]);
-        Self { directory, near, far, logs, entrance }
+        Self { directory, near, far, entrance }
     }
 
     #[track_caller]
     fn assert_no_lane_was_lost(&self) {
-        for log in &self.logs {
-            let log = fs::read_to_string(log).unwrap();
+        for node in [&self.near, &self.far] {
+            let log = node.log.text();
             assert!(!log.contains("lane lost"), "{log}");
         }
     }

@@ -1,15 +1,16 @@
 //! One stalled lane among several does not delay the job.
 use std::fs;
 
+use dwcp_testkit::{FaultProxy, address};
+
 use crate::data::bytes;
-use crate::node::{CLEAR, Shape, address, pair_over};
-use crate::throttle_proxy::ThrottleProxy;
+use crate::node::{CLEAR, Shape, pair_over};
 
 fn send_past_a_lane_that_stalls(shape: Shape) {
     let listen = address();
-    let proxy = ThrottleProxy::of_some(&listen, 3_000_000, 1);
+    let proxy = FaultProxy::stalling_some_after(&listen, 3_000_000, 1);
     let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &proxy.address);
-    let log = sender.restart_logged();
+
     for node in [&mut sender, &mut receiver] {
         (node.transport.read_timeout_ms, node.transport.write_timeout_ms) = (60_000, 60_000);
     }
@@ -23,7 +24,7 @@ fn send_past_a_lane_that_stalls(shape: Shape) {
     assert_eq!(end.attempt, 1);
     // The job must not have waited for a timeout of either node or of the kernel, so only the stall detector may have
     // closed a lane.
-    let log = fs::read_to_string(log).unwrap();
+    let log = sender.log.text();
     let mut lost = log.lines().filter(|line| line.contains("lane lost"));
     assert!(lost.all(|line| line.contains("stalled while other lanes made progress")), "{log}");
     assert!(fs::read(&source).unwrap() == fs::read(receiver.export().join("large")).unwrap());

@@ -6,17 +6,17 @@ use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::{Outcome, TunnelState};
 use dwcp_abi::wire::TreeOptions;
+use dwcp_testkit::{address, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes, tree};
 use crate::events::ObservedEvent;
-use crate::node::{CLEAR, Node, Shape, TIMEOUT, address, pair, whole};
+use crate::node::{CLEAR, Node, Shape, TIMEOUT, pair, whole};
 use crate::swarms::member::{Declaration, SOURCE, members, receiver};
 use crate::tunnels::echo;
 
@@ -44,13 +44,10 @@ impl Mount {
         fs::create_dir_all(backing).unwrap();
         fs::create_dir_all(&path).unwrap();
         let device = |path: &Path| fs::metadata(path).unwrap().dev();
-        let (before, deadline) = (device(&path), Instant::now() + TIMEOUT);
+        let before = device(&path);
         let server = Command::new("bindfs").arg("-f").arg(backing).arg(&path).spawn().expect("bindfs");
         let mount = Self { path, server: Some(server) };
-        while device(&mount.path) == before {
-            assert!(Instant::now() < deadline, "bindfs does not mount");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        until("bindfs has mounted", || device(&mount.path) != before);
         mount
     }
 

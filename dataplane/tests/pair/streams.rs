@@ -9,11 +9,11 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Access, Outcome, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_abi::wire::{PART_BYTES, TreeOptions};
+use dwcp_testkit::{FaultProxy, address};
 
 use crate::data::{bytes, files, is_temporary};
 use crate::events::End;
-use crate::node::{CLEAR, Node, Shape, address, pair, pair_over};
-use crate::throttle_proxy::ThrottleProxy;
+use crate::node::{CLEAR, Node, Shape, pair, pair_over};
 
 const PART: usize = PART_BYTES as usize;
 
@@ -186,7 +186,7 @@ fn idle_reader_applies_backpressure() {
 #[test]
 fn a_stream_survives_the_loss_of_its_lanes() {
     let listen = address();
-    let proxy = ThrottleProxy::of_some(&listen, 3_000_000, 2);
+    let proxy = FaultProxy::stalling_some_after(&listen, 3_000_000, 2);
     let (_directory, mut sender, receiver) = pair_over(CLEAR, &listen, &proxy.address);
     sender.tree = TreeOptions::STREAM;
     let data = bytes(12 * PART, 1);
@@ -229,7 +229,7 @@ fn spooled_data_waits_for_an_unreachable_receiver() {
 /// the next attempt's result, the data written, and the files at the receiver.
 fn killed_in_mid_stream(change: impl FnOnce(&Path)) -> (End, Vec<u8>, Vec<Vec<u8>>) {
     let listen = address();
-    let proxy = ThrottleProxy::new(&listen, 8 * PART_BYTES);
+    let proxy = FaultProxy::stalling_after(&listen, 8 * PART_BYTES);
     let (_directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &proxy.address);
     sender.tree = TreeOptions::STREAM;
     // Use few lanes, so that parts arrive roughly in order.

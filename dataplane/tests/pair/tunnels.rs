@@ -5,32 +5,33 @@ mod stripes;
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::{Command, Ping, TunnelState};
 use dwcp_abi::shm::NodeCounter;
+use dwcp_testkit::{FaultProxy, address};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::data::bytes;
 use crate::events::ObservedEvent;
-use crate::node::{CLEAR, Node, Shape, TIMEOUT, address, whole};
+use crate::node::{CLEAR, Node, Shape, TIMEOUT, whole};
 
-/// A pair with a tunnel from the first node to `target` at the second, and the relay that their lanes go through.
+/// A pair with a tunnel from the first node to `target` at the second, and the proxy that their lanes go through.
 pub(crate) struct Fixture {
     _directory: tempfile::TempDir,
     pub(crate) near: Node,
     pub(crate) far: Node,
-    pub(crate) relay: Relay,
+    pub(crate) proxy: FaultProxy,
     entrance: String,
 }
 
 impl Fixture {
     pub(crate) fn new(shape: Shape, target: &str, allowed: bool) -> Self {
         let listen = address();
-        let relay = Relay::new(&listen);
+        let proxy = FaultProxy::new(&listen);
         let directory = tempfile::TempDir::new().unwrap();
         let mut near = Node::start(&directory.path().join("a"), shape, "");
         let mut far = Node::start(&directory.path().join("b"), shape, &listen);
@@ -41,9 +42,9 @@ impl Fixture {
             far.allow = vec![(host.to_owned(), port.parse().unwrap())];
         }
         far.know(&[near.named("peer", "")]);
-        let dial = relay.address.clone();
+        let dial = proxy.address.clone();
         near.know(&[far.named("peer", &dial)]);
-        let mut fixture = Self { _directory: directory, near, far, relay, entrance };
+        let mut fixture = Self { _directory: directory, near, far, proxy, entrance };
         fixture.until_state(TunnelState::Listening);
         fixture
     }
@@ -71,71 +72,6 @@ impl Fixture {
         match self.near.receive("a refusal", condition) {
             ObservedEvent::Tunnel { text, .. } => text,
             other => unreachable!("{other:?}"),
-        }
-    }
-}
-
-/// A TCP relay between two nodes that can cut its connections.
-pub(crate) struct Relay {
-    pub(crate) address: String,
-    passed: Arc<Mutex<Vec<TcpStream>>>,
-    /// Bytes relayed in both directions.
-    pub(crate) bytes: Arc<AtomicU64>,
-    /// Simulates a slow network.
-    pub(crate) is_slow: Arc<AtomicBool>,
-}
-
-impl Relay {
-    fn new(target: &str) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let passed = Arc::new(Mutex::new(Vec::new()));
-        let (bytes, is_slow) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-        let (counted, slowed) = (Arc::clone(&bytes), Arc::clone(&is_slow));
-        let (kept, target) = (Arc::clone(&passed), target.to_owned());
-        thread::spawn(move || {
-            for near in listener.incoming().map_while(Result::ok) {
-                let Ok(far) = TcpStream::connect(&target) else { continue };
-                kept.lock().unwrap().extend([near.try_clone().unwrap(), far.try_clone().unwrap()]);
-                for (mut from, mut to) in [(near.try_clone().unwrap(), far.try_clone().unwrap()), (far, near)]
-                {
-                    from.set_nodelay(true).unwrap();
-                    let (counted, slowed) = (Arc::clone(&counted), Arc::clone(&slowed));
-                    thread::spawn(move || {
-                        let mut buffer = [0; 16 * 1024];
-                        while let Ok(count @ 1..) = from.read(&mut buffer) {
-                            counted.fetch_add(count as u64, Ordering::Relaxed);
-                            if slowed.load(Ordering::Relaxed) {
-                                thread::park_timeout(Duration::from_millis(2));
-                            }
-                            if to.write_all(&buffer[..count]).is_err() {
-                                break;
-                            }
-                        }
-                        // Either may be gone already.
-                        drop(to.shutdown(Shutdown::Both));
-                        drop(from.shutdown(Shutdown::Both));
-                    });
-                }
-            }
-        });
-        Self { address, passed, bytes, is_slow }
-    }
-
-    /// The number of connections that were accepted since all were cut.
-    fn connections(&self) -> usize {
-        self.passed.lock().unwrap().len() / 2
-    }
-
-    /// Cuts every `step`th established connection.
-    fn cut(&self, step: usize) {
-        let mut passed = self.passed.lock().unwrap();
-        for pair in passed.chunks(2).step_by(step) {
-            // The connection may have been cut already.
-            drop(pair[0].shutdown(Shutdown::Both));
-        }
-        if step == 1 {
-            passed.clear();
         }
     }
 }
@@ -202,7 +138,7 @@ fn a_hundred_connections_arrive_whole_while_their_lanes_are_cut() {
                     if is_over.load(Ordering::Relaxed) || round == 8 {
                         return;
                     }
-                    fixture.relay.cut(if round % 3 == 2 { 1 } else { 2 });
+                    fixture.proxy.cut(if round % 3 == 2 { 1 } else { 2 });
                 }
             });
             let results: Vec<_> = programs.into_iter().map(thread::JoinHandle::join).collect();
@@ -226,7 +162,7 @@ fn a_lane_cut_in_mid_stream_costs_a_moment_and_not_a_byte() {
     let mut longest = Duration::ZERO;
     for round in 0..300_u32 {
         if round % 60 == 30 {
-            fixture.relay.cut(2);
+            fixture.proxy.cut(2);
         }
         let begin = Instant::now();
         stream.write_all(&round.to_le_bytes()).unwrap();
@@ -243,8 +179,8 @@ fn a_lane_cut_in_mid_stream_costs_a_moment_and_not_a_byte() {
 fn tunnel_data_is_compressed_on_a_slow_network() {
     let target = echo();
     let mut fixture = Fixture::new(CLEAR, &target, true);
-    fixture.relay.is_slow.store(true, Ordering::Relaxed);
-    let dial = fixture.relay.address.clone();
+    fixture.proxy.slow_down();
+    let dial = fixture.proxy.address.clone();
     for (codec, share) in [(0, 1.0..1.2), (1, 0.0..0.5), (3, 0.0..0.5)] {
         for node in [&mut fixture.near, &mut fixture.far] {
             node.transport.codec = codec;
@@ -252,7 +188,7 @@ fn tunnel_data_is_compressed_on_a_slow_network() {
         fixture.far.know(&[fixture.near.named("peer", "")]);
         let named = fixture.far.named("peer", &dial);
         fixture.near.know(&[named]);
-        let before = fixture.relay.bytes.load(Ordering::Relaxed);
+        let before = fixture.proxy.bytes();
         let stream = fixture.connect();
         let mut reader = stream.try_clone().unwrap();
         let text: Vec<u8> =
@@ -267,7 +203,7 @@ fn tunnel_data_is_compressed_on_a_slow_network() {
         stream.write_all(&text).unwrap();
         stream.shutdown(Shutdown::Write).unwrap();
         reading.join().unwrap();
-        let passed = fixture.relay.bytes.load(Ordering::Relaxed) - before;
+        let passed = fixture.proxy.bytes() - before;
         let found = passed as f64 / (2.0 * text.len() as f64);
         assert!(share.contains(&found), "codec {codec}: {found}");
     }
@@ -371,7 +307,7 @@ fn is_refused(mut stream: TcpStream) -> bool {
 fn ping_dials_a_lane_or_reports_why_it_cannot() {
     let target = echo();
     let mut fixture = Fixture::new(CLEAR, &target, true);
-    let dial = fixture.relay.address.clone();
+    let dial = fixture.proxy.address.clone();
     fixture.near.tunnels.clear();
     let named = fixture.far.named("peer", &dial);
     fixture.near.know(&[named]);
@@ -408,7 +344,7 @@ fn peer_loss_after_a_ping_is_reported() {
     fixture.near.receive("both lanes stand", |observed| {
         matches!(observed, ObservedEvent::TunnelPeer { lanes: 2, .. })
     });
-    let dial = fixture.relay.address.clone();
+    let dial = fixture.proxy.address.clone();
     fixture.near.tunnels.clear();
     let named = fixture.far.named("peer", &dial);
     fixture.near.know(&[named]);
@@ -435,15 +371,14 @@ fn a_ping_is_answered_though_no_further_lane_can_be_had() {
         matches!(observed, ObservedEvent::TunnelPeer { lanes: 2, .. })
     });
     fixture.near.tunnels.clear();
-    let nobody = address();
-    let named = fixture.far.named("peer", &nobody);
-    fixture.near.know(&[named]);
-    fixture.relay.cut(2);
+    fixture.near.know(&[fixture.far.named("peer", &fixture.proxy.address)]);
+    fixture.proxy.refuse_new_connections();
+    fixture.proxy.cut(2);
     fixture
         .near
         .receive("one is left", |observed| matches!(observed, ObservedEvent::TunnelPeer { lanes: 1, .. }));
     // The ping triggers a dial of the second lane, which fails before the reply arrives.
-    fixture.relay.is_slow.store(true, Ordering::Relaxed);
+    fixture.proxy.slow_down();
     fixture.near.submit(0, &Command::Ping(Ping { token: 1, peer: b"peer" }));
     fixture.near.receive(
         "an answer",
@@ -458,7 +393,7 @@ fn busy_listen_address_is_reported_and_retried() {
     let taken = TcpListener::bind(address()).unwrap();
     fixture.entrance = taken.local_addr().unwrap().to_string();
     fixture.near.tunnels = vec![(fixture.entrance.clone(), target)];
-    let dial = fixture.relay.address.clone();
+    let dial = fixture.proxy.address.clone();
     let named = fixture.far.named("peer", &dial);
     fixture.near.know(&[named]);
     let text = fixture.until_state(TunnelState::Failed);

@@ -3,17 +3,15 @@
 //! command is skipped if it needs a tool that is not installed.
 //!
 //! The binaries come from the target directory, so run `cargo build` first.
-mod node;
-#[path = "../appliance/ports.rs"]
-mod ports;
+mod installation;
 mod table;
 
-use node::Node;
+use installation::Installation;
 use table::{COMMANDS, Command, Expected};
 
 #[test]
 fn runbook_commands_give_the_expected_results() {
-    let node = Node::start();
+    let node = Installation::start();
     let mut wrong = Vec::new();
     for command in COMMANDS {
         if let Some(missing) = command.programs().find(|program| !node.has(program)) {
@@ -28,7 +26,7 @@ fn runbook_commands_give_the_expected_results() {
             ));
         }
     }
-    assert!(wrong.is_empty(), "{}\n{}", wrong.join("\n"), node.log());
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 fn check(command: &Command, status: i32, text: &str) -> Result<(), String> {

@@ -6,12 +6,10 @@ use std::net::TcpStream;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::Path;
 
+use dwcp_testkit::{Host, Node, Setup};
 use dwcp_wan::Namespace;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::members::run;
-use crate::node::Node;
 
 const FILE_BYTES: usize = 3_000_000;
 
@@ -29,7 +27,7 @@ pub(crate) fn wire() -> io::Result<[Namespace; 2]> {
 
 /// The eBPF statistics, once the programs are loaded.
 fn ebpf_stats(node: &Node) -> Option<Value> {
-    let stats: Value = serde_json::from_str(&node.get("/api/v1/dwcp/stats")?).ok()?;
+    let stats = node.get("/api/v1/dwcp/stats")?;
     (stats["bpf"]["loaded"] == true).then(|| stats["bpf"].clone())
 }
 
@@ -53,18 +51,16 @@ fn each_kind_of_traffic_is_counted_in_its_class_at_both_ends() {
         Err(reason) => return println!("skipped: {reason}"),
     };
     let directory = TempDir::new().unwrap();
-    let start = |end: &Namespace, name, listen: &str, more: &str| {
-        let home = directory.path().join(name);
-        end.run(|| io::Result::Ok(Node::start_with(name, &home, listen, "100ms", more))).unwrap()
+    let start = |name, end: &Namespace, peer_port: &str, cluster_port: &str| {
+        let setup = Setup::for_test(name, directory.path()).on(Host::default().in_network(end));
+        let settings = json!({"consensus": {"listen": cluster_port}, "ebpf": {"enabled": true}});
+        Node::start_with(setup.listening_at(peer_port).with(&settings))
     };
+    let west = start("west", &near, "10.79.0.1:9000", "10.79.0.1:6000");
     // East uses another peer port, so west cannot classify its lanes by its own listening port.
-    let (west_at, east_at) = ("10.79.0.1:9000", "10.79.0.2:9443");
-    let more = ["10.79.0.1:6000", "10.79.0.2:6000"]
-        .map(|at| format!("consensus: {{listen: \"{at}\"}}\nebpf: {{enabled: true}}\n"));
-    let west = start(&near, "west", west_at, &more[0]);
-    let east = start(&far, "east", east_at, &more[1]);
-    west.add_peer_with(&east, east_at, &more[0]);
-    east.add_peer_with(&west, "", &more[1]);
+    let east = start("east", &far, "10.79.0.2:9443", "10.79.0.2:6000");
+    west.set_peer(&east, east.listen());
+    east.set_peer(&west, "");
     for node in [&west, &east] {
         node.until("the kernel counts", || ebpf_stats(node));
     }
@@ -74,11 +70,11 @@ fn each_kind_of_traffic_is_counted_in_its_class_at_both_ends() {
     let mut content = vec![0; FILE_BYTES];
     blake3::Hasher::new().finalize_xof().fill(&mut content);
     fs::write(&file, content).unwrap();
-    run(&west, &format!("send {} east:incoming/", Path::display(&file)));
-    run(&west, "ping east --count 2 --interval 10ms");
-    run(&west, "cluster init");
-    let token = run(&west, "cluster token");
-    run(&east, &format!("cluster join --peer 10.79.0.1:6000 --token {token}"));
+    west.ok(&format!("send {} east:incoming/", Path::display(&file)));
+    west.ok("ping east --count 2 --interval 10ms");
+    west.ok("cluster init");
+    let token = west.ok("cluster token");
+    east.ok(&format!("cluster join --peer 10.79.0.1:6000 --token {token}"));
     // The node has no certificate, so nothing listens on the HTTPS port. The TCP reset is still counted.
     drop(near.run(|| TcpStream::connect("10.79.0.2:8443")));
 

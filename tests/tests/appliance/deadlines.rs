@@ -1,13 +1,12 @@
 //! `dwcp send --by`: transfers share an uplink or a downlink, and the one with a deadline gets the rate that it needs.
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use dwcp_testkit::{Host, Node, Setup, process};
 use dwcp_wan::{Emulator, LinkSpec, unavailable};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::node::{Node, address};
 
 /// The uplink carries 40 MB in the 40 s until the deadline, which is slow enough for a busy machine. Fair sharing would
 /// give the urgent transfer about a quarter of that, because it shares its path with another transfer.
@@ -17,9 +16,9 @@ const BULK_BYTES: u64 = 40_000_000;
 #[test]
 fn a_deadline_is_met_under_the_nodes_bandwidth_limit() {
     let directory = TempDir::new().unwrap();
-    let nodes =
-        ["west", "north", "east"].map(|name| Node::start(name, &directory.path().join(name), &address()));
-    let urgent = race(directory.path(), &nodes, "transport: {bandwidth_limit: 8Mbps}\n");
+    let nodes = ["west", "north", "east"].map(|name| Node::start(name, directory.path()));
+    limit_bandwidth(&nodes[0], "8Mbps");
+    let urgent = race(directory.path(), &nodes);
     assert_met(&nodes[0], &urgent);
 }
 
@@ -37,11 +36,10 @@ fn a_deadline_is_met_on_a_shared_link() {
         ("east", emulator.second(), format!("{far}:9001")),
     ];
     let nodes = places.map(|(name, namespace, listen)| {
-        namespace
-            .run(|| Ok::<_, io::Error>(Node::start(name, &directory.path().join(name), &listen)))
-            .unwrap()
+        let host = Host::default().in_network(namespace);
+        Node::start_with(Setup::for_test(name, directory.path()).on(host).listening_at(&listen))
     });
-    let urgent = race(directory.path(), &nodes, "");
+    let urgent = race(directory.path(), &nodes);
     assert_met(&nodes[0], &urgent);
 }
 
@@ -49,17 +47,16 @@ fn a_deadline_is_met_on_a_shared_link() {
 #[test]
 fn a_hub_slows_one_sender_down_for_the_deadline_of_another() {
     let directory = TempDir::new().unwrap();
-    let [hub, bulk, urgent] =
-        ["hub", "bulk", "urgent"].map(|name| Node::start(name, &directory.path().join(name), &address()));
-    hub.add_peers(&[(&bulk, bulk.listen()), (&urgent, urgent.listen())], "");
+    let [hub, bulk, urgent] = ["hub", "bulk", "urgent"].map(|name| Node::start(name, directory.path()));
+    hub.set_peers(&[(&bulk, bulk.listen()), (&urgent, urgent.listen())]).unwrap();
     let source = random_file(directory.path(), "source", 8_000_000);
     for (sender, options) in [(&bulk, &["hub:incoming/a"][..]), (&urgent, &["hub:incoming/b", "--by=80s"])] {
-        sender.add_peer_with(&hub, hub.listen(), "transport: {bandwidth_limit: 1Mbps}\n");
-        let status = sender.spawn(&[&["send", "--detach", &source], options].concat()).wait().unwrap();
-        assert!(status.success(), "{}", sender.log());
+        limit_bandwidth(sender, "1Mbps");
+        sender.set_peer(&hub, hub.listen());
+        sender.ok(&[&["send", "--detach", &source], options].concat());
     }
     bulk.until("the hub has capped the transfer", || {
-        let stats: Value = serde_json::from_str(&bulk.get("/api/v1/dwcp/stats/placement")?).ok()?;
+        let stats = bulk.get("/api/v1/dwcp/stats/placement")?;
         stats["transfers"][0]["cap_bytes_per_s"].as_u64()
     });
 }
@@ -67,22 +64,22 @@ fn a_hub_slows_one_sender_down_for_the_deadline_of_another() {
 #[test]
 fn a_deadline_is_judged_at_once_and_survives_a_restart() {
     let directory = TempDir::new().unwrap();
-    let [west, east] =
-        ["west", "east"].map(|name| Node::start(name, &directory.path().join(name), &address()));
-    west.add_peer_with(&east, east.listen(), "transport: {bandwidth_limit: 1Mbps}\n");
-    east.add_peer(&west, "");
+    let [west, east] = ["west", "east"].map(|name| Node::start(name, directory.path()));
+    limit_bandwidth(&west, "1Mbps");
+    west.set_peer(&east, east.listen());
+    east.set_peer(&west, "");
     let source = random_file(directory.path(), "source", 20_000_000);
     let send = |by| {
-        let status = west.spawn(&["send", "--detach", "--by", by, &source, "east:incoming/"]).wait().unwrap();
-        (status.code(), fs::read_to_string(directory.path().join("west/command.log")).unwrap())
+        let finished = west.run(&["send", "--detach", "--by", by, &source, "east:incoming/"]);
+        (finished.code, finished.output())
     };
     let (code, output) = send("whenever");
-    assert!(code == Some(2) && output.contains("expected a time such as 06:00"), "{output}");
+    assert!(code == 2 && output.contains("expected a time such as 06:00"), "{output}");
     let (code, output) = send("in 2 minutes");
     let verdict = "infeasible: it needs 1.3 Mbit/s, but the bandwidth limits allow 1.0 Mbit/s";
-    assert!(code == Some(0) && output.contains(verdict), "{output}");
+    assert!(code == 0 && output.contains(verdict), "{output}");
     let (before, control) = (west.transfer().unwrap(), west.control());
-    west.kill(control);
+    process::kill(control);
     let after = west.until("the new control has judged the deadline", || {
         west.find("dwcp-control").filter(|pid| *pid != control)?;
         west.transfer().filter(|transfer| transfer["deadline"]["state"] == "infeasible")
@@ -90,12 +87,16 @@ fn a_deadline_is_judged_at_once_and_survives_a_restart() {
     assert_eq!(after["deadline"]["at"], before["deadline"]["at"]);
 }
 
+fn limit_bandwidth(node: &Node, rate: &str) {
+    node.configure(&json!({"transport": {"bandwidth_limit": rate}}));
+}
+
 /// Starts two bulk transfers and then an urgent one, and returns the urgent one once its deadline is decided.
-fn race(directory: &Path, nodes: &[Node; 3], configuration: &str) -> Value {
+fn race(directory: &Path, nodes: &[Node; 3]) -> Value {
     let [west, north, east] = nodes;
-    west.add_peers(&[(north, north.listen()), (east, east.listen())], configuration);
-    north.add_peer(west, "");
-    east.add_peer(west, "");
+    west.set_peers(&[(north, north.listen()), (east, east.listen())]).unwrap();
+    north.set_peer(west, "");
+    east.set_peer(west, "");
     let (bulk, urgent) =
         (random_file(directory, "bulk", BULK_BYTES), random_file(directory, "urgent", URGENT_BYTES));
     for arguments in [
@@ -103,8 +104,7 @@ fn race(directory: &Path, nodes: &[Node; 3], configuration: &str) -> Value {
         &[&bulk, "east:incoming/"],
         &["--by=40s", &urgent, "east:incoming/"],
     ] {
-        let status = west.spawn(&[&["send", "--detach"], arguments].concat()).wait().unwrap();
-        assert!(status.success(), "{}", west.log());
+        west.ok(&[&["send", "--detach"], arguments].concat());
     }
     west.until("the deadline is decided", || {
         std::thread::park_timeout(std::time::Duration::from_millis(500));
@@ -114,10 +114,10 @@ fn race(directory: &Path, nodes: &[Node; 3], configuration: &str) -> Value {
 }
 
 fn assert_met(sender: &Node, urgent: &Value) {
-    let document = |path| serde_json::from_str::<Value>(&sender.get(path).unwrap()).unwrap();
+    let document = |path| sender.get(path).unwrap();
     let stats = document("/api/v1/dwcp/stats/placement");
     assert_eq!(urgent["deadline"]["state"], "met", "{urgent}\n{stats}");
-    assert!(sender.get("/metrics").unwrap().contains("dwcp_itp_deadlines_total{result=\"met\"} 1\n"));
+    assert!(sender.text("/metrics").unwrap().contains("dwcp_itp_deadlines_total{result=\"met\"} 1\n"));
     for path in ["/api/v1/dwcp/transfers/1", "/api/v1/dwcp/transfers/2"] {
         let bulk = document(path);
         assert_eq!(bulk["state"], "running", "{bulk}");

@@ -1,8 +1,9 @@
 //! Checks what the commands tell a person about transfers and peers.
 use std::fs;
 
+use dwcp_testkit::Node;
+
 use crate::incoming::{document, pair, shell, succeed};
-use crate::node::{Node, address};
 
 #[test]
 fn the_current_file_is_named_in_both_directions_and_status_lists_the_transfer() {
@@ -42,12 +43,11 @@ fn resending_unchanged_files_mentions_the_option_that_skips_them() {
 #[test]
 fn a_ping_succeeds_as_soon_as_the_peer_is_added_and_the_error_goes_away() {
     let directory = tempfile::TempDir::new().unwrap();
-    let [west, east] =
-        ["west", "east"].map(|name| Node::start(name, &directory.path().join(name), &address()));
-    west.add_peer(&east, east.listen());
+    let [west, east] = ["west", "east"].map(|name| Node::start(name, directory.path()));
+    west.set_peer(&east, east.listen());
     let refused = succeed(&directory, &west, "$DWCP ping east -c 3 -i 10ms || true");
     assert!(refused.contains("does not know this node"), "{refused}");
-    east.add_peer(&west, "");
+    east.set_peer(&west, "");
     succeed(&directory, &west, "$DWCP ping east -c 1");
     west.until("the error is gone", || {
         let peers = document(&west, "/api/v1/dwcp/peers");

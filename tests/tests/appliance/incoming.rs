@@ -2,28 +2,28 @@
 use std::fs;
 use std::process::{Command, Output};
 
+use dwcp_testkit::{Node, OutputInTime as _, process};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::Fixture;
-use crate::node::{Node, address};
 
 /// Starts the nodes west and east as each other's peers.
 pub(crate) fn pair() -> (TempDir, Node, Node) {
     let directory = TempDir::new().unwrap();
-    let west = Node::start("west", &directory.path().join("west"), &address());
-    let east = Node::start("east", &directory.path().join("east"), &address());
-    west.add_peer(&east, east.listen());
-    east.add_peer(&west, "");
+    let west = Node::start("west", directory.path());
+    let east = Node::start("east", directory.path());
+    west.set_peer(&east, east.listen());
+    east.set_peer(&west, "");
     (directory, west, east)
 }
 
 /// Runs a shell script in the test's directory; `$DWCP` is the command for this node.
 pub(crate) fn shell(directory: &TempDir, node: &Node, script: &str) -> Output {
-    let mut shell = Command::new("timeout");
-    shell.args(["120", "sh", "-ec", script]).env("DWCP", node.command_line()).current_dir(directory);
-    shell.output().unwrap()
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", script]).env("DWCP", node.command_line()).current_dir(directory);
+    shell.output_in_time()
 }
 
 #[track_caller]
@@ -34,7 +34,7 @@ pub(crate) fn succeed(directory: &TempDir, node: &Node, script: &str) -> String 
 }
 
 pub(crate) fn document(node: &Node, path: &str) -> Value {
-    node.until(path, || serde_json::from_str(&node.get(path)?).ok())
+    node.until(path, || node.get(path))
 }
 
 /// Waits until the attempt with this number has ended.
@@ -93,7 +93,7 @@ fn sends_fetches_streams_and_refusals_are_recorded() {
         matches!(&deletions[..], [line] if line["peer"] == "west" && line["export"] == "incoming"),
         "{log}"
     );
-    let metrics = east.get("/metrics").unwrap();
+    let metrics = east.text("/metrics").unwrap();
     assert!(
         metrics.contains("dwcp_incoming_bytes_total{peer=\"west\",direction=\"serve\"} 10\n"),
         "{metrics}"
@@ -107,9 +107,9 @@ fn sends_fetches_streams_and_refusals_are_recorded() {
 fn a_transfer_that_ends_while_control_is_down_is_recorded() {
     let (directory, west, east) = pair();
     let control = east.control();
-    east.signal(control, Signal::SIGSTOP);
+    process::signal(control, Signal::SIGSTOP);
     let sent = shell(&directory, &west, "printf 123 > file; $DWCP send file east:incoming/");
-    east.kill(control);
+    process::kill(control);
     assert!(sent.status.success(), "{sent:?}");
     assert_eq!(summary(&ended(&east, 1)), json!(["done", "receive", "incoming", "incoming/", 3, 0]));
     assert_eq!(document(&east, "/api/v1/dwcp/audit")["entries"].as_array().unwrap().len(), 1);
@@ -117,7 +117,7 @@ fn a_transfer_that_ends_while_control_is_down_is_recorded() {
 
 #[test]
 fn a_running_transfer_is_listed_and_its_interruption_is_recorded() {
-    let mut fixture = Fixture::new();
+    let fixture = Fixture::new();
     let receiver = &fixture.receiver;
     receiver.until("the transfer is listed", || {
         let transfer = document(receiver, "/api/v1/dwcp/incoming/in-1");
@@ -125,10 +125,11 @@ fn a_running_transfer_is_listed_and_its_interruption_is_recorded() {
     });
     assert!(succeed(&fixture.directory, receiver, "$DWCP status || true").contains("0 active, 1 incoming"));
     assert!(succeed(&fixture.directory, receiver, "$DWCP top --count 1").contains("in-1  running"));
-    receiver.kill(receiver.dataplane());
+    process::kill(receiver.dataplane());
     assert_eq!(ended(receiver, 1)["state"], "interrupted");
     fixture.proxy.open();
-    assert!(fixture.command.wait().unwrap().success());
+    let finished = fixture.command.wait();
+    assert_eq!(finished.code, 0, "{finished:?}");
     let list = document(receiver, "/api/v1/dwcp/incoming");
     assert_eq!(list["transfers"][0]["peer_transfer"], 1, "{list}");
     assert_ne!(list["transfers"][0]["attempt"], 1, "{list}");
@@ -151,7 +152,7 @@ fn typing_errors_count_as_request_errors_and_dry_runs_do_not_count() {
         assert!(!shell(&directory, &west, &format!("$DWCP {mistake}")).status.success(), "{mistake}");
     }
     let transfers = document(&west, "/api/v1/dwcp/transfers");
-    let metrics = west.get("/metrics").unwrap();
+    let metrics = west.text("/metrics").unwrap();
     let failed = transfers["transfers"].as_array().unwrap().len() - 1;
     assert!(failed >= 3, "{transfers}");
     for name in ["dwcp_requests_total", "dwcp_errors_total", "dwcp_request_errors_total"] {

@@ -10,10 +10,8 @@ mod everyday;
 mod fleet;
 mod incoming;
 mod members;
-mod node;
 mod pair;
 mod path;
-mod ports;
 mod prediction;
 mod programs;
 mod safeguards;
@@ -23,23 +21,19 @@ mod slots;
 mod ssh;
 mod streams;
 mod sync;
-#[path = "../../../dataplane/tests/pair/throttle_proxy.rs"]
-#[expect(dead_code, reason = "these tests do not query the proxy's state")]
-mod throttle_proxy;
 mod watch;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::time::{Duration, Instant};
 
+use dwcp_testkit::{FaultProxy, Node, Running, Setup, process};
 use nix::sys::signal::Signal;
-use node::{Node, address};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
-use throttle_proxy::ThrottleProxy;
 
 /// Bytes that the proxy forwards before it blocks: the handshakes, the pack and a good part of the files.
 const FORWARDED_BYTES: u64 = 14_000_000;
@@ -55,11 +49,12 @@ const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
 /// Two nodes with a `dwcp send` in progress between them.
 struct Fixture {
-    directory: TempDir,
     sender: Node,
     receiver: Node,
-    proxy: ThrottleProxy,
-    command: Child,
+    proxy: FaultProxy,
+    command: Running,
+    // Declared last, so that the nodes end before their files are removed.
+    directory: TempDir,
 }
 
 /// Content that does not repeat. The loop is plain because iterator adapters are slow without optimisation.
@@ -82,12 +77,11 @@ impl Fixture {
         for (index, size) in FILES.into_iter().enumerate() {
             fs::write(source.join(format!("{index}")), pattern(size)).unwrap();
         }
-        let listen = address();
-        let proxy = ThrottleProxy::new(&listen, FORWARDED_BYTES);
-        let sender = Node::start("west", &directory.path().join("west"), &address());
-        let receiver = Node::start("east", &directory.path().join("east"), &listen);
-        sender.add_peer(&receiver, &proxy.address);
-        receiver.add_peer(&sender, "");
+        let sender = Node::start("west", directory.path());
+        let receiver = Node::start("east", directory.path());
+        let proxy = FaultProxy::stalling_after(receiver.listen(), FORWARDED_BYTES);
+        sender.set_peer(&receiver, &proxy.address);
+        receiver.set_peer(&sender, "");
         let command = sender.spawn(&["send", "--json", source.to_str().unwrap(), "east:incoming/"]);
         sender.until("data moves", || {
             let done = sender.transfer()?["counts"]["bytes_done"].as_u64();
@@ -103,9 +97,9 @@ impl Fixture {
     }
 
     /// Asserts the same without unblocking the proxy.
-    fn assert_done(mut self) -> Value {
-        let status = self.command.wait().unwrap();
-        assert!(status.success(), "dwcp send ended with {status}: {:?}", self.sender.transfer());
+    fn assert_done(self) -> Value {
+        let finished = self.command.wait();
+        assert_eq!(finished.code, 0, "{finished:?}: {:?}", self.sender.transfer());
         assert_same(&self.directory.path().join("source"), &self.receiver.incoming().join("source"));
         let transfer = self.sender.transfer().unwrap();
         assert_eq!(transfer["state"], "done");
@@ -120,6 +114,22 @@ fn assert_resumed(transfer: &Value) {
     // Bytes that were resent after a lane failure count in both `wire` and `resent`.
     let wire = wire - resent;
     assert!(resumed > DONE - OVERHEAD_BYTES && wire <= TOTAL + 2 * OVERHEAD_BYTES, "{transfer}");
+}
+
+/// The inode numbers of a process's established TCP sockets.
+fn connections(pid: u32) -> BTreeSet<u64> {
+    let table = fs::read_to_string(format!("/proc/{pid}/net/tcp")).unwrap();
+    // Fields of proc_pid_net(5): the fourth is the state, 01 when established, the tenth the inode.
+    let established = table.lines().skip(1).filter_map(|line| {
+        let mut fields = line.split_ascii_whitespace();
+        (fields.nth(3)? == "01").then(|| fields.nth(5)?.parse().ok()).flatten()
+    });
+    let established: BTreeSet<u64> = established.collect();
+    let files = fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
+    let links = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
+    let sockets =
+        links.filter_map(|link| link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok());
+    sockets.filter(|inode| established.contains(inode)).collect()
 }
 
 fn assert_same(source: &Path, arrived: &Path) {
@@ -146,7 +156,7 @@ fn the_stages_of_live_chunks_add_up_at_both_ends() {
     ] {
         let part = node.until("chunks are timed", || {
             let report = node.get(&format!("/api/v1/dwcp/debug/latency?{query}"))?;
-            let report: Value = serde_json::from_str(&report).unwrap();
+
             (report[direction]["chunks"].as_u64() > Some(0)).then(|| report[direction].clone())
         });
         let ns = |value: &Value| value.as_u64().unwrap();
@@ -177,17 +187,17 @@ fn control_restarts_during_a_transfer_and_reports_its_result() {
 fn assert_control_restarts_after(signal: Signal) {
     let fixture = Fixture::new();
     let (control, dataplane) = (fixture.sender.control(), fixture.sender.dataplane());
-    let lanes = node::connections(dataplane);
+    let lanes = connections(dataplane);
     assert!(!lanes.is_empty());
-    fixture.sender.signal(control, signal);
+    process::signal(control, signal);
     fixture.sender.until("control is back", || {
         let ready = fixture.sender.is_ok("/ready") && fixture.sender.is_ok("/health");
         (ready && fixture.sender.find("dwcp-control").is_some_and(|pid| pid != control)).then_some(())
     });
     assert_eq!(fixture.sender.dataplane(), dataplane, "the dataplane was not restarted");
     // More lanes may have been dialled meanwhile.
-    fixture.sender.until("the same lanes", || lanes.is_subset(&node::connections(dataplane)).then_some(()));
-    assert!(fixture.sender.get("/metrics").unwrap().contains("dwcp_"));
+    fixture.sender.until("the same lanes", || lanes.is_subset(&connections(dataplane)).then_some(()));
+    assert!(fixture.sender.text("/metrics").unwrap().contains("dwcp_"));
     let transfer = fixture.assert_arrives();
     assert_eq!(transfer["attempt"], 1, "nothing was interrupted");
 }
@@ -197,7 +207,7 @@ fn a_killed_sending_dataplane_restarts_and_the_transfer_resumes() {
     let fixture = Fixture::new();
     let (control, dataplane) = (fixture.sender.control(), fixture.sender.dataplane());
     let begin = Instant::now();
-    fixture.sender.kill(dataplane);
+    process::kill(dataplane);
     assert!(fixture.sender.is_ok("/live"), "control lives without a dataplane");
     fixture.sender.until("the job is retried", || {
         fixture.sender.transfer().filter(|transfer| transfer["attempt"].as_u64() > Some(1)).map(drop)
@@ -215,12 +225,12 @@ fn a_killed_sending_dataplane_restarts_and_the_transfer_resumes() {
 fn an_unresponsive_dataplane_is_replaced_and_the_transfer_completes() {
     let fixture = Fixture::new();
     let (control, dataplane) = (fixture.sender.control(), fixture.sender.dataplane());
-    fixture.sender.signal(dataplane, Signal::SIGSTOP);
+    process::signal(dataplane, Signal::SIGSTOP);
     fixture.sender.until("there is another one", || {
         fixture.sender.find("dwcp-dataplane").filter(|pid| *pid != dataplane).map(drop)
     });
     assert_eq!(fixture.sender.control(), control);
-    assert!(fixture.sender.log().contains("dataplane is unresponsive"), "{}", fixture.sender.log());
+    assert!(fixture.sender.log().contains("dataplane is unresponsive"));
     let transfer = fixture.assert_arrives();
     assert!(transfer["attempt"].as_u64() > Some(1), "{transfer}");
 }
@@ -229,7 +239,7 @@ fn an_unresponsive_dataplane_is_replaced_and_the_transfer_completes() {
 #[test]
 fn a_peer_that_moves_in_mid_transfer_is_followed() {
     let fixture = Fixture::new();
-    fixture.sender.add_peer(&fixture.receiver, fixture.receiver.listen());
+    fixture.sender.set_peer(&fixture.receiver, fixture.receiver.listen());
     let transfer = fixture.assert_done();
     assert_eq!(transfer["attempt"], 1, "{transfer}");
 }
@@ -237,14 +247,15 @@ fn a_peer_that_moves_in_mid_transfer_is_followed() {
 #[test]
 fn connections_queue_while_the_dataplane_restarts() {
     let directory = TempDir::new().unwrap();
-    let listen = address();
-    let node = Node::start_with("east", &directory.path().join("east"), &listen, "1500ms", "");
+    let settings = json!({"recovery": {"backoff": ["1500ms"]}});
+    let node = Node::start_with(Setup::for_test("east", directory.path()).with(&settings));
     let mut shown = 0;
     for round in 0..10 {
         let dataplane = node.dataplane();
-        node.kill(dataplane);
+        process::kill(dataplane);
         node.until("it is dead", || (node.find("dwcp-dataplane") != Some(dataplane)).then_some(()));
-        let mut early = TcpStream::connect(&listen).unwrap_or_else(|error| panic!("round {round}: {error}"));
+        let mut early =
+            TcpStream::connect(node.listen()).unwrap_or_else(|error| panic!("round {round}: {error}"));
         if node.find("dwcp-dataplane").is_some() {
             // The new dataplane started before the connection was made, so this round proves nothing.
             continue;
@@ -255,7 +266,7 @@ fn connections_queue_while_the_dataplane_restarts() {
         let ended = early.read_to_end(&mut Vec::new());
         let timed_out = ended.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock);
         assert!(!timed_out, "round {round}: the connection was not accepted");
-        assert!(node.log().contains("inherited from the previous process"), "{}", node.log());
+        assert!(node.log().contains("inherited from the previous process"));
         shown += 1;
         if shown == 2 {
             return;
@@ -267,11 +278,10 @@ fn connections_queue_while_the_dataplane_restarts() {
 #[test]
 fn a_missing_rdma_device_is_reported_and_the_node_stays_healthy() {
     let directory = TempDir::new().unwrap();
-    let node = Node::start("east", &directory.path().join("east"), &address());
+    let node = Node::start("east", directory.path());
     let keys = ["transport.enable_rdma=true", "transport.rdma_device=no-such-card"];
-    let set = node.spawn(&["config", "set", keys[0], keys[1]]).wait().unwrap();
-    assert!(set.success(), "{}", node.log());
-    let response = |path: &str| serde_json::from_str::<Value>(&node.get(path).unwrap()).unwrap();
+    node.ok(&["config", "set", keys[0], keys[1]]);
+    let response = |path: &str| node.get(path).unwrap();
     let why = node.until("it looked for the device", || {
         let status = response("/api/v1/dwcp/status");
         let features = status["dataplane"]["features"].as_array()?;
@@ -280,19 +290,19 @@ fn a_missing_rdma_device_is_reported_and_the_node_stays_healthy() {
     });
     assert!(why.as_str().is_some_and(|why| !why.is_empty()), "{why}");
     node.until("it is healthy", || {
-        let health: Value = serde_json::from_str(&node.get("/health")?).unwrap();
+        let health = node.get("/health")?;
         (health["status"] == "healthy").then_some(())
     });
     let report = response("/api/v1/dwcp/debug/transport?mode=rdma");
     assert_eq!((&report["usable"], &report["why"]), (&false.into(), &why));
-    assert!(!node.spawn(&["debug", "transport", "--mode=rdma"]).wait().unwrap().success());
+    assert_ne!(node.run("debug transport --mode=rdma").code, 0);
 }
 
 #[test]
 fn a_killed_receiving_dataplane_restarts_and_the_transfer_resumes() {
     let fixture = Fixture::new();
     let dataplane = fixture.receiver.dataplane();
-    fixture.receiver.kill(dataplane);
+    process::kill(dataplane);
     fixture.receiver.until("the dataplane is back", || {
         (fixture.receiver.is_ok("/ready")
             && fixture.receiver.find("dwcp-dataplane").is_some_and(|pid| pid != dataplane))
@@ -307,13 +317,12 @@ fn a_killed_receiving_dataplane_restarts_and_the_transfer_resumes() {
 fn a_paused_transfer_survives_restarts_of_both_daemons_and_resumes() {
     let fixture = Fixture::new();
     let sender = &fixture.sender;
-    let request =
-        |what: &str| assert!(sender.spawn(&[what, "1"]).wait().unwrap().success(), "{}", sender.log());
+    let request = |what: &str| sender.ok(&[what, "1"]);
     let is_paused = || sender.transfer().filter(|transfer| transfer["state"] == "paused").map(drop);
     request("pause");
     sender.until("it is paused", is_paused);
     for (name, pid) in [("dwcp-dataplane", sender.dataplane()), ("dwcp-control", sender.control())] {
-        sender.kill(pid);
+        process::kill(pid);
         sender.until("the daemon has restarted", || {
             (sender.find(name).is_some_and(|now| now != pid) && sender.is_ok("/ready")).then_some(())
         });

@@ -1,28 +1,18 @@
 //! Gossip between two real cluster members. One member's count of sent bytes soon reaches the other member, and the
 //! total survives a crash of either control.
 use std::fs;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use dwcp_testkit::{Node, Setup, address, process};
+use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::node::{Node, address};
 
 const FILE_BYTES: usize = 3_000_000;
 /// The `sync.convergence_timeout` of both nodes.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Runs `dwcp` against a node and returns its output.
-pub(crate) fn run(node: &Node, words: &str) -> String {
-    let line = format!("{} {words}", node.command_line());
-    let output = Command::new("sh").args(["-c", &line]).output().unwrap();
-    assert!(output.status.success(), "{words}: {output:?}\n{}", node.log());
-    String::from_utf8(output.stdout).unwrap().trim().to_owned()
-}
-
 fn state(node: &Node) -> Option<Value> {
-    serde_json::from_str(&node.get("/api/v1/dwcp/cluster/state")?).ok()
+    node.get("/api/v1/dwcp/cluster/state")
 }
 
 /// The cluster's total of sent bytes as this node sees it, if all members are fresh.
@@ -44,27 +34,24 @@ fn agreed(nodes: [&Node; 2], at_least: u64) -> u64 {
 #[test]
 fn sent_bytes_reach_the_other_member_and_are_counted_once() {
     let directory = TempDir::new().unwrap();
-    let (peers, members) = ([address(), address()], [address(), address()]);
-    let more = members.each_ref().map(|member| {
-        format!(
-            "consensus: {{listen: \"{member}\"}}\n\
-             sync: {{enabled: true, sync_interval: 100ms, max_staleness: 5s, convergence_timeout: 20s}}\n"
-        )
-    });
-    let start = |at: usize, name| {
-        Node::start_with(name, &directory.path().join(name), &peers[at], "100ms", &more[at])
+    let members = [address(), address()];
+    let start = |name, listen: &str| {
+        let sync = json!({"enabled": true, "sync_interval": "100ms", "max_staleness": "5s", "convergence_timeout": "20s"});
+        let settings = json!({"consensus": {"listen": listen}, "sync": sync});
+        Node::start_with(Setup::for_test(name, directory.path()).with(&settings))
     };
-    let (west, east) = (start(0, "west"), start(1, "east"));
-    west.add_peer_with(&east, &peers[1], &more[0]);
-    east.add_peer_with(&west, "", &more[1]);
-    run(&west, "cluster init");
-    let token = run(&west, "cluster token");
-    run(&east, &format!("cluster join --peer {} --token {token}", members[0]));
+    let west = start("west", &members[0]);
+    let east = start("east", &members[1]);
+    west.set_peer(&east, east.listen());
+    east.set_peer(&west, "");
+    west.ok("cluster init");
+    let token = west.ok("cluster token");
+    east.ok(&format!("cluster join --peer {} --token {token}", members[0]));
     agreed([&west, &east], 0);
 
     let file = directory.path().join("file");
     fs::write(&file, vec![7; FILE_BYTES]).unwrap();
-    run(&west, &format!("send {} east:incoming/", file.display()));
+    west.ok(&format!("send {} east:incoming/", file.display()));
     let begin = Instant::now();
     let known = agreed([&east, &west], FILE_BYTES as u64);
     let took = begin.elapsed();
@@ -74,7 +61,7 @@ fn sent_bytes_reach_the_other_member_and_are_counted_once() {
     // The total is not stored on disk. A restarted member learns it from the other, and counts nothing twice.
     for (killed, other) in [(&west, &east), (&east, &west)] {
         let control = killed.control();
-        killed.kill(control);
+        process::kill(control);
         killed.until("control is back", || {
             (killed.find("dwcp-control").is_some_and(|now| now != control) && killed.is_ok("/ready"))
                 .then_some(())

@@ -1,9 +1,8 @@
 //! Two nodes that are each other's peers, and shell scripts that use them.
 use std::process::Command;
 
+use dwcp_testkit::{Node, OutputInTime as _};
 use tempfile::TempDir;
-
-use crate::node::{Node, address};
 
 /// The peers `a` and `b`. Commands go to `a`.
 pub(crate) struct Pair {
@@ -15,9 +14,9 @@ pub(crate) struct Pair {
 impl Pair {
     pub(crate) fn start() -> Self {
         let space = TempDir::new().unwrap();
-        let [a, b] = ["a", "b"].map(|name| Node::start(name, &space.path().join(name), &address()));
-        a.add_peer(&b, b.listen());
-        b.add_peer(&a, a.listen());
+        let [a, b] = ["a", "b"].map(|name| Node::start(name, space.path()));
+        a.set_peer(&b, b.listen());
+        b.set_peer(&a, a.listen());
         Self { a, b, space }
     }
 
@@ -34,7 +33,7 @@ impl Pair {
     pub(crate) fn run(&self, script: &str) -> (i32, String) {
         let script = format!("exec 2>&1; {}", script.replace("dwcp", &self.a.command_line()));
         let output =
-            Command::new("sh").args(["-ec", &script]).current_dir(self.space.path()).output().unwrap();
+            Command::new("sh").args(["-ec", &script]).current_dir(self.space.path()).output_in_time();
         (output.status.code().unwrap(), String::from_utf8_lossy(&output.stdout).into_owned())
     }
 

@@ -3,13 +3,12 @@
 use std::fs::File;
 use std::io;
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use dwcp_testkit::{Host, Node, Setup, Wait};
 use dwcp_wan::{Emulator, LinkSpec, unavailable};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::node::Node;
 
 /// How long to wait for a diagnosis. No case needs this long.
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -19,21 +18,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 struct Case {
     link: &'static str,
     /// Additional configuration of the sender.
-    sender: &'static str,
+    sender: Value,
     /// The limits that `dwcp path` may report.
     limits: &'static [&'static str],
 }
 
 #[test]
 fn a_link_rate_limit_is_reported() {
-    assert_limit_reported(&Case { link: "rate=10mbit,delay=10ms", sender: "", limits: &["queue", "room"] });
+    assert_limit_reported(&Case {
+        link: "rate=10mbit,delay=10ms",
+        sender: json!({}),
+        limits: &["queue", "room"],
+    });
 }
 
 #[test]
 fn packet_loss_is_reported_if_it_limits_the_lanes() {
     assert_limit_reported(&Case {
         link: "rate=100mbit,delay=50ms,loss=5%",
-        sender: "transport: {congestion_algorithm: cubic}\n",
+        sender: json!({"transport": {"congestion_algorithm": "cubic"}}),
         limits: &["losses"],
     });
 }
@@ -42,7 +45,7 @@ fn packet_loss_is_reported_if_it_limits_the_lanes() {
 fn a_configured_rate_limit_is_reported() {
     assert_limit_reported(&Case {
         link: "rate=40mbit,delay=10ms",
-        sender: "transport: {pacing_rate: 8Mbps}\n",
+        sender: json!({"transport": {"pacing_rate": "8Mbps"}}),
         limits: &["configured"],
     });
 }
@@ -50,10 +53,11 @@ fn a_configured_rate_limit_is_reported() {
 /// The idle time after a transfer, and the wait for its last confirmation, must not replace the diagnosis.
 #[test]
 fn a_full_link_is_still_reported_after_the_transfer() {
-    let Some(Sites { sender, source, .. }) = &Sites::start("rate=10mbit,delay=20ms", "", 6 << 20) else {
+    let Some(Sites { sender, source, .. }) = &Sites::start("rate=10mbit,delay=20ms", &json!({}), 6 << 20)
+    else {
         return;
     };
-    assert!(sender.spawn(&["send", source, "far:incoming/"]).wait().unwrap().success(), "{}", sender.log());
+    sender.ok(&["send", source, "far:incoming/"]);
     for _ in 0..10 {
         std::thread::park_timeout(POLL_INTERVAL);
         let path = path_of(sender);
@@ -72,22 +76,22 @@ struct Sites {
 
 impl Sites {
     /// `settings` is additional configuration of the sender. Returns `None` if the test must be skipped.
-    fn start(link: &str, settings: &str, source_bytes: u64) -> Option<Self> {
+    fn start(link: &str, settings: &Value, source_bytes: u64) -> Option<Self> {
         if let Some(reason) = unavailable() {
             println!("skipped: {reason}");
             return None;
         }
         let emulator = Emulator::start(&LinkSpec::both_ways(link).unwrap()).unwrap();
         let directory = TempDir::new().unwrap();
-        let start = |name, end: usize, address: IpAddr| {
-            let (home, listen) = (directory.path().join(name), format!("{address}:9000"));
-            let namespace = if end == 0 { emulator.first() } else { emulator.second() };
-            namespace.run(|| Ok::<_, io::Error>(Node::start(name, &home, &listen))).unwrap()
+        let setup = |name, namespace, address: IpAddr| {
+            let host = Host::default().in_network(namespace);
+            Setup::for_test(name, directory.path()).on(host).listening_at(&format!("{address}:9000"))
         };
         let [near, far] = Emulator::ADDRESSES;
-        let (sender, receiver) = (start("near", 0, near), start("far", 1, far));
-        sender.add_peer_with(&receiver, &format!("{far}:9000"), settings);
-        receiver.add_peer(&sender, "");
+        let sender = Node::start_with(setup("near", emulator.first(), near).with(settings));
+        let receiver = Node::start_with(setup("far", emulator.second(), far));
+        sender.set_peer(&receiver, receiver.listen());
+        receiver.set_peer(&sender, "");
         let source = directory.path().join("source").to_str().unwrap().to_owned();
         // Random, so that it cannot be compressed.
         let mut random = io::Read::take(File::open("/dev/urandom").unwrap(), source_bytes);
@@ -97,29 +101,25 @@ impl Sites {
 }
 
 fn path_of(sender: &Node) -> Value {
-    let peers: Value = serde_json::from_str(&sender.get("/api/v1/dwcp/peers").unwrap()).unwrap();
+    let peers = sender.get("/api/v1/dwcp/peers").unwrap();
     peers["peers"][0]["path"].clone()
 }
 
 fn assert_limit_reported(case: &Case) {
-    let Some(Sites { sender, source, .. }) = &Sites::start(case.link, case.sender, 64 << 20) else {
+    let Some(Sites { sender, source, .. }) = &Sites::start(case.link, &case.sender, 64 << 20) else {
         return;
     };
-    let mut command = sender.spawn(&["send", source, "far:incoming/"]);
-    let (begun, mut seen) = (Instant::now(), Vec::new());
-    let path = loop {
-        std::thread::park_timeout(POLL_INTERVAL);
+    let _command = sender.spawn(&["send", source, "far:incoming/"]);
+    let mut seen = Vec::new();
+    let path = Wait::up_to(TIMEOUT).every(POLL_INTERVAL).until("the limit is reported", || {
         let path = path_of(sender);
         if case.limits.iter().any(|&limit| path["limit"] == limit) {
-            break path;
+            return Ok(path);
         }
         seen.push(path["limit"].to_string());
-        assert!(begun.elapsed() < TIMEOUT, "{}: {path}, before {seen:?}\n{}", case.link, sender.log());
-    };
+        Err(format!("{}: {path}, before {seen:?}", case.link))
+    });
     assert!(["bbr", "cubic"].iter().any(|&name| path["congestion"] == name), "{path}");
-    let mut report = sender.spawn(&["path", "far"]);
-    assert!(report.wait().unwrap().success(), "{}", sender.log());
-    assert!(sender.log().contains("control   "), "{}", sender.log());
-    command.kill().unwrap();
-    command.wait().unwrap();
+    let report = sender.ok("path far");
+    assert!(report.contains("control   "), "{report}");
 }

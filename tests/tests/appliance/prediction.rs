@@ -1,13 +1,12 @@
 //! Checks that real daemons give a transfer an ETA and its path a forecast, and that the measurements are kept.
 use std::fs::File;
 use std::io;
+use std::time::Duration;
 
+use dwcp_testkit::{FaultProxy, Node, Setup, Wait, process};
 use nix::sys::signal::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::node::{Node, address};
-use crate::throttle_proxy::ThrottleProxy;
 
 const BYTES: u64 = 24_000_000;
 /// The proxy passes this much between two polls, until the test has seen enough.
@@ -19,27 +18,23 @@ fn a_transfer_gets_an_eta_and_its_path_a_forecast_that_survives_a_restart() {
     let source = directory.path().join("source");
     let mut random = io::Read::take(File::open("/dev/urandom").unwrap(), BYTES);
     io::copy(&mut random, &mut File::create(&source).unwrap()).unwrap();
-    let listen = address();
-    let proxy = ThrottleProxy::new(&listen, 1_000_000);
-    let sender = Node::start("west", &directory.path().join("west"), &address());
-    let receiver = Node::start("east", &directory.path().join("east"), &listen);
-    sender.add_peer_with(
-        &receiver,
-        &proxy.address,
-        "prediction: {update_interval: 1s, confidence_level: 0.9}\n",
-    );
-    receiver.add_peer(&sender, "");
-    let get =
-        |route: &str| serde_json::from_str::<Value>(&sender.get(&format!("/api/v1/dwcp/{route}"))?).ok();
+    let settings = json!({"prediction": {"update_interval": "1s", "confidence_level": 0.9}});
+    let sender = Node::start_with(Setup::for_test("west", directory.path()).with(&settings));
+    let receiver = Node::start("east", directory.path());
+    let proxy = FaultProxy::stalling_after(receiver.listen(), 1_000_000);
+    sender.set_peer(&receiver, &proxy.address);
+    receiver.set_peer(&sender, "");
+    let get = |route: &str| sender.get(&format!("/api/v1/dwcp/{route}"));
     let prints = |arguments: &[&str], text: &str| {
-        assert!(sender.spawn(arguments).wait().unwrap().success(), "{}", sender.log());
-        assert!(sender.log().contains(text), "{text:?} is not in {}", sender.log());
+        let output = sender.ok(arguments);
+        assert!(output.contains(text), "{text:?} is not in {output}");
     };
     let number = |value: &Value| value.as_f64().unwrap();
     assert_eq!(get("peers").unwrap()["peers"][0]["forecast"], Value::Null);
 
     prints(&["send", "--detach", source.to_str().unwrap(), "east:incoming/"], "1");
-    let eta = sender.until("the transfer has an ETA and the path a forecast", || {
+    let steps = Wait::up_to(Duration::from_secs(60)).every(Duration::from_millis(5));
+    let eta = steps.until("the transfer has an ETA and the path a forecast", || {
         proxy.allow(STEP_BYTES);
         let eta = sender.transfer()?.get("eta")?.clone();
         get("peers")?["peers"][0]["forecast"].is_object().then_some(eta)
@@ -50,10 +45,10 @@ fn a_transfer_gets_an_eta_and_its_path_a_forecast_that_survives_a_restart() {
     proxy.open();
     sender.until("the ETA is scored", || (get("stats/prediction")?["etas_scored"] == 1).then_some(()));
     assert_eq!(sender.transfer().unwrap().get("eta"), None);
-    assert!(sender.get("/metrics").unwrap().contains("\ndwcp_pba_etas_total{result=\"inside\"} "));
+    assert!(sender.text("/metrics").unwrap().contains("\ndwcp_pba_etas_total{result=\"inside\"} "));
 
     let control = sender.control();
-    sender.signal(control, Signal::SIGTERM);
+    process::signal(control, Signal::SIGTERM);
     sender.until("control has restarted", || sender.find("dwcp-control").filter(|&pid| pid != control));
     let forecast = &sender.until("control answers", || get("peers"))["peers"][0]["forecast"];
     assert!(number(&forecast["bytes_per_s"]) > 0.0 && forecast["horizon_seconds"] == 300, "{forecast}");

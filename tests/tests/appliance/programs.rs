@@ -5,13 +5,11 @@ use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
 
-use serde_json::Value;
+use dwcp_testkit::{Node, OutputInTime as _, Process, address, process, until};
+use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::node::{Node, address};
 
 /// Two nodes. The first may open tunnels to any loopback port of the second.
 struct Fixture {
@@ -25,21 +23,20 @@ impl Fixture {
         let directory = TempDir::new().unwrap();
         // Servers that drop privileges must still reach their data.
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        let listen = address();
-        let west = Node::start("west", &directory.path().join("west"), &address());
-        let east = Node::start("east", &directory.path().join("east"), &listen);
-        west.add_peer(&east, &listen);
-        east.add_peer_with(&west, "", "tunnels: {allow: ['west:127.0.0.1:*']}\n");
+        let west = Node::start("west", directory.path());
+        let east = Node::start("east", directory.path());
+        west.set_peer(&east, east.listen());
+        east.set_peer(&west, "");
+        east.configure(&json!({"tunnels": {"allow": ["west:127.0.0.1:*"]}}));
         Self { directory, west, east }
     }
 
     /// Adds a tunnel to a port of the second node, and returns its listening address.
     fn tunnel(&self, target: &str) -> String {
         let listen = address();
-        let status = self.west.spawn(&["tunnel", "add", &listen, &format!("east:{target}")]).wait().unwrap();
-        assert!(status.success(), "{}", self.west.log());
+        self.west.ok(&["tunnel", "add", &listen, &format!("east:{target}")]);
         self.west.until("the tunnel listens", || {
-            let list: Value = serde_json::from_str(&self.west.get("/api/v1/dwcp/tunnels")?).ok()?;
+            let list = self.west.get("/api/v1/dwcp/tunnels")?;
             let is_listening = |tunnel: &Value| tunnel["listen"] == listen && tunnel["state"] == "listening";
             list["tunnels"].as_array()?.iter().any(is_listening).then_some(())
         });
@@ -54,34 +51,30 @@ impl Fixture {
 }
 
 /// A server process that is stopped on drop.
-struct Server(Child);
+struct Server(Process);
 
 impl Server {
     /// Starts the server, and waits until it listens.
     fn start(command: &mut Command, address: &str) -> Self {
-        let mut server = Self(command.stdin(Stdio::null()).spawn().unwrap());
-        let begin = Instant::now();
-        while TcpStream::connect(address).is_err() {
+        let mut server = Self(Process::spawn(command.stdin(Stdio::null())).unwrap());
+        until(&format!("{command:?} listens"), || {
             assert_eq!(server.0.try_wait().unwrap(), None, "{command:?} ended");
-            assert!(begin.elapsed() < Duration::from_secs(30), "{command:?} does not listen");
-            std::thread::park_timeout(Duration::from_millis(20));
-        }
+            TcpStream::connect(address)
+        });
         server
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Most servers clean up on SIGTERM. An error only means that the server has already exited.
-        let pid = nix::unistd::Pid::from_raw(self.0.id() as i32);
-        let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
-        drop(self.0.wait());
+        // Most servers clean up on SIGTERM. One that does not exit is killed afterwards.
+        drop(self.0.stop());
     }
 }
 
 /// Runs a command, asserts that it succeeds, and returns its output.
 fn run(command: &mut Command) -> String {
-    let output = command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let output = command.output_in_time();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{command:?}: {text}{}", String::from_utf8_lossy(&output.stderr));
     text
@@ -228,7 +221,7 @@ fn redis() {
     assert!(text.matches("requests per second").count() == 3, "{text}");
     // The benchmark runs three tests with 40 connections each.
     fixture.west.until("the connections are counted", || {
-        let list: Value = serde_json::from_str(&fixture.west.get("/api/v1/dwcp/tunnels")?).ok()?;
+        let list = fixture.west.get("/api/v1/dwcp/tunnels")?;
         (list["tunnels"][0]["connections_total"].as_u64()? >= 120).then_some(())
     });
 }
@@ -276,7 +269,7 @@ fn postgresql_with_psql_and_pgbench() {
     fixture.west.until("the server accepts queries", || {
         let mut command = program("psql");
         command.args(["-h", "127.0.0.1", "-p", port(&entrance), "-tAc", "select 1"]);
-        command.output().unwrap().status.success().then_some(())
+        command.output_in_time().status.success().then_some(())
     });
     client("pgbench", &["-i", "-q", "-s", "1"]);
     assert_eq!(client("psql", &["-tAc", "select count(*) from pgbench_accounts"]), "100000\n");
@@ -323,20 +316,18 @@ fn a_tunnel_survives_restarts_of_both_daemons() {
     works(&fixture.west);
     for node in [&fixture.west, &fixture.east] {
         let (dataplane, control) = (node.dataplane(), node.control());
-        node.kill(dataplane);
+        process::kill(dataplane);
         node.until("another dataplane", || node.find("dwcp-dataplane").filter(|&pid| pid != dataplane));
         works(&fixture.west);
-        node.kill(control);
+        process::kill(control);
         works(&fixture.west);
         node.until("another control", || node.find("dwcp-control").filter(|&pid| pid != control));
         works(&fixture.west);
     }
-    let add = |target: &str| {
-        fixture.west.spawn(&["tunnel", "add", &entrance, &format!("east:{target}")]).wait().unwrap().success()
-    };
+    let add =
+        |target: &str| fixture.west.run(&["tunnel", "add", &entrance, &format!("east:{target}")]).code == 0;
     assert!(add(&target), "it is there already");
     assert!(!add(&address()), "the address is taken by the tunnel itself");
-    let removed = fixture.west.spawn(&["tunnel", "remove", &entrance]).wait().unwrap();
-    assert!(removed.success(), "{}", fixture.west.log());
+    fixture.west.ok(&["tunnel", "remove", &entrance]);
     fixture.west.until("it listens no more", || TcpStream::connect(&entrance).is_err().then_some(()));
 }

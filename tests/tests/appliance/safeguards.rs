@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use dwcp_testkit::process;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -82,7 +83,7 @@ fn unmount_between_attempts(command: &str, source: &str, mirror: &str, point: &s
     disk.detach();
     for node in [&pair.a, &pair.b] {
         let before = [node.control(), node.dataplane()];
-        before.into_iter().for_each(|pid| node.kill(pid));
+        before.into_iter().for_each(process::kill);
         node.until("it has restarted", || {
             (node.control() != before[0] && node.dataplane() != before[1] && node.is_ok("/ready"))
                 .then_some(())
@@ -156,11 +157,11 @@ fn a_source_is_pinned_when_its_transfer_is_accepted_without_a_dataplane() {
     pair.must("echo kept > from/kept; mkdir b/incoming/m; cp from/kept b/incoming/m");
     // A stopped supervisor starts no new dataplane.
     let dataplane = pair.a.dataplane();
-    pair.a.signal(pair.a.supervisor(), Signal::SIGSTOP);
-    pair.a.kill(dataplane);
+    process::signal(pair.a.supervisor(), Signal::SIGSTOP);
+    process::kill(dataplane);
     let accepted = pair.run(&format!("{SEND} --delete --detach"));
     disk.detach();
-    pair.a.signal(pair.a.supervisor(), Signal::SIGCONT);
+    process::signal(pair.a.supervisor(), Signal::SIGCONT);
     assert_eq!(accepted.0, 0, "{}", accepted.1);
     pair.until_it_waits();
     pair.must("test -f b/incoming/m/kept");

@@ -1,18 +1,24 @@
 //! The compression selector's model reaches the workers, and a corrupt one does not stop a transfer.
 use std::fs;
 
+use dwcp_testkit::{Node, Setup};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::incoming::succeed;
-use crate::node::{Node, address};
 
 /// The limit gives the selector a link rate from the first chunk on. Deltas would bypass the selector.
-const SETTINGS: &str = "ml: {compression: {mode: learned}}\ntransport: {bandwidth_limit: 200Mbps}\n\
-    compression: {enable_delta_encoding: false}\n";
+fn settings() -> Value {
+    json!({
+        "ml": {"compression": {"mode": "learned"}},
+        "transport": {"bandwidth_limit": "200Mbps"},
+        "compression": {"enable_delta_encoding": false},
+    })
+}
 
 /// The sum of the samples whose line contains all of `parts`.
 fn metric(node: &Node, parts: &[&str]) -> u64 {
-    let page = node.until("it serves metrics", || node.get("/metrics"));
+    let page = node.until("it serves metrics", || node.text("/metrics"));
     let samples =
         page.lines().filter(|line| !line.starts_with('#') && parts.iter().all(|part| line.contains(part)));
     samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
@@ -25,10 +31,10 @@ fn decisions(node: &Node, source: &str) -> u64 {
 #[test]
 fn the_workers_use_the_model_and_continue_without_a_corrupt_one() {
     let directory = TempDir::new().unwrap();
-    let west = Node::start_with("west", &directory.path().join("west"), &address(), "100ms", SETTINGS);
-    let east = Node::start("east", &directory.path().join("east"), &address());
-    west.add_peer_with(&east, east.listen(), SETTINGS);
-    east.add_peer(&west, "");
+    let west = Node::start_with(Setup::for_test("west", directory.path()).with(&settings()));
+    let east = Node::start("east", directory.path());
+    west.set_peer(&east, east.listen());
+    east.set_peer(&west, "");
     let send = |first: u32| {
         let last = first + 800_000;
         let script = format!(

@@ -1,10 +1,11 @@
 //! Slow transfers and unreachable peers do not hold up an urgent transfer or one to a healthy peer.
 use std::net::TcpListener;
 
+use dwcp_testkit::{Node, Setup};
+use serde_json::json;
 use tempfile::TempDir;
 
 use crate::incoming::{document, pair, succeed};
-use crate::node::{Node, address};
 
 /// Each of these transfers would take more than half an hour.
 const SLOW: &str = "head -c 16M /dev/urandom > slow; for i in $(seq 50); do \
@@ -29,10 +30,12 @@ fn an_urgent_transfer_passes_slow_ones_that_fill_its_own_node() {
 #[test]
 fn an_urgent_transfer_passes_slow_ones_that_fill_the_receiver() {
     let directory = TempDir::new().unwrap();
-    let west = Node::start_with_workers("west", &directory.path().join("west"), &address(), 2);
-    let east = Node::start("east", &directory.path().join("east"), &address());
-    west.add_peer(&east, east.listen());
-    east.add_peer(&west, "");
+    let west = Node::start_with(
+        Setup::for_test("west", directory.path()).with(&json!({"dataplane": {"workers": 2}})),
+    );
+    let east = Node::start("east", directory.path());
+    west.set_peer(&east, east.listen());
+    east.set_peer(&west, "");
     succeed(&directory, &west, SLOW);
     west.until("the receiver is full", || (count(&west, "running") == 44).then_some(()));
     succeed(&directory, &west, "echo x > urgent; $DWCP send urgent east:incoming/ --priority high");

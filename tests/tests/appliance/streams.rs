@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use dwcp_api::PathText;
 use dwcp_api::client::{Client, ClientError, Endpoint};
+use dwcp_testkit::{Node, OutputInTime as _, process};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tempfile::TempDir;
-
-use crate::node::{Node, address};
 
 struct Fixture {
     directory: TempDir,
@@ -22,11 +21,10 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
-        let listen = address();
-        let west = Node::start("west", &directory.path().join("west"), &address());
-        let east = Node::start("east", &directory.path().join("east"), &listen);
-        west.add_peer(&east, &listen);
-        east.add_peer(&west, "");
+        let west = Node::start("west", directory.path());
+        let east = Node::start("east", directory.path());
+        west.set_peer(&east, east.listen());
+        east.set_peer(&west, "");
         Self { directory, west, east }
     }
 
@@ -40,7 +38,7 @@ impl Fixture {
     }
 
     fn run(&self, script: &str) -> (i32, String, String) {
-        let output = self.shell(script).output().unwrap();
+        let output = self.shell(script).output_in_time();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr))
     }
@@ -65,7 +63,7 @@ fn streams_are_sent_and_fetched() {
         tar c tree | $DWCP send - east:incoming/tree.tar
         mkdir back && $DWCP fetch east:incoming/tree.tar - | tar x -C back && diff -r tree back/tree",
     );
-    assert_eq!(code, 0, "{errors}{}", fixture.west.log());
+    assert_eq!(code, 0, "{errors}");
     // A named pipe is sent as a stream too.
     let (code, _, errors) = fixture.run("mkfifo pipe; cat data > pipe & $DWCP send pipe east:incoming/");
     assert_eq!(code, 0, "{errors}");
@@ -93,12 +91,12 @@ fn broken_streams_fail_and_leave_no_file() {
 
     // Ctrl-C stops both processes of a pipeline. The resulting EOF must not count as the end of the stream.
     let mut endless = fixture.shell("(cat data; exec sleep 100) | $DWCP send - east:incoming/endless");
-    let mut endless = std::os::unix::process::CommandExt::process_group(&mut endless, 0).spawn().unwrap();
+    let endless = std::os::unix::process::CommandExt::process_group(&mut endless, 0).spawn().unwrap();
     fixture.west.until("data moves", || {
         (fixture.west.transfer()?["counts"]["bytes_done"].as_u64() > Some(8_000_000)).then_some(())
     });
     killpg(Pid::from_raw(endless.id() as i32), Signal::SIGINT).unwrap();
-    assert!(!endless.wait().unwrap().success());
+    assert!(!endless.output_in_time().status.success());
     fixture.west.until("it is cancelled", || {
         let state = fixture.west.transfer()?["state"].as_str()?.to_owned();
         ["cancelled", "failed"].contains(&state.as_str()).then_some(())
@@ -121,13 +119,13 @@ fn a_dataplane_that_is_killed_ends_the_stream() {
     fixture.west.until("data moves", || {
         (fixture.west.transfer()?["counts"]["bytes_done"].as_u64() > Some(8_000_000)).then_some(())
     });
-    fixture.west.kill(fixture.west.dataplane());
+    process::kill(fixture.west.dataplane());
     fixture.west.until("it has failed", || (fixture.west.transfer()?["state"] == "failed").then_some(()));
     // The writer in the pipeline may still be waiting for input.
     drop(command.stdin.take());
     let mut errors = String::new();
     command.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
-    assert_eq!(command.wait().unwrap().code(), Some(1), "{errors}");
+    assert_eq!(command.output_in_time().status.code(), Some(1), "{errors}");
     assert!(errors.contains("can be read only once"), "{errors}");
     fixture.west.until("nothing is left", || fixture.arrived().is_empty().then_some(()));
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 
+use dwcp_testkit::process;
 use nix::sys::signal::Signal;
 
 use crate::pair::Pair;
@@ -102,9 +103,9 @@ fn a_silent_peer_gives_exit_code_30() {
     let pair = Pair::start();
     pair.must(TREE);
     let dataplane = pair.b.dataplane();
-    pair.b.signal(dataplane, Signal::SIGSTOP);
+    process::signal(dataplane, Signal::SIGSTOP);
     let (code, output) = pair.run("dwcp sync -r --timeout=1 src/ b:incoming/m/");
-    pair.b.signal(dataplane, Signal::SIGCONT);
+    process::signal(dataplane, Signal::SIGCONT);
     assert!(code == 30 && output.contains("has waited for more than"), "exit {code}: {output}");
 }
 

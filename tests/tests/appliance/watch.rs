@@ -5,23 +5,13 @@ mod convergence;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 
+use dwcp_testkit::{Process, process};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::pair::Pair;
-
-/// A command that is killed on drop.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have exited already.
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
 
 /// Every entry below a directory with its mode and its content or target, except those named `cache`.
 fn listing(root: &Path, path: &Path) -> Vec<String> {
@@ -51,7 +41,7 @@ impl Pair {
 
     fn until_watch(&self, state: &str) -> Value {
         self.a.until(&format!("the watch is {state}"), || {
-            let list: Value = serde_json::from_str(&self.a.get("/api/v1/dwcp/watches")?).ok()?;
+            let list = self.a.get("/api/v1/dwcp/watches")?;
             Some(list["watches"][0].clone()).filter(|watch| watch["state"] == state)
         })
     }
@@ -66,8 +56,8 @@ fn a_foreground_watch_mirrors_changes_without_a_rescan() {
     let source = pair.space.path().join("source");
     let arguments =
         ["sync", "-a", "--delete", "--exclude=cache/", "--watch", source.to_str().unwrap(), "b:incoming/"];
-    let mut command = Running(pair.a.spawn(&arguments));
-    pair.a.until("it watches", || pair.a.log().contains("watching for changes").then_some(()));
+    let command = pair.a.spawn(&arguments);
+    pair.a.until("it watches", || command.output().contains("watching for changes"));
     // Only a full comparison would delete this file.
     let canary = pair.b.incoming().join("source/cache-canary");
     fs::write(&canary, "").unwrap();
@@ -82,12 +72,13 @@ fn a_foreground_watch_mirrors_changes_without_a_rescan() {
     pair.mirrors("cd source; mv a b; echo 3 > b/deep/f; rm -r new; ln -s b new; chmod 700 quiet", "source");
     let mut writer = Command::new("sh");
     writer.args(["-c", "while :; do echo line; sleep 0.02; done >> log"]).current_dir(&source);
-    let writer = Running(writer.spawn().unwrap());
+    let writer = Process::spawn(&mut writer).unwrap();
     let has_grown = || fs::read(pair.b.incoming().join("source/log")).ok().filter(|log| log.len() > 10);
     pair.a.until("a file arrives while it is written", has_grown);
     drop(writer);
-    pair.a.signal(command.0.id() as i32, Signal::SIGINT);
-    assert_eq!(command.0.wait().unwrap().code(), Some(130), "{}", pair.a.log());
+    process::signal(command.pid(), Signal::SIGINT);
+    let finished = command.wait();
+    assert_eq!(finished.code, 130, "{finished:?}");
 }
 
 #[test]
@@ -108,7 +99,7 @@ fn a_stored_watch_survives_restarts_and_never_mirrors_a_lost_source() {
 
     disk.detach();
     pair.until_watch("suspended");
-    [pair.a.control(), pair.a.dataplane()].into_iter().for_each(|daemon| pair.a.kill(daemon));
+    [pair.a.control(), pair.a.dataplane()].into_iter().for_each(process::kill);
     pair.a.until("the new daemons refuse the empty mount point", || {
         let watch = pair.until_watch("suspended");
         (watch["transfers"] == 0 && watch["last_error"].as_str()?.contains("unmounted")).then_some(())
@@ -120,11 +111,11 @@ fn a_stored_watch_survives_restarts_and_never_mirrors_a_lost_source() {
 
     pair.until_watch("watching");
     let receiver = pair.b.dataplane();
-    pair.b.signal(receiver, Signal::SIGSTOP);
+    process::signal(receiver, Signal::SIGSTOP);
     pair.must("echo 4 > source/g");
     pair.until_watch("sending");
     pair.must("rm source/while-away");
-    pair.b.kill(receiver);
+    process::kill(receiver);
     pair.mirrors("true", "mirror");
 
     pair.must("dwcp watches remove 1");

@@ -17,7 +17,7 @@ use std::{
 };
 
 use far::RemoteNode;
-use system::{capabilities, dpkg, dwcp, main_pid, owner, run, show, signal, until};
+use system::{WAIT, capabilities, dpkg, dwcp, main_pid, owner, run, show, signal};
 
 const DAEMONS: [&str; 2] = [CONTROL, DATAPLANE];
 const CONTROL: &str = "dwcp-manager.service";
@@ -136,7 +136,7 @@ fn assert_privileges() {
         println!("skipped: kernel programs: the package was built without them");
         return;
     }
-    until("the rate is in the kernel", || system::pins(PINS) > 0);
+    WAIT.until("the rate is in the kernel", || system::pins(PINS) > 0);
     let output = dwcp(&["debug", "ebpf"]);
     println!("{output}");
     assert!(!output.to_lowercase().contains("permission"), "{output}");
@@ -157,7 +157,7 @@ fn reloads() {
     assert!(!Command::new("systemctl").args(["reload", "dwcp.service"]).status().unwrap().success());
     fs::write("/etc/dwcp/config.yaml", CONFIGURATION).unwrap();
     signal(main_pid(DATAPLANE), "HUP");
-    until("the dataplane has ignored SIGHUP", || {
+    WAIT.until("the dataplane has ignored SIGHUP", || {
         system::journal(&["--unit", DATAPLANE]).contains("SIGHUP ignored")
     });
     run("systemctl", &["reload", "dwcp.service"]);
@@ -173,7 +173,7 @@ fn restarts_while_disabled() {
         run("systemctl", &["reload", "dwcp.service"]);
     }
     assert_ready();
-    until("the rate is in the kernel again", || {
+    WAIT.until("the rate is in the kernel again", || {
         system::pins(PINS) > 0 || !Path::new("/usr/libexec/dwcp/dwcp-ebpf.o").exists()
     });
 }
@@ -183,12 +183,12 @@ fn survives(killed: &str, other: &str) {
     let (before, stays) = (main_pid(killed), main_pid(other));
     let pins = system::pins(PINS);
     signal(before, "KILL");
-    until("it is gone", || !Path::new(&format!("/proc/{before}")).exists());
+    WAIT.until("it is gone", || !Path::new(&format!("/proc/{before}")).exists());
     // systemd or the running dataplane holds the listening socket, so a new connection waits in its queue.
     let waits = TcpStream::connect("127.0.0.1:6000");
     assert!(waits.is_ok(), "{killed}: {waits:?}");
     assert_eq!(system::pins(PINS), pins, "{killed}: the kernel keeps the policy");
-    until("it is back", || ![0, before].contains(&main_pid(killed)));
+    WAIT.until("it is back", || ![0, before].contains(&main_pid(killed)));
     dwcp(&["wait", "ready", "--timeout", "60s"]);
     assert_eq!(main_pid(other), stays, "{other} was touched");
     assert_eq!(show("dwcp.service", "ActiveState"), "active");
@@ -199,7 +199,7 @@ fn watchdog() {
     run("systemctl", &["stop", CONTROL]);
     let before = main_pid(DATAPLANE);
     signal(before, "STOP");
-    until("it was ended", || {
+    WAIT.until("it was ended", || {
         show(DATAPLANE, "Result") == "watchdog" || ![0, before].contains(&main_pid(DATAPLANE))
     });
     // In this machine, systemd logs to the kernel's log, whose entries have no unit.
@@ -216,9 +216,9 @@ fn restarts_after_repeated_failures() {
     signal(before, "KILL");
     let restarts = || show(DATAPLANE, "NRestarts").parse::<u32>().unwrap();
     let first = restarts();
-    until("it has failed a dozen times", || restarts() >= first + 12);
+    WAIT.until("it has failed a dozen times", || restarts() >= first + 12);
     fs::rename(&aside, PROGRAM).unwrap();
-    until("it is back", || ![0, before].contains(&main_pid(DATAPLANE)));
+    WAIT.until("it is back", || ![0, before].contains(&main_pid(DATAPLANE)));
     dwcp(&["wait", "ready", "--timeout", "60s"]);
 }
 
@@ -236,7 +236,7 @@ fn upgrade_in_mid_transfer(package: &str) -> RemoteNode {
     let transfer = || -> serde_json::Value {
         serde_json::from_str(&dwcp(&["--json", "transfers", "show", id.trim()])).unwrap()
     };
-    until("bytes move", || transfer()["counts"]["bytes_done"].as_u64() > Some(0));
+    WAIT.until("bytes move", || transfer()["counts"]["bytes_done"].as_u64() > Some(0));
     // Extend it to two minutes, so that it outlasts the upgrade on a busy host.
     dwcp(&["limit", id.trim(), "500kbps"]);
     let [control, dataplane] = DAEMONS.map(main_pid);
@@ -244,9 +244,9 @@ fn upgrade_in_mid_transfer(package: &str) -> RemoteNode {
     dwcp(&["wait", "ready", "--timeout", "60s"]);
     assert!(![0, control].contains(&main_pid(CONTROL)), "control still runs the old version");
     assert_eq!(main_pid(DATAPLANE), dataplane, "the dataplane was restarted needlessly");
-    until("it goes on", || transfer()["state"] == "running");
+    WAIT.until("it goes on", || transfer()["state"] == "running");
     dwcp(&["limit", id.trim(), "off"]);
-    until("it has arrived", || transfer()["state"] == "done");
+    WAIT.until("it has arrived", || transfer()["state"] == "done");
     assert_eq!(transfer()["attempt"], 1);
     assert!(RemoteNode::received("content") == content);
     far
@@ -270,5 +270,5 @@ fn assert_purged(files: &str, before: &[String]) {
     let left = files.lines().filter(|path| !Path::new(path).is_dir() && Path::new(path).exists());
     assert_eq!(left.collect::<Vec<_>>(), Vec::<&str>::new());
     assert_eq!(system::leftovers(), before);
-    until("systemd has forgotten the units", || show("dwcp.service", "LoadState") == "not-found");
+    WAIT.until("systemd has forgotten the units", || show("dwcp.service", "LoadState") == "not-found");
 }

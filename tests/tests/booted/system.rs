@@ -5,12 +5,13 @@ use std::{
     os::unix::{fs::MetadataExt, net::UnixStream},
     path::Path,
     process::Command,
-    thread::sleep,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
+use dwcp_testkit::Wait;
+
 /// The timeout is long, because the machine is emulated and may share its CPUs.
-const TIMEOUT: Duration = Duration::from_secs(240);
+pub(crate) const WAIT: Wait = Wait::up_to(Duration::from_secs(240));
 /// Directories to search for leftover files, each with a depth limit because the emulated machine reads slowly.
 const SEARCH_ROOTS: [(&str, usize); 11] = [
     ("/etc", 3),
@@ -84,15 +85,6 @@ pub(crate) fn main_pid(unit: &str) -> u32 {
 
 pub(crate) fn signal(pid: u32, name: &str) {
     run("kill", &["-s", name, &pid.to_string()]);
-}
-
-/// Polls until `condition` holds, and panics on timeout.
-pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        sleep(Duration::from_millis(20));
-    }
 }
 
 /// User and group of a file, by name.

@@ -8,7 +8,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 
 use crate::far::RemoteNode;
-use crate::system::{DATABASE, dwcp, main_pid, run, until};
+use crate::system::{DATABASE, WAIT, dwcp, main_pid, run};
 use crate::{DAEMONS, DATAPLANE, PROGRAM, step};
 
 pub(crate) fn in_mid_transfer(package: &str) {
@@ -24,7 +24,7 @@ pub(crate) fn in_mid_transfer(package: &str) {
         dwcp(&["send", "--detach", "--bwlimit", "64kbps", &source, &target]).trim().to_owned()
     };
     let before = send("before");
-    until("it runs", || transfer(&before)["state"] == "running");
+    WAIT.until("it runs", || transfer(&before)["state"] == "running");
 
     step("upgrades that dpkg does not begin");
     a_busy_or_refusing_dpkg_changes_nothing(package);
@@ -54,7 +54,7 @@ pub(crate) fn in_mid_transfer(package: &str) {
 
     for (id, name) in [(before, "before"), (after, "after")] {
         dwcp(&["limit", &id, "off"]);
-        until("it has arrived", || transfer(&id)["state"] == "done");
+        WAIT.until("it has arrived", || transfer(&id)["state"] == "done");
         assert!(RemoteNode::received(name) == fs::read(format!("/srv/{name}")).unwrap());
     }
 }

@@ -5,9 +5,10 @@ use dwcp_api::client::{Client, ClientError, Endpoint};
 use dwcp_api::{
     Direction, Filter, PathText, Priority, TransferOptions, TransferQuery, TransferRequest, TransferState,
 };
+use dwcp_testkit::TIMEOUT;
 
 use crate::current_binaries;
-use crate::node::{Node, TIMEOUT, path, read, sandboxed, write};
+use crate::node::{Node, path, read, sandboxed, write};
 
 async fn program(socket: String) -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::new(Endpoint::Unix(socket.into()), TIMEOUT);

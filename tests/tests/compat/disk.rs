@@ -23,7 +23,7 @@ pub(crate) fn create() {
 /// Unmounts the file system of [`create`], and writes it to `archive` without the nodes' logs and sockets.
 pub(crate) fn save(archive: &Path) {
     for name in ["a", "b", "c"].into_iter().filter(|name| Path::new(&path(name)).exists()) {
-        fs::remove_file(path(&format!("{name}.log"))).unwrap();
+        fs::remove_file(path(&format!("{name}/log"))).unwrap();
         fs::remove_dir_all(path(&format!("{name}/run"))).unwrap();
     }
     // The blocks of deleted files would otherwise stay in the image.

@@ -6,9 +6,10 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use dwcp_testkit::until;
 use serde_json::{Value, json};
 
-use crate::node::{Node, RELAY, path, random_bytes, read, until, write};
+use crate::node::{Node, RELAY, path, random_bytes, read, write};
 use crate::releases::{Release, check_each_since};
 use crate::state::{assert_contains, pick};
 use crate::{current_binaries, disk};

@@ -7,7 +7,9 @@
 use std::fs;
 use std::path::Path;
 
-use crate::node::{Node, dwcp, path, random_bytes, read, sandboxed, until, write};
+use dwcp_testkit::until;
+
+use crate::node::{Node, dwcp, path, random_bytes, read, sandboxed, write};
 use crate::relay_state::{assert_order_is_relayed, join_dialling_out};
 use crate::ssh_startup::sync_through;
 use crate::{binaries_in, current_binaries};

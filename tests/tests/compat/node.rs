@@ -1,21 +1,18 @@
 //! Nodes of any version at fixed paths and addresses, which stored state refers to, inside private namespaces.
-use std::fs::{self, File};
+use std::fs::{self};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
 
+use dwcp_testkit::{Host, OutputInTime as _, Permits, Setup, until};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// Where every file of a test is, as seen inside its sandbox.
 pub(crate) const ROOT: &str = "/run/compat";
 /// An address at which a test listens in place of a node.
 pub(crate) const RELAY: &str = "127.0.0.3:9003";
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `body` in a thread that has its own loopback interface and an empty, disk-backed [`ROOT`].
 pub(crate) fn sandboxed(body: impl FnOnce() + Send) {
@@ -63,23 +60,6 @@ pub(crate) fn random_bytes(seed: &str, length: usize) -> Vec<u8> {
     bytes
 }
 
-#[track_caller]
-pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    until_some(what, || holds().then_some(()));
-}
-
-#[track_caller]
-pub(crate) fn until_some<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        if let Some(found) = poll() {
-            return found;
-        }
-        assert!(start.elapsed() < TIMEOUT, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 /// `dwcp` of the given build, without the caller's `DWCP_*` variables.
 pub(crate) fn dwcp(binaries: &Path) -> Command {
     let mut command = Command::new(binaries.join("dwcp"));
@@ -87,41 +67,38 @@ pub(crate) fn dwcp(binaries: &Path) -> Command {
     command
 }
 
-/// A running `dwcp server`, stopped when dropped.
+/// A node whose commands run in [`ROOT`]. Dropping it shuts it down cleanly, as before an upgrade.
 pub(crate) struct Node {
     pub(crate) name: char,
-    binaries: PathBuf,
-    server: Child,
+    node: dwcp_testkit::Node,
+    _permits: Permits,
 }
 
 impl Node {
     /// Starts node `a` on 127.0.0.1, `b` on 127.0.0.2, and so on. It exports `ROOT/NAME/data` as `data`.
     pub(crate) fn start(name: char, binaries: &Path) -> Self {
-        let (home, ip) = (path(&name.to_string()), ip_of(name));
-        for part in ["state", "run", "data"] {
-            fs::create_dir_all(format!("{home}/{part}")).unwrap();
+        let permits = Permits::take(dwcp_testkit::Node::DAEMONS);
+        let home = PathBuf::from(path(&name.to_string()));
+        let ip = ip_of(name);
+        fs::create_dir_all(home.join("data")).unwrap();
+        // The log stays open until the test ends, so it must not be on the file system that a recording unmounts.
+        if !home.join("log").is_symlink() {
+            std::os::unix::fs::symlink(format!("/run/{name}.log"), home.join("log")).unwrap();
         }
-        // The long retention keeps recorded transfers from being pruned as the fixture ages.
-        let configuration = format!(
-            "node: {{name: {name}}}\n\
-             exports: [{{name: data, path: {home}/data, access: read-write}}]\n\
-             api: {{listen: \"{ip}:8080\"}}\n\
-             monitoring: {{metrics_port: 0}}\n\
-             peer: {{listen: \"{ip}:9000\"}}\n\
-             consensus: {{listen: \"{ip}:6000\"}}\n\
-             state: {{keep_transfers: 3650d}}\n\
-             dataplane: {{workers: 1}}\n\
-             ebpf: {{enabled: false}}\n"
-        );
-        write(&format!("{name}.yaml"), configuration);
-        let log = File::create(format!("{home}.log")).unwrap();
-        let mut server = dwcp(binaries);
-        server.args(["server", "--config", &format!("{home}.yaml")]);
-        server.args(["--state-dir", &format!("{home}/state"), "--runtime-dir", &format!("{home}/run")]);
-        let server = server.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
-        let node = Self { name, binaries: binaries.to_owned(), server };
-        node.run("wait ready --timeout 120s");
-        node
+        let settings = json!({
+            "exports": [{"name": "data", "path": home.join("data"), "access": "read-write"}],
+            "api": {"listen": format!("{ip}:8080")},
+            "monitoring": {"metrics_port": 0},
+            "peer": {"listen": format!("{ip}:9000")},
+            "consensus": {"listen": format!("{ip}:6000")},
+            // The long retention keeps recorded transfers from being pruned as the fixture ages.
+            "state": {"keep_transfers": "3650d"},
+            "dataplane": {"workers": 1},
+            "ebpf": {"enabled": false},
+        });
+        let host = Host { programs: binaries.to_owned(), ..Host::default() };
+        let setup = Setup::new(name.to_string().leak(), &home).on(host).with(&settings);
+        Self { name, node: dwcp_testkit::Node::start_with(setup), _permits: permits }
     }
 
     /// Starts `a` and `b` and makes them peers.
@@ -161,7 +138,7 @@ impl Node {
     }
 
     pub(crate) fn socket(&self) -> String {
-        path(&format!("{}/run/control.sock", self.name))
+        self.node.socket().display().to_string()
     }
 
     pub(crate) fn identity(&self) -> String {
@@ -170,9 +147,7 @@ impl Node {
 
     /// Runs `dwcp` with the space-separated `arguments` in [`ROOT`].
     pub(crate) fn output(&self, arguments: &str) -> Output {
-        let mut command = dwcp(&self.binaries);
-        command.current_dir(ROOT).args(["--socket", &self.socket()]).args(arguments.split(' '));
-        command.output().unwrap()
+        self.node.dwcp().current_dir(ROOT).args(arguments.split(' ')).output_in_time()
     }
 
     /// The standard output of a command that must succeed.
@@ -196,30 +171,15 @@ impl Node {
 
     /// The body of `GET route`.
     pub(crate) fn get(&self, route: &str) -> String {
-        let mut curl = Command::new("curl");
-        curl.args([
-            "-sf",
-            "--noproxy",
-            "*",
-            "--unix-socket",
-            &self.socket(),
-            &format!("http://localhost{route}"),
-        ]);
-        let output = curl.output().unwrap();
-        assert!(output.status.success(), "GET {route}: {}", output.status);
-        String::from_utf8(output.stdout).unwrap()
+        self.node.text(route).expect(route)
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // Fails only if the server has already exited.
-        kill(Pid::from_raw(self.server.id() as i32), Signal::SIGTERM).unwrap_or_default();
-        drop(self.server.wait());
-        if std::thread::panicking() {
-            let log = fs::read_to_string(path(&format!("{}.log", self.name))).unwrap_or_default();
-            println!("log of node {}:\n{log}", self.name);
-        }
+        let result = self.node.stop();
+        // A second panic would abort all tests.
+        assert!(result.is_ok() || std::thread::panicking(), "{result:?}");
     }
 }
 

@@ -5,9 +5,10 @@
 use std::fs;
 use std::path::Path;
 
+use dwcp_testkit::until;
 use serde_json::{Value, json};
 
-use crate::node::{Node, path, random_bytes, read, until, write};
+use crate::node::{Node, path, random_bytes, read, write};
 use crate::releases::{Release, check_each_since};
 use crate::state::{assert_contains, pick};
 use crate::{current_binaries, disk};

@@ -6,7 +6,9 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 
-use crate::node::{Node, RELAY, TIMEOUT, until_some, write};
+use dwcp_testkit::{TIMEOUT, until};
+
+use crate::node::{Node, RELAY, write};
 use crate::recording::{Recording, Side};
 use crate::releases::{Release, check_each_since};
 use crate::swarm::identity_of;
@@ -63,12 +65,12 @@ fn this_build_calls_and_is_called_through_a_released_relay() {
         lane.send(&recorded.welcome);
 
         lane.send(&recorded.dial);
-        assert_eq!(until_some("the target binds", || poll_bind(&listener)), recorded.target_bind);
+        assert_eq!(until("the target binds", || poll_bind(&listener)), recorded.target_bind);
 
         call(&member, 'c');
         // The member has one request for each lane, and may bind them in any order.
         let mut expected = Vec::new();
-        let bind = until_some("the caller binds", || {
+        let bind = until("the caller binds", || {
             while let Some(signal) = lane.poll() {
                 if signal[TAG] == KEEPALIVE[TAG] {
                     lane.send(&signal);
@@ -103,10 +105,10 @@ pub(crate) fn record(release: &Release, binaries: &Path) {
     call(&b, 'c');
     recording.push(Side::Dialler, pass_on(&mut to_member, &mut to_relay, REQUEST));
     recording.push(Side::Acceptor, pass_on(&mut to_relay, &mut to_member, READY));
-    recording.push(Side::Dialler, until_some("the caller binds", || poll_bind(&listener)));
+    recording.push(Side::Dialler, until("the caller binds", || poll_bind(&listener)));
     call(&c, 'b');
     recording.push(Side::Acceptor, pass_on(&mut to_relay, &mut to_member, DIAL));
-    recording.push(Side::Dialler, until_some("the target binds", || poll_bind(&listener)));
+    recording.push(Side::Dialler, until("the target binds", || poll_bind(&listener)));
     recording.save(release, FIXTURE);
 }
 
@@ -152,7 +154,7 @@ fn connect(name: char, hello: &[u8]) -> (Lane, Vec<u8>) {
 
 /// Accepts a signalling connection as the relay, and returns it with its `Hello`. Other lanes are closed.
 fn accept(listener: &TcpListener) -> (Lane, Vec<u8>) {
-    until_some("the member opens its signalling connection", || {
+    until("the member opens its signalling connection", || {
         let mut lane = Lane::accept(&identity_of('a'), listener).ok()?.with_signals();
         let hello = lane.receive().ok()?;
         (hello[HELLO_SIGNALLING_BYTE] & SIGNALLING_BIT != 0).then_some((lane, hello))
@@ -170,8 +172,7 @@ fn poll_bind(listener: &TcpListener) -> Option<Vec<u8>> {
 
 /// Passes on and returns the next signal with this tag, and drops those before it.
 fn pass_on(from: &mut Lane, to: &mut Lane, tag: u8) -> Vec<u8> {
-    let signal =
-        until_some(&format!("signal {tag} arrives"), || from.poll().filter(|signal| signal[TAG] == tag));
+    let signal = until(&format!("signal {tag} arrives"), || from.poll().filter(|signal| signal[TAG] == tag));
     to.send(&signal);
     signal
 }

@@ -10,11 +10,12 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use dwcp_sys::identity::Identity;
+use dwcp_testkit::until;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::node::{ROOT, dwcp, path, read, until, until_some, write};
+use crate::node::{ROOT, dwcp, path, read, write};
 use crate::recording::{Recording, Side};
 use crate::releases::{Release, check_each_since};
 use crate::state::assert_contains;
@@ -68,7 +69,7 @@ fn this_build_can_start_a_released_far_end() {
         let _near = Process(push(&current_binaries(), shell).spawn().unwrap());
 
         // The command's first connection only checks that the port is open.
-        let mut lane = until_some("the near node dials", || Lane::accept(&identity, &listener).ok());
+        let mut lane = until("the near node dials", || Lane::accept(&identity, &listener).ok());
         let session = Recording::load(release, transfer::FIXTURE);
         assert_eq!(lane.receive().unwrap()[6..9], session.sent_by(Side::Dialler)[0][6..9], "the Hello");
         // A far end without attached lanes would connect such a lane to its TLS port.
@@ -192,7 +193,7 @@ impl Drop for Process {
 
 /// Waits until one end has written at least `count` messages to `file`.
 fn wait_for_messages(file: &str, count: usize) -> Vec<Value> {
-    until_some(&format!("{file} has {count} messages"), || {
+    until(&format!("{file} has {count} messages"), || {
         let written = fs::read(path(file)).ok().filter(|bytes| bytes.len() >= GREETING.len())?;
         let messages = messages(&written);
         assert!(messages.iter().all(|message| message["failed"].is_null()), "{messages:?}");

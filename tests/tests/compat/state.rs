@@ -6,9 +6,10 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use dwcp_testkit::until;
 use serde_json::{Value, json};
 
-use crate::node::{Node, path, random_bytes, read, until, write};
+use crate::node::{Node, path, random_bytes, read, write};
 use crate::releases::{Release, check_each};
 use crate::{current_binaries, disk};
 

@@ -9,10 +9,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dwcp_sys::identity::Identity;
+use dwcp_testkit::{TIMEOUT, until};
 
 use crate::current_binaries;
 use crate::fleet_state::{self, running_files};
-use crate::node::{Node, RELAY, TIMEOUT, path, read, until, until_some};
+use crate::node::{Node, RELAY, path, read};
 use crate::recording::{Recording, Side};
 use crate::releases::{Release, check_each_since};
 use crate::tls_peer::Lane;
@@ -28,8 +29,7 @@ fn this_build_receives_an_order_from_a_released_source() {
         fleet_state::restore(release);
         let listener = TcpListener::bind(RELAY).unwrap();
         let _receiver = Node::start('b', &current_binaries());
-        let accepted =
-            until_some("the receiver joins", || accept(&listener, |_| Ok(replies[0].clone())).ok());
+        let accepted = until("the receiver joins", || accept(&listener, |_| Ok(replies[0].clone())).ok());
         assert_eq!(accepted.join[..JOIN_ORDER_END], requests[1][..JOIN_ORDER_END], "the key of the order");
 
         let mut link = Link::new(accepted.lane);
@@ -70,7 +70,7 @@ fn a_released_receiver_can_take_an_order_from_this_build() {
         fleet_state::restore(release);
         let _source = Node::start('a', &current_binaries());
         // The source closes the lane until it has resumed its part.
-        let lane = until_some("the source accepts the link", || {
+        let lane = until("the source accepts the link", || {
             let (mut lane, _) = connect(&requests[0]).ok()?;
             lane.send(&requests[1]);
             lane.receive().ok()?;
@@ -115,7 +115,7 @@ pub(crate) fn record(release: &Release, binaries: &Path) {
     // On loopback, the source would otherwise compress no piece.
     source.run("config set compression.enable_adaptive=false");
     let _receiver = Node::start('b', binaries);
-    let (mut recording, mut lanes) = until_some("the receiver joins", || {
+    let (mut recording, mut lanes) = until("the receiver joins", || {
         let mut recording = Recording::default();
         let mut to_source = None;
         let accepted = accept(&listener, |hello| {

@@ -6,12 +6,11 @@ use std::time::{Duration, Instant};
 
 use dwcp_sys::cert_pinning::{Accept, PinnedVerifier};
 use dwcp_sys::identity::{Fingerprint, Identity};
+use dwcp_testkit::{TIMEOUT, until};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::{cipher_suite, default_provider};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, CommonState, ServerConfig, ServerConnection, StreamOwned};
-
-use crate::node::{TIMEOUT, until_some};
 
 /// A TLS connection that is read message by message: first a handshake message, then frames.
 pub(crate) struct Lane {
@@ -48,7 +47,7 @@ impl Lane {
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.send_tls13_tickets = 0;
         listener.set_nonblocking(true)?;
-        let (mut socket, _) = until_some("a node dials", || listener.accept().ok());
+        let (mut socket, _) = until("a node dials", || listener.accept().ok());
         let mut tls = ServerConnection::new(Arc::new(config)).unwrap();
         socket.set_read_timeout(Some(TIMEOUT))?;
         tls.complete_io(&mut socket)?;

@@ -9,9 +9,10 @@ use std::time::Instant;
 
 use dwcp_abi::wire::FrameKind;
 use dwcp_sys::identity::Identity;
+use dwcp_testkit::TIMEOUT;
 
 use crate::current_binaries;
-use crate::node::{Node, RELAY, TIMEOUT, read, write};
+use crate::node::{Node, RELAY, read, write};
 use crate::recording::{Recording, Side};
 use crate::releases::{Release, check_each};
 use crate::tls_peer::Lane;

@@ -13,6 +13,7 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
 use case::Case;
+use dwcp_testkit::{OutputInTime as _, Permits};
 use nix::unistd::{getegid, geteuid};
 use tempfile::TempDir;
 
@@ -49,7 +50,7 @@ fn run(case: &Case, programs: &Path, program: &[&str], directory: &Path) -> (BTr
     if let Some((user, group)) = case.user.filter(|_| geteuid().is_root()) {
         command.uid(user).gid(group);
     }
-    let output = command.output().unwrap();
+    let output = command.output_in_time();
     (outcome::lines(case, &output, directory), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
@@ -97,6 +98,8 @@ fn sync_does_what_rsync_does() {
         first.parse().unwrap()..end.parse().unwrap()
     });
     let (programs, seeds, failed) = (install(), Mutex::new(seeds), Mutex::new(BTreeSet::new()));
+    // Each command runs a dataplane at both ends.
+    let _permits = Permits::take(2 * THREADS);
     let next = || seeds.lock().unwrap().next();
     std::thread::scope(|scope| {
         for _ in 0..THREADS {

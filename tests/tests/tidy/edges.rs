@@ -47,7 +47,8 @@ const MAP: &[(&str, &[&str])] = &[
     ),
     ("ebpf", &["abi"]),
     ("train", &["abi", "evaluate", "hde", "learn"]),
-    ("xtask", &[]),
+    ("xtask", &["testkit"]),
+    ("testkit", &[]),
     ("tests", ALL),
     ("benches", ALL),
     ("fuzz", &["abi", "consensus", "crdt", "evaluate", "hde", "learn"]),
@@ -101,6 +102,7 @@ const ALL: &[&str] = &[
     "policy",
     "swarm",
     "sys",
+    "testkit",
     "transfersim",
     "wan",
 ];
@@ -114,13 +116,18 @@ fn check(files: &[File]) -> Vec<String> {
                 .push(format!("{}: this crate is not on the map in tests/tests/tidy/edges.rs", file.path));
             continue;
         };
-        for used in dependencies(file.text().unwrap_or_default()) {
+        for used in dependencies(&without_test_support(file.text().unwrap_or_default())) {
             if !allowed.contains(&used.as_str()) {
                 complaints.push(format!("{}: must not use dwcp-{used}: the map has no such edge", file.path));
             }
         }
     }
     complaints
+}
+
+/// Any crate's tests may use the test-support crate, as the first entry of their table.
+fn without_test_support(manifest: &str) -> String {
+    manifest.replace("[dev-dependencies]\ndwcp-testkit.workspace = true\n", "[dev-dependencies]\n")
 }
 
 /// The workspace crates that a manifest depends on, in any dependency table and under any alias.
@@ -161,6 +168,7 @@ fn crates_have_only_allowed_dependencies() {
 #[test]
 fn a_forbidden_dependency_is_detected() {
     let spellings = [
+        "[dependencies]\ndwcp-testkit.workspace = true\n",
         "[dependencies]\ndwcp-control.workspace = true\n",
         "[dependencies]\ndwcp-control = { path = \"../control\" }\n",
         "[dev-dependencies]\n\"dwcp-control\" = \"1\"\n",

@@ -1,8 +1,9 @@
 //! Checks that the loss rate is as configured, and that a seed loses the same packets with and without offload.
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use dwcp_testkit::Wait;
 use dwcp_wan::emulator::Offload;
 use dwcp_wan::{Emulator, LinkSpec};
 use nix::sys::socket::{setsockopt, sockopt};
@@ -82,13 +83,13 @@ fn datagrams(link: &LinkSpec, count: usize, packing: Packing) -> Option<(BTreeSe
 
 /// Waits until the link has delivered or dropped `wanted` segments.
 fn await_segments(emulator: &Emulator, wanted: u64) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        let there = emulator.snapshot().there;
-        if there.delivered + there.lost >= wanted {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{wanted} segments: {:?}", there.segments);
-        std::thread::yield_now();
-    }
+    Wait::up_to(Duration::from_secs(60)).every(Duration::from_micros(100)).until(
+        &format!("{wanted} segments have passed"),
+        || {
+            let there = emulator.snapshot().there;
+            (there.delivered + there.lost >= wanted)
+                .then_some(())
+                .ok_or_else(|| format!("{:?}", there.segments))
+        },
+    );
 }

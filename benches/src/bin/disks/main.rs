@@ -10,9 +10,6 @@
 //!   time.
 mod data;
 mod ends;
-#[path = "../../../../crates/fstree/tests/fuse_support/mod.rs"]
-#[expect(dead_code, clippy::unwrap_used, reason = "the file system of the tests")]
-mod fuse_support;
 mod stages;
 
 use std::path::PathBuf;
@@ -26,8 +23,8 @@ use dwcp_benches::reference_tools::installed;
 use dwcp_benches::report::load;
 use dwcp_benches::scratch::{Scratch, same};
 use dwcp_benches::setting;
+use dwcp_testkit::fuse::{Mock, Quirks};
 use ends::{Ends, Nodes, Rsync, Veth};
-use fuse_support::{Mock, Quirks};
 
 fn main() -> Result<()> {
     if !nix::unistd::geteuid().is_root() || !installed("rsync") {

@@ -134,7 +134,7 @@ fn next_control_deletes_in_doubt_jobs() {
 
 #[test]
 fn in_doubt_job_is_not_recovered_at_start() {
-    let Some(server) = super::server::Server::new() else { return };
+    let Some(server) = dwcp_testkit::postgres::Server::new() else { return };
     let url = format!("postgres://dwcp@127.0.0.1:{}/postgres", server.port);
     let state = dwcp_config::State { postgres_url: url, ..dwcp_config::State::default() };
     let backup_path = server.path("control.db");

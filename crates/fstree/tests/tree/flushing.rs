@@ -1,9 +1,9 @@
 //! Jobs with many files: batches that are published in the background, files without a temporary name, identical files
 //! that stay, and objects that are flushed together.
-use crate::fuse_support::{Mock, Quirks};
 use crate::support::{handle, inline, link, names, object, pack, receiver, receiver_with};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_fstree::{Opening, Options, Receiver};
+use dwcp_testkit::fuse::{Mock, Quirks};
 use nix::errno::Errno;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
 use std::fs::{self, File, Permissions};

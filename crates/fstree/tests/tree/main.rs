@@ -10,8 +10,6 @@ mod exfat;
 mod fetch_scope;
 mod filtering;
 mod flushing;
-#[path = "../fuse_support/mod.rs"]
-mod fuse_support;
 mod manifests;
 mod merge_files;
 mod merging;

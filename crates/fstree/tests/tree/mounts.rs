@@ -1,12 +1,12 @@
 //! Destinations on mounts that report write errors late, refuse metadata, decide the owner, store coarse times or
 //! accept only sequential writes. All tests need root.
-use crate::fuse_support::{Mock, Quirks};
 use crate::support::{
     TAG, handle, header, inline, is_root, names, object, pack, receiver, receiver_with, send_with, source,
     transfer,
 };
 use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, EntryKind, ErrorCode, TreeOptions};
 use dwcp_fstree::{Limits, OpenPartial, Opening, Options, Receiver, Root, StreamFile, StreamOptions};
+use dwcp_testkit::fuse::{Mock, Quirks};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use std::fs::{self, File, Permissions};

@@ -11,9 +11,10 @@ use dwcp_abi::ipc::swarm::{
 };
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
 use dwcp_sys::ipc::{receive_message, send_message};
+use dwcp_testkit::address;
 use tempfile::TempDir;
 
-use crate::node::{Named, Node, Shape, TIMEOUT, address, connect};
+use crate::node::{Named, Node, Shape, TIMEOUT, connect};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 

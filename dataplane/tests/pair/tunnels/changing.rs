@@ -11,7 +11,7 @@ impl Fixture {
     /// Reapplies both configurations, starting with the node that connects to targets.
     fn tell(&mut self) {
         self.far.know(&[self.near.named("peer", "")]);
-        let dial = self.relay.address.clone();
+        let dial = self.proxy.address.clone();
         let named = self.far.named("peer", &dial);
         self.near.know(&[named]);
     }

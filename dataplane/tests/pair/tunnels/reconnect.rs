@@ -26,7 +26,7 @@ fn a_peer_killed_and_started_again_breaks_connections_and_takes_new_ones() {
     old.read_exact(&mut [0; 6]).unwrap();
     fixture.near.kill();
     fixture.near.restart();
-    let dial = fixture.relay.address.clone();
+    let dial = fixture.proxy.address.clone();
     let named = fixture.far.named("peer", &dial);
     fixture.near.know(&[named]);
     fixture.until_state(TunnelState::Listening);
@@ -69,7 +69,7 @@ fn a_peer_that_is_removed_and_put_back_takes_every_connection() {
         exchange(fixture.connect(), 1000, seed);
     }
     fixture.near.know(&[]);
-    let dial = fixture.relay.address.clone();
+    let dial = fixture.proxy.address.clone();
     let peer = fixture.far.named("peer", &dial);
     fixture.near.know(&[peer]);
     for seed in 4..7 {

@@ -51,7 +51,7 @@ fn uploads_and_downloads_get_stripe_lanes_and_survive_their_loss() {
             node.transport.pacing_bytes_per_s = 20_000_000;
         }
         fixture.far.know(&[fixture.near.named("peer", "")]);
-        let dial = fixture.relay.address.clone();
+        let dial = fixture.proxy.address.clone();
         let named = fixture.far.named("peer", &dial);
         fixture.near.know(&[named]);
         let (client, server) = (fixture.connect(), streams.recv_timeout(TIMEOUT).unwrap());
@@ -64,13 +64,13 @@ fn uploads_and_downloads_get_stripe_lanes_and_survive_their_loss() {
         let is_striped =
             |observed: &ObservedEvent| matches!(observed, ObservedEvent::TunnelPeer { lanes: 4.., .. });
         fixture.near.receive("stripe lanes", is_striped);
-        let dialled = fixture.relay.connections();
-        fixture.relay.cut(2);
-        // A stripe lane that has received nothing yet does not count as lost, so the relay counts the replacements.
-        let relay = &fixture.relay;
+        let dialled = fixture.proxy.connections();
+        fixture.proxy.cut(2);
+        // A stripe lane that has received nothing yet does not count as lost, so the proxy counts the replacements.
+        let proxy = &fixture.proxy;
         fixture.near.receive("new stripe lanes", |observed| {
             let has_lost = matches!(observed, ObservedEvent::TunnelPeer { lanes_lost: 1.., .. });
-            has_lost && is_striped(observed) && relay.connections() >= dialled + 2
+            has_lost && is_striped(observed) && proxy.connections() >= dialled + 2
         });
         shared.1.store(true, Ordering::Relaxed);
         assert_eq!(read.join().unwrap(), written.join().unwrap());

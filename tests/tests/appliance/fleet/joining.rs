@@ -1,16 +1,13 @@
 //! Joining with invitations and the owner key, and the changes that the owner key signs.
 use std::fs;
 
+use dwcp_testkit::{Fleet, Node, address};
 use serde_json::{Value, json};
-
-use super::harness::Fleet;
-use super::member::Member;
-use crate::node::address;
 
 const ROSTER: &str = "/api/v1/dwcp/cluster/roster";
 
 /// Waits until `observer` lists the member `name` with these values.
-fn wait_for_entry(observer: &Member, name: &str, wanted: &Value) {
+fn wait_for_entry(observer: &Node, name: &str, wanted: &Value) {
     observer.until(&format!("it lists {name} with {wanted}"), || {
         let roster = observer.get(ROSTER)?;
         let entry = roster["members"].as_array()?.iter().find(|member| member["name"] == name)?;
@@ -19,7 +16,7 @@ fn wait_for_entry(observer: &Member, name: &str, wanted: &Value) {
 }
 
 #[track_caller]
-fn assert_fails(member: &Member, words: &str, reason: &str) {
+fn assert_fails(member: &Node, words: &str, reason: &str) {
     let finished = member.run(words);
     assert!(finished.code != 0 && finished.stderr.contains(reason), "{words}: {finished:?}");
 }
@@ -39,7 +36,7 @@ fn invitations_admit_nodes_once_and_the_owner_key_manages_them() {
         .map(|at| fleet[at].spawn(&format!("cluster join --token {} --region asia", invitations[at])));
     for join in joins {
         let finished = join.wait();
-        assert_eq!(finished.code, 0, "{finished:?}\n{}", paris.logs());
+        assert_eq!(finished.code, 0, "{finished:?}");
     }
     std::thread::sleep(expired_at.saturating_duration_since(std::time::Instant::now()));
     assert_fails(oslo, &format!("cluster join --token {expiring}"), "has expired");
@@ -82,7 +79,7 @@ fn member_brings_in_a_node_that_expects_its_owner_key() {
     lyon.ok(&format!("config set fleet.expect={}", paris.ok("cluster owner-key show")));
     tokyo.ok(&format!("config set fleet.expect=ed25519:{}", "ab".repeat(32)));
     let identity =
-        |node: &Member| node.get("/api/v1/dwcp/status").unwrap()["fingerprint"].as_str().unwrap().to_owned();
+        |node: &Node| node.get("/api/v1/dwcp/status").unwrap()["fingerprint"].as_str().unwrap().to_owned();
     let join = format!("cluster join --node-id=node-5 --address={} --region=us-west-2", http[1]);
     assert_fails(paris, &join, &format!("has the fingerprint {}\n", identity(lyon)));
     assert_fails(paris, &format!("{join} --fingerprint {}", identity(tokyo)), ", not sha256:");

@@ -2,11 +2,10 @@
 use std::fs;
 use std::path::Path;
 
+use dwcp_testkit::{Fleet, Node};
 use serde_json::json;
 
 use super::data::{assert_same, write_tree};
-use super::harness::Fleet;
-use super::member::Member;
 
 #[test]
 fn the_readme_copies_and_sends_a_directory() {
@@ -54,14 +53,14 @@ fn the_fleet_guide_replicates_a_directory() {
 struct Reader<'a> {
     commands: std::vec::IntoIter<String>,
     /// The nodes, by the names that the page gives them.
-    hosts: Vec<(&'static str, &'a Member)>,
+    hosts: Vec<(&'static str, &'a Node)>,
     /// What the last `dwcp` command printed.
     output: String,
 }
 
 impl<'a> Reader<'a> {
     /// Starts at the first occurrence of `start`. The nodes run already, so commands that build or start one are omitted.
-    fn new(page: &str, start: &str, hosts: &[(&'static str, &'a Member)]) -> Self {
+    fn new(page: &str, start: &str, hosts: &[(&'static str, &'a Node)]) -> Self {
         let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page)).unwrap();
         let rest = &text[text.find(start).unwrap_or_else(|| panic!("{page} lacks '{start}'"))..];
         let lines = rest.split("```").skip(1).step_by(2).flat_map(str::lines);
@@ -73,7 +72,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Runs the next commands, one at each of these nodes. Each must succeed.
-    fn run_at(&mut self, nodes: &[&Member]) {
+    fn run_at(&mut self, nodes: &[&Node]) {
         for node in nodes {
             let printed = self.commands.next().expect("the page has another command");
             let command = self.fill_in(&printed, node);
@@ -84,7 +83,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn fill_in(&self, printed: &str, node: &Member) -> String {
+    fn fill_in(&self, printed: &str, node: &Node) -> String {
         let mut command = printed.replace("/srv/", &format!("{}/srv/", node.home.display()));
         // The tests in `ssh` have a real login.
         command = command.replace("user@host:", "");

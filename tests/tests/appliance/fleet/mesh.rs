@@ -2,14 +2,13 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
+use dwcp_testkit::{Fleet, Node};
 use serde_json::{Value, json};
 
 use super::data::{assert_same, write_random};
-use super::harness::Fleet;
-use super::member::Member;
 
 /// The entry of `dwcp peers` with this name.
-fn peer(member: &Member, name: &str) -> Option<Value> {
+fn peer(member: &Node, name: &str) -> Option<Value> {
     let peers = member.get("/api/v1/dwcp/peers")?;
     peers["peers"].as_array()?.iter().find(|peer| peer["name"] == name).cloned()
 }

@@ -1,12 +1,10 @@
 //! Tests of a fleet: several real nodes on loopback that form a cluster. Only [`campaign`] and [`nat`] need root.
 //!
-//! [`harness`], [`member`], [`data`] and [`router`] are the support code, and each other module tests one feature.
+//! [`data`] and [`router`] are the support code, and each other module tests one feature.
 mod campaign;
 mod data;
-mod harness;
 mod joining;
 mod manual;
-mod member;
 mod mesh;
 mod nat;
 mod non_voters;

@@ -6,12 +6,11 @@
 //! ```
 use std::{fs, io};
 
+use dwcp_testkit::{Fleet, Host};
 use dwcp_wan::Namespace;
 use serde_json::json;
 
 use super::data::{assert_same, write_random, write_tree};
-use super::harness::Fleet;
-use super::member::Host;
 use super::relays::{metric, wait_for_route};
 use super::router;
 
@@ -31,10 +30,7 @@ impl Sites {
         public.ip("address add 10.80.0.1/24 dev internet").unwrap();
         let (routers, networks): (Vec<_>, Vec<_>) =
             (0..private).map(|site| private_site(&public, site).unwrap()).unzip();
-        let hosts = [public]
-            .into_iter()
-            .chain(networks)
-            .map(|network| Host { binaries: None, network: Some(network) });
+        let hosts = [public].into_iter().chain(networks).map(|network| Host::default().in_network(network));
         let settings = |index| {
             let host = if index == 0 { "10.80.0.1" } else { "0.0.0.0" };
             json!({

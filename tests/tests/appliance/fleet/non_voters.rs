@@ -1,10 +1,8 @@
 //! Members without a vote, changes of roles, and changes of addresses.
+use dwcp_testkit::{Fleet, Node, address};
 use serde_json::{Value, json};
 
 use super::data::{assert_same, write_tree};
-use super::harness::Fleet;
-use super::member::Member;
-use crate::node::address;
 
 /// The names of the members in a list for which `is_wanted` holds.
 fn names(list: &Value, is_wanted: impl Fn(&Value) -> bool) -> Vec<&str> {
@@ -12,7 +10,7 @@ fn names(list: &Value, is_wanted: impl Fn(&Value) -> bool) -> Vec<&str> {
     members.map(|member| member["name"].as_str().unwrap()).collect()
 }
 
-fn voters(member: &Member, words: &str) -> String {
+fn voters(member: &Node, words: &str) -> String {
     names(&member.json(words), |member| member["votes"] == true).join(" ")
 }
 
@@ -32,7 +30,7 @@ fn non_voters_run_orders_among_themselves_and_change_roles() {
 
     // The read is ordered after the order, so `lima` would have the order by now.
     lima.run("cluster get unset");
-    let orders = |member: &Member| member.json("orders")["orders"].as_array().unwrap().len();
+    let orders = |member: &Node| member.json("orders")["orders"].as_array().unwrap().len();
     assert_eq!([paris, tokyo, lima].map(orders), [1, 1, 0]);
     lima.until("it has the reports of all members", || {
         let view = lima.json("fleet");

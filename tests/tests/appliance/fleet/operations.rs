@@ -1,16 +1,10 @@
 //! What service managers and operators rely on: unattended start-up, and a validation that judges only the node.
 use std::fs;
-use std::process::{Child, Stdio};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use dwcp_testkit::{Fleet, Node, Setup, address};
 use serde_json::{Value, json};
 
-use super::harness::Fleet;
-use super::member::Member;
-use crate::node::{address, dwcp};
-
-fn statuses<const N: usize>(node: &Member, ids: [&str; N]) -> [String; N] {
+fn statuses<const N: usize>(node: &Node, ids: [&str; N]) -> [String; N] {
     let report: Value =
         serde_json::from_str(&node.run("--json --timeout 60s validate --no-report").stdout).unwrap();
     let checks = report["nodes"][0]["checks"].as_array().unwrap();
@@ -44,38 +38,13 @@ fn a_lost_export_fails_validation_but_a_typo_or_an_own_peer_entry_does_not() {
 #[test]
 fn a_disabled_node_has_started_but_is_not_ready() {
     let directory = tempfile::tempdir().unwrap();
-    let node = Member::start("paris", directory.path(), &json!({"enabled": false}));
+    let node =
+        Node::create(Setup::for_test("paris", directory.path()).with(&json!({"enabled": false}))).unwrap();
+    node.launch(&mut node.server()).unwrap();
     node.ok("wait started --timeout 100s");
     assert_eq!(node.get("/health").unwrap()["enabled"], false);
     let ready = node.run("wait ready --timeout 1s");
     assert_eq!(ready.code, 4, "{ready:?}");
-}
-
-/// `dwcp server` with more arguments, in the directory of a member. It is killed on drop.
-struct Server(Child);
-
-impl Server {
-    fn replacing(member: &Member, arguments: &[&str]) -> Self {
-        member.kill();
-        let log = fs::File::create(member.home.join("log")).unwrap();
-        let mut command = dwcp();
-        command.arg("server").args(arguments).current_dir(&member.home);
-        command.args(["--config=dwcp.yaml", "--state-dir=state", "--runtime-dir=run"]);
-        Self(command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap())
-    }
-
-    /// Returns when both daemons have exited.
-    fn stop(mut self) {
-        kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGTERM).unwrap();
-        self.0.wait().unwrap();
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
 }
 
 #[test]
@@ -85,26 +54,26 @@ fn servers_form_a_cluster_in_the_background_whichever_starts_first() {
         2,
         |index| json!({"consensus": {"listen": addresses[index], "address": addresses[index]}}),
     );
-    let start = |member: &Member, seeds: &str| {
+    let start = |member: &Node, seeds: &str| {
         fs::write(member.home.join("owner.key"), "7".repeat(64)).unwrap();
-        Server::replacing(member, &["--bootstrap", seeds, "--owner-key=owner.key"])
+        let mut server = member.server();
+        server.args(["--bootstrap", seeds, "--owner-key=owner.key"]).current_dir(&member.home);
+        member.launch(&mut server).unwrap();
     };
-    let has_logged = |member: &Member, text: &str| {
-        member.until(text, || {
-            fs::read_to_string(member.home.join("log")).unwrap().contains(text).then_some(())
-        });
+    let has_logged = |member: &Node, text: &str| {
+        member.until(text, || member.log().contains(text).then_some(()));
     };
-    let _second = start(&fleet[1], &addresses[0]);
+    start(&fleet[1], &addresses[0]);
     has_logged(&fleet[1], "none of the listed members is reachable");
     // The node must be up before it can join, because a container runtime publishes its address only then.
     fleet[1].wait_until_ready();
 
     // With another seed in its list, the first one looks for an existing cluster before it creates one.
-    let first = start(&fleet[0], &addresses.join(","));
+    start(&fleet[0], &addresses.join(","));
     has_logged(&fleet[0], "no other seed answers");
     assert_eq!(fleet[0].get("/api/v1/dwcp/cluster/members"), None);
-    first.stop();
+    fleet[0].stop().unwrap();
 
-    let _first = start(&fleet[0], &addresses[0]);
+    start(&fleet[0], &addresses[0]);
     fleet.wait_for_members(2);
 }

@@ -5,11 +5,11 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
+use dwcp_testkit::Fleet;
 use nix::sys::stat::Mode;
 use serde_json::json;
 
 use super::data::{assert_same, names, write_random};
-use super::harness::Fleet;
 
 #[test]
 fn an_order_gives_the_result_of_send() {

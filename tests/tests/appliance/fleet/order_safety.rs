@@ -2,12 +2,12 @@
 use std::fs;
 use std::path::Path;
 
+use dwcp_testkit::Fleet;
 use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 use serde_json::json;
 
 use super::data::{assert_same, names, write_random};
-use super::harness::Fleet;
 use super::orders::{lift_limit, part, slow_source, wait_for_data, wait_for_part};
 
 #[test]

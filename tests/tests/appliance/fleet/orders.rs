@@ -3,12 +3,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use dwcp_cluster::{Cluster, RecordId, RecordPut, RecordWrite, Timeouts};
+use dwcp_testkit::{Fleet, Node};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::data::{assert_same, names, write_random, write_tree};
-use super::harness::Fleet;
-use super::member::Member;
 
 const ORDERS: &str = "/api/v1/dwcp/orders";
 /// At the source's rate limit, this takes longer than any wait of the tests, so an order runs until the limit is lifted.
@@ -91,7 +90,7 @@ fn an_order_survives_crashes_of_its_author_and_its_participants() {
     lift_limit(paris);
 
     let followed = following.wait();
-    assert_eq!(followed.code, 0, "{followed:?}\n{}", tokyo.logs());
+    assert_eq!(followed.code, 0, "{followed:?}");
     copies[..2].iter().for_each(|copy| assert_same(&source, copy));
     lima.restart();
     wait_for_state(lima, 1, "done");
@@ -226,7 +225,7 @@ pub(super) fn slow_source(index: usize) -> Value {
     if index == 0 { json!({"transport": {"pacing_rate": "1Mbps"}}) } else { json!({}) }
 }
 
-pub(super) fn lift_limit(source: &Member) {
+pub(super) fn lift_limit(source: &Node) {
     source.ok("config set transport.pacing_rate=0");
 }
 
@@ -244,26 +243,26 @@ fn prepare(fleet: &Fleet) -> (PathBuf, Vec<PathBuf>) {
     )
 }
 
-fn order(member: &Member, id: u64) -> Option<Value> {
+fn order(member: &Node, id: u64) -> Option<Value> {
     member.get(&format!("{ORDERS}/{id}"))
 }
 
-pub(super) fn part(member: &Member, id: u64, name: &str) -> Option<Value> {
+pub(super) fn part(member: &Node, id: u64, name: &str) -> Option<Value> {
     let order = order(member, id)?;
     let mut parts = order["sources"].as_array()?.iter().chain(order["receivers"].as_array()?);
     parts.find(|part| part["name"] == name).cloned()
 }
 
-fn wait_for_state(member: &Member, id: u64, state: &str) {
+fn wait_for_state(member: &Node, id: u64, state: &str) {
     member.until(&format!("order {id} is {state}"), || (order(member, id)?["state"] == state).then_some(()));
 }
 
-pub(super) fn wait_for_part(member: &Member, id: u64, name: &str, state: &str) {
+pub(super) fn wait_for_part(member: &Node, id: u64, name: &str, state: &str) {
     member.until(&format!("{name} is {state}"), || (part(member, id, name)?["state"] == state).then_some(()));
 }
 
 /// Waits until a receiver has more than the small files of the tree.
-pub(super) fn wait_for_data(member: &Member, id: u64, name: &str) {
+pub(super) fn wait_for_data(member: &Node, id: u64, name: &str) {
     let has_data = || (part(member, id, name)?["bytes_done"].as_u64()? > 200_000).then_some(());
     member.until(&format!("{name} has some data"), has_data);
 }
@@ -272,6 +271,6 @@ fn has_partial_file(directory: &Path) -> bool {
     directory.exists() && names(directory).iter().any(|name| name.to_string_lossy().starts_with(".dwcp."))
 }
 
-fn audit(member: &Member) -> String {
+fn audit(member: &Node) -> String {
     member.get("/api/v1/dwcp/audit").unwrap().to_string()
 }

@@ -1,14 +1,13 @@
 //! The life of data sets: store, repair, rebalance, evacuate, fetch, remove and rescan.
 use std::path::PathBuf;
 
+use dwcp_testkit::{Fleet, Node};
 use serde_json::{Value, json};
 
 use super::data::{assert_same, names, write_random, write_tree};
-use super::harness::Fleet;
-use super::member::Member;
 
 /// The sorted members that have a copy, if all copies are verified and none is missing.
-pub(super) fn holders(member: &Member, name: &str) -> Option<Vec<String>> {
+pub(super) fn holders(member: &Node, name: &str) -> Option<Vec<String>> {
     let dataset = member.get(&format!("/api/v1/dwcp/datasets/{name}"))?;
     let verified =
         |copy: &Value| (copy["state"] == "verified").then(|| copy["member"].as_str().unwrap().to_owned());
@@ -18,7 +17,7 @@ pub(super) fn holders(member: &Member, name: &str) -> Option<Vec<String>> {
     (dataset["state"] == "healthy" && dataset["copies_wanted"] == holders.len()).then_some(holders)
 }
 
-pub(super) fn wait_for_pools(member: &Member, accepting: usize) {
+pub(super) fn wait_for_pools(member: &Node, accepting: usize) {
     member.until("the pools are announced", || {
         let pools = member.get("/api/v1/dwcp/pools")?;
         (pools["pools"].as_array()?.iter().filter(|pool| pool["state"] == "accepting").count() == accepting)
@@ -27,7 +26,7 @@ pub(super) fn wait_for_pools(member: &Member, accepting: usize) {
 }
 
 #[track_caller]
-pub(super) fn assert_fails(member: &Member, command: &str, code: i32, text: &str) {
+pub(super) fn assert_fails(member: &Node, command: &str, code: i32, text: &str) {
     let finished = member.run(command);
     assert!(
         finished.code == code && finished.stderr.contains(text),
@@ -46,7 +45,7 @@ pub(super) fn on_disk(pools: &[PathBuf], name: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-fn metric(member: &Member, series: &str) -> Option<f64> {
+fn metric(member: &Node, series: &str) -> Option<f64> {
     let page = member.request("GET", "/metrics", None)?.1;
     page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
 }

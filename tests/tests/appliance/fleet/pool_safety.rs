@@ -3,11 +3,10 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use dwcp_testkit::{Fleet, Node};
 use serde_json::{Value, json};
 
 use super::data::{assert_same, write_random};
-use super::harness::Fleet;
-use super::member::Member;
 use super::placement::{assert_fails, holders, on_disk, wait_for_pools};
 
 const POOL: &str = "--pool 100MB --members all";
@@ -28,7 +27,7 @@ fn is_same(one: &Path, other: &Path) -> bool {
     fs::read(one).ok() == fs::read(other).ok()
 }
 
-fn dataset(member: &Member, name: &str) -> Option<Value> {
+fn dataset(member: &Node, name: &str) -> Option<Value> {
     member.get(&format!("/api/v1/dwcp/datasets/{name}"))
 }
 

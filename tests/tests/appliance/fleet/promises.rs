@@ -2,11 +2,10 @@
 use std::time::SystemTime;
 
 use dwcp_api::{OrderQuote, QuoteVerdict, Timestamp};
+use dwcp_testkit::{Fleet, Node};
 use serde_json::{Value, json};
 
 use super::data::{assert_same, write_random};
-use super::harness::Fleet;
-use super::member::Member;
 
 const REPLICATE: &str = "replicate paris:builds/image --to all --into data/";
 
@@ -28,7 +27,7 @@ fn the_earliest_promise_is_kept_under_a_bandwidth_limit() {
 
     // The margin covers the time that has passed since the quote.
     let kept = paris.run(&format!("{REPLICATE} --by {}s", earliest_s + 5));
-    assert!(kept.code == 0 && kept.stdout.contains(", promise kept"), "{kept:?}\n{}", paris.logs());
+    assert!(kept.code == 0 && kept.stdout.contains(", promise kept"), "{kept:?}");
     copies.iter().for_each(|copy| assert_same(&source, &copy.join("image")));
     wait_for_metric(paris, "dwcp_order_promises_total{result=\"kept\"} 1");
 }
@@ -46,10 +45,10 @@ fn one_of_two_concurrent_deadlines_is_promised_and_watched() {
     write_random(&source, 24 << 20, 1);
 
     let dry_run = lyon.run(&format!("{REPLICATE} --by 10m --dry-run --json"));
-    assert_eq!(dry_run.code, 5, "{dry_run:?}\n{}", lyon.logs());
+    assert_eq!(dry_run.code, 5, "{dry_run:?}");
     let quote: OrderQuote = serde_json::from_str(&dry_run.stdout).unwrap();
     assert_eq!(quote.verdict, Some(QuoteVerdict::Infeasible), "{quote:?}");
-    assert_eq!(quote.bottleneck.as_deref(), Some("uplink of paris"), "{quote:?}\n{}", paris.logs());
+    assert_eq!(quote.bottleneck.as_deref(), Some("uplink of paris"), "{quote:?}");
     let earliest_s = seconds_to_earliest(&quote);
     assert!((2500..4500).contains(&earliest_s), "{quote:?}");
     assert_eq!(lyon.json("orders")["orders"], json!([]));
@@ -88,11 +87,11 @@ fn seconds_to_earliest(quote: &OrderQuote) -> u64 {
     (quote.earliest_at.unwrap().unix_ms() - Timestamp::from(SystemTime::now()).unix_ms()) / 1000
 }
 
-fn order(member: &Member) -> Option<Value> {
+fn order(member: &Node) -> Option<Value> {
     member.get("/api/v1/dwcp/orders/1")
 }
 
-fn wait_for_metric(member: &Member, line: &str) {
+fn wait_for_metric(member: &Node, line: &str) {
     member.until(line, || {
         member.request("GET", "/metrics", None)?.1.lines().any(|other| other == line).then_some(())
     });

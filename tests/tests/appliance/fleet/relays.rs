@@ -1,27 +1,23 @@
 //! Relays on loopback: their rate limit, what they can see, and what happens if they or the direct path fail.
-use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use dwcp_abi::wire::signalling::BIND_MAGIC;
+use dwcp_testkit::{FaultProxy, Fleet, Node, address};
 use serde_json::json;
 
 use super::data::{assert_same, write_random};
-use super::harness::Fleet;
-use super::member::Member;
-use crate::node::address;
 
 /// The value of a metric without labels.
-pub(super) fn metric(member: &Member, name: &str) -> f64 {
+pub(super) fn metric(member: &Node, name: &str) -> f64 {
     let (_, page) = member.request("GET", "/metrics", None).unwrap();
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("no metric {name}")).parse().unwrap()
 }
 
-pub(super) fn wait_for_route(from: &Member, to: &str) {
+pub(super) fn wait_for_route(from: &Node, to: &str) {
     let ping = format!("ping {to} --count 1");
     from.until(&format!("it reaches {to}"), || (from.run(&ping).code == 0).then_some(()));
 }
@@ -59,39 +55,16 @@ impl Tampering {
     }
 }
 
-/// Forwards the connections to one address to another, for as long as the process runs.
-fn forward(from: &str, to: &str, tampering: &Arc<Tampering>) {
-    let listener = TcpListener::bind(from).unwrap();
-    let (to, tampering) = (to.to_owned(), Arc::clone(tampering));
-    thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let Ok(server) = TcpStream::connect(&to) else { continue };
-            let is_relayed = Arc::new(AtomicBool::new(false));
-            for (input, output) in [(&client, &server), (&server, &client)] {
-                let (input, output) = (input.try_clone().unwrap(), output.try_clone().unwrap());
-                let (is_relayed, tampering) = (Arc::clone(&is_relayed), Arc::clone(&tampering));
-                thread::spawn(move || copy(input, output, &is_relayed, &tampering));
-            }
+/// Forwards the connections to one address to another.
+fn forward(from: &str, to: &str, tampering: &Arc<Tampering>) -> FaultProxy {
+    let proxy = FaultProxy::at(from, to);
+    let tampering = Arc::clone(tampering);
+    proxy.tamper(move |segment| {
+        if segment.opening.starts_with(&BIND_MAGIC) {
+            tampering.apply(segment.bytes, segment.carried);
         }
     });
-}
-
-fn copy(mut input: TcpStream, mut output: TcpStream, is_relayed: &AtomicBool, tampering: &Tampering) {
-    let mut buffer = vec![0; 1 << 16];
-    let mut carried = 0;
-    while let Ok(count @ 1..) = input.read(&mut buffer) {
-        carried += count;
-        let mut bytes = buffer[..count].to_vec();
-        is_relayed.fetch_or(bytes.starts_with(&BIND_MAGIC), SeqCst);
-        if is_relayed.load(SeqCst) {
-            tampering.apply(&mut bytes, carried);
-        }
-        if output.write_all(&bytes).is_err() {
-            break;
-        }
-    }
-    // Either socket may be closed already.
-    drop((input.shutdown(Shutdown::Both), output.shutdown(Shutdown::Both)));
+    proxy
 }
 
 #[test]
@@ -99,7 +72,7 @@ fn a_relay_sees_only_ciphertext_keeps_its_rate_and_cannot_damage_data() {
     const TEXT: &[u8] = b"only the two ends may read this line";
     let (listen, published) = (address(), address());
     let tampering = Arc::new(Tampering::default());
-    forward(&published, &listen, &tampering);
+    let _proxy = forward(&published, &listen, &tampering);
     let fleet = Fleet::form_with(3, |index| match index {
         0 => json!({"peer": {"listen": listen}, "fleet": {"relay": "1Gbps", "data_address": published}}),
         _ => {
@@ -127,7 +100,7 @@ fn a_relay_sees_only_ciphertext_keeps_its_rate_and_cannot_damage_data() {
         assert_same(&source, &inbox.join(command.rsplit_once('/').unwrap().1));
         assert_eq!([&tampering.flips, &tampering.drops].map(|left| left.load(SeqCst)), [0, 0]);
     }
-    let log = fs::read_to_string(tokyo.home.join("log")).unwrap();
+    let log = tokyo.log();
     assert!(log.contains("(through the relay `paris`)"), "{log}");
     let seen = std::mem::take(&mut *tampering.seen.lock().unwrap());
     assert!(seen.len() > 3_000_000 && !seen.windows(TEXT.len()).any(|window| window == TEXT));
@@ -153,7 +126,7 @@ fn a_relay_sees_only_ciphertext_keeps_its_rate_and_cannot_damage_data() {
 fn an_order_names_a_relay_that_keeps_altering_data_and_survives_its_restart() {
     let (listen, published) = (address(), address());
     let tampering = Arc::new(Tampering { is_total: true.into(), ..Tampering::default() });
-    forward(&published, &listen, &tampering);
+    let _proxy = forward(&published, &listen, &tampering);
     let fleet = Fleet::form_with(3, |index| match index {
         0 => json!({"peer": {"listen": listen}, "fleet": {"relay": "16Mbps", "data_address": published}}),
         _ => json!({"fleet": {"dial_out": true}}),
@@ -198,9 +171,9 @@ fn a_relay_is_used_while_the_direct_path_is_down() {
     paris.until("it has counted the bytes", || (metric(paris, "dwcp_relay_bytes_total") > 1e6).then_some(()));
     lyon.until("it counts the peer", || (metric(lyon, "dwcp_relayed_peers") == 1.0).then_some(()));
 
-    forward(&dead, &listen, &Arc::default());
+    let _proxy = FaultProxy::at(&dead, &listen);
     paris.until("the lanes have left it", || (metric(paris, "dwcp_relay_connections") == 0.0).then_some(()));
-    assert!(fs::read_to_string(lyon.home.join("log")).unwrap().contains("reached without a relay again"));
+    assert!(lyon.log().contains("reached without a relay again"));
     lyon.ok("send file tokyo:in/direct");
     assert_same(&source, &inbox.join("direct"));
 }

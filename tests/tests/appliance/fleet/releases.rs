@@ -3,11 +3,10 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
+use dwcp_testkit::{Fleet, Node};
 use nix::sys::signal::Signal;
 
 use super::data::{assert_same, names, write_random, write_tree};
-use super::harness::Fleet;
-use super::member::Member;
 use super::orders::{part, wait_for_part};
 use super::placement::assert_fails;
 
@@ -135,7 +134,7 @@ fn a_hook_runs_for_transfers_and_orders_and_a_failure_can_be_retried() {
 }
 
 /// Writes a hook that records its call, and then runs `script` in the node's directory.
-pub(super) fn write_hook(member: &Member, script: &str) -> PathBuf {
+pub(super) fn write_hook(member: &Node, script: &str) -> PathBuf {
     let path = member.home.join("hook");
     let record = r#"echo "$DWCP_HOOK_EVENT $DWCP_HOOK_ID $DWCP_HOOK_PEER $DWCP_HOOK_EXPORT $DWCP_HOOK_DESTINATION" >>calls"#;
     fs::write(&path, format!("#!/bin/sh\ncd {} || exit\n{record}\n{script}\n", member.home.display()))
@@ -144,7 +143,7 @@ pub(super) fn write_hook(member: &Member, script: &str) -> PathBuf {
     path
 }
 
-pub(super) fn calls(member: &Member) -> Vec<String> {
+pub(super) fn calls(member: &Node) -> Vec<String> {
     let text = fs::read_to_string(member.home.join("calls")).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }

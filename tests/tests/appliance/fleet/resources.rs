@@ -4,10 +4,10 @@ use std::net::TcpListener;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use dwcp_testkit::Fleet;
 use serde_json::{Value, json};
 
 use super::data::write_random;
-use super::harness::Fleet;
 
 /// A collector that accepts one request.
 pub(super) fn collector() -> (String, mpsc::Receiver<Value>) {

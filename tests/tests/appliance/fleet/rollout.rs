@@ -1,17 +1,16 @@
 //! Rollouts on real nodes: a harmful change is rolled back, and a harmless one survives a restart of the node that
 //! started it.
+use dwcp_testkit::{Fleet, Node, address};
 use serde_json::{Value, json};
 
 use super::data::write_random;
-use super::harness::Fleet;
-use super::member::Member;
 use super::resources::collector;
 
 const ROLLOUT: &str = "/api/v1/dwcp/rollout";
 const KEY: &str = "resources.network.bandwidth_limit";
 
 /// Sends a small file to the next node. `dwcp send` would cost more than the transfer.
-fn send(from: &Member, to: &Member) {
+fn send(from: &Node, to: &Node) {
     let request = json!({"direction": "send", "peer": to.name, "sources": [from.home.join("file")], "destination": "data/"});
     let (status, created) = from.request("POST", "/api/v1/dwcp/transfers", Some(&request)).unwrap();
     assert_eq!(status, 201, "{created}");
@@ -20,8 +19,8 @@ fn send(from: &Member, to: &Member) {
 }
 
 /// Keeps all of `nodes` sending until the first one's rollout ends or pauses, and returns it.
-fn work_until_the_end(nodes: &[Member]) -> Value {
-    let ended = |node: &Member| {
+fn work_until_the_end(nodes: &[Node]) -> Value {
+    let ended = |node: &Node| {
         let rollout = node.get(ROLLOUT)?["rollout"].take();
         ["complete", "rolled_back", "paused"].contains(&rollout["state"].as_str()?).then_some(rollout)
     };
@@ -38,7 +37,7 @@ fn work_until_the_end(nodes: &[Member]) -> Value {
     ended(&nodes[0]).unwrap()
 }
 
-fn value(node: &Member, key: &str) -> String {
+fn value(node: &Node, key: &str) -> String {
     node.ok(&format!("config get {key}")).trim().to_owned()
 }
 
@@ -78,7 +77,7 @@ fn a_harmful_change_is_rolled_back_and_a_harmless_one_completes() {
     assert!(fleet.iter().all(|node| value(node, KEY) == "0"));
 
     fleet[0].ok("rollout start recovery.max_retries=4 --auto --steps 75:4s,100:4s --min-transfers 5");
-    let started = |node: &Member| (node.get(ROLLOUT)?["rollout"]["id"] == 2).then_some(());
+    let started = |node: &Node| (node.get(ROLLOUT)?["rollout"]["id"] == 2).then_some(());
     fleet.iter().for_each(|node| node.until("it has started", || started(node)));
     fleet[0].restart();
     let rollout = work_until_the_end(&fleet);
@@ -99,7 +98,7 @@ fn pair_with_rollout(change: &str) -> (Fleet, usize) {
     (fleet, index)
 }
 
-fn wait_for_rollback(node: &Member, reason: &str) {
+fn wait_for_rollback(node: &Node, reason: &str) {
     let rollout = node.until("the rollout is rolled back", || {
         Some(node.get(ROLLOUT)?["rollout"].take()).filter(|rollout| rollout["state"] == "rolled_back")
     });
@@ -117,7 +116,7 @@ fn a_dead_canary_is_rolled_back_without_a_quorum() {
 fn a_canary_whose_breaker_opens_is_rolled_back() {
     let (fleet, canary) = pair_with_rollout("circuit_breaker.failure_threshold=1");
     let node = &fleet[canary];
-    let closed_port = crate::node::address();
+    let closed_port = address();
     node.ok(&format!("peers add absent {closed_port} sha256:{}", "ab".repeat(32)));
     write_random(&node.home.join("file"), 10, 1);
     node.ok("send --detach file absent:data/");

@@ -1,6 +1,7 @@
 //! Changes of a data set's rule on real nodes.
+use dwcp_testkit::Fleet;
+
 use super::data::{assert_same, write_random};
-use super::harness::Fleet;
 use super::placement::{assert_fails, holders, on_disk, wait_for_pools};
 
 #[test]

@@ -1,9 +1,8 @@
 //! Setting up a fleet, and keeping it across crashes.
+use dwcp_testkit::Fleet;
 use nix::sys::signal::Signal;
 
 use super::data::{assert_same, write_tree};
-use super::harness::Fleet;
-use super::member::Member;
 
 /// The commands follow each other without any wait, as they would in a script.
 #[test]
@@ -23,7 +22,7 @@ fn four_sites_need_at_most_twelve_commands_up_to_the_first_transfer() {
 
     assert_eq!(copies.len(), 3);
     copies.iter().for_each(|copy| assert_same(&source, copy));
-    let commands: usize = fleet.iter().map(Member::commands).sum();
+    let commands: usize = fleet.iter().map(|node| node.commands()).sum();
     assert!(commands <= 12, "{commands} commands");
 }
 
@@ -33,10 +32,10 @@ fn members_and_exports_survive_crashes() {
     let [paris, lyon] = [&fleet[0], &fleet[1]];
     let export = lyon.export("data", "--access write --members paris");
 
-    let control = paris.pid("dwcp-control");
+    let control = paris.control();
     paris.signal("dwcp-control", Signal::SIGKILL);
     lyon.restart();
-    paris.until("control is restarted", || (paris.pid("dwcp-control") != control).then_some(()));
+    paris.until("control is restarted", || (paris.control() != control).then_some(()));
     paris.wait_until_ready();
     fleet.wait_for_members(2);
 

@@ -2,11 +2,10 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 
+use dwcp_testkit::{Fleet, Node};
 use serde_json::{Value, json};
 
 use super::data::{assert_same, write_tree};
-use super::harness::Fleet;
-use super::member::Member;
 use super::orders::{part, wait_for_part};
 use super::placement::assert_fails;
 use super::releases::{calls, write_hook};
@@ -101,24 +100,24 @@ fn a_watched_source_sends_each_change_once() {
 }
 
 /// Waits until the only watch is idle, and the order `id` is the version in force and has arrived.
-fn wait_for_version(source: &Member, id: u64) {
+fn wait_for_version(source: &Node, id: u64) {
     source.until(&format!("the watch has sent order {id}"), || {
         watches(source)?.pop().filter(|watch| watch["state"] == "watching" && watch["order"] == id)
     });
     wait_for_part(source, id, "lyon", "done");
 }
 
-fn wait_for_record(member: &Member, id: u64, name: &str) {
+fn wait_for_record(member: &Node, id: u64, name: &str) {
     member.until(&format!("{name}'s end is recorded"), || {
         part(member, id, name).filter(|part| part["is_recorded"] == true)
     });
 }
 
-fn watches(member: &Member) -> Option<Vec<Value>> {
+fn watches(member: &Node) -> Option<Vec<Value>> {
     member.get("/api/v1/dwcp/watches")?["watches"].as_array().cloned()
 }
 
-fn in_force(member: &Member) -> Vec<u64> {
+fn in_force(member: &Node) -> Vec<u64> {
     let list = member.get("/api/v1/dwcp/orders").unwrap();
     let standing =
         list["orders"].as_array().unwrap().iter().filter(|order| order["in_force_for"].is_string());

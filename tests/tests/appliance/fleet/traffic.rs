@@ -3,12 +3,10 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::Path;
 
+use dwcp_testkit::{Fleet, Node, dwcp};
 use serde_json::json;
 
 use super::data::{assert_same, write_random};
-use super::harness::Fleet;
-use super::member::Member;
-use crate::node::dwcp;
 
 const LARGE_BYTES: usize = 2_000_003;
 const SMALL_BYTES: usize = 3001;
@@ -112,7 +110,7 @@ impl Meter<'_> {
 }
 
 /// A counter of the member's only worker.
-fn counter(member: &Member, name: &str) -> usize {
+fn counter(member: &Node, name: &str) -> usize {
     let stats = member.get("/api/v1/dwcp/stats").unwrap();
     stats["cores"][0]["counters"][name].as_u64().unwrap() as usize
 }

@@ -3,9 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use dwcp_testkit::Fleet;
 use serde_json::{Value, json};
-
-use super::harness::Fleet;
 
 const EXPECTED_TO_PASS: &str = "I1 I2 I3 I5 I6 I7 H1 H2 H3 H6 P1 P2 P4 S7 M2 M3 M7 F2 F3 F5 N1 N2 N3 N4 N5";
 

@@ -1,10 +1,10 @@
 //! Verdicts on deadlines between real nodes: the sample of the source, dry runs, exit codes, and an order's probation.
 use std::fs;
 
+use dwcp_testkit::Fleet;
 use serde_json::{Value, json};
 
 use super::data::write_random;
-use super::harness::Fleet;
 
 /// The limit carries 2.5 MB in 20 s, so the verdicts do not depend on the machine's speed.
 #[test]

@@ -1,5 +1,7 @@
 //! Programs that call DWCP through a link named `rsync`: their command lines, and the output, log and exit codes that
 //! they read.
+use dwcp_testkit::OutputInTime as _;
+
 use super::local::Host;
 
 /// A host whose `link/rsync` is DWCP, and which has a small tree in `s`.
@@ -16,7 +18,7 @@ fn run(host: &Host, script: &str) {
 }
 
 fn has_rsync() -> bool {
-    let has_rsync = Host::new().command("command -v rsync").output().unwrap().status.success();
+    let has_rsync = Host::new().command("command -v rsync").output_in_time().status.success();
     if !has_rsync {
         println!("skipped: rsync is not installed");
     }
@@ -75,7 +77,7 @@ fn a_backup_script_finds_every_failure_in_the_log() {
 #[test]
 fn a_full_disk_has_the_error_number_and_exit_code_of_rsync() {
     let host = host();
-    if !host.command("mkdir full; unshare -m mount -t tmpfs none full").output().unwrap().status.success() {
+    if !host.command("mkdir full; unshare -m mount -t tmpfs none full").output_in_time().status.success() {
         return println!("skipped: this user cannot mount a tmpfs");
     }
     run(

@@ -3,7 +3,9 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use super::rig::{Rig, until};
+use dwcp_testkit::until;
+
+use super::rig::Rig;
 use super::{errors_of, fill};
 
 pub(super) fn await_partial_file(directory: &Path) {

@@ -1,12 +1,13 @@
 //! Which lanes carry the data of a run over ssh.
 use std::fs;
 
+use dwcp_testkit::{OutputInTime as _, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::fill;
 use super::local::Host;
-use super::rig::{Rig, until};
+use super::rig::Rig;
 use crate::assert_same;
 
 #[test]
@@ -40,7 +41,7 @@ fn a_transfer_returns_to_ssh_if_its_direct_lanes_are_cut() {
     let mut destroy = std::process::Command::new("ss");
     destroy.args(["-K", "-t", "dport", "!=", ":22"]);
     rig.near.run(|| destroy.output()).unwrap();
-    let output = command.wait_with_output().unwrap();
+    let output = command.output_in_time();
     assert!(output.status.success(), "{output:?}");
     assert_same(&rig.path("local/source"), &rig.path("home/copy"));
 }
@@ -68,6 +69,6 @@ fn a_long_transfer_inside_ssh_uses_several_connections() {
         clients.filter(|(pid, _)| has_carried_data(pid)).count() >= 3
     });
     kill(Pid::from_raw(command.id().cast_signed()), Signal::SIGTERM).unwrap();
-    assert_eq!(command.wait_with_output().unwrap().status.code(), Some(143));
+    assert_eq!(command.output_in_time().status.code(), Some(143));
     rig.await_nothing_left();
 }

@@ -3,6 +3,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use dwcp_testkit::OutputInTime as _;
 use tempfile::TempDir;
 
 use super::rig::program;
@@ -33,13 +34,13 @@ impl Host {
     }
 
     pub(super) fn must(&self, script: &str) {
-        let output = self.command(script).output().unwrap();
+        let output = self.command(script).output_in_time();
         assert!(output.status.success(), "{script}: {output:?}");
     }
 
     /// Runs a script that must fail, and returns its standard error.
     pub(super) fn fail(&self, script: &str) -> String {
-        let output = self.command(script).output().unwrap();
+        let output = self.command(script).output_in_time();
         assert!(!output.status.success(), "{script}: {output:?}");
         String::from_utf8_lossy(&output.stderr).into_owned()
     }

@@ -15,13 +15,14 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _,
 use std::path::Path;
 use std::process::Child;
 
+use dwcp_testkit::{OutputInTime as _, dwcp, until};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use nix::unistd::Pid;
 use serde_json::Value;
 
 use crate::assert_same;
-use rig::{Rig, listening_ports, program, until};
+use rig::{Rig, listening_ports, program};
 
 const INSIDE_SSH: &str = "the data travels inside ssh";
 
@@ -37,7 +38,7 @@ fn fill(directory: &Path, bytes: usize) {
 
 /// Waits for a command that must fail, and returns its standard error.
 fn errors_of(command: Child) -> String {
-    let output = command.wait_with_output().unwrap();
+    let output = command.output_in_time();
     assert!(!output.status.success());
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
@@ -85,7 +86,7 @@ fn data_travels_inside_ssh_if_the_port_is_filtered_or_behind_a_jump_host() {
 
     let talkative = format!("echo Welcome; {}", program());
     let arguments = ["-a", "--bwlimit=1500", "--remove-source-files", "hidden:copy/", "pulled"];
-    let output = rig.spawn_with(&talkative, &arguments).wait_with_output().unwrap();
+    let output = rig.spawn_with(&talkative, &arguments).output_in_time();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && errors.contains(INSIDE_SSH), "{errors}");
     assert!(errors.contains("ignored text that the login printed: \"Welcome\""), "{errors}");
@@ -178,9 +179,9 @@ fn two_local_paths_need_no_running_node() {
     let path = |name: &str| directory.path().join(name);
     fill(&path("source"), 2_000_000);
     fs::create_dir(path("tmp")).unwrap();
-    let mut command = crate::node::dwcp();
+    let mut command = dwcp();
     command.args(["sync", "-a", "source/", "copy"]).current_dir(directory.path()).env("TMPDIR", path("tmp"));
-    let output = command.output().unwrap();
+    let output = command.output_in_time();
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     assert_same(&path("source"), &path("copy"));
     assert_eq!(fs::read_dir(path("tmp")).unwrap().count(), 0);

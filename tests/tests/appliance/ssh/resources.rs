@@ -2,17 +2,18 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
+use dwcp_testkit::{OutputInTime as _, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
 use super::fill;
 use super::local::Host;
-use super::rig::{processes_with, until};
+use super::rig::processes_with;
 use crate::assert_same;
 
 fn may_unshare(host: &Host) -> bool {
-    let may = host.command("unshare -nm true").output().unwrap().status.success();
+    let may = host.command("unshare -nm true").output_in_time().status.success();
     if !may {
         println!("skipped: namespaces need root");
     }

@@ -3,19 +3,19 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
 
+use dwcp_testkit::{OutputInTime as _, Permits, Process, dwcp, until};
 use dwcp_wan::Namespace;
 use tempfile::TempDir;
 
 use crate::classes::wire;
-use crate::node::dwcp;
 
 pub(super) struct Rig {
     pub(super) near: Namespace,
     pub(super) far: Namespace,
-    server: Child,
+    _server: Process,
     directory: TempDir,
+    _permits: Permits,
 }
 
 impl Rig {
@@ -31,6 +31,8 @@ impl Rig {
             println!("skipped: sshd is not installed");
             return None;
         }
+        // Each command runs a dataplane at both ends.
+        let permits = Permits::take(2);
         let directory = TempDir::new().unwrap();
         for name in ["home", "local", "tmp"] {
             fs::create_dir(directory.path().join(name)).unwrap();
@@ -46,7 +48,8 @@ impl Rig {
         let mut server = Command::new(SERVER);
         server.args(["-D", "-f", "/dev/null", "-oStrictModes=no", "-oPidFile=none", "-h"]).arg(&key);
         server.arg(format!("-oAuthorizedKeysFile={}.pub", key.display())).stderr(Stdio::null());
-        let rig = Self { server: far.run(|| server.spawn()).unwrap(), near, far, directory };
+        let server = far.run(|| Process::spawn(&mut server)).unwrap();
+        let rig = Self { near, far, _server: server, directory, _permits: permits };
         until("sshd listens", || listening_ports(&rig.far).contains(&22));
         Some(rig)
     }
@@ -75,7 +78,7 @@ impl Rig {
 
     /// Runs a command that must succeed, and returns its standard output and standard error.
     pub(super) fn succeed(&self, arguments: &[&str]) -> (String, String) {
-        let Output { status, stdout, stderr } = self.spawn(arguments).wait_with_output().unwrap();
+        let Output { status, stdout, stderr } = self.spawn(arguments).output_in_time();
         let errors = String::from_utf8_lossy(&stderr).into_owned();
         assert!(status.success(), "{arguments:?}: {status}: {errors}");
         (String::from_utf8_lossy(&stdout).into_owned(), errors)
@@ -89,13 +92,6 @@ impl Rig {
     pub(super) fn await_nothing_left(&self) {
         until("all processes have ended", || self.processes().is_empty());
         assert_eq!(fs::read_dir(self.path("tmp")).unwrap().count(), 0, "a node's directory remains");
-    }
-}
-
-impl Drop for Rig {
-    fn drop(&mut self) {
-        drop(self.server.kill());
-        drop(self.server.wait());
     }
 }
 
@@ -125,14 +121,6 @@ pub(super) fn listening_ports(namespace: &Namespace) -> Vec<u16> {
         _ => None,
     };
     tables.lines().filter_map(port).collect()
-}
-
-pub(super) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }
 
 const SERVER: &str = "/usr/sbin/sshd";

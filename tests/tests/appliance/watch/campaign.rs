@@ -21,8 +21,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
-use super::Running;
-use crate::node::dwcp;
+use dwcp_testkit::{OutputInTime as _, Running, dwcp, process};
+
 use crate::pair::Pair;
 use disks::{Disk, FileSystem};
 use edits::{Editor, Random};
@@ -119,7 +119,7 @@ impl Drop for Replay {
 
 /// The fields are dropped in this order: the command, then the disks, and last the nodes with their directory.
 struct Campaign {
-    _foreground: Running,
+    foreground: Running,
     editor: Editor,
     source: Disk,
     mirrors: Vec<Mirror>,
@@ -143,7 +143,7 @@ impl Campaign {
         let mut random = Random::new(seed);
         let in_foreground = *random.pick(&FileSystem::ALL).unwrap();
         // Release 0.2.0 has neither periodic comparisons nor the option.
-        let help = dwcp().args(["sync", "--help"]).output().unwrap().stdout;
+        let help = dwcp().args(["sync", "--help"]).output_in_time().stdout;
         let no_rescan =
             String::from_utf8_lossy(&help).contains("--rescan-interval").then_some("--rescan-interval=off");
         let mut mirrors = Vec::new();
@@ -158,15 +158,16 @@ impl Campaign {
             let mut arguments = vec!["sync", preserved, "--delete", "--watch", &from, &to];
             arguments.extend(no_rescan);
             if file_system == in_foreground {
-                foreground = Some(Running(pair.a.spawn(&arguments)));
+                foreground = Some(pair.a.spawn(&arguments));
             } else {
                 pair.must(&format!("dwcp {} --detach", arguments.join(" ")));
             }
         }
         println!("seed {seed}; the watch to {} runs in the foreground", in_foreground.name());
+        let foreground = foreground.unwrap();
         // The command exits if its first transfer fails, so no fault may come before that has ended.
-        pair.a.until("the command watches", || pair.a.log().contains("watching for changes").then_some(()));
-        Self { _foreground: foreground.unwrap(), editor, source, mirrors, pair, random }
+        pair.a.until("the command watches", || foreground.output().contains("watching for changes"));
+        Self { foreground, editor, source, mirrors, pair, random }
     }
 
     fn run_round(&mut self) {
@@ -200,7 +201,7 @@ impl Campaign {
         };
         let end = if std::ptr::eq(node, &self.pair.a) { "sender" } else { "receiver" };
         self.editor.note(&format!("kill the {end}'s {name}"));
-        node.kill(pid);
+        process::kill(pid);
     }
 
     fn unmount_mirror(&mut self) {
@@ -275,7 +276,7 @@ impl Campaign {
 
     /// What the watches say, for the reader of a failure.
     fn report(&self) -> String {
-        let log = self.pair.a.log();
+        let log = self.foreground.output();
         let lines: Vec<_> = log.lines().collect();
         format!("{}\n{}", lines[lines.len().saturating_sub(30)..].join("\n"), self.pair.run("dwcp watches").1)
     }

@@ -1,7 +1,8 @@
 //! Tests that a watch converges, or says why it cannot, if its destination changes or if events do not tell everything.
 use std::fs;
 
-use super::Running;
+use dwcp_testkit::{Running, process};
+
 use crate::pair::Pair;
 
 #[test]
@@ -14,7 +15,7 @@ fn a_stored_watch_never_writes_to_a_bare_mount_point_or_into_another_directory()
 
     disk.detach();
     // Both nodes must remember the disk.
-    [pair.a.control(), pair.b.dataplane()].into_iter().for_each(|daemon| pair.a.kill(daemon));
+    [pair.a.control(), pair.b.dataplane()].into_iter().for_each(process::kill);
     pair.must("cp -p source/f old; echo 2 > source/f; touch -r old source/f");
     pair.until_suspended_because("its file system was unmounted");
     assert_eq!(pair.must("ls -A b/incoming/usb"), "");
@@ -53,8 +54,8 @@ impl Pair {
     fn watch_in_foreground(&self, options: &[&str]) -> Running {
         let source = self.space.path().join("source/");
         let arguments = ["sync", "-a", "--watch", source.to_str().unwrap(), "b:incoming/mirror"];
-        let command = Running(self.a.spawn(&[&arguments, options].concat()));
-        self.a.until("it watches", || self.a.log().contains("watching for changes").then_some(()));
+        let command = self.a.spawn(&[&arguments, options].concat());
+        self.a.until("it watches", || command.output().contains("watching for changes"));
         command
     }
 

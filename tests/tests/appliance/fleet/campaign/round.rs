@@ -8,10 +8,11 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant};
 
+use dwcp_testkit::{Node, Running, Wait};
+
 use super::oracle::{Accepted, INBOX, Oracle};
 use super::plan::{Damage, DamageKind, Offset, Order, Outage, OutageDuration, RoundPlan, Store};
 use super::sites::{OUTBOX, SITES, Sites};
-use crate::fleet::member::{Member, Running};
 
 pub(super) fn run(plan: &RoundPlan, sites: &Sites, oracle: &mut Oracle) {
     let mut round =
@@ -95,7 +96,7 @@ impl<'a> Round<'a> {
 
     /// Waits for `command`, and repeats it until it succeeds, as a script would: the outage may have cost the leader or
     /// the quorum. The idempotency key makes all attempts one order.
-    fn finish_submission(&mut self, order: &Order, command: Running<'a>) {
+    fn finish_submission(&mut self, order: &Order, command: Running) {
         let mut first_attempt = Some(command);
         let id = self.wait_until(&format!("{} is accepted", order.name), |round| {
             let finished = first_attempt.take().unwrap_or_else(|| round.spawn_order(order)).wait();
@@ -111,7 +112,7 @@ impl<'a> Round<'a> {
         self.accepted.insert(id, Accepted { receivers, destination, deletes, tree: order.tree() });
     }
 
-    fn spawn_order(&self, order: &Order) -> Running<'a> {
+    fn spawn_order(&self, order: &Order) -> Running {
         let Order { name, destination, .. } = order;
         let source = self.site(order.source);
         let directory = source.home.join(OUTBOX).join(name);
@@ -244,18 +245,14 @@ impl<'a> Round<'a> {
 
     /// Polls until `poll` returns a value, and has the oracle check the copies and the releases meanwhile.
     fn wait_until<T>(&mut self, what: &str, mut poll: impl FnMut(&mut Self) -> Option<T>) -> T {
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
-        loop {
-            if let Some(found) = poll(self) {
-                return found;
-            }
-            let mut degraded = self.check_copies();
-            degraded.extend(self.check_releases());
-            if Instant::now() >= deadline {
-                self.fail(&format!("timed out waiting until {what}; {degraded:?}"));
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let result = Wait::up_to(SETTLE_TIMEOUT).every(POLL_INTERVAL).try_until(what, || {
+            poll(self).ok_or_else(|| {
+                let mut degraded = self.check_copies();
+                degraded.extend(self.check_releases());
+                format!("{degraded:?}")
+            })
+        });
+        result.unwrap_or_else(|error| self.fail(&error.to_string()))
     }
 
     /// Returns the data sets that lack an intact copy.
@@ -273,7 +270,7 @@ impl<'a> Round<'a> {
         let mut commands =
             vec!["fleet".to_owned(), "orders".to_owned(), format!("datasets show {}", self.plan.store.name)];
         commands.extend(self.accepted.keys().map(|id| format!("orders show {id}")));
-        println!("{}", observer.logs());
+
         for command in commands {
             println!("{}$ dwcp {command}\n{}", observer.name, observer.run(&command).stdout);
         }
@@ -284,7 +281,7 @@ impl<'a> Round<'a> {
         println!("{:6.1} s  {event}", self.start.elapsed().as_secs_f64());
     }
 
-    fn site(&self, offset: Offset) -> &'a Member {
+    fn site(&self, offset: Offset) -> &'a Node {
         &self.sites[self.index(offset)]
     }
 
@@ -293,7 +290,7 @@ impl<'a> Round<'a> {
     }
 }
 
-fn spawn_store<'a>(author: &'a Member, store: &Store) -> Running<'a> {
+fn spawn_store(author: &Node, store: &Store) -> Running {
     let Store { name, copies, .. } = store;
     store.tree().write(&author.home.join(name));
     let lifetime = if store.has_lifetime { "--lifetime 1d" } else { "" };

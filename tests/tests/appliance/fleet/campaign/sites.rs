@@ -6,6 +6,7 @@ use std::io;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
+use dwcp_testkit::{Fleet, Host, Node};
 use dwcp_wan::Namespace;
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -13,8 +14,6 @@ use serde_json::json;
 use super::oracle::{INBOX, POOL};
 use super::plan::{CHANGING_FILE, Outage};
 use super::release_oracle::{RELEASES, SEEN_BY_HOOK};
-use crate::fleet::harness::Fleet;
-use crate::fleet::member::{Host, Member};
 use crate::fleet::releases::write_hook;
 use crate::fleet::router;
 
@@ -62,7 +61,7 @@ impl Sites {
                 let private = router::private_network(&network).unwrap();
                 routers.push(std::mem::replace(&mut network, private));
             }
-            hosts.push(Host { binaries: binaries.map(Path::to_owned), network: Some(network) });
+            hosts.push(Host::default().in_network(network));
         }
         let settings = |site| {
             let host = if is_private(site) { "0.0.0.0".to_owned() } else { address(site) };
@@ -115,15 +114,17 @@ impl Sites {
             // The library slows every reading of the clock, so a node gets it only when its clock is stepped.
             Outage::ClockStep(offset) => {
                 let clock_file = set_clock(member, offset);
-                member.restart_with(&[
-                    ("LD_PRELOAD", self.faketime.clone().into()),
+                let environment = [
+                    ("LD_PRELOAD", self.faketime.clone().into_os_string()),
                     ("FAKETIME_TIMESTAMP_FILE", clock_file.into()),
                     ("FAKETIME_CACHE_DURATION", "1".into()),
                     // A real step changes neither the monotonic clock nor the times of existing files.
                     ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
                     ("NO_FAKE_STAT", "1".into()),
-                ]);
-                self.preloaded_pids.borrow_mut().push(member.supervisor_pid());
+                ];
+                member.launch(member.server().envs(environment)).unwrap();
+                member.wait_until_ready();
+                self.preloaded_pids.borrow_mut().push(member.supervisor());
             }
         }
     }
@@ -150,7 +151,7 @@ impl Sites {
 impl Drop for Sites {
     /// libfaketime removes its shared memory only if the process exits normally, but the nodes are killed.
     fn drop(&mut self) {
-        self.fleet.iter().for_each(Member::kill);
+        self.fleet.iter().for_each(Node::kill);
         for pid in self.preloaded_pids.take() {
             // Some versions of the library create no such files.
             drop(fs::remove_file(format!("/dev/shm/faketime_shm_{pid}")));
@@ -160,9 +161,9 @@ impl Drop for Sites {
 }
 
 impl Deref for Sites {
-    type Target = [Member];
+    type Target = [Node];
 
-    fn deref(&self) -> &[Member] {
+    fn deref(&self) -> &[Node] {
         &self.fleet
     }
 }
@@ -183,7 +184,7 @@ fn address(site: usize) -> String {
 }
 
 /// Writes the file from which libfaketime takes the node's offset, and returns its path.
-fn set_clock(member: &Member, offset: &str) -> PathBuf {
+fn set_clock(member: &Node, offset: &str) -> PathBuf {
     let clock_file = member.home.join("clock");
     // The library must never read an empty file.
     let temporary = member.home.join("clock.new");

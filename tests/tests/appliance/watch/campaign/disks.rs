@@ -6,6 +6,7 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use dwcp_testkit::OutputInTime as _;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +50,7 @@ impl Disk {
                 trap 'losetup --detach "$device"' EXIT; mount.exfat-fuse "$device" "$0""#
             }
         };
-        let output = Command::new("sh").args(["-ec", script]).arg(store).output().unwrap();
+        let output = Command::new("sh").args(["-ec", script]).arg(store).output_in_time();
         assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
         Self::of_directory(store, point)
     }

@@ -2,11 +2,12 @@
 use std::fs;
 use std::path::PathBuf;
 
+use dwcp_testkit::Node;
+
 use super::Round;
 use crate::fleet::campaign::plan::{CHANGING_FILE, Release, ReleaseKind};
 use crate::fleet::campaign::release_oracle::{LIVE, RELEASES};
 use crate::fleet::campaign::sites::{LABEL, OUTBOX, SITES};
-use crate::fleet::member::Member;
 
 /// Submits the order for all sites but the latecomer, and returns its ID.
 pub(super) fn submit(round: &mut Round<'_>) -> u64 {
@@ -78,7 +79,7 @@ pub(super) fn finish(round: &mut Round<'_>, id: u64) {
 }
 
 /// Repeats a command until it succeeds, because the cluster may still be recovering from an outage.
-fn succeed(round: &mut Round<'_>, member: &Member, command: &str) -> String {
+fn succeed(round: &mut Round<'_>, member: &Node, command: &str) -> String {
     round.wait_until(&format!("`dwcp {command}` succeeds at {}", member.name), |round| {
         let finished = member.run(command);
         if finished.code != 0 {

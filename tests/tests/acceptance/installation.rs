@@ -1,33 +1,30 @@
 //! One node under `dwcp-manager` with the shipped configuration, and a shell whose `PATH` has all names of the command.
 //! Ports are set through the environment, so that the file stays as shipped.
-use std::fs::{self, File};
+use std::fs::{self};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use dwcp_testkit::{Node, OutputInTime as _, Permits, Setup, free_port, until};
 use tempfile::TempDir;
 
-use crate::ports::free_port;
-
-pub(crate) struct Node {
+pub(crate) struct Installation {
+    node: Node,
     home: TempDir,
     api: u16,
     metrics: u16,
-    supervisor: Child,
+    _permits: Permits,
 }
 
-impl Node {
+impl Installation {
     pub(crate) fn start() -> Self {
         let home = TempDir::new().unwrap();
-        for part in ["bin", "etc", "state", "run"] {
+        for part in ["bin", "etc"] {
             fs::create_dir(home.path().join(part)).unwrap();
         }
-        let test = std::env::current_exe().unwrap();
-        let programs = test.ancestors().nth(2).unwrap();
-        assert!(programs.join("dwcp").exists(), "run `cargo build` first: {}", programs.display());
+        let permits = Permits::take(Node::DAEMONS);
+        let node = Node::create(Setup::new("shipped", home.path())).unwrap();
+        let programs = &node.host.programs;
         for name in ["dwcp", "dwcp-manager", "dwcp-api-server", "dwcp-config-validator"] {
             symlink(programs.join("dwcp"), home.path().join("bin").join(name)).unwrap();
         }
@@ -39,7 +36,7 @@ impl Node {
         etc("config.yaml", &fs::read_to_string(SHIPPED).unwrap());
         etc("wrong.yaml", "transport:\n  min_stream: 3\n");
         etc("old.yaml", "dwcp:\n  transport:\n    streams: 512\n");
-        let log = File::create(home.path().join("log")).unwrap();
+
         let mut command = Command::new(home.path().join("bin/dwcp-manager"));
         command.arg("--config").arg(home.path().join("etc/config.yaml"));
         command.arg("--state-dir").arg(home.path().join("state"));
@@ -51,14 +48,13 @@ impl Node {
             ("DWCP__SECURITY__TLS__CERT_FILE", "/nonexistent.crt".to_owned()),
             ("DWCP__DATAPLANE__WORKERS", "1".to_owned()),
         ]);
-        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        let node = Self { home, api, metrics, supervisor: command.spawn().unwrap() };
-        let begin = Instant::now();
+        node.launch(&mut command).unwrap();
+        let installation = Self { node, home, api, metrics, _permits: permits };
         // A degraded node is ready too, for example just after its dataplane has started, so also wait for health.
-        while node.shell("dwcp wait ready --timeout 1s && dwcp status").0 != 0 {
-            assert!(begin.elapsed() < TIMEOUT, "the node is not ready\n{}", node.log());
-        }
-        node
+        until("the node is healthy", || {
+            installation.shell("dwcp wait ready --timeout 1s && dwcp status").0 == 0
+        });
+        installation
     }
 
     /// Runs a shell command, and returns its exit code and all of its output.
@@ -70,8 +66,8 @@ impl Node {
             .replace("/etc/dwcp", &etc);
         let mut command = Command::new("sh");
         command.args(["-c", &line]).env("PATH", self.path()).env("NO_COLOR", "1");
-        command.env("DWCP_SOCKET", self.home.path().join("run/control.sock"));
-        let output = command.stdin(Stdio::null()).output().unwrap();
+        command.env("DWCP_SOCKET", self.node.socket());
+        let output = command.output_in_time();
         let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         (output.status.code().unwrap_or(-1), text.concat())
     }
@@ -85,20 +81,6 @@ impl Node {
         let found = |directory: PathBuf| Path::is_file(&directory.join(program));
         std::env::split_paths(&self.path()).any(found)
     }
-
-    pub(crate) fn log(&self) -> String {
-        fs::read_to_string(self.home.path().join("log")).unwrap_or_default()
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // The supervisor stops both daemons.
-        if kill(Pid::from_raw(self.supervisor.id() as i32), Signal::SIGTERM).is_ok() {
-            drop(self.supervisor.wait());
-        }
-    }
 }
 
 const SHIPPED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../configs/dwcp.yaml");
-const TIMEOUT: Duration = Duration::from_secs(60);

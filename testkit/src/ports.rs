@@ -1,9 +1,11 @@
-//! Allocates ports for processes that need a fixed listening port. Shared by the tests that start such processes.
-use std::net::TcpListener;
+//! Allocates ports for processes that need a fixed listening port.
+use std::os::fd::AsRawFd as _;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
+
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, setsockopt, socket, sockopt};
 
 /// All blocks are below the ephemeral range (`ip_local_port_range`). In that range, another socket could take a port
 /// before the process listens on it.
@@ -13,12 +15,25 @@ const BLOCK_PORTS: u16 = 1000;
 
 /// A loopback port that is free. No concurrent test binary gets the same port. This binary reuses a port only after it
 /// has used every port in its block.
-pub(crate) fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     static BLOCK: LazyLock<Block> = LazyLock::new(Block::reserve);
     static ALLOCATED: AtomicU16 = AtomicU16::new(0);
     let next = |_| BLOCK.first + ALLOCATED.fetch_add(1, Ordering::Relaxed) % BLOCK_PORTS;
-    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    (0..BLOCK_PORTS).map(next).find(is_free).expect("some port is free")
+
+    (0..BLOCK_PORTS).map(next).find(|&port| is_free(port)).expect("some port is free")
+}
+
+/// `127.0.0.1` with a [`free_port`].
+pub fn address() -> String {
+    format!("127.0.0.1:{}", free_port())
+}
+
+/// The socket does not listen. A child that another thread has just forked holds a copy of it until its exec, and a
+/// listening copy would keep the port from its next owner (`SO_REUSEADDR` in socket(7)).
+fn is_free(port: u16) -> bool {
+    let probe = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
+    setsockopt(&probe, sockopt::ReuseAddr, &true).unwrap();
+    bind(probe.as_raw_fd(), &SockaddrIn::new(0, 0, 0, 0, port)).is_ok()
 }
 
 /// A range of ports that belongs to this process.

@@ -7,22 +7,21 @@ use std::process::{Child, Command, Stdio};
 
 use nix::unistd::{User, getuid};
 
-use super::wait_for;
+use crate::{ports, until};
 
-#[path = "../../../tests/tests/appliance/ports.rs"]
-mod ports;
-
-pub(crate) struct Server {
+/// The server. Dropping it stops it and removes its files.
+pub struct Server {
     directory: tempfile::TempDir,
     programs: PathBuf,
     owner: User,
-    pub(crate) port: u16,
+    /// Its port on 127.0.0.1.
+    pub port: u16,
     running: Option<Child>,
 }
 
 impl Server {
     /// Creates and starts a server. Prints a message and returns `None` if PostgreSQL is not installed.
-    pub(crate) fn new() -> Option<Self> {
+    pub fn new() -> Option<Self> {
         let versions = fs::read_dir("/usr/lib/postgresql").ok();
         let places = versions.into_iter().flatten().flatten().map(|version| version.path().join("bin"));
         let Some(programs) = places.filter(|place| place.join("initdb").exists()).max() else {
@@ -47,12 +46,13 @@ impl Server {
         Some(server)
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    /// A path in the server's directory.
+    pub fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
     /// Writes a file that only the server's user can read.
-    pub(crate) fn write(&self, name: &str, text: &str) {
+    pub fn write(&self, name: &str, text: &str) {
         let path = self.path(name);
         fs::write(&path, text).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
@@ -61,32 +61,35 @@ impl Server {
         }
     }
 
-    pub(crate) fn start(&mut self) {
+    /// Starts the server, and waits until it accepts connections.
+    pub fn start(&mut self) {
         let port = self.port.to_string();
         let mut command = self.program("postgres");
         // Without fsync, commits reach the page cache, which survives a killed server.
         command.args(["-D", "cluster", "-h", "127.0.0.1", "-p", &port, "-c", "fsync=off", "-k"]);
         command.arg(self.directory.path()).stdout(Stdio::null()).stderr(Stdio::null());
         self.running = Some(command.spawn().unwrap());
-        wait_for("PostgreSQL", || {
+        until("PostgreSQL is ready", || {
             let mut ready = self.program("pg_isready");
-            ready.args(["-q", "-h", "127.0.0.1", "-p", &port]).status().unwrap().success().then_some(())
+            ready.args(["-q", "-h", "127.0.0.1", "-p", &port]).status().unwrap().success()
         });
     }
 
     /// Stops the server without a clean shutdown.
-    pub(crate) fn crash(&mut self) {
+    pub fn crash(&mut self) {
         self.run("pg_ctl", &["stop", "-m", "immediate", "-D", "cluster"]);
         if let Some(mut child) = self.running.take() {
             child.wait().unwrap();
         }
     }
 
-    pub(crate) fn create_database(&self, name: &str) {
+    /// Creates an empty database.
+    pub fn create_database(&self, name: &str) {
         self.run("createdb", &["-h", "127.0.0.1", "-p", &self.port.to_string(), "-U", "dwcp", name]);
     }
 
-    pub(crate) fn sql(&self, database: &str, statement: &str) -> String {
+    /// Runs a statement, and returns its rows.
+    pub fn sql(&self, database: &str, statement: &str) -> String {
         let port = self.port.to_string();
         let place = ["-h", "127.0.0.1", "-p", &port, "-U", "dwcp", "-d", database];
         let rest = ["-v", "ON_ERROR_STOP=1", "-tAc", statement];

@@ -14,38 +14,38 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// How the file system differs from a local one.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Quirks {
+pub struct Quirks {
     /// A write that starts with `!` is accepted and dropped, and `close` returns this error.
-    pub(crate) close_error: Option<Errno>,
+    pub close_error: Option<Errno>,
     /// The same, but `fsync` returns the error.
-    pub(crate) fsync_error: Option<Errno>,
+    pub fsync_error: Option<Errno>,
     /// Each of these two errors is returned only once.
-    pub(crate) reports_once: bool,
+    pub reports_once: bool,
     /// The name after `fuse.` in the mount table.
-    pub(crate) subtype: Option<&'static str>,
+    pub subtype: Option<&'static str>,
     /// Files can only be appended to, until their first `fsync`, and cannot be resized.
-    pub(crate) sequential: bool,
+    pub sequential: bool,
     /// `chmod`, `chown` and `utimensat` return this error.
-    pub(crate) metadata_error: Option<Errno>,
+    pub metadata_error: Option<Errno>,
     /// `rename` returns this error.
-    pub(crate) rename_error: Option<Errno>,
+    pub rename_error: Option<Errno>,
     /// The owner of all files.
-    pub(crate) owner: u32,
+    pub owner: u32,
     /// Times are truncated to a multiple of this; 0 keeps nanoseconds.
-    pub(crate) granularity_ns: u64,
+    pub granularity_ns: u64,
     /// Each `fsync` is answered after this time. Other requests are served meanwhile.
-    pub(crate) fsync_delay: Duration,
+    pub fsync_delay: Duration,
 }
 
 /// A mounted file system. It is unmounted when this is dropped.
-pub(crate) struct Mock {
+pub struct Mock {
     path: PathBuf,
     state: Arc<Mutex<State>>,
 }
 
 impl Mock {
     /// Creates the directory `path` and mounts an empty file system on it. None if this process is not root.
-    pub(crate) fn mount(path: &Path, quirks: Quirks) -> Option<Self> {
+    pub fn mount(path: &Path, quirks: Quirks) -> Option<Self> {
         if !nix::unistd::geteuid().is_root() {
             println!("skipped: only root can mount file systems");
             return None;
@@ -66,18 +66,18 @@ impl Mock {
     }
 
     /// Answers no `fsync` until `count` of them wait together, or for 20 s.
-    pub(crate) fn hold_fsyncs_until(&self, count: usize) {
+    pub fn hold_fsyncs_until(&self, count: usize) {
         let mut state = self.state.lock().unwrap();
         (state.quirks.fsync_delay, state.fsyncs_awaited) = (Duration::from_secs(20), count);
     }
 
     /// The largest number of delayed `fsync` calls that were in progress together.
-    pub(crate) fn concurrent_fsyncs(&self) -> usize {
+    pub fn concurrent_fsyncs(&self) -> usize {
         self.state.lock().unwrap().fsyncs_peak
     }
 
     /// Asserts that every file was synced before it was renamed, and every directory after its last change.
-    pub(crate) fn assert_durable(&self) {
+    pub fn assert_durable(&self) {
         let state = self.state.lock().unwrap();
         let unsynced = state.nodes.iter().filter(|node| node.mode & S_IFDIR != 0 && node.is_dirty).count();
         let renamed = state.renamed_unsynced;

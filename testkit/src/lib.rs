@@ -1,0 +1,29 @@
+//! Runs real DWCP daemons for the tests, the benchmarks and the demo. It is not shipped, and it links none of the
+//! product's crates, so it can run the programs of any release.
+//!
+//! - A [`Node`] is both daemons under `dwcp server`, and a [`Fleet`] is several nodes in a cluster.
+//! - [`until`] and [`Wait`] poll a condition with a timeout.
+//! - A [`FaultProxy`] stalls, cuts or damages the TCP connections between two nodes.
+//! - A [`Log`] takes a daemon's output. If the test panics, all of its logs are printed and kept.
+//! - [`Permits`] limit the number of daemons that the tests on one machine run at a time.
+//!
+//! Functions that return no `Result` panic on failure, as tests expect. Benchmarks and the demo use the others.
+mod budget;
+mod fleet;
+pub mod fuse;
+pub mod logs;
+mod node;
+mod ports;
+pub mod postgres;
+pub mod process;
+mod proxy;
+mod wait;
+
+pub use budget::Permits;
+pub use fleet::Fleet;
+pub use logs::Log;
+pub use node::{Arguments, Client, Finished, Host, Network, Node, Running, Setup, dwcp};
+pub use ports::{address, free_port};
+pub use process::{OutputInTime, Process};
+pub use proxy::{FaultProxy, Segment};
+pub use wait::{Poll, TIMEOUT, Wait, try_until, until};
