@@ -4,11 +4,12 @@ use std::fmt;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::Result;
+use dwcp_testkit::{Process, try_until};
 use dwcp_wan::{Counters, Emulator, LinkSpec, Namespace, Snapshot};
 
 use crate::scratch::Scratch;
@@ -272,20 +273,8 @@ pub fn allow_large_buffers(emulator: &Emulator) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if the program cannot be started.
-pub fn start(end: &Namespace, command: &mut Command) -> Result<Running> {
-    let child = end.run(|| command.spawn()).with_context(|| format!("{command:?}"))?;
-    Ok(Running(child))
-}
-
-/// A child process, killed on drop.
-pub struct Running(pub Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may already have exited.
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
+pub fn start(end: &Namespace, command: &mut Command) -> Result<Process> {
+    end.run(|| Process::spawn(command))
 }
 
 /// Waits until a port is listening at one end. It does not connect, because some servers accept only one client.
@@ -293,31 +282,26 @@ impl Drop for Running {
 /// # Errors
 /// Fails on timeout.
 pub fn await_listener(end: &Namespace, port: u16) -> Result<()> {
-    let deadline = Instant::now() + Duration::from_secs(20);
     // `sl local_address rem_address st …`; state 0A is LISTEN.
     let wanted = format!(":{port:04X}");
-    loop {
-        let mut tables: String = end.run(|| fs::read_to_string("/proc/thread-self/net/tcp"))?;
-        tables += &end
-            .run(|| fs::read_to_string("/proc/thread-self/net/tcp6"))
-            .unwrap_or_else(|_: io::Error| String::new());
-        let listens = |line: &str| {
-            let mut fields = line.split_whitespace().skip(1);
-            fields.next().is_some_and(|local| local.ends_with(&wanted)) && fields.nth(1) == Some("0A")
-        };
-        if tables.lines().any(listens) {
-            return Ok(());
-        }
-        ensure!(Instant::now() < deadline, "nothing is listening on port {port}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    let read = |name| fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default();
+    end.run(|| {
+        try_until(&format!("port {port} is open"), || {
+            let tables = read("tcp") + &read("tcp6");
+            let listens = |line: &str| {
+                let mut fields = line.split_whitespace().skip(1);
+                fields.next().is_some_and(|local| local.ends_with(&wanted)) && fields.nth(1) == Some("0A")
+            };
+            tables.lines().any(listens)
+        })
+    })
 }
 
 /// Starts an rsync daemon at the second end, and returns it with its target directory.
 ///
 /// # Errors
 /// Fails if it does not start.
-pub fn rsync_daemon(wan: &EmulatedLink, scratch: &Scratch, port: u16) -> Result<(Running, PathBuf)> {
+pub fn rsync_daemon(wan: &EmulatedLink, scratch: &Scratch, port: u16) -> Result<(Process, PathBuf)> {
     rsync_daemon_at(wan.second(), scratch, port)
 }
 
@@ -325,7 +309,7 @@ pub fn rsync_daemon(wan: &EmulatedLink, scratch: &Scratch, port: u16) -> Result<
 ///
 /// # Errors
 /// Fails if it does not start.
-pub fn rsync_daemon_at(end: &Namespace, scratch: &Scratch, port: u16) -> Result<(Running, PathBuf)> {
+pub fn rsync_daemon_at(end: &Namespace, scratch: &Scratch, port: u16) -> Result<(Process, PathBuf)> {
     let to = scratch.fresh("to")?;
     let configuration = scratch.path().join("rsyncd.conf");
     // The timeout ends a session whose client was killed.

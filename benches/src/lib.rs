@@ -3,7 +3,7 @@
 //! - [`measure`] reads CPU time, and [`report`] turns rounds into tables and ratios. [`chart`] draws them.
 //! - [`node`] is a dataplane for which the benchmark acts as control. [`loopback_pair`] runs two dataplanes on
 //!   loopback. [`wan_pair`] runs two at the ends of an [`emulated_link`], optionally with a [`competing_flow`].
-//! - [`full_node`] runs both daemons and is queried over [`http`].
+//! - [`full_node`] runs both daemons with `dwcp-testkit`, and [`http`] times requests to them.
 //! - [`reference_tools`] runs the tools that DWCP is compared with, and [`ssh_server`] an sshd.
 //!
 //! Each binary of this crate is one benchmark; `cargo xtask bench NAME` builds and runs it. Variants are interleaved

@@ -7,7 +7,6 @@ use dwcp_abi::ipc::Transport;
 
 use crate::measure::Cost;
 use crate::node::{Node, NodeConfig};
-use crate::reference_tools::free_port;
 use crate::scratch::Scratch;
 
 /// A sender and a receiver.
@@ -33,7 +32,7 @@ impl Pair {
     /// Fails if a dataplane does not start.
     pub fn start_with(scratch: &Scratch, config: NodeConfig, transport: Transport) -> Result<Self> {
         let root = scratch.fresh("pair")?;
-        let address = format!("127.0.0.1:{}", free_port()?);
+        let address = dwcp_testkit::address();
         let sender = Node::start(&root.join("a"), config, 0, "")?;
         let receiver = Node::start(&root.join("b"), config, config.workers, &address)?;
         sender.configure(transport, &receiver, &address)?;

@@ -3,10 +3,10 @@ use std::fs;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command as Process, Stdio};
+use std::process::{Child, Command as Program, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::{
     Access, Attach, Attached, CONGESTION_AUTO, Command, ConfigEnd, Event, Export, Fairness, IPC_VERSION,
@@ -16,6 +16,7 @@ use dwcp_abi::shm::{Consumer, NodeCounter, Producer, RECORD_BYTES_MAX, WorkerCou
 use dwcp_abi::wire::TreeOptions;
 use dwcp_sys::ipc::{DaemonLink, send_message};
 use dwcp_sys::shm::MappedSection;
+use dwcp_testkit::{Process, try_until};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -108,7 +109,7 @@ pub enum Cipher {
 pub struct Node {
     /// Its directory. The peer may write to `export` in it.
     pub root: PathBuf,
-    process: Running,
+    process: Process,
     socket: UnixStream,
     attached: Attached,
     link: DaemonLink,
@@ -124,17 +125,17 @@ impl Node {
     pub fn start(root: &Path, config: NodeConfig, first_core: u16, listen: &str) -> Result<Self> {
         fs::create_dir_all(root.join("export"))?;
         let program = binary()?;
-        let mut process = Process::new(&program)
+        let mut command = Program::new(&program);
+        command
             .arg("--state-dir")
             .arg(root.join("state"))
             .arg("--runtime-dir")
             .arg(root.join("run"))
             .env("DWCP_LOG_LEVEL", std::env::var("DWCP_LOG_LEVEL").unwrap_or("error".to_owned()))
-            .stdout(Stdio::null())
-            .spawn()
-            .map(Running)
+            .stdout(Stdio::null());
+        let mut process = Process::spawn(&mut command)
             .with_context(|| format!("{}: build it first, as cargo xtask bench does", program.display()))?;
-        let socket = connect(&root.join("run/dataplane.sock"), &mut process.0)?;
+        let socket = connect(&root.join("run/dataplane.sock"), &mut process)?;
         let online = std::thread::available_parallelism()?.get() as u16;
         let cores: Vec<u8> =
             (0..config.workers).flat_map(|worker| ((first_core + worker) % online).to_le_bytes()).collect();
@@ -205,15 +206,10 @@ impl Node {
     /// # Errors
     /// Fails on timeout.
     pub fn await_config(&self) -> Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
         // A read that races with an update is retried.
         let is_applied =
             || self.link.node.stats().is_ok_and(|values| values.value(NodeCounter::ConfigGeneration) > 0);
-        while !is_applied() {
-            ensure!(Instant::now() < deadline, "the configuration was not applied");
-            std::thread::sleep(Duration::from_millis(2));
-        }
-        Ok(())
+        try_until("the configuration is applied", is_applied)
     }
 
     /// Sends a file or tree to the peer's export and waits until it is durable there.
@@ -256,8 +252,8 @@ impl Node {
     /// # Errors
     /// Fails if it has already exited or exits with an error.
     pub fn end(mut self) -> Result<()> {
-        kill(Pid::from_raw(self.process.0.id() as i32), Signal::SIGTERM)?;
-        let status = self.process.0.wait()?;
+        kill(Pid::from_raw(self.process.id() as i32), Signal::SIGTERM)?;
+        let status = self.process.wait()?;
         ensure!(status.success(), "the dataplane ended: {status}");
         Ok(())
     }
@@ -317,7 +313,7 @@ impl Node {
     /// # Errors
     /// Fails if it has exited.
     pub fn cpu(&self) -> Result<Duration> {
-        process_cpu(self.process.0.id())
+        process_cpu(self.process.id())
     }
 
     /// Peak resident bytes so far.
@@ -325,18 +321,7 @@ impl Node {
     /// # Errors
     /// Fails if it has exited.
     pub fn peak_resident_bytes(&self) -> Result<u64> {
-        peak_resident_bytes(self.process.0.id())
-    }
-}
-
-/// Kills the process on drop, even if startup fails before the `Node` exists.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may already have exited.
-        drop(self.0.kill());
-        drop(self.0.wait());
+        peak_resident_bytes(self.process.id())
     }
 }
 
@@ -349,17 +334,10 @@ fn binary() -> Result<PathBuf> {
 }
 
 fn connect(path: &Path, process: &mut Child) -> Result<UnixStream> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match UnixStream::connect(path) {
-            Ok(socket) => return Ok(socket),
-            Err(error) => ensure!(Instant::now() < deadline, "{}: {error}", path.display()),
-        }
-        if let Some(status) = process.try_wait()? {
-            bail!("the dataplane ended: {status}");
-        }
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    try_until(&format!("{} accepts", path.display()), || match process.try_wait() {
+        Ok(Some(status)) => Ok(Err(anyhow::anyhow!("the dataplane ended: {status}"))),
+        _ => UnixStream::connect(path).map(Ok),
+    })?
 }
 
 /// The default of `buffer_memory`.

@@ -2,13 +2,14 @@
 //! ends is counted. `None` means that a tool is not installed.
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use dwcp_testkit::{free_port, try_until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getuid};
 
@@ -24,14 +25,6 @@ pub fn installed(program: &str) -> bool {
     std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
 }
 
-/// A port that was free a moment ago.
-///
-/// # Errors
-/// Fails if no port is available.
-pub fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
-}
-
 /// Sends `bytes` over `streams` loopback connections with iperf3 and CUBIC. The wall time is the one that iperf3
 /// reports.
 ///
@@ -41,7 +34,7 @@ pub fn iperf3(streams: u16, bytes: u64) -> Result<Option<Cost>> {
     if !installed("iperf3") {
         return Ok(None);
     }
-    let port = free_port()?.to_string();
+    let port = free_port().to_string();
     let mut wall_s = 0.0;
     let cost = children(bytes, || {
         let mut server = Command::new("iperf3")
@@ -82,7 +75,7 @@ pub fn rsync(source: &Path, directory: &Path, bytes: u64) -> Result<Option<Cost>
     if !installed("rsync") {
         return Ok(None);
     }
-    let port = free_port()?;
+    let port = free_port();
     let rights = if getuid().is_root() { "uid = 0\ngid = 0\n" } else { "" };
     let configuration = directory.with_extension("rsyncd.conf");
     let text = format!("use chroot = no\n{rights}[data]\npath = {}\nread only = no\n", directory.display());
@@ -115,12 +108,7 @@ fn run(command: &mut Command) -> Result<()> {
 }
 
 fn await_port(port: u16) -> Result<()> {
-    let deadline = Instant::now() + TIMEOUT;
-    while let Err(error) = TcpStream::connect(("127.0.0.1", port)) {
-        ensure!(Instant::now() < deadline, "port {port}: {error}");
-        sleep(Duration::from_millis(5));
-    }
-    Ok(())
+    try_until(&format!("port {port} is open"), || TcpStream::connect(("127.0.0.1", port)).map(drop))
 }
 
 /// Stops a daemon after its children have exited, so that their CPU time is counted.

@@ -2,18 +2,19 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use dwcp_testkit::{Process, process, try_until};
 use dwcp_wan::Namespace;
 
-use crate::emulated_link::{EmulatedLink, Running, await_listener, start};
+use crate::emulated_link::{EmulatedLink, await_listener, start};
 use crate::scratch::Scratch;
 
 /// A running server, which is killed on drop.
 pub struct SshServer {
     key: PathBuf,
-    process: Running,
+    process: Process,
 }
 
 impl SshServer {
@@ -64,12 +65,8 @@ impl SshServer {
     /// # Errors
     /// Fails if a session does not end.
     pub fn sessions_cpu(&self) -> Result<Duration> {
-        let pid = self.process.0.id();
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while !fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?.is_empty() {
-            ensure!(Instant::now() < deadline, "an ssh session does not end");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        let pid = self.process.id();
+        try_until("the ssh sessions have ended", || process::children(pid).is_empty())?;
         // `cutime` and `cstime` are fields 16 and 17, in hundredths of a second (proc_pid_stat(5)).
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
         let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();

@@ -2,12 +2,12 @@
 //! kernel-sized socket buffers. Used by the benchmarks over emulated links.
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use dwcp_abi::ipc::{Setup, Transport};
 use dwcp_abi::shm::{NodeCounter, WorkerCounter};
+use dwcp_testkit::try_until;
 use dwcp_wan::Namespace;
 
 use crate::node::{Cipher, Node, NodeConfig, defaults};
@@ -110,14 +110,12 @@ impl WanPair {
     /// Waits until the sender has stored `versions` baselines.
     ///
     /// # Errors
-    /// Times out after 30 seconds.
+    /// Fails on timeout.
     pub fn await_baselines(&self, versions: u64) -> Result<()> {
-        let begun = Instant::now();
-        while self.stored_baselines()? < versions {
-            ensure!(begun.elapsed() < Duration::from_secs(30), "the sent file was not stored as a baseline");
-            sleep(Duration::from_millis(20));
-        }
-        Ok(())
+        try_until("the sent file is stored as a baseline", || {
+            ensure!(self.stored_baselines()? >= versions, "too few versions");
+            Ok(())
+        })
     }
 
     /// The receiver's export directory.

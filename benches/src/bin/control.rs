@@ -6,16 +6,16 @@
 //! unreachable. On a busy machine a scrape's CPU time is more reliable than its duration, so both are printed.
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use dwcp_benches::http::Connection;
 use dwcp_benches::measure::{median, peak_resident_bytes, process_cpu};
-use dwcp_benches::reference_tools::free_port;
 use dwcp_benches::report::load;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
+use dwcp_testkit::{Process, Wait, free_port};
 use serde_json::Value;
 
 fn main() -> Result<()> {
@@ -36,7 +36,7 @@ fn main() -> Result<()> {
     insert_history(&node.home.join("state/control.db"), jobs)?;
     let (control, start_s) = node.control()?;
     let listed = list(&node)?;
-    let memory = peak_resident_bytes(control.0.id())?;
+    let memory = peak_resident_bytes(control.id())?;
     drop((control, dataplane));
 
     let start = median(starts);
@@ -71,24 +71,13 @@ struct NodeDir {
     api: String,
 }
 
-/// A child process, killed on drop.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may already have exited.
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
-
 impl NodeDir {
     fn new(home: PathBuf) -> Result<Self> {
         for part in ["state", "run"] {
             fs::create_dir_all(home.join(part))?;
         }
-        let api = format!("127.0.0.1:{}", free_port()?);
-        let peer = free_port()?;
+        let api = dwcp_testkit::address();
+        let peer = free_port();
         let mut text = format!(
             "peer: {{listen: '127.0.0.1:{peer}'}}\napi: {{listen: '{api}'}}\n\
              monitoring: {{metrics_port: 0, log_level: error}}\n\
@@ -102,31 +91,26 @@ impl NodeDir {
         Ok(Self { home, api })
     }
 
-    fn start(&self, program: &str, more: &[&str]) -> Result<Running> {
+    fn start(&self, program: &str, more: &[&str]) -> Result<Process> {
         let path = std::env::current_exe()?.with_file_name(program);
         let mut command = Command::new(&path);
         command.arg("--state-dir").arg(self.home.join("state"));
         command.arg("--runtime-dir").arg(self.home.join("run"));
         command.args(more).env("DWCP_LOG_LEVEL", "error").stdout(Stdio::null());
-        let child = command.spawn();
-        child
-            .map(Running)
+        Process::spawn(&mut command)
             .with_context(|| format!("{}: build it first, as cargo xtask bench does", path.display()))
     }
 
     /// Starts control, and returns it with the seconds until it was ready.
-    fn control(&self) -> Result<(Running, f64)> {
+    fn control(&self) -> Result<(Process, f64)> {
         let config = self.home.join("dwcp.yaml").display().to_string();
         let begin = Instant::now();
         let control = self.start("dwcp-control", &["--config", &config])?;
-        while begin.elapsed() < TIMEOUT {
-            let connection = Connection::open(&self.api).ok();
-            if connection.is_some_and(|mut open| open.get("/ready").is_ok_and(|(status, _)| status == 200)) {
-                return Ok((control, begin.elapsed().as_secs_f64()));
-            }
-            std::thread::sleep(Duration::from_millis(2));
-        }
-        bail!("control is not ready in time")
+        Wait::up_to(TIMEOUT).every(Duration::from_millis(2)).try_until("control is ready", || {
+            Connection::open(&self.api)
+                .is_ok_and(|mut open| open.get("/ready").is_ok_and(|(status, _)| status == 200))
+        })?;
+        Ok((control, begin.elapsed().as_secs_f64()))
     }
 }
 
@@ -138,7 +122,7 @@ struct Scrape {
     cpu_ms: f64,
 }
 
-fn scrape(node: &NodeDir, control: &Running) -> Result<Scrape> {
+fn scrape(node: &NodeDir, control: &Process) -> Result<Scrape> {
     let mut connection = Connection::open(&node.api)?;
     let (_, page) = connection.get("/metrics")?;
     let (bytes, text) = (page.len(), String::from_utf8_lossy(page).into_owned());
@@ -146,12 +130,12 @@ fn scrape(node: &NodeDir, control: &Running) -> Result<Scrape> {
     let (cores, peers) =
         (count("dwcp_dataplane_core_busy_seconds_total{"), count("dwcp_peer_circuit_breaker_state{"));
     ensure!((cores, peers) == (CORES, PEERS), "the page shows {cores} cores and {peers} peers");
-    let before = process_cpu(control.0.id())?;
+    let before = process_cpu(control.id())?;
     let mut seconds = Vec::new();
     for _ in 0..SCRAPES {
         seconds.push(connection.time("/metrics")?.as_secs_f64());
     }
-    let cpu_s = (process_cpu(control.0.id())? - before).as_secs_f64();
+    let cpu_s = (process_cpu(control.id())? - before).as_secs_f64();
     seconds.sort_by(f64::total_cmp);
     let p99_ms = seconds[SCRAPES * 99 / 100] * 1e3;
     Ok(Scrape { bytes, median_ms: median(seconds) * 1e3, p99_ms, cpu_ms: cpu_s * 1e3 / SCRAPES as f64 })

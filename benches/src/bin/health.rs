@@ -25,11 +25,11 @@ fn main() -> Result<()> {
     let scratch = Scratch::new()?;
     let source = scratch.file("source", setting("DWCP_BENCH_MIB", 1024) << 20)?;
     let root = scratch.fresh("sites")?;
-    let sender = FullNode::start(root.join("a"), "left", 0)?;
-    let receiver = FullNode::start(root.join("b"), "right", 0)?;
+    let sender = FullNode::start(&root.join("a"), "left", 0)?;
+    let receiver = FullNode::start(&root.join("b"), "right", 0)?;
     sched_setaffinity(Pid::from_raw(0), &core(1)?)?;
     receiver.set_peers(&[(&sender, "")])?;
-    sender.set_peers(&[(&receiver, &receiver.peer_address)])?;
+    sender.set_peers(&[(&receiver, receiver.listen())])?;
     // The first transfer opens the lanes and touches the buffers.
     transfer(&sender, &receiver, &source, &RequestLoad::Off)?;
 
@@ -145,7 +145,7 @@ struct Sent {
 /// Sends the source, optionally with concurrent requests.
 fn transfer(from: &FullNode, to: &FullNode, source: &Path, requests: &RequestLoad) -> Result<Sent> {
     let cpu = || -> Result<Duration> { Ok(process_cpu(from.dataplane())? + process_cpu(to.dataplane())?) };
-    let arrived = to.export().join("source");
+    let arrived = to.incoming().join("source");
     if arrived.exists() {
         std::fs::remove_file(&arrived)?;
     }

@@ -190,7 +190,7 @@ impl Bench {
             let (mut running, begun) =
                 (start(self.wan.first(), client.stdout(Stdio::null()))?, Instant::now());
             while begun.elapsed() < limit {
-                if let Some(status) = running.0.try_wait()? {
+                if let Some(status) = running.try_wait()? {
                     ensure!(status.success(), "rsync: {status}");
                     return Ok(true);
                 }

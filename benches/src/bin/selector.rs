@@ -18,9 +18,9 @@ const SATURATION_TIME: Duration = Duration::from_secs(3);
 
 fn main() -> Result<()> {
     let scratch = Scratch::new()?;
-    let node = FullNode::start(scratch.fresh("site")?, "left", 0)?;
+    let node = FullNode::start(&scratch.fresh("site")?, "left", 0)?;
     let mut connection = Connection::open(node.api())?;
-    node.configure("ml: {compression: {mode: learned}}\n")?;
+    node.try_configure(&serde_json::json!({"ml": {"compression": {"mode": "learned"}}}))?;
     let request = request();
     let deadline = Instant::now() + Duration::from_secs(10);
     while serde_json::from_slice::<Value>(connection.post(SELECT, &request)?.1)?["source"] != "model" {

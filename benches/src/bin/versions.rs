@@ -162,7 +162,7 @@ fn rsync(wan: &EmulatedLink, scratch: &Scratch, source: &Path, pair: &Pair) -> R
     let sent = timed(wan, || {
         let mut client = Command::new("rsync");
         client.args(["-a", "-z"]).arg(source).arg(format!("rsync://{SECOND}:{PORT}/data/"));
-        let status = start(wan.first(), client.stdout(Stdio::null()))?.0.wait()?;
+        let status = start(wan.first(), client.stdout(Stdio::null()))?.wait()?;
         ensure!(status.success(), "rsync: {status}");
         Ok(())
     })?;

@@ -14,6 +14,7 @@ use dwcp_benches::measure::median;
 use dwcp_benches::reference_tools::installed;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::{report, setting};
+use dwcp_testkit::Wait;
 use serde_json::{Value, json};
 
 const WATCHES: &str = "/api/v1/dwcp/watches";
@@ -25,13 +26,13 @@ fn main() -> Result<()> {
     ensure!(files / 100 >= rounds, "DWCP_BENCH_FILES must be at least 100 for each round");
     let scratch = Scratch::new()?;
     let source = scratch.equal_files("source", files, 0)?;
-    let sender = FullNode::start(scratch.fresh("sender")?, "sender", 0)?;
-    let receiver = FullNode::start(scratch.fresh("receiver")?, "receiver", 1)?;
-    sender.set_peers(&[(&receiver, &receiver.peer_address)])?;
+    let sender = FullNode::start(&scratch.fresh("sender")?, "sender", 0)?;
+    let receiver = FullNode::start(&scratch.fresh("receiver")?, "receiver", 1)?;
+    sender.set_peers(&[(&receiver, receiver.listen())])?;
     receiver.set_peers(&[(&sender, "")])?;
-    let mirror = receiver.export();
+    let mirror = receiver.incoming();
 
-    let request = json!({"direction": "send", "peer": "receiver", "sources": [source.join("")], "destination": "data/",
+    let request = json!({"direction": "send", "peer": "receiver", "sources": [source.join("")], "destination": "incoming/",
         "options": {"skip_unchanged": true, "delete": true}, "sync": {"flags": ["rsync"]}});
     let mut connection = Connection::open(sender.api())?;
     let (status, response) = connection.post(WATCHES, &request.to_string())?;
@@ -89,10 +90,5 @@ fn main() -> Result<()> {
 }
 
 fn wait(interval: Duration, is_reached: impl Fn() -> bool) -> Result<()> {
-    let deadline = Instant::now() + Duration::from_secs(180);
-    while !is_reached() {
-        ensure!(Instant::now() < deadline, "the mirror is not current in time");
-        std::thread::sleep(interval);
-    }
-    Ok(())
+    Wait::up_to(Duration::from_secs(180)).every(interval).try_until("the mirror is current", is_reached)
 }

@@ -1,14 +1,13 @@
 //! Runs one set on its own star. The nodes are new, form a cluster, and are not told the rates of their links.
-use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::full_node::{FullNode, Setup};
+use dwcp_benches::full_node::FullNode;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
+use dwcp_testkit::Setup;
 use dwcp_wan::star::{Hop, Star, Topology};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::set::{Job, SITES, STEP_S, Set, Shape};
 
@@ -24,7 +23,7 @@ struct Trial<'a> {
     set: &'a Set,
     scratch: &'a Scratch,
     star: &'a Star,
-    nodes: Vec<FullNode<'a>>,
+    nodes: Vec<FullNode>,
 }
 
 /// Returns the outcome of each of the set's jobs.
@@ -46,26 +45,21 @@ impl Trial<'_> {
         for (site, name) in NAMES.into_iter().enumerate() {
             // The nodes share one cgroup, so each node's eBPF programs would also run for the packets of all others.
             let core = (self.set.seed as usize + site) % cpus;
-            let settings = format!("dataplane: {{workers: 1, cores: [{core}]}}\nebpf: {{enabled: false}}\n");
-            self.nodes.push(FullNode::start_with(Setup {
-                home: self.scratch.path().join(name),
-                name,
-                namespace: Some(self.star.site(site)),
-                host: "0.0.0.0",
-                settings,
-            })?);
+            let settings = json!({"dataplane": {"workers": 1, "cores": [core]}, "ebpf": {"enabled": false}});
+            let setup = Setup::new(name, &self.scratch.path().join(name)).with(&settings);
+            self.nodes.push(FullNode::start_in(self.star.site(site), "0.0.0.0", setup)?);
         }
         let address = |site| format!("--address {}:6000", Star::address(site));
-        self.dwcp(0, &format!("cluster init {}", address(0)))?;
-        let tokens = self.dwcp(0, &format!("cluster token --count {}", SITES - 1))?;
+        self.nodes[0].try_ok(&format!("cluster init {}", address(0)))?;
+        let tokens = self.nodes[0].try_ok(&format!("cluster token --count {}", SITES - 1))?;
         for (site, token) in (1..).zip(tokens.lines()) {
-            self.dwcp(site, &format!("cluster join --token {token} {}", address(site)))?;
+            self.nodes[site].try_ok(&format!("cluster join --token {token} {}", address(site)))?;
         }
         for (site, node) in self.nodes.iter().enumerate() {
-            self.dwcp(
-                site,
-                &format!("exports add data {} --access read-write --members all", node.export().display()),
-            )?;
+            self.nodes[site].try_ok(&format!(
+                "exports add incoming {} --access read-write --members all",
+                node.incoming().display()
+            ))?;
         }
         std::thread::sleep(GOSSIP_TIME);
         Ok(())
@@ -110,8 +104,10 @@ impl Trial<'_> {
         let by = format!(" --by {:.0}ms", 1000.0 * (job.due_s - start.elapsed().as_secs_f64()));
         let (source, receiver) = self.ends(job.site);
         let route = if job.is_order {
-            let words =
-                format!("copy {}:data/{name} {}:data/ --best-effort{by}", NAMES[source], NAMES[receiver]);
+            let words = format!(
+                "copy {}:incoming/{name} {}:incoming/ --best-effort{by}",
+                NAMES[source], NAMES[receiver]
+            );
             format!("/api/v1/dwcp/orders/{}", self.submit(source, &words)?)
         } else {
             format!("/api/v1/dwcp/transfers/{}", self.submit_send(job.site, name, &by)?)
@@ -170,28 +166,14 @@ impl Trial<'_> {
 
     fn submit_send(&self, site: usize, name: &str, options: &str) -> Result<u64> {
         let (source, receiver) = self.ends(site);
-        let path = self.nodes[source].export().join(name);
-        self.submit(source, &format!("send {} {}:data/{options}", path.display(), NAMES[receiver]))
+        let path = self.nodes[source].incoming().join(name);
+        self.submit(source, &format!("send {} {}:incoming/{options}", path.display(), NAMES[receiver]))
     }
 
     fn submit(&self, site: usize, words: &str) -> Result<u64> {
-        let created: Value = serde_json::from_str(&self.dwcp(site, &format!("{words} --detach --json"))?)?;
+        let created: Value =
+            serde_json::from_str(&self.nodes[site].try_ok(&format!("{words} --detach --json"))?)?;
         created["id"].as_u64().with_context(|| format!("no ID in {created}"))
-    }
-
-    /// Runs the command at a site, and returns its standard output.
-    fn dwcp(&self, site: usize, words: &str) -> Result<String> {
-        let home = self.scratch.path().join(NAMES[site]);
-        let mut command = match std::env::var_os("DWCP_BENCH_PROGRAMS") {
-            Some(directory) => Command::new(Path::new(&directory).join("dwcp")),
-            None => Command::new(std::env::current_exe()?.with_file_name("dwcp")),
-        };
-        command.arg("--socket").arg(home.join("run/control.sock")).args(words.split(' '));
-        command.env("HOME", &home).stdin(Stdio::null());
-        let output = self.star.site(site).run(|| command.output())?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{}$ dwcp {words}: {}: {stderr}", NAMES[site], output.status);
-        Ok(String::from_utf8(output.stdout)?)
     }
 }
 

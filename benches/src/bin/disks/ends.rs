@@ -6,10 +6,12 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use dwcp_benches::emulated_link::{EmulatedLink, FIRST, Running, SECOND, rsync_daemon_at};
-use dwcp_benches::full_node::{FullNode, Setup};
+use dwcp_benches::emulated_link::{EmulatedLink, FIRST, SECOND, rsync_daemon_at};
+use dwcp_benches::full_node::FullNode;
 use dwcp_benches::scratch::Scratch;
+use dwcp_testkit::{Process, Setup};
 use dwcp_wan::Namespace;
+use serde_json::json;
 
 /// The namespaces of the sender, at [`FIRST`], and of the receiver, at [`SECOND`].
 #[derive(Clone, Copy)]
@@ -58,7 +60,7 @@ impl Veth {
 pub(crate) struct Rsync<'a> {
     ends: Ends<'a>,
     pub(crate) directory: PathBuf,
-    _daemon: Running,
+    _daemon: Process,
 }
 
 impl<'a> Rsync<'a> {
@@ -77,28 +79,22 @@ impl<'a> Rsync<'a> {
 /// Two connected nodes with one worker each.
 pub(crate) struct Nodes<'a> {
     ends: Ends<'a>,
-    socket: PathBuf,
-    pub(crate) sender: FullNode<'a>,
-    pub(crate) receiver: FullNode<'a>,
+
+    pub(crate) sender: FullNode,
+    pub(crate) receiver: FullNode,
 }
 
 impl<'a> Nodes<'a> {
     pub(crate) fn start(ends: Ends<'a>, scratch: &Scratch) -> Result<Self> {
         let home = scratch.fresh("nodes")?;
         let start = |name, namespace, host, core: u16| {
-            let settings = format!("dataplane: {{cores: [{core}]}}\nebpf: {{enabled: false}}\n");
-            FullNode::start_with(Setup {
-                home: home.join(name),
-                name,
-                namespace: Some(namespace),
-                host,
-                settings,
-            })
+            let settings = json!({"dataplane": {"cores": [core]}, "ebpf": {"enabled": false}});
+            FullNode::start_in(namespace, host, Setup::new(name, &home.join(name)).with(&settings))
         };
         let (sender, receiver) = (start("a", ends.sender, FIRST, 0)?, start("b", ends.receiver, SECOND, 1)?);
         receiver.set_peers(&[(&sender, "")])?;
-        sender.set_peers(&[(&receiver, &receiver.peer_address)])?;
-        let nodes = Self { ends, socket: home.join("a/run/control.sock"), sender, receiver };
+        sender.set_peers(&[(&receiver, receiver.listen())])?;
+        let nodes = Self { ends, sender, receiver };
         fs::write(home.join("warm-up"), "opens the lanes")?;
         nodes.send(&home.join("warm-up"), "", &[])?;
         Ok(nodes)
@@ -106,12 +102,12 @@ impl<'a> Nodes<'a> {
 
     /// Runs `dwcp send` into a subdirectory of the export, and returns the seconds that it took.
     pub(crate) fn send(&self, source: &Path, to: &str, flags: &[&str]) -> Result<f64> {
-        let mut command = Command::new(std::env::current_exe()?.with_file_name("dwcp"));
-        command.arg("--socket").arg(&self.socket).arg("send").args(flags);
-        self.ends.time(command.arg(source).arg(format!("b:data/{to}")))
+        let mut command = self.sender.dwcp();
+        command.arg("send").args(flags);
+        self.ends.time(command.arg(source).arg(format!("b:incoming/{to}")))
     }
 
     pub(crate) fn export(&self) -> PathBuf {
-        self.receiver.export()
+        self.receiver.incoming()
     }
 }

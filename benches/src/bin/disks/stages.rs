@@ -7,11 +7,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dwcp_benches::emulated_link::Running;
 use dwcp_benches::measure::process_cpu;
 use dwcp_benches::reference_tools::installed;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
+use dwcp_testkit::Process;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -41,13 +41,13 @@ pub(crate) fn run(scratch: &Scratch) -> Result<()> {
         "-p",
         &format!("{},{}", pids[0], pids[1]),
     ]);
-    let mut perf = Running(perf.arg("-o").arg(&recording).stdout(Stdio::null()).spawn()?);
+    let mut perf = Process::spawn(perf.arg("-o").arg(&recording).stdout(Stdio::null()))?;
     sleep(Duration::from_secs(1));
     let before = [process_cpu(pids[0])?, process_cpu(pids[1])?];
     let seconds = nodes.send(&source, "", &[])?;
     let after = [process_cpu(pids[0])?, process_cpu(pids[1])?];
-    kill(Pid::from_raw(perf.0.id() as i32), Signal::SIGINT)?;
-    perf.0.wait()?;
+    kill(Pid::from_raw(perf.id() as i32), Signal::SIGINT)?;
+    perf.wait()?;
     let samples = samples(&recording)?;
     println!("{} MiB in {seconds:.2} s; CPU seconds per GiB:", bytes >> 20);
     for (side, name) in ["sender", "receiver"].into_iter().enumerate() {

@@ -4,10 +4,10 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{ChildStdout, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
+use dwcp_testkit::Process;
 use dwcp_wan::star::Star;
 
 use crate::lab::{Distributor, Lab};
-use crate::process::Process;
 
 pub(crate) struct Swarm<'a> {
     lab: &'a Lab,
@@ -32,7 +32,7 @@ impl<'a> Swarm<'a> {
                 .args(["-c", include_str!("bittorrent.py"), &Star::address(site).to_string()])
                 .arg(lab.data(site));
             let mut peer = lab.spawn(site, command.stdin(Stdio::piped()).stdout(Stdio::piped()))?;
-            swarm.answers.push(peer.child.stdout.take().map(BufReader::new));
+            swarm.answers.push(peer.stdout.take().map(BufReader::new));
             swarm.peers.push(peer);
         }
         swarm.ask(|_| Some("connect".to_owned()))?;
@@ -45,7 +45,7 @@ impl<'a> Swarm<'a> {
         let mut asked = Vec::new();
         for (site, (peer, answers)) in self.peers.iter_mut().zip(&mut self.answers).enumerate() {
             if let (Some(line), Some(answers)) = (command(site), answers) {
-                writeln!(peer.child.stdin.as_mut().context("the input is a pipe")?, "{line}")?;
+                writeln!(peer.stdin.as_mut().context("the input is a pipe")?, "{line}")?;
                 asked.push((site, answers));
             }
         }
@@ -73,8 +73,8 @@ impl Distributor for Swarm<'_> {
         self.ask(|site| (site > 0).then(|| "status".to_owned()))
     }
 
-    fn processes(&mut self) -> &mut [Process] {
-        &mut self.peers
+    fn pids(&self) -> Vec<u32> {
+        self.peers.iter().map(|process| process.id()).collect()
     }
 
     fn kill(&mut self, site: usize) {

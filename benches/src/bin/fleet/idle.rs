@@ -7,7 +7,7 @@ use dwcp_benches::setting;
 
 use crate::dwcp::{Fleet, Mode, Routes};
 use crate::lab::{Distributor, Lab, Network, Site};
-use crate::process::Process;
+use crate::process::cpu_s;
 
 /// The results for one size of the cluster.
 #[derive(Debug, Clone, Copy)]
@@ -47,19 +47,19 @@ pub(crate) fn run() -> Result<Vec<Idle>> {
 fn measure(lab: &Lab) -> Result<Idle> {
     let members = lab.sites();
     let started = Instant::now();
-    let mut fleet = Fleet::start(lab, Mode::Order, Routes::default())?;
+    let fleet = Fleet::start(lab, Mode::Order, Routes::default())?;
     println!("idle: {members} members started and joined in {:.0} s", started.elapsed().as_secs_f64());
     std::thread::sleep(SETTLING_TIME);
-    let cpu_before_s: Vec<f64> = fleet.processes().iter().map(Process::cpu_s).collect();
+    let cpu_before_s: Vec<f64> = fleet.pids().into_iter().map(cpu_s).collect();
     let before = lab.star.snapshot()?;
     std::thread::sleep(PERIOD);
     let counters = lab.star.snapshot()?.since(&before);
     let seconds = counters.at_ns as f64 / 1e9;
     let mut idle = Idle { members, voter: Cost::default(), non_voter: Cost::default() };
-    for (site, process) in fleet.processes().iter().enumerate() {
+    for (site, pid) in fleet.pids().into_iter().enumerate() {
         let highest = if site < VOTERS { &mut idle.voter } else { &mut idle.non_voter };
         let sent_bytes_per_s = counters.sites[site].uplink.delivered_bytes as f64 / seconds;
-        let cpu_share = (process.cpu_s() - cpu_before_s[site]) / seconds;
+        let cpu_share = (cpu_s(pid) - cpu_before_s[site]) / seconds;
         highest.sent_bytes_per_s = highest.sent_bytes_per_s.max(sent_bytes_per_s);
         highest.cpu_share = highest.cpu_share.max(cpu_share);
     }

@@ -3,14 +3,15 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::Result;
 use dwcp_benches::setting;
+use dwcp_testkit::Process;
 use dwcp_wan::Counters;
 use dwcp_wan::star::{Star, Topology};
 
-use crate::process::Process;
+use crate::process;
 
 /// A tool that runs at every site and is ready to copy [`Lab::payload`] from the source to the others.
 pub(crate) trait Distributor {
@@ -20,19 +21,19 @@ pub(crate) trait Distributor {
     /// The receivers that have all the data.
     fn done(&mut self) -> Result<Vec<usize>>;
 
-    /// The tool's process at each site.
-    fn processes(&mut self) -> &mut [Process];
+    /// The tool's process ID at each site.
+    fn pids(&self) -> Vec<u32>;
 
     fn kill(&mut self, site: usize) {
-        self.processes()[site].kill();
+        dwcp_testkit::process::kill_family(self.pids()[site]);
     }
 
     fn cpu_s(&mut self) -> f64 {
-        self.processes().iter().map(Process::cpu_s).sum()
+        self.pids().into_iter().map(process::cpu_s).sum()
     }
 
     fn peak_bytes(&mut self) -> u64 {
-        self.processes().iter().map(Process::peak_resident_bytes).max().unwrap_or(0)
+        self.pids().into_iter().map(process::peak_bytes).max().unwrap_or(0)
     }
 }
 
@@ -123,8 +124,7 @@ impl Lab {
     /// Starts a program in a site's namespace. Its errors go to the site's log.
     pub(crate) fn spawn(&self, site: usize, command: &mut Command) -> Result<Process> {
         command.env("HOME", self.home(site)).stderr(self.log(site)?);
-        let child = self.star.site(site).run(|| command.spawn());
-        Ok(Process::new(child.with_context(|| format!("cannot start {}", command.get_program().display()))?))
+        self.star.site(site).run(|| Process::spawn(command))
     }
 
     /// Opens a site's log for appending.
@@ -155,18 +155,6 @@ impl Drop for Lab {
 /// The TCP payload that has passed a hop.
 pub(crate) fn payload_bytes(hop: &Counters) -> u64 {
     hop.delivered_bytes.saturating_sub(hop.delivered * HEADER_BYTES)
-}
-
-/// Polls until `is_reached` returns true.
-pub(crate) fn wait_until(what: &str, mut is_reached: impl FnMut() -> bool) -> Result<()> {
-    let deadline = Instant::now() + SETUP_TIMEOUT;
-    while !is_reached() {
-        if Instant::now() > deadline {
-            bail!("timed out waiting until {what}");
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    Ok(())
 }
 
 /// The name of the file or tree that is copied.

@@ -4,10 +4,10 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
 use dwcp_benches::emulated_link::await_listener;
+use dwcp_testkit::Process;
 use dwcp_wan::star::Star;
 
 use crate::lab::{Distributor, Lab};
-use crate::process::Process;
 
 pub(crate) struct FanOut<'a> {
     lab: &'a Lab,
@@ -55,7 +55,7 @@ impl Distributor for FanOut<'_> {
     fn done(&mut self) -> Result<Vec<usize>> {
         let mut done = Vec::new();
         for (site, client) in &mut self.clients {
-            if let Some(status) = client.child.try_wait()? {
+            if let Some(status) = client.try_wait()? {
                 ensure!(status.success(), "rsync to site {site}: {status}");
                 done.push(*site);
             }
@@ -63,8 +63,8 @@ impl Distributor for FanOut<'_> {
         Ok(done)
     }
 
-    fn processes(&mut self) -> &mut [Process] {
-        &mut self.daemons
+    fn pids(&self) -> Vec<u32> {
+        self.daemons.iter().map(|process| process.id()).collect()
     }
 
     fn kill(&mut self, site: usize) {

@@ -8,11 +8,11 @@ use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, ensure};
 use dwcp_benches::emulated_link::await_listener;
+use dwcp_testkit::{Process, try_until};
 use dwcp_wan::star::Star;
 use serde_json::Value;
 
-use crate::lab::{Distributor, Lab, SETUP_TIMEOUT, wait_until};
-use crate::process::Process;
+use crate::lab::{Distributor, Lab, SETUP_TIMEOUT};
 use crate::{data, http};
 
 pub(crate) struct Mesh<'a> {
@@ -47,7 +47,7 @@ impl<'a> Mesh<'a> {
             await_listener(lab.star.site(site), PORT)?;
         }
         for site in 0..lab.sites() {
-            wait_until("Syncthing is connected to all devices", || {
+            try_until("Syncthing is connected to all devices", || {
                 let listed = mesh.request(site, "GET /rest/system/connections").unwrap_or_default();
                 ids.iter().filter(|id| listed["connections"][id]["connected"] == true).count()
                     == ids.len() - 1
@@ -87,8 +87,8 @@ impl Distributor for Mesh<'_> {
         Ok((1..self.lab.sites()).filter(|&site| self.arrived[site] == self.files.len()).collect())
     }
 
-    fn processes(&mut self) -> &mut [Process] {
-        &mut self.devices
+    fn pids(&self) -> Vec<u32> {
+        self.devices.iter().map(|process| process.id()).collect()
     }
 }
 
@@ -101,7 +101,7 @@ fn syncthing(lab: &Lab, site: usize, subcommand: &str) -> Command {
 
 /// Creates a device's key, and returns its ID.
 fn generate_identity(lab: &Lab, site: usize) -> Result<String> {
-    let status = lab.spawn(site, syncthing(lab, site, "generate").stdout(lab.log(site)?))?.child.wait()?;
+    let status = lab.spawn(site, syncthing(lab, site, "generate").stdout(lab.log(site)?))?.wait()?;
     ensure!(status.success(), "syncthing generate: {status}");
     let generated = fs::read_to_string(lab.home(site).join("config.xml"))?;
     let id = generated.split_once("<device id=\"").and_then(|(_, rest)| rest.split('"').next());

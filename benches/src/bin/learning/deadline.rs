@@ -20,7 +20,7 @@ use crate::traces;
 pub(crate) struct Row {
     pub(crate) label: String,
     uplink: Spec,
-    settings: String,
+    settings: Value,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -59,18 +59,18 @@ struct Outcome {
 
 pub(crate) fn rows() -> Result<Vec<Row>> {
     let mbit_per_s = mbit_per_s();
-    let row = |name: &str, uplink: Spec, settings: String| Row {
+    let row = |name: &str, uplink: Spec, settings: Value| Row {
         label: format!("deadline {name}"),
         uplink,
         settings,
     };
     let bottleneck = |more: &str| format!("rate={mbit_per_s}mbit,{more}").parse::<Spec>();
     let varying = Spec { trace: Some(traces::generated(TRACE_S)?), ..bottleneck("delay=20ms")? };
-    let limit = format!("transport: {{bandwidth_limit: {mbit_per_s}Mbps}}\n");
+    let limit = json!({"transport": {"bandwidth_limit": format!("{mbit_per_s}Mbps")}});
     Ok(vec![
-        row("clean 40ms", bottleneck("delay=20ms")?, String::new()),
-        row("lossy 150ms", bottleneck("delay=75ms,loss=0.5%")?, String::new()),
-        row("varying 40ms", varying, String::new()),
+        row("clean 40ms", bottleneck("delay=20ms")?, Value::Null),
+        row("lossy 150ms", bottleneck("delay=75ms,loss=0.5%")?, Value::Null),
+        row("varying 40ms", varying, Value::Null),
         row("configured 40ms", format!("rate={}mbit,delay=20ms", 10 * mbit_per_s).parse()?, limit),
     ])
 }
@@ -102,7 +102,7 @@ fn send_all(network: &Network, sources: &[PathBuf], sharing: Sharing, label: &st
         let has_deadline = job.is_urgent && sharing == Sharing::Allocator;
         let body = if has_deadline { json!({ "deadline": format!("{DUE_IN_S}s") }) } else { json!({}) };
         let at_s = start.elapsed().as_secs_f64();
-        let response = network.sender.submit_with(network.peers[job.peer].name(), source, body)?;
+        let response = network.sender.submit_with(network.peers[job.peer].name, source, body)?;
         submitted.push(Submitted {
             id: response["id"].as_u64().context("no transfer ID")?,
             at_s,

@@ -18,7 +18,7 @@ use crate::traces::{self, NamedTrace};
 pub(crate) struct Row {
     pub(crate) label: String,
     trace: NamedTrace,
-    settings: &'static str,
+    settings: Value,
 }
 
 /// The samples of a series of transfers.
@@ -31,7 +31,7 @@ struct Series {
 pub(crate) fn rows() -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for trace in traces::configured(seconds())? {
-        for (name, settings) in PREDICTORS {
+        for (name, settings) in predictors() {
             rows.push(Row { label: format!("eta {} {name}", trace.name), trace: trace.clone(), settings });
         }
     }
@@ -55,7 +55,7 @@ pub(crate) fn run(scratch: &Scratch, rows: &[Row]) -> Result<()> {
         let topology = Topology {
             home: scratch.fresh(&format!("row-{index}"))?,
             uplink: &Spec { trace: Some(row.trace.trace.clone()), ..constant },
-            sender_settings: row.settings,
+            sender_settings: &row.settings,
             peers: &["peer"],
         };
         topology.run(|network| send_series(network, &sources, &row.label)).context(row.label.clone())
@@ -78,7 +78,7 @@ fn send_series(network: &Network, sources: &[PathBuf], label: &str) -> Result<Se
 
 fn send(network: &Network, source: &Path, label: &str) -> Result<Vec<Sample>> {
     let (start, peer) = (Instant::now(), &network.peers[0]);
-    let id = network.sender.submit(peer.name(), source, 0)?;
+    let id = network.sender.submit(peer.name, source, 0)?;
     let mut responses = Vec::new();
     let duration_s = loop {
         ensure!(start.elapsed() < TRANSFER_TIMEOUT, "a transfer took more than {TRANSFER_TIMEOUT:?}");
@@ -137,8 +137,11 @@ fn seconds() -> u64 {
 }
 
 /// With the default bins of 30 s, a new node's ETAs rest on the last seconds alone for the first five minutes.
-const PREDICTORS: [(&str, &str); 2] =
-    [("default", ""), ("short-bins", "prediction: {update_interval: 2s, prediction_horizon: 20s}\n")];
+fn predictors() -> [(&'static str, Value); 2] {
+    let short_bins = json!({"prediction": {"update_interval": "2s", "prediction_horizon": "20s"}});
+    [("default", Value::Null), ("short-bins", short_bins)]
+}
+
 const RTT_MS: u64 = 40;
 /// The sizes of the files, in seconds at the link's mean rate.
 const SIZES_S: [u64; 3] = [10, 30, 20];

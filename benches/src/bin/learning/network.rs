@@ -6,11 +6,12 @@ use std::thread;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use dwcp_benches::emulated_link::{FIRST, SECOND};
-use dwcp_benches::full_node::{FullNode, Setup};
+use dwcp_benches::full_node::FullNode;
 use dwcp_benches::scratch::same;
 use dwcp_benches::setting;
+use dwcp_testkit::Setup;
 use dwcp_wan::{Emulator, LinkSpec, Spec};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// What to start.
 pub(crate) struct Topology<'a> {
@@ -18,14 +19,14 @@ pub(crate) struct Topology<'a> {
     /// The way back has the same delay, and no bottleneck or loss.
     pub(crate) uplink: &'a Spec,
     /// Further sections of the sender's configuration.
-    pub(crate) sender_settings: &'a str,
+    pub(crate) sender_settings: &'a Value,
     pub(crate) peers: &'a [&'static str],
 }
 
 /// The running nodes.
-pub(crate) struct Network<'a> {
-    pub(crate) sender: FullNode<'a>,
-    pub(crate) peers: Vec<FullNode<'a>>,
+pub(crate) struct Network {
+    pub(crate) sender: FullNode,
+    pub(crate) peers: Vec<FullNode>,
 }
 
 /// The result of one run.
@@ -45,16 +46,25 @@ impl Topology<'_> {
         Ok(Measured { result, void: emulator.stop()?.void() })
     }
 
-    fn start_nodes<'a>(&self, emulator: &'a Emulator) -> Result<Network<'a>> {
-        let start = |name: &'static str, namespace, host, settings: &str| {
-            let (home, settings) = (self.home.join(name), format!("{SETTINGS}{settings}"));
-            FullNode::start_with(Setup { home, name, namespace: Some(namespace), host, settings })
+    fn start_nodes(&self, emulator: &Emulator) -> Result<Network> {
+        // Files are sent repeatedly, so deltas are off. eBPF is off because many nodes share the host.
+        let common = json!({
+            "dataplane": {"workers": 1},
+            "ebpf": {"enabled": false},
+            "compression": {"enable_delta_encoding": false, "baseline_store_size": 0},
+        });
+        let start = |name: &'static str, namespace, ip, settings: &Value| {
+            FullNode::start_in(
+                namespace,
+                ip,
+                Setup::new(name, &self.home.join(name)).with(&common).with(settings),
+            )
         };
         let sender = start("sender", emulator.first(), FIRST, self.sender_settings)?;
-        let peers = self.peers.iter().map(|name| start(name, emulator.second(), SECOND, ""));
+        let peers = self.peers.iter().map(|name| start(name, emulator.second(), SECOND, &Value::Null));
         let peers = peers.collect::<Result<Vec<_>>>()?;
         peers.iter().try_for_each(|peer| peer.set_peers(&[(&sender, "")]))?;
-        sender.set_peers(&peers.iter().map(|peer| (peer, peer.peer_address.as_str())).collect::<Vec<_>>())?;
+        sender.set_peers(&peers.iter().map(|peer| (&**peer, peer.listen())).collect::<Vec<_>>())?;
         Ok(Network { sender, peers })
     }
 }
@@ -79,7 +89,7 @@ pub(crate) fn elapsed_s(transfer: &Value) -> Result<f64> {
 
 /// Compares the peer's copy of `source` with it, and removes the copy.
 pub(crate) fn verify(peer: &FullNode, source: &Path) -> Result<()> {
-    let copy = peer.export().join(source.file_name().context("a source without a name")?);
+    let copy = peer.incoming().join(source.file_name().context("a source without a name")?);
     same(source, &copy)?;
     Ok(fs::remove_file(copy)?)
 }
@@ -109,7 +119,3 @@ pub(crate) fn concurrently<I: Sync, T: Send>(
 pub(crate) fn mbit_per_s() -> u64 {
     setting("DWCP_BENCH_MBIT", 20).max(1)
 }
-
-/// Files are sent repeatedly, so deltas are off. eBPF is off because many nodes share the host.
-const SETTINGS: &str = "dataplane: {workers: 1}\nebpf: {enabled: false}\n\
-                        compression: {enable_delta_encoding: false, baseline_store_size: 0}\n";

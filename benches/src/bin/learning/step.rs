@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use dwcp_benches::report::load;
 use dwcp_benches::scratch::Scratch;
 use dwcp_wan::Spec;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::network::{Measured, Network, Topology, concurrently, elapsed_s, is_done, mbit_per_s, verify};
 use crate::scores::Sample;
@@ -40,7 +40,7 @@ pub(crate) fn run(scratch: &Scratch, rows: &[Row]) -> Result<()> {
         let topology = Topology {
             home: scratch.fresh(&format!("step-{index}"))?,
             uplink: &Spec { trace: Some(trace), ..constant },
-            sender_settings: "",
+            sender_settings: &Value::Null,
             peers: &["peer"],
         };
         let step = Instant::now() + STEP;
@@ -62,7 +62,7 @@ pub(crate) fn run(scratch: &Scratch, rows: &[Row]) -> Result<()> {
 
 fn send(network: &Network, source: &Path, step: Instant) -> Result<Accuracy> {
     let peer = &network.peers[0];
-    let id = network.sender.submit(peer.name(), source, 0)?;
+    let id = network.sender.submit(peer.name, source, 0)?;
     sleep(STEADY);
     let steady = network.sender.transfer(id)?;
     ensure!(Instant::now() < step, "the nodes took too long to start");

@@ -1,11 +1,12 @@
 //! The reference: a server and a client of perftest's `ib_write_bw`.
 use std::net::{IpAddr, Ipv4Addr};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use dwcp_sys::rdma::ports;
+use dwcp_testkit::Process;
 
 const MESSAGE_BYTES: u64 = 64 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -17,13 +18,13 @@ pub(super) fn is_installed() -> bool {
 /// Writes `bytes` and returns the average rate that the client reports.
 pub(super) fn megabytes_per_s(bytes: u64) -> Result<f64> {
     let count = bytes.div_ceil(MESSAGE_BYTES);
-    let mut server = Running(command("rxe0", count)?.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+    let mut server = Process::spawn(command("rxe0", count)?.stdout(Stdio::null()).stderr(Stdio::null()))?;
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let client = command("rxe1", count)?.arg("127.0.0.1").output()?;
         let text = String::from_utf8_lossy(&client.stdout);
         if let Some(average) = average(&text) {
-            server.0.wait()?;
+            server.wait()?;
             return Ok(average);
         }
         // The server may not listen yet.
@@ -49,15 +50,4 @@ fn average(text: &str) -> Option<f64> {
     let mut rows = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let row = rows.find(|row| row.first() == Some(&"65536") && row.len() >= 4)?;
     row[3].parse::<f64>().ok().map(|mebibytes| mebibytes * f64::from(1 << 20) / 1e6)
-}
-
-/// A child process, killed on drop.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It has usually exited already.
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
 }

@@ -72,13 +72,13 @@ fn iperf3(wan: &Emulator, seconds: u64) -> Result<(u64, f64)> {
     allow_large_buffers(wan)?;
     let mut server =
         start(wan.second(), Command::new("iperf3").args(["-s", "-1", "-J"]).stdout(Stdio::piped()))?;
-    let output = server.0.stdout.take().context("piped")?;
+    let output = server.stdout.take().context("piped")?;
     await_listener(wan.second(), IPERF3_PORT)?;
     let mut client = Command::new("iperf3");
     client.args(["-c", SECOND, "-C", "bbr", "-P", "8", "-t", &seconds.to_string()]).stdout(Stdio::null());
     let mut client = start(wan.first(), &mut client)?;
     let reading = std::thread::spawn(move || std::io::read_to_string(output));
-    let status = client.0.wait()?;
+    let status = client.wait()?;
     ensure!(status.success(), "iperf3: {status}");
     let report: Value = serde_json::from_str(&reading.join().ok().context("iperf3's report")??)?;
     let intervals = report["intervals"].as_array().context("iperf3's intervals")?;

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use dwcp_benches::measure::median;
 use dwcp_benches::node::{Cipher, Node, NodeConfig};
-use dwcp_benches::reference_tools::{free_port, installed};
+use dwcp_benches::reference_tools::installed;
 use dwcp_benches::scratch::Scratch;
+use dwcp_testkit::free_port;
 use serde_json::{Value, json};
 
 use super::{allowing, listening};
@@ -112,8 +113,7 @@ struct Pair {
 impl Pair {
     fn start(scratch: &Scratch, name: &str, cipher: Cipher, target: &str) -> Result<Self> {
         let root = scratch.fresh(name)?;
-        let (address, listen_address) =
-            (format!("127.0.0.1:{}", free_port()?), format!("127.0.0.1:{}", free_port()?));
+        let (address, listen_address) = (dwcp_testkit::address(), dwcp_testkit::address());
         let config = NodeConfig { workers: 1, lanes: 1, cipher };
         let near = Node::start(&root.join("a"), config, 0, "")?;
         let far = Node::start(&root.join("b"), config, 1, &address)?;
@@ -138,7 +138,7 @@ impl Socats {
         }
         let mut socats = Self { listen_address: target.to_owned(), children: Vec::new() };
         for _ in 0..2 {
-            let port = free_port()?;
+            let port = free_port();
             let mut command = Command::new("socat");
             command.args(["-b", "131072"]).arg(format!("TCP-LISTEN:{port},bind=127.0.0.1,reuseaddr,fork"));
             let child = command.arg(format!("TCP:{}", socats.listen_address)).stdin(Stdio::null()).spawn()?;

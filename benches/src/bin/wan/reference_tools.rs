@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use dwcp_benches::emulated_link::{
-    Congestion, EmulatedLink, FIRST, Running, SECOND, await_listener, rsync_daemon, start,
+    Congestion, EmulatedLink, FIRST, SECOND, await_listener, rsync_daemon, start,
 };
 use dwcp_benches::reference_tools::installed;
 use dwcp_benches::scratch::{Scratch, same};
+use dwcp_testkit::Process;
 use dwcp_wan::Namespace;
 use serde_json::Value;
 
@@ -82,18 +83,18 @@ pub(crate) fn iperf3(
     let mut server = Command::new("iperf3");
     server.args(["-s", "-1", "-J", "-i", "0.5"]).stdout(Stdio::piped());
     let mut server = start(wan.second(), &mut server)?;
-    let mut output = server.0.stdout.take().context("piped")?;
+    let mut output = server.stdout.take().context("piped")?;
     let reading = std::thread::spawn(move || std::io::read_to_string(&mut output));
     await_listener(wan.second(), PORT)?;
     let ((), counted) = wan.count(|| {
         let mut client = Command::new("iperf3");
         client.args(["-c", SECOND, "-C", congestion.name(), "-J", "-P", &streams.to_string()]);
         client.args(["-t", &seconds.to_string()]).stdout(Stdio::null());
-        let status = start(wan.first(), &mut client)?.0.wait()?;
+        let status = start(wan.first(), &mut client)?.wait()?;
         ensure!(status.success(), "iperf3: {status}");
         Ok(())
     })?;
-    server.0.wait()?;
+    server.wait()?;
     let text = reading.join().ok().context("iperf3's report")??;
     let report: Value = serde_json::from_str(&text)?;
     let intervals = report["intervals"].as_array().context("iperf3's intervals")?;
@@ -184,7 +185,7 @@ fn aria2(wan: &EmulatedLink, scratch: &Scratch, source: &Path, bytes: u64) -> Re
 }
 
 /// rclone's HTTP server, which supports range requests.
-fn http_server(wan: &EmulatedLink, source: &Path) -> Result<Option<Running>> {
+fn http_server(wan: &EmulatedLink, source: &Path) -> Result<Option<Process>> {
     if !installed("rclone") {
         return Ok(None);
     }
@@ -227,7 +228,7 @@ fn finishes(end: &Namespace, command: &mut Command) -> Result<bool> {
     let mut running = start(end, command.stdout(Stdio::null()))?;
     let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
-        if let Some(status) = running.0.try_wait()? {
+        if let Some(status) = running.try_wait()? {
             ensure!(status.success(), "{command:?}: {status}");
             return Ok(true);
         }
