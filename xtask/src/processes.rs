@@ -1,35 +1,11 @@
-//! The process tree from `/proc`, and a clock for timeouts that does not run while processes wait for a CPU.
+//! A clock for timeouts that does not run while processes wait for a CPU.
 use std::{
     collections::HashMap,
     fs,
     time::{Duration, Instant},
 };
 
-/// A snapshot of every process and its parent.
-pub(crate) struct ProcessTree {
-    parents: HashMap<u32, u32>,
-}
-
-impl ProcessTree {
-    pub(crate) fn read() -> Self {
-        let parents =
-            numeric_entries("/proc").filter_map(|pid| Some((pid, field(pid, PARENT_FIELD)?.parse().ok()?)));
-        Self { parents: parents.collect() }
-    }
-
-    /// `root` and its descendants, each parent before its children.
-    pub(crate) fn family(&self, root: u32) -> Vec<u32> {
-        let depth = |pid: u32| self.ancestors(pid).position(|ancestor| ancestor == root);
-        let mut family: Vec<_> = self.parents.keys().filter_map(|&pid| Some((depth(pid)?, pid))).collect();
-        family.sort_unstable();
-        family.into_iter().map(|(_, pid)| pid).collect()
-    }
-
-    fn ancestors(&self, pid: u32) -> impl Iterator<Item = u32> {
-        // PIDs can be reused while the snapshot is read, which could form a cycle.
-        std::iter::successors(Some(pid), |pid| self.parents.get(pid).copied()).take(DEPTH_MAX)
-    }
-}
+use dwcp_testkit::process;
 
 /// Measures how long a group of processes has run or slept. Time spent waiting in the run queue is not counted.
 ///
@@ -48,7 +24,7 @@ impl WorkClock {
     /// Samples the threads of `pids` and returns the time counted since the start.
     pub(crate) fn sample(&mut self, pids: &[u32]) -> Duration {
         let wall = std::mem::replace(&mut self.sampled_at, Instant::now()).elapsed();
-        let threads = pids.iter().flat_map(|pid| numeric_entries(&format!("/proc/{pid}/task")));
+        let threads = pids.iter().flat_map(|&pid| process::threads(pid));
         let threads: Vec<_> = threads.filter_map(ThreadSample::read).collect();
         self.advance(wall, &threads)
     }
@@ -87,29 +63,11 @@ impl ThreadSample {
 /// The CPU time of the children that this process has waited for, including the children that they waited for.
 pub(crate) fn children_cpu() -> Duration {
     // proc_pid_stat(5): cutime and cstime are fields 16 and 17, in ticks of 10 ms.
-    let ticks =
-        [16, 17].into_iter().filter_map(|number| field(std::process::id(), number)?.parse::<u64>().ok());
+    let ticks = [16, 17]
+        .into_iter()
+        .filter_map(|number| process::stat_field(std::process::id(), number)?.parse::<u64>().ok());
     Duration::from_millis(10 * ticks.sum::<u64>())
 }
-
-/// A field of `/proc/PID/stat` by its number in proc_pid_stat(5). Only fields after the name are supported.
-pub(crate) fn field(pid: u32, number: usize) -> Option<String> {
-    field_of(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?, number)
-}
-
-fn field_of(line: &str, number: usize) -> Option<String> {
-    // The name may hold spaces and brackets.
-    let (_, behind) = line.rsplit_once(") ")?;
-    behind.split_ascii_whitespace().nth(number.checked_sub(3)?).map(str::to_owned)
-}
-
-fn numeric_entries(directory: &str) -> impl Iterator<Item = u32> + use<> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-}
-
-const DEPTH_MAX: usize = 64;
-const PARENT_FIELD: usize = 4;
 
 #[cfg(test)]
 mod tests {
@@ -119,12 +77,6 @@ mod tests {
 
     fn thread(is_runnable: bool, cpu_ms: u64) -> [ThreadSample; 1] {
         [ThreadSample { id: 7, is_runnable, cpu: Duration::from_millis(cpu_ms) }]
-    }
-
-    #[test]
-    fn fields_are_found_behind_any_name() {
-        assert_eq!(field_of("7 (a) b (c)) S 3 7 7 0", 4).as_deref(), Some("3"));
-        assert_eq!(field_of("7", 4), None);
     }
 
     #[test]
@@ -141,11 +93,5 @@ mod tests {
         let own = fs::read_link("/proc/thread-self").unwrap();
         let id = own.file_name().unwrap().to_str().unwrap().parse().unwrap();
         assert!(ThreadSample::read(id).unwrap().is_runnable);
-    }
-
-    #[test]
-    fn a_family_lists_parents_first() {
-        let tree = ProcessTree { parents: [(9, 1), (5, 9), (3, 5), (4, 1)].into() };
-        assert_eq!(tree.family(9), [9, 5, 3]);
     }
 }

@@ -7,10 +7,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use dwcp_testkit::Wait;
+use dwcp_testkit::process::{Signal, send};
 
 use super::process;
 use crate::shell;
@@ -139,9 +140,9 @@ impl Cleanup {
 
     fn run(&self) -> Vec<String> {
         let mut errors = Vec::new();
-        self.signal_all("TERM");
+        self.signal_all(Signal::SIGTERM);
         if !self.wait_for_all(TERM_MAX) {
-            self.signal_all("KILL");
+            self.signal_all(Signal::SIGKILL);
             if !self.wait_for_all(KILL_MAX) {
                 errors.push("a process did not exit".to_owned());
             }
@@ -162,34 +163,23 @@ impl Cleanup {
         errors
     }
 
-    fn signal_all(&self, signal: &str) {
+    fn signal_all(&self, signal: Signal) {
         for &(pid, start) in self.processes.iter().filter(|(pid, start)| is_running(*pid, *start)) {
             debug_assert!(start > 0, "a process that lives has started");
             // A failure means that the process has already exited.
-            shell::try_output(Command::new("sh").args([
-                "-c",
-                "kill -s \"$0\" \"$1\"",
-                signal,
-                &pid.to_string(),
-            ]));
+            drop(send(pid, signal));
         }
     }
 
     fn wait_for_all(&self, limit: Duration) -> bool {
-        let started = Instant::now();
-        while self.processes.iter().any(|(pid, start)| is_running(*pid, *start)) {
-            if started.elapsed() > limit {
-                return false;
-            }
-            sleep(Duration::from_millis(20));
-        }
-        true
+        let have_exited = || !self.processes.iter().any(|(pid, start)| is_running(*pid, *start));
+        Wait::up_to(limit).try_until("the processes have exited", have_exited).is_ok()
     }
 }
 
 /// Whether the process is still running and its PID has not been reused.
 fn is_running(pid: u32, start: u64) -> bool {
-    process::start_ticks(pid) == Some(start) && !process::is_zombie(pid)
+    process::start_ticks(pid) == Some(start) && dwcp_testkit::process::is_running(pid)
 }
 
 /// Removes a tree, making read-only directories writable if necessary.

@@ -1,22 +1,22 @@
 //! `demo --cluster`: four nodes keep reaching consensus while one is killed, one is partitioned, one is Byzantine, and
 //! the protocol changes. They run in network namespaces if permitted. Otherwise they use loopback addresses, and
 //! SIGSTOP simulates the partition.
-use std::fs::{self, File};
-use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::fs::{self};
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
+use dwcp_testkit::process::{self, Signal};
+use dwcp_testkit::try_until;
+use serde_json::{Value, json};
 
-use super::{cleanup::Janitor, json::Fields as _, work_dir};
+use super::{cleanup::Janitor, json::Fields as _, network::Site, node::Node, work_dir};
 use crate::shell;
 
 const NAMES: [&str; 4] = ["berlin", "paris", "oslo", "lima"];
 /// Commands committed in each scenario.
 const COMMANDS: usize = 20;
-/// Timeout for one command while a member is faulty.
-const TIMEOUT: Duration = Duration::from_secs(120);
 const SPACE_BYTES: u64 = 64 << 20;
 
 /// Runs the cluster demo and registers every resource that it creates for cleanup.
@@ -30,29 +30,29 @@ pub(super) fn show(programs: &Path, janitor: &mut Janitor) -> Result<()> {
     let network = Network::create(&run, janitor);
     println!("\ndemo: four nodes on {}; their files are in {}", network.shown, run.display());
     let mut nodes = Vec::new();
-    for number in 0..NAMES.len() {
-        nodes.push(Node::start(number, &network, &run, programs, janitor)?);
+    for (number, name) in NAMES.into_iter().enumerate() {
+        let node = Node::create(name, network.site(number), &run, programs)?;
+        start_control(&node, janitor)?;
+        nodes.push(node);
     }
-    let result = run_scenarios(&mut nodes, &network, janitor);
-    if result.is_err() {
-        nodes.iter().for_each(Node::print_log_end);
-    }
+    let result = run_scenarios(&nodes, &network, janitor);
+    nodes.iter().for_each(|node| node.kill());
     result
 }
 
-fn run_scenarios(nodes: &mut [Node], network: &Network, janitor: &mut Janitor) -> Result<()> {
-    nodes[0].show(&["cluster", "init"])?;
-    let key = nodes[0].query(&["cluster", "status"])?.text("owner_key_file");
+fn run_scenarios(nodes: &[Node], network: &Network, janitor: &mut Janitor) -> Result<()> {
+    run(&nodes[0], &["cluster", "init"])?;
+    let key = nodes[0].try_json(&["cluster", "status"])?.text("owner_key_file");
     for number in 1..nodes.len() {
         join(&nodes[0], &nodes[number], &key)?;
     }
-    nodes[0].show(&["cluster", "list"])?;
+    run(&nodes[0], &["cluster", "list"])?;
     let mut workload = Workload { written: 0 };
     workload.decide(nodes, 0, "all four are running")?;
 
-    nodes[2].kill()?;
+    nodes[2].kill();
     workload.decide(nodes, 1, "oslo was killed (kill -9)")?;
-    nodes[2].spawn(janitor)?;
+    start_control(&nodes[2], janitor)?;
     workload.compare(nodes, "oslo is back")?;
 
     let leader = leader(&nodes[1])?;
@@ -64,66 +64,62 @@ fn run_scenarios(nodes: &mut [Node], network: &Network, janitor: &mut Janitor) -
 
     run_byzantine(nodes, &mut workload, &key, janitor)?;
 
-    nodes[3].show(&["cluster", "algorithm", "bullshark"])?;
+    run(&nodes[3], &["cluster", "algorithm", "bullshark"])?;
     workload.decide(nodes, 3, "the protocol has changed")?;
-    nodes[1].kill()?;
+    nodes[1].kill();
     workload.decide(nodes, 0, "paris was killed (kill -9)")?;
-    nodes[1].spawn(janitor)?;
+    start_control(&nodes[1], janitor)?;
     workload.compare(nodes, "paris is back")?;
 
-    for node in &mut *nodes {
-        node.kill()?;
+    for node in nodes {
+        node.kill();
     }
-    for node in &mut *nodes {
-        node.spawn(janitor)?;
+    for node in nodes {
+        start_control(node, janitor)?;
     }
     workload.compare(nodes, "all four were killed and restarted")?;
-    nodes[0].wait_until_it_decides()?;
-    nodes[0].show(&["debug", "consensus"])
+    consensus_status(&nodes[0])?;
+    run(&nodes[0], &["debug", "consensus"])
 }
 
 /// Joins `node` to the cluster with an invitation from `member`. `key` is the file with the owner key.
 fn join(member: &Node, node: &Node, key: &str) -> Result<()> {
-    let invitation = member.query(&["cluster", "token", "--voter", "--owner-key", key])?.text("token");
+    let invitation = member.try_json(&["cluster", "token", "--voter", "--owner-key", key])?.text("token");
     println!("\n{}$ dwcp cluster join --token INVITATION", node.name);
-    node.run(&["cluster", "join", "--token", &invitation])
+    node.try_ok(&["cluster", "join", "--token", &invitation]).map(drop)
 }
 
 /// Replaces the leader with a Byzantine program that uses its keys. Afterwards the node is removed and rejoins with new
 /// keys, because the evidence against the old keys remains.
-fn run_byzantine(
-    nodes: &mut [Node],
-    workload: &mut Workload,
-    key: &str,
-    janitor: &mut Janitor,
-) -> Result<()> {
+fn run_byzantine(nodes: &[Node], workload: &mut Workload, key: &str, janitor: &mut Janitor) -> Result<()> {
     let faulty = leader(&nodes[1])?;
     let other = (faulty + 1) % nodes.len();
-    nodes[faulty].kill()?;
-    if !nodes[faulty].run_byzantine(janitor)? {
-        println!("demo: no Byzantine member: {} is not built", Node::BYZANTINE);
-        return nodes[faulty].spawn(janitor);
+    nodes[faulty].kill();
+    if !nodes[faulty].host.programs.join(BYZANTINE).is_file() {
+        println!("demo: no Byzantine member: {BYZANTINE} is not built");
+        return start_control(&nodes[faulty], janitor);
     }
+    let mut byzantine = nodes[faulty].host.daemon(BYZANTINE);
+    nodes[faulty].start_program(byzantine.arg(nodes[faulty].home.join("state")), janitor)?;
     let name = nodes[faulty].name;
     workload.decide(
         nodes,
         other,
         &format!("{name}, the leader, is Byzantine: it equivocates and forges proofs"),
     )?;
-    nodes[other].show(&["cluster", "list"])?;
-    nodes[faulty].kill()?;
+    run(&nodes[other], &["cluster", "list"])?;
+    nodes[faulty].kill();
     // The node that stores the owner key may be the faulty one, so the operator passes the key's file.
-    nodes[other].show(&["cluster", "remove", name, "--owner-key", key])?;
-    nodes[faulty].spawn(janitor)?;
-    nodes[faulty].show(&["cluster", "leave", "--force"])?;
+    run(&nodes[other], &["cluster", "remove", name, "--owner-key", key])?;
+    start_control(&nodes[faulty], janitor)?;
+    run(&nodes[faulty], &["cluster", "leave", "--force"])?;
     join(&nodes[other], &nodes[faulty], key)?;
     workload.compare(nodes, &format!("{name} is back, with new keys"))
 }
 
 /// The index of the leader, which follows from the view number.
 fn leader(node: &Node) -> Result<usize> {
-    node.wait_until_it_decides()?;
-    let status = node.query(&["debug", "consensus"])?;
+    let status = consensus_status(node)?;
     let mark: usize = status.text("mark").parse().context("the view")?;
     Ok((mark / 2) % NAMES.len())
 }
@@ -140,12 +136,8 @@ impl Workload {
         for _ in 0..COMMANDS {
             let start = Instant::now();
             let (key, value) = (format!("step/{}", self.written), format!("{}", self.written));
-            let set = || nodes[proposer].run(&["cluster", "set", &key, &value]);
-            while let Err(error) = set() {
-                if start.elapsed() > TIMEOUT {
-                    return Err(error).with_context(|| format!("nothing was committed after: {scenario}"));
-                }
-            }
+            let set = || nodes[proposer].try_ok(&["cluster", "set", &key, &value]);
+            try_until(&format!("a commit after: {scenario}"), set)?;
             self.written += 1;
             slowest = slowest.max(start.elapsed());
         }
@@ -163,16 +155,11 @@ impl Workload {
         for node in nodes {
             for number in [0, self.written / 2, self.written - 1] {
                 let (key, value) = (format!("step/{number}"), number.to_string());
-                loop {
-                    let found = node.query(&["cluster", "get", &key]);
-                    match &found {
-                        Ok(found) if found.text("value") == value => break,
-                        _ if begun.elapsed() > TIMEOUT => {
-                            bail!("{} does not read {key} as {value}: {found:?}", node.name)
-                        }
-                        _ => std::thread::sleep(Duration::from_millis(100)),
-                    }
-                }
+                node.try_until(&format!("it reads {key} as {value}"), || {
+                    let found = node.try_json(&["cluster", "get", &key])?;
+                    ensure!(found.text("value") == value, "{found}");
+                    Ok(())
+                })?;
             }
         }
         let seconds = begun.elapsed().as_secs_f64();
@@ -213,12 +200,13 @@ impl Network {
         ip(&["netns", "add", &hub])?;
         ip(&["-n", &hub, "link", "add", "bridge", "type", "bridge"])?;
         ip(&["-n", &hub, "link", "set", "bridge", "up"])?;
-        for number in 0..NAMES.len() {
-            let (name, port) = (Self::namespace(&hub, number), format!("port{number}"));
+        // Each port of the bridge is named after its node.
+        for (number, port) in NAMES.into_iter().enumerate() {
+            let name = Self::namespace(&hub, number);
             janitor.namespace(&name)?;
             ip(&["netns", "add", &name])?;
-            ip(&["-n", &hub, "link", "add", &port, "type", "veth", "peer", "name", "dwcp0", "netns", &name])?;
-            ip(&["-n", &hub, "link", "set", &port, "master", "bridge", "up"])?;
+            ip(&["-n", &hub, "link", "add", port, "type", "veth", "peer", "name", "dwcp0", "netns", &name])?;
+            ip(&["-n", &hub, "link", "set", port, "master", "bridge", "up"])?;
             let address = format!("10.78.0.{}/24", number + 1);
             ip(&["-n", &name, "address", "add", &address, "dev", "dwcp0"])?;
             ip(&["-n", &name, "link", "set", "dwcp0", "up"])?;
@@ -231,21 +219,29 @@ impl Network {
         format!("{hub}-{number}")
     }
 
+    fn site(&self, number: usize) -> Site {
+        let namespace = self.hub.as_ref().map(|hub| Self::namespace(hub, number));
+        let subnet = if namespace.is_some() { "10.78.0" } else { "127.0.78" };
+        let address = |port: u16| format!("{subnet}.{}:{port}", number + 1);
+        let settings = json!({"consensus": {"listen": address(6000)}, "api": {"tls_listen": address(8443)}});
+        Site { namespace, emulated: None, peer_listen: address(9000), api_listen: address(8080), settings }
+    }
+
     fn cut_shown(&self) -> &'static str {
         if self.hub.is_some() { "is cut off (its link is down)" } else { "is suspended (SIGSTOP)" }
     }
 
     fn cut(&self, node: &Node) -> Result<()> {
         match &self.hub {
-            Some(hub) => ip(&["-n", hub, "link", "set", &format!("port{}", node.number), "down"]),
-            None => node.signal("STOP"),
+            Some(hub) => ip(&["-n", hub, "link", "set", node.name, "down"]),
+            None => process::send(node.supervisor(), Signal::SIGSTOP),
         }
     }
 
     fn restore(&self, node: &Node) -> Result<()> {
         match &self.hub {
-            Some(hub) => ip(&["-n", hub, "link", "set", &format!("port{}", node.number), "up"]),
-            None => node.signal("CONT"),
+            Some(hub) => ip(&["-n", hub, "link", "set", node.name, "up"]),
+            None => process::send(node.supervisor(), Signal::SIGCONT),
         }
     }
 }
@@ -254,146 +250,21 @@ fn ip(arguments: &[&str]) -> Result<()> {
     shell::run_quietly(Command::new("ip").args(arguments)).map(drop)
 }
 
-/// A control daemon that acts as a cluster member.
-struct Node {
-    name: &'static str,
-    number: usize,
-    home: PathBuf,
-    namespace: Option<String>,
-    programs: PathBuf,
-    child: Option<Child>,
+/// Starts only control, because consensus needs no dataplane, and waits until it responds.
+fn start_control(node: &Node, janitor: &mut Janitor) -> Result<()> {
+    node.start_program(node.host.daemon("dwcp-control").args(node.path_arguments()), janitor)?;
+    node.try_until("control answers", || node.is_ok("/api/v1/dwcp/peers"))
 }
 
-impl Node {
-    fn start(
-        number: usize,
-        network: &Network,
-        run: &Path,
-        programs: &Path,
-        janitor: &mut Janitor,
-    ) -> Result<Self> {
-        let name = NAMES[number];
-        let home = run.join(name);
-        fs::create_dir_all(&home).with_context(|| home.display().to_string())?;
-        let namespace = network.hub.as_ref().map(|hub| Network::namespace(hub, number));
-        let own = number + 1;
-        let host = if namespace.is_some() { format!("10.78.0.{own}") } else { format!("127.0.78.{own}") };
-        let configuration = format!(
-            "node: {{name: {name}}}\nmonitoring: {{metrics_port: 0}}\nconsensus: {{listen: \"{host}:6000\"}}\n\
-             api: {{listen: \"{host}:8080\", tls_listen: \"{host}:8443\"}}\n"
-        );
-        fs::write(home.join("dwcp.yaml"), configuration)?;
-        let mut node = Self { name, number, home, namespace, programs: programs.to_owned(), child: None };
-        node.spawn(janitor)?;
-        Ok(node)
-    }
-
-    /// Starts the daemon, and waits until it responds.
-    fn spawn(&mut self, janitor: &mut Janitor) -> Result<()> {
-        let mut command = self.at_home("dwcp-control");
-        command.arg("--config").arg(self.home.join("dwcp.yaml"));
-        command
-            .arg("--state-dir")
-            .arg(self.home.join("state"))
-            .arg("--runtime-dir")
-            .arg(self.home.join("run"));
-        self.begin(command, janitor)?;
-        let begun = Instant::now();
-        while self.run(&["peers"]).is_err() {
-            if begun.elapsed() > TIMEOUT {
-                bail!("{} does not answer", self.name);
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        Ok(())
-    }
-
-    /// Waits for `debug consensus`, which fails until one of the node's own probes has committed. Probes run every few
-    /// seconds.
-    fn wait_until_it_decides(&self) -> Result<()> {
-        let begun = Instant::now();
-        while let Err(error) = self.run(&["debug", "consensus"]) {
-            if begun.elapsed() > TIMEOUT {
-                return Err(error).with_context(|| format!("{} commits nothing", self.name));
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
-        Ok(())
-    }
-
-    /// The Byzantine member, relative to the programs' directory.
-    const BYZANTINE: &str = "examples/liar";
-
-    /// Starts the Byzantine program in this node's place. Returns false if it is not built.
-    fn run_byzantine(&mut self, janitor: &mut Janitor) -> Result<bool> {
-        if !self.programs.join(Self::BYZANTINE).is_file() {
-            return Ok(false);
-        }
-        let mut command = self.at_home(Self::BYZANTINE);
-        command.arg(self.home.join("state"));
-        self.begin(command, janitor)?;
-        Ok(true)
-    }
-
-    /// A command that runs `program` in this node's network namespace.
-    fn at_home(&self, program: &str) -> Command {
-        let program = self.programs.join(program);
-        let Some(namespace) = &self.namespace else { return shell::command(program) };
-        let mut command = shell::command("ip");
-        command.args(["netns", "exec", namespace]).arg(program);
-        command
-    }
-
-    fn begin(&mut self, mut command: Command, janitor: &mut Janitor) -> Result<()> {
-        let log = File::options().create(true).append(true).open(self.home.join("log"))?;
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
-        let child = command.spawn().with_context(|| format!("start {command:?}"))?;
-        janitor.process(child.id())?;
-        self.child = Some(child);
-        Ok(())
-    }
-
-    fn kill(&mut self) -> Result<()> {
-        let Some(mut child) = self.child.take() else { return Ok(()) };
-        child.kill().context("kill -9")?;
-        child.wait().map(drop).context("wait for the end")
-    }
-
-    fn signal(&self, signal: &str) -> Result<()> {
-        let pid = self.child.as_ref().map_or(0, Child::id).to_string();
-        shell::run_quietly(Command::new("sh").args(["-c", "kill -s \"$0\" \"$1\"", signal, &pid])).map(drop)
-    }
-
-    fn dwcp(&self, arguments: &[&str]) -> Command {
-        let mut command = shell::command(self.programs.join("dwcp"));
-        command.arg("--socket").arg(self.home.join("run/control.sock")).args(arguments);
-        command
-    }
-
-    fn run(&self, arguments: &[&str]) -> Result<()> {
-        shell::run_quietly(&mut shell::bounded(&self.dwcp(arguments), TIMEOUT)).map(drop)
-    }
-
-    fn query(&self, arguments: &[&str]) -> Result<serde_json::Value> {
-        Ok(serde_json::from_str(&shell::run_quietly(self.dwcp(arguments).arg("--json"))?)?)
-    }
-
-    fn show(&self, arguments: &[&str]) -> Result<()> {
-        println!("\n{}$ dwcp {}", self.name, arguments.join(" "));
-        shell::run(&mut shell::bounded(&self.dwcp(arguments), TIMEOUT))
-    }
-
-    fn print_log_end(&self) {
-        let log = fs::read_to_string(self.home.join("log")).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        eprintln!("\ndemo: the end of the log of {}:", self.name);
-        lines[lines.len().saturating_sub(12)..].iter().for_each(|line| eprintln!("{line}"));
-    }
+/// Waits for `debug consensus`, which fails until one of the node's own probes has committed. Probes run every few
+/// seconds.
+fn consensus_status(node: &Node) -> Result<Value> {
+    node.try_until("it commits", || node.try_json("debug consensus"))
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        // If this fails, the cleanup process kills the daemon.
-        drop(self.kill());
-    }
+fn run(node: &Node, arguments: &[&str]) -> Result<()> {
+    node.show(&arguments.join(" "), arguments)
 }
+
+/// The Byzantine member, relative to the programs' directory.
+const BYZANTINE: &str = "examples/liar";

@@ -10,7 +10,6 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use serde_json::Value;
 
 use super::{Afterwards, cleanup::Janitor, json::Fields as _, nat, node::Node, star, verify, work_dir};
 
@@ -36,7 +35,7 @@ pub(super) fn show(programs: &Path, afterwards: Afterwards, janitor: &mut Janito
     let run = work_dir::find(SPACE_BYTES)?;
     janitor.directory(&run)?;
     fs::create_dir_all(&run).with_context(|| run.display().to_string())?;
-    let (mut sites, network) = star::create(NAMES.len(), programs, afterwards, janitor)?;
+    let (mut sites, network) = star::create(NAMES.len(), programs, afterwards, janitor);
     println!("\ndemo: five sites on {}; their files are in {}", network.description, run.display());
     let mut dialling_out = Vec::new();
     for index in BEHIND_NAT {
@@ -55,26 +54,24 @@ pub(super) fn show(programs: &Path, afterwards: Afterwards, janitor: &mut Janito
         }
     }
     let start = |(name, site)| Node::start(name, site, &run, programs, janitor);
-    let mut nodes: Vec<Node> = NAMES.into_iter().zip(sites).map(start).collect::<Result<_>>()?;
+    let nodes: Vec<Node> = NAMES.into_iter().zip(sites).map(start).collect::<Result<_>>()?;
     dialling_out.iter().try_for_each(|&index| self::run(&nodes[index], "config set fleet.dial_out=true"))?;
-    perform(&mut nodes, janitor).inspect_err(|_| {
-        eprintln!("demo: last log lines:{}", nodes.iter().map(Node::log_end).collect::<String>());
-    })?;
+    perform(&nodes, janitor)?;
     if afterwards == Afterwards::Keep {
         super::print_keep_instructions(&run, programs, &nodes.iter().collect::<Vec<_>>());
     }
     Ok(())
 }
 
-fn perform(nodes: &mut [Node], janitor: &mut Janitor) -> Result<()> {
-    let (latecomer, members) = nodes.split_last_mut().context("the demo needs nodes")?;
+fn perform(nodes: &[Node], janitor: &mut Janitor) -> Result<()> {
+    let (latecomer, members) = nodes.split_last().context("the demo needs nodes")?;
     let (paris, others) = (&members[0], &members[1..]);
     run(paris, "cluster init")?;
     export(paris, "read")?;
     join(paris, others)?;
     run(&others[0], "config set fleet.relay=100Mbps")?;
     others[0].wait_until("to become a relay", || {
-        let roster = paris.query(&["cluster", "status"])?;
+        let roster = paris.try_json(&["cluster", "status"])?;
         Ok(roster.list("members").iter().any(|member| member.text("relay") == "true").then_some(()))
     })?;
     run(paris, "cluster status")?;
@@ -98,16 +95,16 @@ fn join(paris: &Node, nodes: &[Node]) -> Result<()> {
 }
 
 fn export(node: &Node, access: &str) -> Result<()> {
-    let data = node.data();
+    let data = node.incoming();
     let flags = format!("--access {access} --members paris");
     let mut words = vec![OsStr::new("exports"), OsStr::new("add"), OsStr::new("data"), data.as_os_str()];
     words.extend(flags.split(' ').map(OsStr::new));
     node.show(&format!("exports add data {} {flags}", data.display()), &words)
 }
 
-fn replicate(nodes: &mut [Node], janitor: &mut Janitor) -> Result<()> {
+fn replicate(nodes: &[Node], janitor: &mut Janitor) -> Result<()> {
     let [paris, lyon, tokyo, lima] = nodes else { bail!("the demo needs four nodes") };
-    let source = paris.data().join("v42");
+    let source = paris.incoming().join("v42");
     write_tree(&source, LARGE_FILE_BYTES, SMALL_FILES).with_context(|| source.display().to_string())?;
     let order = "replicate paris:data/v42 --to tier=edge --into data/ --detach --by";
 
@@ -121,23 +118,22 @@ fn replicate(nodes: &mut [Node], janitor: &mut Janitor) -> Result<()> {
 
     let submitted = Instant::now();
     run(paris, &format!("{order} {}s", DEADLINE.as_secs()))?;
-    let id = paris.query(&["orders"])?.list("orders").first().context("no order is listed")?.text("id");
+    let id = paris.try_json(&["orders"])?.list("orders").first().context("no order is listed")?.text("id");
     let route = format!("/api/v1/dwcp/orders/{id}");
     let share = lima.wait_until("to receive a third of the tree", || {
         // The order is unknown here until this member has applied it.
-        let Ok(body) = lima.get(&route) else { return Ok(None) };
-        let order: Value = serde_json::from_str(&body)?;
+        let Some(order) = lima.get(&route) else { return Ok(None) };
         let own = order.list("receivers").iter().find(|part| part.text("name") == lima.name);
         Ok(own
             .map(|part| part.number("bytes_done") / order.number("bytes_total"))
             .filter(|share| *share > 0.33))
     })?;
-    lima.kill()?;
+    lima.kill();
     ensure!(share < 1.0, "lima had the whole tree before it could be killed");
     println!("\ndemo: lima was killed (kill -9) when it had {:.0} % of the tree", share * 100.0);
     std::thread::sleep(DOWNTIME);
     run(lyon, &format!("orders show {id}"))?;
-    lima.launch(janitor)?;
+    lima.start_server(janitor)?;
     println!("\ndemo: lima is running again");
 
     run(tokyo, &format!("orders follow {id}"))?;
@@ -146,7 +142,7 @@ fn replicate(nodes: &mut [Node], janitor: &mut Janitor) -> Result<()> {
     ensure!(took <= DEADLINE, "the promise was broken: the order took {:.1} s", took.as_secs_f64());
     let mut equal = verify::Equal::default();
     for node in [lyon, tokyo, lima] {
-        equal = equal.and(verify::compare(&source, &node.data().join("v42"))?);
+        equal = equal.and(verify::compare(&source, &node.incoming().join("v42"))?);
     }
     println!(
         "\nPromised within {} s, and done after {:.1} s. Compared by BLAKE2b-512 with the source: {} files with \

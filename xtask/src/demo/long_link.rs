@@ -8,6 +8,7 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use serde_json::json;
 
 use super::node::{EXPORT, Node};
 use super::release::Release;
@@ -68,20 +69,19 @@ pub(super) fn show(run: &Path, programs: &Path, scale: Scale, janitor: &mut Jani
         peer_listen: format!("{}:9000", ADDRESSES[end]),
         api_listen: "127.0.0.1:8080".to_owned(),
         // The first two nodes have already attached their eBPF programs to the cgroup that all nodes share.
-        settings: "ebpf: {enabled: false}\n".to_owned(),
+        settings: json!({"ebpf": {"enabled": false}}),
         namespace: None,
     };
     let berlin = Node::start(SENDER, site(0), &run, programs, janitor)?;
     let paris = Node::start("paris", site(1), &run, programs, janitor)?;
-    berlin.add_peer(&paris)?;
-    paris.add_peer(&berlin)?;
+    berlin.pair_with(&paris)?;
     let mut daemon = RsyncDaemon::start(&paris, janitor)?;
     let release = Release::create(run.join("release"), programs, program_bytes)?;
-    let result = send_both_versions(&release, [&berlin, &paris], &daemon.copy).inspect_err(|_| {
-        eprintln!("demo: last log lines:{}{}", berlin.log_end(), paris.log_end());
-    });
+    let result = send_both_versions(&release, [&berlin, &paris], &daemon.copy);
     // The link ends here, so these processes would be of no use with `--keep`.
-    let stopped = berlin.kill().and(paris.kill()).and(daemon.stop());
+    berlin.kill();
+    paris.kill();
+    let stopped = daemon.stop();
     print(&result?, rtt_ms);
     stopped
 }
@@ -100,7 +100,7 @@ fn emulate(programs: &Path, rtt_ms: u32, janitor: &mut Janitor) -> Result<(Vec<S
 fn send_both_versions(release: &Release, nodes: [&Node; 2], rsync_copy: &Path) -> Result<[Comparison; 2]> {
     let first = send("first copy", &release.root, nodes, rsync_copy)?;
     nodes[0].wait_until("to store the baseline", || {
-        Ok((nodes[0].query(&["stats", "compression"])?.number("baselines_synced") > 0.0).then_some(()))
+        Ok((nodes[0].try_json(&["stats", "compression"])?.number("baselines_synced") > 0.0).then_some(()))
     })?;
     release.update()?;
     Ok([first, send("next version", &release.root, nodes, rsync_copy)?])
@@ -123,7 +123,7 @@ fn send(
     let rsync = measure(berlin, || shell::run(&mut shell::bounded_in_foreground(&command, RSYNC_MAX)))?;
     let name = root.file_name().unwrap_or_default();
     verify::compare(root, &rsync_copy.join(name))?;
-    let equal = verify::compare(root, &paris.data().join(name))?;
+    let equal = verify::compare(root, &paris.incoming().join(name))?;
     println!(
         "demo: {title}: both copies equal the source, {} files with {} MiB",
         equal.files,
@@ -133,7 +133,7 @@ fn send(
 }
 
 fn measure(sender: &Node, command: impl FnOnce() -> Result<()>) -> Result<Cost> {
-    let counters = format!("/proc/{}/net/dev", sender.supervisor);
+    let counters = format!("/proc/{}/net/dev", sender.supervisor());
     let sent = || fs::read_to_string(&counters).map(|text| sent_bytes(&text)).context("the link's counters");
     let (before, started) = (sent()?, Instant::now());
     command()?;

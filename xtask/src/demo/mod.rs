@@ -65,6 +65,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         Subject::Cluster => cluster::show(&programs, &mut janitor),
         Subject::Fleet => fleet::show(&programs, options.afterwards, &mut janitor),
     };
+    if result.is_err() {
+        dwcp_testkit::logs::report();
+    }
     if options.afterwards == Afterwards::Keep {
         janitor.keep()?;
     }
@@ -155,22 +158,18 @@ fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()>
     let run = work_dir::find(choice.bytes.saturating_mul(2).saturating_add(fixed_bytes))?;
     janitor.directory(&run)?;
     fs::create_dir_all(&run).with_context(|| run.display().to_string())?;
-    let (sites, network) = network::create(janitor)?;
+    let (sites, network) = network::create(janitor);
     println!("\ndemo: two nodes, berlin and paris, on {network}; their files are in {}", run.display());
     let [first, second] = sites;
     let berlin = Node::start(SENDER, first, &run, programs, janitor)?;
     let paris = Node::start("paris", second, &run, programs, janitor)?;
-    berlin.add_peer(&paris)?;
-    paris.add_peer(&berlin)?;
+    berlin.pair_with(&paris)?;
     println!(
         "demo: each node created an identity and added the other as a peer; paris is {}",
-        paris.fingerprint
+        paris.fingerprint().context("paris has no identity")?
     );
     let nodes = [&berlin, &paris];
-    let result = transfer(&choice, large_bytes, program_bytes, &run, programs, nodes);
-    let (jobs, equal) = result.inspect_err(|_| {
-        eprintln!("demo: last log lines:{}{}", berlin.log_end(), paris.log_end());
-    })?;
+    let (jobs, equal) = transfer(&choice, large_bytes, program_bytes, &run, programs, nodes)?;
     report::print(&jobs, nodes)?;
     println!(
         "\nCompared by BLAKE2b-512 at both ends: {} files with {} MiB; {} entries with modes, times and links",
@@ -198,7 +197,7 @@ fn transfer(
     let [berlin, paris] = nodes;
     let mut jobs = Vec::new();
     let mut equal = Equal::default();
-    let arrived = paris.data();
+    let arrived = paris.incoming();
 
     let mut arguments: Vec<OsString> = vec!["send".into()];
     arguments.extend(choice.directories.iter().map(|directory| directory.clone().into_os_string()));
@@ -252,12 +251,12 @@ fn transfer(
 
 /// Runs one transfer on the first node with visible output, and collects its statistics.
 fn make(title: &str, command: &str, arguments: &[OsString], nodes: [&Node; 2]) -> Result<Job> {
-    let cpu = || nodes.map(|node| process::cpu_s(node.dataplane));
+    let cpu = || nodes.map(|node| process::cpu_s(node.dataplane()));
     let before = cpu();
     let arguments: Vec<&OsStr> = arguments.iter().map(OsString::as_os_str).collect();
     nodes[0].show(command, &arguments)?;
     let [sender, receiver] = cpu();
-    let newest = nodes[0].query(&["transfers", "--limit", "1"])?;
+    let newest = nodes[0].try_json(&["transfers", "--limit", "1"])?;
     let Some(transfer) = newest.list("transfers").first().cloned() else {
         bail!("{title}: no transfer is known")
     };
@@ -281,7 +280,7 @@ fn print_keep_instructions(run: &Path, programs: &Path, nodes: &[&Node]) {
         println!("  curl --unix-socket {} http://localhost/metrics", node.socket().display());
     }
     println!("To remove them:");
-    println!("  kill{}", nodes.iter().map(|node| format!(" {}", node.supervisor)).collect::<String>());
+    println!("  kill{}", nodes.iter().map(|node| format!(" {}", node.supervisor())).collect::<String>());
     for name in nodes.iter().filter_map(|node| node.site.namespace.as_ref()) {
         println!("  ip netns delete {name}");
     }

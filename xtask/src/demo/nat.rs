@@ -3,6 +3,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use serde_json::json;
 
 use super::{cleanup::Janitor, network::Site};
 use crate::shell;
@@ -24,7 +25,7 @@ pub(super) fn private_site(router: &Site, number: usize, janitor: &mut Janitor) 
         peer_listen: "0.0.0.0:9000".to_owned(),
         api_listen: router.api_listen.clone(),
         // As at the other sites, the eBPF programs are off because all nodes share one cgroup.
-        settings: "ebpf: {enabled: false}\n".to_owned(),
+        settings: json!({"ebpf": {"enabled": false}}),
     };
     run(router, "nft", &[RULES])?;
     run(router, "sh", &["-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"])?;

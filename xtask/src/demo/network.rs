@@ -1,9 +1,11 @@
 //! The network between the two demo nodes: two namespaces joined by a veth pair if permitted, otherwise loopback. The
 //! cleanup process removes the namespaces.
-use std::net::TcpListener;
+use std::fs::File;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
+use dwcp_testkit::{Host, Network, address};
 
 use super::cleanup::Janitor;
 use crate::shell;
@@ -20,12 +22,25 @@ pub(super) struct Site {
     /// Address and port of the HTTP interface.
     pub(super) api_listen: String,
     /// Further sections of its node's configuration.
-    pub(super) settings: String,
+    pub(super) settings: serde_json::Value,
 }
 
 impl Site {
+    /// The host of a node at this site.
+    ///
+    /// # Errors
+    /// The emulator has ended.
+    pub(super) fn host(&self, programs: &Path) -> Result<Host> {
+        let network = match (&self.emulated, &self.namespace) {
+            (Some(path), _) => Network::Anonymous(File::open(path).with_context(|| path.clone())?.into()),
+            (None, Some(name)) => Network::Named(name.clone()),
+            (None, None) => Network::Inherited,
+        };
+        Ok(Host { programs: programs.to_owned(), network })
+    }
+
     /// A command that runs in the site's network.
-    pub(super) fn command(&self, program: &std::path::Path) -> Command {
+    pub(super) fn command(&self, program: &Path) -> Command {
         if let Some(path) = &self.emulated {
             let mut command = shell::command("nsenter");
             command.arg(format!("--net={path}")).arg(program);
@@ -39,23 +54,20 @@ impl Site {
 }
 
 /// Creates both sites and returns them with a one-line description.
-///
-/// # Errors
-/// No loopback port can be bound.
-pub(super) fn create(janitor: &mut Janitor) -> Result<([Site; 2], String)> {
+pub(super) fn create(janitor: &mut Janitor) -> ([Site; 2], String) {
     let reason = if !shell::is_root() {
         "not root".to_owned()
     } else {
         match namespaces(janitor) {
             Ok(sites) => {
                 let description = "two network namespaces, 10.77.0.1 and 10.77.0.2 on a veth pair".to_owned();
-                return Ok((sites, description));
+                return (sites, description);
             }
             Err(error) => format!("{error:#}"),
         }
     };
-    let sites = [loopback()?, loopback()?];
-    Ok((sites, format!("loopback of this machine, without network namespaces: {reason}")))
+    let sites = [loopback(), loopback()];
+    (sites, format!("loopback of this machine, without network namespaces: {reason}"))
 }
 
 fn namespaces(janitor: &mut Janitor) -> Result<[Site; 2]> {
@@ -86,25 +98,8 @@ fn ip(arguments: &[&str]) -> Result<()> {
     shell::run_quietly(Command::new("ip").args(arguments)).map(drop)
 }
 
-fn loopback() -> Result<Site> {
-    let [peer_listen, api_listen] = free_addresses("127.0.0.1")?;
-    Ok(Site { peer_listen, api_listen, ..Site::default() })
-}
-
-/// Addresses of `host` with different ports that are free now.
-///
-/// # Errors
-/// No port can be bound.
-pub(super) fn free_addresses<const N: usize>(host: &str) -> Result<[String; N]> {
-    // All listeners are open at the same time, so they get different ports.
-    let mut listeners = Vec::new();
-    let mut addresses = [const { String::new() }; N];
-    for address in &mut addresses {
-        let listener = TcpListener::bind((host, 0)).with_context(|| format!("find a free port on {host}"))?;
-        *address = listener.local_addr()?.to_string();
-        listeners.push(listener);
-    }
-    Ok(addresses)
+fn loopback() -> Site {
+    Site { peer_listen: address(), api_listen: address(), ..Site::default() }
 }
 
 const ADDRESSES: [&str; 2] = ["10.77.0.1", "10.77.0.2"];

@@ -1,7 +1,7 @@
 //! The demo's final report: transfer and worker statistics, the kernel features in use, and a sample of `/metrics`.
 use std::collections::BTreeMap;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 
 use super::json::Fields as _;
 use super::node::Node;
@@ -59,7 +59,7 @@ fn job_rows(jobs: &[Job]) -> Vec<Vec<String>> {
 fn core_rows(nodes: [&Node; 2]) -> Result<Vec<Vec<String>>> {
     let mut rows = vec![words("NODE WORKER LANES SENT RECEIVED FRAMES-OUT FRAMES-IN COMPLETIONS BUSY")];
     for node in nodes {
-        for core in node.query(&["stats"])?.list("cores") {
+        for core in node.try_json(&["stats"])?.list("cores") {
             let counter = |name: &str| core.number(&format!("counters.{name}"));
             rows.push(vec![
                 node.name.to_owned(),
@@ -79,12 +79,12 @@ fn core_rows(nodes: [&Node; 2]) -> Result<Vec<Vec<String>>> {
 
 fn print_features(node: &Node) -> Result<()> {
     println!("\nKernel features");
-    let status = node.query(&["status"])?;
+    let status = node.try_json(&["status"])?;
     for feature in status.list("dataplane.features") {
         let (state, name, reason) = (feature.text("state"), feature.text("name"), feature.text("reason"));
         println!("  {state:<12} {name}{}{reason}", if reason.is_empty() { "" } else { ": " });
     }
-    let peers = node.query(&["peers"])?;
+    let peers = node.try_json(&["peers"])?;
     let encrypted = peers.list("peers").iter().map(|peer| peer.text("encrypted")).next().unwrap_or_default();
     match encrypted.as_str() {
         "true" => println!("  on           TLS 1.3 on every lane, both ends known by fingerprint"),
@@ -98,7 +98,7 @@ fn print_classes(nodes: [&Node; 2]) -> Result<()> {
     println!("\nPackets by class, counted by eBPF");
     let mut rows = vec![words("NODE CLASS DIRECTION PACKETS BYTES")];
     for node in nodes {
-        let stats = node.query(&["stats"])?;
+        let stats = node.try_json(&["stats"])?;
         if stats.text("bpf.loaded") != "true" {
             println!("  none on {}: {}", node.name, stats.text("bpf.reason"));
             continue;
@@ -120,7 +120,7 @@ fn print_classes(nodes: [&Node; 2]) -> Result<()> {
 }
 
 fn print_metrics(node: &Node) -> Result<()> {
-    let text = node.get("/metrics")?;
+    let text = node.text("/metrics").context("/metrics does not answer")?;
     let ours: Vec<_> = text.lines().filter(|line| line.starts_with("dwcp_")).collect();
     if ours.is_empty() {
         bail!("/metrics of {} holds no line that begins with dwcp_", node.name);

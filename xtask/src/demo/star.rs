@@ -4,8 +4,9 @@ use std::path::Path;
 use std::process::Child;
 
 use anyhow::{Result, ensure};
+use serde_json::json;
 
-use super::network::{self, Site};
+use super::network::Site;
 use super::{Afterwards, cleanup::Janitor, emulator};
 use crate::shell;
 
@@ -20,38 +21,34 @@ pub(super) struct Network {
 }
 
 /// Creates the sites.
-///
-/// # Errors
-/// No loopback port can be bound.
 pub(super) fn create(
     count: usize,
     programs: &Path,
     afterwards: Afterwards,
     janitor: &mut Janitor,
-) -> Result<(Vec<Site>, Network)> {
+) -> (Vec<Site>, Network) {
     let reason = match emulate(count, programs, afterwards, janitor) {
         Ok((sites, emulator)) => {
             let description = format!(
                 "emulated links of {UPLINK_MBIT_PER_S} Mbit/s up, {DOWNLINK_MBIT_PER_S} Mbit/s down and {RTT_MS} ms"
             );
-            return Ok((sites, Network { description, _emulator: Some(emulator) }));
+            return (sites, Network { description, _emulator: Some(emulator) });
         }
         Err(error) => error,
     };
-    let limits = format!(
-        "transport: {{pacing_rate: {UPLINK_MBIT_PER_S}Mbps}}\n\
-         fleet: {{uplink: {UPLINK_MBIT_PER_S}Mbps, downlink: {DOWNLINK_MBIT_PER_S}Mbps}}\n"
-    );
-    let address = |number: usize| format!("127.0.79.{}", number + 1);
-    let sites = (0..count).map(|number| {
-        // Each site has its own address, so ports that are free now cannot be given to another site.
-        let [peer_listen, api_listen, consensus] = network::free_addresses(&address(number))?;
-        let settings = format!("consensus: {{listen: \"{consensus}\"}}\n{limits}");
-        Ok(Site { peer_listen, api_listen, settings, ..Site::default() })
+    let uplink = format!("{UPLINK_MBIT_PER_S}Mbps");
+    let sites = (1..=count).map(|number| {
+        let address = || format!("127.0.79.{number}:{}", dwcp_testkit::free_port());
+        let settings = json!({
+            "consensus": {"listen": address()},
+            "transport": {"pacing_rate": uplink},
+            "fleet": {"uplink": uplink, "downlink": format!("{DOWNLINK_MBIT_PER_S}Mbps")},
+        });
+        Site { peer_listen: address(), api_listen: address(), settings, ..Site::default() }
     });
     let description =
         format!("loopback, each limited to {UPLINK_MBIT_PER_S} Mbit/s, without the emulator: {reason:#}");
-    Ok((sites.collect::<Result<_>>()?, Network { description, _emulator: None }))
+    (sites.collect(), Network { description, _emulator: None })
 }
 
 fn emulate(
@@ -72,7 +69,7 @@ fn emulate(
         peer_listen: format!("10.79.0.{number}:9000"),
         api_listen: "127.0.0.1:8080".to_owned(),
         // The nodes share one cgroup, so each node's eBPF programs would also run for the packets of all others.
-        settings: format!("consensus: {{listen: \"10.79.0.{number}:6000\"}}\nebpf: {{enabled: false}}\n"),
+        settings: json!({"consensus": {"listen": format!("10.79.0.{number}:6000")}, "ebpf": {"enabled": false}}),
         namespace: None,
     };
     Ok(((1..).zip(paths).map(site).collect(), emulator))

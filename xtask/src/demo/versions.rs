@@ -28,7 +28,7 @@ pub(super) fn show(
     let program = File::open(programs.join("dwcp-control")).context("the demo's own program")?;
     program.take(bytes_max).read_to_end(&mut content).context("the demo's own program")?;
     berlin.change("config set transport.pacing_rate=200Mbps")?;
-    let stored = || berlin.query(&["stats", "compression"]).map(|stats| stats.number("baselines_synced"));
+    let stored = || berlin.try_json(&["stats", "compression"]).map(|stats| stats.number("baselines_synced"));
     let mut jobs = Vec::new();
     let mut equal = Equal::default();
     for (title, content) in
@@ -41,7 +41,7 @@ pub(super) fn show(
         // Earlier transfers may have stored baselines too.
         let stored_before = stored()?;
         jobs.push(super::make(title, &command, &arguments, nodes)?);
-        equal = equal.and(verify::compare(&source, &paris.data().join("program"))?);
+        equal = equal.and(verify::compare(&source, &paris.incoming().join("program"))?);
         berlin.wait_until("to store the baseline", || Ok((stored()? > stored_before).then_some(())))?;
     }
     berlin.show("stats compression --detailed", &["stats", "compression", "--detailed"].map(OsStr::new))?;

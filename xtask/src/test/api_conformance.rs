@@ -1,14 +1,11 @@
 //! Two steps that run third-party tools against a live node. schemathesis checks the HTTP API against its OpenAPI
 //! description, and sslscan checks the TLS versions and cipher suites of the HTTPS interface.
-use std::{
-    fs::File,
-    io::{BufRead as _, BufReader},
-    path::PathBuf,
-    process::{Child, Stdio},
-    time::Duration,
-};
+use std::{path::PathBuf, time::Duration};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, ensure};
+use dwcp_testkit::{Node, Setup};
+use serde_json::json;
+use tempfile::TempDir;
 
 use super::tally::Tally;
 use crate::shell;
@@ -18,15 +15,18 @@ pub(super) fn described() -> Result<Tally> {
     let Some(schemathesis) = tool("schemathesis/bin/schemathesis", "schemathesis") else {
         return Ok(Tally::skipped("schemathesis is not installed (cargo xtask setup --for full says why)"));
     };
-    let node = Node::start("interface")?;
+    let server = Server::start("interface")?;
     // Queue a transfer with ID 1 that never starts, so that requests about a transfer have a target.
-    node.dwcp(&["send", "--detach", "/etc/hostname", "away:incoming"])?;
-    let description = format!("http://{}/openapi.json", node.address);
+    server.node.try_ok(&["send", "--detach", "/etc/hostname", "away:incoming"])?;
+    let description = format!("http://{}/openapi.json", server.address);
     let mut command = shell::command(schemathesis);
     command.arg("--config-file").arg(shell::root().join("xtask/src/test/schemathesis.toml"));
     // No time budget is set, because the generated requests would then depend on the machine's speed.
     command.args(["run", &description, "--no-color"]);
+    let control = server.node.control();
     let output = shell::capture(&mut shell::bounded(&command, LIMIT))?;
+    // The supervisor would otherwise hide a crash.
+    ensure!(server.node.control() == control, "control has restarted:\n{}", server.node.log());
     // Print the request count on success, and the whole output on failure.
     let is_clean = output.is_success;
     let lines = output.text.lines().filter(|line| !is_clean || line.contains("generated"));
@@ -59,9 +59,9 @@ pub(super) fn tls() -> Result<Tally> {
     let Some(sslscan) = tool("sslscan", "sslscan") else {
         return Ok(Tally::skipped("sslscan is not installed (cargo xtask setup --for test says why)"));
     };
-    let node = Node::start("tls")?;
+    let server = Server::start("tls")?;
     let mut command = shell::command(sslscan);
-    command.args(["--no-colour", "--timeout=20", &node.tls_address]);
+    command.args(["--no-colour", "--timeout=20", &server.tls_address]);
     let text = shell::run_quietly(&mut shell::bounded(&command, LIMIT))?;
     match problem(&text) {
         None => Ok(Tally::passed()),
@@ -96,93 +96,35 @@ fn tool(unpacked: &str, program: &str) -> Option<PathBuf> {
     if path.is_file() { Some(path) } else { shell::find(program) }
 }
 
-/// A temporary node with a certificate from `dwcp cert renew`. Dropping it stops the node and removes its files.
-struct Node {
-    control: Child,
-    dataplane: Child,
-    directory: PathBuf,
+/// A node with a certificate from `dwcp cert renew`. Dropping it stops the node and removes its files.
+struct Server {
+    node: Node,
     address: String,
     tls_address: String,
+    _directory: TempDir,
 }
 
-impl Node {
-    fn start(name: &str) -> Result<Self> {
-        let directory = shell::target().join("tools").join(format!("control-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
-        let config = directory.join("dwcp.yaml");
-        let file = |name: &str| directory.join(name).display().to_string();
-        let text = format!(
-            "monitoring: {{metrics_port: 0}}\nsecurity: {{tls: {{cert_file: '{}', key_file: '{}'}}}}\n\
-             peer: {{listen: '127.0.0.1:0'}}\ndataplane: {{workers: 1, buffer_memory: 16MiB}}\nebpf: {{enabled: false}}\n\
-             peers: [{{name: away, address: '127.0.0.1:9', identity: 'sha256:{:064x}'}}]\n",
-            file("server.crt"),
-            file("server.key"),
-            1,
-        );
-        std::fs::write(&config, text).context("configuration")?;
-        let programs = shell::target().join("debug");
-        let mut renew = shell::command(programs.join("dwcp"));
-        shell::run_quietly(renew.args(["cert", "renew", "--name", "localhost", "--config"]).arg(&config))?;
-        let log = File::create(directory.join("log")).context("log")?;
-        let daemon = |program: &str| {
-            let mut command = shell::command(programs.join(program));
-            command.arg("--config").arg(&config).arg("--state-dir").arg(directory.join("state"));
-            command.arg("--runtime-dir").arg(directory.join("run")).stdin(Stdio::null());
-            command
-        };
-        let mut dataplane = daemon("dwcp-dataplane");
-        dataplane.stdout(log.try_clone()?).stderr(log.try_clone()?);
-        let dataplane = dataplane.spawn().context("dwcp-dataplane")?;
-        let mut control = daemon("dwcp-control");
-        control.args(["--listen", "127.0.0.1:0", "--tls-listen", "127.0.0.1:0"]);
-        let control = control.stdout(Stdio::piped()).stderr(log).spawn().context("dwcp-control")?;
-        let (address, tls_address) = (String::new(), String::new());
-        let mut node = Self { control, dataplane, directory, address, tls_address };
-        node.listen()?;
-        node.dwcp(&["wait", "ready", "--timeout", "60s"])?;
-        Ok(node)
+impl Server {
+    fn start(name: &'static str) -> Result<Self> {
+        let directory = TempDir::new()?;
+        let file = |name: &str| directory.path().join(name);
+        let address = dwcp_testkit::address();
+        let tls_address = dwcp_testkit::address();
+        let settings = json!({
+            "api": {"listen": address, "tls_listen": tls_address},
+            "security": {"tls": {"cert_file": file("server.crt"), "key_file": file("server.key")}},
+            "dataplane": {"buffer_memory": "16MiB"},
+            "peers": [{"name": "away", "address": dwcp_testkit::address(), "identity": format!("sha256:{:064x}", 1)}],
+        });
+        let node = Node::create(Setup::for_test(name, directory.path()).with(&settings))?;
+        let mut renew = node.host.command("dwcp");
+        shell::run_quietly(
+            renew.args(["cert", "renew", "--name", "localhost", "--config"]).arg(node.home.join("dwcp.yaml")),
+        )?;
+        node.launch(&mut node.server())?;
+        node.try_wait_until_ready()?;
+        Ok(Self { node, address, tls_address, _directory: directory })
     }
-
-    /// Runs `dwcp` against this node.
-    fn dwcp(&self, words: &[&str]) -> Result<String> {
-        let mut command = shell::command(shell::target().join("debug/dwcp"));
-        shell::run_quietly(command.arg("--socket").arg(self.directory.join("run/control.sock")).args(words))
-    }
-
-    /// Reads control's log until control is listening. A thread then drains the log, so that control does not block.
-    fn listen(&mut self) -> Result<()> {
-        let output = self.control.stdout.take().context("output of dwcp-control")?;
-        let mut lines = BufReader::new(output).lines();
-        while self.address.is_empty() {
-            let Some(line) = lines.next() else { bail!("dwcp-control ended before it listened") };
-            let line = line.context("log of dwcp-control")?;
-            let Some(address) = between(&line, "\"address\":\"", "\"") else { continue };
-            match between(&line, "\"message\":\"", "\"") {
-                Some("HTTPS listening") => self.tls_address = address.to_owned(),
-                Some("listening") => self.address = address.to_owned(),
-                _ => {}
-            }
-        }
-        std::thread::spawn(move || lines.for_each(drop));
-        ensure!(!self.tls_address.is_empty(), "dwcp-control serves no HTTPS");
-        Ok(())
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Errors are ignored, because a daemon may already have exited.
-        for daemon in [&mut self.control, &mut self.dataplane] {
-            drop(daemon.kill());
-            drop(daemon.wait());
-        }
-        drop(std::fs::remove_dir_all(&self.directory));
-    }
-}
-
-fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
-    let (_, rest) = text.split_once(start)?;
-    rest.split_once(end).map(|(inner, _)| inner)
 }
 
 const LIMIT: Duration = Duration::from_secs(3600);
@@ -227,12 +169,5 @@ mod tests {
         assert_eq!(unreached(&output(67)), None);
         assert!(unreached(&output(60)).is_some_and(|problem| problem.contains("60 of 67")));
         assert!(unreached("").is_some());
-    }
-
-    #[test]
-    fn addresses_are_read_from_the_log() {
-        let line = r#"{"level":"INFO","message":"listening","address":"127.0.0.1:4","socket":"x"}"#;
-        assert_eq!(between(line, "\"address\":\"", "\""), Some("127.0.0.1:4"));
-        assert_eq!(between(line, "\"nothing\":\"", "\""), None);
     }
 }

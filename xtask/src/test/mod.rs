@@ -67,7 +67,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 type Steps = fn(&mut Session);
 
 /// The options of `test`. docs/testing.md describes them.
-const OPTIONS: [(&str, Steps); 15] = [
+const OPTIONS: [(&str, Steps); 16] = [
     ("--quick", |session| suite(session, Scope::Quick)),
     ("--full", |session| suite(session, Scope::Full)),
     ("--all", all),
@@ -78,6 +78,7 @@ const OPTIONS: [(&str, Steps); 15] = [
         session.step(TRAINER_LINTS_STEP, trainer::lints);
         session.step(TRAINER_TESTS_STEP, trainer::tests);
     }),
+    ("--end-to-end", |session| with_binaries(session, end_to_end)),
     ("--demo", |session| with_binaries(session, |session| demos(session, Scope::All))),
     ("--interface", |session| with_binaries(session, interface)),
     ("--image", |session| with_binaries(session, |session| session.step(IMAGE_STEP, container::image))),
@@ -210,6 +211,13 @@ fn demos(session: &mut Session, scope: Scope) {
     }
 }
 
+fn end_to_end(session: &mut Session) {
+    session.step("end-to-end tests", || {
+        let queues = Queues::new(suites::end_to_end(suites::build()?));
+        Runner::from_environment(Vec::new())?.run(queues, &mut std::io::stdout())
+    });
+}
+
 fn interface(session: &mut Session) {
     session.step("HTTP interface against its description", api_conformance::described);
     session.step("TLS versions and cipher suites", api_conformance::tls);
@@ -272,7 +280,7 @@ fn filtered_tests(filter: &str) -> Result<Tally> {
 
 const PACKAGE_STEP: &str = "the package under systemd";
 const MACHINE_STEP: &str = "eBPF programs and RDMA in the virtual machine";
-const MIXED_STEP: &str = "nodes of the last release beside this build";
+const MIXED_STEP: &str = "released nodes beside this build";
 const LOOM_STEP: &str = "memory-order models";
 const IMAGE_STEP: &str = "container image";
 const LINKS_STEP: &str = "long links in virtual time";

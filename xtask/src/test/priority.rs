@@ -1,7 +1,9 @@
 //! CPU priority for work that runs in the background, so that tests with timeouts do not wait for it.
 use std::{ffi::OsStr, process::Command};
 
-use crate::{processes::ProcessTree, shell};
+use dwcp_testkit::process::family;
+
+use crate::shell;
 
 /// The CPU priority of a process and its descendants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +29,7 @@ impl Priority {
 
 /// Returns a process and its descendants to the normal scheduling policy.
 pub(super) fn restore(root: u32) {
-    for pid in ProcessTree::read().family(root) {
+    for pid in family(root) {
         let mut chrt = Command::new("chrt");
         // Fails harmlessly if the process has exited meanwhile.
         drop(chrt.args(["--all-tasks", "--other", "--pid", "0", &pid.to_string()]).output());

@@ -13,15 +13,16 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
+use dwcp_testkit::process::{family, kill_family};
 
 use super::{
     priority::{self, Priority},
     suites::{Queues, Suite},
     tally::{Reader, Shown, Tally},
-    watchdog::{SAMPLE_INTERVAL, SILENCE_MAX, kill_family},
+    watchdog::{SAMPLE_INTERVAL, SILENCE_MAX},
 };
 use crate::{
-    processes::{self, ProcessTree, WorkClock},
+    processes::{self, WorkClock},
     shell,
 };
 
@@ -166,7 +167,7 @@ impl Process {
         let bytes = fs::metadata(&self.stdout).map_or(0, |metadata| metadata.len());
         if std::mem::replace(&mut self.stdout_bytes, bytes) != bytes {
             self.silence = WorkClock::start();
-        } else if self.silence.sample(&ProcessTree::read().family(self.child.id())) >= silence_max {
+        } else if self.silence.sample(&family(self.child.id())) >= silence_max {
             self.is_hung = true;
             kill_family(self.child.id());
         }

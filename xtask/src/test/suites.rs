@@ -111,12 +111,22 @@ pub(super) fn shortened(mut suites: Vec<Suite>) -> Vec<Suite> {
     suites
 }
 
+/// Keeps the suites that start real daemons.
+pub(super) fn end_to_end(mut suites: Vec<Suite>) -> Vec<Suite> {
+    suites.retain(|suite| END_TO_END.contains(&suite.name.as_str()));
+    suites
+}
+
 /// Fails if a listed suite does not exist. Without this check, a renamed suite would silently lose its place.
 ///
 /// # Errors
 /// The error names the missing suites.
 pub(super) fn check_names(suites: &[Suite]) -> Result<()> {
-    let listed = LONGEST_FIRST.into_iter().chain(MOSTLY_IDLE).chain(LONG_TESTS.map(|(name, _)| name));
+    let listed = LONGEST_FIRST
+        .into_iter()
+        .chain(END_TO_END)
+        .chain(MOSTLY_IDLE)
+        .chain(LONG_TESTS.map(|(name, _)| name));
     let missing: Vec<_> = listed.filter(|name| !suites.iter().any(|suite| suite.name == *name)).collect();
     ensure!(missing.is_empty(), "xtask/src/test/suites.rs lists unknown suites: {}", missing.join(", "));
     Ok(())
@@ -126,8 +136,19 @@ pub(super) fn check_names(suites: &[Suite]) -> Result<()> {
 const LONG_TESTS: [(&str, &str); 2] =
     [("crates/consensus/simulation", "mutants::"), ("crates/consensus/simulation", "performance::")];
 
-/// These suites are long and wait for timers most of the time, so they run more than one test per core.
-const MOSTLY_IDLE: [&str; 2] = ["tests/appliance", "control/control"];
+const END_TO_END: [&str; 7] = [
+    "tests/appliance",
+    "control/control",
+    "dataplane/pair",
+    "tests/compat",
+    "cli/cli",
+    "tests/acceptance",
+    "tests/differential",
+];
+
+/// These suites are long and wait for timers most of the time, so they run more than one test per core. The
+/// permits of `dwcp-testkit` limit their total load.
+const MOSTLY_IDLE: [&str; 3] = ["tests/appliance", "control/control", "dataplane/pair"];
 const EXTRA_THREADS: usize = 2;
 
 /// Prefixes of the names of suites that run in virtual time or do not use a clock.
@@ -146,7 +167,7 @@ const SIMULATIONS: [&str; 11] = [
 ];
 
 /// The largest suites start first, so that none of them runs alone at the end. The runner prints each suite's duration.
-const LONGEST_FIRST: [&str; 9] = [
+const LONGEST_FIRST: [&str; 10] = [
     "tests/appliance",
     "control/control",
     "dataplane/pair",
@@ -154,6 +175,7 @@ const LONGEST_FIRST: [&str; 9] = [
     "tests/compat",
     "cli/cli",
     "tests/acceptance",
+    "tests/differential",
     "crates/consensus/simulation",
     "crates/transfersim/simulation",
 ];

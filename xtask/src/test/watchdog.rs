@@ -10,9 +10,10 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
+use dwcp_testkit::process::{family, kill_family};
 
 use super::tally::{Reader, Shown, Tally};
-use crate::processes::{ProcessTree, WorkClock};
+use crate::processes::WorkClock;
 
 /// # Errors
 /// It cannot be started.
@@ -37,7 +38,7 @@ pub(super) fn tallied(command: &mut Command) -> Result<Tally> {
                 }
             }
             Err(RecvTimeoutError::Timeout) => {
-                if silence.sample(&ProcessTree::read().family(child.id())) < SILENCE_MAX {
+                if silence.sample(&family(child.id())) < SILENCE_MAX {
                     continue;
                 }
                 silence = WorkClock::start();
@@ -64,22 +65,13 @@ pub(super) fn tallied(command: &mut Command) -> Result<Tally> {
 
 /// Kills the test binary that `cargo` is running, with its descendants, and returns its name.
 fn kill_test_binary(cargo: u32) -> Option<String> {
-    let tree = ProcessTree::read();
     // Some tests run their own binary again; cargo waits for the topmost one.
-    let (pid, binary) = tree.family(cargo).into_iter().find_map(|pid| {
+    let (pid, binary) = family(cargo).into_iter().find_map(|pid| {
         let binary = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
         binary.parent()?.ends_with("deps").then_some((pid, binary))
     })?;
     kill_family(pid);
     Some(binary.file_name()?.to_string_lossy().into_owned())
-}
-
-/// Kills a process and its descendants.
-pub(super) fn kill_family(root: u32) {
-    let mut kill = Command::new("kill");
-    kill.arg("-KILL").args(ProcessTree::read().family(root).iter().map(u32::to_string)).stderr(Stdio::null());
-    // Fails harmlessly if a process has exited meanwhile.
-    drop(kill.status());
 }
 
 /// How long a test binary may print nothing, measured on a [`WorkClock`]. This is three times the duration of the
@@ -100,12 +92,7 @@ mod tests {
         // The shell stands in for cargo.
         let script = format!("'{}' 1000 & wait; echo went on", directory.join("hung-1").display());
         let mut cargo = Command::new("sh").args(["-c", &script]).stdout(Stdio::piped()).spawn().unwrap();
-        let ended = loop {
-            if let Some(name) = kill_test_binary(cargo.id()) {
-                break name;
-            }
-            thread::sleep(Duration::from_millis(10));
-        };
+        let ended = dwcp_testkit::until("the binary runs", || kill_test_binary(cargo.id()));
         assert_eq!(ended, "hung-1");
         let mut output = String::new();
         std::io::Read::read_to_string(&mut cargo.stdout.take().unwrap(), &mut output).unwrap();

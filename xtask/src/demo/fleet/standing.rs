@@ -18,16 +18,16 @@ pub(super) fn show(members: &[Node], latecomer: &Node) -> Result<()> {
     let (paris, receivers) = (&members[0], &members[1..]);
     println!("\ndemo: no site switches to a release before all have it, and the order stays in force");
     for version in ["app-1", "app-2"] {
-        let source = paris.data().join(version);
+        let source = paris.incoming().join(version);
         write_tree(&source, LARGE_FILE_BYTES, SMALL_FILES).with_context(|| source.display().to_string())?;
         let flags = "--to tier=edge --into data/app --atomic --ready all --keep";
         run(paris, &format!("replicate paris:data/{version}/ {flags}"))?;
         receivers.iter().try_for_each(|node| compare(&source, node))?;
     }
-    let id = paris.query(&["orders"])?.list("orders").first().context("no order is listed")?.text("id");
+    let id = paris.try_json(&["orders"])?.list("orders").first().context("no order is listed")?.text("id");
 
-    let moved = paris.data().join("moved");
-    fs::rename(paris.data().join("app-2"), &moved).context("move the source")?;
+    let moved = paris.incoming().join("moved");
+    fs::rename(paris.incoming().join("app-2"), &moved).context("move the source")?;
     println!(
         "\ndemo: the source was moved away, so {} must get the release from the other sites",
         latecomer.name
@@ -35,7 +35,7 @@ pub(super) fn show(members: &[Node], latecomer: &Node) -> Result<()> {
     join(paris, std::slice::from_ref(latecomer))?;
     // Until paris knows the new member, the order is done.
     paris.wait_until("to list the new receiver", || {
-        let order = paris.query(&["orders", "show", &id])?;
+        let order = paris.try_json(&["orders", "show", &id])?;
         Ok((order.list("receivers").len() > receivers.len()).then_some(()))
     })?;
     run(paris, &format!("orders follow {id}"))?;
@@ -50,7 +50,7 @@ pub(super) fn show(members: &[Node], latecomer: &Node) -> Result<()> {
 
 fn compare(source: &Path, node: &Node) -> Result<()> {
     for name in ["image", "modules"] {
-        let equal = verify::compare(&source.join(name), &node.data().join("app").join(name))?;
+        let equal = verify::compare(&source.join(name), &node.incoming().join("app").join(name))?;
         ensure!(equal.files > 0, "{} has no files in {name}", node.name);
     }
     Ok(())
