@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Result, ensure};
-use dwcp_testkit::{Node, Setup};
+use dwcp_testkit::{Host, Node, Setup};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -116,7 +116,8 @@ impl Server {
             "dataplane": {"buffer_memory": "16MiB"},
             "peers": [{"name": "away", "address": dwcp_testkit::address(), "identity": format!("sha256:{:064x}", 1)}],
         });
-        let node = Node::create(Setup::for_test(name, directory.path()).with(&settings))?;
+        let host = Host { programs: shell::target().join("debug"), ..Host::default() };
+        let node = Node::create(Setup::for_test(name, directory.path()).on(host).with(&settings))?;
         let mut renew = node.host.command("dwcp");
         shell::run_quietly(
             renew.args(["cert", "renew", "--name", "localhost", "--config"]).arg(node.home.join("dwcp.yaml")),

@@ -1,7 +1,7 @@
 //! Builds the workspace's test binaries and sorts them into two queues by what they need from the machine.
 //! [`super::runner`] runs the queues.
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     path::{Path, PathBuf},
     process::Stdio,
 };
@@ -127,7 +127,10 @@ pub(super) fn check_names(suites: &[Suite]) -> Result<()> {
         .chain(END_TO_END)
         .chain(MOSTLY_IDLE)
         .chain(LONG_TESTS.map(|(name, _)| name));
-    let missing: Vec<_> = listed.filter(|name| !suites.iter().any(|suite| suite.name == *name)).collect();
+    let missing: Vec<_> = BTreeSet::from_iter(listed)
+        .into_iter()
+        .filter(|name| !suites.iter().any(|suite| suite.name == *name))
+        .collect();
     ensure!(missing.is_empty(), "xtask/src/test/suites.rs lists unknown suites: {}", missing.join(", "));
     Ok(())
 }
