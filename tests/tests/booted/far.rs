@@ -11,7 +11,7 @@ const HOME: &str = "/run/far";
 const LISTEN: &str = "127.0.0.1:6100";
 
 pub(crate) struct RemoteNode {
-    _node: Node,
+    node: Node,
 }
 
 impl RemoteNode {
@@ -36,11 +36,19 @@ impl RemoteNode {
         );
         let identity = node.fingerprint().unwrap();
         let peer = format!("peers: [{{name: far, address: \"{LISTEN}\", identity: \"{identity}\"}}]\n");
-        (Self { _node: node }, peer)
+        (Self { node }, peer)
     }
 
     /// The content of a received file.
     pub(crate) fn received(name: &str) -> Vec<u8> {
         fs::read(Path::new(HOME).join("incoming").join(name)).unwrap_or_default()
+    }
+}
+
+impl Drop for RemoteNode {
+    fn drop(&mut self) {
+        self.node.kill();
+        // The check after the purge would take this node's files for the package's. It also reports a failed removal.
+        drop(fs::remove_dir_all(HOME));
     }
 }
