@@ -445,7 +445,7 @@ fn compression_is_shown_by_algorithm() {
     let site = Site::new();
     let _dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 2);
     let control = site.start();
-    let algorithms = until("figures", || {
+    let algorithms = until("statistics", || {
         let stats = control.get("/api/v1/dwcp/hde/stats").json();
         stats["algorithms"]["zstd"].is_object().then(|| stats["algorithms"].clone())
     });
