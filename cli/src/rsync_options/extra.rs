@@ -2,7 +2,7 @@
 //! such a command still works with an older peer.
 use std::ffi::OsStr;
 
-use dwcp_api::{SyncExtraFlag, SyncOptions, chmod_grants_set_id};
+use dwcp_api::{Direction, SyncExtraFlag, SyncOptions, chmod_grants_set_id};
 
 use super::request::{Resolved, path};
 use super::{Field, Settings, Switch};
@@ -22,6 +22,9 @@ impl Settings {
         options.group |= !sync.groupmap.is_empty();
         let has_paths = *is_relative || self.value(Field::FilesFrom).is_some();
         let omits_implied = self.negated.contains(&Switch::ImpliedDirs) && !self.has(Switch::ImpliedDirs);
+        // rsync trusts the sender whenever there are per-directory rules.
+        let trusts_sender = self.has(Switch::TrustSender)
+            || crate::multicall::is_rsync() && !self.negated.contains(&Switch::TrustSender);
         let flags = [
             (SyncExtraFlag::SafeLinks, self.has(Switch::SafeLinks)),
             (
@@ -33,12 +36,28 @@ impl Settings {
             (SyncExtraFlag::DelayUpdates, self.has(Switch::DelayUpdates)),
             (SyncExtraFlag::Append, self.has(Switch::Append)),
             (SyncExtraFlag::NoImpliedDirs, omits_implied && has_paths),
-            (SyncExtraFlag::TrustSender, self.has(Switch::TrustSender) && !sync.rule_texts.is_empty()),
+            (SyncExtraFlag::TrustSender, trusts_sender && !sync.rule_texts.is_empty()),
+            (SyncExtraFlag::AllowChangingFiles, self.has(Switch::AllowChangingFiles)),
             (SyncExtraFlag::Atimes, self.has(Switch::Atimes)),
             (SyncExtraFlag::ChmodSetId, !options.owner && chmod_grants_set_id(&sync.chmod)),
         ];
         sync.extra_flags.extend(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag));
         Ok(())
+    }
+
+    /// Adds the parts of rsync's behaviour that need a far end newer than 0.3.0. The caller knows that it has one.
+    pub(crate) fn add_newer_defaults(&self, resolved: &mut Resolved, direction: Direction) {
+        let allows_changes =
+            crate::multicall::is_rsync() && !self.negated.contains(&Switch::AllowChangingFiles);
+        let flags = [
+            (SyncExtraFlag::AllowChangingFiles, allows_changes),
+            (SyncExtraFlag::Super, resolved.super_user.is_required(direction)),
+            (SyncExtraFlag::AllXattrs, resolved.options.xattrs),
+        ];
+        resolved
+            .sync
+            .extra_flags
+            .extend(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag));
     }
 
     /// Adds `--link-dest`, `--compare-dest` or `--copy-dest`, which share one list.

@@ -7,6 +7,7 @@ mod orders;
 mod prepare;
 mod request;
 mod rules;
+mod super_user;
 mod table;
 mod values;
 
@@ -21,6 +22,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 pub(crate) use orders::{COPY, FETCH_DATASET, OrderRsyncOptions, STORE};
 pub(crate) use prepare::{prepare, subcommand};
 pub(crate) use request::{Resolved, deletion_pass};
+pub(crate) use super_user::without_fake_super;
 use table::{Effect, OPTIONS, REFUSED, Row};
 pub(crate) use table::{Field, Switch};
 pub(crate) use values::bandwidth_limit;

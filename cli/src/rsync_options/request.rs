@@ -7,6 +7,7 @@ use dwcp_api::{
     SyncFlag, SyncOptions, SyncRule, TransferOptions, TransferRequest,
 };
 
+use super::super_user::SuperUser;
 use super::{Field, Settings, Switch, lists, rules, values};
 use crate::exit::CliError;
 use crate::output::plain;
@@ -21,6 +22,7 @@ pub(crate) struct Resolved {
     pub(crate) listed: Option<Vec<Vec<u8>>>,
     /// Sources keep their paths.
     pub(crate) is_relative: bool,
+    pub(crate) super_user: SuperUser,
 }
 
 impl Resolved {
@@ -30,6 +32,7 @@ impl Resolved {
         let options = TransferOptions { streams, priority, bandwidth_limit, ..self.options };
         let mut request = TransferRequest { options, ..request }.with_safeguards(self.safeguards);
         request.sync = self.sync;
+        self.super_user.apply(&mut request);
         request.check_sync().map_err(CliError::usage)?;
         Ok(request)
     }
@@ -45,6 +48,7 @@ impl Settings {
             sync: SyncOptions::default(),
             listed: None,
             is_relative: self.has(Switch::Relative),
+            super_user: self.super_user()?,
         };
         let Resolved { options, safeguards, sync, .. } = &mut resolved;
         sync.flags = self.flags().collect();

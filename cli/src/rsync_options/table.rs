@@ -70,6 +70,7 @@ pub(crate) enum Switch {
     SecludedArgs,
     Progress,
     Partial,
+    AllowChangingFiles,
 }
 
 impl Switch {
@@ -113,6 +114,11 @@ pub(crate) enum Field {
     Program,
     StopAfter,
     StopAt,
+    /// `--super`. The last of this and the next two options counts.
+    Super,
+    NoSuper,
+    FakeSuper,
+    RemoteOption,
     /// A tuning value that DWCP chooses by itself.
     Unneeded,
 }
@@ -183,7 +189,12 @@ pub(super) const OPTIONS: &[Row] = {
         sets("H hard-links", &[S::HardLinks], "Preserve hard links between names in the same transfer"),
         sets("A acls", &[S::Acls, S::Perms], "Preserve access control lists and permissions"),
         sets("X xattrs", &[S::Xattrs],
-            "Preserve extended attributes: user.*, and with privilege also security.capability and trusted.*"),
+            "Preserve extended attributes: user.*, and with privilege also security.* and trusted.*"),
+        row("super", Effect::Marks(Field::Super), "Fail if the receiver cannot set owners or create devices").of(SYNC),
+        row("no-super", Effect::Marks(Field::NoSuper), "").of(SYNC),
+        row("fake-super", Effect::Marks(Field::FakeSuper),
+            "On this host, keep owners, devices and other privileged metadata in extended attributes, in rsync's format"),
+        value("M remote-option", "OPTION", Field::RemoteOption, "Apply --fake-super, --super or --no-super to the far end"),
         sets("numeric-ids", &[S::NumericIds], "Map owners and groups by number, not by name"),
         sets("E executability", &[S::Executability], "Without -p: preserve whether a file is executable"),
         sets("O omit-dir-times", &[S::OmitDirTimes], "Do not preserve the times of directories"),
@@ -275,6 +286,8 @@ pub(super) const OPTIONS: &[Row] = {
         sets("inplace", &[S::Inplace],
             "Write into existing files or a block device. An interruption leaves them partly written"),
         sets("write-devices", &[S::Inplace], ""),
+        sets("allow-changing-files", &[S::AllowChangingFiles],
+            "Deliver a file that changes while it is read, with a warning; its copy may mix several versions"),
         sets("S sparse", &[S::Sparse], "Turn blocks of zeros into holes; existing holes are always preserved"),
         sets("W whole-file", &[S::WholeFile], "Do not send deltas"),
         sets("mkpath", &[S::Mkpath], "Create the missing parents of the destination").of(SYNC),
@@ -342,7 +355,7 @@ pub(super) const OPTIONS: &[Row] = {
         sets("i-r", &[], ""),
         sets("motd", &[], ""),
         sets("fsync", &[], ""),
-        sets("super", &[], ""),
+        sets("super", &[], "").of(SEND),
         sets("open-noatime", &[], ""),
         sets("blocking-io", &[], ""),
     ]
@@ -355,9 +368,7 @@ pub(super) const REFUSED: &[(&str, Option<char>, &str)] = &[
     ("munge-links", None, "links are sent as they are; the receiver never follows them"),
     ("copy-devices", None, "name the block device as the only source of `dwcp send`, or use --inplace"),
     ("delete-missing-args", None, "use --delete on the directory that held them"),
-    ("fake-super", None, "run the receiver as root, or keep the owners in an archive"),
     ("iconv", None, "names are transferred as bytes"),
-    ("remote-option", Some('M'), "both ends get the same options"),
     ("port", None, "DWCP does not talk to rsync daemons; for ssh use -e 'ssh -p PORT'"),
     ("password-file", None, "DWCP does not talk to rsync daemons; use ssh or a configured peer"),
     ("contimeout", None, "use --timeout"),

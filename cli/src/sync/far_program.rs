@@ -8,7 +8,7 @@ use super::places::Host;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::plain;
-use crate::rsync_options::{Field, Settings, Switch};
+use crate::rsync_options::{Field, Settings, Switch, without_fake_super};
 use crate::signals::Interrupts;
 use crate::temporary::{Access, Login, Pair};
 
@@ -75,7 +75,7 @@ fn candidates(settings: &Settings, installed: Option<&OsStr>) -> Vec<OsString> {
     if let Some(program) = settings.value(Field::Program) {
         return vec![program.to_owned()];
     }
-    let rsync_path = settings.value(Field::RsyncPath).unwrap_or("rsync".as_ref());
+    let rsync_path = &without_fake_super(settings.value(Field::RsyncPath).unwrap_or("rsync".as_ref()));
     let with = |program: &OsStr| replace_rsync(rsync_path, program);
     let mut commands: Vec<OsString> = installed.into_iter().chain([OsStr::new("dwcp")]).map(with).collect();
     // Unless rsync takes over, the command fails otherwise, so these less likely places cost nothing.

@@ -188,7 +188,13 @@ async fn run_once(
     watch::check_destination(&ended.transfer)?;
     ended.report.iter_mut().for_each(|report| report.items.append(&mut deleted));
     printer.print_report(context, &mut ended)?;
-    let (code, failures) = (outcome::exit_code(&ended), outcome::failure_lines(&ended.transfer));
+    let mut code = outcome::exit_code(&ended);
+    let mut failures = outcome::failure_lines(&ended.transfer);
+    let lost_owners = settings.super_user()?.failures(request.direction, &ended.transfer.notes);
+    if code == Code::Ok && !lost_owners.is_empty() {
+        code = Code::SyncPartial;
+    }
+    failures.extend(lost_owners);
     if context.json {
         let Ended { transfer, report } = &ended;
         output::json(&serde_json::json!({"schema": "dwcp.sync/1", "transfer": transfer, "report": report}))?;

@@ -167,6 +167,13 @@ impl RouteRequest<'_> {
             true => self.start_pull(context, sources, &destination).await?,
             false => self.start_push(context, sources, &destination).await?,
         };
+        if self.operands.host.is_none() {
+            self.resolved.super_user = self.resolved.super_user.for_local_copy();
+        }
+        if pair.has_feature(dwcp_abi::wire::hello::FEATURE_SYNC_3) {
+            let direction = self.direction();
+            self.settings.add_newer_defaults(&mut self.resolved, direction);
+        }
         let request = self.request(pair.peer().to_owned(), sources, destination)?;
         Ok((Route::Temporary(pair), request))
     }
@@ -256,13 +263,17 @@ impl RouteRequest<'_> {
         }
     }
 
+    fn direction(&self) -> Direction {
+        if self.operands.is_pull { Direction::Fetch } else { Direction::Send }
+    }
+
     fn request(
         self,
         peer: String,
         sources: Vec<PathText>,
         destination: PathText,
     ) -> Result<SafeguardedRequest, CliError> {
-        let direction = if self.operands.is_pull { Direction::Fetch } else { Direction::Send };
+        let direction = self.direction();
         self.resolved.complete(TransferRequest {
             direction,
             peer,

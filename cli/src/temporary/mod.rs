@@ -152,6 +152,11 @@ impl Pair {
         Ok(report)
     }
 
+    /// Whether the far node has a feature bit of [`dwcp_abi::wire::hello`].
+    pub(crate) fn has_feature(&self, feature: u64) -> bool {
+        self.started.features & feature != 0
+    }
+
     /// The far node's name at the near node.
     pub(crate) fn peer(&self) -> &str {
         &self.started.peer

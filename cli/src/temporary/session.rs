@@ -33,6 +33,8 @@ pub(super) struct Started {
     pub(super) peer: String,
     pub(super) read: Vec<PathText>,
     pub(super) write: Vec<PathText>,
+    /// The far node's feature bits. Release 0.2.0 does not state them.
+    pub(super) features: u64,
     /// The near node's state directory.
     pub(super) state: PathBuf,
 }
@@ -101,6 +103,7 @@ async fn serve_local(plan: &SessionSetup, channels: Channels) -> Result<Infallib
         peer: "local".to_owned(),
         read: paths.read.clone(),
         write: paths.write.clone(),
+        features: near.offer().features(),
         state: near.state(),
     };
     let (far, mut far_rings) = Node::start(Setup { paths, local_sources, ..Setup::default() })?;
@@ -136,6 +139,7 @@ async fn serve_remote(
         peer: peer.name.clone(),
         read: prepared.read.clone(),
         write: prepared.write.clone(),
+        features: prepared.attached.map_or(0, |offer| offer.features()),
         state: near.state(),
     };
     let activity = watch::Sender::<Activity>::default();

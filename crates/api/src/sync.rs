@@ -212,6 +212,16 @@ mirrored! {
         ChmodSetId,
         /// With `itemize`: also report the entries that do not change.
         ItemizeUnchanged,
+        /// A file that changes while it is read arrives with a warning.
+        AllowChangingFiles,
+        /// The receiver tries to set owners and to create devices even if it lacks the capabilities.
+        Super,
+        /// The sender reads privileged metadata from the attributes of rsync's `--fake-super`.
+        FakeSuperSender,
+        /// The receiver stores privileged metadata in those attributes.
+        FakeSuperReceiver,
+        /// With `options.xattrs`: include all of `security.*`, and the attributes of symbolic links and special files.
+        AllXattrs,
     }
 }
 

@@ -62,6 +62,14 @@ pub struct LaneOffer {
     chunk_length_max: u32,
 }
 
+impl LaneOffer {
+    /// The node's feature bits.
+    #[must_use]
+    pub const fn features(self) -> u64 {
+        self.features
+    }
+}
+
 impl From<LaneParameters> for LaneOffer {
     fn from(parameters: LaneParameters) -> Self {
         let LaneParameters { version_min, version_max, features, instance, chunk_length_max } = parameters;

@@ -10,7 +10,7 @@ use crate::codec::{CodecError, Encoded, Reader, Writer, codes, messages, records
 
 codes! {
     /// An option without a value. Its number is its bit in [`SyncFlags`]. The flags from 32 on need
-    /// [`super::hello::FEATURE_SYNC_2`].
+    /// [`super::hello::FEATURE_SYNC_2`], and those from 49 on need [`super::hello::FEATURE_SYNC_3`].
     pub enum SyncFlag: u8 {
         /// Follow rsync if it differs from a plain job. Entries of types that are not sent, and those that lose
         /// against an earlier source, are not failures. An existing destination gets the source's metadata.
@@ -103,6 +103,16 @@ codes! {
         ChmodSetId = 44,
         /// With `Itemize`: also report the entries that do not change.
         ItemizeUnchanged = 48,
+        /// A file that changes while it is read arrives with a warning.
+        AllowChangingFiles = 49,
+        /// The receiver tries to set owners and to create devices even if it lacks the capabilities.
+        Super = 50,
+        /// The sender reads privileged metadata from the attributes of rsync's `--fake-super`.
+        FakeSuperSender = 51,
+        /// The receiver stores privileged metadata in those attributes.
+        FakeSuperReceiver = 52,
+        /// Extended attributes include all of `security.*`, and those of symbolic links and special files.
+        AllXattrs = 53,
     }
 }
 
@@ -144,10 +154,12 @@ impl SyncFlags {
         flags.iter().any(|flag| self.has(*flag))
     }
 
-    /// Whether a flag needs [`super::hello::FEATURE_SYNC_2`].
+    /// The feature bits that a peer needs for these flags, besides [`super::hello::FEATURE_SYNC`].
     #[must_use]
-    pub const fn are_extended(self) -> bool {
-        self.0 >> SyncFlag::Extended as u8 != 0
+    pub fn needed_features(self) -> u64 {
+        let needs = |first: SyncFlag, feature| if self.0 >> first as u8 == 0 { 0 } else { feature };
+        needs(SyncFlag::Extended, super::hello::FEATURE_SYNC_2)
+            | needs(SyncFlag::AllowChangingFiles, super::hello::FEATURE_SYNC_3)
     }
 
     /// These flags, plus `flag`.

@@ -1,7 +1,7 @@
 //! Starts and stops jobs at control's command.
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::ipc::{Counts, FetchJob, JobFinished, Outcome, SendJob, strings};
-use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2};
+use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC};
 use dwcp_abi::wire::{Safeguards, SyncOptions, TreeOptions, WatchJob};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
 
@@ -48,7 +48,7 @@ impl LocalJob {
             destination: spec.destination.to_vec(),
             needed_features: if spec.needs_safeguards { FEATURE_SAFEGUARDS } else { 0 }
                 | if spec.tree.has(TreeOptions::SYNC) { FEATURE_SYNC } else { 0 }
-                | if sync.flags.are_extended() { FEATURE_SYNC_2 } else { 0 },
+                | sync.flags.needed_features(),
             max_delete: safeguards.max_delete,
             backup_dir: safeguards.backup_dir.to_vec(),
             is_stopped: false,

@@ -16,7 +16,7 @@ use std::collections::HashMap;
 use dwcp_abi::ipc::{Access, Counts, JobFinished, Outcome};
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2};
+use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3};
 use dwcp_engine::{Input, JobKey, Output, PeerId};
 
 pub(super) use receiver::{ReceivedPack, command_receiver};
@@ -157,9 +157,13 @@ impl JobTable {
     /// The refusal of a job that needs a feature bit which its peer's latest handshake lacked.
     fn unsupported(&self, cx: &Context, job: JobKey) -> Option<&'static str> {
         let needed = self.local.get(&job)?.needed_features;
-        let mut refusals =
-            [(FEATURE_SYNC, NO_SYNC), (FEATURE_SYNC_2, NO_SYNC_2), (FEATURE_SAFEGUARDS, NO_SAFEGUARDS)]
-                .into_iter();
+        let mut refusals = [
+            (FEATURE_SYNC, NO_SYNC),
+            (FEATURE_SYNC_2, NO_SYNC_2),
+            (FEATURE_SYNC_3, NO_SYNC_3),
+            (FEATURE_SAFEGUARDS, NO_SAFEGUARDS),
+        ]
+        .into_iter();
         refusals
             .find(|(feature, _)| needed & feature != 0 && cx.node.lacks(job.peer, *feature))
             .map(|(_, text)| text)
@@ -222,6 +226,8 @@ fn no_thread(error: std::io::Error) -> Refusal {
 
 const NO_SAFEGUARDS: &str = "the peer's version of DWCP supports neither --max-delete nor --backup-dir, so nothing \
     was sent: upgrade the peer, or omit these options";
+const NO_SYNC_3: &str = "the peer's version of DWCP does not support one of these options, so nothing was transferred: \
+    upgrade the peer, or omit the options that need a version after 0.3.0, such as --fake-super and --allow-changing-files";
 const NO_SYNC_2: &str = "the peer's version of DWCP does not support one of these options, so nothing was transferred: \
     upgrade the peer, or omit the options that need a version after 0.2.0 (see \"Older peers\" in compatibility.md)";
 const NO_SYNC: &str = "the peer's version of DWCP does not support the options of `dwcp sync`, so nothing was \
