@@ -84,7 +84,7 @@ records! {
     pub struct EntryHeader {
         /// The entry's type.
         pub kind: EntryKind,
-        /// [`FLAG_ONLY_ENTRY`], [`FLAG_OMITTED`], [`FLAG_EXTENSIONS`], [`FLAG_MOUNTED`].
+        /// [`FLAG_ONLY_ENTRY`], [`FLAG_OMITTED`], [`FLAG_EXTENSIONS`], [`FLAG_MOUNTED`], [`FLAG_CHANGED`].
         pub flags: u8,
         /// Bytes of the name, at most [`NAME_BYTES_MAX`].
         pub name_length: u16,
@@ -141,6 +141,10 @@ pub const FLAG_EXTENSIONS: u8 = 4;
 /// reason, so a deleting receiver must spare them. Only with [`super::TreeOptions::ONE_FILE_SYSTEM`] or
 /// [`super::TreeOptions::SYNC`].
 pub const FLAG_MOUNTED: u8 = 8;
+
+/// For [`EntryKind::InlineFile`] and [`EntryKind::Patched`]: the source changed while it was read. Only with
+/// [`super::SyncFlag::AllowChangingFiles`].
+pub const FLAG_CHANGED: u8 = 32;
 
 /// Bytes of an [`EntryHeader`].
 pub const ENTRY_HEADER_BYTES: usize = 44;
@@ -266,6 +270,7 @@ pub(super) fn check(header: &EntryHeader, name: &[u8]) -> Result<(), CodecError>
         | match header.kind {
             EntryKind::Failed => FLAG_OMITTED,
             EntryKind::DirectoryFinal => FLAG_EXTENSIONS | FLAG_MOUNTED,
+            EntryKind::InlineFile | EntryKind::Patched => FLAG_EXTENSIONS | FLAG_CHANGED,
             _ => FLAG_EXTENSIONS,
         };
     if header.flags & !known != 0 || (sole && name.contains(&b'/')) {

@@ -117,7 +117,7 @@ records! {
         /// Its size.
         pub size: u64,
         /// BLAKE3 of all its bytes as they were read, holes as zeros. After [`super::FrameKind::SparseOpened`], it is
-        /// the sparse digest.
+        /// the sparse digest. It can also be [`ObjectEnd::CHANGED`].
         pub digest: [u8; 32],
     }
 
@@ -209,6 +209,12 @@ records! {
 
 /// Bytes of a signature in one frame.
 pub const SIGNATURE_PART_BYTES: usize = 15 * 1024;
+
+impl ObjectEnd {
+    /// Stands for the digest of a source that changed while it was read. Such a source has no digest, because a chunk
+    /// that is read again may differ. Only with [`super::SyncFlag::AllowChangingFiles`].
+    pub const CHANGED: [u8; 32] = *b"the source changed while read...";
+}
 
 impl BaselineRef {
     /// No content.

@@ -99,8 +99,8 @@ pub use delta::{
 pub use dictionary::{DICTIONARIES_CACHED_MAX, DictionaryMessage};
 pub use entry::{
     COMPONENT_BYTES_MAX, COMPONENTS_MAX, ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryKind, FILE_BYTES_MAX,
-    FLAG_EXTENSIONS, FLAG_MOUNTED, FLAG_OMITTED, FLAG_ONLY_ENTRY, NAME_BYTES_MAX, SkipReason, TEXT_BYTES_MAX,
-    WARNING_NAME, check_name,
+    FLAG_CHANGED, FLAG_EXTENSIONS, FLAG_MOUNTED, FLAG_OMITTED, FLAG_ONLY_ENTRY, NAME_BYTES_MAX, SkipReason,
+    TEXT_BYTES_MAX, WARNING_NAME, check_name,
 };
 pub use entry_error::FailedEntry;
 pub use entry_extensions::{

@@ -181,6 +181,8 @@ pub enum FinalCheck {
     Unchanged,
     /// The file has changed.
     Changed,
+    /// The file has changed, and the job delivers it as it was read.
+    ChangeAllowed,
     /// The file no longer exists.
     Removed,
 }

@@ -299,8 +299,11 @@ impl ReceiveSide {
         if state.written.covered() < state.size || !state.comparing.is_empty() {
             return;
         }
+        // The driver knows whether the job allows a changed source. If it does not, the verification fails.
+        let has_changed = expected == ObjectEnd::CHANGED;
+        state.needs_verification |= has_changed;
         // A resumed object is verified by reading it back during the commit.
-        if !state.resumed && state.digests.root() != Some(expected) {
+        if !state.resumed && !has_changed && state.digests.root() != Some(expected) {
             cx.error_counters.refused += 1;
             let text = b"the received data differs from the source; send it again, and check for faulty memory or a changing source";
             return self.refuse_object(cx, job, object, ErrorCode::Integrity, text);

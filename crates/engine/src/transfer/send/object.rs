@@ -268,6 +268,10 @@ impl SendSide {
                 state.end = Some(End::Sent(digest));
                 self.send_object_end(cx, job, object);
             }
+            (FinalCheck::ChangeAllowed, _) => {
+                state.end = Some(End::Sent(ObjectEnd::CHANGED));
+                self.send_object_end(cx, job, object);
+            }
             (FinalCheck::Changed, _) | (FinalCheck::Unchanged, None) => {
                 self.abandon_object(cx, job, object, ErrorCode::Changed)
             }
