@@ -29,6 +29,8 @@ pub struct Options {
     /// Delete entries that the source does not have from the directories that it sent, after everything else has
     /// arrived.
     pub delete: bool,
+    /// Delete nothing in file systems that are mounted inside the directories that the user has named.
+    pub one_file_system: bool,
     /// Replace non-empty directories even without `delete`.
     pub force: bool,
     /// Delete even if entries have failed.
@@ -102,6 +104,7 @@ impl Default for Options {
             dry_run: false,
             write_only: false,
             delete: false,
+            one_file_system: false,
             force: false,
             ignores_errors: false,
             delays_updates: false,
@@ -144,6 +147,7 @@ impl Options {
             digest_kind: DigestKind::of(tree),
             dry_run: tree.has(TreeOptions::DRY_RUN),
             delete: tree.has(TreeOptions::DELETE),
+            one_file_system: tree.has(TreeOptions::ONE_FILE_SYSTEM),
             // Under a different owner, set-ID bits would run a program as an unintended user.
             special_bits: tree.has(TreeOptions::OWNER),
             owner: tree.has(TreeOptions::OWNER),

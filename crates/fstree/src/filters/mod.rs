@@ -1,5 +1,6 @@
 //! Include and exclude rules. As in rsync, the first matching rule decides. The scanner checks each name and never
 //! enters an excluded directory. The receiver checks each name that it would delete.
+mod first_versions;
 mod index;
 mod list;
 mod pattern;
@@ -166,8 +167,26 @@ impl Filters {
     ) -> bool {
         let is_directory = LazyCell::new(is_directory);
         let name = Name { path, is_directory: &|| *is_directory, parent };
-        rules.decide(&self.segments, &name, path) == Some(true)
+        rules.versions().any(|rules| rules.decide(&self.segments, &name, path) == Some(true))
             || self.distrusts_merge_files && self.has_merges() && self.is_always_excluded(&name)
+    }
+
+    /// Whether a path that [`Filters::exclude_in`] excludes would be included with `--trust-sender`.
+    pub(crate) fn is_included_by_distrusted_file(
+        &self,
+        rules: &DirectoryRules,
+        path: &[u8],
+        is_directory: impl Fn() -> bool,
+    ) -> bool {
+        let name = Name { path, is_directory: &is_directory, parent: Parent::Kept };
+        self.distrusts_merge_files
+            && self.has_merges()
+            && rules.decide(&self.segments, &name, path) == Some(false)
+    }
+
+    /// The rules for a name to which no merge file applies.
+    pub(crate) fn before_merge_files(&self) -> &DirectoryRules {
+        &self.unread
     }
 
     fn is_always_excluded(&self, name: &Name<'_>) -> bool {

@@ -15,6 +15,7 @@ use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::fstatat;
 
+use super::first_versions::FirstVersions;
 use super::list::{ListBuilder, Name, Segment};
 use super::{Audience, Filters};
 use crate::error::EntryError;
@@ -30,6 +31,10 @@ pub(crate) struct DirectoryRules {
     merges: Vec<Merge>,
     /// The size of the files that were read for this directory and its ancestors.
     bytes: usize,
+    /// At a receiver: the rules as they were before the job. Either version protects a name.
+    before_job: Option<Arc<Self>>,
+    /// Set in the rules of `before_job`.
+    first_versions: Option<FirstVersions>,
 }
 
 /// Which merge files of a directory are read.
@@ -71,6 +76,7 @@ enum Location {
 struct FileParser<'a> {
     audience: Audience,
     directory: BorrowedFd<'a>,
+    location: &'a Location,
     rules: &'a mut DirectoryRules,
     builder: ListBuilder,
     /// The file has removed the inherited rules.
@@ -119,6 +125,16 @@ impl Filters {
 }
 
 impl DirectoryRules {
+    /// Rules that, in the directories below, also apply each file as it was when it was first read.
+    pub(crate) fn remembering(self) -> Self {
+        let before_job = Self { first_versions: Some(FirstVersions::default()), ..self.clone() };
+        Self { before_job: self.has_merges().then(|| Arc::new(before_job)), ..self }
+    }
+
+    pub(super) fn versions(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(self.before_job.as_deref())
+    }
+
     pub(super) fn has_merges(&self) -> bool {
         !self.merges.is_empty()
     }
@@ -189,6 +205,9 @@ impl DirectoryRules {
         files: MergeFiles,
     ) -> Result<Self, EntryError> {
         let mut rules = self.clone();
+        if let Some(before_job) = &self.before_job {
+            rules.before_job = Some(Arc::new(before_job.read(audience, directory, location, files)?));
+        }
         // A file can add merge rules, whose files in this directory are then read too.
         let mut index = 0;
         while let Some(mut merge) = rules.merges.get(index).cloned() {
@@ -197,10 +216,15 @@ impl DirectoryRules {
             }
             if files == MergeFiles::All || merge.reads_parents {
                 let builder = ListBuilder::default();
-                let parser =
-                    FileParser { audience, directory, rules: &mut rules, builder, is_cleared: false };
-                merge.nearest =
-                    parser.parse(&merge, location).map_err(|why| location.error(&merge.name, &why))?;
+                let parser = FileParser {
+                    audience,
+                    directory,
+                    location,
+                    rules: &mut rules,
+                    builder,
+                    is_cleared: false,
+                };
+                merge.nearest = parser.parse(&merge).map_err(|why| location.error(&merge.name, &why))?;
             }
             rules.merges[index] = merge;
             index += 1;
@@ -211,35 +235,27 @@ impl DirectoryRules {
 
 impl FileParser<'_> {
     /// Returns the nearest file of a merge rule: the one in this directory, or else the inherited one.
-    fn parse(mut self, merge: &Merge, location: &Location) -> Result<Option<Arc<MergeFile>>, String> {
+    fn parse(mut self, merge: &Merge) -> Result<Option<Arc<MergeFile>>, String> {
         let Some(text) = self.read_file(&merge.name)? else { return Ok(merge.nearest.clone()) };
         self.add_lines(&text, merge.modifiers, 0)?;
         let inherited = merge.nearest.clone().filter(|_| !self.is_cleared);
         Ok(Some(Arc::new(MergeFile {
             segments: self.builder.finish()?,
-            location: location.clone(),
+            location: self.location.clone(),
             inherited,
         })))
     }
 
     /// Reads a file at or below the directory. Returns `None` if it does not exist.
     fn read_file(&mut self, path: &[u8]) -> Result<Option<Vec<u8>>, String> {
-        let (parent, leaf) = split(path);
-        let failed = |errno: Errno| format!("cannot read it: {}", errno.desc());
-        let inner = (!parent.is_empty()).then(|| open_inside(self.directory, parent)).transpose();
-        let inner = inner.map_err(failed)?;
-        let directory = inner.as_ref().map_or(self.directory, AsFd::as_fd);
-        match fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
-            Err(Errno::ENOENT) => return Ok(None),
-            Err(errno) => return Err(failed(errno)),
-            Ok(stat) if !is_regular(&stat) => return Err(NOT_REGULAR.to_owned()),
-            Ok(_) => {}
-        }
-        let file = File::from(open_leaf(directory, leaf).map_err(failed)?);
-        let mut text = Vec::new();
-        // The extra byte tells a file that is too long from one that just fits.
-        let read = file.take(BYTES_MAX as u64 + 1).read_to_end(&mut text);
-        read.map_err(|error| format!("cannot read it: {error}"))?;
+        let read = || read_text(self.directory, path);
+        let text = match (&self.rules.first_versions, self.location) {
+            (Some(first_versions), Location::Inside(directory)) => {
+                first_versions.get(directory, path, read)?
+            }
+            (Some(_), Location::Above(_)) | (None, _) => read()?,
+        };
+        let Some(text) = text else { return Ok(None) };
         // Each file has a minimum cost, so that many empty files cannot take unlimited time.
         self.rules.bytes += text.len().max(FILE_BYTES_MIN);
         if self.rules.bytes > BYTES_MAX {
@@ -316,6 +332,26 @@ impl Location {
         };
         EntryError::new(ErrorCode::Io, &path, &format!("this file of filter rules cannot be used: {why}"))
     }
+}
+
+fn read_text(from: BorrowedFd<'_>, path: &[u8]) -> Result<Option<Vec<u8>>, String> {
+    let (parent, leaf) = split(path);
+    let failed = |errno: Errno| format!("cannot read it: {}", errno.desc());
+    let inner = (!parent.is_empty()).then(|| open_inside(from, parent)).transpose();
+    let inner = inner.map_err(failed)?;
+    let directory = inner.as_ref().map_or(from, AsFd::as_fd);
+    match fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
+        Err(Errno::ENOENT) => return Ok(None),
+        Err(errno) => return Err(failed(errno)),
+        Ok(stat) if !is_regular(&stat) => return Err(NOT_REGULAR.to_owned()),
+        Ok(_) => {}
+    }
+    let file = File::from(open_leaf(directory, leaf).map_err(failed)?);
+    let mut text = Vec::new();
+    // The extra byte tells a file that is too long from one that just fits.
+    let read = file.take(BYTES_MAX as u64 + 1).read_to_end(&mut text);
+    read.map_err(|error| format!("cannot read it: {error}"))?;
+    Ok(Some(text))
 }
 
 /// Applies the modifier `e`.

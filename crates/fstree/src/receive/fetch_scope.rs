@@ -207,7 +207,7 @@ impl Request {
     }
 
     fn is_listed(&self, path: &[u8]) -> bool {
-        matches!(self.paths.place(path).naming, Naming::Listed | Naming::Contents)
+        self.paths.lists(path)
     }
 
     fn parent_extent(&mut self, path: &[u8], age: DestinationAge) -> Extent {

@@ -10,6 +10,7 @@ use crate::digest::DigestKind;
 use crate::error::EntryError;
 use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::{atime, header, kind_of};
+use crate::paths::beneath::Links;
 use crate::storage::extents::{allocated, has_large_holes};
 use dwcp_abi::wire::{
     COMPONENT_BYTES_MAX, COMPONENTS_MAX, CONTENT_ID_BYTES, ContentDigest, EntryExtension, EntryHeader,
@@ -118,12 +119,11 @@ impl Scanner {
         Ok(pack.append(header, &self.walk.path, &[]).map_or(Visited::PackFull, |()| Visited::Packed(0)))
     }
 
-    /// Records the current entry for `--remove-source-files`. A followed link stays, and so does its target.
+    /// Records the current entry for `--remove-source-files`. A followed link is removed, and its target stays.
     fn note_sent(&mut self, stat: &FileStat) {
-        if let Some(sent) =
-            self.sent_files.as_mut().filter(|_| !self.walk.was_offered() && !self.walk.is_followed())
-        {
-            sent.push(self.walk.sources.index(), &self.walk.path, stat);
+        if let Some(sent) = self.sent_files.as_mut().filter(|_| !self.walk.was_offered()) {
+            let last = if self.walk.is_followed() { Links::Follow } else { Links::Refuse };
+            sent.push(self.walk.sources.index(), &self.walk.path, stat, last);
         }
     }
 

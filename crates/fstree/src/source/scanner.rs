@@ -19,7 +19,7 @@ use super::similar::SimilarityIndex;
 use super::source_file::{FoundObject, NoAtime};
 use super::walk::{Item, Walk};
 use crate::digest::DigestKind;
-use crate::error::{EntryError, Failure};
+use crate::error::{EntryError, Failure, shortened};
 use crate::filters::Filters;
 use crate::metadata::dir_metadata::DirMetadata;
 use crate::metadata::entry_extensions::ExtraList;
@@ -123,8 +123,7 @@ pub struct Scanner {
     pub(crate) ctime_sum: i64,
     /// The walk is complete.
     is_walked: bool,
-    /// The file system of the source that is being walked.
-    device: u64,
+
     dir_metadata_list: DirMetadata,
     #[cfg(test)]
     settle: Option<Settle>,
@@ -186,7 +185,7 @@ impl Scanner {
             sent_files: None,
             ctime_sum: 0,
             is_walked: false,
-            device: 0,
+
             dir_metadata_list: DirMetadata::new(limits.dir_metadata_memory_max),
             #[cfg(test)]
             settle: None,
@@ -406,11 +405,14 @@ impl Scanner {
     fn append_notes(&self, pack: &mut PackWriter<'_>) -> bool {
         let count = self.walk.incomplete;
         let incomplete = format!("incomplete files of transfers (.dwcp.*.part) were left out: {count}");
+        let overruled = self.walk.first_overruled.as_deref().map(|path| format!("names that the sender's rule files include were left out, because a later rule excludes them \
+                 (first: {}); add --trust-sender to transfer them", shortened(path)));
         let mut append = |note: Option<&str>, mode| {
             let header = EntryHeader { flags: FLAG_OMITTED, mode, ..EntryHeader::bare(EntryKind::Failed) };
             note.is_none_or(|note| pack.append(header, WARNING_NAME, note.as_bytes()).is_ok())
         };
         append((count > 0).then_some(&incomplete), 0)
+            && append(overruled.as_deref(), 0)
             && append(self.attributes.note(), 0)
             && append(self.attributes.note_for_old_receiver(), Attribute::IGNORED_WARNING_MODE)
     }
@@ -438,24 +440,22 @@ impl Scanner {
         walked.or_else(|| self.offering.next_late().map(|offer| self.walk.revisit(offer)))
     }
 
-    /// Descends into an announced directory, unless it is a mount point and the job stays on one file system.
+    /// Descends into an announced directory.
     fn enter(&mut self, directory: OwnedFd, stat: &FileStat, extra: &ExtraList) {
+        self.walk.stop_at_mount_point(stat.st_dev);
         let path = &self.walk.path;
         if self.walk.depth() == 0 {
             self.offering.enter(&directory, path.len());
-            self.device = stat.st_dev;
         }
-        let is_omitted = self.tree.has(TreeOptions::ONE_FILE_SYSTEM) && stat.st_dev != self.device;
+
         // If several sources contain the same directory, it gets its metadata from the first source.
         if !path.is_empty() && !self.walk.is_merged {
-            let flags = if is_omitted || !self.walk.sends_all_entries() { FLAG_MOUNTED } else { 0 };
+            let flags = if self.walk.sends_all_entries() { 0 } else { FLAG_MOUNTED };
             let header = EntryHeader { flags, ..header(EntryKind::DirectoryFinal, stat) };
             self.dir_metadata_list.push(&header, path, extra.as_bytes());
         }
-        if is_omitted {
-            return;
-        }
-        self.held = self.walk.enter(directory).err().map(Item::Broken);
+
+        self.held = self.walk.enter(directory, stat.st_dev).err().map(Item::Broken);
     }
 
     /// Reports an entry that cannot be sent to the receiver. If its path is not a valid name, the nearest valid

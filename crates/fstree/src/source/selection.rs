@@ -130,7 +130,7 @@ impl Selection {
 
     /// Whether a path is listed, leads to a listed path, or lies below one.
     pub(crate) fn covers(&self, path: &[u8]) -> bool {
-        self.place(path).naming != Naming::Found || self.has_listed_ancestor(path)
+        self.place(path).naming != Naming::Found || self.listed_ancestor(path).is_some()
     }
 
     /// Whether a path is written as `./PATH`. As in rsync, the destination then gets the source directory's metadata.
@@ -140,12 +140,23 @@ impl Selection {
 
     /// Whether a path below the destination is part of the job only because it leads to a listed path.
     pub(crate) fn implies(&self, path: &[u8]) -> bool {
-        !path.is_empty() && self.place(path).naming == Naming::Implied && !self.has_listed_ancestor(path)
+        !path.is_empty() && self.place(path).naming == Naming::Implied && self.listed_ancestor(path).is_none()
     }
 
-    fn has_listed_ancestor(&self, path: &[u8]) -> bool {
-        let mut ancestors = (0..path.len()).filter(|end| *end == 0 || path[*end] == b'/');
-        ancestors.any(|end| matches!(self.place(&path[..end]).naming, Naming::Listed | Naming::Contents))
+    /// The nearest listed directory above a path.
+    pub(crate) fn listed_ancestor<'a>(&self, path: &'a [u8]) -> Option<&'a [u8]> {
+        let ends = (0..path.len()).filter(|end| *end == 0 || path[*end] == b'/');
+        ends.map(|end| &path[..end]).rfind(|ancestor| self.lists(ancestor))
+    }
+
+    /// Whether a path itself is listed.
+    pub(crate) fn lists(&self, path: &[u8]) -> bool {
+        matches!(self.place(path).naming, Naming::Listed | Naming::Contents)
+    }
+
+    /// The listed path with an index from [`Place::below`].
+    pub(crate) fn path(&self, index: usize) -> &[u8] {
+        &self.0[index].path
     }
 }
 

@@ -19,7 +19,7 @@ use crate::spill::Spill;
 #[derive(Debug)]
 pub struct SentFiles {
     sources: Vec<Source>,
-    /// For each: its source's index, its [`Version`], its ctime, its link count and its path.
+    /// For each: whether it is a followed link, its source's index, its [`Version`], ctime, link count and path.
     pub(super) records: Spill,
     /// The number of files that could not be recorded.
     dropped: u64,
@@ -44,11 +44,12 @@ impl SentFiles {
     }
 
     /// Records an entry with the status that it had before it was read.
-    pub(super) fn push(&mut self, source: usize, path: &[u8], stat: &FileStat) {
+    pub(super) fn push(&mut self, source: usize, path: &[u8], stat: &FileStat, last: Links) {
         let (source, ctime) = ((source as u16).to_le_bytes(), identity(stat).ctime_ns.to_le_bytes());
         let links = link_count(stat).to_le_bytes();
-        self.dropped +=
-            u64::from(self.records.push(&[&source, &version(stat), &ctime, &links, path]).is_none());
+        self.dropped += u64::from(
+            self.records.push(&[&[last as u8], &source, &version(stat), &ctime, &links, path]).is_none(),
+        );
     }
 
     /// Removes the files that the receiver has stored and that have not changed since they were read.
@@ -57,15 +58,21 @@ impl SentFiles {
     /// A message that names the first file that stays, or the reason why all stay.
     pub fn remove(self, report: &[u8]) -> Result<(), String> {
         let mut receiver = ReceiverState::parse(report)?;
-        let (mut next, mut record, mut kept, mut first) = (0, Vec::new(), self.dropped, None);
-        while next < self.records.length() {
-            next = self
-                .records
-                .read(next, &mut record)
-                .map_err(|error| format!("source files remain: {error}"))?;
-            if let Err(why) = self.remove_one(&record, &mut receiver) {
-                kept += 1;
-                first.get_or_insert(why);
+        let (mut record, mut kept, mut first) = (Vec::new(), self.dropped, None);
+        // A followed link is checked through its target, which may be removed too. Links therefore go first.
+        for last in [Links::Follow, Links::Refuse] {
+            let mut next = 0;
+            while next < self.records.length() {
+                next = self
+                    .records
+                    .read(next, &mut record)
+                    .map_err(|error| format!("source files remain: {error}"))?;
+                if let Some(record) = record.strip_prefix(&[last as u8])
+                    && let Err(why) = self.remove_one(record, last, &mut receiver)
+                {
+                    kept += 1;
+                    first.get_or_insert(why);
+                }
             }
         }
         match (kept, first.as_deref().unwrap_or("the sender's state directory is full")) {
@@ -74,7 +81,7 @@ impl SentFiles {
         }
     }
 
-    fn remove_one(&self, record: &[u8], receiver: &mut ReceiverState<'_>) -> Result<(), String> {
+    fn remove_one(&self, record: &[u8], last: Links, receiver: &mut ReceiverState<'_>) -> Result<(), String> {
         let mut reader = Reader::new(record);
         let (Ok(source), Ok(sent), Ok(ctime_ns), Ok(links)) =
             (reader.u16(), reader.array(), reader.i64(), reader.u16())
@@ -86,11 +93,11 @@ impl SentFiles {
             return Ok(());
         }
         let failed = |why: &str| format!("{}: {why}", Escaped(path));
-        let found =
-            self.sources[usize::from(source)].locate(path, Links::Refuse).and_then(|(parent, leaf)| {
-                let stat = fresh_stat(&parent, &leaf)?;
-                Ok((parent, leaf, stat))
-            });
+        let source = &self.sources[usize::from(source)];
+        let found = source.locate(path, last).and_then(|(parent, leaf)| {
+            let stat = fresh_stat(&parent, &leaf)?;
+            Ok((parent, leaf, stat))
+        });
         let (parent, leaf, stat) = match found {
             Err(Errno::ENOENT) => return Ok(()),
             found => found.map_err(|errno| failed(errno.desc()))?,
@@ -107,6 +114,10 @@ impl SentFiles {
         if version(&stat) != sent {
             return Err(failed("it has changed since it was sent; send it again"));
         }
+        let (parent, leaf) = match last {
+            Links::Follow => source.locate(path, Links::Refuse).map_err(|errno| failed(errno.desc()))?,
+            Links::Refuse => (parent, leaf),
+        };
         unlinkat(&parent, &leaf[..], UnlinkatFlags::NoRemoveDir).map_err(|errno| failed(errno.desc()))
     }
 }

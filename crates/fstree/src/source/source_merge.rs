@@ -120,17 +120,28 @@ impl Sources {
     pub(crate) fn has(&self, path: &[u8], file: &FileStat) -> bool {
         let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
         let (parent, leaf) = split(path);
-        let open = |source| open(source, parent, self.stays_on_file_systems);
+        let open = |source| open(source, parent, None);
         let lookup = |source| fstatat(open(source)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok();
         let mut sources = self.all[..self.begun].iter().filter(|source| may_have(source, first));
         sources.any(|source| lookup(source).is_some_and(|found| is_same(&found, file)))
+    }
+
+    /// The directory that the user has named in a source, at or above the directory `path`.
+    fn top_of<'a>(&'a self, source: usize, path: &'a [u8]) -> &'a [u8] {
+        match self.selections.get(source).and_then(Option::as_ref) {
+            Some(selection) if selection.lists(path) => path,
+            Some(selection) => selection.listed_ancestor(path).unwrap_or(path),
+            None if path.is_empty() => path,
+            None => self.all[source].arrives_as(),
+        }
     }
 
     /// The directory of a source that corresponds to a destination path.
     fn directory(&mut self, source: usize, path: &[u8]) -> Option<&OwnedFd> {
         let known = self.opened.iter().position(|opened| opened.source == source && opened.path == path);
         let index = known.unwrap_or_else(|| {
-            let directory = open(&self.all[source], path, self.stays_on_file_systems);
+            let directory =
+                open(&self.all[source], path, self.stays_on_file_systems.then(|| self.top_of(source, path)));
             self.opened.truncate(OPENED_MAX - 1);
             self.opened.push_front(Opened { source, path: path.to_vec(), directory });
             0
@@ -145,18 +156,13 @@ fn may_have(source: &Source, first: &[u8]) -> bool {
     name.is_empty() || name == first
 }
 
-/// Opens a source's directory if its contents are sent. The contents are not sent if the path contains a symlink. With
-/// `stays_on_file_system`, they are also not sent if the directory is on another file system than the top of the
-/// source.
-fn open(source: &Source, path: &[u8], stays_on_file_system: bool) -> Option<OwnedFd> {
-    let components = beneath::components(path, Links::Refuse)?;
-    let (from, top) = match source.open().ok()? {
-        OpenedSource::Contents(from) => (from, 0),
-        OpenedSource::Entry(from, _) => (from, components.len().min(1)),
-    };
-    let walk = |components: &[&[u8]]| beneath::walk(&from, components, Links::Refuse).ok();
+/// Opens a source's directory if its contents are sent. They are not sent if the path contains a symlink, or if the
+/// directory is on another file system than `top`.
+fn open(source: &Source, path: &[u8], top: Option<&[u8]>) -> Option<OwnedFd> {
+    let (OpenedSource::Contents(from) | OpenedSource::Entry(from, _)) = source.open().ok()?;
+    let walk = |path| beneath::walk(&from, &beneath::components(path, Links::Refuse)?, Links::Refuse).ok();
     let device = |directory: &OwnedFd| fstat(directory).ok().map(|stat| stat.st_dev);
-    let directory = walk(&components)?;
-    let is_sent = !stays_on_file_system || device(&directory) == device(&walk(&components[..top])?);
+    let directory = walk(path)?;
+    let is_sent = top.is_none_or(|top| walk(top).is_some_and(|top| device(&top) == device(&directory)));
     is_sent.then_some(directory)
 }

@@ -1,12 +1,13 @@
 //! Walks a job's sources in directory order and yields each name with its location, for the scanner to pack. Excluded
 //! names are skipped.
+mod listed;
 mod rules;
 mod selecting;
 
 use super::offers::Offer;
 use super::roots::{Base, OpenedSource, Source};
 use super::seen_files::Linked;
-use super::selection::{Naming, Place};
+use super::selection::{Naming, Place, Selection};
 use super::source_merge::Sources;
 use crate::error::EntryError;
 use crate::filters::{DirectoryRules, Filters};
@@ -46,6 +47,10 @@ pub(crate) struct Walk {
     pub(crate) is_merged: bool,
     /// The number of skipped temporary files of other transfers.
     pub(crate) incomplete: u64,
+    /// The first name that a merge file includes, but that a fetch leaves out.
+    pub(crate) first_overruled: Option<Vec<u8>>,
+    /// The listed paths below the previous item, if that is not a directory.
+    unreachable: Range<usize>,
     /// Set while the walk is suspended to revisit an offered file.
     again: Option<Rescan>,
     /// The current item's place among the listed paths.
@@ -64,8 +69,12 @@ struct Frame {
     directory: Dir,
     path_length: usize,
     rules: DirectoryRules,
-    /// The listed paths that remain, if only those are sent.
-    listed: Option<Range<usize>>,
+    /// The listed paths below it that remain. They follow the other names.
+    listed: Range<usize>,
+    /// All its names are sent, and not only the listed ones.
+    is_whole: bool,
+    has_unread_names: bool,
+    device: u64,
 }
 
 /// The location of an offered file that is being revisited.
@@ -110,6 +119,8 @@ impl Walk {
             path: Vec::new(),
             is_merged: false,
             incomplete: 0,
+            first_overruled: None,
+            unreachable: 0..0,
             again: None,
             flags: SyncFlags::NONE,
             place: Place::default(),
@@ -156,13 +167,16 @@ impl Walk {
         loop {
             (self.followed, self.place) = (None, Place::default());
             let item = self.next_found()?;
-            let item = self.resolve(item);
-            if !self.place.below.is_empty() && self.place.naming == Naming::Listed && self.is_excluded(&item)
-            {
-                // The directory still leads to other listed paths.
-                self.place.naming = Naming::Implied;
+            let item = self.classify(item);
+            if self.is_excluded(&item) {
+                if self.overrules_merge_file(&item) {
+                    // The receiver keeps the copy of a skipped name, even with `--delete-excluded`.
+                    self.first_overruled.get_or_insert_with(|| self.path.clone());
+                    return Some(Item::Skipped(SkipReason::Unselected));
+                }
+                continue;
             }
-            if self.is_excluded(&item) || self.is_pruned(&item) {
+            if self.is_pruned(&item) {
                 continue;
             }
             // A temporary name that is itself a source is sent, and the receiver refuses it.
@@ -183,6 +197,7 @@ impl Walk {
         }
         let is_directory = |stat: &FileStat| kind_of(stat) == Some(Type::Directory);
         let mut rivals = self.sources.rivals(&self.path);
+        rivals.retain(|rival| self.reaches_in_source(rival.source));
         rivals.retain(|rival| !self.is_excluded_in_source(rival.source, is_directory(&rival.stat)));
         if rivals.is_empty() {
             return Some(item);
@@ -228,14 +243,17 @@ impl Walk {
             {
                 false
             }
-            Item::Name(kind) => self.excludes_current(|| {
-                // An entry that cannot be inspected counts as a non-directory here. Its visit reports the error.
-                kind.or_else(|| self.file_type().ok().flatten()) == Some(Type::Directory)
-            }),
+            Item::Name(_) => self.excludes_current(|| self.is_directory(item)),
             Item::Contents(_) | Item::Broken(_) | Item::Renewed(_) | Item::Skipped(_) | Item::Invented(_) => {
                 false
             }
         }
+    }
+
+    /// An entry that cannot be inspected counts as a non-directory. Its visit reports the error.
+    fn is_directory(&self, item: &Item) -> bool {
+        let Item::Name(kind) = item else { return false };
+        kind.or_else(|| self.file_type().ok().flatten()) == Some(Type::Directory)
     }
 
     /// The next name from the innermost unfinished directory, or else from the next source.
@@ -244,13 +262,16 @@ impl Walk {
             self.path = name;
             return Some(Item::Invented(mode));
         }
+        if let Some(item) = self.next_unreachable() {
+            return Some(item);
+        }
         while let Some(frame) = self.stack.last_mut() {
             self.path.truncate(frame.path_length);
-            if let Some(listed) = &mut frame.listed {
+            if !frame.has_unread_names {
                 let child = self
                     .sources
                     .selection()
-                    .and_then(|selection| selection.next_child(listed, frame.path_length));
+                    .and_then(|selection| selection.next_child(&mut frame.listed, frame.path_length));
                 let Some((path, place)) = child else {
                     self.stack.pop();
                     continue;
@@ -259,9 +280,7 @@ impl Walk {
                 return Some(Item::Name(None));
             }
             match next_name(&mut frame.directory) {
-                None => {
-                    self.stack.pop();
-                }
+                None => frame.has_unread_names = false,
                 Some(Ok(entry)) => {
                     let name = entry.file_name().to_bytes();
                     if matches!(name, b"." | b"..") {
@@ -271,13 +290,16 @@ impl Walk {
                         self.path.push(b'/');
                     }
                     self.path.extend_from_slice(name);
-                    if let Some(selection) = self.sources.selection() {
-                        self.place.below = selection.place(&self.path).below;
+                    let is_listed =
+                        |selection: &Selection| selection.place(&self.path).naming != Naming::Found;
+                    if !frame.listed.is_empty() && self.sources.selection().is_some_and(is_listed) {
+                        // It is visited with the listed names, among which may be some that the directory does not show.
+                        continue;
                     }
                     return Some(Item::Name(entry.file_type()));
                 }
                 Some(Err(errno)) => {
-                    self.stack.pop();
+                    frame.has_unread_names = false;
                     return Some(Item::Broken(EntryError::system(errno, "read the directory", &self.path)));
                 }
             }
@@ -325,11 +347,20 @@ impl Walk {
     }
 
     /// Descends into the current directory, after [`Walk::read_rules`].
-    pub(crate) fn enter(&mut self, directory: OwnedFd) -> Result<(), EntryError> {
+    pub(crate) fn enter(&mut self, directory: OwnedFd, device: u64) -> Result<(), EntryError> {
         let directory = Dir::from_fd(directory).map_err(|errno| self.entry_error(errno))?;
-        let listed = (!self.sends_all_entries()).then(|| self.place.below.clone());
+        let listed = self.place.below.clone();
+        let is_whole = self.sends_all_entries();
         let rules = std::mem::take(&mut self.next_rules);
-        self.stack.push(Frame { directory, path_length: self.path.len(), rules, listed });
+        self.stack.push(Frame {
+            directory,
+            path_length: self.path.len(),
+            rules,
+            listed,
+            is_whole,
+            has_unread_names: is_whole,
+            device,
+        });
         Ok(())
     }
 

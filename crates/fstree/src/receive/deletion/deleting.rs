@@ -4,6 +4,7 @@
 //! that a file is to replace. Then the entries are counted for `--max-delete`. After any failure nothing is deleted, as
 //! in rsync: an entry that could not be read or stored would look like one that the source has removed.
 //! `--ignore-errors` lifts this rule for the failures of entries, but not for those of the checks that limit deletion.
+use super::boundary::Boundary;
 use super::delete::{DeleteMode, Deleter};
 use super::protection::{Protection, RuleCache};
 use crate::changes::Changes;
@@ -127,6 +128,7 @@ impl Receiver {
         changes: &mut Changes,
         failures: &mut Failures,
     ) {
+        let boundary = Boundary::of(self).filter(|_| delete_mode.is_some());
         let is_root_listed = self.applies_root_metadata();
         let Self {
             destination: place,
@@ -161,7 +163,9 @@ impl Receiver {
         while let Some((header, path, _)) = dir_metadata_list.last() {
             // The names of a directory that the sender could not read completely would look removed.
             let is_unread = options.ignores_errors && deleter.sent.has_failure(path);
-            if header.flags & FLAG_MOUNTED == 0 && !is_unread {
+            let is_outside =
+                boundary.as_ref().is_some_and(|boundary| boundary.excludes(root, directories, path));
+            if header.flags & FLAG_MOUNTED == 0 && !is_unread && !is_outside {
                 match directories.open(root, path, MkdirPolicy::Refuse) {
                     Ok(directory) => sweep.directory(&mut deleter, directories, &directory, path),
                     Err(entry_error) if delete_mode == Some(DeleteMode::Delete) => {
@@ -183,7 +187,9 @@ impl Receiver {
                         .open(root, split(ancestor).0, MkdirPolicy::Refuse)
                         .is_ok_and(|parent| deleter.may_have_sent_alias(&parent, ancestor))
             });
-            if is_below_alias {
+            let is_outside =
+                boundary.as_ref().is_some_and(|boundary| boundary.excludes(root, directories, split(path).0));
+            if is_below_alias || is_outside {
                 continue;
             }
             // If the parent is missing, so is the entry.

@@ -1,5 +1,6 @@
 //! Deletes entries that the source does not have, and keeps backups of deleted and replaced entries.
 pub(crate) mod backups;
+mod boundary;
 pub(crate) mod delete;
 pub(crate) mod deleting;
 mod journal;

@@ -14,6 +14,8 @@ pub(crate) struct Protection {
     above: Result<DirectoryRules, EntryError>,
     /// The destination's own merge files apply if the sender reads those of the corresponding directory.
     pub(crate) root_files: MergeFiles,
+    /// The rules of the directory of the latest entry.
+    arriving: RuleCache,
 }
 
 /// The rules of the last directory and its ancestors, with their paths. Deletion visits siblings one after the other.
@@ -26,14 +28,30 @@ impl Default for Protection {
             filters: Filters::default(),
             above: Ok(DirectoryRules::default()),
             root_files: MergeFiles::OfParents,
+            arriving: RuleCache::default(),
         }
     }
 }
 
 impl Protection {
     pub(crate) fn set_filters(&mut self, filters: Filters, destination: &Destination) {
-        self.above = destination.rules_above(&filters);
+        self.above = destination.rules_above(&filters).map(DirectoryRules::remembering);
         self.filters = filters;
+    }
+
+    /// Reads the merge files of a directory before an entry can replace one of them. The job then deletes no more than
+    /// its dry run, which sees only these versions.
+    pub(crate) fn remember_rules(
+        &mut self,
+        destination: &Destination,
+        directories: &mut Directories,
+        path: &[u8],
+    ) {
+        let Some(root) = destination.opened().filter(|_| self.filters.has_merges()) else { return };
+        let mut cache = std::mem::take(&mut self.arriving);
+        // A missing directory has no rules, and the deletion reports any other error.
+        drop(self.rules_at(root, directories, path, &mut cache));
+        self.arriving = cache;
     }
 
     /// The rules for the entries of the directory at `path`.

@@ -167,6 +167,9 @@ impl Receiver {
         } else {
             *entry
         };
+        if self.options.delete || self.options.force {
+            self.protection.remember_rules(&self.destination, &mut self.directories, split(entry.name).0);
+        }
         self.attributes.note_omissions(entry, &mut self.totals.changes.notes);
         let outcome =
             if self.sync.is_enabled { self.sync_entry(entry, sole) } else { self.process(entry, sole) }?;

@@ -1,7 +1,7 @@
 //! Applies the filter rules during a walk, and reads the per-directory merge files of each directory that it enters.
 use std::os::fd::OwnedFd;
 
-use super::Walk;
+use super::{Item, Walk};
 use crate::error::EntryError;
 use crate::filters::{DirectoryRules, MergeFiles, Parent};
 use crate::paths::beneath::{self, Links};
@@ -24,7 +24,18 @@ impl Walk {
     }
 
     pub(super) fn excludes_current(&self, is_directory: impl FnOnce() -> bool) -> bool {
-        self.filters.exclude_in(self.rules(), &self.path, Parent::Kept, is_directory)
+        self.filters.exclude_in(self.rules_for_name(), &self.path, Parent::Kept, is_directory)
+    }
+
+    /// Whether a merge file includes an item that is excluded all the same, because a fetch distrusts that file.
+    pub(super) fn overrules_merge_file(&self, item: &Item) -> bool {
+        self.filters
+            .is_included_by_distrusted_file(self.rules_for_name(), &self.path, || self.is_directory(item))
+    }
+
+    /// As in rsync, the merge files beside and above a source apply to its contents, but not to its own name.
+    fn rules_for_name(&self) -> &DirectoryRules {
+        self.stack.last().map_or(self.filters.before_merge_files(), |frame| &frame.rules)
     }
 
     /// Reads the merge files of the current directory. This precedes the directory's entry, so that the receiver
@@ -56,6 +67,14 @@ impl Walk {
         if !self.filters.has_merges() {
             return self.excludes_current(|| is_directory);
         }
+        if self.sources.all[source].arrives_as() == self.path {
+            return self.filters.exclude_in(
+                self.filters.before_merge_files(),
+                &self.path,
+                Parent::Kept,
+                || is_directory,
+            );
+        }
         let parent = split(&self.path).0;
         if !self.rival_rules.as_ref().is_some_and(|known| known.source == source && known.path == parent) {
             let rules = self.rules_in_source(&self.sources.all[source], parent);
@@ -77,7 +96,9 @@ impl Walk {
         };
         for end in (1..=path.len()).filter(|end| matches!(path.get(*end), None | Some(b'/'))) {
             let ancestor = &path[..end];
-            if self.filters.exclude_in(&rules, ancestor, Parent::Kept, || true) {
+            if ancestor != source.arrives_as()
+                && self.filters.exclude_in(&rules, ancestor, Parent::Kept, || true)
+            {
                 return None;
             }
             directory = beneath::open_inside(&directory, split(ancestor).1).ok()?;

@@ -67,7 +67,7 @@ impl Walk {
             && self.sources.selection().is_none()
     }
 
-    fn missing(&self, errno: Errno) -> Item {
+    pub(super) fn missing(&self, errno: Errno) -> Item {
         let deletes = self.flags.has(SyncFlag::DeleteMissing);
         if deletes && self.place.naming != Naming::Implied {
             Item::Skipped(SkipReason::Missing)
@@ -88,8 +88,7 @@ impl Walk {
         match found {
             Ok((parent, leaf, stat)) if follows_all || kind_of(&stat) == Some(Type::Directory) => {
                 let mut ancestors = self.stack.iter().filter_map(|frame| fstat(&frame.directory).ok());
-                if self.place.naming != Naming::Implied && ancestors.any(|ancestor| is_same(&ancestor, &stat))
-                {
+                if self.place.naming == Naming::Found && ancestors.any(|ancestor| is_same(&ancestor, &stat)) {
                     return Item::Broken(EntryError::new(ErrorCode::Io, &self.path, LOOP));
                 }
                 (self.followed, self.has_followed) = (Some((parent, leaf)), true);
@@ -125,21 +124,30 @@ impl Walk {
 
     /// Whether the item is a directory that `--prune-empty-dirs` leaves out.
     pub(super) fn is_pruned(&self, item: &Item) -> bool {
-        let Item::Name(kind) = item else { return false };
         self.flags.has(SyncFlag::PruneEmptyDirs)
             && self.place.below.is_empty()
             && self.sends_directory()
-            && kind.or_else(|| self.file_type().ok().flatten()) == Some(Type::Directory)
-            && !(self.sends_all_entries()
-                && has_files(
-                    self.parent(),
-                    self.leaf(),
-                    &mut self.path.clone(),
-                    &self.filters,
-                    self.rules(),
-                    self.depth(),
-                ))
+            && self.is_directory(item)
+            && !(self.sends_all_entries() && self.has_files())
     }
+
+    fn has_files(&self) -> bool {
+        let device =
+            self.sources.stays_on_file_systems.then(|| self.stat().ok()).flatten().map(|stat| stat.st_dev);
+        if device.is_some_and(|device| self.is_unnamed_mount_point(device)) {
+            return false;
+        }
+        let search = Search { filters: &self.filters, device };
+        has_files(self.parent(), self.leaf(), &mut self.path.clone(), search, self.rules(), self.depth())
+    }
+}
+
+/// The limits of a search for files.
+#[derive(Clone, Copy)]
+struct Search<'a> {
+    filters: &'a Filters,
+    /// Set if the search stays on this file system.
+    device: Option<u64>,
 }
 
 /// Whether a directory or one below it has a name that is neither excluded nor a directory. A directory that cannot be
@@ -148,12 +156,16 @@ fn has_files(
     parent: impl AsFd,
     leaf: &[u8],
     path: &mut Vec<u8>,
-    filters: &Filters,
+    search: Search<'_>,
     parent_rules: &DirectoryRules,
     depth: usize,
 ) -> bool {
     let opened = open_directory(parent, leaf, Links::Refuse).and_then(Dir::from_fd);
     let Some(mut directory) = opened.ok().filter(|_| depth < COMPONENTS_MAX) else { return true };
+    let Search { filters, device } = search;
+    if device.is_some_and(|device| fstat(&directory).is_ok_and(|stat| stat.st_dev != device)) {
+        return false;
+    }
     let Ok(rules) = filters.enter(parent_rules, &directory, path, MergeFiles::All) else { return true };
     let length = path.len();
     while let Some(entry) = next_name(&mut directory) {
@@ -168,7 +180,7 @@ fn has_files(
         path.push(b'/');
         path.extend_from_slice(name);
         if !filters.exclude_in(&rules, path, Parent::Kept, || is_directory)
-            && (!is_directory || has_files(directory.as_fd(), name, path, filters, &rules, depth + 1))
+            && (!is_directory || has_files(directory.as_fd(), name, path, search, &rules, depth + 1))
         {
             return true;
         }

@@ -1,0 +1,79 @@
+//! The part of a walk that concerns listed paths. Each is sent as if it stood alone, even if it lies inside another
+//! listed directory, below an excluded one, or on another file system.
+use dwcp_abi::wire::SyncFlag;
+use nix::errno::Errno;
+
+use super::{Item, Walk};
+use crate::paths::temp_name::split;
+use crate::source::selection::Naming;
+
+impl Walk {
+    /// Resolves the current name, and decides whether it is sent for its own sake or only leads to listed paths.
+    pub(super) fn classify(&mut self, item: Item) -> Item {
+        let Item::Name(kind) = item else { return item };
+        let is_in_whole = self.stack.last().is_some_and(|frame| frame.is_whole);
+        if self.place.below.is_empty() || self.is_implied() && !is_in_whole {
+            return self.resolve(item);
+        }
+        // The name has both roles. Its own role selects more, so that one is tried first.
+        let own_naming = if self.is_implied() { Naming::Found } else { self.place.naming };
+        self.place.naming = own_naming;
+        let own = self.resolve(item);
+        if self.is_directory(&own) && !self.is_excluded(&own) {
+            return own;
+        }
+        let is_unlisted_and_missing = own_naming == Naming::Found && self.stat().is_err();
+        let own_target = self.followed.take();
+        self.place.naming = Naming::Implied;
+        let implied = self.resolve(Item::Name(kind));
+        // An excluded directory, or a link to a directory, still leads to the listed paths.
+        if self.is_directory(&implied) || is_unlisted_and_missing {
+            return implied;
+        }
+        self.place.naming = own_naming;
+        self.followed = own_target;
+        self.unreachable = std::mem::take(&mut self.place.below);
+        own
+    }
+
+    /// The failure of the next listed path whose parent is not a directory.
+    pub(super) fn next_unreachable(&mut self) -> Option<Item> {
+        if self.flags.has_any(&[SyncFlag::IgnoreMissing, SyncFlag::DeleteMissing]) {
+            return None;
+        }
+        let index = self.unreachable.next()?;
+        self.path = self.sources.selection()?.path(index).to_vec();
+        Some(self.missing(Errno::ENOTDIR))
+    }
+
+    /// Applies `--one-file-system` to the current directory. If it is a mount point that the user has not named, only
+    /// the listed paths below it are sent.
+    pub(crate) fn stop_at_mount_point(&mut self, device: u64) {
+        if self.is_unnamed_mount_point(device) {
+            self.place.naming = Naming::Implied;
+        }
+    }
+
+    pub(super) fn is_unnamed_mount_point(&self, device: u64) -> bool {
+        // A watch, which always has this flag, lists the paths that have changed. The user has not named them.
+        let is_named = self.place.naming != Naming::Found && !self.flags.has(SyncFlag::NoImpliedLinks);
+        self.sources.stays_on_file_systems
+            && !is_named
+            && self.stack.last().is_some_and(|parent| parent.device != device)
+    }
+
+    /// Whether the walk of another source reads the directory that holds the current path, or lists that path.
+    pub(super) fn reaches_in_source(&self, source: usize) -> bool {
+        let listed = self.sources.selections.get(source).and_then(Option::as_ref);
+        let Some(selection) = listed.filter(|selection| selection.place(&self.path).naming == Naming::Found)
+        else {
+            return true;
+        };
+        let Some(top) = selection.listed_ancestor(&self.path) else { return false };
+        let ends = (top.len()..self.path.len()).filter(|end| self.path[*end] == b'/');
+        let mut directories = ends.map(|end| &self.path[..end]);
+        let has_one_level = self.flags.has(SyncFlag::Dirs) && selection.place(top).naming == Naming::Contents;
+        let descends = !self.flags.has(SyncFlag::NoRecursive) || has_one_level && split(&self.path).0 == top;
+        descends && !directories.any(|directory| self.filters.exclude(directory, || true))
+    }
+}
