@@ -2,7 +2,7 @@
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use dwcp_temporary::SUBCOMMAND;
+use dwcp_temporary::{HOME_OPTION, SUBCOMMAND};
 
 /// Whether this process was called through a link named `rsync`.
 pub(crate) fn is_rsync() -> bool {
@@ -17,7 +17,9 @@ pub(crate) fn rewrite(mut arguments: Vec<OsString>) -> Vec<OsString> {
     // A client has put this link, or a wrapper of `dwcp sync`, into `--rsync-path`.
     let subcommand = if name == RSYNC { 1 } else { 2 };
     let is_sync = name == RSYNC || arguments.get(1).is_some_and(|second| second == "sync");
-    if is_sync && arguments.get(subcommand..).is_some_and(|rest| rest == [SUBCOMMAND]) {
+    let is_far_end =
+        |rest: &[OsString]| rest == [SUBCOMMAND] || rest.len() == 3 && rest[..2] == [SUBCOMMAND, HOME_OPTION];
+    if is_sync && arguments.get(subcommand..).is_some_and(is_far_end) {
         arguments.drain(1..subcommand);
         return arguments;
     }

@@ -3,6 +3,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::time::Duration;
 
+use super::far_home;
 use super::install::{self, Record};
 use super::places::Host;
 use crate::context::Context;
@@ -20,7 +21,7 @@ pub(super) fn login(settings: &Settings, host: Host) -> Login {
         host: host.name,
         shell: settings.value(Field::Shell).map(OsString::from),
         family: families.into_iter().find_map(|(switch, option)| settings.has(switch).then_some(option)),
-        program: None,
+        ..Login::default()
     }
 }
 
@@ -56,7 +57,7 @@ async fn try_programs(
     let mut failure = None;
     for program in candidates(settings, installed.as_deref()) {
         login.program = Some(program);
-        match within_timeout(context, &login, Pair::over_ssh(context, &login, access)).await {
+        match within_timeout(context, &login, far_home::start(context, &login, access)).await {
             Err(error) if error.code == Code::NoFarProgram => {
                 // The cache has been cleaned, or the name stands for another host now.
                 if installed.take().is_some() {

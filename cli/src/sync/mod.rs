@@ -1,6 +1,7 @@
 //! `dwcp sync`, which has rsync's command line, defaults, output and exit codes, and its relatives `ls` and `check`.
 //! They create ordinary transfers, at the configured node or at a pair of temporary nodes.
 mod about;
+mod far_home;
 mod far_paths;
 mod far_program;
 mod follow;

@@ -101,10 +101,6 @@ impl Operands {
                 .with_hint("`dwcp copy` transfers between two members of a cluster"));
         }
         let (is_pull, host) = (host.is_some(), host.or(destination.host));
-        if host.as_ref().is_some_and(|host| host.name.is_empty()) {
-            return Err(CliError::usage("there is no host before the colon")
-                .with_hint("write ./NAME for a local name with a colon"));
-        }
         Ok(Self {
             host,
             is_pull,

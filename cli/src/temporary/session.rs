@@ -95,7 +95,7 @@ pub(super) async fn run(
 
 /// Runs both nodes in this process.
 async fn serve_local(plan: &SessionSetup, channels: Channels) -> Result<Infallible, CliError> {
-    let paths = NamedPaths::resolve(&plan.far, None)?;
+    let paths = NamedPaths::resolve(&plan.far, None, None)?;
     let local_sources = Some(Arc::default());
     let (near, mut near_rings) =
         Node::start(Setup { local_sources: local_sources.clone(), ..Setup::default() })?;

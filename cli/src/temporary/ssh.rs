@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use dwcp_temporary::SUBCOMMAND;
+use dwcp_temporary::{HOME_OPTION, SUBCOMMAND};
 use nix::sys::signal::Signal;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -26,6 +26,10 @@ pub(crate) struct Login {
     pub(crate) program: Option<OsString>,
     /// `-4` or `-6`. As in rsync, it is passed only to a program named `ssh`.
     pub(crate) family: Option<&'static str>,
+    /// The login shell passes its home directory to the far end.
+    pub(crate) passes_home: bool,
+    /// No further login may follow, because this process is about to become another user.
+    pub(crate) is_single: bool,
 }
 
 /// A checked [`Login`].
@@ -35,6 +39,7 @@ pub(crate) struct RemoteShell {
     words: Vec<OsString>,
     host: OsString,
     program: OsString,
+    login: Login,
     /// The host name behind an alias, if OpenSSH has reported one.
     host_name: Option<String>,
     /// OpenSSH reaches the host through `ProxyJump` or `ProxyCommand`.
@@ -49,7 +54,10 @@ impl RemoteShell {
     pub(crate) fn new(login: &Login) -> Result<Self, CliError> {
         let host = login.host.as_bytes();
         let host = host.strip_prefix(b"[").and_then(|host| host.strip_suffix(b"]")).unwrap_or(host);
-        check_name("host", host)?;
+        // In `-e 'ssh HOST' :PATH`, the remote shell's own arguments name the host.
+        if !host.is_empty() || login.shell.as_ref().is_none_or(|shell| shell == "ssh") {
+            check_name("host", host)?;
+        }
         let from_environment = || std::env::var_os("RSYNC_RSH").filter(|value| !value.is_empty());
         let shell = login.shell.clone().or_else(from_environment).unwrap_or_else(|| "ssh".into());
         let mut words = split(&shell)?;
@@ -63,6 +71,7 @@ impl RemoteShell {
             words,
             host: OsStr::from_bytes(host).to_owned(),
             program,
+            login: login.clone(),
             host_name: None,
             has_proxy: false,
             unattended_options: None,
@@ -86,7 +95,11 @@ impl RemoteShell {
 
     /// The command that starts the far node. It stays in this process group, so that it can ask for a password.
     pub(super) fn command(&self) -> Command {
-        self.command_for(&[&self.program, SUBCOMMAND.as_ref()])
+        let mut command = self.command_for(&[&self.program, SUBCOMMAND.as_ref()]);
+        if self.login.passes_home {
+            command.args([HOME_OPTION, "~"]);
+        }
+        command
     }
 
     /// The command that runs these words at the far end.
@@ -101,7 +114,7 @@ impl RemoteShell {
     pub(super) fn without_prompts(&self) -> Option<Self> {
         let mut shell = Self { is_unattended: true, ..self.clone() };
         // ssh takes the first value of an option.
-        shell.words.splice(1..1, self.unattended_options.clone()?);
+        shell.words.splice(1..1, self.unattended_options.clone().filter(|_| !self.login.is_single)?);
         Some(shell)
     }
 
@@ -177,7 +190,8 @@ fn is_openssh(program: &OsStr) -> bool {
 fn check_name(what: &str, name: &[u8]) -> Result<(), CliError> {
     let shown = plain(&String::from_utf8_lossy(name));
     match name.first() {
-        None => Err(CliError::usage(format!("the {what} name is empty"))),
+        None => Err(CliError::usage(format!("the {what} name is empty"))
+            .with_hint("write ./NAME for a local name with a colon")),
         Some(b'-') => Err(CliError::usage(format!("the {what} name '{shown}' must not start with '-'"))),
         Some(_) => Ok(()),
     }

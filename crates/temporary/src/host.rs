@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::time::Duration;
 
 use dwcp_api::PathText;
@@ -19,13 +20,15 @@ use tokio::sync::mpsc;
 use crate::link::{Event, LinkEnd};
 use crate::message::{LaneOffer, Listen, Message, Peer, Prepare, Prepared};
 use crate::relay::Target;
-use crate::{Failure, NamedPaths, Node, Rings, Setup, confinement, join};
+use crate::{Failure, NamedPaths, Node, Rings, Setup, confinement, home, join};
 
-/// Serves the near end on standard input and output. `arguments` are the options of a forced command.
+/// Serves the near end on standard input and output. `arguments` are the options of a forced command, or
+/// [`crate::HOME_OPTION`].
 ///
 /// # Errors
 /// The node cannot start or has failed. If the near end has been told why, the message is empty.
 pub async fn serve(arguments: &[OsString]) -> Result<(), Failure> {
+    let (home, arguments) = home::parse(arguments);
     let confinement = confinement::parse(arguments)?;
     if io::stdin().is_terminal() {
         return Err(Failure::usage(format!(
@@ -39,7 +42,7 @@ pub async fn serve(arguments: &[OsString]) -> Result<(), Failure> {
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut hangup = signal(SignalKind::hangup()).map_err(failed)?;
     let result = tokio::select! {
-        result = answer(&mut link, confinement) => result,
+        result = answer(&mut link, confinement, home.as_deref()) => result,
         _ = interrupt.recv() => Err(Failure::general("it was stopped by SIGINT")),
         _ = terminate.recv() => Err(Failure::general("it was stopped by SIGTERM")),
         _ = hangup.recv() => Err(Failure::general("it was stopped by SIGHUP")),
@@ -55,10 +58,14 @@ pub async fn serve(arguments: &[OsString]) -> Result<(), Failure> {
 }
 
 /// Answers requests until the link ends. The first one decides whether this process runs a node or joins one.
-async fn answer(link: &mut LinkEnd, confinement: Option<Confinement>) -> Result<(), Failure> {
+async fn answer(
+    link: &mut LinkEnd,
+    confinement: Option<Confinement>,
+    home: Option<&Path>,
+) -> Result<(), Failure> {
     match link.next().await {
         Event::Message(Message::Prepare(request)) => {
-            prepare(&request, confinement, link).await?.serve(link).await
+            prepare(&request, confinement, home, link).await?.serve(link).await
         }
         Event::Message(Message::Join { socket }) => {
             link.relay.forward_to(join::target(socket.as_path())?);
@@ -115,9 +122,10 @@ impl Host {
 async fn prepare(
     request: &Prepare,
     confinement: Option<Confinement>,
+    home: Option<&Path>,
     link: &mut LinkEnd,
 ) -> Result<Host, Failure> {
-    let paths = NamedPaths::resolve(request, confinement)?;
+    let paths = NamedPaths::resolve(request, confinement, home)?;
     let offer = request.attached.filter(|offer| Node::accepts(*offer));
     // Attached lanes do not pass through loopback.
     let needs_no_port = offer.is_some() && request.listen == Listen::Loopback;

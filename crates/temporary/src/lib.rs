@@ -4,6 +4,7 @@
 mod confinement;
 mod directory;
 mod failure;
+mod home;
 mod host;
 mod join;
 pub mod link;
@@ -15,6 +16,7 @@ mod rings;
 
 pub use directory::protecting_rules;
 pub use failure::Failure;
+pub use home::HOME_OPTION;
 pub use host::{NO_TERMINAL, SUBCOMMAND, serve};
 pub use node::{Node, Setup};
 pub use paths::{NamedPaths, has_wildcard};

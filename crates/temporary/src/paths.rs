@@ -25,11 +25,16 @@ pub struct NamedPaths {
 }
 
 impl NamedPaths {
-    /// Relative paths start at the working directory, which is the home directory after an ssh login.
+    /// Relative paths start at the working directory, which is the home directory after an ssh login. `home` is
+    /// the meaning of `~`.
     ///
     /// # Errors
     /// A path or the number of paths exceeds its limit, or a read-only key asks to write.
-    pub fn resolve(request: &Prepare, confinement: Option<Confinement>) -> Result<Self, Failure> {
+    pub fn resolve(
+        request: &Prepare,
+        confinement: Option<Confinement>,
+        home: Option<&Path>,
+    ) -> Result<Self, Failure> {
         let writes = !request.write.is_empty() || request.removes_sources;
         if writes && confinement.as_ref().is_some_and(|confinement| !confinement.is_writable) {
             return Err(Failure::general("this key may only read")
@@ -38,7 +43,7 @@ impl NamedPaths {
         let view = confinement.as_ref();
         let split = |path| {
             if request.is_remote || view.is_some() {
-                split_home(view, path)
+                split_home(view, home, path)
             } else {
                 split_working_directory(path)
             }
@@ -49,7 +54,7 @@ impl NamedPaths {
             ..Self::default()
         };
         let destination = request.write.first().map_or(&[][..], PathText::as_bytes);
-        let matched = if request.is_remote { only_match(view, destination)? } else { None };
+        let matched = if request.is_remote { only_match(view, home, destination)? } else { None };
         for path in &request.write {
             let resolved = match matched.as_ref().zip(part_below(path.as_bytes(), destination)) {
                 // A relative `--backup-dir` or `--link-dest` starts at the directory that the wildcard has matched.
@@ -108,11 +113,15 @@ pub fn has_wildcard(path: &[u8]) -> bool {
 }
 
 /// The path that a remote destination's wildcards match, if there is exactly one and no entry has the literal name.
-fn only_match(view: Option<&Confinement>, destination: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
+fn only_match(
+    view: Option<&Confinement>,
+    home: Option<&Path>,
+    destination: &[u8],
+) -> Result<Option<Vec<u8>>, Failure> {
     if !has_wildcard(destination) {
         return Ok(None);
     }
-    let (base, rest) = split_home(view, destination)?;
+    let (base, rest) = split_home(view, home, destination)?;
     let exists_literally = exists(view, &[&base, rest].concat());
     let mut matches = expand(view, &base, rest);
     Ok(matches.pop().filter(|_| matches.is_empty() && !exists_literally))
@@ -136,14 +145,18 @@ fn split_working_directory(path: &[u8]) -> Result<(Vec<u8>, &[u8]), Failure> {
 
 /// Like [`split_working_directory`], but `~` and `~USER` are home directories. For a confined client, both the
 /// working directory and the home directory are `/`, and there are no other users.
-fn split_home<'a>(view: Option<&Confinement>, path: &'a [u8]) -> Result<(Vec<u8>, &'a [u8]), Failure> {
+fn split_home<'a>(
+    view: Option<&Confinement>,
+    home: Option<&Path>,
+    path: &'a [u8],
+) -> Result<(Vec<u8>, &'a [u8]), Failure> {
     let (first, rest) = path.split_at(path.iter().position(|&byte| byte == b'/').unwrap_or(path.len()));
     if view.is_some() {
         let rest = if first == b"~" { rest } else { path };
         return Ok((if rest.starts_with(b"/") { Vec::new() } else { b"/".to_vec() }, rest));
     }
     let home: Option<PathBuf> = match first.strip_prefix(b"~") {
-        Some(b"") => std::env::home_dir(),
+        Some(b"") => home.map(Path::to_owned),
         Some(name) => {
             str::from_utf8(name).ok().and_then(|name| User::from_name(name).ok()?).map(|user| user.dir)
         }
@@ -209,7 +222,11 @@ mod tests {
 
     fn resolved(is_remote: bool, path: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
         let request = Prepare { is_remote, read: vec![PathText::new(path).unwrap()], ..Prepare::default() };
-        Ok(NamedPaths::resolve(&request, None)?.read.iter().map(|path| path.as_bytes().to_vec()).collect())
+        Ok(NamedPaths::resolve(&request, None, Some("/home/ann".as_ref()))?
+            .read
+            .iter()
+            .map(|path| path.as_bytes().to_vec())
+            .collect())
     }
 
     #[test]
@@ -243,7 +260,7 @@ mod tests {
             |directory: PathBuf, rest: &str| [[directory.as_os_str().as_bytes(), rest.as_bytes()].concat()];
         let here = || std::env::current_dir().unwrap();
         let root = User::from_name("root").unwrap().unwrap().dir;
-        assert_eq!(resolved(true, b"~/a/").unwrap(), below(std::env::home_dir().unwrap(), "/a/"));
+        assert_eq!(resolved(true, b"~/a/").unwrap(), below("/home/ann".into(), "/a/"));
         assert_eq!(resolved(true, b"~root").unwrap(), below(root, ""));
         assert_eq!(resolved(true, b"~no such user/a").unwrap(), below(here(), "/~no such user/a"));
         assert_eq!(resolved(false, b"~/a/.").unwrap(), below(here(), "/~/a/."));

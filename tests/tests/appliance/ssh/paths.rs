@@ -7,7 +7,8 @@ fn a_pull_fails_if_the_far_end_answers_with_another_source() {
     host.must("mkdir -p far/.ssh home/.ssh; echo theirs > far/.ssh/keys; echo mine > home/.ssh/keys");
     // The far end turns `~` into a directory's contents, and then into a hidden name.
     for home in ["far/", "far/.ssh"] {
-        let errors = host.fail(&format!("dwcp sync -aI --dwcp-path \"HOME=$PWD/{home} dwcp\" 'far:~' home/"));
+        let errors =
+            host.fail(&format!("dwcp sync -aI --dwcp-path \"HOME=$PWD/{home}; dwcp\" 'far:~' home/"));
         assert!(errors.contains("which was not requested"), "{errors}");
     }
     host.must("grep -qx mine home/.ssh/keys");
@@ -23,6 +24,32 @@ fn a_tilde_in_an_option_is_the_far_home_directory() {
     );
     let errors = host.fail("dwcp sync -a '--backup-dir=~no-such-user/attic' source/ far:mirror/");
     assert!(errors.contains("no such home directory"), "{errors}");
+}
+
+#[test]
+fn a_tilde_is_the_home_of_the_login_even_if_the_far_end_becomes_another_user() {
+    let host = Host::new();
+    // Like `sudo -i`, the first wrapper changes both directories. The second one refuses further arguments.
+    host.must(
+        r#"mkdir -p source site other/site; touch source/new site/old other/site/only
+           echo 'cd other; HOME=$PWD exec "$@"' > become
+           dwcp sync -ab --delete --rsync-path='sh become rsync' '--backup-dir=~/attic' source/ 'far:~/site/'
+           test "$(ls site)" = new; test -f attic/old
+           echo 'test $# = 2 && exec "$@"' > strict
+           for wrapper in become strict; do
+               dwcp sync -a --rsync-path="sh $wrapper rsync" 'far:~/s?te/' $wrapper.copy; diff -r site $wrapper.copy
+           done"#,
+    );
+    let errors = host
+        .fail("dwcp sync -a --delete --rsync-path='HOME=$PWD/other sh strict rsync' source/ 'far:~/site/'");
+    assert!(errors.contains("another account's home"), "{errors}");
+    host.must("test $(find other -type f) = other/site/only");
+}
+
+#[test]
+fn the_remote_shell_may_name_the_host() {
+    Host::new()
+        .must("echo a > a; dwcp sync -e 'sh shell far' a :b; dwcp sync -e 'sh shell far' :b c; cmp a c");
 }
 
 #[test]
