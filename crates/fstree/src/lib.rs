@@ -54,6 +54,7 @@ pub use source::sent_files::SentFiles;
 pub use source::similar::{LIKE_MAX, SimilarFiles, SimilarityIndex};
 pub use source::source_file::{FileStamp, FoundObject, verify_unchanged};
 pub use storage::bulk_writer::{BulkWriter, Content};
+pub use storage::caches::is_on_smb;
 pub use storage::extents::{Extent, Extents, Zeros, holes, may_report_false_holes};
 pub use storage::flusher::Flusher;
 pub use storage::free_space::lacks_space;

@@ -10,14 +10,14 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 use dwcp_abi::wire::FileIdentity;
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, openat};
-use nix::sys::stat::{FileStat, Mode, UtimensatFlags, fstat, fstatat, major, utimensat};
+use nix::fcntl::{OFlag, openat};
+use nix::sys::stat::{Mode, UtimensatFlags, fstat, major, utimensat};
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FUSE_SUPER_MAGIC, FsType, TMPFS_MAGIC, fstatfs};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, close, unlinkat};
-use rustix::fs::{StatxFlags, statx};
 
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
+use crate::storage::caches::fresh_stat;
 use crate::storage::extents::ZFS_SUPER_MAGIC;
 
 /// How far the identity of the files on a file system can be trusted.
@@ -77,14 +77,6 @@ fn has_real_ctime(directory: BorrowedFd<'_>) -> Result<bool, Errno> {
     let stat = fresh_stat(directory, name);
     unlinkat(directory, name, UnlinkatFlags::NoRemoveDir)?;
     stat.map(|stat| is_set.is_ok() && stat.st_ctime > stat.st_mtime + 1)
-}
-
-/// As fstatat(2), but a FUSE or network file system must ask its server instead of its attribute cache.
-pub(crate) fn fresh_stat(directory: impl AsFd, leaf: &[u8]) -> Result<FileStat, Errno> {
-    let flags = rustix::fs::AtFlags::SYMLINK_NOFOLLOW | rustix::fs::AtFlags::STATX_FORCE_SYNC;
-    // The call refreshes the cache. If it fails, the next one reports the reason.
-    let _refreshed = statx(&directory, leaf, flags, StatxFlags::BASIC_STATS);
-    fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW)
 }
 
 /// What the receiver reports about a file that looks like the entry's source.

@@ -2,7 +2,8 @@
 //! once and then caches it. Nothing is closed while the table is locked, because close(2) can wait for storage.
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::{PARTS_MAX, StreamPart};
 use dwcp_engine::FileId;
@@ -99,6 +100,25 @@ impl FileTable {
         self.lock().entries.get(&split_id(id).0.0)?.previous_version.clone()
     }
 
+    /// As [`Self::previous_version`], for a worker. The reference does not keep the file open.
+    pub(crate) fn weak_previous_version(&self, id: FileId) -> Option<Weak<FileBaseline>> {
+        self.lock().entries.get(&split_id(id).0.0)?.previous_version.as_ref().map(Arc::downgrade)
+    }
+
+    /// Closes the file that a complete file is about to replace. A worker must not call this.
+    pub(crate) fn close_previous_version(&self, id: FileId) {
+        let previous = self.lock().entries.get_mut(&id.0).and_then(|entry| entry.previous_version.take());
+        let Some(mut previous) = previous else { return };
+        let deadline = Instant::now() + DECODE_WAIT_MAX;
+        // An I/O thread may still be decoding a duplicate chunk.
+        while let Err(shared) = Arc::try_unwrap(previous)
+            && Instant::now() < deadline
+        {
+            previous = shared;
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
     /// The descriptor of the file itself, from which its deltas may copy earlier pages. `None` for a part of a stream.
     pub fn descriptor(&self, id: FileId) -> Option<Arc<OwnedFd>> {
         let state = self.lock();
@@ -154,6 +174,9 @@ impl FileTable {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
+
+/// Decoding a chunk takes milliseconds unless its storage is stalled.
+const DECODE_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// File numbers have 39 bits. The bits above hold the part number of a stream, or 0 for an ordinary file, so all parts
 /// of a stream share one open file.

@@ -428,6 +428,8 @@ impl StreamReceiver {
             // The writer reports when the client has everything.
             (Ok(_), Some(Sink::Program { outlet, .. })) => outlet.end(),
             (Ok(end), sink) => {
+                self.replaced = ReplacedFile::None;
+                self.node.files.close_previous_version(self.id);
                 let result = match sink.take() {
                     Some(Sink::File(joined, _)) => joined.finish(&end).inspect(|_| self.note(&end)),
                     Some(Sink::Program { .. }) | None => Ok(Notes::default()),

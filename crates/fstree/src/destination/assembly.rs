@@ -8,7 +8,7 @@ use super::filesystems::Volumes;
 use crate::metadata::mode;
 use crate::paths::beneath::{Links, open_directory};
 use crate::storage::copy::copy_data;
-use crate::storage::durable::sync_and_close;
+use crate::storage::durable::{Times, sync_and_close};
 use dwcp_sys::fs::has_room;
 use nix::errno::Errno;
 use nix::fcntl::AT_FDCWD;
@@ -89,6 +89,7 @@ pub(crate) struct Upload<'a> {
     pub(crate) name: &'a [u8],
     pub(crate) mode: Mode,
     pub(crate) size: u64,
+    pub(crate) times: Option<Times>,
 }
 
 impl Upload<'_> {
@@ -102,7 +103,7 @@ impl Upload<'_> {
         let finished = self.copy(spooled, &file).and_then(|()| finish(&file));
         // Object-store mounts refuse to remove a file that is open for writing.
         let closed = match finished {
-            Ok(finished) => sync_and_close(file).map(|()| finished),
+            Ok(finished) => sync_and_close(file, self.times).map(|()| finished),
             Err(errno) => {
                 drop(file);
                 Err(errno)

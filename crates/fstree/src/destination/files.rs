@@ -1,6 +1,8 @@
 //! Creates and removes single files in a destination directory.
 use super::dir_cache::Directory;
-use crate::metadata::open_up;
+use crate::metadata::{ATIME, Policy, atime, mtime, open_up};
+use crate::storage::durable::Times;
+use dwcp_abi::wire::EntryHeader;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
@@ -33,6 +35,11 @@ pub(crate) fn create_exclusive(
         other => return other,
     }
     openat(directory, name, flags, mode)
+}
+
+/// The times that a new file gets from its entry, if the job preserves them.
+pub(crate) fn times_of(policy: Policy, header: &EntryHeader, extra: &[u8]) -> Option<Times> {
+    policy.sets_time(header).then(|| Times { atime: atime::of(extra).unwrap_or(ATIME), mtime: mtime(header) })
 }
 
 /// Removes a name without following it. A name that is already gone counts as success.

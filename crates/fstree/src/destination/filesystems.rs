@@ -1,6 +1,7 @@
 //! The file systems that a receiver writes to, and how each of them makes writes durable.
 use super::dir_cache::Directory;
 use super::probe::Capabilities;
+use super::running;
 use crate::metadata::refused::RefusedMetadata;
 use crate::storage::durable::SYNCFS_TYPES;
 use crate::storage::durable::{concurrently, sync_directory};
@@ -71,6 +72,10 @@ pub(crate) struct Volumes {
     pub(crate) is_dry_run: bool,
     /// Metadata that could not be set.
     pub(crate) refused: RefusedMetadata,
+    /// The tag to [announce](running::announce) in the first directory, which is the destination or holds it.
+    pub(crate) unannounced_tag: Option<u64>,
+    /// Holds the lock of the announcement.
+    announcement: Option<OwnedFd>,
 }
 
 #[derive(Debug)]
@@ -84,6 +89,9 @@ impl Volumes {
     /// Wraps an open directory and registers its file system.
     pub(crate) fn adopt(&mut self, descriptor: OwnedFd) -> Result<Arc<Directory>, Errno> {
         let volume = self.index(&descriptor)?;
+        if let Some(tag) = self.unannounced_tag.take() {
+            self.announcement = running::announce(&descriptor, tag);
+        }
         let capabilities = match self.get(volume) {
             Some(known) => Arc::clone(&known.capabilities),
             None => Arc::new(Capabilities::new(fstatfs(&descriptor)?.filesystem_type(), self.is_dry_run)),

@@ -9,6 +9,7 @@ pub(crate) mod kept_links;
 pub(crate) mod object_stores;
 pub(crate) mod orphans;
 pub(crate) mod probe;
+pub(crate) mod running;
 pub(crate) mod stale_cleanup;
 pub(crate) mod target;
 pub(crate) mod unnamed;

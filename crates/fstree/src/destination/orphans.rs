@@ -1,7 +1,7 @@
 //! Orphaned temporary files of earlier attempts and jobs in the directories that receive objects. Each directory is
 //! scanned once per attempt. Files of this job that were not resumed are removed when the job ends, and files of other
-//! jobs are removed by age. Files that cannot be resumed expire sooner, unless a writer in any process has
-//! [locked](hold) them.
+//! jobs are removed by age, unless their attempt is [running](super::running). Files that cannot be resumed expire
+//! sooner, unless a writer in any process has [locked](lock) them.
 use std::collections::HashSet;
 use std::fs::{File, TryLockError};
 use std::os::fd::{AsFd, OwnedFd};
@@ -9,12 +9,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use nix::dir::Dir;
-use nix::fcntl::{AtFlags, OFlag, openat};
-use nix::sys::stat::{Mode, SFlag, fstat, fstatat};
+use nix::fcntl::{OFlag, openat};
+use nix::sys::stat::{Mode, SFlag, fstat};
 
 use super::dir_cache::Directory;
 use super::files::remove;
-use crate::paths::temp_name::{TemporaryNames, is_numbered, is_temporary};
+use super::running::is_running;
+use crate::paths::temp_name::{TemporaryNames, is_numbered, is_temporary, tag_of};
+use crate::storage::caches::{fresh_stat, has_server};
 
 /// The number of names that are checked per directory.
 const NAMES_MAX: usize = 4096;
@@ -72,7 +74,7 @@ impl Orphans {
             let is_own = names.is_object(&name) || names.is_waiting(&name);
             if is_own && self.own.len() < OWN_MAX {
                 self.own.push((Arc::clone(directory), name));
-            } else if self.is_abandoned(directory, &name) {
+            } else if !names.is_own(&name) && self.is_abandoned(directory, &name) {
                 tracing::info!(name = %String::from_utf8_lossy(&name), "removing an abandoned temporary file");
                 remove(directory, &name);
             }
@@ -81,6 +83,10 @@ impl Orphans {
 
     /// Whether a temporary file of another job has expired.
     pub(crate) fn is_abandoned(&self, directory: &impl AsFd, name: &[u8]) -> bool {
+        self.is_expired(directory, name) && !tag_of(name).is_some_and(|tag| is_running(directory, tag))
+    }
+
+    fn is_expired(&self, directory: &impl AsFd, name: &[u8]) -> bool {
         let is_older = |time: Option<SystemTime>| time.is_some_and(|time| is_older(directory, name, time));
         if !is_numbered(name) {
             return is_older(self.abandoned_before);
@@ -132,9 +138,13 @@ fn is_locked(directory: &impl AsFd, name: &[u8]) -> Option<bool> {
 /// Whether a file's ctime is before `time`. The mtime is unsuitable, because it is set to the source's before the
 /// rename.
 fn is_older(directory: &impl AsFd, name: &[u8], time: SystemTime) -> bool {
-    fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok_and(|stat| {
+    fresh_stat(directory, name).is_ok_and(|stat| {
+        // Samba reports the mtime as the ctime, and the file may belong to an attempt on another host. That attempt
+        // has set the atime to the current time together with the mtime.
+        let is_ctime_doubtful = stat.st_ctime == stat.st_mtime && has_server(directory);
+        let changed_s = if is_ctime_doubtful { stat.st_ctime.max(stat.st_atime) } else { stat.st_ctime };
         let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
-        let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(stat.st_ctime).unwrap_or(0));
+        let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(changed_s).unwrap_or(0));
         !is_directory && changed < time
     })
 }
@@ -190,6 +200,27 @@ mod tests {
         assert!(part.exists(), "it has not expired");
         Orphans::half_a_day_later().visit(&directory, &names);
         assert!(!part.exists());
+    }
+
+    #[test]
+    fn files_of_running_attempts_do_not_expire() {
+        let space = tempfile::tempdir().unwrap();
+        let below = space.path().join("below");
+        std::fs::create_dir(&below).unwrap();
+        let parts = [1, 2].map(|tag| {
+            below.join(OsStr::from_bytes(TemporaryNames::new([tag; 8]).inline(7, &mut NameBuffer::new())))
+        });
+        for part in &parts {
+            File::create(part).unwrap();
+        }
+        let scan = || {
+            Orphans::new(Some(SystemTime::now() + HOUR)).visit(&open(&below), &TemporaryNames::new([1; 8]));
+            parts.each_ref().map(|part| part.exists())
+        };
+        let other = super::super::running::announce(open(space.path()), u64::from_be_bytes([2; 8]));
+        assert_eq!(scan(), [true, true]);
+        drop(other);
+        assert_eq!(scan(), [true, false]);
     }
 
     #[test]

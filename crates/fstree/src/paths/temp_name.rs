@@ -122,6 +122,12 @@ pub fn is_temporary(component: &[u8]) -> bool {
     })
 }
 
+/// The tag of the job to which a temporary name belongs.
+pub(crate) fn tag_of(temporary: &[u8]) -> Option<u64> {
+    let digits = temporary.get(PREFIX.len()..PREFIX.len() + TAG_DIGITS)?;
+    u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
+}
+
 /// Whether a temporary name is numbered. There are two kinds of such files. One is the second of two objects with the
 /// same path, which no other attempt can find. The other is a stream, which is resumed soon or never.
 pub(crate) fn is_numbered(temporary: &[u8]) -> bool {

@@ -138,6 +138,7 @@ impl Receiver {
     pub fn open(root: Root, tag: [u8; 8], options: Options) -> Result<Self, TreeError> {
         let mut directories = Directories::new(options.directories_max);
         directories.volumes.is_dry_run = options.dry_run;
+        directories.volumes.unannounced_tag = Some(u64::from_be_bytes(tag));
         let is_blind = options.dry_run && options.write_only;
         let renames = RenameDetector::new(!options.write_only && matches!(root, Root::Export { .. }));
         let mut destination =

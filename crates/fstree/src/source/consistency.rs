@@ -10,6 +10,7 @@
 //! A writer that is paused in the middle of an update during both reads cannot be detected.
 use super::source_file::{FileStamp, stat_file};
 use crate::digest::DigestKind;
+use crate::storage::caches::{drop_pages, has_server};
 use dwcp_abi::wire::{PART_BYTES, StreamPart};
 use dwcp_engine::{FinalCheck, Hash};
 use dwcp_sys::lease;
@@ -49,7 +50,10 @@ impl OpenedVersion {
     /// Checks a file that was read to its end and had this digest. May read all of it again.
     #[must_use]
     pub fn check(&self, file: &OwnedFd, digest_kind: DigestKind, digest: Hash) -> FinalCheck {
-        self.check_with(file, || digest_kind.of_file(file, self.size()) == Ok(Some(digest)))
+        self.check_with(file, || {
+            prepare_second_read(file);
+            digest_kind.of_file(file, self.size()) == Ok(Some(digest))
+        })
     }
 
     /// Whether the file is known, without reading it, to have had the same content since it was opened.
@@ -103,7 +107,11 @@ impl StreamedVersion {
             });
             is_complete && hasher.finalize() == *digest
         };
-        self.version.check_with(file, || !is_last || self.digests.iter().all(matches))
+        let all_match = || {
+            prepare_second_read(file);
+            self.digests.iter().all(matches)
+        };
+        self.version.check_with(file, || !is_last || all_match())
     }
 }
 
@@ -138,6 +146,13 @@ pub(crate) fn compare(file: &OwnedFd, before: &FileStamp) -> Timestamps {
 pub(crate) fn needs_second_read(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
     // For a file this small, a second read costs less than the three system calls of a lease.
     fingerprint.size <= BUFFER_BYTES as i64 || may_have_writer(file, fingerprint)
+}
+
+/// The page cache of a network mount would only repeat the first read.
+fn prepare_second_read(file: &OwnedFd) {
+    if has_server(file) {
+        drop_pages(file);
+    }
 }
 
 /// Reads the start of a file again and compares it with `content`.

@@ -12,8 +12,9 @@ use super::roots::Source;
 use crate::paths::beneath::Links;
 use crate::paths::temp_name::Escaped;
 use crate::report::identity;
-use crate::same_file::{Verdict, Verdicts, fresh_stat};
+use crate::same_file::{Verdict, Verdicts};
 use crate::spill::Spill;
+use crate::storage::caches::fresh_stat;
 
 /// The sent files, links and special files.
 #[derive(Debug)]

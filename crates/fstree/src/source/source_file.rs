@@ -3,11 +3,12 @@
 use super::consistency::{Timestamps, needs_second_read, starts_with};
 use super::old_version::OldVersion;
 use crate::metadata::{self, kind_of};
+use crate::storage::caches::{drop_pages, fresh_fstat};
 use dwcp_abi::wire::{BaselineRef, EntryHeader, EntryKind, PackWriter};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
-use nix::sys::stat::{FileStat, Mode, fstat};
+use nix::sys::stat::{FileStat, Mode};
 use nix::sys::uio::pread;
 use nix::unistd::{Whence, lseek};
 use std::os::fd::{AsFd, OwnedFd};
@@ -72,9 +73,9 @@ pub fn verify_unchanged(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
     stat_file(file).is_ok_and(|stat| FileStamp::of(&stat) == *fingerprint)
 }
 
-/// As fstat(2), but also fills in the size of a block device. Moves a device's offset.
+/// As fstat(2), but bypasses the attribute cache and fills in the size of a block device. Moves a device's offset.
 pub(crate) fn stat_file(file: impl AsFd) -> Result<FileStat, Errno> {
-    let mut stat = fstat(&file)?;
+    let mut stat = fresh_fstat(&file)?;
     if kind_of(&stat) == Some(Type::BlockDevice) {
         stat.st_size = lseek(file, 0, Whence::SeekEnd)?;
     }
@@ -83,7 +84,10 @@ pub(crate) fn stat_file(file: impl AsFd) -> Result<FileStat, Errno> {
 
 /// Opens a block device for reading. Follows symlinks, such as those in `/dev/disk`.
 pub(crate) fn open_device(parent: impl AsFd, name: &[u8]) -> Result<OwnedFd, Errno> {
-    openat(parent, name, OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC, Mode::empty())
+    let device = openat(parent, name, OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC, Mode::empty())?;
+    // The cache of a device lasts while any process has it open, even if another host or a stacked device writes to it.
+    drop_pages(&device);
+    Ok(device)
 }
 
 /// Opens a file for reading without following a symlink or blocking on a FIFO. Uses `O_NOATIME` while `no_atime` allows
@@ -148,6 +152,8 @@ pub(crate) fn read_whole(
     for _ in 0..ATTEMPTS {
         let size = u64::try_from(before.st_size).unwrap_or(u64::MAX);
         if size > bytes_max {
+            // A cached status would announce an old size, and make the final check see a change.
+            *before = fresh_fstat(file)?;
             return Ok(Read::Large);
         }
         // A pack with one entry counts as empty, because every pack may start with the source directory's entry.
@@ -161,7 +167,7 @@ pub(crate) fn read_whole(
         let is_doubtful = needs_second_read(file, &found);
         settle();
         let length = read_from_start(file, buffer, size as usize)?;
-        let after = fstat(file)?;
+        let after = fresh_fstat(file)?;
         let timestamps = Timestamps::between(&found, &FileStamp::of(&after));
         inconclusive += usize::from(timestamps == Timestamps::Inconclusive);
         let is_confirmed = || starts_with(file, &buffer[..size as usize]);

@@ -1,23 +1,52 @@
 //! `fsync` and `close` with their results checked. Network and FUSE file systems accept a write into a cache and report
 //! its failure only from one of these two calls (close(2), "Dealing with error returns from close()").
+use super::caches::{fresh_fstat, has_server, is_on_smb};
 use nix::errno::Errno;
+use nix::sys::stat::futimens;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, FsType, XFS_SUPER_MAGIC};
+use nix::sys::time::TimeSpec;
 use nix::unistd::{close, dup, fsync};
 use std::os::fd::OwnedFd;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-/// Makes a file durable and closes it.
-pub(crate) fn sync_and_close(file: OwnedFd) -> Result<(), Errno> {
+/// The times that were set on a file before its flush.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Times {
+    pub(crate) atime: TimeSpec,
+    pub(crate) mtime: TimeSpec,
+}
+
+impl Times {
+    /// Sets the times again if the flush may have replaced them. A server stamps a file when its cached data arrives.
+    fn restore(self, file: &OwnedFd) {
+        if !has_server(file) {
+            return;
+        }
+        // An SMB server may apply the time of a write later, so its current answer proves nothing.
+        let is_kept = !is_on_smb(file)
+            && fresh_fstat(file)
+                .is_ok_and(|stat| TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec) == self.mtime);
+        if !is_kept && let Err(errno) = futimens(file, &self.atime, &self.mtime) {
+            // If the file system refuses times, the first call has recorded that for the job's result.
+            tracing::debug!(%errno, "cannot set the times of a file after its flush");
+        }
+    }
+}
+
+/// Makes a file durable, preserves its `times`, and closes it.
+pub(crate) fn sync_and_close(file: OwnedFd, times: Option<Times>) -> Result<(), Errno> {
     sync_file(&file)?;
+    if let Some(times) = times {
+        times.restore(&file);
+    }
     close(file)
 }
 
 /// As [`sync_and_close`], for a file that other threads still have open. The kernel flushes a file whenever one of its
 /// descriptors is closed, so closing a duplicate returns the same errors as closing the last one.
-pub(crate) fn sync_shared(file: &OwnedFd) -> Result<(), Errno> {
-    sync_file(file)?;
-    close(dup(file)?)
+pub(crate) fn sync_shared(file: &OwnedFd, times: Option<Times>) -> Result<(), Errno> {
+    sync_and_close(dup(file)?, times)
 }
 
 /// Makes the entries of a directory durable, if its file system can do that.

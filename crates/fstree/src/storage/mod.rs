@@ -1,5 +1,6 @@
 //! File content on disk: holes, free space, flushing, and the resume map of a partial file.
 pub(crate) mod bulk_writer;
+pub(crate) mod caches;
 pub(crate) mod copy;
 pub(crate) mod durable;
 pub(crate) mod extents;

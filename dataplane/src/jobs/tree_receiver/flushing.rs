@@ -52,6 +52,9 @@ impl Store {
     pub(super) fn add_object(&mut self, object: u64, digest: Hash, verify: bool) {
         self.readings.retain(|reading| reading.object() != object);
         self.comparisons.remove(object);
+        if let Some((id, ..)) = self.files.get(&object) {
+            self.node.files.close_previous_version(*id);
+        }
         let digest_kind = self.digest_kind.of_object(self.is_sparse(object));
         let verified = match self.files.get(&object) {
             Some((_, file, size)) if verify => verify_file(file, *size, digest_kind, digest),

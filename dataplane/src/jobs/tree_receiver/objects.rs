@@ -10,7 +10,7 @@ use super::Store;
 use crate::files::open_file::OpenFile;
 use crate::shared::TreeReply;
 use dwcp_baselines::{BaselineParts, FileBaseline, SignatureBuilder};
-use dwcp_fstree::{BulkWriter, Content, OpenPartial, Opening};
+use dwcp_fstree::{BulkWriter, Content, OpenPartial, Opening, is_on_smb};
 
 /// A file that is read between commands.
 pub(super) enum PendingRead {
@@ -61,7 +61,14 @@ impl Store {
             partly.held.extend(sources.share_blocks(object, size, &partly.file));
         }
         let replaced = partly.old_version.take();
-        let mut choose_baseline = self.choose_baseline(object, replaced.as_deref());
+        let mut choose_baseline = if is_on_smb(&partly.file) {
+            // The job may replace any other file, such as a rotated log, and SMB cannot do that while the file is open.
+            BaselineParts::new(
+                replaced.as_deref().and_then(|file| self.baseline_access.replaced(&self.node, file)),
+            )
+        } else {
+            self.choose_baseline(object, replaced.as_deref())
+        };
         if let Some(baseline) = self.unhashed_baseline(object, &mut choose_baseline, replaced.as_deref()) {
             return Some(self.open(object, size, partly, Some(baseline)));
         }

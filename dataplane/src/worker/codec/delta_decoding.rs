@@ -3,7 +3,7 @@
 //! peer does not support that, the lane stays paused.
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use dwcp_abi::shm::WorkerCounter as Counter;
@@ -40,7 +40,7 @@ pub(in crate::worker) struct DecodedChunk {
 
 struct TargetFile {
     job: JobKey,
-    baseline: Option<Arc<FileBaseline>>,
+    baseline: Option<Weak<FileBaseline>>,
     partial_file: Option<Arc<OwnedFd>>,
     device: u64,
     /// A chunk was returned to the sender because the pages that it copies from were missing. Other chunks must not
@@ -61,7 +61,7 @@ struct Workspace {
 /// The self-contained work of decoding one chunk.
 pub(in crate::worker) struct Decode {
     file: FileId,
-    baseline: Option<Arc<FileBaseline>>,
+    baseline: Option<Weak<FileBaseline>>,
     partial_file: Option<Arc<OwnedFd>>,
     workspace: Workspace,
     offset: u64,
@@ -70,7 +70,8 @@ pub(in crate::worker) struct Decode {
 
 impl Decode {
     pub(in crate::worker) fn run(&mut self) {
-        let (baseline, partial_file) = (self.baseline.take(), self.partial_file.take());
+        let baseline = self.baseline.as_ref().and_then(Weak::upgrade);
+        let partial_file = self.partial_file.take();
         let resolver = SingleBaseline(
             baseline.as_deref(),
             partial_file.as_deref().map(|file| FilePrefix { file, length: self.offset }),
@@ -108,7 +109,7 @@ impl DeltaDecoding {
         let owner = if chunk.header.flags & FLAG_OWNER != 0 { Owner::Remote } else { Owner::Local };
         let file = self.files.entry(id).or_insert_with(|| TargetFile {
             job: JobKey { peer: request.lane.peer, owner, id: chunk.header.job },
-            baseline: table.previous_version(id),
+            baseline: table.weak_previous_version(id),
             partial_file: table.descriptor(id),
             device: table.device(id).unwrap_or(0),
             must_not_wait: false,

@@ -22,7 +22,9 @@ use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag};
 use nix::sys::stat::{FchmodatFlags, FileStat, Mode, SFlag, fchmodat, fstat, fstatat};
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, fstatfs};
 use nix::unistd::{AccessFlags, UnlinkatFlags, faccessat, unlinkat};
+use rustix::fs::{StatxAttributes, StatxFlags, statx};
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 
 /// Whether entries are deleted or only counted.
@@ -252,7 +254,7 @@ impl Deleter<'_> {
         path: &mut Vec<u8>,
         depth: usize,
     ) -> Result<bool, EntryError> {
-        if stat.st_dev != device {
+        if stat.st_dev != device && !is_subvolume(&parent, name) {
             return Err(EntryError::new(ErrorCode::Io, path, MOUNTED));
         }
         if depth >= COMPONENTS_MAX {
@@ -289,7 +291,7 @@ impl Deleter<'_> {
         };
         let inner_rules = self.filters.enter(&self.rules, &directory, path, MergeFiles::All)?;
         let outer_rules = std::mem::replace(&mut self.rules, inner_rules);
-        let is_empty = self.inside(&directory, device, path, depth + 1);
+        let is_empty = self.inside(&directory, stat.st_dev, path, depth + 1);
         self.rules = outer_rules;
         if !is_empty.map_err(|errno| failed(errno, path))? || holds_backups {
             return Ok(false);
@@ -338,6 +340,17 @@ impl Deleter<'_> {
         };
         self.failures.push(entry_error.of(path, None));
     }
+}
+
+/// Whether a directory with its own device number is a btrfs subvolume on which nothing is mounted. Before Linux 5.8,
+/// statx(2) cannot tell, and the directory counts as a mount point.
+fn is_subvolume(parent: impl AsFd, name: &[u8]) -> bool {
+    let flags = rustix::fs::AtFlags::SYMLINK_NOFOLLOW | rustix::fs::AtFlags::NO_AUTOMOUNT;
+    fstatfs(&parent).is_ok_and(|system| system.filesystem_type() == BTRFS_SUPER_MAGIC)
+        && statx(&parent, name, flags, StatxFlags::empty()).is_ok_and(|found| {
+            found.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT)
+                && !found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
+        })
 }
 
 /// The name of a directory in error messages.

@@ -30,6 +30,7 @@ use crate::receive::receiver::{Receiver, error};
 use crate::receive::write::large_files::{OpenPartial, OpenedObject, Opening};
 use crate::receive::write::write_entry::{EntryOutcome, patched_content};
 use crate::source::source_file::stat_file;
+use crate::storage::caches::drop_pages;
 use crate::storage::copy::punch_zero_pages;
 use crate::storage::durable::sync_shared;
 use crate::storage::extents::Zeros;
@@ -187,6 +188,8 @@ impl Receiver {
             return Err(EntryError::new(ErrorCode::Io, entry.name, &text));
         }
         nix::unistd::lseek(&device, 0, nix::unistd::Whence::SeekSet).map_err(failed)?;
+        // The last page of the image is merged with old content, which another host may have changed.
+        drop_pages(&device);
         Ok(device)
     }
 
@@ -195,7 +198,7 @@ impl Receiver {
         if !open.is_device {
             if open.header.kind == EntryKind::Object {
                 // A large file is written in any order, so its mark must outlast all writes on the disk.
-                sync_shared(&open.file)?;
+                sync_shared(&open.file, None)?;
             }
             if self.sync.spec.has(SyncFlag::Sparse) {
                 match punch_zero_pages(&open.file, open.header.size) {
@@ -207,7 +210,7 @@ impl Receiver {
             ftruncate(&open.file, open.header.size as i64)?;
         }
         // The new time must not reach the disk before the content, or a crash would leave a file that looks unchanged.
-        sync_shared(&open.file)?;
+        sync_shared(&open.file, None)?;
         if !open.is_device {
             self.attributes.apply(&*open.file, &open.extra, &open.path);
             let unset = self.policy.finish_private(&open.file, &open.header)?;

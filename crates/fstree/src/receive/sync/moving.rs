@@ -12,7 +12,8 @@ use crate::receive::preview::forecast::Existing;
 use crate::receive::receiver::Receiver;
 use crate::receive::write::write_entry::EntryOutcome;
 use crate::report::identity;
-use crate::same_file::{Backing, Evidence, fresh_stat};
+use crate::same_file::{Backing, Evidence};
+use crate::storage::caches::fresh_stat;
 
 impl Receiver {
     /// Reports the file that has an entry's name. Returns whether it must be replaced even if it looks unchanged.

@@ -1,6 +1,7 @@
 //! Small files and links that are flushed together and then get their names. [`Batch::run`] needs nothing else from
 //! the receiver, so it can run on another thread. It leaves every entry that needs a decision to [`Batch::conclude`].
 use super::rename_into_place::RenameContext;
+use super::replace::{ReplaceError, replace};
 use crate::destination::descriptors::Permit;
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::remove;
@@ -9,10 +10,9 @@ use crate::destination::unnamed::UnnamedFile;
 use crate::error::{EntryError, Failure};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
 use crate::receive::deletion::backups::Existing;
-use crate::storage::durable::{concurrently, sync_and_close};
+use crate::storage::durable::{Times, concurrently, sync_and_close};
 use crate::volume_index::VolumeIndex;
 use nix::errno::Errno;
-use nix::fcntl::renameat;
 use nix::unistd::close;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -52,20 +52,22 @@ pub(crate) struct Written<'a> {
     pub(crate) path: &'a [u8],
     /// Its final name in `directory`.
     pub(crate) leaf: &'a [u8],
-    /// The descriptor through which a regular file was written under its temporary name.
-    pub(crate) file: Option<OwnedFd>,
+    /// The descriptor through which a regular file was written under its temporary name, and the times that it got.
+    pub(crate) file: Option<(OwnedFd, Option<Times>)>,
 }
 
 /// The progress of an entry.
 #[derive(Debug)]
 pub(super) enum State {
     /// It has its temporary name, and is open for its own `fsync`.
-    Open(OwnedFd),
+    Open(OwnedFd, Option<Times>),
     /// It has its temporary name.
     Named,
     Unnamed(UnnamedFile),
     /// `fsync` or `close` has failed, so it never gets its final name.
     Failed(Errno),
+    /// Its rename has failed, and must not be repeated.
+    Unplaced(ReplaceError),
     Placed,
 }
 
@@ -88,7 +90,7 @@ impl Batch {
             self.count_descriptor();
         }
         let volume = directory.volume;
-        if matches!(state, State::Open(_)) {
+        if matches!(state, State::Open(..)) {
             self.usage.unsynced += 1;
             self.count_descriptor();
         } else if volumes.uses_syncfs(volume) && !self.has_syncfs(volume) {
@@ -134,12 +136,14 @@ impl Batch {
             let is_covered = self.has_syncfs(self.files[index].directory.volume);
             let state = &mut self.files[index].state;
             match std::mem::replace(state, State::Named) {
-                State::Open(file) if is_covered => *state = State::after(close(file)),
-                State::Open(file) => one_by_one.push((index, file)),
+                State::Open(file, _) if is_covered => *state = State::after(close(file)),
+                State::Open(file, times) => one_by_one.push((index, file, times)),
                 other => *state = other,
             }
         }
-        for (index, result) in concurrently(one_by_one, |(index, file)| (index, sync_and_close(file))) {
+        for (index, result) in
+            concurrently(one_by_one, |(index, file, times)| (index, sync_and_close(file, times)))
+        {
             (self.files[index].state, self.files[index].is_synced) = (State::after(result), true);
         }
         self.failure = self.file_systems.iter().find_map(|(_, file_system)| file_system.sync().err());
@@ -170,7 +174,8 @@ impl Batch {
             let (directory, volume) = (&file.directory, file.directory.volume);
             let placed = match std::mem::replace(&mut file.state, State::Placed) {
                 State::Placed => Ok(()),
-                State::Open(_) => unreachable!("the flush has closed every file"),
+                State::Open(..) => unreachable!("the flush has closed every file"),
+                State::Unplaced(error) => Err(error.of(directory, path)),
                 State::Named => replacing.rename(directory, temporary, leaf, path),
                 State::Unnamed(unnamed) => unnamed
                     .link_temporary(directory, temporary)
@@ -241,6 +246,11 @@ impl StagedFile {
             }
             self.state = State::Named;
         }
-        renameat(directory, temporary, directory, leaf).map(|()| self.state = State::Placed)
+        self.state = match replace(directory, temporary, leaf) {
+            Ok(()) => State::Placed,
+            Err(ReplaceError::Failed(errno)) => return Err(errno),
+            Err(error @ ReplaceError::Rescued(..)) => State::Unplaced(error),
+        };
+        Ok(())
     }
 }

@@ -2,7 +2,7 @@
 use super::rename_into_place::RenameContext;
 use crate::destination::assembly::{SpoolDirectory, Upload};
 use crate::destination::dir_cache::Directory;
-use crate::destination::files::{Access, create_exclusive, remove};
+use crate::destination::files::{Access, create_exclusive, remove, times_of};
 use crate::destination::filesystems::Volumes;
 use crate::destination::orphans::{Orphans, lock, unlock};
 use crate::error::EntryError;
@@ -81,7 +81,8 @@ pub struct OpenPartial {
     pub partial: Option<Arc<Partial>>,
     /// Whether its file system survives a power loss.
     pub is_persistent: bool,
-    /// The regular file that it will replace, if that is wanted as a baseline.
+    /// The regular file that it will replace, if that is wanted as a baseline. Close it before the commit: an SMB server
+    /// refuses to replace an open file, and NFS keeps it under another name.
     pub old_version: Option<Arc<OwnedFd>>,
     /// Whether pages of zeros are written or skipped.
     pub zeros: Zeros,
@@ -249,14 +250,14 @@ impl Objects {
             open_partial.zeros = Zeros::Overwritten;
         }
         open_partial.is_persistent = keeps;
-        open_partial.old_version =
-            if wants_baseline { regular_file(&*directory, leaf).map(Arc::new) } else { None };
         if keyed {
             self.keys.insert(key);
         } else {
             lock(&open_partial.file);
         }
-        let opening = Opening::Write(open_partial.clone());
+        // Only the caller gets the old version, because it must be closed before the rename.
+        let old_version = if wants_baseline { regular_file(&*directory, leaf).map(Arc::new) } else { None };
+        let opening = Opening::Write(OpenPartial { old_version, ..open_partial.clone() });
         let (path, leaf, extra) = (path.to_vec(), leaf.to_vec(), extra.to_vec());
         let is_unmapped = self.caller_verifies;
         let open = OpenObject {
@@ -308,7 +309,9 @@ impl Objects {
             }
             open.flushed = Some(completed);
         }
-        for (object, synced) in concurrently(unsynced, |object| (object, self.open[&object].sync(names))) {
+        for (object, synced) in
+            concurrently(unsynced, |object| (object, self.open[&object].sync(policy, names)))
+        {
             if let (Err(entry_error), Some(open)) = (synced, self.open.get_mut(&object)) {
                 open.flushed = Some(Err(entry_error));
             }
@@ -482,13 +485,14 @@ impl OpenObject {
         let is_moved = self.spool.as_deref().is_some_and(|spool| self.move_from(spool, temporary));
         let unset = if self.spool.is_some() && !is_moved {
             self.cut()?;
-            let upload = Upload { directory: &self.directory, name: temporary, mode: self.mode, size };
+            let times = times_of(policy, &self.header, &self.extra);
+            let upload = Upload { directory: &self.directory, name: temporary, mode: self.mode, size, times };
             let set_metadata = |file: &OwnedFd| self.set_metadata(file, policy, attributes);
             upload.run(file, set_metadata).map_err(self.failed("copy it from the spool"))?
         } else {
             let unset = self.flushed.clone().unwrap_or_else(|| self.complete(policy, attributes))?;
             if self.flushed.is_none() && replacing.directories.volumes.is_persistent(self.directory.volume) {
-                self.sync(replacing.names)?;
+                self.sync(policy, replacing.names)?;
             }
             if let Temporary::Numbered(_) = self.temporary {
                 unlock(file);
@@ -539,9 +543,10 @@ impl OpenObject {
             .inspect(|_| atime::set(file, &self.extra))
     }
 
-    fn sync(&self, names: &TemporaryNames) -> Result<(), EntryError> {
+    fn sync(&self, policy: Policy, names: &TemporaryNames) -> Result<(), EntryError> {
+        let times = times_of(policy, &self.header, &self.extra);
         // The page cache may still serve data that failed to be written, so no later attempt may find the file.
-        let synced = sync_shared(&self.open_partial.file).inspect_err(|_| self.discard(names));
+        let synced = sync_shared(&self.open_partial.file, times).inspect_err(|_| self.discard(names));
         synced.map_err(self.failed("flush it to disk"))
     }
 

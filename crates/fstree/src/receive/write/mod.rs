@@ -6,6 +6,7 @@ pub(crate) mod hard_links;
 pub(crate) mod large_files;
 pub(crate) mod linked_nodes;
 pub(crate) mod rename_into_place;
+pub(crate) mod replace;
 pub(crate) mod root_metadata;
 pub(crate) mod special;
 pub(crate) mod staged;

@@ -4,13 +4,14 @@
 //! Such a directory is deleted entirely or not at all: it stays intact if it contains excluded names, incomplete files
 //! or a mount point. An entry of this job is never replaced by one of another type.
 use super::deferred_rename::DeferredRenames;
+use super::replace::{ReplaceError, replace};
 use crate::changes::Changes;
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::destination::orphans::Orphans;
 use crate::error::{EntryError, Failures};
 use crate::filters::{DirectoryRules, Parent};
-use crate::metadata::{kind_of, open_up};
+use crate::metadata::kind_of;
 use crate::options::Options;
 use crate::paths::regular::is_same;
 use crate::paths::temp_name::{TemporaryNames, split};
@@ -22,7 +23,7 @@ use crate::receive::deletion::seen_names::{SeenAs, SeenNames};
 use dwcp_abi::wire::ErrorCode;
 use nix::dir::Type;
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, renameat};
+use nix::fcntl::AtFlags;
 use nix::sys::stat::{fstat, fstatat};
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -63,19 +64,19 @@ impl RenameContext<'_> {
         self.backups
             .before_replace(Existing { directory: directory.as_fd(), leaf, path }, Some(temporary))?;
         self.backups.commit(path)?;
-        let renamed = match rename(directory, temporary, leaf) {
-            Err(Errno::EISDIR) => {
+        let renamed = match replace(directory, temporary, leaf) {
+            Err(ReplaceError::Failed(Errno::EISDIR)) => {
                 if !self.remove(directory, leaf, path, DeleteMode::Delete, Removable::Empty)? {
                     if !self.may_delete(path) {
                         return Err(self.in_the_way(path));
                     }
                     return self.waiting.push(self.names, directory, temporary, path);
                 }
-                rename(directory, temporary, leaf)
+                replace(directory, temporary, leaf)
             }
             other => other,
         };
-        renamed.map_err(|errno| EntryError::storage(errno, "put it in place", path, directory.volume))
+        renamed.map_err(|error| error.of(directory, path))
     }
 
     /// For a dry run: checks whether the directory that has an entry's name would be removed.
@@ -157,9 +158,9 @@ impl RenameContext<'_> {
         leaf: &[u8],
         path: &[u8],
     ) -> Result<(), EntryError> {
-        let failed = |errno| EntryError::storage(errno, "put it in place", path, directory.volume);
-        match rename(directory, temporary, leaf) {
-            Err(Errno::EISDIR) => {}
+        let failed = |error: ReplaceError| error.of(directory, path);
+        match replace(directory, temporary, leaf) {
+            Err(ReplaceError::Failed(Errno::EISDIR)) => {}
             // This includes the case that the temporary file is missing. The directory must not be deleted then.
             other => return other.map_err(failed),
         }
@@ -168,7 +169,7 @@ impl RenameContext<'_> {
         if !is_gone {
             return Err(self.in_the_way(path));
         }
-        rename(directory, temporary, leaf).map_err(failed)
+        replace(directory, temporary, leaf).map_err(failed)
     }
 
     fn may_delete(&self, path: &[u8]) -> bool {
@@ -235,15 +236,6 @@ impl RenameContext<'_> {
             }
             Some(_) | None => Ok(is_gone),
         }
-    }
-}
-
-fn rename(directory: &Directory, temporary: &[u8], leaf: &[u8]) -> Result<(), Errno> {
-    let rename = || renameat(directory, temporary, directory, leaf);
-    match rename() {
-        // Another job may have given the directory its final, read-only mode.
-        Err(Errno::EACCES) => open_up(directory).and_then(|()| rename()),
-        other => other,
     }
 }
 

@@ -48,8 +48,8 @@ impl Staged {
         let volume = written.directory.volume;
         let needs_fsync = volumes.syncs_per_file(volume) || volumes.is_persistent(volume) && !self.is_bulk();
         let state = match written.file.take() {
-            Some(file) if needs_fsync => State::Open(file),
-            Some(file) => State::after(close(file)),
+            Some((file, times)) if needs_fsync => State::Open(file, times),
+            Some((file, _)) => State::after(close(file)),
             None => State::Named,
         };
         self.count += 1;

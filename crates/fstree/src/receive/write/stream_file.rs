@@ -1,9 +1,10 @@
 //! The destination file of a stream. Like any object, it has a temporary name until all parts have arrived. An
 //! interrupted attempt leaves the file for the next one; the sender knows from the acknowledgements which parts it
 //! contains. If the stream is aborted, the file is removed.
+use super::replace::{ReplaceError, replace};
 use crate::destination::assembly::{SpoolDirectory, Upload};
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
-use crate::destination::files::{Access, create_exclusive, remove};
+use crate::destination::files::{Access, create_exclusive, remove, times_of};
 use crate::destination::orphans::{Orphans, lock, unlock};
 use crate::destination::target::{Destination, IsOnlyEntry, Root};
 use crate::error::{EntryError, TreeError};
@@ -15,7 +16,7 @@ use crate::storage::durable::sync_shared;
 use crate::warnings::Notes;
 use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode};
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, PosixFadviseAdvice, openat, posix_fadvise, renameat};
+use nix::fcntl::{AtFlags, OFlag, PosixFadviseAdvice, openat, posix_fadvise};
 use nix::sys::stat::{Mode, fstat};
 use nix::unistd::{AccessFlags, Gid, Uid, faccessat, fchown, ftruncate, geteuid};
 use std::os::fd::OwnedFd;
@@ -182,10 +183,9 @@ impl StreamFile {
     /// # Errors
     /// [`TreeError::Destination`]. The temporary file is removed, unless the error is a lack of space.
     pub fn finish(mut self, end: &EntryHeader) -> Result<Notes, TreeError> {
-        if let Err(errno) = self.put_in_place(end) {
-            self.stays |= matches!(errno, Errno::ENOSPC | Errno::EDQUOT);
-            let entry_error =
-                EntryError::storage(errno, "put it in place", &self.destination, self.directory.volume);
+        if let Err(failure) = self.put_in_place(end) {
+            self.stays |= matches!(failure, ReplaceError::Failed(Errno::ENOSPC | Errno::EDQUOT));
+            let entry_error = failure.of(&self.directory, &self.destination);
             return Err(error(stop(entry_error), &self.destination, None));
         }
         let mut notes = Notes::default();
@@ -194,17 +194,19 @@ impl StreamFile {
         Ok(notes)
     }
 
-    fn put_in_place(&mut self, end: &EntryHeader) -> Result<(), Errno> {
+    fn put_in_place(&mut self, end: &EntryHeader) -> Result<(), ReplaceError> {
         ftruncate(&self.file, i64::try_from(end.size).map_err(|_| Errno::EFBIG)?)?;
         let mut space = NameBuffer::new();
         let (directory, temporary) = (&*self.directory, self.names.object(0, &mut space));
+        let policy = Policy::new(false, false, false);
+        let times = times_of(policy, end, &[]);
         let set_metadata = |file: &OwnedFd| {
             let header = EntryHeader { mode: self.inherit_ownership(file).unwrap_or(end.mode), ..*end };
-            Policy::new(false, false, false).finish_private(file, &header)
+            policy.finish_private(file, &header)
         };
-        let rename = || renameat(directory, temporary, directory, self.leaf.as_slice());
+        let rename = || replace(directory, temporary, &self.leaf);
         let unset = if let Some(spool) = &self.spool {
-            let upload = Upload { directory, name: temporary, mode: mode(0o600), size: end.size };
+            let upload = Upload { directory, name: temporary, mode: mode(0o600), size: end.size, times };
             let unset = upload.run(&self.file, set_metadata)?;
             rename().inspect_err(|_| remove(directory, temporary))?;
             remove(spool, temporary);
@@ -212,7 +214,7 @@ impl StreamFile {
         } else {
             let unset = set_metadata(&self.file)?;
             if self.directories.volumes.is_persistent(directory.volume) {
-                sync_shared(&self.file)?;
+                sync_shared(&self.file, times)?;
             }
             unlock(&self.file);
             rename()?;
@@ -221,7 +223,7 @@ impl StreamFile {
         self.stays = true;
         self.directories.volumes.refused.add(unset, &self.destination);
         self.directories.volumes.mark_directory(directory);
-        self.directories.volumes.flush()
+        Ok(self.directories.volumes.flush()?)
     }
 }
 

@@ -5,7 +5,7 @@ use super::staged::{Staged, Written};
 use crate::destination::assembly::{SPOOL_FULL, spool_has_space};
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::write_all;
-use crate::destination::files::{Access, create_exclusive, remove};
+use crate::destination::files::{Access, create_exclusive, remove, times_of};
 use crate::destination::filesystems::Volumes;
 use crate::destination::unnamed::UnnamedFile;
 use crate::error::{EntryError, Failure};
@@ -137,7 +137,7 @@ impl Store<'_> {
                 remove(&parent, temporary);
                 return Err(failed(errno));
             }
-            file = Some(created);
+            file = Some((created, times_of(self.policy, &entry.header, entry.extra)));
         }
         self.staged.push(Written { directory: parent, number, bytes, path, leaf, file }, self.volumes);
         Ok(EntryOutcome::Stored(entry.header.size))
