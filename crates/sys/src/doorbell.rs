@@ -53,6 +53,14 @@ impl Doorbell {
         Ok(Self { descriptor })
     }
 
+    /// Another descriptor of the same doorbell.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn try_clone(&self) -> std::io::Result<Self> {
+        Ok(Self { descriptor: self.descriptor.try_clone()? })
+    }
+
     /// Rings the doorbell. Ringing it again before it is reset has no further effect.
     ///
     /// # Errors

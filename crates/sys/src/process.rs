@@ -7,6 +7,7 @@ use std::process::Command;
 
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
+use nix::sys::stat::{self, Mode};
 use nix::unistd::{Pid, SysconfVar, getppid, sysconf};
 
 /// Makes the kernel send `signal` to this process when the thread that started it exits (PR_SET_PDEATHSIG(2const)).
@@ -59,6 +60,34 @@ pub fn resident_bytes() -> io::Result<u64> {
         .ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
+/// The calling thread's effective capabilities with the numbers 0 to 31, as a bit mask (capget(2)).
+///
+/// # Errors
+/// The system's error.
+pub fn effective_capabilities() -> io::Result<u32> {
+    const VERSION_3: u32 = 0x2008_0522;
+    let mut header = [VERSION_3, 0];
+    let mut sets = [0_u32; 6];
+    // SAFETY: the header is a version and a thread ID. For this version the kernel writes two records of three words.
+    Errno::result(unsafe { libc::syscall(libc::SYS_capget, header.as_mut_ptr(), sets.as_mut_ptr()) })?;
+    Ok(sets[0])
+}
+
+/// The umask of this process.
+#[must_use]
+pub fn umask() -> u32 {
+    // Without `/proc`, the mask can be read only by replacing it. That is done once, and with a mask under which a file
+    // that another thread creates at that moment is private.
+    static REPLACED: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
+        let mask = stat::umask(Mode::S_IRWXG | Mode::S_IRWXO);
+        stat::umask(mask);
+        mask.bits()
+    });
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix("Umask:"));
+    line.and_then(|value| u32::from_str_radix(value.trim(), 8).ok()).unwrap_or_else(|| *REPLACED)
+}
+
 /// Gives the calling thread real-time priority (SCHED_FIFO, sched(7)). Use it only for a latency-sensitive thread that
 /// mostly sleeps, because a busy one starves other threads on its core.
 ///
@@ -101,8 +130,14 @@ pub fn use_one_arena() {
 pub fn allocated_bytes() -> u64 {
     #[cfg(target_env = "gnu")]
     {
-        // SAFETY: the call only reads allocator statistics, under the allocator's own locks.
-        let info = unsafe { libc::mallinfo2() };
+        // The function is new in glibc 2.33, so a direct call would not link on older systems.
+        // SAFETY: the name is a C string, and `RTLD_DEFAULT` is a valid handle.
+        let address = unsafe { libc::dlsym(libc::RTLD_DEFAULT, c"mallinfo2".as_ptr()) };
+        // SAFETY: the address is null, or that of a function with this signature, which has no preconditions.
+        let function = unsafe {
+            std::mem::transmute::<*mut libc::c_void, Option<extern "C" fn() -> libc::mallinfo2>>(address)
+        };
+        let Some(info) = function.map(|function| function()) else { return 0 };
         info.uordblks as u64 + info.hblkhd as u64
     }
     #[cfg(not(target_env = "gnu"))]

@@ -44,7 +44,9 @@ impl Refusal {
         match self {
             Refusal::NotWanted => "disabled in the configuration".to_owned(),
             Refusal::NotNeeded => "not needed".to_owned(),
-            Refusal::Kernel(Errno::ENOMEM) => "too few are free: see vm.nr_hugepages".to_owned(),
+            Refusal::Kernel(Errno::ENOMEM) => {
+                "too few of 2 MiB are free: `dwcp tune` reserves them".to_owned()
+            }
             Refusal::Kernel(errno) => errno.desc().to_owned(),
         }
     }
@@ -127,7 +129,7 @@ impl Drop for Mapping {
 
 fn map_reserved(length: usize) -> Result<Mapping, Refusal> {
     let length = length.next_multiple_of(HUGEPAGE_BYTES);
-    let base = map(length, MapFlags::MAP_HUGETLB).map_err(Refusal::Kernel)?;
+    let base = map(length, MapFlags::MAP_HUGETLB | MapFlags::MAP_HUGE_2MB).map_err(Refusal::Kernel)?;
     let pages = Pages { reserved: Ok(()), transparent: Err(Refusal::NotNeeded) };
     Ok(Mapping { base, mapped_bytes: length, start: base.cast(), length, pages, leaked: false })
 }
@@ -160,5 +162,6 @@ fn map(length: usize, extra: MapFlags) -> Result<NonNull<c_void>, Errno> {
     unsafe { mmap_anonymous(None, length, protection, flags) }
 }
 
-/// The default hugepage of x86-64 and of arm64 with 4 KiB pages.
-const HUGEPAGE_BYTES: usize = 2 << 20;
+/// The size of the hugepages that buffers use. A host's default size may be 512 MiB or 1 GiB, of which a worker would
+/// waste most.
+pub const HUGEPAGE_BYTES: usize = 2 << 20;

@@ -15,6 +15,7 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
+pub use mapping::HUGEPAGE_BYTES;
 pub(crate) use mapping::Mapping;
 use nix::errno::Errno;
 pub use shared::{LentBytes, SharedBytes};

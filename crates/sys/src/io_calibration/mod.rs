@@ -168,6 +168,8 @@ fn options(mode: IoMode) -> Options {
         large_bytes: SPAN_BYTES,
         small_count: 0,
         paths: IoModes::new(send, receive),
+        // The reserved hugepages are for the workers, which may start at the same time.
+        hugepages: crate::buffers::Preference::Never,
         ..Options::default()
     }
 }

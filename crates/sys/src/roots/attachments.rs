@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::state_files;
+
 /// The directory of a node's attachments.
 #[derive(Debug, Clone)]
 pub struct Attachments(PathBuf);
@@ -36,6 +38,9 @@ impl Attachments {
     /// # Errors
     /// The system's error.
     pub fn create(&self) -> io::Result<()> {
+        if state_files::is_in_memory(&self.0) {
+            return Ok(());
+        }
         DirBuilder::new().recursive(true).mode(0o750).create(&self.0)
     }
 
@@ -47,12 +52,20 @@ impl Attachments {
         static TEMPORARIES: AtomicU64 = AtomicU64::new(0);
         self.create()?;
         let path = self.lists(digest);
+        if state_files::is_in_memory(&path) {
+            return state_files::write(&path, lists);
+        }
         let temporary = path.with_extension(TEMPORARIES.fetch_add(1, Ordering::Relaxed).to_string());
         let mut file = File::create(&temporary)?;
         file.write_all(lists)?;
         file.sync_all()?;
         fs::rename(temporary, path)?;
         File::open(&self.0)?.sync_all()
+    }
+
+    /// Releases all attachments of a node that has its files in memory.
+    pub fn release(&self) {
+        state_files::release_below(&self.0);
     }
 
     /// Removes the files that are at least `age` old, except those in `needed`.

@@ -14,6 +14,7 @@ use dwcp_abi::disk::{PINS_MAGIC, PinRecord, PinnedLocation, PinnedMount, PinnedR
 use super::mounts::{Location, MountTable};
 use super::pin::{DirectoryId, Pin};
 use super::root::{JobRoot, Role};
+use crate::state_files;
 
 /// The files of one job.
 #[derive(Debug, Clone)]
@@ -152,7 +153,7 @@ impl JobFiles {
     /// The system's error, or `InvalidData` if the pins are damaged.
     pub fn load(&self) -> io::Result<Option<Vec<Pin>>> {
         let path = self.pins();
-        let bytes = match fs::read(&path) {
+        let bytes = match state_files::read(&path) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
                 return Ok(None);
             }
@@ -165,6 +166,10 @@ impl JobFiles {
     fn store(&self, pins: &[Option<Pin>], storing: Storing, replaces: bool) -> io::Result<()> {
         static TEMPORARIES: AtomicU64 = AtomicU64::new(0);
         let bytes = encode_pins(pins.iter().flatten()).map_err(io::Error::other)?;
+        // A temporary node has no control that could pin the job concurrently.
+        if state_files::is_in_memory(&self.directory) {
+            return state_files::write(&self.pins(), &bytes);
+        }
         fs::create_dir_all(&self.directory)?;
         let number = TEMPORARIES.fetch_add(1, Ordering::Relaxed);
         let temporary = self.directory.join(format!("{}.{}-{number}", self.stem, std::process::id()));
@@ -186,7 +191,7 @@ impl JobFiles {
 }
 
 fn remove(path: &Path) -> io::Result<()> {
-    fs::remove_file(path)
+    state_files::remove(path)
         .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 

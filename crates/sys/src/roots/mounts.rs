@@ -31,12 +31,15 @@ pub(super) struct Location {
 }
 
 impl MountTable {
-    /// Reads the table. This touches none of the file systems.
+    /// Reads the table. This touches none of the file systems. The table is empty if `/proc` is not mounted.
     ///
     /// # Errors
     /// The system's error if `/proc` cannot be read.
     pub fn read() -> std::io::Result<Self> {
-        Ok(Self::parse(&fs::read("/proc/self/mountinfo")?))
+        match fs::read("/proc/self/mountinfo") {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
+            text => Ok(Self::parse(&text?)),
+        }
     }
 
     fn parse(text: &[u8]) -> Self {

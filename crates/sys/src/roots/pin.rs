@@ -149,7 +149,14 @@ impl DirectoryId {
 
 fn locate(anchor: &Anchor, table: &MountTable) -> io::Result<Location> {
     let fs_id = || fstatvfs(&anchor.directory).map_or(0, |system| system.filesystem_id());
-    Ok(table.locate(anchor.mount_id()?, &anchor.canonical, fs_id))
+    match anchor.mount_id() {
+        // Only a temporary node runs without `/proc`. Its pins need not survive a remount, so the device number is enough.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let fs_id = anchor.directory.metadata()?.dev();
+            Ok(Location { fs_id, path: anchor.canonical.clone(), ..Location::default() })
+        }
+        mount_id => Ok(table.locate(mount_id?, &anchor.canonical, fs_id)),
+    }
 }
 
 /// Maximum number of mounts that are pinned below one root.

@@ -11,6 +11,8 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, open, openat};
 use nix::sys::stat::Mode;
 
+use crate::directory_path::directory_path;
+
 /// One source or the destination of a job.
 #[derive(Debug, Clone)]
 pub struct JobRoot {
@@ -91,7 +93,8 @@ impl JobRoot {
             let flags = if is_root && !follows_last { OFlag::O_NOFOLLOW } else { OFlag::empty() };
             match self.open(&components[..depth], flags) {
                 Ok(directory) => {
-                    let mut canonical = fs::read_link(format!("/proc/self/fd/{}", directory.as_raw_fd()))?;
+                    let likely = Path::new("/").join(components[..depth].iter().collect::<PathBuf>());
+                    let mut canonical = directory_path(&directory, self.export.is_none().then_some(&likely))?;
                     for name in &components[depth..] {
                         if *name == ".." {
                             canonical.pop();

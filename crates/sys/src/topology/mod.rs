@@ -66,7 +66,14 @@ impl Topology {
         Self { processors }
     }
 
-    /// The processors, by node, physical core and number.
+    /// Makes [`Topology::choose_cores`] fill these NUMA nodes before the others.
+    #[must_use]
+    pub fn preferring(mut self, nodes: &[usize]) -> Self {
+        self.processors.sort_by_key(|processor| !nodes.contains(&processor.node));
+        self
+    }
+
+    /// The processors, by node, physical core and number. Preferred nodes come first.
     #[must_use]
     pub fn processors(&self) -> &[Processor] {
         &self.processors
@@ -94,7 +101,7 @@ impl Topology {
         let mut preferred: Vec<(bool, bool, &Processor)> = Vec::new();
         preferred.extend(first.iter().map(|processor| (false, is_reserved(processor), *processor)));
         preferred.extend(second.iter().map(|processor| (true, is_reserved(processor), *processor)));
-        preferred.sort_unstable();
+        preferred.sort_by_key(|&(is_sibling, is_reserved, _)| (is_sibling, is_reserved));
         preferred.into_iter().take(wanted).map(|(_, _, processor)| processor.core).collect()
     }
 
