@@ -269,6 +269,7 @@ pub(crate) fn deletion_pass(settings: &Settings, request: &SafeguardedRequest) -
     sync.usermap.clear();
     sync.groupmap.clear();
     sync.flags.extend([SyncFlag::Existing, SyncFlag::IgnoreExisting, SyncFlag::NoPerms, SyncFlag::NoTimes]);
+    sync.extra_flags.extend([dwcp_api::SyncExtraFlag::Intermediate]);
     (pass.deadline, pass.expected_bytes) = (None, None);
     Some(pass)
 }

@@ -22,7 +22,12 @@ pub(super) async fn run(
     }
     let mut total: Option<Ended> = None;
     let mut deletions_left = request.safeguards.max_delete;
-    for mut part in split(request.clone())? {
+    let mut parts = split(request.clone())?.into_iter().peekable();
+    while let Some(mut part) = parts.next() {
+        // The receiver's hook must run only if everything has arrived.
+        let has_failed = total.as_ref().is_some_and(|earlier| earlier.transfer.state != TransferState::Done);
+        let is_intermediate = has_failed || parts.peek().is_some();
+        part.sync.extra_flags.extend(is_intermediate.then_some(SyncExtraFlag::Intermediate));
         part.safeguards.max_delete = deletions_left;
         let mut ended = follow::run(route, &part, following).await?;
         let deleted = ended.transfer.changes.as_ref().map_or(u64::MAX, |changes| changes.deleted);

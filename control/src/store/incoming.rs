@@ -54,7 +54,7 @@ impl Store {
 pub(super) fn recover(database: &mut dyn Database) -> Result<RecoveredIncoming, Fault> {
     let record = |row: &Row| {
         let key = AttemptKey { instance: row.number("instance")?, serial: row.number("serial")? };
-        Ok(IncomingRecord { key, transfer: document(row)? })
+        Ok(IncomingRecord { key, transfer: document(row)?, is_intermediate: false })
     };
     let rows = database.query("SELECT * FROM incoming WHERE finished_ms IS NULL", &[])?;
     let running = rows.iter().map(record).collect::<Result<_, Fault>>()?;
@@ -94,7 +94,7 @@ fn write(
 
 /// Writes a record unless the end of its attempt is stored already. Returns whether it did.
 fn replace(database: &mut dyn Database, record: &IncomingRecord) -> Result<bool, Fault> {
-    let IncomingRecord { key, transfer } = record;
+    let IncomingRecord { key, transfer, .. } = record;
     let running = "DELETE FROM incoming WHERE instance = $1 AND serial = $2 AND finished_ms IS NULL";
     database.execute(running, &[key.instance.into(), key.serial.into()])?;
     let document = serde_json::to_string(transfer).map_err(|error| Fault::Refused(error.to_string()))?;
@@ -149,7 +149,11 @@ mod tests {
         let started_at = Timestamp::from_unix_ms(id);
         let transfer =
             IncomingTransfer::new(IncomingId(id), peer.into(), IncomingDirection::Receive, started_at);
-        IncomingRecord { key: AttemptKey { instance: u64::MAX, serial: id }, transfer }
+        IncomingRecord {
+            key: AttemptKey { instance: u64::MAX, serial: id },
+            transfer,
+            is_intermediate: false,
+        }
     }
 
     fn ended(id: u64, peer: &str) -> IncomingRecord {

@@ -121,11 +121,16 @@ pub fn fits_the_ring(request: &Parameters<'_>) -> bool {
 /// The command exceeds the size limit.
 pub fn start(request: &Parameters<'_>, job: u64, attempt: u32) -> Result<Vec<u8>, CodecError> {
     let (sources, filters) = (join_paths(request.sources), join_filters(&request.options.filters));
-    let filters = [join_safeguards(request.safeguards), request.sync.0.clone(), filters].concat();
+    let stripped = request.sync.without_intermediate();
+    // A fetch runs no hook, and its options reach an older peer unchanged.
+    let is_intermediate = stripped.is_some() && request.direction == Direction::Send;
+    let sync = stripped.unwrap_or_else(|| request.sync.0.clone());
+    let filters = [join_safeguards(request.safeguards), sync, filters].concat();
     let (sources, filters) = (&sources[..], &filters[..]);
     let tree = tree_options(request.options).with(TreeOptions::STREAM, request.is_stream());
     let tree = tree.with(TreeOptions::SAFEGUARDS, !request.safeguards.is_empty());
     let tree = tree.with(TreeOptions::SYNC, !request.sync.0.is_empty());
+    let tree = tree.with(TreeOptions::INTERMEDIATE, is_intermediate);
     let is_urgent = request.options.priority == dwcp_api::Priority::High;
     let options = JobOptions { streams: request.options.streams, is_urgent, tree };
     let (peer, destination) = (request.peer.as_bytes(), request.destination.as_bytes());

@@ -53,6 +53,19 @@ impl SyncRecord {
         Ok((Self(record), is_attached.then_some(lists)))
     }
 
+    /// The record without [`wire::SyncFlag::Intermediate`], if it has that flag.
+    pub(crate) fn without_intermediate(&self) -> Option<Vec<u8>> {
+        let (_, encoded) = WatchJob::split(TreeOptions::SYNC, &self.0).ok()?;
+        let mut options = wire::SyncOptions::decode(encoded).ok()?;
+        if !options.flags.has(wire::SyncFlag::Intermediate) {
+            return None;
+        }
+        options.flags = options.flags.without(wire::SyncFlag::Intermediate);
+        let mut record = self.0.clone();
+        options.encode(&mut record[self.0.len() - encoded.len()..]).ok()?;
+        Some(record)
+    }
+
     /// The digest of the attached lists, if there are any.
     pub fn attached_digest(&self) -> Option<[u8; 32]> {
         let (_, record) = WatchJob::split(TreeOptions::SYNC, &self.0).ok()?;

@@ -21,6 +21,8 @@ pub(crate) struct AttemptKey {
 pub(crate) struct IncomingRecord {
     pub(crate) key: AttemptKey,
     pub(crate) transfer: IncomingTransfer,
+    /// The attempt has ended, and has [`TreeOptions::INTERMEDIATE`]. The store does not keep this.
+    pub(crate) is_intermediate: bool,
 }
 
 /// The `role` of audit entries about incoming transfers.
@@ -36,7 +38,7 @@ impl IncomingRecord {
         (transfer.paths, transfer.path_count) = (path_list(job.paths), job.path_count);
         transfer.stream = job.options.has(TreeOptions::STREAM);
         transfer.dry_run = job.options.has(TreeOptions::DRY_RUN);
-        Self { key, transfer }
+        Self { key, transfer, is_intermediate: false }
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -61,6 +63,7 @@ impl IncomingRecord {
 
     pub(super) fn apply_end(&mut self, end: &IncomingEnded<'_>) {
         self.apply_progress(&end.job);
+        self.is_intermediate = end.job.options.has(TreeOptions::INTERMEDIATE);
         let transfer = &mut self.transfer;
         (transfer.deleted, transfer.deleted_paths) = (end.deleted, path_list(end.deleted_names));
         if transfer.stream && end.outcome == Outcome::Done {

@@ -46,8 +46,8 @@ impl App {
     ) {
         let mesh = self.mesh();
         // The store recognises a repeated final report, so a hook runs at most once for each transfer.
-        for written in result.iter().flatten().filter(|written| written.is_new && written.record.has_ended())
-        {
+        let ended = result.iter().flatten().filter(|written| written.is_new && written.record.has_ended());
+        for written in ended.filter(|written| !written.record.is_intermediate) {
             self.arrivals.handle_end(&written.record.transfer, &mesh.config.exports);
         }
         let is_changed = self.change(|state, _| {

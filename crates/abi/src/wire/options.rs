@@ -46,9 +46,12 @@ impl TreeOptions {
     pub const SAFEGUARDS: Self = Self(1 << 15);
     /// The job's `filters` field has [`super::SyncOptions`].
     pub const SYNC: Self = Self(1 << 20);
+    /// The job does not complete the data of its command, so the receiver runs no hook. The sender omits this bit for a
+    /// peer without [`super::hello::FEATURE_SYNC_3`].
+    pub const INTERMEDIATE: Self = Self(1 << 21);
 
     /// Every bit that has a meaning.
-    const KNOWN: u32 = 65535 | Self::SYNC.0;
+    const KNOWN: u32 = 65535 | Self::SYNC.0 | Self::INTERMEDIATE.0;
 
     /// Whether all of `options` are set.
     #[must_use]

@@ -101,6 +101,8 @@ codes! {
         Atimes = 43,
         /// The job needs the set-ID bits that `chmod` gives to files, even if owners are not preserved.
         ChmodSetId = 44,
+        /// Occurs only in stored jobs. The dataplane gets [`TreeOptions::INTERMEDIATE`] instead.
+        Intermediate = 47,
         /// With `Itemize`: also report the entries that do not change.
         ItemizeUnchanged = 48,
         /// A file that changes while it is read arrives with a warning.
@@ -160,6 +162,12 @@ impl SyncFlags {
         let needs = |first: SyncFlag, feature| if self.0 >> first as u8 == 0 { 0 } else { feature };
         needs(SyncFlag::Extended, super::hello::FEATURE_SYNC_2)
             | needs(SyncFlag::AllowChangingFiles, super::hello::FEATURE_SYNC_3)
+    }
+
+    /// These flags, minus `flag`.
+    #[must_use]
+    pub const fn without(self, flag: SyncFlag) -> Self {
+        Self(self.0 & !(1 << flag as u8))
     }
 
     /// These flags, plus `flag`.

@@ -11,7 +11,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{Counts, Outcome};
-use dwcp_abi::wire::hello::FEATURE_WATCH;
+use dwcp_abi::wire::hello::{FEATURE_SYNC_3, FEATURE_WATCH};
 use dwcp_abi::wire::{
     ErrorCode, FetchRequest, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, TreeOptions, WatchJob,
 };
@@ -174,9 +174,16 @@ impl SendSide {
     pub(super) fn send_job_open(&mut self, cx: &mut Context, job: JobKey) {
         let Some(send) = self.jobs.get(&job) else { return };
         let SendSpec { destination, mut filters } = send.spec.clone();
-        let (attempt, options) = (send.attempt, send.options);
+        let attempt = send.attempt;
+        let features = cx.peers.get(job.peer).map_or(0, |peer| peer.features);
+        // An older peer would refuse the bit. It runs its hook after every job.
+        let options = if features & FEATURE_SYNC_3 == 0 {
+            send.options.without(TreeOptions::INTERMEDIATE)
+        } else {
+            send.options
+        };
         // An older peer would refuse the record. It pins the destination for each job, as it always does.
-        let pins_watches = cx.peers.get(job.peer).is_some_and(|peer| peer.features & FEATURE_WATCH != 0);
+        let pins_watches = features & FEATURE_WATCH != 0;
         if !pins_watches && let Some(record) = WatchJob::position(options, &filters) {
             filters.drain(record);
         }
