@@ -7,7 +7,7 @@ use dwcp_api::Feature;
 use dwcp_config::{Config, LaneCongestion};
 
 use super::{Check, Verdict};
-use crate::tune::WINDOW_BYTES;
+use crate::tune::{HugepagePool, WINDOW_BYTES};
 use crate::units;
 
 /// Runs all host checks. Privileges and limits are those of the dataplane if it is running, otherwise of this command.
@@ -19,7 +19,7 @@ pub(crate) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -
         io_uring(host),
         capabilities(host, &process, whose),
         cgroup2(host),
-        hugepages(host),
+        hugepages(host, dataplane_pid, config),
         memlock(host, &process, whose),
     ];
     let (receive, send) = (config.transport.recv_buffer_size.0, config.transport.send_buffer_size.0);
@@ -38,6 +38,12 @@ pub(crate) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -
 /// privileges may allow what it blocks.
 pub(crate) fn apply_probe(checks: &mut [Check], features: &[Feature]) {
     let feature_named = |name: &str| features.iter().find(|feature| feature.name == name);
+    // Only root can count the pages that the dataplane already has.
+    if feature_named("hugepages").is_some_and(|feature| feature.state == dwcp_api::FeatureState::On)
+        && let Some(check) = checks.iter_mut().find(|check| check.id == "hugepages")
+    {
+        *check = Check::ok("hugepages", "all workers use them");
+    }
     let found = checks.iter_mut().find(|check| check.id == "io_uring");
     let (Some(backend), Some(found)) = (feature_named("io backend"), found) else { return };
     if backend.reason == "io_uring" {
@@ -153,16 +159,18 @@ fn cgroup2(host: &Host) -> Check {
     )
 }
 
-fn hugepages(host: &Host) -> Check {
-    let memory = host.text("proc/meminfo").unwrap_or_default();
-    let number = |name| field(&memory, name).and_then(|value| value.parse::<u64>().ok());
-    let (Some(total), Some(free)) = (number("HugePages_Total:"), number("HugePages_Free:")) else {
-        return Check::skipped("hugepages", "not listed in /proc/meminfo");
+fn hugepages(host: &Host, dataplane_pid: Option<u32>, config: &Config) -> Check {
+    let Some(pool) = HugepagePool::read(&host.root, dataplane_pid) else {
+        return Check::skipped("hugepages", "the kernel has none of 2 MiB");
     };
-    if total == 0 {
-        return Check::warn("hugepages", "none: ordinary pages are used", "sysctl -w vm.nr_hugepages=64");
+    let counts =
+        format!("the workers need {} of 2 MiB, and {} are available", pool.needed(config), pool.available);
+    match pool.wanted(config) {
+        Some(wanted) => {
+            Check::warn("hugepages", counts, format!("echo {wanted} > /{}, then restart the node", pool.file))
+        }
+        None => Check::ok("hugepages", counts),
     }
-    Check::ok("hugepages", format!("{free} of {total} free"))
 }
 
 fn memlock(host: &Host, process: &str, whose: &str) -> Check {
@@ -320,7 +328,10 @@ mod tests {
                 "proc/7/limits",
                 "Limit  Soft Limit  Hard Limit  Units\nMax locked memory         unlimited  unlimited bytes\n",
             ),
-            ("proc/meminfo", "MemTotal: 1 kB\nHugePages_Total:      64\nHugePages_Free:       60\n"),
+            (
+                "proc/meminfo",
+                "MemTotal: 1 kB\nHugePages_Total:      90\nHugePages_Free: 83\nHugepagesize: 2048 kB\n",
+            ),
             ("proc/sys/net/ipv4/tcp_rmem", "4096\t131072\t33554432\n"),
             ("proc/sys/net/ipv4/tcp_wmem", "4096\t65536\t33554432\n"),
             ("proc/sys/net/core/rmem_max", "212992\n"),
@@ -346,7 +357,7 @@ mod tests {
                 "proc/self/limits",
                 "Max locked memory         8388608              8388608              bytes\n",
             ),
-            ("proc/meminfo", "HugePages_Total:       0\nHugePages_Free:        0\n"),
+            ("proc/meminfo", "HugePages_Total: 64\nHugePages_Free: 64\nHugepagesize: 2048 kB\n"),
             ("proc/sys/net/ipv4/tcp_rmem", "4096\t131072\t6291456\n"),
             ("proc/sys/net/ipv4/tcp_wmem", "4096\t16384\t4194304\n"),
             ("proc/sys/net/ipv4/tcp_available_congestion_control", "reno cubic\n"),

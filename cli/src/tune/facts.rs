@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::tools;
+use super::{HugepagePool, tools};
 
 /// Host information that is relevant to tuning. Unreadable values are absent.
 #[derive(Debug, Clone, Default)]
@@ -12,10 +12,7 @@ pub(super) struct HostInfo {
     pub(super) sysctls: BTreeMap<String, String>,
     /// Available congestion control algorithms.
     pub(super) congestion: Vec<String>,
-    /// Size of a hugepage in bytes; 0 = none.
-    pub(super) hugepage_bytes: u64,
-    /// Total and free hugepages.
-    pub(super) hugepages: (u64, u64),
+    pub(super) hugepages: Option<HugepagePool>,
     /// Online logical CPUs.
     pub(super) cores: Vec<u16>,
     /// Interfaces to tune.
@@ -48,21 +45,18 @@ pub(super) struct Interface {
 
 impl HostInfo {
     /// Reads everything under `root`, for the `named` interfaces or else all that have a device and are up.
-    pub(super) fn read(root: &Path, named: &[String]) -> Self {
+    pub(super) fn read(root: &Path, named: &[String], dataplane_pid: Option<u32>) -> Self {
         let read = |path: &str| fs::read_to_string(root.join(path)).ok().map(|text| text.trim().to_owned());
         let values = super::plan::SYSCTLS
             .iter()
             .filter_map(|name| Some(((*name).to_owned(), read(&format!("proc/sys/{name}"))?)));
-        let memory = read("proc/meminfo").unwrap_or_default();
-        let number = |name: &str| field(&memory, name).unwrap_or(0);
         let congestion = read("proc/sys/net/ipv4/tcp_available_congestion_control").unwrap_or_default();
         let cores = list(&read("sys/devices/system/cpu/online").unwrap_or_default());
         let names = if named.is_empty() { with_device(root) } else { named.to_vec() };
         Self {
             sysctls: values.collect(),
             congestion: congestion.split_whitespace().map(str::to_owned).collect(),
-            hugepage_bytes: number("Hugepagesize:") * 1024,
-            hugepages: (number("HugePages_Total:"), number("HugePages_Free:")),
+            hugepages: HugepagePool::read(root, dataplane_pid),
             interfaces: names.into_iter().map(|name| interface(root, name, &cores)).collect(),
             cores,
             lacks_fq: tools::lacks_fq(root),
@@ -92,7 +86,7 @@ pub(super) fn masked(text: &str) -> Vec<u16> {
         .collect()
 }
 
-fn field(text: &str, name: &str) -> Option<u64> {
+pub(super) fn field(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
 }
 
@@ -249,9 +243,8 @@ pub(super) mod tests {
     #[test]
     fn a_machine_is_read() {
         let machine = machine();
-        let facts = HostInfo::read(machine.path(), &[]);
+        let facts = HostInfo::read(machine.path(), &[], None);
         assert_eq!(facts.cores, [0, 1, 2, 3]);
-        assert_eq!((facts.hugepage_bytes, facts.hugepages), (2 << 20, (2, 1)));
         let [eth0] = &facts.interfaces[..] else { panic!("{facts:?}") };
         assert_eq!(
             eth0.interrupts,
@@ -265,7 +258,7 @@ pub(super) mod tests {
     #[test]
     fn an_empty_host_has_no_facts() {
         let nowhere = tempfile::tempdir().unwrap();
-        let facts = HostInfo::read(nowhere.path(), &["eth9".to_owned()]);
+        let facts = HostInfo::read(nowhere.path(), &["eth9".to_owned()], None);
         assert!(facts.sysctls.is_empty() && facts.interfaces[0].interrupts.is_empty());
     }
 }

@@ -3,6 +3,7 @@
 //! settings are in the packages' sysctl file.
 mod apply;
 mod facts;
+mod hugepages;
 mod plan;
 mod saved;
 mod tools;
@@ -20,6 +21,7 @@ use crate::output::{self, plain};
 use crate::table::{Align, Table};
 use apply::{Host, HostSettings};
 use facts::HostInfo;
+pub(crate) use hugepages::HugepagePool;
 pub(crate) use plan::WINDOW_BYTES;
 use plan::{Step, TuningPlan};
 use saved::Store;
@@ -36,7 +38,7 @@ pub(crate) async fn run(context: &Context, arguments: &Tune) -> Result<Code, Cli
         revert(&Host(root), &store)?
     } else {
         let (config, note) = target_config(context, arguments).await?;
-        let facts = HostInfo::read(root, &arguments.interface);
+        let facts = HostInfo::read(root, &arguments.interface, dataplane_pid(context).await);
         let mut plan = plan::plan(&facts, &config, &arguments.only);
         plan.notes.extend(note);
         if arguments.apply { apply(&Host(root), &store, plan)? } else { Outcome::of(plan) }
@@ -48,6 +50,12 @@ pub(crate) async fn run(context: &Context, arguments: &Tune) -> Result<Code, Cli
     }
     let is_complete = outcome.steps.iter().all(|done| done.error.is_none());
     Ok(if is_complete { Code::Ok } else { Code::General })
+}
+
+/// The dataplane of this host, if it is running. A daemon given by --addr may be on another host.
+async fn dataplane_pid(context: &Context) -> Option<u32> {
+    let client = context.client().ok().filter(|_| !context.has_address())?;
+    client.status().await.ok()?.dataplane.pid
 }
 
 /// The configuration to tune for. Planning needs no privileges: if the file is unreadable, this returns the defaults
@@ -205,7 +213,7 @@ mod tests {
         }
 
         fn apply(&self) -> Outcome {
-            let facts = HostInfo::read(self.root.path(), &[]);
+            let facts = HostInfo::read(self.root.path(), &[], None);
             let plan = plan::plan(&facts, &Config::default(), &[]);
             apply(&super::Host(self.root.path()), &self.store(), plan).unwrap()
         }
@@ -259,7 +267,7 @@ mod tests {
     #[test]
     fn the_guide_shows_what_is_printed() {
         let host = Host::new();
-        let facts = HostInfo::read(host.root.path(), &[]);
+        let facts = HostInfo::read(host.root.path(), &[], None);
         let plan = plan::plan(&facts, &Config::default(), &[]);
         let shown = render(&Outcome::of(plan));
         let guide = include_str!("../../../docs/guide/tuning.md");
@@ -293,7 +301,7 @@ mod tests {
     fn a_failed_step_does_not_stop_the_others() {
         let host = Host::new();
         let place = host.root.path().join(RECEIVE);
-        let facts = HostInfo::read(host.root.path(), &[]);
+        let facts = HostInfo::read(host.root.path(), &[], None);
         // Writing fails if the file is replaced with a directory.
         std::fs::remove_file(&place).unwrap();
         std::fs::create_dir(&place).unwrap();
@@ -328,7 +336,7 @@ mod tests {
     fn a_partly_applied_step_is_fully_reverted() {
         let host = Host::new();
         let before = host.files();
-        let plan = plan::plan(&HostInfo::read(host.root.path(), &[]), &Config::default(), &[]);
+        let plan = plan::plan(&HostInfo::read(host.root.path(), &[], None), &Config::default(), &[]);
         let applied = apply(&Fragmented(super::Host(host.root.path())), &host.store(), plan).unwrap();
         assert_eq!(applied.steps.iter().filter(|done| done.error.is_some()).count(), 1);
         assert_eq!(host.value("proc/sys/vm/nr_hugepages"), "17");

@@ -1,5 +1,5 @@
-//! Computes the tuning steps from host information. It performs no I/O.
-use dwcp_config::{Config, Cores, Hugepages, LaneCongestion};
+//! Computes the tuning steps from host information. It changes nothing.
+use dwcp_config::{Config, Cores, LaneCongestion};
 use serde::{Deserialize, Serialize};
 
 use super::facts::{self, HostInfo, Interface};
@@ -146,23 +146,16 @@ impl TuningPlan {
     }
 
     fn hugepages(&mut self, facts: &HostInfo, config: &Config) {
-        if config.dataplane.hugepages == Hugepages::Never || facts.hugepage_bytes == 0 {
-            return;
-        }
-        let needed = config.dataplane.buffer_memory.0.div_ceil(facts.hugepage_bytes);
-        let (total, free) = facts.hugepages;
-        let Some(current) = facts.sysctls.get(HUGEPAGES) else { return };
-        if free < needed {
-            let why = "the dataplane's buffers use them and need fewer TLB entries";
-            let wanted = (total + needed - free).to_string();
-            self.step(
-                TuneKind::Hugepages,
-                Change::File(format!("proc/sys/{HUGEPAGES}")),
-                current,
-                wanted,
-                why,
-            );
-        }
+        let Some(pool) = &facts.hugepages else { return };
+        let Some(wanted) = pool.wanted(config) else { return };
+        let why = "the dataplane's buffers use them and need fewer TLB entries";
+        self.step(
+            TuneKind::Hugepages,
+            Change::File(pool.file.clone()),
+            &pool.total.to_string(),
+            wanted.to_string(),
+            why,
+        );
     }
 
     fn discipline(&mut self, interface: &Interface) {
@@ -271,7 +264,7 @@ fn mask(cores: impl Iterator<Item = u16>, like: &str) -> String {
 }
 
 /// The files read under /proc/sys.
-pub(super) const SYSCTLS: [&str; 8] = [
+pub(super) const SYSCTLS: [&str; 7] = [
     "net/core/rmem_max",
     "net/core/wmem_max",
     "net/core/default_qdisc",
@@ -279,9 +272,7 @@ pub(super) const SYSCTLS: [&str; 8] = [
     "net/ipv4/tcp_wmem",
     "net/ipv4/tcp_slow_start_after_idle",
     "net/ipv4/tcp_congestion_control",
-    HUGEPAGES,
 ];
-const HUGEPAGES: &str = "vm/nr_hugepages";
 /// Maximum socket buffer size; the same as in the packages' sysctl file.
 pub(crate) const WINDOW_BYTES: u64 = 32 << 20;
 /// Larger rings only add queueing delay.
@@ -294,7 +285,7 @@ mod tests {
 
     fn of_machine(config: &Config) -> TuningPlan {
         let machine = facts::tests::machine();
-        plan(&HostInfo::read(machine.path(), &[]), config, &[])
+        plan(&HostInfo::read(machine.path(), &[], None), config, &[])
     }
 
     fn summary(plan: &TuningPlan) -> Vec<(String, &str, &str)> {
@@ -314,7 +305,7 @@ mod tests {
             ("net.ipv4.tcp_slow_start_after_idle", "1", "0"),
             ("net.core.default_qdisc", "pfifo_fast", "fq"),
             ("net.ipv4.tcp_congestion_control", "cubic", "bbr"),
-            ("vm.nr_hugepages", "2", "33"),
+            ("vm.nr_hugepages", "2", "84"),
             ("/proc/irq/41/smp_affinity_list", "0-3", "0"),
             ("/proc/irq/42/smp_affinity_list", "0-3", "1"),
             ("/sys/class/net/eth0/queues/tx-0/xps_cpus", "0", "5"),
@@ -330,7 +321,7 @@ mod tests {
     #[test]
     fn only_selected_kinds_are_planned() {
         let machine = facts::tests::machine();
-        let facts = HostInfo::read(machine.path(), &[]);
+        let facts = HostInfo::read(machine.path(), &[], None);
         let plan = plan(&facts, &Config::default(), &[TuneKind::Xps]);
         assert!(plan.steps.len() == 2 && plan.steps.iter().all(|step| step.kind == TuneKind::Xps));
     }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Admission, Attached, Event};
 use dwcp_abi::shm::{Consumer, Producer, PushError, RECORD_BYTES_MAX, RingError};
+use dwcp_job::startup;
 use dwcp_policy::Backoff;
 use dwcp_sys::doorbell::Doorbell;
 use dwcp_sys::fd_passing::FdsError;
@@ -113,9 +114,9 @@ fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, DaemonLink
     socket.set_write_timeout(Some(SETUP_TIMEOUT)).map_err(LinkError::from)?;
     let settings = app.settings();
     let config = &settings.config;
-    let cores = runtime_config::cores(config);
+    let cores = startup::cores(config);
     let listen = config.peer_listen.to_string();
-    let (attached, link) = DaemonLink::request(&socket, runtime_config::attach(config, &cores, &listen))?;
+    let (attached, link) = DaemonLink::request(&socket, startup::attach(config, &cores, &listen))?;
     app.config.set_dataplane_startup(StartupConfig::of(
         attached.instance,
         config,
@@ -388,7 +389,7 @@ mod tests {
     fn unresponsive_dataplane_may_still_be_starting() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
         ours.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
-        let attach = runtime_config::attach(&dwcp_config::Config::default(), &[], "");
+        let attach = startup::attach(&dwcp_config::Config::default(), &[], "");
         let error = IpcError::from(DaemonLink::request(&ours, attach).unwrap_err());
         let reported = "the dataplane did not answer within 5 s; it may still be starting";
         assert_eq!(error.to_string(), reported);

@@ -4,10 +4,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 
 use dwcp_abi::ipc::{
-    ALL_PEERS, Access, Admission, Attach, ConfigEnd, Export, IPC_VERSION, Peer, Rdma, RelayRate, Setup,
-    Tunnel, TunnelAllow,
+    ALL_PEERS, Access, Admission, ConfigEnd, Export, Peer, Rdma, RelayRate, Setup, Tunnel, TunnelAllow,
 };
-use dwcp_config::{Backend, Config, Cores, ExportPeers, Hugepages, Workers};
+use dwcp_config::ExportPeers;
 use dwcp_job::transport::transport;
 use dwcp_sys::ipc::{LinkError, send_message};
 
@@ -87,40 +86,6 @@ pub(super) fn send(
     )?;
     send_message(socket, &Setup::Admission(admission))?;
     send_message(socket, &Setup::ConfigEnd(ConfigEnd { generation }))
-}
-
-/// Builds the dataplane's startup configuration. `cores` and `listen` are already encoded.
-pub(super) fn attach<'a>(config: &Config, cores: &'a [u8], listen: &'a str) -> Attach<'a> {
-    Attach {
-        version: IPC_VERSION,
-        workers: match config.dataplane.workers {
-            Workers::Auto => 0,
-            Workers::Count(count) => count,
-        },
-        cores,
-        backend: match config.dataplane.backend {
-            Backend::Auto => 0,
-            Backend::IoUring => 1,
-            Backend::Epoll => 2,
-        },
-        hugepages: config.dataplane.hugepages == Hugepages::Auto,
-        buffer_bytes: config
-            .dataplane
-            .buffer_memory
-            .0
-            .min(config.resources.buffer_bytes_max().unwrap_or(u64::MAX)),
-        workers_max: config.resources.workers_max().unwrap_or(0),
-        lanes_max: config.resources.lanes_max().unwrap_or(0),
-        listen: listen.as_bytes(),
-    }
-}
-
-/// Encodes the configured CPUs as `u16` values. An empty list selects them from the topology.
-pub(super) fn cores(config: &Config) -> Vec<u8> {
-    match &config.dataplane.cores {
-        Cores::Auto => Vec::new(),
-        Cores::List(cores) => cores.iter().flat_map(|core| core.to_le_bytes()).collect(),
-    }
 }
 
 /// Encodes the names of the peers and members that may use the export. Returns `None` for an export that is simply

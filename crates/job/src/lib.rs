@@ -12,6 +12,7 @@ pub mod progress;
 mod rate;
 pub mod report;
 pub mod share;
+pub mod startup;
 mod sync_options;
 pub mod text;
 pub mod transport;

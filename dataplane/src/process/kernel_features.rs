@@ -247,9 +247,18 @@ pub fn publish(link: &DaemonLink, workers: &[WorkerUp], rest: &str, published: &
         };
         let _written = writeln!(text, "io backend\ton\t{backend}");
         for feature in first.features.iter() {
-            let (state, reason) = match &feature.refusal {
-                None => ("on", ""),
-                Some(reason) => ("off", reason.as_str()),
+            // Hugepages and locked memory can run out after the first workers have taken theirs.
+            let all = workers.iter().flat_map(|worker| worker.features.iter());
+            let refusals: Vec<_> = all
+                .filter(|other| other.name == feature.name)
+                .filter_map(|other| other.refusal.as_ref())
+                .collect();
+            let (state, reason) = match refusals.first() {
+                None => ("on", String::new()),
+                Some(&reason) if refusals.len() == workers.len() => ("off", reason.clone()),
+                Some(reason) => {
+                    ("off", format!("for {} of {} workers, {reason}", refusals.len(), workers.len()))
+                }
             };
             let _written = writeln!(text, "{}\t{state}\t{reason}", feature.name);
         }
