@@ -91,7 +91,8 @@ pub(super) fn timed_out(name: &PeerName, tried: &str, seconds: f32) -> String {
 /// Message for a handshake that has had no response yet.
 pub(super) fn unanswered(remote: SocketAddr) -> String {
     format!(
-        "{remote} accepts connections, but does not respond: the dwcp-dataplane there is starting or stuck"
+        "{remote} accepts connections, but does not respond: the dwcp-dataplane there is starting or stuck, or \
+         the address is wrong and belongs to another service"
     )
 }
 
