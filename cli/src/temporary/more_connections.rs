@@ -36,42 +36,31 @@ impl MoreConnections<'_> {
     ) -> Infallible {
         let mut running = JoinSet::new();
         if let Some(shell) = self.shell.without_prompts() {
-            let mut open = async |count: usize| {
-                let mut logins: JoinSet<_> = (0..count).map(|_| self.join(shell.clone())).collect();
-                while let Some(joined) = logins.join_next().await {
-                    let Ok(Some((mut process, socket))) = joined else { continue };
-                    attach(socket);
-                    running.spawn(async move { while process.receive().await.is_ok() {} });
-                }
-                running.len()
-            };
-            let wanted = |open: usize| {
-                move |activity: &Activity| {
-                    Some(wanted(activity, self.rtt, self.login)).filter(|&wanted| wanted > open)
-                }
-            };
-            // One connection goes first, so that a server which needs a password sees only one failed login.
-            until(activity, wanted(1)).await;
-            if open(1).await == 1 {
-                open(until(activity, wanted(2)).await - 2).await;
+            // sshd refuses clients from ten concurrent logins of all users (`MaxStartups` in sshd_config(5)), so a
+            // command has only one at a time.
+            for open in 1..CONNECTIONS_MAX {
+                until(activity, |activity| (wanted(activity, self.rtt, self.login) > open).then_some(()))
+                    .await;
+                // The server is busy, or needs a password. Further failures could get this host banned.
+                let Some((mut process, socket)) = self.join(shell.clone()).await else { break };
+                attach(socket);
+                running.spawn(async move { while process.receive().await.is_ok() {} });
             }
         }
         std::future::pending().await
     }
 
     /// Logs in, and opens a lane to the far node.
-    fn join(&self, shell: RemoteShell) -> impl Future<Output = Option<(Process, UnixStream)>> + use<> {
+    async fn join(&self, shell: RemoteShell) -> Option<(Process, UnixStream)> {
         let mut context = self.context.clone();
         // The first connection has reported any text that the login prints.
         context.quiet = true;
         let socket = self.socket.clone();
-        async move {
-            let mut process = Process::spawn(&context, shell).ok()?;
-            process.link.send(Message::Join { socket }).await;
-            process.receive().await.ok().filter(|answer| *answer == Message::Ready)?;
-            let lane = process.link.relay.open().await.ok()?;
-            Some((process, lane))
-        }
+        let mut process = Process::spawn(&context, shell).ok()?;
+        process.link.send(Message::Join { socket }).await;
+        process.receive().await.ok().filter(|answer| *answer == Message::Ready)?;
+        let lane = process.link.relay.open().await.ok()?;
+        Some((process, lane))
     }
 }
 
@@ -95,7 +84,7 @@ fn wanted(activity: &Activity, rtt: Duration, login: Duration) -> usize {
 const RTT_MIN: Duration = Duration::from_millis(10);
 /// A window of 2 MiB fills 1 Gbit/s up to this RTT.
 const RTT_PER_CONNECTION: Duration = Duration::from_millis(16);
-/// By default, sshd starts to refuse clients at ten concurrent logins (`MaxStartups` in sshd_config(5)).
+/// Each connection costs the server a session and a process.
 const CONNECTIONS_MAX: usize = 8;
 const LOGIN_MAX: Duration = Duration::from_secs(3);
 /// A transfer that has sent less may consist of unchanged files.
