@@ -118,7 +118,8 @@ pub struct SharedState {
     all_workers: OnceLock<Vec<(Sender<Inbox>, Waker)>>,
 }
 
-/// The persistent stores of reference data.
+/// The persistent stores of reference data. The default value stores nothing and has no threads.
+#[derive(Default)]
 pub struct Stores {
     /// Baselines of previously sent data.
     pub sender_cache: SenderCache,

@@ -21,6 +21,7 @@ pub(super) fn login(settings: &Settings, host: Host) -> Login {
         host: host.name,
         shell: settings.value(Field::Shell).map(OsString::from),
         family: families.into_iter().find_map(|(switch, option)| settings.has(switch).then_some(option)),
+        has_fallback: settings.has(Switch::RsyncFallback),
         ..Login::default()
     }
 }

@@ -69,7 +69,7 @@ impl Route {
             Self::Configured(context) => context.client().ok()?.transfer_report_page(id, cursor).await.ok(),
             Self::Temporary(pair) => {
                 let start = cursor.map_or(Ok(0), str::parse).ok()?;
-                dwcp_job::report::page(std::fs::File::open(pair.report_path(id)).ok()?, start).ok()
+                pair.report_page(id, start).ok()
             }
         }
     }

@@ -7,6 +7,7 @@
 //! ```
 //!
 //! For two local paths, both nodes run in the command's process. [`dwcp_temporary`] has the node and the far end.
+mod held_errors;
 mod job;
 mod jobs;
 mod lanes;
@@ -14,19 +15,18 @@ mod more_connections;
 mod process;
 mod route;
 mod session;
+mod silence;
 mod ssh;
 
 use std::cell::Cell;
 use std::ffi::OsString;
-use std::fs::File;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
 use dwcp_api::{PathText, SafeguardedRequest, TransferId, TransferReport};
 use dwcp_sys::roots::Attachments;
+use dwcp_sys::state_files;
 use dwcp_temporary::Failure;
 pub(crate) use dwcp_temporary::{SUBCOMMAND, has_wildcard, protecting_rules};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -119,11 +119,10 @@ impl Pair {
     ) -> Result<(TransferId, mpsc::Receiver<Report>), CliError> {
         let (request, lists) = Request::new(request)?;
         let attachments = Attachments::of(&self.started.state);
-        attachments.prune(Duration::ZERO, &[]);
+        attachments.release();
         if let Some((digest, lists)) = request.sync.attached_digest().zip(lists) {
             attachments.store_lists(&digest, &lists).map_err(|error| {
                 CliError::general(format!("cannot store the lists of patterns and paths: {error}"))
-                    .with_hint("set TMPDIR to a directory with free space")
             })?;
         }
         let id = self.last_id.get() + 1;
@@ -135,14 +134,15 @@ impl Pair {
         }
     }
 
-    /// The file to which the near node writes the report of a transfer.
-    pub(crate) fn report_path(&self, id: TransferId) -> PathBuf {
-        Attachments::of(&self.started.state).report(id.0)
+    /// Reads one page of a transfer's report, which may still grow.
+    pub(crate) fn report_page(&self, id: TransferId, start: u64) -> io::Result<TransferReport> {
+        let path = Attachments::of(&self.started.state).report(id.0);
+        dwcp_job::report::page(state_files::open(&path, state_files::Access::Read)?, start)
     }
 
     /// Reads the whole report of the latest transfer.
     pub(crate) fn report(&self, id: TransferId) -> io::Result<TransferReport> {
-        let page = |start| dwcp_job::report::page(File::open(self.report_path(id))?, start);
+        let page = |start| self.report_page(id, start);
         let mut report = page(0)?;
         while let Some(cursor) = report.next_cursor.take() {
             let mut next = page(cursor.parse().map_err(io::Error::other)?)?;
@@ -179,9 +179,13 @@ impl Pair {
     }
 
     /// Stops both nodes and waits until they are gone. The partial files of an unfinished transfer stay.
-    pub(crate) async fn close(self) {
-        // The task fails only if the thread has panicked, which it has reported.
-        drop(tokio::task::spawn_blocking(move || drop(self)).await);
+    pub(crate) async fn close(mut self) {
+        let Some((stop, thread)) = self.session.running.take() else { return };
+        drop(stop);
+        // The channel closes when the thread has done its work, so the join hardly blocks.
+        while self.session.failure.changed().await.is_ok() {}
+        // A panic has already been printed.
+        drop(thread.join());
     }
 }
 
@@ -203,7 +207,7 @@ impl SessionThread {
         let thread = thread::Builder::new().name("temporary".to_owned()).spawn(move || {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
-                    runtime.block_on(session::run(plan, channels, stop, report));
+                    runtime.block_on(session::run(plan, channels, stop, &report));
                     // A pending DNS lookup must not delay the exit.
                     runtime.shutdown_background();
                 }

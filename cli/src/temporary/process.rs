@@ -8,6 +8,7 @@ use dwcp_temporary::message::{Message, Prepared};
 use tokio::process::Child;
 use tokio::time::timeout;
 
+use super::held_errors::HeldErrors;
 use super::ssh::RemoteShell;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -17,6 +18,7 @@ use crate::output::plain;
 pub(super) struct Process {
     context: Context,
     shell: RemoteShell,
+    errors: Option<HeldErrors>,
     child: Child,
     pub(super) link: LinkEnd,
     /// Text that the login printed before the greeting.
@@ -37,10 +39,11 @@ impl Process {
             unreachable!("both streams are piped");
         };
         let mut link = LinkEnd::open(input, output);
-        link.start_heartbeats();
+        link.start_heartbeats(link::HEARTBEAT_INTERVAL);
         Ok(Self {
             context: context.clone(),
             shell,
+            errors: child.stderr.take().map(HeldErrors::new),
             child,
             link,
             noise: None,
@@ -64,7 +67,10 @@ impl Process {
                     self.has_terminal = String::from_utf8_lossy(&text).contains(NO_TERMINAL);
                     self.noise = Some(excerpt(&text));
                 }
-                Event::Ended(end) => return Err(self.explain(end).await),
+                Event::Ended(end) => {
+                    let error = self.explain(end).await;
+                    return Err(self.add_held_errors(error).await);
+                }
                 Event::Message(Message::Failed { message, hint }) => {
                     let error = CliError::general(format!("{}: {}", self.subject(), plain(&message)));
                     return Err(CliError { hint: hint.as_deref().map(plain), ..error });
@@ -74,10 +80,23 @@ impl Process {
                         self.context.note(&format!("note: ignored text that the login printed: {noise}"));
                     }
                     self.has_answered = true;
+                    self.errors.iter_mut().for_each(HeldErrors::release);
                     return Ok(message);
                 }
             }
         }
+    }
+
+    /// If rsync may take over after this error, the remote shell's output becomes part of the message, so it appears only
+    /// if rsync does not.
+    async fn add_held_errors(&mut self, mut error: CliError) -> CliError {
+        let may_fall_back = matches!(error.code, Code::NoFarProgram | Code::NoFarNode);
+        let Some(errors) = self.errors.take_if(|_| may_fall_back) else { return error };
+        let text = errors.take().await;
+        if !text.is_empty() {
+            error.message = format!("{}; it reported: {}", error.message, excerpt(&text));
+        }
+        error
     }
 
     async fn explain(&mut self, end: End) -> CliError {
@@ -148,6 +167,14 @@ impl Process {
         if self.has_answered {
             drop(timeout(EXIT_TIMEOUT, self.child.wait()).await);
         }
+        if let Some(errors) = self.errors.take() {
+            errors.flush().await;
+        }
+    }
+
+    /// Keeps [`Self::stop`] from waiting for a far end that cannot be reached.
+    pub(super) fn abandon(&mut self) {
+        self.has_answered = false;
     }
 }
 

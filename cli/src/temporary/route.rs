@@ -6,7 +6,7 @@
 //! The far end names the port and the first candidate, and is not trusted. It must not be able to direct the near node
 //! to a service of the near host, or to a well-known port of another host.
 use std::collections::HashSet;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
 
 use dwcp_temporary::message::Listen;
@@ -73,7 +73,12 @@ fn is_own(address: IpAddr) -> bool {
 
 /// The addresses of the remote shell's host, with port 0.
 pub(super) async fn look_up(shell: RemoteShell) -> Vec<SocketAddr> {
-    let found = tokio::net::lookup_host((shell.host_name(), 0)).await.into_iter().flatten();
+    let name = shell.host_name();
+    let (sender, resolved) = tokio::sync::oneshot::channel();
+    let resolve = move || drop(sender.send((name, 0).to_socket_addrs()));
+    // Tokio's resolver would panic without a thread. In that case, the address that sshd reports is the only candidate.
+    drop(std::thread::Builder::new().name("resolve".to_owned()).spawn(resolve));
+    let found = resolved.await.into_iter().flatten().flatten();
     // Behind a proxy, a name such as `localhost` means the proxy's host and not this one.
     found.filter(|address| !shell.has_proxy || is_other_host(address.ip())).take(ADDRESSES_MAX).collect()
 }

@@ -16,7 +16,7 @@ use super::jobs::{self, Activity, Submission};
 use super::lanes::{Answers, Lanes};
 use super::process::Process;
 use super::ssh::{Login, RemoteShell};
-use super::{Access, route};
+use super::{Access, route, silence};
 use crate::context::Context;
 use crate::exit::CliError;
 
@@ -59,6 +59,8 @@ impl SessionSetup {
             read: access.read.iter().map(text).collect::<Result<_, _>>()?,
             write: access.write.iter().map(text).collect::<Result<_, _>>()?,
             attached: None,
+            open_files: None,
+            heartbeat_ms: silence::heartbeat_ms(context),
         };
         let shell = login.map(RemoteShell::new).transpose()?;
         Ok(Self { context: context.clone(), shell, far, has_lane_count: access.has_lane_count })
@@ -131,9 +133,13 @@ async fn serve_remote(
     let login_started = Instant::now();
     let named = (plan.far.listen != Listen::Loopback).then(|| tokio::spawn(route::look_up(shell.clone())));
     let (near, mut rings) = Node::start(Setup { is_sender: !plan.far.write.is_empty(), ..Setup::default() })?;
-    far.link.send(Message::Prepare(Prepare { attached: Some(near.offer()), ..plan.far.clone() })).await;
+    let open_files = Some(dwcp_sys::limits::open_files());
+    far.link
+        .send(Message::Prepare(Prepare { attached: Some(near.offer()), open_files, ..plan.far.clone() }))
+        .await;
     far.link.send(Message::Start(peer(CLIENT, near.fingerprint(), Route::Direct))).await;
     let prepared = far.prepared().await?;
+    near.set_peer_open_files(prepared.open_files);
     let peer = peer(&peer_name(&shell.host()), &prepared.fingerprint, Route::Direct);
     let started = Started {
         peer: peer.name.clone(),
@@ -144,6 +150,11 @@ async fn serve_remote(
     };
     let activity = watch::Sender::<Activity>::default();
     let answers = watch::Sender::<Answers>::default();
+    let silent = silence::exceeded(
+        silence::limit(&plan.context, &prepared),
+        far.link.arrivals.clone(),
+        activity.subscribe(),
+    );
     let lanes = Lanes {
         context: &plan.context,
         node: &near,
@@ -165,6 +176,10 @@ async fn serve_remote(
         result = lanes.run(named, || drop(channels.started.send(started))) => result,
         result = jobs::serve(&near, &mut rings, channels.submissions, &activity) => result,
         failure = near.failure() => Err(failure.into()),
+        error = silent => {
+            far.abandon();
+            Err(error)
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The command line of the remote shell. As with rsync, it is `SHELL [-l USER] HOST PROGRAM temporary-node`. It holds
 //! no path of the transfer.
 use std::ffi::{OsStr, OsString};
+use std::io::IsTerminal as _;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 use std::process::Stdio;
@@ -28,6 +29,8 @@ pub(crate) struct Login {
     pub(crate) family: Option<&'static str>,
     /// The login shell passes its home directory to the far end.
     pub(crate) passes_home: bool,
+    /// rsync takes over if the far end has no DWCP.
+    pub(crate) has_fallback: bool,
     /// No further login may follow, because this process is about to become another user.
     pub(crate) is_single: bool,
 }
@@ -96,6 +99,10 @@ impl RemoteShell {
     /// The command that starts the far node. It stays in this process group, so that it can ask for a password.
     pub(super) fn command(&self) -> Command {
         let mut command = self.command_for(&[&self.program, SUBCOMMAND.as_ref()]);
+        // A user at a terminal must see the login's messages at once, because they may ask for an action.
+        if self.login.has_fallback && !self.is_unattended && !std::io::stderr().is_terminal() {
+            command.stderr(Stdio::piped());
+        }
         if self.login.passes_home {
             command.args([HOME_OPTION, "~"]);
         }

@@ -6,7 +6,8 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use dwcp_sys::fs::{has_room, unnamed_file};
+use dwcp_sys::fs::has_room;
+use dwcp_sys::state_files;
 use nix::sys::statvfs::fstatvfs;
 
 /// Length-prefixed records. Each is entirely in memory or entirely in the file.
@@ -57,13 +58,13 @@ impl Spill {
     fn write(&mut self, record: &[u8]) -> io::Result<()> {
         let file = match self.file.take() {
             Some(file) => file,
-            None => unnamed_file(self.directory.as_deref().ok_or(io::ErrorKind::OutOfMemory)?)?,
+            None => state_files::unnamed(self.directory.as_deref().ok_or(io::ErrorKind::OutOfMemory)?)?,
         };
         let file = self.file.insert(file);
         let at = self.length - self.memory.len() as u64;
         let disk = fstatvfs(&*file)?;
-        // A peer controls the number of records, and the disk is shared with other state.
-        if at + record.len() as u64 > FILE_BYTES_MAX || !has_room(&disk, 0) {
+        // A peer controls the number of records, and the disk is shared with other state. A memfd has no blocks.
+        if at + record.len() as u64 > FILE_BYTES_MAX || disk.blocks() > 0 && !has_room(&disk, 0) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         file.write_all_at(record, at)

@@ -1,6 +1,6 @@
 //! Decodes the report of a job, which the dataplane writes to a file in the state directory.
 use std::fs::File;
-use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::io;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{self, REPORT_RECORD_BYTES_MAX, ReportRecord};
@@ -11,10 +11,9 @@ use dwcp_api::{PathText, ReportItem, ReportSummary, TransferReport};
 ///
 /// # Errors
 /// The file cannot be read.
-pub fn page(mut file: File, start: u64) -> io::Result<TransferReport> {
-    let mut bytes = Vec::new();
-    file.seek(SeekFrom::Start(start))?;
-    file.take((PAGE_BYTES + REPORT_RECORD_BYTES_MAX) as u64).read_to_end(&mut bytes)?;
+pub fn page(file: File, start: u64) -> io::Result<TransferReport> {
+    let bytes =
+        dwcp_sys::state_files::read_from(&file, start, (PAGE_BYTES + REPORT_RECORD_BYTES_MAX) as u64)?;
     let mut page = TransferReport {
         schema: TransferReport::SCHEMA,
         items: Vec::new(),

@@ -1,14 +1,13 @@
 //! The options of a forced command, which confine a key to one directory as rrsync(1) does. The client sees that
 //! directory as `/`. The dataplane enforces the limit, because the directory is its only export.
 use std::ffi::OsString;
-use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
 use dwcp_dataplane::temporary::Confinement;
 use nix::dir::Dir;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
-use nix::sys::stat::Mode;
+use nix::fcntl::{AtFlags, OFlag};
+use nix::sys::stat::{Mode, fstatat};
 
 use crate::Failure;
 
@@ -44,7 +43,9 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Option<Confinement>, Failu
 
 /// The names in a directory of the client's view; none if the path leads outside.
 pub(crate) fn list(confinement: &Confinement, path: &[u8]) -> Vec<Vec<u8>> {
-    let directory = open_beneath(confinement, path, OFlag::O_DIRECTORY).and_then(Dir::from_fd);
+    let directory = confinement
+        .open_directory(path)
+        .and_then(|directory| Dir::openat(directory, ".", OFlag::O_CLOEXEC, Mode::empty()));
     let entries = directory.into_iter().flatten().flatten();
     let names = entries.map(|entry| entry.file_name().to_bytes().to_vec());
     names.filter(|name| name != b"." && name != b"..").collect()
@@ -52,14 +53,14 @@ pub(crate) fn list(confinement: &Confinement, path: &[u8]) -> Vec<Vec<u8>> {
 
 /// Whether a path of the client's view exists. A final symbolic link is not followed.
 pub(crate) fn exists(confinement: &Confinement, path: &[u8]) -> bool {
-    open_beneath(confinement, path, OFlag::O_PATH | OFlag::O_NOFOLLOW).is_ok()
-}
-
-/// The kernel resolves the path, so a client that replaces a directory with a link in the meantime gains nothing.
-fn open_beneath(confinement: &Confinement, path: &[u8], flags: OFlag) -> nix::Result<OwnedFd> {
-    let root = open(&confinement.directory[..], OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
-    let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_BENEATH);
-    openat2(&root, &[b".", path].concat()[..], how)
+    let name_start = path.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
+    match path.split_at(name_start) {
+        // The kernel must not resolve `..`, which could lead outside.
+        (_, b"" | b"." | b"..") => confinement.open_directory(path).is_ok(),
+        (parent, name) => confinement
+            .open_directory(parent)
+            .is_ok_and(|parent| fstatat(parent, name, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok()),
+    }
 }
 
 const USAGE: &str = "write command=\"dwcp temporary-node --restrict DIR [--read-only] [--privileged]\"";

@@ -1,4 +1,5 @@
-//! The private directory that holds a temporary node's state, and the socket for further ssh connections.
+//! A temporary node's private directory, for its spool and the socket of further ssh connections. A node that gets no
+//! directory works without both, because the files of its jobs are in memory.
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -7,8 +8,6 @@ use std::path::{Path, PathBuf};
 
 use dwcp_api::{PathText, RuleAction, SyncRule};
 use tempfile::TempDir;
-
-use crate::Failure;
 
 /// The directory is locked while its node runs, and removed when this value is dropped.
 pub(super) struct Directory {
@@ -20,20 +19,14 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Creates it in `$TMPDIR`, or else in the first usable default location.
-    pub(super) fn create() -> Result<Self, Failure> {
+    pub(super) fn create() -> Option<Self> {
         let chosen = std::env::var_os("TMPDIR").and_then(|path| std::path::absolute(path).ok());
         let spool_parent = chosen.clone().unwrap_or_else(|| SPOOL_PARENT.into());
         let usable = chosen.filter(|path| path.as_os_str().len() <= PARENT_BYTES_MAX);
-        let mut errors = Vec::new();
-        for parent in usable.into_iter().chain(PARENTS.map(PathBuf::from)) {
-            match Self::create_in(&parent) {
-                Ok(directory) if parent == spool_parent => return Ok(directory),
-                Ok(directory) => return Ok(directory.spooling_in(&spool_parent)),
-                Err(error) => errors.push(format!("{}: {}", parent.display(), error.kind())),
-            }
-        }
-        Err(Failure::general(format!("cannot create a temporary directory ({})", errors.join("; ")))
-            .with_hint("set TMPDIR to a writable directory with a short path"))
+        usable.into_iter().chain(PARENTS.map(PathBuf::from)).find_map(|parent| {
+            let directory = Self::create_in(&parent).ok()?;
+            Some(if parent == spool_parent { directory } else { directory.spooling_in(&spool_parent) })
+        })
     }
 
     fn create_in(parent: &Path) -> io::Result<Self> {

@@ -17,7 +17,7 @@ use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::link::{Event, LinkEnd};
+use crate::link::{Event, HEARTBEAT_INTERVAL, LinkEnd};
 use crate::message::{LaneOffer, Listen, Message, Peer, Prepare, Prepared};
 use crate::relay::Target;
 use crate::{Failure, NamedPaths, Node, Rings, Setup, confinement, home, join};
@@ -69,7 +69,7 @@ async fn answer(
         }
         Event::Message(Message::Join { socket }) => {
             link.relay.forward_to(join::target(socket.as_path())?);
-            link.start_heartbeats();
+            link.start_heartbeats(HEARTBEAT_INTERVAL);
             link.send(Message::Ready).await;
             if matches!(link.next().await, Event::Ended(_)) { Ok(()) } else { Err(unexpected()) }
         }
@@ -142,6 +142,7 @@ async fn prepare(
         answers_pings: offer.is_none(),
     };
     let (node, rings) = Node::start(setup)?;
+    node.set_peer_open_files(request.open_files);
     let (new_lanes, lanes) = mpsc::channel(WAITING_LANES_MAX);
     if offer.is_some() {
         // Without this socket, the near end uses only its first ssh connection.
@@ -151,7 +152,7 @@ async fn prepare(
         link.relay.forward_to(Target::Port(port));
     }
     if request.is_remote {
-        link.start_heartbeats();
+        link.start_heartbeats(request.heartbeat_ms.map_or(HEARTBEAT_INTERVAL, Duration::from_millis));
     }
     let socket = PathText::new(node.socket().into_os_string().into_vec());
     let prepared = Prepared {
@@ -162,6 +163,8 @@ async fn prepare(
         read,
         write,
         attached: offer.map(|_| node.offer()),
+        open_files: Some(dwcp_sys::limits::open_files()),
+        heartbeat_ms: request.heartbeat_ms,
     };
     link.send(Message::Prepared(prepared)).await;
     Ok(Host { node, rings, offer, lanes })

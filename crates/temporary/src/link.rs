@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::message::Message;
@@ -21,6 +21,8 @@ use super::relay::{Relay, Segment};
 pub struct LinkEnd {
     /// The connections inside the link.
     pub relay: Relay,
+    /// Is notified whenever bytes of a frame arrive.
+    pub arrivals: watch::Receiver<()>,
     frames: mpsc::Sender<Frame>,
     events: mpsc::Receiver<Event>,
     writer: AbortHandle,
@@ -73,9 +75,10 @@ impl LinkEnd {
         let (segments, queued_segments) = mpsc::channel(QUEUE_LENGTH);
         let (event_sender, events) = mpsc::channel(QUEUE_LENGTH);
         let (relay, mut tasks) = (Relay::new(segments), JoinSet::new());
+        let (arrived, arrivals) = watch::channel(());
         let (reader_relay, reader_events) = (relay.clone(), event_sender.clone());
         tasks.spawn(async move {
-            let Err(end) = read(BufReader::new(input), &reader_relay, &reader_events).await;
+            let Err(end) = read(BufReader::new(input), &reader_relay, &reader_events, &arrived).await;
             drop(reader_events.send(Event::Ended(end)).await);
         });
         let writer = tasks.spawn(async move {
@@ -85,7 +88,7 @@ impl LinkEnd {
                 drop(event_sender.send(Event::Ended(End::Closed)).await);
             }
         });
-        Self { relay, frames, events, writer, tasks }
+        Self { relay, arrivals, frames, events, writer, tasks }
     }
 
     /// Queues a message. If the link has ended, [`Self::next`] reports that.
@@ -99,11 +102,12 @@ impl LinkEnd {
     }
 
     /// Lets the other side detect a lost connection.
-    pub fn start_heartbeats(&mut self) {
+    pub fn start_heartbeats(&mut self, interval: Duration) {
+        let interval = interval.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL);
         let frames = self.frames.clone();
         self.tasks.spawn(async move {
             while frames.send(Frame::Heartbeat).await.is_ok() {
-                tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+                tokio::time::sleep(interval).await;
             }
         });
     }
@@ -145,6 +149,7 @@ async fn read(
     mut input: impl AsyncRead + Unpin,
     relay: &Relay,
     events: &mpsc::Sender<Event>,
+    arrived: &watch::Sender<()>,
 ) -> Result<std::convert::Infallible, End> {
     let mut noise = Vec::new();
     let greeted = read_greeting(&mut input, &mut noise).await;
@@ -154,7 +159,7 @@ async fn read(
     greeted?;
     let mut timeout = Duration::MAX;
     loop {
-        match tokio::time::timeout(timeout, read_frame(&mut input)).await.or(Err(End::Silent))?? {
+        match tokio::time::timeout(timeout, read_frame(&mut input, arrived)).await.or(Err(End::Silent))?? {
             Frame::Message(message) => events.send(Event::Message(message)).await.or(Err(End::Closed))?,
             Frame::Heartbeat => timeout = SILENCE_MAX,
             Frame::Segment(segment) => relay.handle(segment).await,
@@ -176,7 +181,7 @@ async fn read_greeting(input: &mut (impl AsyncRead + Unpin), noise: &mut Vec<u8>
     }
 }
 
-async fn read_frame(input: &mut (impl AsyncRead + Unpin)) -> Result<Frame, End> {
+async fn read_frame(input: &mut (impl AsyncRead + Unpin), arrived: &watch::Sender<()>) -> Result<Frame, End> {
     let kind = input.read_u8().await.or(Err(End::Closed))?;
     let connection = input.read_u32_le().await.or(Err(End::Closed))?;
     let length = input.read_u32_le().await.or(Err(End::Closed))? as usize;
@@ -184,7 +189,13 @@ async fn read_frame(input: &mut (impl AsyncRead + Unpin)) -> Result<Frame, End> 
         return Err(End::Malformed);
     }
     let mut payload = vec![0; length];
-    input.read_exact(&mut payload).await.or(Err(End::Closed))?;
+    let mut rest = &mut payload[..];
+    arrived.send_replace(());
+    // On a slow path, one frame can take longer than `--timeout`.
+    while !rest.is_empty() {
+        input.read_buf(&mut rest).await.ok().filter(|&count| count > 0).ok_or(End::Closed)?;
+        arrived.send_replace(());
+    }
     Ok(match kind {
         MESSAGE => Frame::Message(serde_json::from_slice(&payload).or(Err(End::Malformed))?),
         HEARTBEAT => Frame::Heartbeat,
@@ -204,7 +215,9 @@ const HEARTBEAT: u8 = 1;
 const OPEN: u8 = 2;
 const DATA: u8 = 3;
 const CLOSE: u8 = 4;
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// The usual and longest interval between heartbeats.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const READER_GRACE: Duration = Duration::from_secs(1);
 const QUEUE_LENGTH: usize = 4;
 const NOISE_BYTES_MAX: usize = 64 << 10;
@@ -232,7 +245,7 @@ mod tests {
         let (output, mut written) = tokio::io::duplex(100);
         let mut link = LinkEnd::open(tokio::io::empty(), output);
         link.send(Message::Ready).await;
-        link.start_heartbeats();
+        link.start_heartbeats(HEARTBEAT_INTERVAL);
         let expected = [HELLO, READY, b"\x01\0\0\0\0\0\0\0\0"].concat();
         let mut bytes = vec![0; expected.len()];
         written.read_exact(&mut bytes).await.unwrap();

@@ -51,6 +51,12 @@ pub struct Prepare {
     /// The near node's offer of attached lanes. Release 0.2.0 makes none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attached: Option<LaneOffer>,
+    /// The near node's limit on open files. Releases before 0.4.0 report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub open_files: Option<u64>,
+    /// The interval of heartbeats that `--timeout` needs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heartbeat_ms: Option<u64>,
 }
 
 /// A node's parameters for attached lanes, which replace the handshake of each lane.
@@ -116,6 +122,12 @@ pub struct Prepared {
     /// it leads to `port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attached: Option<LaneOffer>,
+    /// The node's limit on open files. Releases before 0.4.0 report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub open_files: Option<u64>,
+    /// Repeats [`Prepare::heartbeat_ms`] if the node honours it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heartbeat_ms: Option<u64>,
 }
 
 /// A temporary node's only peer.
@@ -158,6 +170,7 @@ mod tests {
             r#"{"prepared":{"fingerprint":"f","socket":"/s","port":1,"ssh_address":"::1","read":[],"write":["/d"]}}"#,
             r#"{"start":{"name":"client","fingerprint":"f","address":null,"route":"direct"}}"#,
             r#"{"prepare":{"is_remote":true,"listen":"loopback","removes_sources":false,"read":[],"write":[],"attached":{"versions":[1,2],"features":3,"instance":4,"chunk_length_max":5}}}"#,
+            r#"{"prepared":{"fingerprint":"f","socket":"/s","port":1,"ssh_address":null,"read":[],"write":[],"open_files":100,"heartbeat_ms":250}}"#,
             r#"{"join":{"socket":"/s"}}"#,
             r#""ready""#,
             r#""echo""#,

@@ -15,7 +15,8 @@ use dwcp_dataplane::ipc::{Embedded, EmbeddedSettings, Scale};
 use dwcp_dataplane::runtime_config;
 use dwcp_dataplane::temporary::{LocalSources, Temporary};
 use dwcp_sys::identity::Identity;
-use nix::sys::resource::{Resource, getrlimit};
+use dwcp_sys::state_files::InMemory;
+use dwcp_sys::{limits, threads};
 
 use crate::directory::Directory;
 use crate::message::{LaneOffer, Peer, Route};
@@ -26,7 +27,9 @@ pub struct Node {
     /// It is taken only when the node is dropped.
     dataplane: Option<Embedded>,
     fingerprint: String,
-    directory: Directory,
+    directory: Option<Directory>,
+    state: PathBuf,
+    _state_files: InMemory,
 }
 
 /// What a node serves.
@@ -48,22 +51,29 @@ impl Node {
     /// Starts a node that has no peer yet. Its rings must be served.
     ///
     /// # Errors
-    /// The directory or the dataplane cannot be created.
+    /// The dataplane cannot be created.
     pub fn start(setup: Setup) -> Result<(Self, Rings), Failure> {
         let Setup { paths, listener, is_sender, local_sources, answers_pings } = setup;
-        let scale = match (has_little_address_space(), local_sources.is_some()) {
+        prepare_process();
+        let is_limited =
+            has_little_memory() || threads::are_scarce() || limits::open_files() < OPEN_FILES_MIN;
+        let scale = match (is_limited, local_sources.is_some()) {
             (true, _) => Scale::Small,
             (false, true) => Scale::Local,
             (false, false) => Scale::Network,
         };
-        prepare_process(scale);
-        let directory = Directory::create()?;
+        let directory = Directory::create();
         let identity = Identity::generate().map_err(cannot_start)?;
+        let fingerprint = identity.fingerprint().to_string();
+        // Without a directory, the path only identifies the node's files in memory. Nothing can be created below a device.
+        let state =
+            directory.as_ref().map_or_else(|| format!("/dev/null/{fingerprint}").into(), Directory::state);
+        let state_files = InMemory::new(&state);
         let temporary = Temporary { is_sender, local_sources, ..access(&paths) };
         let settings = EmbeddedSettings { temporary, listener, answers_pings, scale };
-        let dataplane = Embedded::start(settings, &identity, &directory.state()).map_err(cannot_start)?;
+        let dataplane = Embedded::start(settings, &identity, &state).map_err(cannot_start_dataplane)?;
         let node =
-            Self { dataplane: Some(dataplane), fingerprint: identity.fingerprint().to_string(), directory };
+            Self { dataplane: Some(dataplane), fingerprint, directory, state, _state_files: state_files };
         let rings = Rings::open(node.dataplane().workers()).map_err(cannot_start)?;
         Ok((node, rings))
     }
@@ -77,12 +87,18 @@ impl Node {
     /// Its state directory.
     #[must_use]
     pub fn state(&self) -> PathBuf {
-        self.directory.state()
+        self.state.clone()
     }
 
     /// The path at which further ssh connections may join it.
     pub(crate) fn socket(&self) -> PathBuf {
-        self.directory.join(&join::socket_name(self.dataplane().lane_parameters().instance))
+        let name = join::socket_name(self.dataplane().lane_parameters().instance);
+        self.directory.as_ref().map_or_else(|| self.state.join(&name), |directory| directory.join(&name))
+    }
+
+    /// Makes its jobs and lanes respect the peer's limit on open files. Call it before [`Self::set_peer`].
+    pub fn set_peer_open_files(&self, limit: Option<u64>) {
+        self.dataplane().temporary().peer_open_files.get_or_init(|| limit.unwrap_or(u64::MAX));
     }
 
     /// Sets its only peer, or changes that peer's route.
@@ -99,7 +115,9 @@ impl Node {
             stay_connected: peer.address.is_some(),
             is_configured: true,
         };
-        self.dataplane().set_peer(entry, transport(peer.route, self.dataplane().workers().len()));
+        let of_peer = self.dataplane().temporary().peer_open_files.get().copied();
+        let open_files = limits::open_files().min(of_peer.unwrap_or(u64::MAX));
+        self.dataplane().set_peer(entry, transport(peer.route, self.dataplane().workers().len(), open_files));
         Ok(())
     }
 
@@ -175,33 +193,41 @@ impl Drop for Node {
     /// A job's thread may hang on its storage, so another thread waits for it, and the process can still exit.
     fn drop(&mut self) {
         let Some(dataplane) = self.dataplane.take() else { return };
+        let (handover, handed_over) = mpsc::channel::<Embedded>();
         let (stopping, stopped) = mpsc::channel::<()>();
         let stop = move || {
-            dataplane.stop();
+            if let Ok(dataplane) = handed_over.recv() {
+                dataplane.stop();
+            }
             drop(stopping);
         };
-        if std::thread::Builder::new().name("stop".to_owned()).spawn(stop).is_ok() {
-            // Nothing is sent, so the result is an error in any case.
-            let _ = stopped.recv_timeout(STOP_TIMEOUT);
+        if std::thread::Builder::new().name("stop".to_owned()).spawn(stop).is_err() {
+            // Staged files must be removed even if no thread is left.
+            return dataplane.stop();
         }
+        // The thread is waiting for it, so this cannot fail.
+        drop(handover.send(dataplane));
+        // Nothing is sent, so the result is an error in any case.
+        let _ = stopped.recv_timeout(STOP_TIMEOUT);
     }
 }
 
-/// Whether `ulimit -v` leaves too little for the usual buffers and arenas.
-fn has_little_address_space() -> bool {
-    getrlimit(Resource::RLIMIT_AS).is_ok_and(|(soft, _)| soft < ADDRESS_SPACE_BYTES_MIN)
+/// Whether `ulimit -v` or `ulimit -d` leaves too little for the usual buffers and arenas.
+fn has_little_memory() -> bool {
+    limits::mapped_bytes() < MAPPED_BYTES_MIN
 }
 
-fn prepare_process(scale: Scale) {
+fn prepare_process() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         if std::env::var_os("DWCP_LOG_LEVEL").is_some() {
             dwcp_dataplane::process::logging::start();
         }
-        if scale == Scale::Small {
+        if has_little_memory() {
             dwcp_sys::process::use_one_arena();
         }
         dwcp_dataplane::prepare_process();
+        threads::adapt_to_limits();
     });
 }
 
@@ -216,7 +242,7 @@ fn access(paths: &NamedPaths) -> Temporary {
 }
 
 /// The default settings, without those that need state from earlier runs.
-fn transport(route: Route, workers: usize) -> Transport {
+fn transport(route: Route, workers: usize, open_files: u64) -> Transport {
     let mut config = Config::default();
     config.compression.baseline_store_size = ByteSize(0);
     config.compression.enable_dictionary = false;
@@ -241,6 +267,12 @@ fn transport(route: Route, workers: usize) -> Transport {
             config.compression.enable_adaptive = false;
         }
     }
+    // Each lane is an open file at both ends.
+    let lanes_max = limits::descriptors_within(config.transport.max_streams.into(), open_files) as u16;
+    let lanes = &mut config.transport;
+    for count in [&mut lanes.min_streams, &mut lanes.initial_streams, &mut lanes.max_streams] {
+        *count = lanes_max.min(*count);
+    }
     dwcp_job::transport::transport(&config, 0)
 }
 
@@ -248,7 +280,16 @@ fn cannot_start(error: impl std::fmt::Display) -> Failure {
     Failure::general(format!("cannot start: {error}"))
 }
 
-const ADDRESS_SPACE_BYTES_MIN: u64 = 4 << 30;
+/// The dataplane's own advice follows a semicolon. It names settings that a temporary node does not read.
+fn cannot_start_dataplane(error: impl std::fmt::Display) -> Failure {
+    let text = error.to_string();
+    cannot_start(text.split_once("; ").map_or(text.as_str(), |(cause, _)| cause))
+        .with_hint("check the limits on tasks, memory and open files (`ulimit -u`, `-d`, `-v`, `-n`)")
+}
+
+/// Below this limit, the descriptors of further workers are better spent on files.
+const OPEN_FILES_MIN: u64 = 512;
+const MAPPED_BYTES_MIN: u64 = 4 << 30;
 const LOCAL_BUFFER_BYTES: usize = 512 << 10;
 const NEARBY_LANES_PER_WORKER: u16 = 4;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -83,11 +83,10 @@ impl Rings {
 
 impl Worker {
     fn open(link: &WorkerLink) -> io::Result<Self> {
-        let command_doorbell = link.command_doorbell.as_fd().try_clone_to_owned()?;
         let event_doorbell = link.event_doorbell.as_fd().try_clone_to_owned()?;
         Ok(Self {
             commands: link.region.command_producer().map_err(io::Error::other)?,
-            command_doorbell: Doorbell::open(command_doorbell).map_err(io::Error::other)?,
+            command_doorbell: link.command_doorbell.try_clone()?,
             events: link.region.event_consumer().map_err(io::Error::other)?,
             event_doorbell: pipe::Receiver::from_owned_fd_unchecked(event_doorbell)?,
         })

@@ -9,11 +9,11 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use dwcp_abi::ipc::Transport;
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_sys::ipc::WorkerLink;
-use dwcp_sys::proactor::{Options, Preference};
+use dwcp_sys::proactor::{BackendChoice, Options, Preference};
+use dwcp_sys::worker_layout::{LANES_MAX, WorkerLayout, default_workers};
 
 use super::server::{ServeError, instance};
-use super::startup::{LANES_MAX, Running, Settings};
-use super::worker_count::default_workers;
+use super::startup::{Running, Settings};
 use crate::connector::{AttachedLane, ConnectorConfig, DialRequest, Direction, LaneParameters, Purpose};
 use crate::identity::Identity;
 use crate::network::lane_pool::LanePool;
@@ -21,6 +21,7 @@ use crate::network::peer::PeerName;
 use crate::network::recv_mode::RecvMode;
 use crate::pipes::Streams;
 use crate::runtime_config::{Peer, RuntimeConfig};
+use crate::shared::Stores;
 use crate::temporary::Temporary;
 
 /// A running dataplane with at most one peer.
@@ -50,12 +51,12 @@ pub enum Scale {
     Network,
     /// Half of the CPUs and a few lanes, for each of the two nodes of a local copy.
     Local,
-    /// The minimum, for a process with little address space.
+    /// The minimum, for a process with a low limit on memory, threads or open files.
     Small,
 }
 
 impl Embedded {
-    /// Starts a dataplane that has no peer yet. `state` is an existing private directory.
+    /// Starts a dataplane that has no peer yet. `state` is its private directory.
     ///
     /// # Errors
     /// Fails if any component cannot be started.
@@ -73,6 +74,12 @@ impl Embedded {
             running.start_tunnels(inboxes.tunnels)?;
         }
         Ok(Self { running, temporary: Arc::new(temporary), parameters })
+    }
+
+    /// The settings that it shares with its jobs.
+    #[must_use]
+    pub fn temporary(&self) -> &Temporary {
+        &self.temporary
     }
 
     /// The rings of the workers.
@@ -150,18 +157,28 @@ impl Scale {
         // Hugepages and registered buffers would take the memory of buffers that are never used.
         let never = Preference::Never;
         Settings {
-            // Several temporary nodes may share a host, and all would choose the same cores.
-            cores: vec![None; workers],
+            layout: WorkerLayout {
+                // Several temporary nodes may share a host, and all would choose the same cores.
+                cores: vec![None; workers],
+                // Zero selects the minimum.
+                buffer_bytes: if self == Self::Small { 0 } else { BUFFER_BYTES },
+                lanes_max: if self == Self::Network { LANES_MAX } else { 0 },
+            },
             numa_nodes: Vec::new(),
             proactor: Options {
+                // io_uring's kernel threads count towards the limit on tasks.
+                backend: if dwcp_sys::threads::are_scarce() {
+                    BackendChoice::Epoll
+                } else {
+                    BackendChoice::Auto
+                },
                 hugepages: never,
                 prefault: never,
                 registrations: never,
                 ..Options::default()
             },
-            // Zero selects the minimum of each worker.
-            buffer_bytes: if self == Self::Small { 0 } else { BUFFER_BYTES },
-            lanes_max: if self == Self::Network { LANES_MAX } else { 0 },
+            // Baselines and dictionaries would serve only later runs.
+            stores: Stores::default(),
             recv_mode: RecvMode::default(),
             connector,
         }

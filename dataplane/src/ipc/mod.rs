@@ -6,7 +6,6 @@ mod embedded;
 mod server;
 mod startup;
 mod watchdog;
-mod worker_count;
 
 pub use embedded::{Embedded, EmbeddedSettings, Scale};
 pub use server::{Paths, ServeError, ServiceManager, serve};

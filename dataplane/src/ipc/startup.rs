@@ -12,11 +12,11 @@ use dwcp_sys::buffers::Preference;
 use dwcp_sys::ipc::DaemonLink;
 use dwcp_sys::proactor::{BackendChoice, Options};
 use dwcp_sys::topology::Topology;
+use dwcp_sys::worker_layout::WorkerLayout;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use super::config_builder::for_connector;
 use super::server::{Paths, ServeError, ServiceManager};
-use super::worker_count::default_workers;
 use crate::connector::{
     Connector, ConnectorConfig, DialFailed, Direction, LaneReady, LaneSink, Purpose, RelayLegs,
 };
@@ -49,14 +49,10 @@ pub(super) struct Running {
 
 /// The settings that cannot change while a dataplane runs.
 pub(super) struct Settings {
-    /// The CPU of each worker; `None` leaves it unpinned.
-    pub(super) cores: Vec<Option<usize>>,
+    pub(super) layout: WorkerLayout,
     pub(super) numa_nodes: Vec<usize>,
     pub(super) proactor: Options,
-    /// The large buffers of all workers together.
-    pub(super) buffer_bytes: u64,
-    /// The lanes of all workers together.
-    pub(super) lanes_max: u16,
+    pub(super) stores: Stores,
     pub(super) recv_mode: RecvMode,
     pub(super) connector: ConnectorConfig,
 }
@@ -67,11 +63,6 @@ pub(super) struct Inboxes {
     pub(super) tunnels: TunnelInbox,
     swarms: SwarmInbox,
 }
-
-/// Lane limit of a dataplane, regardless of configuration. At 136 KiB each, they fit its memory budget.
-pub(super) const LANES_MAX: u16 = 768;
-/// Lower bound of the per-worker lane limit, regardless of the number of workers.
-const LANES_OF_WORKER_MIN: u16 = 16;
 
 impl Running {
     /// Starts everything with the settings in control's first `Attach`.
@@ -88,15 +79,18 @@ impl Running {
     ) -> Result<Self, ServeError> {
         let state = &paths.state;
         let topology = Topology::of_this_process()?;
-        let cores = cores(attach, &topology);
+        let layout = WorkerLayout::of(attach, &topology, Path::new("/sys/class/net"));
         let mut connector = ConnectorConfig::new(listen(attach)?, instance, CHUNK_BYTES);
         connector.listeners = Arc::clone(&manager.listeners);
         let settings = Settings {
-            numa_nodes: memory_nodes(&topology, &cores),
-            cores,
+            numa_nodes: memory_nodes(&topology, &layout.cores),
+            layout,
             proactor: proactor(attach),
-            buffer_bytes: attach.buffer_bytes,
-            lanes_max: capped(LANES_MAX, attach.lanes_max),
+            stores: Stores {
+                sender_cache: SenderCache::open(state)?,
+                received_catalog: ReceivedCatalog::open(state),
+                dictionaries: Dictionaries::open(state)?,
+            },
             recv_mode: RecvMode::open(state),
             connector,
         };
@@ -116,15 +110,9 @@ impl Running {
         state: &Path,
         streams: &Arc<Streams>,
     ) -> Result<(Self, Inboxes), ServeError> {
-        let Settings { cores, numa_nodes, proactor, buffer_bytes, lanes_max, recv_mode, mut connector } =
-            settings;
+        let Settings { layout, numa_nodes, proactor, stores, recv_mode, mut connector } = settings;
         let instance = connector.instance;
-        let count = cores.len() as u16;
-        let stores = Stores {
-            sender_cache: SenderCache::open(state)?,
-            received_catalog: ReceivedCatalog::open(state),
-            dictionaries: Dictionaries::open(state)?,
-        };
+        let count = layout.cores.len() as u16;
         let (seen, kept) = (FirstSeen::open(state)?, Arc::clone(&connector.listeners));
         let node = Arc::new(SharedState::new(
             instance,
@@ -153,14 +141,13 @@ impl Running {
         let (workers, threads) = (Vec::new(), Vec::new());
         let mut running =
             Self { node, link, connector, workers, tunnels, swarms, recv_mode, new_address, threads };
-        for (worker, core) in (0..count).zip(cores) {
+        for (worker, &core) in (0..count).zip(&layout.cores) {
             let config = WorkerConfig {
                 worker,
                 workers: count,
                 core,
                 proactor: Options { paths: running.recv_mode.paths(), ..proactor.clone() },
-                buffer_bytes: buffer_bytes / u64::from(count),
-                lanes_max: (lanes_max / count).max(LANES_OF_WORKER_MIN),
+                layout: layout.clone(),
                 swarms: running.swarms.clone(),
             };
             let (up, thread) = start(
@@ -222,28 +209,6 @@ fn proactor(attach: &Attach<'_>) -> Options {
         hugepages: if attach.hugepages { Preference::Wanted } else { Preference::Never },
         ..Options::default()
     }
-}
-
-/// The workers' CPUs: as configured, or one per physical core, avoiding control's.
-fn cores(attach: &Attach<'_>, topology: &Topology) -> Vec<Option<usize>> {
-    let named: Vec<usize> = attach
-        .cores
-        .chunks_exact(2)
-        .map(|core| usize::from(u16::from_le_bytes([core[0], core[1]])))
-        .collect();
-    let workers = match (usize::from(attach.workers), named.len()) {
-        (0, 0) => default_workers(topology.physical_cores(), Path::new("/sys/class/net")),
-        (0, named) => named,
-        (workers, _) => workers.min(usize::from(dwcp_abi::shm::WORKERS_MAX)),
-    };
-    let workers = capped(workers, attach.workers_max.into());
-    let chosen = if named.is_empty() { topology.choose_cores(workers, 1) } else { named };
-    (0..workers).map(|worker| chosen.get(worker).copied()).collect()
-}
-
-/// Applies an upper limit, of which zero means none.
-fn capped<T: Ord + Default>(value: T, limit: T) -> T {
-    if limit == T::default() { value } else { value.min(limit) }
 }
 
 /// The NUMA nodes of the workers' buffers, which are allocated on first touch.

@@ -1,14 +1,13 @@
 //! Copies the receiver's report to the sender of a job while the report grows, so that the command can print each change
 //! when it happens. Nothing depends on this copy: the complete report replaces it at the end of the job.
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::thread;
 
 use dwcp_abi::wire::REPORT_BYTES_MAX;
 use dwcp_engine::JobKey;
 use dwcp_sys::roots::Attachments;
+use dwcp_sys::state_files::{self, Access};
 
 use super::job_files;
 use super::mailbox::Mailbox;
@@ -23,7 +22,7 @@ pub fn send_early_report(node: &SharedState, job: JobKey, deletes: bool, mailbox
     let path = job_files::of_peer(node.streams.state(), node.job_tag(job), deletes).report();
     // The file exists only after the job has been admitted, and until the complete report has been delivered.
     let read = move |buffer: &mut [u8], offset: u64| {
-        File::open(&path).and_then(|file| file.read_at(buffer, offset)).unwrap_or(0)
+        state_files::open(&path, Access::Read).and_then(|file| file.read_at(buffer, offset)).unwrap_or(0)
     };
     spawn(job, move || mailbox.send_growing(read))
 }
@@ -37,8 +36,7 @@ pub fn receive_early_report(state: &Path, job: JobKey, mailbox: Mailbox) -> io::
     // The file is never truncated here, because the complete report may already be in it.
     let write = move |bytes: &[u8], offset: u64| {
         attachments.create()?;
-        let file =
-            File::options().write(true).create(true).truncate(false).open(attachments.report(job.id))?;
+        let file = state_files::open(&attachments.report(job.id), Access::Write)?;
         file.write_all_at(bytes, offset)
     };
     spawn(job, move || mailbox.receive_growing(write, REPORT_BYTES_MAX))
@@ -49,5 +47,5 @@ fn spawn(job: JobKey, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
         dwcp_sys::topology::unpin_current_thread();
         run();
     };
-    thread::Builder::new().name(format!("early-{}", job.id)).spawn(unpinned).map(drop)
+    dwcp_sys::threads::optional(&format!("early-{}", job.id), |builder| builder.spawn(unpinned)).map(drop)
 }

@@ -31,6 +31,9 @@ pub(super) fn sync_soon(files: JobFiles) {
         }
         sender
     });
+    if dwcp_sys::state_files::is_in_memory(files.directory()) {
+        return;
+    }
     // If the queue is full, the kernel's own writeback makes the pins durable.
     drop(QUEUE.try_send((Instant::now() + SYNC_DELAY, files)));
 }

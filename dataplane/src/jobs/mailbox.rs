@@ -179,10 +179,14 @@ impl Mailbox {
     pub(super) fn conclude(&self, total: u64, process: impl FnOnce() -> Result<(), String> + Send) {
         let (finished, result) = bounded(1);
         let mut outcome: Option<String> = None;
+        // A failed spawn drops its closure, so the work waits in a channel for whichever thread runs it.
+        let (queue, queued) = bounded(1);
+        drop(queue.send(move || drop(finished.send(process()))));
+        let run = || queued.try_iter().for_each(|work| work());
         std::thread::scope(|scope| {
-            let processing = std::thread::Builder::new().name("report".to_owned());
-            if let Err(error) = processing.spawn_scoped(scope, move || drop(finished.send(process()))) {
-                outcome = Some(format!("cannot start a thread: {error}"));
+            if std::thread::Builder::new().name("report".to_owned()).spawn_scoped(scope, run).is_err() {
+                // The peer then gets no acknowledgement until the work is done.
+                run();
             }
             while outcome.is_none() {
                 select! {

@@ -34,6 +34,7 @@ pub use stream_receiver::start_stream_receiver;
 pub use stream_sender::start_stream_sender;
 pub use sync_job::SyncJob;
 pub use tree_receiver::{Destination, ReceiveTree, nothing_unpacked, start_receiver};
+pub(crate) use tree_sender::OBJECTS_MAX;
 pub use tree_sender::{ScanTree, SendTree, start_scanner};
 
 /// Maximum number of failure lines in one message.

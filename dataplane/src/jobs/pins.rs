@@ -16,7 +16,7 @@ use dwcp_sys::roots::{JobFiles, JobRoot, MissingMount, MountTable, Pin, Pinned, 
 use super::job_files;
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
-use dwcp_fstree::{Base, Escaped, ExportDirectory, Root, Source, refusal};
+use dwcp_fstree::{Base, Escaped, ExportDirectory, Root, Scanner, Source, refusal};
 
 /// One attempt of a job at this node.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +32,8 @@ pub(super) struct SourcePins {
     /// Each with its index among the job's sources.
     sources: Vec<(usize, JobRoot, Pin)>,
     tree: TreeOptions,
+    /// The job cannot wait until an operator has restored a mount.
+    is_temporary: bool,
 }
 
 impl Attempt {
@@ -99,41 +101,54 @@ impl SourcePins {
             .enumerate()
             .filter_map(|(index, (root, pin))| Some((index, root, pin?)))
             .collect();
-        Ok(Self { sources, tree })
+        Ok(Self { sources, tree, is_temporary: node.config().temporary.is_some() })
     }
 
-    /// Fails if a source, or a mount inside it that the job would read, is not what was pinned. `enters` tells whether
-    /// the scan of the source with an index enters a path.
-    pub(super) fn verify(&self, enters: impl Fn(usize, &[u8]) -> bool) -> Result<(), Refusal> {
+    /// Fails if a source, or a mount inside it that the job needs, is not what was pinned. On a temporary node, the
+    /// scanner protects the copy of such a mount instead, and the rest of the job continues.
+    pub(super) fn verify(&self, scanner: &mut Scanner) -> Result<(), Refusal> {
         let table = MountTable::read().map_err(unverifiable)?;
+        let mut unmounted = Vec::new();
         for (index, root, pin) in &self.sources {
             let missing =
                 pin.verify(root, &table).map_err(|mismatch| changed(root, &mismatch.to_string()))?;
-            if let Some(mount) =
-                missing.iter().find(|mount| self.needs(root, mount, |path| enters(*index, path)))
-            {
-                let point = Escaped(mount.point.as_os_str().as_bytes());
-                return Err(changed(
-                    root,
-                    &format!("the file system that was mounted at {point} inside it is gone"),
-                ));
+            for mount in missing {
+                let path = sent_path(root, &mount);
+                // A listed path is a source in its own right, which --one-file-system reads too.
+                let is_source = scanner.lists(*index, &path);
+                // Below a listed mount, a nested one is the first that --one-file-system skips. Protecting a copy does no harm.
+                let is_needed =
+                    (is_source || self.is_temporary || self.needs(&mount)) && scanner.enters(*index, &path);
+                if !is_needed {
+                    continue;
+                }
+                if is_source || !self.is_temporary {
+                    let point = Escaped(mount.point.as_os_str().as_bytes());
+                    return Err(changed(
+                        root,
+                        &format!("the file system that was mounted at {point} inside it is gone"),
+                    ));
+                }
+                unmounted.push(path);
             }
         }
+        scanner.protect_unmounted(unmounted);
         Ok(())
     }
 
-    fn needs(&self, root: &JobRoot, mount: &MissingMount, enters: impl Fn(&[u8]) -> bool) -> bool {
+    fn needs(&self, mount: &MissingMount) -> bool {
         // With --one-file-system a mount is not read, but it protects its counterpart at the receiver from --delete.
         let protects = self.tree.has(TreeOptions::DELETE) && !mount.is_nested && !mount.is_removed;
-        if self.tree.has(TreeOptions::ONE_FILE_SYSTEM) && !protects {
-            return false;
-        }
-        let mut path = match root.path.rsplit(|byte| *byte == b'/').next() {
-            None | Some(b"" | b"." | b"..") => Vec::new(),
-            Some(name) => [name, b"/"].concat(),
-        };
-        path.extend_from_slice(mount.point.as_os_str().as_bytes());
-        enters(&path)
+        protects || !self.tree.has(TreeOptions::ONE_FILE_SYSTEM)
+    }
+}
+
+/// The name under which a mount point is sent.
+fn sent_path(root: &JobRoot, mount: &MissingMount) -> Vec<u8> {
+    let point = mount.point.as_os_str().as_bytes();
+    match root.path.rsplit(|byte| *byte == b'/').next() {
+        None | Some(b"" | b"." | b"..") => point.to_vec(),
+        Some(name) => [name, b"/", point].concat(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The steps that rsync's options add to a job's threads: obtaining the lists before the job starts, and passing the
 //! receiver's report to the sender at its end.
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use dwcp_abi::wire::{ErrorCode, REPORT_BYTES_MAX, SyncFlag, SyncOptions, WatchJo
 use dwcp_engine::{JobKey, Owner};
 use dwcp_fstree::{SentFiles, SyncSpec};
 use dwcp_sys::roots::{Attachments, JobFiles};
+use dwcp_sys::state_files::{self, Access};
 
 use super::mailbox::Mailbox;
 use crate::runtime_config::Refusal;
@@ -57,11 +58,11 @@ impl SyncJob {
         match (job.owner, self.lists.take()) {
             (Owner::Local, mailbox) => {
                 // After an error the peer gets lists that do not match the digest, and refuses the job.
-                let read = File::open(Attachments::of(state).lists(&digest))
-                    .and_then(|file| file.take(length.into()).read_to_end(&mut lists));
-                read.err()
-                    .into_iter()
-                    .for_each(|error| tracing::warn!(%error, "cannot read the lists of a job"));
+                let file = state_files::open(&Attachments::of(state).lists(&digest), Access::Read);
+                match file.and_then(|file| state_files::read_from(&file, 0, length.into())) {
+                    Ok(stored) => lists = stored,
+                    Err(error) => tracing::warn!(%error, "cannot read the lists of a job"),
+                }
                 let read = |buffer: &mut [u8], at: u64| (&lists[at as usize..]).read_exact(buffer);
                 // The job's own timeout ends the wait for an unreachable peer.
                 mailbox
@@ -108,9 +109,9 @@ impl ReportFile {
         let is_kept = job.owner == Owner::Local;
         let (path, created) = match is_kept {
             true => (Attachments::of(state).report(job.id), Attachments::of(state).create()),
-            false => (files.report(), fs::create_dir_all(files.directory())),
+            false => (files.report(), state_files::create_directory(files.directory())),
         };
-        let file = created.and_then(|()| File::options().append(true).create(true).open(&path));
+        let file = created.and_then(|()| state_files::open(&path, Access::Append));
         let file = file.map_err(|error| {
             (ErrorCode::Io, format!("cannot create the report in the receiver's state directory: {error}"))
         })?;
@@ -123,13 +124,14 @@ impl ReportFile {
     /// The message for the job's owner, such as the reason why source files remain.
     pub(super) fn deliver(self) -> Result<(), String> {
         let delivered = self.mailbox.as_ref().map_or(Ok(()), |mailbox| {
-            let opened = File::open(&self.path).and_then(|file| Ok((file.metadata()?.len(), file)));
+            let opened = state_files::open(&self.path, Access::Read)
+                .and_then(|file| Ok((file.metadata()?.len(), file)));
             let (total, file) = opened.map_err(|error| format!("cannot read the report: {error}"))?;
             mailbox.send(total, |buffer, at| file.read_exact_at(buffer, at), REPORT_PATIENCE)
         });
         if !self.is_kept {
             // Old files of peers' jobs are pruned.
-            drop(fs::remove_file(&self.path));
+            drop(state_files::remove(&self.path));
         }
         delivered
     }
@@ -149,8 +151,9 @@ pub(super) fn await_report(
         mailbox.conclude(report.len() as u64, || {
             received.map_err(|why| format!("the receiver's report is lost: {why}"))?;
             if job.owner == Owner::Local {
-                let stored =
-                    attachments.create().and_then(|()| fs::write(attachments.report(job.id), &report));
+                let stored = attachments
+                    .create()
+                    .and_then(|()| state_files::write(&attachments.report(job.id), &report));
                 stored.map_err(|error| {
                     format!("cannot store the report in the sender's state directory: {error}")
                 })?;
@@ -158,7 +161,7 @@ pub(super) fn await_report(
             sent.map_or(Ok(()), |sent| sent.remove(&report))
         });
     });
-    thread.map(drop)
+    thread.map(drop).inspect_err(|_| dwcp_sys::threads::note_failure())
 }
 
 /// A fetch that has received everything does not end if its peer is lost, so the wait needs a limit.

@@ -12,6 +12,7 @@ use dwcp_abi::wire::hello::FEATURE_SYNC_2;
 use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, ErrorCode, Signature, SyncFlag, SyncFlags, TreeOptions};
 use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey, Offers, Owner};
 use dwcp_hde::{id_of_digest, parts_of};
+use dwcp_sys::limits::descriptors_within;
 
 use super::pins::{Attempt, SourcePins};
 use super::sync_job::{SyncJob, await_report};
@@ -72,11 +73,19 @@ fn open(
     };
     let pinning = Attempt { job, number: scan.attempt, deletes: tree.has(TreeOptions::DELETE) };
     let pins = SourcePins::take(node, pinning, &sources, tree)?;
-    let scanner =
-        Scanner::new(sources, filters, Limits::default()).with_options(tree).at_attempt(scan.attempt);
-    let scanner = scanner.with_sync(spec).map_err(invalid)?.inventing(exports).spilling_to(state);
-    pins.verify(|source, path| scanner.enters(source, path))?;
+    let mut limits = Limits::default();
+    limits.objects_per_pack_max = descriptors_within(limits.objects_per_pack_max, open_files(node));
+    let scanner = Scanner::new(sources, filters, limits).with_options(tree).at_attempt(scan.attempt);
+    let mut scanner = scanner.with_sync(spec).map_err(invalid)?.inventing(exports).spilling_to(state);
+    pins.verify(&mut scanner)?;
     Ok((scanner, pins))
+}
+
+/// The limit on open files that a job must respect. Only a temporary node knows that of its peer.
+fn open_files(node: &SharedState) -> u64 {
+    let of_peer =
+        node.config().temporary.as_ref().and_then(|temporary| temporary.peer_open_files.get().copied());
+    dwcp_sys::limits::open_files().min(of_peer.unwrap_or(u64::MAX))
 }
 
 /// Starts a job's thread. Its first reply is `ScannerOpened`.
@@ -100,6 +109,7 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
         let SyncJob { spec, report, .. } = scan.sync;
         let mut thread = Scan {
             current_file: node.current_files.track(job, attempt),
+            objects_max: descriptors_within(OBJECTS_MAX as usize, open_files(&node)),
             node,
             worker,
             job,
@@ -140,7 +150,9 @@ struct Scan {
     sync: SyncFlags,
     /// The channel on which the receiver's report will arrive.
     report: Option<Mailbox>,
-    /// The buffer of a pack that waits for an offer reply.
+    /// The scan pauses at this number of `sources`.
+    objects_max: usize,
+    /// The buffer of a pack that waits for an offer reply, or for an object to end.
     buffer: Option<Vec<u8>>,
     digest_kind: DigestKind,
     /// Every file is sent regardless of the receiver's reply, so chunks may be sent speculatively.
@@ -158,6 +170,9 @@ struct Scan {
     /// Objects that wait for a free request slot.
     queued_requests: VecDeque<(u64, FileId, BaselineRef)>,
 }
+
+/// Limit on a job's announced and unfinished objects. Each is an open file on both sides.
+pub(crate) const OBJECTS_MAX: u32 = 128;
 
 /// Maximum number of signature requests in flight, at up to three megabytes each. It covers all objects of a pack, so
 /// that they share one RTT.
@@ -189,7 +204,10 @@ impl Scan {
                 ScanCommand::HashSegments(range) => self.hash_segments(range),
                 ScanCommand::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
                 ScanCommand::OnSignature { object, part } => self.on_signature(object, &part),
-                ScanCommand::Forget { object, keep } => self.forget(object, keep),
+                ScanCommand::Forget { object, keep } => {
+                    self.forget(object, keep);
+                    self.fill_if_ready();
+                }
             }
             if let Some(tracker) = &mut self.current_file {
                 tracker.publish(|object| self.sources.contains_key(&object));
@@ -203,6 +221,7 @@ impl Scan {
 
     fn fill_if_ready(&mut self) {
         if !self.scanner.must_wait()
+            && self.sources.len() < self.objects_max
             && let Some(buffer) = self.buffer.take()
         {
             self.fill(buffer);
@@ -249,7 +268,7 @@ impl Scan {
     }
 
     fn end_scan(&mut self) -> Result<(), Refusal> {
-        self.pins.verify(|source, path| self.scanner.enters(source, path))?;
+        self.pins.verify(&mut self.scanner)?;
         let Some(mailbox) = self.report.take() else { return Ok(()) };
         await_report(self.node.streams.state(), self.job, mailbox, self.scanner.take_sent_files())
             .map_err(|error| (ErrorCode::Busy, format!("cannot start a thread for the job: {error}")))

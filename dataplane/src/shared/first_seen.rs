@@ -5,12 +5,14 @@
 //!
 //! A second file records that a patch for a small file failed to apply, after which small files are sent in full. A
 //! third carries the change counts from one attempt to the next, and a fourth the deletions for `--max-delete`.
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
+
+use dwcp_sys::state_files::{self, Access};
 
 /// A node's job records. The default value has no directory and records nothing.
 #[derive(Debug, Default)]
@@ -27,7 +29,7 @@ impl FirstSeen {
     /// Fails if the directory cannot be created.
     pub fn open(state: &Path) -> io::Result<Self> {
         let directory = state.join("receiving");
-        fs::create_dir_all(&directory)?;
+        state_files::create_directory(&directory)?;
         Ok(Self { directory: Some(directory), has_forgotten: AtomicBool::new(false) })
     }
 
@@ -52,10 +54,10 @@ impl FirstSeen {
         let path = self.path(tag)?;
         if attempt <= 1 {
             self.forget(tag);
-        } else if let Ok(known) = fs::symlink_metadata(&path) {
+        } else if let Ok(known) = state_files::open(&path, Access::Read).and_then(|file| file.metadata()) {
             return Some((known.mtime(), known.mtime_nsec()));
         }
-        if let Err(error) = File::create(&path) {
+        if let Err(error) = state_files::write(&path, &[]) {
             tracing::debug!(%error, "cannot record a job's start; a retry will send everything again");
         }
         None
@@ -64,7 +66,7 @@ impl FirstSeen {
     /// Records that a patch for a small file produced the wrong content.
     pub(crate) fn note_mismatch(&self, tag: [u8; 8]) {
         let Some(path) = self.path(tag) else { return };
-        if let Err(error) = File::create(path.with_extension(MISMATCH)) {
+        if let Err(error) = state_files::write(&path.with_extension(MISMATCH), &[]) {
             tracing::debug!(%error, "cannot record a patch mismatch; a retry may hit it again");
         }
     }
@@ -72,7 +74,8 @@ impl FirstSeen {
     /// Whether an attempt may receive patches for small files. None may after a mismatch. Without a record only the
     /// first attempt may, so that a job cannot be retried forever.
     pub(crate) fn takes_patches(&self, tag: [u8; 8], attempt: u32) -> bool {
-        let is_known = |path: PathBuf| path.exists() && !path.with_extension(MISMATCH).exists();
+        let exists = |path: &Path| state_files::open(path, Access::Read).is_ok();
+        let is_known = |path: PathBuf| exists(&path) && !exists(&path.with_extension(MISMATCH));
         attempt <= 1 || self.path(tag).is_some_and(is_known)
     }
 
@@ -102,7 +105,7 @@ const MISMATCH: &str = "mismatch";
 const CHANGES: &str = "changes";
 
 fn drop_file(path: &Path) {
-    match fs::remove_file(path) {
+    match state_files::remove(path) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => tracing::debug!(%error, "cannot remove a job record"),

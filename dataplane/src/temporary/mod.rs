@@ -4,9 +4,15 @@ mod local_sources;
 mod partial_tag;
 
 use std::ffi::OsStr;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+
+use dwcp_fstree::ExportDirectory;
+use dwcp_sys::roots::Confined as _;
+use nix::fcntl::{OFlag, open};
+use nix::sys::stat::Mode;
 
 pub use local_sources::LocalSources;
 pub(crate) use partial_tag::PartialTag;
@@ -24,6 +30,8 @@ pub struct Temporary {
     pub is_sender: bool,
     /// Both nodes of a local copy have the same value here.
     pub local_sources: Option<Arc<LocalSources>>,
+    /// The peer's limit on open files, once it has reported one.
+    pub peer_open_files: OnceLock<u64>,
 }
 
 /// The only directory that a peer may use. The peer's absolute paths start there.
@@ -35,6 +43,19 @@ pub struct Confinement {
     pub is_writable: bool,
     /// The peer may set owners and create devices, as in a `privileged` export.
     pub is_privileged: bool,
+}
+
+impl Confinement {
+    /// Opens a directory of the peer's view with `O_PATH`, by the same rules as a job.
+    ///
+    /// # Errors
+    /// The system's error; `EXDEV` if the path leads outside.
+    pub fn open_directory(&self, path: &[u8]) -> nix::Result<OwnedFd> {
+        let root = open(&self.directory[..], OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
+        let names: Vec<_> =
+            path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")).collect();
+        ExportDirectory::new(root, &self.directory).open_directory(&names)
+    }
 }
 
 impl Temporary {

@@ -8,15 +8,12 @@
 use dwcp_abi::wire::{CHUNK_BYTES, CHUNK_HEAD_BYTES, FRAME_HEADER_BYTES, FrameKind, PACK_HEAD_BYTES};
 use dwcp_engine::BufferId as Large;
 use dwcp_sys::proactor::{BufferId, Span};
+pub(super) use dwcp_sys::worker_layout::{LARGE_BYTES, SMALL_BYTES};
 
-/// Bytes of a large buffer. A sealed chunk (33 records) fits as well.
-pub(super) const LARGE_BYTES: u32 = DATA + CHUNK_BYTES;
-/// Bytes of a small buffer: four records, or a small frame.
-pub(super) const SMALL_BYTES: u32 = 68 * 1024;
 /// Bytes of the scratch buffer. It fits a compressed chunk or a pack with its headers.
 pub(super) const SCRATCH_BYTES: usize = LARGE_BYTES as usize;
 /// Where data starts.
-pub(super) const DATA: u32 = 4096;
+pub(super) const DATA: u32 = LARGE_BYTES - CHUNK_BYTES;
 
 /// Converts the engine's buffer ID to the proactor's.
 pub(super) const fn large(buffer: Large) -> BufferId {

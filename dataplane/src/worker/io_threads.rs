@@ -5,12 +5,12 @@
 //! before Linux 6.12 a write to a frozen XFS or Btrfs blocks the submitting thread. The engine bounds the reads and
 //! writes in flight by its buffers.
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_engine::TaskId;
 use dwcp_sys::proactor::{Errno, LentBytes, SharedBytes, Waker};
+use dwcp_sys::threads;
 use dwcp_sys::topology::pin_current_thread_to;
 
 use super::codec::{Decode, Encode};
@@ -135,8 +135,9 @@ impl IoThreads {
     }
 
     pub(super) fn stop_idle(&mut self, now: Instant) {
+        let idle_max = if threads::are_scarce() { Duration::ZERO } else { IDLE_MAX };
         self.threads.retain(|thread| {
-            thread.pending > 0 || now.saturating_duration_since(thread.last_used) < IDLE_MAX
+            thread.pending > 0 || now.saturating_duration_since(thread.last_used) < idle_max
         });
     }
 
@@ -155,16 +156,19 @@ impl IoThreads {
     }
 
     fn spawn(&mut self, queue: Queue, now: Instant) -> Option<usize> {
+        if threads::are_scarce() {
+            return None;
+        }
         let (id, setup) = (ThreadId(self.next_id), Arc::clone(&self.setup));
         self.next_id += 1;
         let (operations, received) = unbounded();
-        let spawned = thread::Builder::new().name(setup.name.clone()).spawn(move || {
+        let run = move || {
             if let Err(error) = pin_current_thread_to(&setup.cpus) {
                 tracing::debug!(%error, "an I/O thread stays on the CPU of its worker");
             }
             received.iter().for_each(|operation| setup.run(id, operation));
-        });
-        if let Err(error) = spawned {
+        };
+        if let Err(error) = threads::optional(&self.setup.name, |builder| builder.spawn(run)) {
             tracing::warn!(%error, "cannot start an I/O thread; raise the limit of tasks (`TasksMax=`, `ulimit -u`)");
             return None;
         }

@@ -62,8 +62,7 @@ const WAITING_MAX: usize = 1024;
 impl ControlChannel {
     pub(super) fn new(link: &WorkerLink) -> Result<Self, WorkerError> {
         let clone = |doorbell: &Doorbell| doorbell.as_fd().try_clone_to_owned();
-        let event_doorbell = Doorbell::open(clone(&link.event_doorbell)?)
-            .map_err(|error| std::io::Error::other(error.to_string()))?;
+        let event_doorbell = link.event_doorbell.try_clone()?;
         Ok(Self {
             commands: link.region.command_consumer()?,
             events: link.region.event_producer()?,

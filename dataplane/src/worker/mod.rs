@@ -34,10 +34,12 @@ use dwcp_engine::{BufferId as Large, Config, Engine, Time};
 use dwcp_sys::ipc::WorkerLink;
 use dwcp_sys::proactor::{BufferId, OpenError, Options, Proactor};
 use dwcp_sys::topology::{allowed_cores, pin_current_thread};
+use dwcp_sys::worker_layout::{LARGE_MAX, WorkerLayout};
 
 pub use lane_io::UNSENT_BYTES;
 
 use crate::connector::ConnectorHandle;
+use crate::jobs::OBJECTS_MAX;
 use crate::process::kernel_features::WorkerUp;
 use crate::runtime_config::RuntimeConfig;
 use crate::shared::SharedState;
@@ -64,10 +66,8 @@ pub struct WorkerConfig {
     pub core: Option<usize>,
     /// The proactor's backend and hugepage settings. The worker sets the sizes.
     pub proactor: Options,
-    /// Bytes of large buffers.
-    pub buffer_bytes: u64,
-    /// This worker's lane limit.
-    pub lanes_max: u16,
+    /// The buffers and lanes of all workers.
+    pub layout: WorkerLayout,
     /// The swarm thread, which decides what the worker's swarm lanes carry.
     pub swarms: Swarms,
 }
@@ -147,16 +147,16 @@ fn build(
     cpus: Vec<usize>,
 ) -> Result<(Worker, WorkerUp), WorkerError> {
     if config.worker == 0
-        && let Some(warning) = buffer_limit_warning(config.buffer_bytes, config.workers)
+        && let Some(warning) =
+            buffer_limit_warning(config.layout.buffer_bytes / u64::from(config.workers), config.workers)
     {
         tracing::warn!("{warning}");
     }
-    let large_count = config.buffer_bytes / u64::from(buffer_layout::LARGE_BYTES);
     let mut proactor = Proactor::open(&Options {
-        large_count: large_count.clamp(LARGE_MIN, LARGE_MAX) as u32,
-        large_bytes: buffer_layout::LARGE_BYTES,
-        small_count: u32::from(config.lanes_max) * 2,
-        small_bytes: buffer_layout::SMALL_BYTES,
+        large_count: config.layout.large().count,
+        large_bytes: config.layout.large().bytes,
+        small_count: config.layout.small().count,
+        small_bytes: config.layout.small().bytes,
         ..config.proactor
     })?;
     let large: Vec<BufferId> = proactor.large().collect();
@@ -170,7 +170,7 @@ fn build(
         receive_buffers: for_engine(receive),
         initial_streams: node.config().transport.initial_streams,
         max_streams: node.config().transport.max_streams,
-        packs_max: PACKS_MAX,
+        packs_max: (dwcp_sys::limits::mapped_bytes() / MAPPED_BYTES_PER_PACK).clamp(4, PACKS_MAX) as u32,
         objects_max: OBJECTS_MAX,
         jobs_max: JOBS_MAX,
         timeout: PEER_TIMEOUT_NS,
@@ -197,7 +197,7 @@ fn build(
     };
     cx.stats.set(Counter::Core, config.core.map_or(0, |core| core as u64 + 1));
     let parts = Parts {
-        lanes: LaneIo::new(&cx, config.lanes_max, staging, connector),
+        lanes: LaneIo::new(&cx, config.layout.lanes_per_worker(), staging, connector),
         files: FileIo::default(),
         codec: Codec::new(&RuntimeConfig::default().transport, config.workers, receive.len()),
         jobs: JobTable::default(),
@@ -217,14 +217,11 @@ fn buffer_limit_warning(share_bytes: u64, workers: u16) -> Option<String> {
     })
 }
 
-/// Bounds on a worker's large buffers: enough for a few lanes, and no more than can be kept in use.
-const LARGE_MIN: u64 = 16;
-const LARGE_MAX: u64 = 1024;
 /// Limit on unacknowledged packs of all jobs, at up to 512 KiB each. They wait for a lane, an RTT and the receiver's
 /// disk. With half this limit, packs would fill 1 Gbit/s at an RTT of 100 ms only if the disk never lagged.
-const PACKS_MAX: u32 = 64;
-/// Limit on a job's announced and unfinished objects. Each is an open file on both sides.
-const OBJECTS_MAX: u32 = 128;
+const PACKS_MAX: u64 = 64;
+/// Under a limit on memory, packs take at most a thirty-second of it.
+const MAPPED_BYTES_PER_PACK: u64 = 16 << 20;
 /// Limit on a worker's jobs.
 const JOBS_MAX: usize = 64;
 /// How long a job waits for an unreachable peer, until the first configuration sets it.

@@ -77,6 +77,13 @@ impl Holder {
     }
 }
 
+/// Accepts the dictionaries of peers, but trains none.
+impl Default for Dictionaries {
+    fn default() -> Self {
+        Self { shared: Shared::default(), samples: bounded(0).0, received: Mutex::default() }
+    }
+}
+
 impl Dictionaries {
     /// Loads the saved dictionaries and starts the training thread.
     ///

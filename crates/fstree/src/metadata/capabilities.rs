@@ -14,11 +14,9 @@ pub(crate) enum Capability {
 }
 
 impl Capability {
-    /// Whether the calling thread has the capability. False if `/proc` is unavailable.
+    /// Whether the calling thread has the capability.
     pub(crate) fn is_held(self) -> bool {
-        let status = std::fs::read_to_string("/proc/thread-self/status").unwrap_or_default();
-        let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-        let effective = line.and_then(|value| u64::from_str_radix(value.trim(), 16).ok()).unwrap_or(0);
+        let effective = dwcp_sys::process::effective_capabilities().unwrap_or(0);
         // The kernel checks access to `trusted.*` against the initial user namespace.
         effective >> self as u32 & 1 == 1 && (!matches!(self, Self::SysAdmin) || is_initial_namespace())
     }

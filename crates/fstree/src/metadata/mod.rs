@@ -53,7 +53,7 @@ impl Policy {
             owner,
             group,
             any_group: owner || group && may_chown(),
-            umask: umask(),
+            umask: dwcp_sys::process::umask(),
             flags: SyncFlags::NONE,
         }
     }
@@ -383,15 +383,5 @@ pub(crate) fn may_finish(directory: &OwnedFd) -> bool {
 /// Whether this process has `CAP_CHOWN` (bit 0; see capabilities(7)). True if unknown, so that the chown itself
 /// decides.
 pub(crate) fn may_chown() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    line.and_then(|value| u64::from_str_radix(value.trim(), 16).ok()).is_none_or(|held| held & 1 == 1)
-}
-
-/// Reads the umask without changing it. If it is unknown, all its bits are assumed to be set, which costs one chmod per
-/// file.
-fn umask() -> u32 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("Umask:"));
-    line.and_then(|value| u32::from_str_radix(value.trim(), 8).ok()).unwrap_or(0o777)
+    dwcp_sys::process::effective_capabilities().map_or(true, |held| held & 1 == 1)
 }

@@ -10,12 +10,15 @@
 //! there. `openat2` with `RESOLVE_BENEATH` cannot be used instead, because it rejects all absolute symlinks.
 use super::beneath::{self, Links};
 use super::regular::is_same;
+use dwcp_sys::directory_path::directory_path;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, readlinkat};
 use nix::sys::stat::{Mode, fstat};
+use std::ffi::OsStr;
 use std::fs::File;
-use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
-use std::os::unix::ffi::OsStringExt as _;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::Path;
 
 /// The open directory of an export.
 #[derive(Debug)]
@@ -45,7 +48,8 @@ impl ExportDirectory {
     }
 
     fn canonical(&self) -> Option<Vec<u8>> {
-        let path = std::fs::read_link(format!("/proc/self/fd/{}", self.descriptor.as_raw_fd())).ok()?;
+        let configured = self.configured.as_deref().map(|path| Path::new(OsStr::from_bytes(path)));
+        let path = directory_path(self, configured).ok()?;
         path.is_absolute().then(|| path.into_os_string().into_vec())
     }
 

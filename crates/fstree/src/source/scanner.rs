@@ -124,6 +124,10 @@ pub struct Scanner {
     /// The walk is complete.
     is_walked: bool,
 
+    /// The mount points whose file systems have gone during the job.
+    unmounted: Vec<Vec<u8>>,
+    /// Those that must still be reported as failures.
+    unreported_mounts: Vec<Vec<u8>>,
     dir_metadata_list: DirMetadata,
     #[cfg(test)]
     settle: Option<Settle>,
@@ -186,6 +190,8 @@ impl Scanner {
             ctime_sum: 0,
             is_walked: false,
 
+            unmounted: Vec::new(),
+            unreported_mounts: Vec::new(),
             dir_metadata_list: DirMetadata::new(limits.dir_metadata_memory_max),
             #[cfg(test)]
             settle: None,
@@ -254,6 +260,21 @@ impl Scanner {
     #[must_use]
     pub fn enters(&self, source: usize, path: &[u8]) -> bool {
         self.walk.sources.selects(source, path) && !self.walk.filters.exclude_directory(path)
+    }
+
+    /// Whether the list of a source has this path, or a path below it.
+    #[must_use]
+    pub fn lists(&self, source: usize, path: &[u8]) -> bool {
+        self.walk.sources.lists(source, path)
+    }
+
+    /// Keeps the receiver from deleting anything below these mount points, whose file systems have gone. Each is also a
+    /// failure, unless the job would not have read it. Call this before [`Scanner::fill_dir_metadata`].
+    pub fn protect_unmounted(&mut self, points: Vec<Vec<u8>>) {
+        if !self.tree.has(TreeOptions::ONE_FILE_SYSTEM) {
+            self.unreported_mounts.clone_from(&points);
+        }
+        self.unmounted = points;
     }
 
     /// Lets records that exceed their memory limit spill to a file in the state directory.
@@ -370,9 +391,15 @@ impl Scanner {
         let mut filled = Filled::default();
         let (mut pack, repeated) = self.begin(out);
         filled.end = loop {
-            let Some((header, path, extra)) = self.dir_metadata_list.last() else {
-                break self.report_dropped(&mut pack, &mut filled) && self.append_notes(&mut pack);
+            let Some((mut header, path, extra)) = self.dir_metadata_list.last() else {
+                break self.report_unmounted(&mut pack, &mut filled)
+                    && self.report_dropped(&mut pack, &mut filled)
+                    && self.append_notes(&mut pack);
             };
+            let is_below = |point: &Vec<u8>| matches!(path.strip_prefix(&point[..]), Some([] | [b'/', ..]));
+            if self.unmounted.iter().any(is_below) {
+                header.flags |= FLAG_MOUNTED;
+            }
             if pack.append_with(header, path, extra, &[]).is_err() {
                 break false;
             }
@@ -381,6 +408,20 @@ impl Scanner {
         filled.entries = pack.entries() - repeated;
         filled.length = pack.finish(|entries| DigestKind::of(self.tree).of_pack(entries));
         filled
+    }
+
+    /// Returns false if the pack is full.
+    fn report_unmounted(&mut self, pack: &mut PackWriter<'_>, filled: &mut Filled) -> bool {
+        while let Some(point) = self.unreported_mounts.last() {
+            let text = "its file system was unmounted during the transfer, so its copy may be incomplete";
+            let error = EntryError::new(ErrorCode::Io, point, text);
+            self.walk.path.clone_from(point);
+            if matches!(self.fail(&error, pack, filled), Ok(Visited::PackFull)) {
+                return false;
+            }
+            self.unreported_mounts.pop();
+        }
+        true
     }
 
     /// Reports the directories whose metadata could not be stored. Returns false if the pack is full.

@@ -85,6 +85,12 @@ impl Sources {
         self.selections.get(source).and_then(Option::as_ref).is_none_or(|selection| selection.covers(path))
     }
 
+    /// Whether a source's list has this path, or a path below it.
+    pub(crate) fn lists(&self, source: usize, path: &[u8]) -> bool {
+        let selection = self.selections.get(source).and_then(Option::as_ref);
+        selection.is_some_and(|selection| selection.place(path).naming != super::selection::Naming::Found)
+    }
+
     /// Finds a sent path in the first source that has it, as [`Source::locate`] does.
     pub(crate) fn locate(&self, path: &[u8], last: Links) -> Result<(OwnedFd, Vec<u8>), Errno> {
         let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();

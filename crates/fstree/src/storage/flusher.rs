@@ -1,7 +1,6 @@
 //! The thread that flushes partial files while they are being written, so that a power loss costs only about a second
 //! of received data. There is one per process, separate from the workers, because a flush can block for a long time.
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::resume_map::Partial;
@@ -40,12 +39,12 @@ impl Flusher {
     /// The thread cannot be started. Received data then becomes durable only through normal writeback.
     pub fn add(&self, partial: &Arc<Partial>) -> std::io::Result<()> {
         let mut state = self.shared.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.partials.push(Arc::downgrade(partial));
         if !state.runs {
             let shared = Arc::clone(&self.shared);
-            thread::Builder::new().name("flush".to_owned()).spawn(move || run(&shared))?;
+            dwcp_sys::threads::optional("flush", |builder| builder.spawn(move || run(&shared)))?;
             state.runs = true;
         }
+        state.partials.push(Arc::downgrade(partial));
         self.shared.changed.notify_all();
         Ok(())
     }

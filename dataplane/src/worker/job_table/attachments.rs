@@ -48,8 +48,12 @@ impl AttachmentRoutes {
             sync.report = Some(self.open(cx, job, AttachmentKind::Report));
         }
         // The owner of a fetch has the report already, and a dry run is printed at its end.
-        if sender_owns_job && sync.spec.has(SyncFlag::Itemize) && !tree.has(TreeOptions::DRY_RUN) {
-            self.start_early_report(cx, job, side, tree).map_err(no_thread)?;
+        if sender_owns_job
+            && sync.spec.has(SyncFlag::Itemize)
+            && !tree.has(TreeOptions::DRY_RUN)
+            && let Err(error) = self.start_early_report(cx, job, side, tree)
+        {
+            tracing::debug!(%error, "the changes of a job are reported only at its end");
         }
         Ok((sync, rules))
     }

@@ -221,7 +221,13 @@ fn summary(mut names: impl Iterator<Item = String>) -> String {
 }
 
 fn no_thread(error: std::io::Error) -> Refusal {
-    (ErrorCode::Busy, format!("cannot start a thread for the job: {error}"))
+    dwcp_sys::threads::note_failure();
+    (
+        ErrorCode::Busy,
+        format!(
+            "cannot start a thread for the job: {error}; raise the limit of tasks (`ulimit -u`, `TasksMax=`)"
+        ),
+    )
 }
 
 const NO_SAFEGUARDS: &str = "the peer's version of DWCP supports neither --max-delete nor --backup-dir, so nothing \

@@ -9,11 +9,12 @@
 //! suffix once more instead. If the entry arrives later, it replaces the backup, which is then backed up itself.
 pub(crate) mod copy;
 
-use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dwcp_abi::wire::{ErrorCode, SyncFlag};
+use dwcp_sys::directory_path::directory_path;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, renameat};
@@ -427,8 +428,7 @@ impl BackupTree {
         let root = Arc::clone(root.map_err(|error| failed(error.code(), &error.to_string()))?);
         // The directory is opened at the first backup. Another job may have put a symbolic link in its path by then.
         if let Some(expected) = &self.expected_path {
-            let link = format!("/proc/self/fd/{}", root.descriptor.as_raw_fd());
-            if !std::fs::read_link(link).is_ok_and(|found| found == *expected) {
+            if !directory_path(&root.descriptor, Some(expected)).is_ok_and(|found| found == *expected) {
                 return Err(failed(
                     ErrorCode::Forbidden,
                     "the path of --backup-dir has changed since the transfer began",

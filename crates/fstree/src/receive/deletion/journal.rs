@@ -1,10 +1,12 @@
 //! A set of paths that a job keeps across its attempts, as an append-only file of 16-byte hashes. Backups and
 //! `--max-delete` have one each.
 use std::collections::HashSet;
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::fs::File;
+use std::io::{self, Write};
 use std::path::Path;
 use std::time::SystemTime;
+
+use dwcp_sys::state_files::{self, Access};
 
 /// The journal of one job.
 #[derive(Debug)]
@@ -20,15 +22,16 @@ impl Journal {
     /// Opens the file, or creates it durably.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let directory = path.parent().unwrap_or(path);
-        fs::create_dir_all(directory)?;
-        let mut file = File::options().read(true).append(true).create(true).open(path)?;
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
+        state_files::create_directory(directory)?;
+        let file = state_files::open(path, Access::Append)?;
+        let bytes = state_files::read_from(&file, 0, u64::MAX)?;
         let (records, torn) = bytes.as_chunks();
         file.set_len((bytes.len() - torn.len()) as u64)?;
         // Journals of peers' jobs are pruned by age.
         file.set_modified(SystemTime::now())?;
-        File::open(directory)?.sync_all()?;
+        if !state_files::is_in_memory(path) {
+            File::open(directory)?.sync_all()?;
+        }
         Ok(Self { file, paths: records.iter().copied().collect(), unwritten: Vec::new() })
     }
 

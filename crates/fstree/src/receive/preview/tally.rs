@@ -13,11 +13,11 @@ use crate::receive::receiver::Receiver;
 use crate::receive::write::large_files::Opening;
 use crate::receive::write::write_entry::EntryOutcome;
 use dwcp_abi::wire::{Change, Entry, EntryKind};
+use dwcp_sys::state_files;
 use nix::dir::Type;
 use nix::sys::stat::fstat;
 use nix::unistd::geteuid;
 use std::collections::{HashMap, HashSet};
-use std::fs;
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
 
@@ -95,9 +95,9 @@ impl Receiver {
         }
         let Some(file) = file else { return };
         if self.options.placed_since.is_some() {
-            let saved = fs::read(&file).ok().and_then(|bytes| Changes::from_bytes(&bytes));
+            let saved = state_files::read(&file).ok().and_then(|bytes| Changes::from_bytes(&bytes));
             // If this attempt is killed, the next one must not treat the old counts as complete.
-            let is_removed = fs::remove_file(&file).is_ok();
+            let is_removed = state_files::remove(&file).is_ok();
             if !is_removed || saved.as_ref().is_none_or(|saved| saved.notes.as_str().contains(INCOMPLETE)) {
                 self.note(INCOMPLETE);
             }
@@ -109,7 +109,7 @@ impl Receiver {
     /// Saves the counts for the next attempt.
     pub(crate) fn save_changes(&mut self) {
         if let Some(file) = self.tally.saved_at.take()
-            && let Err(error) = fs::write(file, self.totals.changes.to_bytes())
+            && let Err(error) = state_files::write(&file, &self.totals.changes.to_bytes())
         {
             tracing::debug!(%error, "cannot save the change counts for the next attempt");
         }
