@@ -215,12 +215,20 @@ impl Job {
             finished.outcome == Outcome::NoSpace || finished.text.starts_with(ROOT_CHANGED.as_bytes());
         if needs_operator || self.fruitless_attempts >= FRUITLESS_ATTEMPTS_MAX {
             self.state = TransferState::Failed;
+            self.error = self.error.as_deref().map(without_waiting);
             return;
         }
         self.state = TransferState::Interrupted;
         self.lanes = 0;
         self.due = Some(now.uptime + PAUSE * self.fruitless_attempts.max(1));
     }
+}
+
+/// Rewords the error of a changed file system, with which the job of a configured node would wait for an operator.
+fn without_waiting(error: &str) -> String {
+    let Some(rest) = error.strip_prefix(ROOT_CHANGED) else { return error.to_owned() };
+    let cause = rest.rsplit_once("; ").map_or(rest, |(cause, _advice)| cause);
+    format!("{cause}; restore the original file system, and run the command again")
 }
 
 const FRUITLESS_ATTEMPTS_MAX: u32 = 3;

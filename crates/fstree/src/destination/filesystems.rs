@@ -6,6 +6,7 @@ use crate::metadata::refused::RefusedMetadata;
 use crate::storage::durable::SYNCFS_TYPES;
 use crate::storage::durable::{concurrently, sync_directory};
 use crate::volume_index::VolumeIndex;
+use dwcp_sys::limits::descriptors;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, openat};
 use nix::sys::stat::{Mode, fstat};
@@ -199,7 +200,7 @@ impl Volumes {
         let is_clean = self.get(directory.volume).is_some_and(|volume| !volume.dirty);
         let is_cheap = self.uses_syncfs(directory.volume)
             && is_clean
-            && self.dirty_directories.len() < DIRTY_DIRECTORIES_MAX
+            && self.dirty_directories.len() < descriptors(DIRTY_DIRECTORIES_MAX)
             && is_readable(&directory.descriptor) == Ok(true);
         if is_cheap { self.queue_fsync(directory) } else { self.mark(directory) }
     }
@@ -208,7 +209,7 @@ impl Volumes {
         if self.dirty_directories.iter().rev().any(|dirty| dirty.serial == directory.serial) {
             return;
         }
-        if self.dirty_directories.len() >= DIRTY_DIRECTORIES_MAX {
+        if self.dirty_directories.len() >= descriptors(DIRTY_DIRECTORIES_MAX) {
             self.sync_directories();
         }
         let (serial, volume) = (directory.serial, directory.volume);
@@ -302,7 +303,7 @@ mod tests {
             needs
         };
         assert_eq!(change(3), (3, false));
-        assert_eq!(change(DIRTY_DIRECTORIES_MAX + 1), (DIRTY_DIRECTORIES_MAX, true));
+        assert_eq!(change(DIRTY_DIRECTORIES_MAX + 1), (descriptors(DIRTY_DIRECTORIES_MAX), true));
     }
 
     #[test]

@@ -73,7 +73,9 @@ pub(crate) fn concurrently<T: Send, R: Send>(items: Vec<T>, call: impl Fn(T) -> 
     };
     thread::scope(|scope| {
         for _ in 1..threads {
-            if let Err(error) = thread::Builder::new().name("fsync".to_owned()).spawn_scoped(scope, work) {
+            if let Err(error) =
+                dwcp_sys::threads::optional("fsync", |builder| builder.spawn_scoped(scope, work))
+            {
                 tracing::debug!(%error, "cannot start another thread for fsync");
                 break;
             }

@@ -9,12 +9,13 @@ use crate::error::Failure;
 use crate::paths::temp_name::TemporaryNames;
 use crate::receive::compare::identical::IdenticalFiles;
 use dwcp_abi::wire::checksum;
+use dwcp_sys::{limits, threads};
 use nix::errno::Errno;
 use nix::unistd::close;
 use std::collections::HashSet;
 use std::mem::take;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
 /// The batches of one receiver.
 #[derive(Debug, Default)]
@@ -92,8 +93,8 @@ impl Staged {
         let Usage { files, bytes, unsynced, descriptors } = self.filling.usage;
         files * factor >= FILES_MAX
             || bytes * factor as u64 >= BYTES_PER_FLUSH_MAX
-            || unsynced * factor >= UNSYNCED_MAX
-            || descriptors * factor >= DESCRIPTORS_MAX
+            || unsynced * factor >= limits::descriptors(UNSYNCED_MAX)
+            || descriptors * factor >= limits::descriptors(DESCRIPTORS_MAX).max(DESCRIPTORS_MIN)
     }
 
     /// Runs the current batch on another thread, which calls `notify` when it is done. The previous batch must have
@@ -106,7 +107,7 @@ impl Staged {
             shared.lock().unwrap_or_else(PoisonError::into_inner).run(names.as_ref());
             notify();
         };
-        let thread = thread::Builder::new().name("publish".to_owned()).spawn(run.clone());
+        let thread = threads::optional("publish", |builder| builder.spawn(run.clone()));
         let thread = thread.inspect_err(|_| run()).ok();
         self.running = Some(Running { batch, node_paths: take(&mut self.node_paths), thread });
     }
@@ -163,5 +164,7 @@ const SYNCED_ONE_BY_ONE_MAX: u64 = 32;
 const FILES_MAX: usize = 12_288;
 const UNSYNCED_MAX: usize = 256;
 const DESCRIPTORS_MAX: usize = 96;
+/// Even under a low limit on open files, the files of one directory share a flush.
+const DESCRIPTORS_MIN: usize = 3;
 /// The limit on the bytes of one batch.
 pub const BYTES_PER_FLUSH_MAX: u64 = 48 << 20;
