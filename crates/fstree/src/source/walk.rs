@@ -236,7 +236,7 @@ impl Walk {
     fn is_excluded(&self, item: &Item) -> bool {
         match item {
             // As in rsync, the rules apply to listed paths but not to the directories on the way to them.
-            Item::Name(_) if self.is_implied() => false,
+            Item::Name(_) if self.is_implied() => self.leads_only_to_excluded(),
             // rsync reports a missing source even if a rule matches its name.
             Item::Name(_)
                 if self.flags.has(SyncFlag::Rsync) && self.stack.is_empty() && self.stat().is_err() =>

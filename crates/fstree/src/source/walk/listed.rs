@@ -1,9 +1,14 @@
 //! The part of a walk that concerns listed paths. Each is sent as if it stood alone, even if it lies inside another
 //! listed directory, below an excluded one, or on another file system.
 use dwcp_abi::wire::SyncFlag;
+use nix::dir::Type;
 use nix::errno::Errno;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::fstatat;
 
 use super::{Item, Walk};
+use crate::metadata::kind_of;
+use crate::paths::beneath::Links;
 use crate::paths::temp_name::split;
 use crate::source::selection::Naming;
 
@@ -34,6 +39,29 @@ impl Walk {
         self.followed = own_target;
         self.unreachable = std::mem::take(&mut self.place.below);
         own
+    }
+
+    /// Whether the job's rules exclude all listed paths below the current name. As in rsync, the directory is then not
+    /// sent, because it could replace a file at the destination.
+    pub(super) fn leads_only_to_excluded(&self) -> bool {
+        let Some((source, selection)) = self.sources.current().zip(self.sources.selection()) else {
+            return false;
+        };
+        let last = if self.flags.has_any(&[SyncFlag::CopyLinks, SyncFlag::CopyDirlinks]) {
+            Links::Follow
+        } else {
+            Links::Refuse
+        };
+        let is_excluded = |path: &[u8]| {
+            // Most paths match no rule, and need no lookup. A missing path counts as included, so that it is reported.
+            (self.filters.exclude(path, || true) || self.filters.exclude(path, || false))
+                && source
+                    .locate(path, last)
+                    .and_then(|(parent, leaf)| fstatat(parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW))
+                    .is_ok_and(|stat| self.filters.exclude(path, || kind_of(&stat) == Some(Type::Directory)))
+        };
+        self.flags.has(SyncFlag::Rsync)
+            && self.place.below.clone().all(|index| is_excluded(selection.path(index)))
     }
 
     /// The failure of the next listed path whose parent is not a directory.
