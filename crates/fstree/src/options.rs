@@ -61,6 +61,10 @@ pub struct Options {
     pub numeric_ids: bool,
     /// Preserve the owner if that is permitted.
     pub owner: bool,
+    /// Try to set owners and to create devices even without the capabilities, as `--super` asks.
+    pub assumes_privilege: bool,
+    /// Store privileged metadata in the attributes of `--fake-super`. This needs [`super::Receiver::with_sync`].
+    pub fakes_privilege: bool,
     /// Preserve the group if that is permitted.
     pub group: bool,
     /// Give an existing destination the metadata of the directory whose contents are sent.
@@ -118,6 +122,8 @@ impl Default for Options {
             special_bits: false,
             grants_special_bits: true,
             numeric_ids: false,
+            assumes_privilege: false,
+            fakes_privilege: false,
             owner: false,
             group: false,
             preserves_root_metadata: false,
@@ -168,6 +174,10 @@ impl Options {
     /// Removes the options that a peer may use only in a privileged export.
     #[must_use]
     pub fn unprivileged(self) -> Self {
+        if self.fakes_privilege {
+            // These options then only write attributes of `user.*`, which any peer may set.
+            return Self { writes_devices: false, ..self };
+        }
         Self {
             special_bits: false,
             owner: false,
@@ -200,6 +210,6 @@ impl Options {
     /// Whether [`Options::unprivileged`] removes any option.
     #[must_use]
     pub fn needs_privilege(&self) -> bool {
-        self.special_bits || self.owner || self.group || self.devices
+        !self.fakes_privilege && (self.special_bits || self.owner || self.group || self.devices)
     }
 }

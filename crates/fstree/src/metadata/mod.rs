@@ -4,6 +4,7 @@ pub(crate) mod capabilities;
 pub(crate) mod default_acl;
 pub(crate) mod dir_metadata;
 pub(crate) mod entry_extensions;
+pub(crate) mod fake_super;
 pub(crate) mod owner_map;
 pub(crate) mod owners;
 pub(crate) mod refused;
@@ -58,9 +59,19 @@ impl Policy {
         }
     }
 
+    /// The same policy for a receiver that gives files to any group, whatever its capabilities.
+    pub(crate) const fn with_any_group(self) -> Self {
+        Self { any_group: true, ..self }
+    }
+
     /// The same policy, with the exceptions that `flags` ask for.
     pub(crate) const fn with_flags(self, flags: SyncFlags) -> Self {
         Self { flags, ..self }
+    }
+
+    /// The same policy, with the exceptions and the set-ID bits of another one.
+    pub(crate) const fn with_exceptions_of(self, other: Self) -> Self {
+        self.with_flags(other.flags).with_set_id_bits(other.mode_mask)
     }
 
     /// The same policy, which also sets these set-ID bits.

@@ -3,124 +3,28 @@
 //!
 //! `security.capability` and `trusted.*` are privileged: the kernel and system services trust them, so a receiver sets
 //! them only after [`Attributes::allow_privileged`]. Other `security.*` attributes are labels and signatures that are
-//! valid on one host, and are never copied. A note reports everything that is left out.
+//! often valid on one host only, so they need [`Attributes::allow_labels`].
+//! A note reports everything that is left out.
+mod reader;
+
+pub(crate) use reader::AttributeReader;
+
 use super::capabilities::Capability;
-use super::entry_extensions::ExtraList;
+use super::fake_super::{self, STATUS_NAME, STORED_ACL_NAMES};
 use crate::error::{EntryError, Failures};
 use crate::filters::AttributeFilter;
+use crate::paths::regular::open_node;
 use crate::paths::temp_name::Escaped;
 use crate::warnings::Notes;
-use dwcp_abi::codec::SHORT_BYTES_MAX;
 use dwcp_abi::wire::{
-    ATTRIBUTE_NAME_BYTES_MAX, Attribute, Entry, EntryExtension, EntryKind, ErrorCode, TreeOptions,
-    extension_records,
+    ATTRIBUTE_NAME_BYTES_MAX, Attribute, Entry, EntryExtension, EntryKind, ErrorCode, extension_records,
 };
 use dwcp_sys::xattr;
 use nix::errno::Errno;
 use nix::sys::stat::{Mode, fchmod, fstat};
 use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, CString};
-use std::os::fd::AsFd;
-
-/// Reads the attributes of a job's source files.
-#[derive(Debug)]
-pub(crate) struct AttributeReader {
-    kinds: Kinds,
-    filter: AttributeFilter,
-    may_send_trusted: bool,
-    has_sent_privileged: bool,
-    has_skipped_labels: bool,
-}
-
-impl AttributeReader {
-    /// Reads nothing until [`AttributeReader::select`] is called.
-    pub(crate) fn new(may_send_trusted: bool, filter: AttributeFilter) -> Self {
-        Self {
-            kinds: Kinds::default(),
-            filter,
-            may_send_trusted,
-            has_sent_privileged: false,
-            has_skipped_labels: false,
-        }
-    }
-
-    /// Selects the attributes that the job's options request.
-    pub(crate) fn select(&mut self, tree: TreeOptions) {
-        let (users, lists) = (tree.has(TreeOptions::XATTRS), tree.has(TreeOptions::ACLS));
-        let trusted = users && self.may_send_trusted && Capability::SysAdmin.is_held();
-        self.kinds = Kinds { users, acls: lists, capability: users, trusted };
-    }
-
-    /// Appends the attributes of a file to its records.
-    ///
-    /// # Errors
-    /// The attributes are too large or unreadable. None of them is appended then.
-    pub(crate) fn read(
-        &mut self,
-        file: impl AsFd,
-        path: &[u8],
-        list: &mut ExtraList,
-    ) -> Result<(), EntryError> {
-        if !self.kinds.any() {
-            return Ok(());
-        }
-        let start = list.len();
-        let Err(errno) = self.read_all(file, list) else { return Ok(()) };
-        list.truncate(start);
-        Err(match errno {
-            Errno::ERANGE => EntryError::new(ErrorCode::Io, path, TOO_LARGE),
-            errno => EntryError::system(errno, "read its extended attributes", path),
-        })
-    }
-
-    /// Whether any attributes are read.
-    pub(crate) fn any(&self) -> bool {
-        self.kinds.any()
-    }
-
-    /// The note for an older receiver to show. Such a receiver would otherwise ignore privileged attributes silently.
-    pub(crate) fn note_for_old_receiver(&self) -> Option<&'static str> {
-        self.has_sent_privileged.then_some(OLD_RECEIVER)
-    }
-
-    /// The note about attributes that are never sent.
-    pub(crate) fn note(&self) -> Option<&'static str> {
-        self.has_skipped_labels.then_some(LABELS)
-    }
-
-    fn read_all(&mut self, file: impl AsFd, list: &mut ExtraList) -> Result<(), Errno> {
-        if self.kinds.capability {
-            let name =
-                if self.kinds.trusted { Attribute::LISTED_TRUSTED } else { Attribute::LISTED_CAPABILITY };
-            list.push(&EntryExtension::Attribute(Attribute { name, value: b"" }));
-        }
-        let (mut names, mut buffer) = (vec![0; NAMES_BYTES_MAX], Vec::new());
-        let listed = match xattr::list(&file, &mut names) {
-            Err(Errno::EOPNOTSUPP) => return Ok(()),
-            other => other?,
-        };
-        for name in names_of(listed) {
-            let bytes = name.to_bytes();
-            if is_filtered(&self.filter, bytes) {
-                continue;
-            }
-            if !self.kinds.has(bytes) {
-                self.has_skipped_labels |= self.kinds.users && bytes.starts_with(b"security.");
-                continue;
-            }
-            buffer.resize(SHORT_BYTES_MAX, 0);
-            let value = match xattr::value(&file, name, &mut buffer) {
-                Err(Errno::ENODATA | Errno::EOPNOTSUPP) => continue,
-                other => other?,
-            };
-            if !list.push(&EntryExtension::Attribute(Attribute { name: bytes, value })) {
-                return Err(Errno::ERANGE);
-            }
-            self.has_sent_privileged |= Kinds::PRIVILEGED.has(bytes);
-        }
-        Ok(())
-    }
-}
+use std::os::fd::{AsFd, OwnedFd};
 
 /// Gives destination files the attributes of their entries. A failure is reported when the job ends; the file stays.
 #[derive(Debug)]
@@ -157,6 +61,30 @@ impl Attributes {
         self.kinds.trusted = self.kinds.users && Capability::SysAdmin.is_held();
     }
 
+    /// Applies all of `security.*` and `trusted.*` if this process can, except for `security.capability`.
+    pub(crate) fn allow_labels(&mut self) {
+        self.kinds.labels = self.kinds.users && Capability::SysAdmin.is_held();
+        self.kinds.trusted = self.kinds.labels;
+    }
+
+    /// From now on, entries have their attributes in the format of `--fake-super`.
+    pub(crate) fn use_fake_super(&mut self) {
+        self.kinds.is_fake = true;
+    }
+
+    /// Opens a symbolic link or a special file if the sender has listed its attributes.
+    pub(crate) fn open_node(&self, parent: impl AsFd, leaf: &[u8], extra: &[u8]) -> Option<OwnedFd> {
+        (self.kinds.users && Kinds::listed_in(extra).capability).then(|| open_node(parent, leaf).ok())?
+    }
+
+    /// Gives a symbolic link or a special file the attributes of its entry.
+    pub(crate) fn apply_to_node(&self, parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) {
+        let node = self.open_node(parent, leaf, entry.extra);
+        if let Some(node) = node.filter(|node| self.differ(node, entry.extra)) {
+            self.apply(node, entry.extra, entry.name);
+        }
+    }
+
     /// Whether any attributes are applied.
     pub(crate) fn any(&self) -> bool {
         self.kinds.any()
@@ -169,13 +97,17 @@ impl Attributes {
     }
 
     fn is_selected(&self, kinds: Kinds, name: &[u8]) -> bool {
-        kinds.has(name) && !is_filtered(&self.filter, name)
+        kinds.has(name)
+            && (kinds.is_fake && fake_super::is_reserved(name) || !is_filtered(&self.filter, name))
     }
 
     /// Adds a note if privileged attributes of an entry are, or may be, omitted.
     pub(crate) fn note_omissions(&self, entry: &Entry<'_>, notes: &mut Notes) {
-        if !self.kinds.users {
+        if !self.kinds.users || self.kinds.is_fake {
             return;
+        }
+        if !self.kinds.labels && attributes_in(entry.extra).any(|attribute| is_label(attribute.name)) {
+            notes.add(LABELS);
         }
         let has_attributes = matches!(
             entry.header.kind,
@@ -195,29 +127,43 @@ impl Attributes {
 
     /// Whether [`Attributes::apply`] would change a file.
     pub(crate) fn differ(&self, file: impl AsFd, extra: &[u8]) -> bool {
-        self.differences(file, extra) != (false, false)
+        self.differences(&file, extra) != (false, false)
+            || self.kinds.is_fake && self.differ_in(file, extra, is_status)
     }
 
     /// Whether [`Attributes::apply`] would change a file's ACLs, and whether it would change its other attributes.
     pub(crate) fn differences(&self, file: impl AsFd, extra: &[u8]) -> (bool, bool) {
-        if !self.kinds.any() {
-            return (false, false);
-        }
-        let (kinds, mut names) = (self.kinds_for(extra), vec![0; NAMES_BYTES_MAX]);
-        let listed = xattr::list(&file, &mut names).unwrap_or_default();
+        let acl_names = if self.kinds.is_fake { STORED_ACL_NAMES } else { ACL_NAMES };
+        let is_acl = |name: &[u8]| acl_names.contains(&name);
+        let is_other = |name: &[u8]| !(is_acl(name) || self.kinds.is_fake && is_status(name));
+        (
+            self.kinds.acls && self.differ_in(&file, extra, is_acl),
+            self.kinds.users && self.differ_in(&file, extra, is_other),
+        )
+    }
+
+    fn differ_in(&self, file: impl AsFd, extra: &[u8], is_compared: impl Fn(&[u8]) -> bool) -> bool {
+        let kinds = self.kinds_for(extra);
+        let mut buffer = vec![0; NAMES_BYTES_MAX];
+        let listed = names_of(xattr::list(&file, &mut buffer).unwrap_or_default()).map(CStr::to_bytes);
+        let count = listed.filter(|name| self.is_selected(kinds, name) && is_compared(name)).count();
         let is_present = |wanted: Attribute<'_>| {
-            let mut buffer = vec![0; wanted.value.len() + 1];
-            CString::new(wanted.name)
-                .is_ok_and(|name| xattr::value(&file, &name, &mut buffer) == Ok(wanted.value))
+            let Ok(name) = CString::new(wanted.name) else { return false };
+            xattr::value(&file, &name, &mut buffer[..=wanted.value.len()]).is_ok_and(|value| {
+                value == wanted.value
+                    || kinds.is_fake
+                        && STORED_ACL_NAMES.contains(&wanted.name)
+                        && fake_super::is_equal_acl(&file, value, wanted.value)
+            })
         };
-        let differ = |acls: bool| {
-            let is_compared =
-                |name: &[u8]| self.is_selected(kinds, name) && ACL_NAMES.contains(&name) == acls;
-            let wanted = || self.wanted(extra).filter(|wanted| is_compared(wanted.name));
-            names_of(listed).filter(|name| is_compared(name.to_bytes())).count() != wanted().count()
-                || !wanted().all(is_present)
+        let wanted = || {
+            self.wanted(extra).filter(|wanted| is_compared(wanted.name) && !self.is_redundant(&file, *wanted))
         };
-        (differ(true), differ(false))
+        count != wanted().count() || !wanted().all(is_present)
+    }
+
+    fn is_redundant(&self, file: impl AsFd, attribute: Attribute<'_>) -> bool {
+        self.kinds.is_fake && fake_super::is_redundant(file, attribute)
     }
 
     /// Gives a file exactly the attributes of its entry. Must precede chmod, because the mode is part of the ACL.
@@ -226,13 +172,16 @@ impl Attributes {
             return;
         }
         let kinds = self.kinds_for(extra);
-        let ordinary = Kinds { capability: false, trusted: false, ..kinds };
+        let ordinary = Kinds { capability: false, trusted: false, labels: false, ..kinds };
         let is_ordinary = |name: &[u8]| self.is_selected(ordinary, name);
         let privileged = Kinds { users: false, acls: false, ..kinds };
         let applied = match apply_all(&file, &is_ordinary, extra) {
             Err(Errno::EACCES) => apply_to_read_only(&file, &is_ordinary, extra),
             applied => applied,
         };
+        let is_redundant = self.wanted(extra).any(|wanted| self.is_redundant(&file, wanted));
+        let applied =
+            applied.and_then(|()| if is_redundant { xattr::remove(&file, STATUS_NAME) } else { Ok(()) });
         if let Err(errno) = applied {
             let mut lacking = self.lacking.borrow_mut();
             if lacking.0 == 0 {
@@ -240,7 +189,8 @@ impl Attributes {
             }
             lacking.0 += 1;
         }
-        if (kinds.capability || kinds.trusted)
+        if (kinds.capability || kinds.trusted || kinds.labels)
+            && !kinds.is_fake
             && let Err(errno) = apply_all(&file, &|name| self.is_selected(privileged, name), extra)
         {
             self.refused.set(Some(errno));
@@ -261,9 +211,7 @@ impl Attributes {
     pub(crate) fn note_refusals(&self, notes: &mut Notes) {
         if let Some(errno) = self.refused.get() {
             let cause = errno.desc();
-            notes.add(&format!(
-                "security.capability or trusted.* attributes were left out: cannot set them: {cause}"
-            ));
+            notes.add(&format!("security.* or trusted.* attributes were left out: cannot set them: {cause}"));
         }
     }
 
@@ -285,6 +233,8 @@ impl Attributes {
         Kinds {
             capability: own.capability && listed.capability,
             trusted: own.trusted && listed.trusted,
+            labels: own.labels && listed.capability,
+            keeps_selinux: own.labels && !attributes_in(extra).any(|attribute| attribute.name == SELINUX),
             ..own
         }
     }
@@ -297,10 +247,24 @@ struct Kinds {
     acls: bool,
     capability: bool,
     trusted: bool,
+    /// All other `security.*` attributes.
+    labels: bool,
+    /// The entry has no SELinux label. The destination's own label then stays, because SELinux forbids its removal.
+    keeps_selinux: bool,
+    /// The attributes of `--fake-super` take the place of the privileged ones and of the ACLs.
+    is_fake: bool,
 }
 
 impl Kinds {
-    const PRIVILEGED: Self = Self { users: false, acls: false, capability: true, trusted: true };
+    const PRIVILEGED: Self = Self {
+        users: false,
+        acls: false,
+        capability: true,
+        trusted: true,
+        labels: false,
+        keeps_selinux: false,
+        is_fake: false,
+    };
 
     /// The privileged kinds that an entry's records list completely.
     fn listed_in(extra: &[u8]) -> Self {
@@ -319,10 +283,15 @@ impl Kinds {
 
     fn has(self, name: &[u8]) -> bool {
         let is_in = |namespace: &[u8]| name.len() > namespace.len() && name.starts_with(namespace);
+        if self.is_fake {
+            let is_acl = STORED_ACL_NAMES.contains(&name);
+            return is_status(name) || if is_acl { self.acls } else { self.users && is_in(b"user.") };
+        }
         name.len() <= ATTRIBUTE_NAME_BYTES_MAX
             && (self.users && is_in(b"user.")
                 || self.acls && ACL_NAMES.contains(&name)
                 || self.capability && name == CAPABILITY.to_bytes()
+                || self.labels && is_label(name) && !(self.keeps_selinux && name == SELINUX)
                 || self.trusted && is_in(b"trusted."))
     }
 }
@@ -332,7 +301,15 @@ fn is_filtered(filter: &AttributeFilter, name: &[u8]) -> bool {
     !ACL_NAMES.contains(&name) && filter.excludes(name)
 }
 
-fn attributes_in(extra: &[u8]) -> impl Iterator<Item = Attribute<'_>> {
+fn is_label(name: &[u8]) -> bool {
+    name.strip_prefix(b"security.").is_some_and(|rest| !matches!(rest, b"" | b"capability"))
+}
+
+fn is_status(name: &[u8]) -> bool {
+    name == STATUS_NAME.to_bytes()
+}
+
+pub(crate) fn attributes_in(extra: &[u8]) -> impl Iterator<Item = Attribute<'_>> {
     extension_records(extra).map_while(Result::ok).filter_map(|extra| match extra {
         EntryExtension::Attribute(attribute) => Some(attribute),
         EntryExtension::Digest(_)
@@ -396,11 +373,9 @@ fn names_of(list: &[u8]) -> impl Iterator<Item = &CStr> {
 
 const CAPABILITY: &CStr = c"security.capability";
 /// linux/posix_acl_xattr.h.
-const ACL_NAMES: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
+pub(super) const ACL_NAMES: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
 /// linux/limits.h, `XATTR_LIST_MAX`.
 const NAMES_BYTES_MAX: usize = 64 * 1024;
-const TOO_LARGE: &str = "its extended attributes are not sent: one is larger than 16 KiB, or they are larger than \
-    64 KiB together";
 const NOT_PRIVILEGED: &str = "security.capability or trusted.* attributes were left out: a send needs a `privileged` \
     export, a fetch needs --owner";
 const NO_CAPABILITY: &str = "security.capability or trusted.* attributes were left out: the receiving process \
@@ -409,8 +384,7 @@ const UNREADABLE: &str = "any trusted.* attributes were left out: the sending pr
     read them, and a fetch needs a `privileged` export";
 const OLD_SENDER: &str = "any security.capability or trusted.* attributes were left out: the sender did not list them \
     (older versions never do)";
-const OLD_RECEIVER: &str =
-    "security.capability or trusted.* attributes were left out: upgrade the receiver to keep them";
+const SELINUX: &[u8] = b"security.selinux";
 const LABELS: &str =
     "security.* attributes other than security.capability, such as SELinux labels, were left out";
 

@@ -31,6 +31,11 @@ pub(crate) const fn number(stat: &FileStat) -> (u64, u64) {
     (stat.st_dev, stat.st_ino)
 }
 
+/// Opens a name only for its extended attributes. It may be a symbolic link or a special file.
+pub(crate) fn open_node(parent: impl AsFd, leaf: &[u8]) -> Result<OwnedFd, Errno> {
+    openat(parent, leaf, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())
+}
+
 /// Opens `leaf` for reading.
 pub(crate) fn open_leaf(parent: impl AsFd, leaf: &[u8]) -> Result<OwnedFd, Errno> {
     let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;

@@ -16,7 +16,7 @@ use super::deletion::spellings::Spellings;
 use super::fetch_scope::FetchScope;
 use super::preview::forecast::DirectoriesBefore;
 use super::preview::tally::Tally;
-use super::sync::SyncState;
+use super::sync::{FakeSuper, SyncState};
 use super::write::deferred_rename::DeferredRenames;
 use super::write::hard_links::Links;
 use super::write::large_files::{IncomingFile, Objects, OpenedObject};
@@ -90,6 +90,7 @@ pub struct Receiver {
     pub(crate) names: TemporaryNames,
     pub(crate) options: Options,
     pub(crate) policy: Policy,
+    pub(crate) fake_super: Option<FakeSuper>,
     pub(crate) directories: Directories,
     pub(crate) staged: Staged,
     pub(crate) objects: Objects,
@@ -155,7 +156,8 @@ impl Receiver {
         if is_blind {
             totals.changes.notes.add(UNSEEN);
         }
-        if options.owner && !may_chown() {
+        let fake_super = FakeSuper::take_from(&mut options);
+        if options.owner && !options.assumes_privilege && !may_chown() {
             totals.changes.notes.add(NO_OWNERS);
             (options.owner, options.special_bits) = (false, false);
         }
@@ -171,6 +173,7 @@ impl Receiver {
             options,
             policy: Policy::new(options.special_bits, options.owner, options.group),
             directories,
+            fake_super,
             staged: Staged::default(),
             objects: Objects::new(&options),
             dir_metadata_list: DirMetadata::new(options.dir_metadata_memory_max),
@@ -207,6 +210,11 @@ impl Receiver {
     /// Lets the peer set `security.capability` and `trusted.*` if the job preserves extended attributes.
     pub fn allow_privileged_attributes(&mut self) {
         self.attributes.allow_privileged();
+    }
+
+    /// Lets the peer set `trusted.*` and labels such as `security.selinux` if the job preserves extended attributes.
+    pub fn allow_security_labels(&mut self) {
+        self.attributes.allow_labels();
     }
 
     /// Rejects entries outside the requested names.

@@ -45,6 +45,7 @@ impl Scanner {
             || self.tree.has(TreeOptions::CHECKSUM)
             || self.walk.flags.has(SyncFlag::Atimes)
             || self.walk.flags.has(SyncFlag::Sparse)
+            || self.walk.flags.has(SyncFlag::FakeSuperSender)
             || self.sent_files.is_some();
         is_first_visit && self.walk.depth() > 0 && !has_options
     }

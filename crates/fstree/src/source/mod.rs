@@ -4,6 +4,7 @@ pub(crate) mod consistency;
 pub(crate) mod offers;
 pub(crate) mod old_version;
 pub(crate) mod pack_entry;
+mod pack_node;
 pub(crate) mod roots;
 pub(crate) mod scanner;
 pub(crate) mod seen_files;

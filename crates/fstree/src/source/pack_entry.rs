@@ -9,21 +9,19 @@ use super::walk::Item;
 use crate::digest::DigestKind;
 use crate::error::EntryError;
 use crate::metadata::entry_extensions::ExtraList;
-use crate::metadata::{atime, header, kind_of};
+use crate::metadata::{atime, fake_super, header, kind_of};
 use crate::paths::beneath::Links;
 use crate::storage::extents::{allocated, has_large_holes};
 use dwcp_abi::wire::{
     COMPONENT_BYTES_MAX, COMPONENTS_MAX, CONTENT_ID_BYTES, ContentDigest, EntryExtension, EntryHeader,
-    EntryKind, ErrorCode, NAME_BYTES_MAX, Node, NodeKind, PackWriter, SkipReason, SyncFlag, TEXT_BYTES_MAX,
-    TreeOptions, check_name,
+    EntryKind, ErrorCode, NAME_BYTES_MAX, PackWriter, SkipReason, SyncFlag, TreeOptions, check_name,
 };
 use dwcp_hde::PARTS_MAX;
 use nix::dir::Type;
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, readlinkat};
-use nix::sys::stat::{FileStat, fstat, fstatat, major, minor};
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{FileStat, fstat, fstatat};
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
 
 /// The result of visiting an item.
 pub(crate) enum Visited {
@@ -78,17 +76,17 @@ impl Scanner {
                 Ok(self.skip(SkipReason::Directory, pack))
             }
             Some(Type::File | Type::Directory) if self.is_only_listed(kind) => self.visit_unopened(pack),
-            Some(Type::Symlink) => self.visit_link(pack),
+            Some(Type::Symlink) => self.visit_link(self.walk.stat()?, pack),
             Some(Type::File) => self.visit_by_status(pack).map_or_else(|| self.visit_opened(pack), Ok),
             Some(Type::Directory) => self.visit_opened(pack),
             Some(Type::Fifo | Type::CharacterDevice | Type::BlockDevice | Type::Socket) | None => {
-                self.visit_special(pack)
+                self.visit_special(self.walk.stat()?, pack)
             }
         }
     }
 
     /// Tells the receiver that the current name is left out.
-    fn skip(&self, reason: SkipReason, pack: &mut PackWriter<'_>) -> Visited {
+    pub(super) fn skip(&self, reason: SkipReason, pack: &mut PackWriter<'_>) -> Visited {
         let header = EntryHeader { mode: reason as u32, ..EntryHeader::bare(EntryKind::Failed) };
         let appended = match self.walk.sources.current().filter(|_| self.walk.path.is_empty()) {
             Some(source) => pack.append(header, &source.name(), b"."),
@@ -101,6 +99,7 @@ impl Scanner {
     /// Whether a listing needs only the entry's status, so that it also shows what the dataplane may not read.
     fn is_only_listed(&self, kind: Option<Type>) -> bool {
         self.walk.flags.has(SyncFlag::List)
+            && !self.walk.flags.has(SyncFlag::FakeSuperSender)
             && self.tree.has(TreeOptions::DRY_RUN)
             && (kind == Some(Type::File) || !self.walk.sends_all_entries() && !self.walk.is_implied())
     }
@@ -120,7 +119,7 @@ impl Scanner {
     }
 
     /// Records the current entry for `--remove-source-files`. A followed link is removed, and its target stays.
-    fn note_sent(&mut self, stat: &FileStat) {
+    pub(super) fn note_sent(&mut self, stat: &FileStat) {
         if let Some(sent) = self.sent_files.as_mut().filter(|_| !self.walk.was_offered()) {
             let last = if self.walk.is_followed() { Links::Follow } else { Links::Refuse };
             sent.push(self.walk.sources.index(), &self.walk.path, stat, last);
@@ -130,7 +129,7 @@ impl Scanner {
     fn visit_opened(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
         let file = match source_file::open(self.walk.parent(), self.walk.leaf(), &mut self.no_atime) {
             Ok(file) => file,
-            Err(Errno::ELOOP) => return self.visit_link(pack),
+            Err(Errno::ELOOP) => return self.visit_link(self.walk.stat()?, pack),
             Err(Errno::ENXIO) => return Err(self.special()),
             Err(errno) => return Err(self.walk.entry_error(errno)),
         };
@@ -138,9 +137,31 @@ impl Scanner {
         match kind_of(&stat) {
             Some(Type::Directory) if self.walk.was_offered() => Err(self.changed()),
             Some(Type::Directory) => self.visit_directory(file, pack),
-            Some(Type::File) => self.visit_file(file, stat, pack),
+            Some(Type::File) => {
+                let stat = self.original_status(&file, stat)?;
+                match kind_of(&stat) {
+                    Some(Type::File) => self.visit_file(file, stat, pack),
+                    Some(Type::Symlink) => self.visit_link(stat, pack),
+                    _ => self.visit_special(stat, pack),
+                }
+            }
             _ => Err(self.special()),
         }
+    }
+
+    /// The status that a file or directory stands for with `--fake-super`, and otherwise its real one.
+    fn original_status(&self, file: &OwnedFd, real: FileStat) -> Result<FileStat, EntryError> {
+        if !self.walk.flags.has(SyncFlag::FakeSuperSender) {
+            return Ok(real);
+        }
+        fake_super::status_of(file, real).map_err(|errno| match errno {
+            Errno::EBADMSG => EntryError::new(
+                ErrorCode::Io,
+                &self.walk.path,
+                "its attribute user.rsync.%stat is invalid; correct or remove it with setfattr",
+            ),
+            errno => self.walk.entry_error(errno),
+        })
     }
 
     fn visit_file(
@@ -218,6 +239,7 @@ impl Scanner {
             name: &self.walk.path,
             extra: extra.as_bytes(),
             flags: self.walk.sole_flag(),
+            has_fake_status: self.walk.flags.has(SyncFlag::FakeSuperSender),
             old_version: self.offering.old_version.as_ref(),
         };
         match source_file::read_whole(pack, &file, stat, entry, limit, &settle)
@@ -349,50 +371,6 @@ impl Scanner {
         EntryError::new(ErrorCode::Changed, &self.walk.path, text)
     }
 
-    fn visit_link(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
-        if self.walk.flags.has(SyncFlag::NoLinks) {
-            return Ok(self.skip(SkipReason::NotRegular, pack));
-        }
-        let stat = self.walk.stat()?;
-        self.note_sent(&stat);
-        let target =
-            readlinkat(self.walk.parent(), self.walk.leaf()).map_err(|errno| self.walk.entry_error(errno))?;
-        if target.len() > TEXT_BYTES_MAX {
-            let text = format!("the symbolic link's target exceeds the limit of {TEXT_BYTES_MAX} bytes");
-            return Err(EntryError::new(ErrorCode::Io, &self.walk.path, &text));
-        }
-        let header = EntryHeader { flags: self.walk.sole_flag(), ..header(EntryKind::Symlink, &stat) };
-        let mut extra = ExtraList::default();
-        self.owners.push(&stat, self.tree, &mut extra);
-        Ok(self.pack_node(header, &stat, extra, target.as_bytes(), pack))
-    }
-
-    /// Packs a symlink or special file. A later name of one is a complete entry too, so that it passes the same checks
-    /// at the receiver, and it also refers to the first name.
-    fn pack_node(
-        &mut self,
-        header: EntryHeader,
-        stat: &FileStat,
-        mut extra: ExtraList,
-        content: &[u8],
-        pack: &mut PackWriter<'_>,
-    ) -> Visited {
-        let has_names = self.links_nodes && stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS);
-        let first = if has_names { self.seen.first_name(stat) } else { None };
-        if let Some((_, first)) = &first {
-            extra.push(&EntryExtension::FirstName(first));
-        }
-        if pack.append_with(header, &self.walk.path, extra.as_bytes(), content).is_err() {
-            return Visited::PackFull;
-        }
-        if first.is_some() {
-            self.seen.pass(stat);
-        } else if has_names {
-            self.seen.insert(stat, &self.walk.path);
-        }
-        Visited::Packed(0)
-    }
-
     fn visit_directory(
         &mut self,
         directory: OwnedFd,
@@ -407,6 +385,7 @@ impl Scanner {
         if self.walk.path.is_empty() && !self.walk.sends_directory() && !self.walk.is_implied() {
             return Ok(self.skip(SkipReason::Directory, pack));
         }
+        let stat = self.original_status(&directory, stat)?;
         self.walk.read_rules(&directory)?;
         if self.walk.path.is_empty() {
             return Ok(self.visit_root(directory, stat, pack));
@@ -470,51 +449,14 @@ impl Scanner {
         self.announce(file, &stat, ExtraList::default(), pack)
     }
 
-    /// Packs a pipe, socket or device node without opening it.
-    fn visit_special(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
-        let stat = self.walk.stat()?;
-        let kind = match kind_of(&stat) {
-            Some(Type::Fifo) => NodeKind::Fifo,
-            Some(Type::Socket) => NodeKind::Socket,
-            Some(Type::CharacterDevice) => NodeKind::Character,
-            Some(Type::BlockDevice) => NodeKind::Block,
-            Some(Type::Directory | Type::File | Type::Symlink) | None => return Err(self.special()),
-        };
-        let (wanted, major, minor) = match kind {
-            NodeKind::Fifo | NodeKind::Socket => (TreeOptions::SPECIALS, 0, 0),
-            NodeKind::Character | NodeKind::Block => {
-                // Linux device numbers have 12 and 20 bits (makedev(3)).
-                (TreeOptions::DEVICES, major(stat.st_rdev) as u32, minor(stat.st_rdev) as u32)
-            }
-        };
-        if !self.tree.has(wanted) && self.walk.flags.has(SyncFlag::Rsync) {
-            return Ok(self.skip(SkipReason::NotRegular, pack));
-        }
-        if !self.tree.has(wanted) {
-            return Err(self.special());
-        }
-        self.note_sent(&stat);
-        let mut extra = ExtraList::default();
-        extra.push(&EntryExtension::Node(Node { kind, major, minor }));
-        self.owners.push(&stat, self.tree, &mut extra);
-        let header = EntryHeader { flags: self.walk.sole_flag(), ..header(EntryKind::Special, &stat) };
-        Ok(self.pack_node(header, &stat, extra, &[], pack))
-    }
-
     /// Builds an entry's optional records: owner names and extended attributes.
     fn extra(&mut self, file: &OwnedFd, stat: &FileStat) -> ExtraList {
         let mut extra = ExtraList::default();
         self.owners.push(stat, self.tree, &mut extra);
-        let read = self.attributes.read(file, &self.walk.path, &mut extra);
+        let read = self.attributes.read(file, &self.walk.path, stat.st_mode, &mut extra);
         // The file itself is still sent.
         self.pending_error = read.err().filter(|_| !self.walk.was_offered());
         extra
-    }
-
-    fn special(&self) -> EntryError {
-        let text = "not a regular file, directory or symbolic link; it is left out unless --specials or --devices \
-            is given";
-        EntryError { omitted: true, ..EntryError::new(ErrorCode::Io, &self.walk.path, text) }
     }
 
     /// Records the allocated size of a file with holes, so that it stays as sparse at the destination. With `--sparse`,

@@ -240,6 +240,7 @@ impl Scanner {
             self.sent_files = Some(SentFiles::new(sources.all.clone()));
         }
         (self.walk.flags, self.sizes) = (sync.flags, sync.sizes.clone());
+        self.attributes.widen(sync.flags);
         self.offering.is_wanted |= sync.may_decline() && !is_dry_run;
         Ok(self)
     }

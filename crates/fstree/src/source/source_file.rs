@@ -132,6 +132,8 @@ pub(crate) struct SmallEntry<'a> {
     /// Its extension records.
     pub(crate) extra: &'a [u8],
     pub(crate) flags: u8,
+    /// The file has its status in the attribute of `--fake-super`.
+    pub(crate) has_fake_status: bool,
     /// The receiver's version, against which the content may be encoded.
     pub(crate) old_version: Option<&'a OldVersion>,
 }
@@ -147,7 +149,7 @@ pub(crate) fn read_whole(
     bytes_max: u64,
     settle: &dyn Fn(),
 ) -> Result<Read, Errno> {
-    let SmallEntry { name, extra, flags, old_version } = entry;
+    let SmallEntry { name, extra, flags, has_fake_status, old_version } = entry;
     let (mut is_unsized, mut inconclusive) = (true, 0);
     for _ in 0..ATTEMPTS {
         let size = u64::try_from(before.st_size).unwrap_or(u64::MAX);
@@ -188,7 +190,7 @@ pub(crate) fn read_whole(
             return appended.map(|()| Read::Packed(size)).map_err(|_| Errno::EINVAL);
         }
         is_unsized &= timestamps == Timestamps::Same && length as u64 != size;
-        *before = after;
+        *before = if has_fake_status { metadata::fake_super::status_of(file, after)? } else { after };
     }
     Ok(if is_unsized { Read::Unsized } else { Read::Changed })
 }

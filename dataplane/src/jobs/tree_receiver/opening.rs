@@ -75,6 +75,9 @@ pub(super) fn open(
         Some(pin) => pin.verify()?,
         None => attempt.verify_destination(node, &destination)?,
     };
+    tree.options.assumes_privilege = spec.has(SyncFlag::Super);
+    tree.options.fakes_privilege = spec.has(SyncFlag::FakeSuperReceiver);
+    let wants_labels = spec.has(SyncFlag::AllXattrs);
     let refused = !privileged && tree.options.needs_privilege();
     let options = if privileged { tree.options } else { tree.options.unprivileged() };
     let tag = node.job_tag(tree.job);
@@ -141,6 +144,9 @@ pub(super) fn open(
     receiver = receiver.avoiding(missing_mounts);
     if refused {
         receiver.note(UNPRIVILEGED);
+    }
+    if privileged && wants_labels {
+        receiver.allow_security_labels();
     }
     if privileged && wants_privileged {
         receiver.allow_privileged_attributes();

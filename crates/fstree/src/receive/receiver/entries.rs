@@ -162,7 +162,7 @@ impl Receiver {
         if let Err(entry_error) = self.claim_name(entry, sole) {
             return Ok(Err(entry_error));
         }
-        let entry = &if self.policy.owns() {
+        let entry = &if self.apparent_policy().owns() {
             Entry { header: self.owner_ids.header(entry), ..*entry }
         } else {
             *entry
@@ -171,8 +171,13 @@ impl Receiver {
             self.protection.remember_rules(&self.destination, &mut self.directories, split(entry.name).0);
         }
         self.attributes.note_omissions(entry, &mut self.totals.changes.notes);
-        let outcome =
-            if self.sync.is_enabled { self.sync_entry(entry, sole) } else { self.process(entry, sole) }?;
+        let outcome = if self.fake_super.is_some() {
+            self.fake_super_entry(entry, sole)
+        } else if self.sync.is_enabled {
+            self.sync_entry(entry, sole)
+        } else {
+            self.process(entry, sole)
+        }?;
         Ok(outcome.and_then(|outcome| self.defer_node_link(entry).map(|()| outcome)))
     }
 

@@ -4,11 +4,11 @@ use dwcp_abi::wire::{
     ReportRecord, SyncFlag,
 };
 use nix::dir::Type;
-use nix::fcntl::readlinkat;
 use nix::sys::stat::FileStat;
 use std::os::unix::ffi::OsStrExt as _;
 
 use super::link_dest::Basis;
+use crate::metadata::fake_super::link_target;
 use crate::metadata::kind_of;
 use crate::paths::regular::open_leaf;
 use crate::receive::preview::forecast::Existing;
@@ -63,9 +63,10 @@ impl Receiver {
     pub(super) fn differences(&self, entry: &Entry<'_>, existing: &Existing) -> u16 {
         let (parent, leaf, stat) = (&*existing.parent, existing.leaf(), &existing.stat);
         let (header, spec, kind) = (parent.as_stored(&entry.header, stat), &self.sync.spec, item_kind(entry));
+        let policy = self.apparent_policy();
         let has_other_content = match header.kind {
             EntryKind::Symlink => {
-                !readlinkat(parent, leaf).is_ok_and(|target| target.as_bytes() == entry.content)
+                !link_target(parent, leaf).is_ok_and(|target| target.as_bytes() == entry.content)
             }
             EntryKind::Special => {
                 !special::node(entry.extra).is_some_and(|node| special::matches_node(stat, node))
@@ -78,10 +79,16 @@ impl Receiver {
             let differs = (header.mode & 0o111 == 0) != (stat.st_mode & 0o111 == 0);
             differs && kind == ItemKind::File && spec.has(SyncFlag::Executability)
         } else {
-            kind != ItemKind::Symlink && self.policy.for_kept(stat).has_other_mode(&header, stat)
+            kind != ItemKind::Symlink && policy.for_kept(stat).has_other_mode(&header, stat)
         };
-        let has_attributes = self.attributes.any() && matches!(kind, ItemKind::File | ItemKind::Directory);
-        let file = has_attributes.then(|| open_leaf(parent, leaf).ok()).flatten();
+        let file = match kind {
+            ItemKind::File | ItemKind::Directory => {
+                self.attributes.any().then(|| open_leaf(parent, leaf).ok()).flatten()
+            }
+            ItemKind::Symlink | ItemKind::Device | ItemKind::Special => {
+                self.attributes.open_node(parent, leaf, entry.extra)
+            }
+        };
         let (acl, xattr) = file.map_or((false, false), |file| self.attributes.differences(file, entry.extra));
         let has_other_size = header.kind == EntryKind::Patched
             && patched_size(entry) != u64::try_from(stat.st_size).ok()
@@ -93,8 +100,8 @@ impl Receiver {
             (ItemChange::Size, has_other_size),
             (ItemChange::Time, self.policy.sets_time(&header) && !is_same_time),
             (ItemChange::Mode, has_other_mode),
-            (ItemChange::Owner, self.policy.has_other_owner(&header, stat)),
-            (ItemChange::Group, self.policy.has_other_group(&header, stat)),
+            (ItemChange::Owner, policy.has_other_owner(&header, stat)),
+            (ItemChange::Group, policy.has_other_group(&header, stat)),
             (ItemChange::Acl, acl),
             (ItemChange::Xattr, xattr),
         ];
@@ -168,9 +175,10 @@ impl Receiver {
         let is_changed = self.applies_root_metadata() || self.destination.opened().is_none();
         let is_reported = is_changed && self.sync.spec.has(SyncFlag::Itemize) && !self.options.write_only;
         let Some((header, extra)) = self.root_entry.clone().filter(|_| is_reported) else { return };
-        let header = EntryHeader { kind: EntryKind::DirectoryFinal, ..header };
+        let header = EntryHeader { kind: EntryKind::DirectoryFinal, ..self.apparent_header(header, &extra) };
         let entry = Entry { header, name: b"", extra: &extra, content: &[] };
-        let (existing, basis) = (self.existing_directory(b""), self.find_basis(&entry));
+        let existing = self.existing_directory(b"").map(|existing| self.apparent(existing));
+        let basis = self.find_basis(&entry);
         let comparison = self.compare_for_report(&entry, existing.as_ref(), basis.as_ref());
         self.report_item(&entry, &comparison, true);
     }

@@ -72,7 +72,7 @@ impl Receiver {
         let is_node = matches!(entry.header.kind, EntryKind::Symlink | EntryKind::Special);
         let mut best: Option<Basis> = None;
         for tree in 0..self.sync.link_dest.0.len() {
-            let found = self.sync.link_dest.look_up(tree, entry.name);
+            let found = self.sync.link_dest.look_up(tree, entry.name).map(|found| self.apparent(found));
             let Some(found) = found.filter(|found| kind_of_stat(&found.stat) == item_kind(entry)) else {
                 continue;
             };

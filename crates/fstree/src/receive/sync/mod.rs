@@ -1,5 +1,6 @@
 //! The receiver's part of rsync's options. Before an entry takes the ordinary path, it is compared with what the
 //! destination has. That decides whether it is skipped, linked or written in place, and which metadata it asks for.
+mod fake_super;
 mod from_basis;
 mod implied;
 mod in_place;
@@ -28,10 +29,12 @@ use crate::error::{EntryError, TreeError};
 use crate::filters::MergeFiles;
 use crate::metadata::capabilities::Capability;
 use crate::metadata::kind_of;
+use crate::options::Options;
 use crate::paths::unsafe_link::is_unsafe;
 use crate::report::Report;
 use crate::same_file::Backings;
 use crate::sync_spec::SyncSpec;
+pub(crate) use fake_super::FakeSuper;
 use implied::ImpliedDirectories;
 use in_place::{InPlaceFiles, is_incomplete};
 use itemize::{is_file, item, item_kind};
@@ -108,6 +111,9 @@ impl Receiver {
             flags = flags.with(SyncFlag::OmitDirTimes);
         }
         self.policy = self.policy.with_flags(flags);
+        if self.options.assumes_privilege {
+            self.policy = self.policy.with_any_group();
+        }
         self.allow_chmod_bits(&spec);
         self.map_owners(&spec).map_err(|text| refused(ErrorCode::NotFound, &text))?;
         self.backups.drops_unsafe_links = flags.has(SyncFlag::SafeLinks);
@@ -206,6 +212,7 @@ impl Receiver {
         }
         // The result must not reveal anything about the destination of a write-only peer.
         let existing = if self.options.write_only { None } else { self.existing(entry, sole)? };
+        let existing = existing.map(|existing| self.apparent(existing));
         if self.is_declined(entry, existing.as_ref()) {
             if self.sync.spec.has(SyncFlag::RemoveSourceFiles) {
                 self.sync.report.push(&ReportRecord::NotStored(entry.name));
@@ -229,16 +236,28 @@ impl Receiver {
         }
         let comparison = self.compare_for_report(entry, existing.as_ref(), basis.as_ref());
         let kept_node = existing.as_ref().filter(|_| comparison.has_node);
+        let stored = match self.stored_entry(entry, existing.as_ref()) {
+            Ok(stored) => stored,
+            Err(entry_error) => return Ok(Err(entry_error)),
+        };
+        let written = &stored.as_ref().map_or(*entry, |stored| stored.entry(entry));
+        // The size and the time cannot tell one placeholder of `--fake-super` from another, or from a regular file.
+        let has_placeholder = stored.is_some()
+            && is_file(written)
+            && (!is_file(entry)
+                || existing.as_ref().is_some_and(|old| kind_of(&old.stat) != Some(Type::File)));
         let result = if must_replace {
-            self.replace(entry, sole)?
-        } else if kept_node.is_some_and(|node| comparison.is_unchanged() || self.update_node(entry, node)) {
+            self.replace(written, sole)?
+        } else if kept_node.is_some_and(|node| comparison.is_unchanged() || self.update_node(written, node)) {
             Ok(EntryOutcome::Skipped)
-        } else if let Some(written) = self.write_in_place(entry, sole, overwritable) {
-            written
+        } else if has_placeholder {
+            self.replace(written, sole)?
+        } else if let Some(outcome) = self.write_in_place(written, sole, overwritable) {
+            outcome
         } else if let Some(basis) = basis.as_ref().filter(|_| existing.is_none()) {
-            self.write_from_basis(entry, sole, basis)?
+            self.write_from_basis(written, sole, basis)?
         } else {
-            self.process(entry, sole)?
+            self.process(written, sole)?
         };
         Ok(result.inspect(|outcome| self.report_change(entry, &comparison, outcome)))
     }
@@ -247,13 +266,14 @@ impl Receiver {
     fn update_node(&mut self, entry: &Entry<'_>, node: &Existing) -> bool {
         let is_admitted =
             entry.header.kind == EntryKind::Symlink || special::admit(&self.options, entry).is_ok();
-        if self.options.dry_run || !is_admitted {
+        if self.options.dry_run || !is_admitted || self.fake_super.is_some() {
             return false;
         }
         let unapplied = self.policy.finish_named(&*node.parent, node.leaf(), &entry.header);
         if !unapplied.is_ok_and(|unapplied| !(unapplied.owner || unapplied.mode || unapplied.time)) {
             return false;
         }
+        self.attributes.apply_to_node(&*node.parent, node.leaf(), entry);
         self.directories.volumes.mark(&node.parent);
         if self.counts_changes() {
             self.count_entry(entry, &Forecast::certain(Some(Change::Metadata)), &EntryOutcome::Skipped);
@@ -313,7 +333,8 @@ impl Receiver {
     }
 
     fn may_create_devices(&self) -> bool {
-        self.options.devices && Capability::Mknod.is_held()
+        let Options { devices, assumes_privilege, fakes_privilege, .. } = self.options;
+        devices && (assumes_privilege || fakes_privilege || Capability::Mknod.is_held())
     }
 
     /// Whether the entry announces a large file that is being written.

@@ -210,6 +210,8 @@ impl Receiver {
         let Some(root) = self.destination.opened().cloned() else {
             return Err(EntryError::new(ErrorCode::Changed, name, TARGET_CHANGED));
         };
+        // The placeholders of `--fake-super` are regular files.
+        let kind = if self.fake_super.is_some() { LinkKind::File } else { kind };
         LinkContext { kind, root: &root, names, replacing: self.replacing() }.make(name, target, is_meant)
     }
 }

@@ -2,12 +2,13 @@
 //! At the end of the job, a later name is replaced by a link to the first one if both are equal. A link therefore
 //! cannot give a name anything that its own entry was not allowed to have.
 use dwcp_abi::wire::{Entry, EntryExtension, EntryKind, ErrorCode, check_name, extension_records};
-use nix::fcntl::{AtFlags, readlinkat};
+use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstatat};
 
 use super::hard_links::{LinkKind, TOO_MANY_LINKS};
 use crate::destination::dir_cache::MkdirPolicy;
 use crate::error::EntryError;
+use crate::metadata::fake_super::link_target;
 use crate::metadata::kind_of;
 use crate::paths::temp_name::{has_temporary, split};
 use crate::receive::receiver::Receiver;
@@ -51,9 +52,10 @@ impl Receiver {
         let (parent, leaf) = split(path);
         let parent = self.directories.open(self.destination.opened()?, parent, MkdirPolicy::Refuse).ok()?;
         let stat = fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
+        let stat = self.apparent_status(&*parent, leaf, stat);
         match kind_of(&stat)? {
             Type::File | Type::Directory => None,
-            Type::Symlink => Some((stat, Some(readlinkat(&*parent, leaf).ok()?))),
+            Type::Symlink => Some((stat, Some(link_target(&*parent, leaf).ok()?))),
             Type::Fifo | Type::Socket | Type::CharacterDevice | Type::BlockDevice => Some((stat, None)),
         }
     }

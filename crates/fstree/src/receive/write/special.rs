@@ -71,7 +71,7 @@ pub(crate) fn make(
     policy.finish_named(directory, name, header)
 }
 
-fn kind(node: Node) -> SFlag {
+pub(crate) fn kind(node: Node) -> SFlag {
     match node.kind {
         NodeKind::Fifo => SFlag::S_IFIFO,
         NodeKind::Socket => SFlag::S_IFSOCK,

@@ -301,6 +301,7 @@ impl Store<'_> {
         .map_err(failed)?;
         let finished = self.policy.finish_named(&*parent, temporary, &entry.header);
         let unset = finished.inspect_err(|_| remove(&parent, temporary)).map_err(failed)?;
+        self.attributes.apply_to_node(&*parent, temporary, entry);
         let written = Written { directory: parent, number, bytes: 0, path: entry.name, leaf, file: None };
         Ok(self.stage_node(written, unset))
     }
@@ -327,6 +328,7 @@ impl Store<'_> {
             remove(&parent, temporary);
             EntryError::storage(errno, "create the special file", entry.name, parent.volume)
         })?;
+        self.attributes.apply_to_node(&*parent, temporary, entry);
         let written = Written { directory: parent, number, bytes: 0, path: entry.name, leaf, file: None };
         Ok(self.stage_node(written, unset))
     }

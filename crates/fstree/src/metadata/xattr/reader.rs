@@ -1,0 +1,172 @@
+//! The sender's side of extended attributes and ACLs.
+use std::os::fd::AsFd;
+
+use dwcp_abi::codec::SHORT_BYTES_MAX;
+use dwcp_abi::wire::{Attribute, EntryExtension, ErrorCode, SyncFlag, SyncFlags, TreeOptions};
+use dwcp_sys::xattr;
+use nix::errno::Errno;
+
+use super::{Kinds, LABELS, NAMES_BYTES_MAX, is_filtered, names_of};
+use crate::error::EntryError;
+use crate::filters::AttributeFilter;
+use crate::metadata::capabilities::Capability;
+use crate::metadata::entry_extensions::ExtraList;
+use crate::metadata::fake_super;
+use crate::paths::regular::open_node;
+
+/// Reads the attributes of a job's source files.
+#[derive(Debug)]
+pub(crate) struct AttributeReader {
+    kinds: Kinds,
+    filter: AttributeFilter,
+    may_send_trusted: bool,
+    has_sent_privileged: bool,
+    has_skipped_labels: bool,
+    has_skipped_nodes: bool,
+    /// The attributes are in the format of `--fake-super`.
+    is_fake: bool,
+}
+
+impl AttributeReader {
+    /// Reads nothing until [`AttributeReader::select`] is called.
+    pub(crate) fn new(may_send_trusted: bool, filter: AttributeFilter) -> Self {
+        Self {
+            kinds: Kinds::default(),
+            filter,
+            may_send_trusted,
+            has_sent_privileged: false,
+            has_skipped_labels: false,
+            has_skipped_nodes: false,
+            is_fake: false,
+        }
+    }
+
+    /// Selects the attributes that the job's options request.
+    pub(crate) fn select(&mut self, tree: TreeOptions) {
+        let (users, lists) = (tree.has(TreeOptions::XATTRS), tree.has(TreeOptions::ACLS));
+        let trusted = users && self.may_send_trusted && Capability::SysAdmin.is_held();
+        self.kinds = Kinds { users, acls: lists, capability: users, trusted, ..Kinds::default() };
+    }
+
+    /// Applies rsync's options, after [`AttributeReader::select`].
+    pub(crate) fn widen(&mut self, flags: SyncFlags) {
+        self.is_fake = flags.has(SyncFlag::FakeSuperSender);
+        self.kinds.labels = self.kinds.users && flags.has(SyncFlag::AllXattrs);
+        self.kinds.trusted |= self.kinds.users && self.is_fake;
+    }
+
+    /// As [`AttributeReader::read`], for a symbolic link or a special file.
+    pub(crate) fn read_node(
+        &mut self,
+        parent: impl AsFd,
+        leaf: &[u8],
+        path: &[u8],
+        mode: u32,
+        list: &mut ExtraList,
+    ) -> Result<(), EntryError> {
+        if !self.kinds.labels {
+            return Ok(());
+        }
+        // A name that has just vanished is sent as it was seen.
+        let Ok(node) = open_node(parent, leaf) else { return Ok(()) };
+        if xattr::list(&node, &mut []) == Err(Errno::ENOENT) {
+            self.has_skipped_nodes = true;
+            return Ok(());
+        }
+        self.read(node, path, mode, list)
+    }
+
+    /// Appends the attributes of a file to its records.
+    ///
+    /// # Errors
+    /// The attributes are too large or unreadable. None of them is appended then.
+    pub(crate) fn read(
+        &mut self,
+        file: impl AsFd,
+        path: &[u8],
+        mode: u32,
+        list: &mut ExtraList,
+    ) -> Result<(), EntryError> {
+        if !self.kinds.any() {
+            return Ok(());
+        }
+        let start = list.len();
+        let Err(errno) = self.read_all(file, mode, list) else { return Ok(()) };
+        list.truncate(start);
+        Err(match errno {
+            Errno::ERANGE => EntryError::new(ErrorCode::Io, path, TOO_LARGE),
+            errno => EntryError::system(errno, "read its extended attributes", path),
+        })
+    }
+
+    /// Whether any attributes are read.
+    pub(crate) fn any(&self) -> bool {
+        self.kinds.any()
+    }
+
+    /// The note for an older receiver to show. Such a receiver would otherwise ignore privileged attributes silently.
+    pub(crate) fn note_for_old_receiver(&self) -> Option<&'static str> {
+        self.has_sent_privileged.then_some(OLD_RECEIVER)
+    }
+
+    /// The note about attributes that were not sent.
+    pub(crate) fn note(&self) -> Option<&'static str> {
+        self.has_skipped_labels.then_some(LABELS).or(self.has_skipped_nodes.then_some(NO_PROC))
+    }
+
+    fn read_all(&mut self, file: impl AsFd, mode: u32, list: &mut ExtraList) -> Result<(), Errno> {
+        if self.kinds.capability {
+            let name =
+                if self.kinds.trusted { Attribute::LISTED_TRUSTED } else { Attribute::LISTED_CAPABILITY };
+            list.push(&EntryExtension::Attribute(Attribute { name, value: b"" }));
+        }
+        let (mut names, mut buffer) = (vec![0; NAMES_BYTES_MAX], Vec::new());
+        let listed = match xattr::list(&file, &mut names) {
+            Err(Errno::EOPNOTSUPP) => return Ok(()),
+            other => other?,
+        };
+        for name in names_of(listed) {
+            let stored_name = name.to_bytes();
+            let original_name =
+                if self.is_fake { fake_super::original_name(stored_name) } else { Some(stored_name) };
+            let Some(bytes) = original_name.filter(|name| !is_filtered(&self.filter, name)) else { continue };
+            // A real privileged attribute belongs to the backup's host, and the peer may have no right to read it.
+            if self.is_fake
+                && !stored_name.starts_with(b"user.")
+                && (!self.may_send_trusted
+                    || names_of(listed).any(|other| {
+                        other != name && fake_super::original_name(other.to_bytes()) == Some(bytes)
+                    }))
+            {
+                continue;
+            }
+            if !self.kinds.has(bytes) {
+                self.has_skipped_labels |= self.kinds.users && bytes.starts_with(b"security.");
+                continue;
+            }
+            buffer.resize(SHORT_BYTES_MAX, 0);
+            let value = match xattr::value(&file, name, &mut buffer) {
+                Err(Errno::ENODATA | Errno::EOPNOTSUPP) => continue,
+                other => other?,
+            };
+            let value = if self.is_fake {
+                fake_super::original_value(Attribute { name: stored_name, value }, mode)?
+            } else {
+                Some(value.into())
+            };
+            let Some(value) = value.as_deref() else { continue };
+            if !list.push(&EntryExtension::Attribute(Attribute { name: bytes, value })) {
+                return Err(Errno::ERANGE);
+            }
+            self.has_sent_privileged |= Kinds::PRIVILEGED.has(bytes);
+        }
+        Ok(())
+    }
+}
+
+const TOO_LARGE: &str = "its extended attributes are not sent: one is larger than 16 KiB, or they are larger than \
+    64 KiB together";
+const OLD_RECEIVER: &str =
+    "security.capability or trusted.* attributes were left out: upgrade the receiver to keep them";
+const NO_PROC: &str =
+    "the attributes of symbolic links and special files were left out: the sender has no /proc";
