@@ -98,6 +98,12 @@ impl Swarms {
         Ok(String::from_utf8_lossy(&path).into_owned())
     }
 
+    /// Fails if releases cannot be switched in a directory.
+    pub(crate) async fn check_switch(&self, directory: &LocalPath) -> Result<(), SwarmError> {
+        let command = |token| Command::CheckSwitch(ipc::PathQuery { token, path: local_path(directory) });
+        self.query(SHORT_TIMEOUT, command).await.map(drop)
+    }
+
     /// One page of a source's listing, for a dry run.
     pub(crate) async fn list(
         &self,

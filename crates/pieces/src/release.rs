@@ -8,6 +8,7 @@
 //! The switch is one `renameat2(RENAME_EXCHANGE)`. A second exchange would undo it, so the marker is made durable first.
 //! After a crash at any point, the inode number at `NAME` shows whether the exchange has happened.
 use std::fs::File;
+use std::hash::{BuildHasher as _, RandomState};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::OnceLock;
@@ -55,6 +56,38 @@ impl Release {
             hidden,
             switched: OnceLock::new(),
         })
+    }
+
+    /// Tests with two empty files whether releases can be switched in `directory`, which need not exist yet.
+    ///
+    /// # Errors
+    /// Its file system cannot exchange two names. If the test cannot run, the order itself reports the reason.
+    pub fn probe(directory: &Root) -> Result<(), Error> {
+        let Some(parent) = directory.reader([0; 8]).ok().and_then(|reader| reader.nearest_directory()) else {
+            return Ok(());
+        };
+        let tag = RandomState::new().hash_one(());
+        // Scans skip temporary names, and receivers remove them if a crash leaves them.
+        let names = [0, 1].map(|number| format!(".dwcp.{tag:016x}.{number}.part"));
+        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
+        let created = names
+            .iter()
+            .try_for_each(|name| openat(&parent, &name[..], flags, Mode::S_IRUSR | Mode::S_IWUSR).map(drop));
+        let exchanged = created.map(|()| {
+            renameat2(&parent, &names[0][..], &parent, &names[1][..], RenameFlags::RENAME_EXCHANGE)
+        });
+        for name in &names {
+            if let Err(errno) = remove_entry(&parent, name.as_bytes(), 0) {
+                tracing::debug!(%errno, "cannot remove the file of a probe");
+            }
+        }
+        if matches!(exchanged, Ok(Err(Errno::EINVAL | Errno::EOPNOTSUPP | Errno::ENOSYS))) {
+            return Err(Error::new(
+                ErrorCode::Io,
+                "the destination's file system cannot exchange two names; order it without --atomic",
+            ));
+        }
+        Ok(())
     }
 
     /// Makes the order's complete tree the current release, keeps the previous one, and removes older ones. A repeated
@@ -111,6 +144,8 @@ impl Release {
     /// The destination of a receiver that has not finished. A standing order can run again after its switch, and must
     /// then not write to the hidden directory, which has the previous release.
     pub(crate) fn begin(&self) -> Result<Root, Error> {
+        // A receiver that was down at the submission has not been asked.
+        Self::probe(&self.directory)?;
         let Some(parent) = self.open().ok().filter(|parent| self.has_exchanged(parent)) else {
             return self.destination();
         };

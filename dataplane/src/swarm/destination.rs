@@ -1,13 +1,13 @@
 //! Resolves an order's destination and its `--backup-dir`. The rules for that directory are those of a transfer. Every
-//! function but [`locate`] may block on the file system.
+//! function but [`locate`] and [`check_switch`] may block on the file system.
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use dwcp_abi::ipc::swarm::Scan;
+use dwcp_abi::ipc::swarm::{PathQuery, Scan};
 use dwcp_abi::wire::{ErrorCode, Safeguards, TreeOptions};
 use dwcp_fstree::{BackupDir, Options, Receiver, Root};
-use dwcp_pieces::DryRun;
+use dwcp_pieces::{DryRun, Release};
 
 use super::context::Context;
 use super::locations::{Location, refusal_of};
@@ -28,6 +28,14 @@ pub(super) fn locate(queries: &Queries, query: &Scan<'_>, cx: &Context) {
             dwcp_pieces::dry_run(spec, &[]).map_err(|error| refusal_of(&error))?;
         }
         Ok(Answer::Bytes(canonical(&location.root()?)?.into_os_string().into_encoded_bytes()))
+    });
+}
+
+/// Checks that releases can be switched in a directory.
+pub(super) fn check_switch(queries: &Queries, query: &PathQuery<'_>, cx: &Context) {
+    let location = Location::new(&query.path, &cx.config);
+    queries.start(query.token, cx, move || {
+        Release::probe(&location.root()?).map(|()| Answer::Done).map_err(|error| refusal_of(&error))
     });
 }
 

@@ -156,6 +156,7 @@ impl EventLoop {
             Command::List(page) => super::dry_run::list(&self.queries, &page, cx),
             Command::DryRun(page) => super::dry_run::compare(&self.queries, &page, cx),
             Command::Switch(switch) => super::versions::switch(&self.queries, &switch, cx),
+            Command::CheckSwitch(query) => super::destination::check_switch(&self.queries, &query, cx),
             Command::Space(query) => self.queries.space(&query, cx),
             Command::RemoveCopy(query) => self.queries.remove_copy(&query, cx),
             Command::ListCopies(query) => self.queries.list_copies(&query, cx),

@@ -13,7 +13,7 @@ use super::access::access;
 use super::audit::audit;
 use super::routes::older_partner;
 use crate::app::App;
-use crate::swarm::{LocalPath, PartOptions, SwarmError};
+use crate::swarm::{LocalPath, PartOptions, Release, SwarmError};
 use crate::util::clean;
 
 /// The name of the service. A request is an [`Order`] in JSON, and the caller is its author.
@@ -82,6 +82,8 @@ pub(super) struct Admitted {
     pub(super) role: Role,
     pub(super) path: LocalPath,
     pub(super) options: PartOptions,
+    /// Set at the receiver of an atomic order.
+    release: Option<Release>,
     /// This node's name.
     pub(super) node: String,
 }
@@ -113,11 +115,18 @@ pub(super) fn admit(
     if !mesh.config.enabled || app.lock().jobs.is_draining() {
         return Err(Answer::Unavailable(format!("{node} {DRAINING}")));
     }
-    Ok(Admitted { order, role, path: access.data, options: access.options, node: node.clone() })
+    Ok(Admitted {
+        order,
+        role,
+        path: access.data,
+        options: access.options,
+        release: access.release,
+        node: node.clone(),
+    })
 }
 
 async fn check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Answer {
-    let Admitted { order, role, path, options, node } = match admit(app, local, from, request) {
+    let Admitted { order, role, path, options, release, node } = match admit(app, local, from, request) {
         Ok(admitted) => admitted,
         Err(refusal) => return refusal,
     };
@@ -129,7 +138,7 @@ async fn check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) 
             files: scan.files,
             coded_thousandths: scan.coded_thousandths,
         }),
-        Role::Receiver => check_destination(app, &path, &options).await,
+        Role::Receiver => check_destination(app, &path, &options, release).await,
     };
     result.unwrap_or_else(|error: SwarmError| {
         let reason = format!("{node}:{}: {error}", location.path().unwrap_or("pool"));
@@ -141,7 +150,15 @@ async fn check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) 
     })
 }
 
-async fn check_destination(app: &App, path: &LocalPath, options: &PartOptions) -> Result<Answer, SwarmError> {
+async fn check_destination(
+    app: &App,
+    path: &LocalPath,
+    options: &PartOptions,
+    release: Option<Release>,
+) -> Result<Answer, SwarmError> {
+    if let Some(release) = release {
+        app.swarms.check_switch(&release.directory).await?;
+    }
     // Only the options with values depend on the destination.
     if !options.filters.is_empty() {
         app.swarms.locate(path, options).await?;

@@ -131,7 +131,7 @@ async fn handle(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8])
     let fields: Vec<&[u8]> = request.splitn(3, |byte| *byte == b'\n').collect();
     let [cursor, order_json, page] = fields[..] else { return Err(malformed()) };
     let cursor: Cursor = serde_json::from_slice(cursor).map_err(|_| malformed())?;
-    let Admitted { order, role, path, options, node } =
+    let Admitted { order, role, path, options, node, .. } =
         admit(app, local, from, order_json).map_err(|refusal| match refusal {
             Answer::Denied(reason) | Answer::Invalid(reason) | Answer::Unavailable(reason) => reason,
             Answer::Scanned { .. } | Answer::Holds | Answer::Accepts { .. } => malformed(),

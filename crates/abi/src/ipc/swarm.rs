@@ -46,6 +46,8 @@ messages! {
         DryRun(ListingPage<'a>) = 34,
         /// Puts a complete release in the place of the current one. Repeating it changes nothing.
         Switch(Switch<'a>) = 35,
+        /// Fails if the file system of a directory cannot exchange two names, as [`Command::Switch`] needs.
+        CheckSwitch(PathQuery<'a>) = 36,
     }
 }
 

@@ -101,6 +101,7 @@ fn swarm_messages() {
         ipc::Command::Locate(tree),
         ipc::Command::List(page),
         ipc::Command::DryRun(page),
+        ipc::Command::CheckSwitch(ipc::PathQuery { token, path }),
         ipc::Command::CheckPool(ipc::PathQuery { token, path }),
         ipc::Command::VerifyCopy(pool::Verify {
             token,

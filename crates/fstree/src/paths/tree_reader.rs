@@ -93,7 +93,8 @@ impl TreeReader {
     }
 
     /// Opens the tree's directory with `O_PATH`, or its nearest ancestor that exists.
-    pub(crate) fn nearest_directory(&self) -> Option<OwnedFd> {
+    #[must_use]
+    pub fn nearest_directory(&self) -> Option<OwnedFd> {
         let Top::Destination { export, path, .. } = &*self.top else { return self.top.open().ok() };
         let components = components(export.as_ref(), path).ok()?;
         (0..=components.len())
