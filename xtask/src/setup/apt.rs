@@ -1,11 +1,13 @@
 //! Finds missing Debian packages and installs them with one `apt-get` call.
 use std::{
+    fs,
+    path::Path,
     process::Command,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use super::Report;
 use crate::shell;
@@ -48,6 +50,26 @@ pub(crate) fn missing<'a>(packages: &[&'a str]) -> Vec<&'a str> {
     let text = String::from_utf8_lossy(&output.stdout);
     let installed = |name: &str| text.lines().any(|line| line == format!("{name} installed"));
     packages.iter().copied().filter(|name| !installed(name)).collect()
+}
+
+/// Downloads packages and unpacks them into a new `directory`, without installing them.
+///
+/// # Errors
+/// A package cannot be downloaded or unpacked.
+pub(crate) fn unpack(packages: &[&str], directory: &Path) -> Result<()> {
+    let shown = || directory.display().to_string();
+    if directory.exists() {
+        fs::remove_dir_all(directory).with_context(shown)?;
+    }
+    let downloads = directory.join("downloads");
+    fs::create_dir_all(&downloads).with_context(shown)?;
+    shell::run_quietly(
+        shell::command("apt-get").args(["download", "-q", "-q"]).args(packages).current_dir(&downloads),
+    )?;
+    for package in fs::read_dir(&downloads).with_context(shown)? {
+        shell::run_quietly(shell::command("dpkg-deb").arg("-x").arg(package?.path()).arg(directory))?;
+    }
+    fs::remove_dir_all(&downloads).with_context(shown)
 }
 
 /// Why packages cannot be installed, or `None` if they can.

@@ -4,6 +4,7 @@ pub(crate) mod apt;
 mod kernel_toolchain;
 mod tools;
 pub(crate) mod vm_kernel;
+pub(crate) mod vm_storage;
 
 use std::time::Instant;
 
@@ -156,7 +157,9 @@ pub(crate) fn prepare(groups: &[Group]) {
         kernel_toolchain::install(&mut report);
     }
     if groups.contains(&Group::Vm) {
-        vm_kernel::fetch(&mut report);
+        vm_kernel::fetch(vm_kernel::Series::Default, &mut report);
+        vm_kernel::fetch(vm_kernel::Series::Newer, &mut report);
+        vm_storage::fetch(&mut report);
     }
     if groups.contains(&Group::Test) {
         tools::fetch(&mut report);
@@ -197,11 +200,19 @@ pub(crate) fn prepare_build() {
 
 /// Installs only the virtual machine's tools. Prints nothing if they are present, so that only the command's output
 /// appears.
-pub(crate) fn prepare_vm() {
+pub(crate) fn prepare_vm(series: vm_kernel::Series) {
     let started = Instant::now();
     let mut report = Report::default();
     apt::install(Group::Vm.packages(), &mut report);
-    vm_kernel::fetch(&mut report);
+    vm_kernel::fetch(series, &mut report);
+    report.print_if_any(started);
+}
+
+/// As [`prepare_vm`], for the programs of `vm --storage`.
+pub(crate) fn prepare_vm_storage() {
+    let started = Instant::now();
+    let mut report = Report::default();
+    vm_storage::fetch(&mut report);
     report.print_if_any(started);
 }
 

@@ -1,8 +1,5 @@
 //! Debian's kernel package: downloaded and unpacked under `target/vm`, never installed. Called by `setup` and `vm`.
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::PathBuf};
 
 use anyhow::{Context as _, Result};
 
@@ -18,9 +15,34 @@ pub(crate) struct Kernel {
     pub(crate) version: String,
 }
 
+/// The kernel series that Debian 12 offers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Series {
+    /// Linux 6.1.
+    Default,
+    /// Linux 6.12.
+    Newer,
+}
+
+impl Series {
+    fn metapackage(self) -> &'static str {
+        match self {
+            Self::Default => "linux-image-amd64",
+            Self::Newer => "linux-image-6.12-amd64",
+        }
+    }
+
+    fn tree(self) -> PathBuf {
+        shell::target().join(match self {
+            Self::Default => "vm/kernel",
+            Self::Newer => "vm/newer-kernel",
+        })
+    }
+}
+
 /// Downloads and unpacks the kernel if it is missing, and records any failure in `report`.
-pub(super) fn fetch(report: &mut Report) {
-    if unpacked().is_some() {
+pub(super) fn fetch(series: Series, report: &mut Report) {
+    if unpacked(series).is_some() {
         return;
     }
     if shell::find("apt-get").is_none() || shell::find("dpkg-deb").is_none() {
@@ -28,15 +50,15 @@ pub(super) fn fetch(report: &mut Report) {
         return;
     }
     println!("setup: downloading Debian's kernel package (not installed, only unpacked)");
-    match download() {
+    match download(series) {
         Ok(name) => report.did(format!("{name}, unpacked under target/vm")),
         Err(error) => report.lacks(format!("Debian's kernel package for `vm` ({error:#})")),
     }
 }
 
 /// The kernel that has been unpacked.
-pub(crate) fn unpacked() -> Option<Kernel> {
-    let tree = tree();
+pub(crate) fn unpacked(series: Series) -> Option<Kernel> {
+    let tree = series.tree();
     let modules = fs::read_dir(tree.join("lib/modules")).ok()?;
     let mut versions = modules.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     versions.find_map(|version| {
@@ -45,47 +67,25 @@ pub(crate) fn unpacked() -> Option<Kernel> {
     })
 }
 
-fn tree() -> PathBuf {
-    shell::target().join("vm/kernel")
-}
-
-fn download() -> Result<String> {
+fn download(series: Series) -> Result<String> {
     if shell::is_root() {
         apt::update()?;
     }
-    let name = package()?;
-    let directory = shell::target().join("vm/download");
-    empty(&directory)?;
-    shell::run_quietly(
-        shell::command("apt-get").args(["download", "-q", "-q", &name]).current_dir(&directory),
-    )?;
-    let package = fs::read_dir(&directory)
-        .context("downloaded package")?
-        .next()
-        .context("nothing was downloaded")??;
+    let name = package(series)?;
     // Unpack into a temporary directory and rename it, so that an interrupted run leaves no partial kernel.
     let temporary = shell::target().join("vm/kernel.new");
-    empty(&temporary)?;
-    shell::run_quietly(shell::command("dpkg-deb").arg("-x").arg(package.path()).arg(&temporary))?;
+    apt::unpack(&[&name], &temporary)?;
     for version in fs::read_dir(temporary.join("lib/modules")).context("modules of the package")? {
         let version = version?.file_name();
         shell::run_quietly(shell::command("depmod").arg("-b").arg(&temporary).arg(version))?;
     }
-    fs::rename(&temporary, tree()).context("target/vm/kernel")?;
-    fs::remove_dir_all(&directory).context("downloaded package")?;
+    fs::rename(&temporary, series.tree()).context("the unpacked kernel")?;
     Ok(name)
 }
 
 /// The package that the kernel metapackage currently depends on.
-fn package() -> Result<String> {
-    let output = shell::run_quietly(shell::command("apt-cache").args(["depends", "linux-image-amd64"]))?;
+fn package(series: Series) -> Result<String> {
+    let output = shell::run_quietly(shell::command("apt-cache").args(["depends", series.metapackage()]))?;
     let name = output.lines().find_map(|line| line.trim().strip_prefix("Depends: linux-image-"));
-    Ok(format!("linux-image-{}", name.context("linux-image-amd64 depends on no image")?))
-}
-
-fn empty(directory: &Path) -> Result<()> {
-    if directory.exists() {
-        fs::remove_dir_all(directory).with_context(|| directory.display().to_string())?;
-    }
-    fs::create_dir_all(directory).with_context(|| directory.display().to_string())
+    Ok(format!("linux-image-{}", name.context("the kernel metapackage depends on no image")?))
 }

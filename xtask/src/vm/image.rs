@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{First, Kernel, Request, systemd};
+use super::{First, Kernel, Request, storage, systemd};
 use crate::shell;
 
 /// A directory for one run, removed when dropped.
@@ -45,12 +45,16 @@ impl Drop for RunDirectory {
 /// A part is missing or cannot be written.
 pub(super) fn make(kernel: &Kernel, directory: &Path, request: &Request) -> Result<PathBuf> {
     let root = directory.join("root");
-    let modules = foundation(kernel, &root)?;
+    let mut modules = foundation(kernel, &root)?;
     for name in ["host", "upper", "new"] {
         fs::create_dir_all(root.join(name)).with_context(|| name.to_owned())?;
     }
-    let preparation = if request.rdma { RDMA_PORTS } else { "" };
-    executable(&root.join("command"), &script(&request.command, preparation))?;
+    let mut preparation = if request.rdma { RDMA_PORTS.to_owned() } else { String::new() };
+    if request.storage {
+        modules += &add_modules(kernel, &root, storage::MODULES)?;
+        preparation += &storage::preparation()?;
+    }
+    executable(&root.join("command"), &script(&request.command, &preparation))?;
     seal(directory, &init(&modules, request.first))
 }
 
@@ -64,7 +68,7 @@ pub(crate) fn foundation(kernel: &Kernel, root: &Path) -> Result<String> {
     }
     let busybox = shell::find("busybox").context("busybox")?;
     fs::copy(busybox, root.join("bin/busybox")).context("busybox")?;
-    Ok(modules(kernel, root)?.iter().map(|name| format!("insmod /modules/{name}\n")).collect())
+    add_modules(kernel, root, MODULES)
 }
 
 /// Archives `directory/root` with this `init` and returns the image's path.
@@ -79,24 +83,30 @@ pub(crate) fn seal(directory: &Path, init: &str) -> Result<PathBuf> {
     Ok(image)
 }
 
-/// Copies the modules with their dependencies, and returns their file names in load order.
-fn modules(kernel: &Kernel, root: &Path) -> Result<Vec<String>> {
-    let mut order = Vec::new();
-    for wanted in MODULES {
+/// Copies the modules and their dependencies that `root` lacks, and returns the script lines that load them in order.
+fn add_modules(kernel: &Kernel, root: &Path, names: &[&str]) -> Result<String> {
+    let mut lines = Vec::new();
+    for wanted in names {
         let mut query = shell::command("modprobe");
         query.arg("-d").arg(&kernel.tree).args(["-S", &kernel.version, "--show-depends", wanted]);
         let output = shell::run_quietly(&mut query)?;
         let paths = output.lines().filter_map(|line| line.strip_prefix("insmod ")?.split_whitespace().next());
         for path in paths.map(Path::new) {
             let name = path.file_name().context("module without a name")?.to_string_lossy().into_owned();
-            if !order.contains(&name) {
-                fs::copy(path, root.join("modules").join(&name))
-                    .with_context(|| path.display().to_string())?;
-                order.push(name);
+            let plain_name = name.trim_end_matches(".xz");
+            if root.join("modules").join(plain_name).exists() {
+                continue;
             }
+            let copy = root.join("modules").join(&name);
+            fs::copy(path, &copy).with_context(|| path.display().to_string())?;
+            if plain_name != name {
+                // The emulated CPU would take much longer.
+                shell::run_quietly(shell::command("unxz").arg(&copy))?;
+            }
+            lines.push(format!("insmod /modules/{plain_name}\n"));
         }
     }
-    Ok(order)
+    Ok(lines.concat())
 }
 
 /// The init script. It writes `booted` to the status port (`ttyS1`) before the command and `exit N` after it.
@@ -236,6 +246,8 @@ mod tests {
             limit,
             memory_mib: 1,
             rdma: false,
+            storage: false,
+            kernel: crate::vm::Series::Default,
             clock: crate::vm::Clock::Wall,
             first,
         };

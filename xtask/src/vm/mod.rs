@@ -1,9 +1,11 @@
 //! `vm -- COMMAND…`: boots Debian's kernel under QEMU with the host's files read-only, runs the command as root and
 //! returns its exit status. It provides features that the host's kernel may lack: RDMA, fq and netem. A failed boot is
 //! retried, but the command never is. With `--systemd`, the command runs as a systemd service. With `--counted`, the
-//! guest's clock counts instructions, so measured rates do not depend on host load.
+//! guest's clock counts instructions, so measured rates do not depend on host load. `--storage` adds file systems
+//! and their servers, and `--newer-kernel` selects the second kernel.
 pub(crate) mod image;
 pub(crate) mod namespaces;
+mod storage;
 mod systemd;
 
 use std::{
@@ -21,7 +23,7 @@ use crate::{
     processes::WorkClock,
     setup::{
         self,
-        vm_kernel::{self, Kernel},
+        vm_kernel::{self, Kernel, Series},
     },
     shell,
 };
@@ -36,7 +38,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         Err(message) => {
             eprintln!(
                 "xtask vm: {message}; use: cargo xtask vm [--systemd] [--rdma] [--counted] [--timeout SECONDS] \
-                 [--memory MIB] -- COMMAND…"
+                 [--storage] [--newer-kernel] [--memory MIB] -- COMMAND…"
             );
             return Ok(Outcome::Usage);
         }
@@ -48,6 +50,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 /// The configuration of a virtual machine.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Guest {
+    pub(crate) kernel: Series,
     /// Where its files come from.
     pub(crate) files: Files,
     pub(crate) clock: Clock,
@@ -83,7 +86,7 @@ pub(crate) enum Clock {
 /// # Errors
 /// The image cannot be created, or QEMU cannot be started.
 pub(crate) fn start(guest: &Guest, make: impl FnOnce(&Kernel, &Path) -> Result<PathBuf>) -> Result<Outcome> {
-    setup::prepare_vm();
+    setup::prepare_vm(guest.kernel);
     let missing = PROGRAMS.into_iter().find(|program| shell::find(program).is_none());
     if let Some(missing) = missing {
         println!(
@@ -91,7 +94,7 @@ pub(crate) fn start(guest: &Guest, make: impl FnOnce(&Kernel, &Path) -> Result<P
         );
         return Ok(Outcome::Skipped);
     }
-    let Some(kernel) = vm_kernel::unpacked() else {
+    let Some(kernel) = vm_kernel::unpacked(guest.kernel) else {
         println!(
             "vm: skipped: no kernel package; `cargo xtask setup --for vm` downloads it if it has permission"
         );
@@ -124,6 +127,9 @@ struct Request {
     memory_mib: u32,
     /// Whether to create the RDMA ports `rxe0` and `rxe1` on a veth pair.
     rdma: bool,
+    /// Whether to provide the file systems and programs of the storage suite.
+    storage: bool,
+    kernel: Series,
     clock: Clock,
     first: First,
 }
@@ -145,6 +151,8 @@ impl Request {
             limit,
             memory_mib: 4096,
             rdma: false,
+            storage: false,
+            kernel: Series::Default,
             clock: Clock::Wall,
             first: First::Script,
         };
@@ -159,6 +167,8 @@ impl Request {
                 "--timeout" => request.limit = Duration::from_secs(number()?.into()),
                 "--memory" => request.memory_mib = number()?,
                 "--rdma" => request.rdma = true,
+                "--storage" => request.storage = true,
+                "--newer-kernel" => request.kernel = Series::Newer,
                 "--counted" => request.clock = Clock::Instructions,
                 "--" => request.command.extend(words.by_ref().cloned()),
                 other => return Err(format!("unknown argument '{other}'")),
@@ -178,6 +188,7 @@ impl Request {
             First::Systemd => BOOT_LIMIT * 2,
         };
         Guest {
+            kernel: self.kernel,
             files: Files::Host,
             clock: self.clock,
             boot_limit,
