@@ -31,6 +31,8 @@ pub(crate) struct DirectoryRules {
     merges: Vec<Merge>,
     /// The size of the files that were read for this directory and its ancestors.
     bytes: usize,
+    /// A pattern in one of those files ends in a blank, which is probably a typing error.
+    pub(crate) has_trailing_blank: bool,
     /// At a receiver: the rules as they were before the job. Either version protects a name.
     before_job: Option<Arc<Self>>,
     /// Set in the rules of `before_job`.
@@ -280,6 +282,7 @@ impl FileParser<'_> {
     }
 
     fn add(&mut self, rule: RuleText<'_>, depth: usize) -> Result<(), String> {
+        self.rules.has_trailing_blank |= rule.pattern.last().is_some_and(u8::is_ascii_whitespace);
         match rule.kind {
             RuleKind::Include | RuleKind::Exclude if rule.has(Modifier::Xattr) => {
                 return Err("a rule for extended attributes must be on the command line".to_owned());

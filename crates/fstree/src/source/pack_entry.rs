@@ -127,7 +127,7 @@ impl Scanner {
     }
 
     fn visit_opened(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
-        let file = match source_file::open(self.walk.parent(), self.walk.leaf(), &mut self.no_atime) {
+        let file = match source_file::open(self.walk.parent(), self.walk.leaf()) {
             Ok(file) => file,
             Err(Errno::ELOOP) => return self.visit_link(self.walk.stat()?, pack),
             Err(Errno::ENXIO) => return Err(self.special()),

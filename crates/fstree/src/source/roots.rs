@@ -1,5 +1,5 @@
 //! The sources of a scan: the paths that the operator or a peer specified.
-use super::source_file::{self, FileStamp, NoAtime, SIZELESS};
+use super::source_file::{self, FileStamp, SIZELESS};
 use crate::error::EntryError;
 use crate::metadata::{header, kind_of};
 use crate::paths::beneath::{self, Links};
@@ -133,7 +133,7 @@ impl Source {
             OpenedSource::Contents(_) => return Err(not_a_file()),
         };
         let failed = |errno| refuse(self.entry_error(errno));
-        let file = source_file::open(&parent, &name, &mut NoAtime::Allowed).map_err(|errno| match errno {
+        let file = source_file::open(&parent, &name).map_err(|errno| match errno {
             Errno::ELOOP | Errno::ENXIO => not_a_file(),
             errno => failed(errno),
         })?;

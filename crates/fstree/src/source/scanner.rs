@@ -16,7 +16,7 @@ use super::seen_files::SeenFiles;
 use super::selection::Selection;
 use super::sent_files::SentFiles;
 use super::similar::SimilarityIndex;
-use super::source_file::{FoundObject, NoAtime};
+use super::source_file::FoundObject;
 use super::walk::{Item, Walk};
 use crate::digest::DigestKind;
 use crate::error::{EntryError, Failure, shortened};
@@ -93,7 +93,6 @@ pub struct Scanner {
     pub(crate) tree: TreeOptions,
     /// The current item, if it did not fit into the last pack.
     held: Option<Item>,
-    pub(crate) no_atime: NoAtime,
     pub(crate) objects: u64,
     /// Sent files that have further names.
     pub(crate) seen: SeenFiles,
@@ -172,7 +171,6 @@ impl Scanner {
             limits,
             tree: TreeOptions::NONE,
             held: None,
-            no_atime: NoAtime::Allowed,
             objects: 0,
             seen: SeenFiles::new(SEEN_FILES_MAX, SEEN_MEMORY_MAX),
             links_nodes: false,
@@ -449,11 +447,15 @@ impl Scanner {
         let incomplete = format!("incomplete files of transfers (.dwcp.*.part) were left out: {count}");
         let overruled = self.walk.first_overruled.as_deref().map(|path| format!("names that the sender's rule files include were left out, because a later rule excludes them \
                  (first: {}); add --trust-sender to transfer them", shortened(path)));
+        let blank = self.walk.first_blank_rule.as_deref().map(shortened).map(|path| {
+            format!("a per-directory rule for ./{path} ends in a blank, and matches only names that do")
+        });
         let mut append = |note: Option<&str>, mode| {
             let header = EntryHeader { flags: FLAG_OMITTED, mode, ..EntryHeader::bare(EntryKind::Failed) };
             note.is_none_or(|note| pack.append(header, WARNING_NAME, note.as_bytes()).is_ok())
         };
         append((count > 0).then_some(&incomplete), 0)
+            && append(blank.as_deref(), 0)
             && append(overruled.as_deref(), 0)
             && append(self.attributes.note(), 0)
             && append(self.attributes.note_for_old_receiver(), Attribute::IGNORED_WARNING_MODE)

@@ -90,25 +90,14 @@ pub(crate) fn open_device(parent: impl AsFd, name: &[u8]) -> Result<OwnedFd, Err
     Ok(device)
 }
 
-/// Opens a file for reading without following a symlink or blocking on a FIFO. Uses `O_NOATIME` while `no_atime` allows
-/// it.
-pub(crate) fn open(parent: impl AsFd, name: &[u8], no_atime: &mut NoAtime) -> Result<OwnedFd, Errno> {
-    if *no_atime == NoAtime::Allowed {
-        match openat(&parent, name, FLAGS.union(OFlag::O_NOATIME), Mode::empty()) {
-            // Only the owner may use `O_NOATIME` (open(2)). After one refusal, further attempts are not worth the extra
-            // call.
-            Err(Errno::EPERM) => *no_atime = NoAtime::Refused,
-            other => return other,
-        }
+/// Opens a file for reading without following a symlink or blocking on a FIFO. It keeps the file's access time if
+/// that is permitted.
+pub(crate) fn open(parent: impl AsFd, name: &[u8]) -> Result<OwnedFd, Errno> {
+    match openat(&parent, name, FLAGS.union(OFlag::O_NOATIME), Mode::empty()) {
+        // Only the owner may use `O_NOATIME` (open(2)).
+        Err(Errno::EPERM) => openat(parent, name, FLAGS, Mode::empty()),
+        other => other,
     }
-    openat(parent, name, FLAGS, Mode::empty())
-}
-
-/// Whether `O_NOATIME` is worth trying.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NoAtime {
-    Allowed,
-    Refused,
 }
 
 /// The result of reading a small file into a pack.

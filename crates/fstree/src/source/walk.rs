@@ -1,6 +1,7 @@
-//! Walks a job's sources in directory order and yields each name with its location, for the scanner to pack. Excluded
+//! Walks a job's sources depth first and yields each name with its location, for the scanner to pack. Excluded
 //! names are skipped.
 mod listed;
+mod names;
 mod rules;
 mod selecting;
 
@@ -16,6 +17,7 @@ use crate::paths::beneath::Links;
 use crate::paths::regular::is_same;
 use crate::paths::temp_name::{is_temporary, split};
 use dwcp_abi::wire::{EntryHeader, ErrorCode, FLAG_ONLY_ENTRY, SkipReason, SyncFlag, SyncFlags};
+use names::{Names, next_name};
 use nix::dir::{Dir, Type};
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -49,6 +51,8 @@ pub(crate) struct Walk {
     pub(crate) incomplete: u64,
     /// The first name that a merge file includes, but that a fetch leaves out.
     pub(crate) first_overruled: Option<Vec<u8>>,
+    /// The first directory with a per-directory rule that ends in a blank.
+    pub(crate) first_blank_rule: Option<Vec<u8>>,
     /// The listed paths below the previous item, if that is not a directory.
     unreachable: Range<usize>,
     /// Set while the walk is suspended to revisit an offered file.
@@ -67,6 +71,7 @@ pub(crate) struct Walk {
 #[derive(Debug)]
 struct Frame {
     directory: Dir,
+    names: Names,
     path_length: usize,
     rules: DirectoryRules,
     /// The listed paths below it that remain. They follow the other names.
@@ -120,6 +125,7 @@ impl Walk {
             is_merged: false,
             incomplete: 0,
             first_overruled: None,
+            first_blank_rule: None,
             unreachable: 0..0,
             again: None,
             flags: SyncFlags::NONE,
@@ -279,7 +285,7 @@ impl Walk {
                 (self.path, self.place) = (path.to_vec(), place);
                 return Some(Item::Name(None));
             }
-            match next_name(&mut frame.directory) {
+            match frame.names.next(&mut frame.directory) {
                 None => frame.has_unread_names = false,
                 Some(Ok(entry)) => {
                     let name = entry.file_name().to_bytes();
@@ -354,6 +360,7 @@ impl Walk {
         let rules = std::mem::take(&mut self.next_rules);
         self.stack.push(Frame {
             directory,
+            names: if self.flags.has(SyncFlag::Rsync) { Names::Sorted(Vec::new()) } else { Names::Unsorted },
             path_length: self.path.len(),
             rules,
             listed,
@@ -443,14 +450,6 @@ impl Walk {
             None => EntryError::system(errno, "read it", &self.path),
         }
     }
-}
-
-fn next_name(directory: &mut Dir) -> Option<Result<nix::dir::Entry, Errno>> {
-    let mut names = directory.iter();
-    let next = names.next();
-    // Dropping the iterator would rewind the directory.
-    std::mem::forget(names);
-    next
 }
 
 const DUPLICATE_NAME: &str =

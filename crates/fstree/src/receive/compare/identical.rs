@@ -7,7 +7,7 @@
 use crate::destination::dir_cache::Directory;
 use crate::metadata::Policy;
 use crate::paths::regular::{is_regular, is_same};
-use crate::source::source_file::{self, NoAtime, read_from_start};
+use crate::source::source_file::{self, read_from_start};
 use crate::storage::extents::Zeros;
 use dwcp_abi::wire::Entry;
 use dwcp_sys::proactor::read_cached;
@@ -55,7 +55,7 @@ impl IdenticalFiles {
         if !has_metadata || !self.new_owner(parent).is_some_and(has_owner) {
             return false;
         }
-        let Ok(file) = source_file::open(parent, leaf, &mut NoAtime::Allowed) else { return false };
+        let Ok(file) = source_file::open(parent, leaf) else { return false };
         fstat(&file).is_ok_and(|opened| is_same(&opened, stat))
             && has_no_attributes(&file)
             // After a failed write, the page cache holds data that the disk lacks.

@@ -42,6 +42,9 @@ impl Walk {
     /// deletes nothing in a directory whose rules cannot be read.
     pub(crate) fn read_rules(&mut self, directory: &OwnedFd) -> Result<(), EntryError> {
         self.next_rules = self.filters.enter(self.rules(), directory, &self.path, MergeFiles::All)?;
+        if self.next_rules.has_trailing_blank {
+            self.first_blank_rule.get_or_insert_with(|| self.path.clone());
+        }
         Ok(())
     }
 
