@@ -46,6 +46,8 @@ pub(crate) enum Code {
     Configuration = 78,
     /// The remote shell cannot find or run the far end's program.
     NoFarProgram = 127,
+    /// `sync`: ended by SIGHUP.
+    HungUp = 129,
     /// Interrupted by Ctrl-C.
     Interrupted = 130,
     /// Terminated by SIGTERM.
@@ -78,7 +80,7 @@ impl Code {
             Self::Usage | Self::Configuration => 1,
             Self::Permission => 5,
             Self::General | Self::Unreachable | Self::Refused | Self::InDoubt | Self::DeadlineMissed => 12,
-            Self::Interrupted | Self::Terminated => 20,
+            Self::HungUp | Self::Interrupted | Self::Terminated => 20,
             Self::Partial => Self::SyncPartial as u8,
             Self::Timeout => Self::SyncTimeout as u8,
             Self::Ok

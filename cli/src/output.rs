@@ -7,8 +7,13 @@ use crate::exit::{CliError, Code};
 
 /// Prints a result. A closed pipe (`| head`) ends the command quietly.
 pub(crate) fn result(text: &str) -> Result<(), CliError> {
+    bytes(text.as_bytes())
+}
+
+/// Like [`result`], for output that need not be UTF-8.
+pub(crate) fn bytes(bytes: &[u8]) -> Result<(), CliError> {
     let mut stdout = stdout().lock();
-    let written = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
+    let written = stdout.write_all(bytes).and_then(|()| stdout.flush());
     match written {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(CliError::new(Code::Ok, "")),

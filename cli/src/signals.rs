@@ -1,6 +1,7 @@
 //! Handles Ctrl-C, and SIGTERM from service managers, CI and timeout(1). Only commands that must print or clean up
 //! before exiting use this; the others keep the default action.
 use std::cell::Cell;
+use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -16,12 +17,31 @@ pub(crate) struct Interrupts {
 struct Listeners {
     interrupt: Signal,
     terminate: Signal,
+    hangup: Option<Signal>,
 }
 
 thread_local! {
     /// tokio never restores a signal's default action, and discards a signal that has no listener. The listeners
     /// therefore stay here between two phases of a command.
     static IDLE: Cell<Option<Listeners>> = const { Cell::new(None) };
+    static INCLUDES_HANGUP: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes SIGHUP an interrupt too, unless nohup(1) has arranged that it is ignored. Without `/proc` that is unknown, and
+/// the signal keeps its action.
+pub(crate) fn include_hangup() {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    INCLUDES_HANGUP.set(ignored.is_some_and(|mask| mask & 1 << (nix::libc::SIGHUP - 1) == 0));
+}
+
+/// The exit code of a signal that has arrived, but that no phase of the command has reported.
+pub(crate) async fn pending() -> Option<Code> {
+    /// The handler may run on another thread.
+    const DELIVERY_TIMEOUT: Duration = Duration::from_millis(20);
+    let mut interrupts = Interrupts { listeners: Some(IDLE.take()?), is_terminated: false };
+    tokio::time::timeout(DELIVERY_TIMEOUT, interrupts.next()).await.ok()
 }
 
 impl Interrupts {
@@ -35,7 +55,11 @@ impl Interrupts {
         };
         let listeners = match IDLE.take() {
             Some(listeners) => listeners,
-            None => Listeners { interrupt: listen(interrupt)?, terminate: listen(terminate)? },
+            None => Listeners {
+                interrupt: listen(interrupt)?,
+                terminate: listen(terminate)?,
+                hangup: INCLUDES_HANGUP.get().then(|| listen(SignalKind::hangup())).transpose()?,
+            },
         };
         Ok(Self { listeners: Some(listeners), is_terminated: false })
     }
@@ -46,6 +70,7 @@ impl Interrupts {
         let listeners = self.listeners.as_mut().expect("only `drop` takes the listeners");
         tokio::select! {
             _ = listeners.interrupt.recv() => Code::Interrupted,
+            Some(()) = async { listeners.hangup.as_mut()?.recv().await } => Code::HungUp,
             _ = listeners.terminate.recv(), if !self.is_terminated => {
                 self.is_terminated = true;
                 Code::Terminated
@@ -65,8 +90,6 @@ impl Drop for Interrupts {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[tokio::test]

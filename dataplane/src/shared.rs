@@ -332,6 +332,12 @@ impl SharedState {
         self.has(peer, FEATURE_EARLY_REPORT)
     }
 
+    /// Whether a peer understands the failures, matched bytes and remarks in a report. False before the first handshake.
+    #[must_use]
+    pub fn reads_detailed_reports(&self, peer: PeerId) -> bool {
+        self.has(peer, dwcp_abi::wire::hello::FEATURE_SYNC_3)
+    }
+
     /// Whether a peer supports sparse digests. False before the first handshake.
     #[must_use]
     pub fn accepts_sparse_digests(&self, peer: PeerId) -> bool {

@@ -69,17 +69,18 @@ impl Call {
             failure.hint =
                 Some(Vec::from_iter(tips.chain(["`dwcp sync --help` lists the options"])).join("; "));
         }
-        failure.print(is_json);
         let status = if multicall::is_rsync() { failure.code.as_rsync() } else { failure.code.as_dwcp() };
-        let last_line = last_line(failure.code, status);
+        let fix = failure.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
+        let cause =
+            (!failure.message.is_empty()).then(|| marked(&format!("{}{fix}", failure.message), failure.code));
+        let lines = cause.into_iter().chain([last_line(failure.code, status)]);
         if multicall::is_rsync() && !is_json {
-            output::error(&last_line);
+            lines.clone().for_each(|line| output::error(&line));
+        } else {
+            failure.print(is_json);
         }
         if let Some(path) = line.value("log-file") {
-            let cause =
-                Some(&failure.message).filter(|message| !message.is_empty()).map(|message| marked(message));
-            // The command has already failed, and has reported a log that it cannot open or write.
-            drop(LogFile::open(&path).and_then(|log| log.write(cause.into_iter().chain([last_line]))));
+            LogFile::open(&path).write(lines);
         }
         ExitCode::from(status)
     }

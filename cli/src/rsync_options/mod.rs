@@ -63,6 +63,11 @@ impl Settings {
         self.repeats.iter().filter(|given| **given == switch).count()
     }
 
+    /// Whether `--no-OPTION` was given, even if the option follows it.
+    pub(crate) fn was_negated(&self, switch: Switch) -> bool {
+        self.negated.contains(&switch)
+    }
+
     /// The last value of an option.
     pub(crate) fn value(&self, field: Field) -> Option<&OsStr> {
         self.all(field).last()
@@ -112,8 +117,10 @@ impl<const COMMAND: u8> Args for RsyncOptions<COMMAND> {
                     switch(row.long, row.short)
                 }
             };
-            command = command
-                .arg(argument.help(row.help).hide(row.help.is_empty()).help_heading("Options of rsync"));
+            let is_hidden = row.help.is_empty() || row.is_inert && COMMAND != SYNC;
+            let heading =
+                if row.is_inert { "Options of rsync that change no result" } else { "Options of rsync" };
+            command = command.arg(argument.help(row.help).hide(is_hidden).help_heading(heading));
         }
         for (long, short, _) in REFUSED.iter().filter(|_| COMMAND != CHECK) {
             command = command.arg(switch(long, *short).num_args(0..=1).require_equals(true).hide(true));

@@ -106,7 +106,7 @@ fn of_switch(switch: Switch) -> Support {
     use Switch as S;
     match switch {
         S::Recursive | S::ExplicitRecursive | S::Links | S::Perms | S::Times | S::HumanReadable => ALWAYS,
-        S::SecludedArgs => ALWAYS,
+        S::SecludedArgs | S::EightBitOutput => ALWAYS,
         S::Owner | S::Group | S::NumericIds | S::Acls | S::Xattrs => ALWAYS,
         // An order always compares content, so it does what these ask for.
         S::Checksum | S::SkipUnchanged | S::IgnoreTimes => ALWAYS,
@@ -133,7 +133,7 @@ fn of_switch(switch: Switch) -> Support {
 fn of_field(field: Field) -> Support {
     use Field as F;
     match field {
-        F::Unneeded => ALWAYS,
+        F::Unneeded | F::ChecksumChoice => ALWAYS,
         F::Exclude | F::Include | F::ExcludeFrom | F::IncludeFrom | F::Filter | F::FilesFrom => READING,
         F::MinSize | F::MaxSize => READING,
         F::Chown | F::Chmod | F::MaxDelete | F::BackupDir | F::Suffix => WRITING,

@@ -3,7 +3,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 
 /// - On `send` and `fetch`, `--progress` takes a value, but rsync's takes none.
-/// - On `sync`, `--timeout` is a number of seconds, and 0 means none. `-h` alone asks for help.
+/// - On `sync`, `--timeout` is a number of seconds, and 0 means none. The last one counts. `--no-timeout` and
+///   `--no-bwlimit` stand for the value 0, and `-h` alone asks for help.
 pub(crate) fn prepare(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let Some(start) = subcommand(&arguments) else { return arguments };
     let is_sync = arguments[start] == "sync";
@@ -29,6 +30,14 @@ pub(crate) fn prepare(mut arguments: Vec<OsString>) -> Vec<OsString> {
         }
         if let Some(value) = rest.next_if(|_| is_sync && word == "--timeout") {
             word.extend(["=".into(), value]);
+        }
+        match word.as_bytes() {
+            b"--no-timeout" if is_sync => word = "--timeout=0".into(),
+            b"--no-bwlimit" if is_sync => word = "--bwlimit=0".into(),
+            _ => {}
+        }
+        if is_sync && word.as_bytes().starts_with(b"--timeout=") {
+            arguments.retain(|earlier| !earlier.as_bytes().starts_with(b"--timeout="));
         }
         match word.as_bytes().strip_prefix(b"--timeout=").filter(|_| is_sync) {
             Some(b"0") => continue,
@@ -59,7 +68,8 @@ mod tests {
             ("dwcp --socket sync send --progress f b:x", "dwcp --socket sync send --progress=auto f b:x"),
             ("dwcp fetch --progress line b:x .", "dwcp fetch --progress line b:x ."),
             ("dwcp send - b:x -- tar --progress", "dwcp send - b:x -- tar --progress"),
-            ("dwcp sync --timeout 30 --timeout=0 --progress a b", "dwcp sync --timeout=30s --progress a b"),
+            ("dwcp sync --timeout=5 --timeout 30 --progress a b", "dwcp sync --timeout=30s --progress a b"),
+            ("dwcp sync --timeout=5 --no-timeout --no-bwlimit a b", "dwcp sync --bwlimit=0 a b"),
             ("dwcp sync -h", "dwcp -h sync"),
             ("dwcp status --timeout=0", "dwcp status --timeout=0"),
         ] {

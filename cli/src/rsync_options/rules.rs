@@ -11,7 +11,7 @@ use dwcp_api::{Filter, PathText, RuleAction, SyncRule};
 use super::lists::{lines, lines_with_comments};
 use super::{Field, Settings, Switch};
 use crate::exit::CliError;
-use crate::output::plain;
+use crate::output::{self, plain};
 
 /// The rules in order. They start in the form that release 0.2.0 understands, and continue as texts from the first one
 /// that does not fit that form.
@@ -23,7 +23,13 @@ pub(super) struct Rules {
 
 /// The rules of all filter options.
 pub(super) fn rules(settings: &Settings) -> Result<Rules, CliError> {
-    let mut list = RuleList { settings, rules: Rules::default(), files_left: FILES_MAX, depth: 0 };
+    let mut list = RuleList {
+        settings,
+        rules: Rules::default(),
+        files_left: FILES_MAX,
+        depth: 0,
+        origin: String::new(),
+    };
     list.add_options().and_then(|()| list.add_implied()).map_err(CliError::usage)?;
     Ok(list.rules)
 }
@@ -34,6 +40,8 @@ struct RuleList<'a> {
     /// Together with `depth`, this ends files that merge each other.
     files_left: usize,
     depth: usize,
+    /// `FILE:LINE: ` of the current rule; empty on the command line.
+    origin: String,
 }
 
 impl RuleList<'_> {
@@ -156,8 +164,11 @@ impl RuleList<'_> {
         self.files_left -= 1;
         self.depth += 1;
         for (number, line) in lines {
-            add(self, &line).map_err(|why| format!("{}:{number}: {why}", shown(path.as_bytes())))?;
+            let origin = format!("{}:{number}: ", shown(path.as_bytes()));
+            self.origin.clone_from(&origin);
+            add(self, &line).map_err(|why| origin + &why)?;
         }
+        self.origin.clear();
         self.depth -= 1;
         Ok(())
     }
@@ -167,6 +178,14 @@ impl RuleList<'_> {
         let pattern = PathText::new(rule.pattern).map_err(unusable)?;
         if rule.kind != RuleKind::DirMerge {
             Filter::Exclude(pattern.clone()).check().map_err(|refused| refused.to_string())?;
+        }
+        // The blank is part of the pattern, so the rule neither excludes nor protects the name that was meant.
+        if String::from_utf8_lossy(rule.pattern).ends_with(char::is_whitespace) {
+            output::error(&format!(
+                "dwcp: warning: {}the rule for '{}' {TRAILING_BLANK}",
+                self.origin,
+                shown(rule.pattern)
+            ));
         }
         let Rules { plain, texts } = &mut self.rules;
         match plain_action(rule).filter(|_| texts.is_empty()) {
@@ -208,6 +227,8 @@ fn shown(text: &[u8]) -> String {
     plain(&String::from_utf8_lossy(text))
 }
 
+const TRAILING_BLANK: &str =
+    "ends in a blank, and matches only names that do; remove the blank, or write it as [ ]";
 const RULES_MAX: usize = dwcp_api::LIST_RECORDS_MAX;
 const FILES_MAX: usize = 1000;
 const DEPTH_MAX: usize = 16;

@@ -56,7 +56,7 @@ impl SuperUser {
         let is_failure = |note: &&String| {
             self.is_required(direction) && LOST_OWNERS.iter().any(|start| note.starts_with(start))
         };
-        notes.iter().filter(is_failure).map(|note| format!("failed: --super: {}", plain(note))).collect()
+        notes.iter().filter(is_failure).map(|note| format!("--super: {}", plain(note))).collect()
     }
 
     pub(super) fn apply(self, request: &mut SafeguardedRequest) {

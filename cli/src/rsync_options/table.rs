@@ -70,6 +70,8 @@ pub(crate) enum Switch {
     SecludedArgs,
     Progress,
     Partial,
+    EightBitOutput,
+    MessagesToStderr,
     AllowChangingFiles,
 }
 
@@ -114,6 +116,9 @@ pub(crate) enum Field {
     Program,
     StopAfter,
     StopAt,
+    Stderr,
+    CopyAs,
+    ChecksumChoice,
     /// `--super`. The last of this and the next two options counts.
     Super,
     NoSuper,
@@ -142,6 +147,8 @@ pub(super) struct Row {
     pub(super) commands: u8,
     /// Empty if the help does not list the option.
     pub(super) help: &'static str,
+    /// The option cannot change a result, and `help` is the reason.
+    pub(super) is_inert: bool,
 }
 
 /// `names` is the long name, optionally after a short name and a space.
@@ -150,7 +157,7 @@ const fn row(names: &'static str, effect: Effect, help: &'static str) -> Row {
         [short, b' ', ..] => (Some(*short as char), names.split_at(2).1),
         _ => (None, names),
     };
-    Row { long, short, effect, commands: SYNC | SEND, help }
+    Row { long, short, effect, commands: SYNC | SEND, help, is_inert: false }
 }
 
 const fn sets(names: &'static str, switches: &'static [Switch], help: &'static str) -> Row {
@@ -161,6 +168,14 @@ const fn value(names: &'static str, name: &'static str, field: Field, help: &'st
     row(names, Effect::Value(name, field), help)
 }
 
+const fn inert(names: &'static str, reason: &'static str) -> Row {
+    Row { is_inert: true, ..sets(names, &[], reason) }
+}
+
+const fn inert_value(names: &'static str, name: &'static str, reason: &'static str) -> Row {
+    Row { is_inert: true, ..value(names, name, Field::Unneeded, reason) }
+}
+
 impl Row {
     const fn of(self, commands: u8) -> Self {
         Self { commands, ..self }
@@ -168,6 +183,10 @@ impl Row {
 }
 
 const ALL: u8 = SYNC | SEND | CHECK;
+const COMPRESSION: &str = "Compression is lossless, and is used whenever it is faster";
+const DELTAS: &str = "Deltas only save traffic, and their result is verified";
+const FILE_LIST: &str = "There is no separate file list";
+const DAEMON: &str = "It applies only to an rsync daemon";
 
 #[rustfmt::skip]
 pub(super) const OPTIONS: &[Row] = {
@@ -299,7 +318,7 @@ pub(super) const OPTIONS: &[Row] = {
         value("log-file", "FILE", Field::LogFile, "Append the changes, failures and totals to FILE"),
         sets("h human-readable", &[S::HumanReadable], "Print sizes with units").of(SYNC),
         sets("human-readable", &[S::HumanReadable], "").of(SEND),
-        sets("progress", &[S::Progress], "Show the progress of the whole transfer").of(SYNC),
+        sets("progress", &[S::Progress], "Show the progress").of(SYNC),
         sets("partial", &[S::Partial], "With a configured peer, Ctrl-C pauses the transfer instead of cancelling it").of(SYNC),
         sets("partial", &[], "").of(SEND),
         sets("P partial-and-progress", &[S::Partial, S::Progress], "Same as --partial --progress").of(SYNC),
@@ -323,41 +342,48 @@ pub(super) const OPTIONS: &[Row] = {
         sets("old-args", &[S::OldArgs], "Split remote paths at spaces, and remove their quotes, as rsync did before 3.2.4").of(SYNC),
         value("stop-after", "MINUTES", Field::StopAfter, "Stop the transfer with exit code 30 after this many minutes").of(SYNC),
         value("stop-at", "TIME", Field::StopAt, "Stop it at this time, such as 06:00 or 2026-12-31T23:59").of(SYNC),
+        value("time-limit", "MINUTES", Field::StopAfter, "").of(SYNC),
+        value("copy-as", "USER[:GROUP]", Field::CopyAs, "As root: read and write this host's files as this user").of(SYNC),
+        value("stderr", "MODE", Field::Stderr, "What goes to standard error: errors (the default), or all").of(SYNC),
+        sets("msgs2stderr", &[S::MessagesToStderr], "").of(SYNC),
         sets("4 ipv4", &[S::Ipv4], "Let ssh use only IPv4").of(SYNC | CHECK),
         sets("6 ipv6", &[S::Ipv6], "Let ssh use only IPv6").of(SYNC | CHECK),
 
-        sets("z compress", &[], "Not needed: data is compressed whenever that is faster"),
-        value("compress-level", "LEVEL", Field::Unneeded, ""),
-        value("compress-choice", "NAME", Field::Unneeded, ""),
-        value("skip-compress", "LIST", Field::Unneeded, ""),
-        value("checksum-choice", "NAME", Field::Unneeded, ""),
-        value("B block-size", "SIZE", Field::Unneeded, ""),
         value("partial-dir", "DIR", Field::PartialDir, ""),
-        value("zc", "NAME", Field::Unneeded, ""),
-        value("zl", "LEVEL", Field::Unneeded, ""),
-        value("compress-threads", "NUMBER", Field::Unneeded, ""),
-        value("zt", "NUMBER", Field::Unneeded, ""),
-        value("cc", "NAME", Field::Unneeded, ""),
-        value("checksum-seed", "NUMBER", Field::Unneeded, ""),
-        value("protocol", "NUMBER", Field::Unneeded, ""),
-        value("max-alloc", "SIZE", Field::Unneeded, ""),
-        value("sockopts", "OPTIONS", Field::Unneeded, ""),
-        sets("old-compress", &[], ""),
-        sets("new-compress", &[], ""),
-        sets("preallocate", &[], ""),
-        sets("qsort", &[], ""),
-        value("outbuf", "MODE", Field::Unneeded, ""),
-        sets("y fuzzy", &[], ""),
+        value("checksum-choice", "NAME", Field::ChecksumChoice, ""),
+        value("cc", "NAME", Field::ChecksumChoice, ""),
         sets("s secluded-args", &[S::SecludedArgs], ""),
         sets("protect-args", &[S::SecludedArgs], ""),
-        sets("8 8-bit-output", &[], ""),
-        sets("inc-recursive", &[], ""),
-        sets("i-r", &[], ""),
-        sets("motd", &[], ""),
-        sets("fsync", &[], ""),
+        sets("8 8-bit-output", &[S::EightBitOutput], ""),
         sets("super", &[], "").of(SEND),
-        sets("open-noatime", &[], ""),
-        sets("blocking-io", &[], ""),
+        sets("z compress", &[], "Not needed: data is compressed whenever that is faster").of(SEND),
+
+        inert("z compress", COMPRESSION).of(SYNC),
+        inert("old-compress", COMPRESSION),
+        inert("new-compress", COMPRESSION),
+        inert_value("compress-choice", "NAME", COMPRESSION),
+        inert_value("zc", "NAME", COMPRESSION),
+        inert_value("compress-level", "NUMBER", COMPRESSION),
+        inert_value("zl", "NUMBER", COMPRESSION),
+        inert_value("compress-threads", "NUMBER", COMPRESSION),
+        inert_value("zt", "NUMBER", COMPRESSION),
+        inert_value("skip-compress", "LIST", COMPRESSION),
+        inert_value("B block-size", "NUMBER", DELTAS),
+        inert_value("checksum-seed", "NUMBER", DELTAS),
+        inert("y fuzzy", DELTAS),
+        inert("inc-recursive", FILE_LIST),
+        inert("i-r", FILE_LIST),
+        inert("qsort", FILE_LIST),
+        inert_value("max-alloc", "SIZE", "All buffers have fixed limits"),
+        inert_value("protocol", "VERSION", "The nodes use their own protocol"),
+        inert_value("address", "ADDRESS", DAEMON),
+        inert_value("sockopts", "OPTIONS", DAEMON),
+        inert("motd", DAEMON),
+        inert_value("outbuf", "MODE", "The output is never buffered"),
+        inert("blocking-io", "The remote shell always gets blocking pipes"),
+        inert("fsync", "Every file is flushed before it gets its name"),
+        inert("open-noatime", "Files are always read with O_NOATIME if that is permitted"),
+        inert("preallocate", "It changes only where a file's blocks are stored"),
     ]
 };
 
@@ -377,3 +403,17 @@ pub(super) const REFUSED: &[(&str, Option<char>, &str)] = &[
     ("only-write-batch", None, "use `dwcp replicate` to update many hosts"),
     ("read-batch", None, "use `dwcp replicate` to update many hosts"),
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An end-to-end test runs every option that the help lists with such a reason.
+    #[test]
+    fn every_option_that_sync_ignores_has_a_reason() {
+        for row in OPTIONS.iter().filter(|row| row.commands & SYNC != 0) {
+            let is_ignored = matches!(row.effect, Effect::Sets([]) | Effect::Value(_, Field::Unneeded));
+            assert_eq!(is_ignored, row.is_inert, "--{}", row.long);
+        }
+    }
+}

@@ -22,6 +22,7 @@ pub(super) fn login(settings: &Settings, host: Host) -> Login {
         shell: settings.value(Field::Shell).map(OsString::from),
         family: families.into_iter().find_map(|(switch, option)| settings.has(switch).then_some(option)),
         has_fallback: settings.has(Switch::RsyncFallback),
+        changes_user: settings.value(Field::CopyAs).is_some(),
         ..Login::default()
     }
 }

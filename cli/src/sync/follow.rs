@@ -2,9 +2,10 @@
 use std::time::Duration;
 
 use dwcp_api::client::{Client, TransferEvent};
-use dwcp_api::{SafeguardedRequest, SyncFlag, Transfer, TransferId, TransferReport, TransferState};
+use dwcp_api::{DetailedReport, SafeguardedRequest, SyncFlag, Transfer, TransferId, TransferState};
 use tokio::time::Instant;
 
+use super::failures;
 use super::live::Tail;
 use super::outcome::Printer;
 use super::route::{REQUEST_TIMEOUT, Route};
@@ -30,7 +31,7 @@ pub(super) struct Following<'a> {
 pub(crate) struct Ended {
     pub(crate) transfer: Transfer,
     /// `None` if the transfer ended before the receiver had finished.
-    pub(crate) report: Option<TransferReport>,
+    pub(crate) report: Option<DetailedReport>,
 }
 
 impl Ended {
@@ -41,21 +42,25 @@ impl Ended {
         request: &SafeguardedRequest,
     ) -> Result<Self, CliError> {
         let id = transfer.id;
-        Self::with_report(transfer, request, async { Ok(client.transfer_report(id).await?) }).await
+        Self::with_report(transfer, request, async { Ok(client.detailed_report(id).await?) }).await
     }
 
     async fn with_report(
-        transfer: Transfer,
+        mut transfer: Transfer,
         request: &SafeguardedRequest,
-        report: impl Future<Output = Result<TransferReport, CliError>>,
+        report: impl Future<Output = Result<DetailedReport, CliError>>,
     ) -> Result<Self, CliError> {
         if !request.sync.has(SyncFlag::Report) {
             return Ok(Self { transfer, report: None });
         }
-        let report = match report.await {
+        let mut report = match report.await {
             Err(error) if transfer.state == TransferState::Done => return Err(error),
-            report => report.ok().filter(|report| report.summary.is_some() || !report.items.is_empty()),
+            report => report.ok(),
         };
+        if let Some(report) = &mut report {
+            failures::complete(&mut transfer, report);
+        }
+        let report = report.filter(|report| report.summary.is_some() || !report.items.is_empty());
         Ok(Self { transfer, report })
     }
 }
@@ -72,6 +77,7 @@ pub(super) async fn run(
     let (mut ticks, mut waiting_since, mut reason) =
         (tokio::time::interval(TICK), Some(Instant::now()), None);
     let mut tail = Tail::default();
+    let mut latest = None;
     let started = Instant::now();
     let failure = loop {
         tokio::select! {
@@ -89,6 +95,7 @@ pub(super) async fn run(
                         context.note(&format!("dwcp: {reason}; transfer {id} will be retried"));
                     }
                     display.progress(&transfer)?;
+                    latest = Some(transfer);
                 }
                 Some(Ok(None)) => display.away(context, AWAY),
                 Some(Err(error)) => break error.into(),
@@ -102,7 +109,8 @@ pub(super) async fn run(
                 display.tick();
                 // The changes of a short transfer are printed together, and thus in rsync's order.
                 if let Some(printer) = following.printer.filter(|_| started.elapsed() > TICK / 2)
-                    && let Err(failure) = tail.print(route, id, printer, &display).await
+                    && let Some(transfer) = latest.as_deref()
+                    && let Err(failure) = tail.print(route, transfer, printer, &display).await
                 {
                     break failure;
                 }
@@ -118,6 +126,8 @@ pub(super) async fn run(
         }
     };
     display.clear();
+    // An error of the output must not hide the one that has ended the transfer.
+    drop(following.printer.map(|printer| printer.end_line(context)));
     if let Route::Configured(_) = route {
         stop(&context.client_with_timeout(REQUEST_TIMEOUT)?, id, following).await;
     }

@@ -7,6 +7,7 @@ use dwcp_api::{ItemAction, ReportItem, Timestamp};
 use super::items::{self, Flow};
 use crate::deadline;
 use crate::exit::CliError;
+use crate::rsync_options::{Settings, Switch};
 
 /// A parsed format.
 #[derive(Debug)]
@@ -36,13 +37,18 @@ impl Format {
             pieces.push(Piece::Text(before.to_owned()));
             let rest = after.trim_start_matches(|c: char| c.is_ascii_digit() || "'-".contains(c));
             let modifiers = &after[..after.len() - rest.len()];
+            if modifiers.len() > MODIFIERS_MAX {
+                pieces.push(Piece::Text("%".to_owned()));
+                text = after;
+                continue;
+            }
             let mut characters = rest.chars();
             pieces.push(match characters.next() {
                 Some('%') => Piece::Text("%".to_owned()),
                 Some(letter) if KNOWN.contains(letter) => Piece::Escape(Escape::new(letter, modifiers)),
                 Some(letter) if UNAVAILABLE.contains(letter) => {
                     return Err(CliError::usage(format!(
-                        "--{option}: %{letter} is not supported, because the receiver reports no owners or checksums"
+                        "--{option}: %{letter} is not supported, because the receiver reports no owners"
                     )));
                 }
                 other => Piece::Text(format!("%{modifiers}{}", String::from_iter(other))),
@@ -58,10 +64,11 @@ impl Format {
         self.0.iter().any(|piece| matches!(piece, Piece::Escape(escape) if escape.letter == letter))
     }
 
-    pub(super) fn render(&self, item: &ReportItem, flow: Flow) -> String {
+    /// `checksum` is the value of `%C`.
+    pub(super) fn render(&self, item: &ReportItem, flow: Flow, checksum: &str) -> String {
         let render = |piece: &Piece| match piece {
             Piece::Text(text) => text.clone(),
-            Piece::Escape(escape) => escape.render(item, flow),
+            Piece::Escape(escape) => escape.render(item, flow, checksum),
         };
         self.0.iter().map(render).collect()
     }
@@ -78,7 +85,7 @@ impl Escape {
         }
     }
 
-    fn render(&self, item: &ReportItem, flow: Flow) -> String {
+    fn render(&self, item: &ReportItem, flow: Flow, checksum: &str) -> String {
         let value = match self.letter {
             'i' => items::changes(item, flow),
             'n' => items::path(item),
@@ -87,6 +94,7 @@ impl Escape {
             'l' => self.number(item.size),
             'b' if item.action == ItemAction::Transferred => self.number(item.size),
             'B' => permissions(item.mode),
+            'C' => format!("{checksum:32}"),
             'M' => modification_time(item).replace(' ', "-"),
             'o' if item.action == ItemAction::Deleted => "del.".to_owned(),
             'o' if flow == Flow::Pull => "recv".to_owned(),
@@ -101,17 +109,53 @@ impl Escape {
     }
 
     fn number(&self, number: u64) -> String {
-        match self.apostrophes {
-            0 => number.to_string(),
-            1 => grouped(number),
-            2 => with_unit(number, 1000.0),
-            _ => with_unit(number, 1024.0),
+        Notation(self.apostrophes).size(number)
+    }
+}
+
+/// The level of `--human-readable`: 0 is plain digits, 1 groups them, and 2 and 3 use units of 1000 and 1024.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Notation(usize);
+
+impl Notation {
+    pub(super) const PLAIN: Self = Self(0);
+    pub(super) const GROUPED: Self = Self(1);
+
+    pub(super) fn of(settings: &Settings) -> Self {
+        Self(
+            settings.count(Switch::HumanReadable) + usize::from(!settings.was_negated(Switch::HumanReadable)),
+        )
+    }
+
+    pub(super) fn size(self, bytes: u64) -> String {
+        match self.0 {
+            0 | 1 => self.count(bytes),
+            2 => with_unit(bytes, 1000.0),
+            _ => with_unit(bytes, 1024.0),
+        }
+    }
+
+    pub(super) fn count(self, count: u64) -> String {
+        if self == Self::PLAIN { count.to_string() } else { grouped(count) }
+    }
+
+    /// A number with two decimal places.
+    pub(super) fn decimal(self, number: f64) -> String {
+        let hundredths = (number * 100.0).round() as u64;
+        format!("{}.{:02}", self.count(hundredths / 100), hundredths % 100)
+    }
+
+    pub(super) fn rate(self, bytes_per_s: f64) -> String {
+        if self.0 > 1 && bytes_per_s >= 1024.0 {
+            self.size(bytes_per_s as u64)
+        } else {
+            self.decimal(bytes_per_s)
         }
     }
 }
 
 /// A number with commas between groups of three digits.
-pub(super) fn grouped(number: u64) -> String {
+fn grouped(number: u64) -> String {
     match number {
         ..1000 => number.to_string(),
         _ => format!("{},{:03}", grouped(number / 1000), number % 1000),
@@ -119,7 +163,7 @@ pub(super) fn grouped(number: u64) -> String {
 }
 
 /// A number such as `1.50M`, whose units are the powers of `base`.
-pub(super) fn with_unit(number: u64, base: f64) -> String {
+fn with_unit(number: u64, base: f64) -> String {
     let mut units =
         (1..).zip(["K", "M", "G", "T", "P"]).map(|(power, unit)| (number as f64 / base.powi(power), unit));
     let scaled = units.find(|(value, _)| (1.0..base).contains(value));
@@ -152,8 +196,10 @@ pub(super) fn permissions(mode: u32) -> String {
     (0..).zip("rwxrwxrwx".chars()).map(letter).collect()
 }
 
-const KNOWN: &str = "bBcfilLMnopt";
-const UNAVAILABLE: &str = "CGU";
+const KNOWN: &str = "bBcCfilLMnopt";
+const UNAVAILABLE: &str = "GU";
+/// As in rsync, a `%` that more modifiers follow starts no escape.
+const MODIFIERS_MAX: usize = 23;
 const WIDTH_MAX: usize = 4096;
 /// The end of the year 9999.
 const LATEST_S: i64 = 253_402_200_000;
@@ -181,7 +227,7 @@ mod tests {
             ("%o|%-5f|%5l|%'l|%''l|%'''l|%b|%B", "recv|d/l  | 1536|1,536|1.54K|1.50K|0|rwSr-xr-T"),
             ("100%% %%i %5z é%", "100% %i %5z é%"),
         ] {
-            assert_eq!(Format::parse("out-format", format).unwrap().render(&item, Flow::Pull), expected);
+            assert_eq!(Format::parse("out-format", format).unwrap().render(&item, Flow::Pull, ""), expected);
         }
         assert!(!Format::parse("out-format", "%%i").unwrap().has('i'));
         assert!(Format::parse("out-format", "%U").unwrap_err().message.contains("%U is not supported"));

@@ -12,7 +12,9 @@ pub(super) struct Info {
     /// Level 1 lists the changed entries, and level 2 also the unchanged ones.
     pub(super) name: u8,
     pub(super) nonreg: u8,
+    /// Under the name `rsync`, level 1 describes each file, and level 2 the whole transfer.
     pub(super) progress: u8,
+    pub(super) skip: u8,
     /// Level 1 prints the totals, and level 2 also the counts.
     pub(super) stats: u8,
 }
@@ -21,13 +23,16 @@ impl Info {
     /// `verbosity` is the number of `-v`. As in rsync, `--info` overrides the other options wherever it stands.
     pub(super) fn new(settings: &Settings, verbosity: u8) -> Result<Self, CliError> {
         let verbosity = if settings.has(Switch::NotVerbose) { 0 } else { verbosity };
+        // In rsync, `--progress` also lists the files.
+        let listing = verbosity.max((crate::multicall::is_rsync() && settings.has(Switch::Progress)).into());
         let mut info = Self {
             backup: verbosity.saturating_sub(1),
             del: verbosity,
-            flist: verbosity,
-            name: verbosity,
+            flist: listing,
+            name: listing,
             nonreg: 1,
             progress: settings.has(Switch::Progress).into(),
+            skip: verbosity.saturating_sub(1),
             stats: if settings.has(Switch::Stats) { 2 } else { verbosity.min(1) },
         };
         for flags in settings.all(Field::Info) {
@@ -47,10 +52,11 @@ impl Info {
             "name" => self.name = level,
             "nonreg" => self.nonreg = level,
             "progress" => self.progress = level,
+            "skip" => self.skip = level,
             "stats" => self.stats = level,
             "all" => *self = Self::all(level),
             "none" => *self = Self::all(0),
-            "copy" | "misc" | "mount" | "remove" | "skip" | "symsafe" => {}
+            "copy" | "misc" | "mount" | "remove" | "symsafe" => {}
             _ => {
                 return Err(CliError::usage(format!("--info: '{}' is not a flag", plain(flag)))
                     .with_hint("`--info=help` lists the flags"));
@@ -67,6 +73,7 @@ impl Info {
             name: level,
             nonreg: level,
             progress: level,
+            skip: level,
             stats: level,
         }
     }
@@ -81,10 +88,11 @@ DEL        List deletions
 FLIST      Under the name rsync, print the line that precedes the list of changes
 NAME       List 1) changed entries, 2) also unchanged ones
 NONREG     List skipped entries of types that are not transferred (on by default)
-PROGRESS   Show the progress of the whole transfer
+PROGRESS   Show the progress; under the name rsync, of 1) each file, 2) the whole transfer
+SKIP       List the entries that --update, --existing and --ignore-existing skip
 STATS      Print 1) the totals, 2) also the counts
 ALL        Set all flags, as in all2
 NONE       Turn all flags off
 
-COPY, MISC, MOUNT, REMOVE, SKIP, SYMSAFE and all flags of --debug are accepted, and print nothing.
+COPY, MISC, MOUNT, REMOVE, SYMSAFE and all flags of --debug are accepted, and print nothing.
 ";

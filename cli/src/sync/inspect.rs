@@ -1,19 +1,21 @@
 //! `dwcp ls`, `dwcp sync --list-only` and `dwcp check`. They are dry runs that read from the remote end, so they need only read access there.
+use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use dwcp_api::{
-    ItemAction, ItemChange, ItemKind, PathText, ReportItem, Safeguards, SyncExtraFlag, SyncFlag,
-    TransferOptions, TransferReport,
+    DetailedReport, ItemAction, ItemChange, ItemKind, PathText, RemarkKind, ReportItem, Safeguards,
+    SyncExtraFlag, SyncFlag, TransferOptions,
 };
 
+use super::console::Console;
 use super::follow::{Ended, Following};
-use super::format::{grouped, modification_time, permissions};
-use super::outcome::{exit_code, failure_lines};
+use super::format::{Notation, modification_time, permissions};
+use super::outcome::Printer;
 use super::places::{Operands, Place};
 use super::route::{RouteRequest, configured_peer};
-use super::{items, many_sources};
+use super::{failures, items, many_sources};
 use crate::arguments::{Check, Ls};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -58,7 +60,12 @@ pub(crate) async fn ls(context: &Context, arguments: &Ls) -> Result<Code, CliErr
     print(context, ended, |item| match lists_exports {
         true => Some(format!("{:<11}{}", access(item.mode), items::escaped(&item.path))),
         false => {
-            let line = format!("{}{}{}", columns(item, 15), items::path(item), items::link(item));
+            let line = format!(
+                "{}{}{}",
+                columns(item, type_letter(item, None), &format!("{:>15}", Notation::GROUPED.size(item.size))),
+                items::path(item),
+                items::link(item)
+            );
             Some(line).filter(|_| item.path.as_bytes() != b".")
         }
     })
@@ -82,6 +89,7 @@ pub(super) async fn list_only(
     let mut resolved = settings.resolve()?;
     // The receiver must not examine or refuse anything because of the options that describe the destination.
     resolved.options.delete = false;
+    resolved.options.hard_links = false;
     resolved.safeguards = Safeguards::default();
     resolved.sync.link_dest.clear();
     resolved.sync.temp_dir = None;
@@ -91,20 +99,45 @@ pub(super) async fn list_only(
         .retain(|flag| !matches!(flag, SyncExtraFlag::CompareDest | SyncExtraFlag::CopyDest));
     resolved.sync.flags.retain(|flag| !WRITING.contains(flag));
     resolved.sync.flags.insert(SyncFlag::List);
+    let mut printer = Printer::new(typed, context.verbosity, operands.flow())?;
     let plan = RouteRequest { operands, peer, settings, resolved, options: TransferOptions::default() };
     let (route, request) = plan.open(context).await?;
-    let ended = many_sources::run(&route, &request, Following::default()).await?;
+    let mut ended = many_sources::run(&route, &request, Following::default()).await?;
     route.close().await;
-    let code = exit_code(&ended);
-    let printed = print(context, ended, |item| {
-        let link = if typed.has(Switch::Links) { items::link(item) } else { String::new() };
-        Some(format!("{}{}{link}", columns(item, 14), items::escaped(&item.path)))
-    });
-    match printed {
-        Ok(_) => Ok(code),
-        Err(failure) if code != Code::Ok => Err(CliError { code, ..failure }),
-        Err(failure) => Err(failure),
+    let code = failures::exit_code(&ended);
+    if context.json {
+        let with_code = |failure| if code == Code::Ok { failure } else { CliError { code, ..failure } };
+        return print(context, ended, |_| None).map(|_| code).map_err(with_code);
     }
+    failures::of(&ended.transfer).iter().for_each(|failure| failure.print(code));
+    let Some(report) = &mut ended.report else { return Ok(code) };
+    // A caller would take a part of the list for all of it.
+    if report.summary.map_or(code == Code::Ok, |summary| summary.truncated) {
+        return Err(CliError::new(Code::SyncPartial, TOO_LONG));
+    }
+    items::arrange(&mut report.items);
+    printer.print_heading(context, b"")?;
+    Console::new(typed)?.print(context, &listing(report, typed))?;
+    // A listing is a dry run only for the nodes.
+    ended.transfer.options.dry_run = typed.has(Switch::DryRun);
+    if crate::multicall::is_rsync() {
+        printer.print_totals(context, &ended)?;
+    }
+    Ok(code)
+}
+
+/// The lines of `--list-only`.
+fn listing(report: &DetailedReport, settings: &Settings) -> String {
+    let remarks: HashMap<_, _> = report.remarks.iter().map(|remark| (&remark.path, remark.kind)).collect();
+    let notation = Notation::of(settings);
+    let width = if notation == Notation::PLAIN { 11 } else { 14 };
+    let line = |item: &ReportItem| {
+        let letter = type_letter(item, remarks.get(&item.path).copied());
+        let size = format!("{:>width$}", notation.size(item.size));
+        let link = if settings.has(Switch::Links) { items::link(item) } else { String::new() };
+        format!("{}{}{link}\n", columns(item, letter, &size), items::escaped(&item.path))
+    };
+    report.items.iter().map(line).collect()
 }
 
 fn access(mode: u32) -> &'static str {
@@ -116,20 +149,23 @@ fn access(mode: u32) -> &'static str {
 }
 
 /// The columns before the name in a listing.
-fn columns(item: &ReportItem, size_width: usize) -> String {
-    let kind = match item.kind {
-        ItemKind::File => '-',
-        ItemKind::Directory => 'd',
-        ItemKind::Symlink => 'l',
-        ItemKind::Device => 'D',
-        ItemKind::Special => 'S',
-    };
-    format!(
-        "{kind}{} {:>size_width$} {} ",
-        permissions(item.mode),
-        grouped(item.size),
-        modification_time(item)
-    )
+fn columns(item: &ReportItem, letter: char, size: &str) -> String {
+    format!("{letter}{} {size} {} ", permissions(item.mode), modification_time(item))
+}
+
+/// The letter of ls(1), or that of `-i` if there is no remark with the exact type.
+fn type_letter(item: &ReportItem, remark: Option<RemarkKind>) -> char {
+    match (item.kind, remark) {
+        (ItemKind::File, _) => '-',
+        (ItemKind::Directory, _) => 'd',
+        (ItemKind::Symlink, _) => 'l',
+        (_, Some(RemarkKind::Fifo)) => 'p',
+        (_, Some(RemarkKind::Socket)) => 's',
+        (_, Some(RemarkKind::CharacterDevice)) => 'c',
+        (_, Some(RemarkKind::BlockDevice)) => 'b',
+        (ItemKind::Device, _) => 'D',
+        (ItemKind::Special, _) => 'S',
+    }
 }
 
 pub(crate) async fn check(context: &Context, arguments: &Check) -> Result<Code, CliError> {
@@ -192,15 +228,15 @@ fn print(
     line: impl Fn(&ReportItem) -> Option<String>,
 ) -> Result<(Code, usize), CliError> {
     let Ended { transfer, report } = ended;
-    let failures = failure_lines(&transfer);
-    let is_complete = |report: &TransferReport| report.summary.is_some_and(|summary| !summary.truncated);
+    let failures = failures::of(&transfer);
+    let is_complete = |report: &DetailedReport| report.summary.is_some_and(|summary| !summary.truncated);
     let Some(mut report) =
         report.filter(|report| is_complete(report) && (failures.is_empty() || !report.items.is_empty()))
     else {
         let reason = transfer.error.as_deref().map_or_else(|| TOO_LONG.to_owned(), plain);
         return Err(CliError::new(Code::Partial, reason));
     };
-    failures.iter().for_each(|failure| output::error(&format!("dwcp: {failure}")));
+    failures.iter().for_each(|failure| failure.print(Code::Partial));
     items::arrange(&mut report.items);
     if context.json {
         output::json(&report)?;

@@ -2,7 +2,7 @@
 use std::collections::HashSet;
 use std::fmt::Write as _;
 
-use dwcp_api::{ItemAction, ItemChange, ItemKind, PathText, ReportItem};
+use dwcp_api::{ItemAction, ItemChange, ItemKind, PathText, RemarkKind, ReportItem, ReportRemark};
 
 use crate::output::plain;
 use crate::rsync_options::{Field, Settings, Switch};
@@ -74,6 +74,18 @@ pub(super) fn skipped(item: &ReportItem) -> String {
     }
 }
 
+/// The line of `--info=skip`, if the remark is about a skipped entry.
+pub(super) fn declined(remark: &ReportRemark) -> Option<String> {
+    let name = escaped(&remark.path);
+    match remark.kind {
+        RemarkKind::Newer => Some(format!("{name} is newer")),
+        RemarkKind::Exists => Some(format!("{name} exists")),
+        RemarkKind::MissingFile => Some(format!("not creating new file \"{name}\"")),
+        RemarkKind::MissingDirectory => Some(format!("not creating new directory \"{name}\"")),
+        _ => None,
+    }
+}
+
 pub(super) fn unsafe_link(item: &ReportItem) -> String {
     let target = item.target.as_ref().map(escaped).unwrap_or_default();
     format!("ignoring unsafe symlink \"{}\" -> \"{target}\"", escaped(&item.path))
@@ -123,7 +135,9 @@ pub(super) fn path(item: &ReportItem) -> String {
 
 /// The arrow and the target of a link; empty for other entries.
 pub(super) fn link(item: &ReportItem) -> String {
-    let arrow = if item.kind == ItemKind::Symlink { "->" } else { "=>" };
+    // A symbolic link that `--link-dest` has linked is unchanged, and its item has its own target.
+    let is_later_name = item.action == ItemAction::Linked && !item.changes.is_empty();
+    let arrow = if item.kind == ItemKind::Symlink && !is_later_name { "->" } else { "=>" };
     item.target.as_ref().map(|target| format!(" {arrow} {}", escaped(target))).unwrap_or_default()
 }
 
@@ -133,8 +147,12 @@ pub(super) fn escaped(path: &PathText) -> String {
     let escape =
         |text: &mut String, bytes: &[u8]| bytes.iter().for_each(|byte| _ = write!(text, "\\#{byte:03o}"));
     for chunk in path.as_bytes().utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character.is_control() {
+        for (at, character) in chunk.valid().char_indices() {
+            let resembles_escape = matches!(
+                chunk.valid().as_bytes()[at..],
+                [b'\\', b'#', b'0'..=b'9', b'0'..=b'9', b'0'..=b'9', ..]
+            );
+            match resembles_escape || character.is_control() && character != '\t' {
                 true => escape(&mut text, character.encode_utf8(&mut [0; 4]).as_bytes()),
                 false => text.push(character),
             }

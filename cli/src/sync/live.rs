@@ -1,5 +1,5 @@
 //! Prints a transfer's changes while it runs, from the part of its report that the near node already has.
-use dwcp_api::{ReportItem, TransferId};
+use dwcp_api::{DetailedReport, Transfer, TransferId};
 
 use super::outcome::Printer;
 use super::route::Route;
@@ -11,8 +11,9 @@ use crate::progress::Display;
 pub(super) struct Tail {
     /// The cursor of the last page; `None` for the first page.
     cursor: Option<String>,
-    /// The items of that page that have been read.
-    seen: usize,
+    /// The items and remarks of that page that have been read.
+    items: usize,
+    remarks: usize,
 }
 
 impl Tail {
@@ -20,33 +21,38 @@ impl Tail {
     pub(super) async fn print(
         &mut self,
         route: &Route,
-        id: TransferId,
+        transfer: &Transfer,
         printer: &Printer,
         display: &Display,
     ) -> Result<(), CliError> {
-        let items = self.read(route, id).await;
-        let print = || printer.print_items(route.context(), items);
+        let news = self.read(route, transfer.id).await;
+        let print = || printer.print_items(route.context(), transfer, news.items, &news.remarks);
         match display {
             Display::Bar(bar) => bar.suspend(print),
             _ => print(),
         }
     }
 
-    async fn read(&mut self, route: &Route, id: TransferId) -> Vec<ReportItem> {
-        let mut items = Vec::new();
+    async fn read(&mut self, route: &Route, id: TransferId) -> DetailedReport {
+        let mut news = DetailedReport::default();
         for _ in 0..PAGES_PER_CALL_MAX {
             // There may be no report yet. If one cannot be read, that is reported at the end of the transfer.
             let Some(page) = route.report_page(id, self.cursor.as_deref()).await else { break };
-            let count = page.items.len();
-            items.extend(page.items.into_iter().skip(self.seen));
+            // The file is briefly shorter while the complete report replaces it, so the position only grows.
+            for item in page.items.into_iter().skip(self.items) {
+                news.items.push(item);
+                self.items += 1;
+            }
+            for remark in page.remarks.into_iter().skip(self.remarks) {
+                news.remarks.push(remark);
+                self.remarks += 1;
+            }
             if page.next_cursor.is_none() {
-                // The file is briefly shorter while the complete report replaces it.
-                self.seen = self.seen.max(count);
                 break;
             }
-            *self = Self { cursor: page.next_cursor, seen: 0 };
+            *self = Self { cursor: page.next_cursor, ..Self::default() };
         }
-        items
+        news
     }
 }
 

@@ -165,7 +165,7 @@ fn summary_of(ended: &Ended) -> Option<ReportSummary> {
 fn add(latest: &mut Ended, mut earlier: Ended) {
     let summary = summary_of(latest).zip(summary_of(&earlier)).map(|(one, other)| sum(&one, &other));
     if let Some(mut report) = earlier.report {
-        report.items.extend(latest.report.take().into_iter().flat_map(|report| report.items));
+        report.append(latest.report.take().unwrap_or_default());
         report.summary = summary;
         latest.report = Some(report);
     }

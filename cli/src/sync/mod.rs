@@ -1,6 +1,10 @@
 //! `dwcp sync`, which has rsync's command line, defaults, output and exit codes, and its relatives `ls` and `check`.
 //! They create ordinary transfers, at the configured node or at a pair of temporary nodes.
 mod about;
+mod checksums;
+mod console;
+mod copy_as;
+mod failures;
 mod far_home;
 mod far_paths;
 mod far_program;
@@ -13,11 +17,14 @@ mod items;
 mod live;
 mod log_file;
 mod many_sources;
+mod meter;
+mod mirrored_move;
 mod old_args;
 mod outcome;
 mod places;
 mod remote_list;
 mod route;
+mod stats;
 mod stop_time;
 mod watch;
 
@@ -32,15 +39,17 @@ use tokio::time::Instant;
 
 use crate::arguments::Sync;
 use crate::context::Context;
-use crate::deletion_limit;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::rsync_options::{Field, Settings, Switch, bandwidth_limit, deletion_pass};
+use crate::{deletion_limit, signals};
+use failures::Failure;
+pub(crate) use failures::marked;
 pub(crate) use follow::Ended;
 use follow::Following;
 pub(crate) use inspect::{check, ls};
 pub(crate) use items::Flow;
-pub(crate) use log_file::{LogFile, marked};
+pub(crate) use log_file::LogFile;
 pub(crate) use outcome::Printer;
 use places::Operands;
 pub(crate) use places::{Origin, Place};
@@ -48,6 +57,15 @@ use route::{Route, RouteRequest, configured_peer};
 pub(crate) use route::{refuse_home, select};
 
 pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, CliError> {
+    signals::include_hangup();
+    match run_command(context, arguments).await {
+        // A terminal signals ssh too, and its end may be noticed first.
+        Err(failure) => Err(signals::pending().await.map_or(failure, |code| CliError::new(code, ""))),
+        result => result,
+    }
+}
+
+async fn run_command(context: &Context, arguments: &Sync) -> Result<Code, CliError> {
     if let Some(text) = about::text(arguments)? {
         return output::result(&text).map(|()| Code::Ok);
     }
@@ -69,12 +87,7 @@ pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, Cli
             "--stop-after and --stop-at cannot be combined with --watch or --detach",
         ));
     }
-    let flow = match operands.host {
-        Some(_) if operands.is_pull => Flow::Pull,
-        Some(_) => Flow::Push,
-        None => Flow::Local,
-    };
-    let mut printer = Printer::new(settings, context.verbosity, flow)?;
+    let mut printer = Printer::new(settings, context.verbosity, operands.flow())?;
     let mut settings = settings.clone();
     settings.remote_list = remote_list::read(context, &settings, operands.host.as_ref()).await?;
     let settings = &settings;
@@ -84,6 +97,9 @@ pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, Cli
         .sync
         .extra_flags
         .extend(printer.needs_unchanged_items().then_some(SyncExtraFlag::ItemizeUnchanged));
+    if mirrored_move::is_requested(settings) && !arguments.watch {
+        resolved.sync.flags.remove(&SyncFlag::RemoveSourceFiles);
+    }
     if arguments.watch && operands.is_pull {
         return Err(CliError::usage("--watch needs a local source; run the command on the host that has it"));
     }
@@ -172,6 +188,7 @@ async fn run_once(
         stop_at,
     };
     let mut deleted = Vec::new();
+    let mut own_failures = Vec::new();
     if let Some(pass) = deletion_pass(settings, &request) {
         // The main transfer meets the same failures, and reports them.
         let Ended { transfer, report } =
@@ -183,23 +200,31 @@ async fn run_once(
                 .flat_map(|report| report.items)
                 .filter(|item| item.action == ItemAction::Deleted),
         );
-        printer.print_items(context, deleted.clone())?;
+        if mirrored_move::is_requested(settings) {
+            own_failures.extend(mirrored_move::prepare(&mut request, &transfer).err());
+        }
+        printer.print_deletions(context, &transfer, deleted.clone())?;
     }
     let mut ended = many_sources::run(route, &request, following).await?;
     watch::check_destination(&ended.transfer)?;
     ended.report.iter_mut().for_each(|report| report.items.append(&mut deleted));
     printer.print_report(context, &mut ended)?;
-    let mut code = outcome::exit_code(&ended);
-    let mut failures = outcome::failure_lines(&ended.transfer);
     let lost_owners = settings.super_user()?.failures(request.direction, &ended.transfer.notes);
-    if code == Code::Ok && !lost_owners.is_empty() {
-        code = Code::SyncPartial;
-    }
-    failures.extend(lost_owners);
+    own_failures.extend(lost_owners.into_iter().map(Failure::general));
+    let code = match failures::exit_code(&ended) {
+        Code::Ok | Code::Vanished if !own_failures.is_empty() => Code::SyncPartial,
+        code => code,
+    };
+    printer.log(own_failures.iter().map(|failure| failure.as_rsync(code)));
+    let failures = [failures::of(&ended.transfer), own_failures].concat();
     if context.json {
         let Ended { transfer, report } = &ended;
         output::json(&serde_json::json!({"schema": "dwcp.sync/1", "transfer": transfer, "report": report}))?;
-        return if code == Code::Ok { Ok(code) } else { Err(CliError::new(code, failures.join("; "))) };
+        return if code == Code::Ok {
+            Ok(code)
+        } else {
+            Err(CliError::new(code, Vec::from_iter(failures.iter().map(Failure::as_dwcp)).join("; ")))
+        };
     }
     // Like rsync, a temporary node keeps owners only if it runs as root, and does not mention it otherwise.
     let is_relevant =
@@ -210,6 +235,6 @@ async fn run_once(
         .iter()
         .filter(is_relevant)
         .for_each(|note| context.note(&format!("dwcp: note: {}", plain(note))));
-    failures.iter().for_each(|failure| output::error(&format!("dwcp: {failure}")));
+    failures.iter().for_each(|failure| failure.print(code));
     Ok(code)
 }

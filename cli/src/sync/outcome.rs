@@ -1,23 +1,23 @@
-//! Prints the changes, totals and failures of a transfer as rsync does, and chooses the exit code.
+//! Prints and logs the changes, the progress and the totals of a transfer as rsync does.
 use std::cell::RefCell;
 use std::collections::HashSet;
 
-use dwcp_api::{
-    ItemAction, ItemChange, ItemKind, PathText, ReportItem, ReportSummary, Transfer, TransferState,
-};
-use nix::errno::Errno;
+use dwcp_api::{ItemAction, ItemKind, PathText, ReportItem, ReportRemark, Transfer};
 
+use super::console::Console;
 use super::follow::Ended;
-use super::format::{Format, grouped, with_unit};
+use super::format::{Format, Notation};
 use super::info::Info;
 use super::items::{self, Backups, Flow};
-use super::log_file::{LogFile, errno_in, marked};
+use super::log_file::LogFile;
+use super::meter::{Entry, Meter, Scope};
+use super::stats::Stats;
+use super::{checksums, failures};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
+use crate::multicall;
 use crate::output::{self, plain};
-use crate::progress::EntryOutcome;
 use crate::rsync_options::{Field, Settings, Switch};
-use crate::{multicall, progress, units};
 
 /// What the user asked to see.
 pub(crate) struct Printer {
@@ -25,7 +25,12 @@ pub(crate) struct Printer {
     /// The format of the changes on standard output, if they are listed.
     format: Option<Format>,
     lists_unchanged: bool,
-    is_human_readable: bool,
+    lists_skipped: bool,
+    has_link_dest: bool,
+    notation: Notation,
+    console: Console,
+    /// Set if the progress has rsync's form.
+    meter: Option<RefCell<Meter>>,
     /// Set if backups are listed.
     backups: Option<Backups>,
     flow: Flow,
@@ -37,8 +42,7 @@ pub(crate) struct Printer {
 }
 
 impl Printer {
-    /// `verbosity` is the number of `-v`. The log file is opened here, so that a wrong path fails before anything is
-    /// transferred.
+    /// `verbosity` is the number of `-v`.
     pub(crate) fn new(settings: &Settings, verbosity: u8, flow: Flow) -> Result<Self, CliError> {
         let info = Info::new(settings, verbosity)?;
         let given = |field| settings.value(field).map(|format| format.to_string_lossy());
@@ -50,18 +54,29 @@ impl Printer {
         let log_format =
             Format::parse("log-file-format", &given(Field::LogFormat).unwrap_or(ITEMIZED.into()))?;
         // A far end of version 0.2.0 cannot list unchanged entries, and `dwcp sync -vv` must keep working with it.
-        let verbosity_counts = multicall::is_rsync() || Info::new(settings, 0)?.name > 1;
-        Ok(Self {
+        let requested = if multicall::is_rsync() { info } else { Info::new(settings, 0)? };
+        let notation = Notation::of(settings);
+        let has_meter = multicall::is_rsync() && info.progress > 0 && !settings.has(Switch::DryRun);
+        let scope = if info.progress > 1 { Scope::Transfer } else { Scope::File };
+        let printer = Self {
             info,
             format: format.map(|format| Format::parse("out-format", &format)).transpose()?,
-            lists_unchanged: settings.count(Switch::Itemize) > 1 || info.name > 1 && verbosity_counts,
-            is_human_readable: settings.has(Switch::HumanReadable),
+            lists_unchanged: settings.count(Switch::Itemize) > 1 || requested.name > 1,
+            lists_skipped: requested.skip > 0,
+            has_link_dest: settings.value(Field::LinkDest).is_some(),
+            notation,
+            console: Console::new(settings)?,
+            meter: has_meter.then(|| RefCell::new(Meter::new(scope, notation))),
             backups: Backups::of(settings).filter(|_| info.backup > 0),
             flow,
-            log: settings.value(Field::LogFile).map(LogFile::open).transpose()?.map(|log| (log, log_format)),
+            log: settings.value(Field::LogFile).map(|path| (LogFile::open(path), log_format)),
             destination: None,
             printed: RefCell::default(),
-        })
+        };
+        if printer.prints_checksums() {
+            checksums::check_choice(settings)?;
+        }
+        Ok(printer)
     }
 
     /// Whether the output needs a report of each change.
@@ -71,15 +86,23 @@ impl Printer {
             || self.info.del > 0
             || self.info.stats > 0
             || self.log.is_some()
+            || self.meter.is_some()
+            || self.lists_skipped
     }
 
     /// Whether the output needs a report of the unchanged entries too.
     pub(super) fn needs_unchanged_items(&self) -> bool {
-        self.lists_unchanged
+        self.lists_unchanged || self.lists_skipped
     }
 
+    /// Whether a format has `%C`.
+    fn prints_checksums(&self) -> bool {
+        self.format.iter().chain(self.log.iter().map(|(_, format)| format)).any(|format| format.has('C'))
+    }
+
+    /// Whether DWCP's own display shows the progress.
     pub(super) fn shows_progress(&self) -> bool {
-        self.info.progress > 0
+        self.info.progress > 0 && !multicall::is_rsync()
     }
 
     /// Under the name `rsync`, adds the lines that precede rsync's changes, because scripts skip them by their number.
@@ -91,61 +114,144 @@ impl Printer {
             self.destination = Some(plain(String::from_utf8_lossy(destination).trim_end_matches('/')));
         }
         let verb = if self.flow == Flow::Pull { "receiving" } else { "sending" };
-        print(context, (self.info.flist > 0).then(|| format!("{verb} incremental file list")).into_iter())
+        if self.info.flist > 0 {
+            self.console.print(context, &format!("{verb} incremental file list\n"))?;
+        }
+        Ok(())
     }
 
-    /// Prints and logs those of a transfer's items that it has not printed yet.
-    pub(super) fn print_items(&self, context: &Context, mut items: Vec<ReportItem>) -> Result<(), CliError> {
+    /// Prints and logs those of a transfer's items and remarks that it has not printed yet, and its progress.
+    pub(super) fn print_items(
+        &self,
+        context: &Context,
+        transfer: &Transfer,
+        mut items: Vec<ReportItem>,
+        remarks: &[ReportRemark],
+    ) -> Result<(), CliError> {
+        // A file's sum is known only after the transfer.
+        if self.prints_checksums() && !transfer.state.is_final() {
+            items.clear();
+        }
         let mut printed = self.printed.borrow_mut();
         items.retain(|item| printed.insert((item.action == ItemAction::Deleted, item.path.clone())));
-        items::arrange(&mut items);
-        if let Some((log, format)) = &self.log {
-            let changed = items.iter().filter(|item| !is_unchanged(item) || self.lists_unchanged);
-            log.write(
-                changed.filter_map(|item| self.line(item, Some(format))).filter(|line| !line.is_empty()),
-            )?;
-        }
         let is_new_root =
             |item: &ReportItem| item.path.as_bytes() == b"." && item.action == ItemAction::Created;
         let created = self.destination.iter().filter(|_| items.iter().any(is_new_root));
-        let backup = |item| self.backups.as_ref().and_then(|backups| backups.line(item));
-        let lines =
-            items.iter().flat_map(|item| [self.line(item, self.format.as_ref()), backup(item)]).flatten();
-        print(context, created.map(|destination| format!("created directory {destination}")).chain(lines))
+        let mut notices: String =
+            created.map(|destination| format!("created directory {destination}\n")).collect();
+        for remark in remarks.iter().filter(|_| self.lists_skipped) {
+            let line = items::declined(remark).filter(|_| printed.insert((false, remark.path.clone())));
+            notices.extend(line.map(|line| line + "\n"));
+        }
+        items.retain(|item| self.lists_unchanged || !is_unchanged(item));
+        items::arrange(&mut items);
+        if !self.format.as_ref().is_some_and(|format| format.has('i')) {
+            // rsync's generator prints "is uptodate", and runs ahead of the process that prints the changes.
+            items.sort_by_key(|item| item.action != ItemAction::Deleted && !self.is_up_to_date(item));
+        }
+        let entries =
+            [Entry { text: notices, file: None }].into_iter().chain(self.render_and_log(transfer, items));
+        let Some(mut meter) = self.meter.as_ref().map(RefCell::borrow_mut) else {
+            return self.console.print(context, &entries.map(|entry| entry.text).collect::<String>());
+        };
+        meter.push(entries, remarks);
+        self.console.print(context, &meter.poll(transfer))
+    }
+
+    /// Prints and logs the items of a transfer that only deletes, which has no progress.
+    pub(super) fn print_deletions(
+        &self,
+        context: &Context,
+        transfer: &Transfer,
+        mut items: Vec<ReportItem>,
+    ) -> Result<(), CliError> {
+        self.printed.borrow_mut().extend(items.iter().map(|item| (true, item.path.clone())));
+        items::arrange(&mut items);
+        let entries = self.render_and_log(transfer, items);
+        self.console.print(context, &entries.into_iter().map(|entry| entry.text).collect::<String>())
+    }
+
+    /// Ends an open line of progress, so that an error starts on a line of its own.
+    pub(super) fn end_line(&self, context: &Context) -> Result<(), CliError> {
+        self.console.print(context, self.meter.as_ref().map_or("", |meter| meter.borrow_mut().end_line()))
     }
 
     /// Prints and logs the remaining changes and the totals of a transfer that has ended, and logs its failures.
     pub(crate) fn print_report(&self, context: &Context, ended: &mut Ended) -> Result<(), CliError> {
-        let (mut none, transfer) = (Vec::new(), &ended.transfer);
-        let (changes, summary) =
-            ended.report.as_mut().map_or((&mut none, None), |report| (&mut report.items, report.summary));
-        // The receiver reports an entry before its rename, which can still fail.
-        let failed =
-            || transfer.failures.iter().filter(|failure| !failure.left_out).flat_map(|failure| &failure.path);
-        changes.retain(|item| !failed().any(|path| *path == item.path));
-        items::arrange(changes);
-        self.print_items(context, changes.clone())?;
-        self.printed.take();
-        if let Some((log, _)) = &self.log {
-            let totals = summary.map(|summary| self.totals(transfer, &summary).replace('\n', "  "));
-            log.write(logged_failures(transfer).into_iter().chain(totals))?;
+        let transfer = &ended.transfer;
+        if let Some(report) = &mut ended.report {
+            // The receiver reports an entry before its rename, which can still fail.
+            let failed: HashSet<_> = transfer
+                .failures
+                .iter()
+                .filter(|failure| !failure.left_out)
+                .flat_map(|failure| &failure.path)
+                .collect();
+            report.items.retain(|item| !failed.contains(&item.path));
+            items::arrange(&mut report.items);
+            self.print_items(context, transfer, report.items.clone(), &report.remarks)?;
         }
-        let Some(summary) = summary else { return Ok(()) };
+        self.printed.take();
+        self.end_line(context)?;
+        self.print_totals(context, ended)
+    }
+
+    /// Prints the totals, and logs them after the failures.
+    pub(super) fn print_totals(&self, context: &Context, ended: &Ended) -> Result<(), CliError> {
+        let code = failures::exit_code(ended);
+        self.log(failures::of(&ended.transfer).iter().map(|failure| failure.as_rsync(code)));
+        // rsync stops without totals if the disk is full, and Timeshift takes them for a sign of success.
+        let Some(report) = ended.report.as_ref().filter(|_| code != Code::FileIo) else { return Ok(()) };
+        let Some(summary) = report.summary else { return Ok(()) };
         if summary.truncated {
             output::error(
                 "dwcp: the list of changes is incomplete: it exceeds 256 MiB, or the state directory is full",
             );
         }
-        let stats = (self.info.stats > 1).then(|| self.stats(transfer, changes, &summary));
-        let totals = (self.info.stats > 0).then(|| format!("\n{}", self.totals(transfer, &summary)));
-        print(context, stats.into_iter().chain(totals))
+        let stats =
+            Stats { transfer: &ended.transfer, report, summary, flow: self.flow, notation: self.notation };
+        if self.info.stats > 1 {
+            let counts = stats.counts();
+            self.log(counts.lines().map(str::to_owned));
+            self.console.print(context, &format!("\n{counts}\n"))?;
+        }
+        self.log([stats.totals().replace('\n', "  ")].into_iter());
+        if self.info.stats > 0 {
+            self.console.print(context, &format!("\n{}\n", stats.totals()))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn log(&self, lines: impl Iterator<Item = String>) {
+        if let Some((log, _)) = &self.log {
+            log.write(lines);
+        }
+    }
+
+    fn render_and_log(&self, transfer: &Transfer, items: Vec<ReportItem>) -> Vec<Entry> {
+        let prints_checksums = self.prints_checksums();
+        let mut entries = Vec::new();
+        let mut logged = Vec::new();
+        for item in items {
+            let checksum = prints_checksums
+                .then(|| checksums::of(&item, transfer, self.flow))
+                .flatten()
+                .unwrap_or_default();
+            logged
+                .extend(self.log.as_ref().and_then(|(_, format)| self.line(&item, Some(format), &checksum)));
+            let backup = self.backups.as_ref().and_then(|backups| backups.line(&item));
+            let lines = self.line(&item, self.format.as_ref(), &checksum).into_iter().chain(backup);
+            let file = (item.action == ItemAction::Transferred).then_some((item.path, item.size));
+            entries.push(Entry { text: lines.map(|line| line + "\n").collect(), file });
+        }
+        self.log(logged.into_iter().filter(|line| !line.is_empty()));
+        entries
     }
 
     /// The line of an item, if `format` and the levels of `--info` call for one.
-    fn line(&self, item: &ReportItem, format: Option<&Format>) -> Option<String> {
+    fn line(&self, item: &ReportItem, format: Option<&Format>, checksum: &str) -> Option<String> {
         let has = |letter| format.is_some_and(|format| format.has(letter));
-        let formatted = || format.map(|format| format.render(item, self.flow));
-        let is_directory = item.kind == ItemKind::Directory;
+        let formatted = || format.map(|format| format.render(item, self.flow, checksum));
         match item.action {
             // Only `--safe-links` skips an entry of this kind.
             ItemAction::Skipped if item.kind == ItemKind::Symlink => {
@@ -157,79 +263,19 @@ impl Printer {
             ItemAction::Deleted => {
                 (format.is_some() || self.info.del > 0).then(|| format!("deleting {}", items::path(item)))
             }
-            _ if has('i') => formatted(),
-            // Without `%i`, an entry is listed only if its content or a directory's metadata has changed.
-            _ if is_unchanged(item) || item.action == ItemAction::Updated && !is_directory => {
-                let is_listed = self.lists_unchanged && self.info.name > 1 && !is_directory;
-                is_listed.then(|| format!("{} is uptodate", items::path(item)))
-            }
-            _ => formatted(),
+            _ if has('i') || !self.is_up_to_date(item) => formatted(),
+            // rsync mentions an unchanged directory only if it comes from a basis.
+            ItemAction::Updated if item.kind == ItemKind::Directory => None,
+            _ => (self.lists_unchanged && self.info.name > 1)
+                .then(|| format!("{} is uptodate", items::path(item))),
         }
     }
 
-    fn stats(&self, transfer: &Transfer, changes: &[ReportItem], summary: &ReportSummary) -> String {
-        let count = |is_counted: &dyn Fn(&ReportItem) -> bool| {
-            grouped(changes.iter().filter(|item| is_counted(item)).count() as u64)
-        };
-        let kinds = [
-            ("reg", summary.files),
-            ("dir", summary.directories),
-            ("link", summary.symlinks),
-            ("special", summary.specials),
-        ];
-        let listed: Vec<_> = kinds
-            .iter()
-            .filter(|(_, count)| *count > 0)
-            .map(|(kind, count)| format!("{kind}: {}", grouped(*count)))
-            .collect();
-        let transferred = changes.iter().filter(|item| item.action == ItemAction::Transferred);
-        [
-            String::new(),
-            format!(
-                "Number of files: {} ({})",
-                grouped(kinds.iter().fold(0, |sum, (_, count)| count.saturating_add(sum))),
-                listed.join(", ")
-            ),
-            format!("Number of created files: {}", count(&|item| item.changes.contains(&ItemChange::New))),
-            format!("Number of deleted files: {}", count(&|item| item.action == ItemAction::Deleted)),
-            format!(
-                "Number of regular files transferred: {}",
-                count(&|item| item.action == ItemAction::Transferred)
-            ),
-            format!("Total file size: {} bytes", self.size(summary.total_bytes)),
-            format!(
-                "Total transferred file size: {} bytes",
-                self.size(transferred.fold(0, |sum, item| item.size.saturating_add(sum)))
-            ),
-            format!("Total bytes sent: {}", self.size(transfer.counts.bytes_wire)),
-        ]
-        .join("\n")
-    }
-
-    fn totals(&self, transfer: &Transfer, summary: &ReportSummary) -> String {
-        let wire = transfer.counts.bytes_wire;
-        format!(
-            "{}\ntotal size is {}  speedup is {:.2}{}",
-            self.traffic(transfer),
-            self.size(summary.total_bytes),
-            summary.total_bytes as f64 / wire.max(1) as f64,
-            if transfer.options.dry_run { " (DRY RUN)" } else { "" },
-        )
-    }
-
-    /// Under the name `rsync` the line has rsync's form, in which the direction without data counts as 0.
-    fn traffic(&self, transfer: &Transfer) -> String {
-        let wire = transfer.counts.bytes_wire;
-        if !multicall::is_rsync() {
-            return format!("sent {} bytes in {}", self.size(wire), units::elapsed(transfer.elapsed_seconds));
-        }
-        let (sent, received) = if self.flow == Flow::Pull { (0, wire) } else { (wire, 0) };
-        let rate = wire as f64 / transfer.elapsed_seconds.max(0.001);
-        format!("sent {} bytes  received {} bytes  {rate:.2} bytes/sec", self.size(sent), self.size(received))
-    }
-
-    fn size(&self, bytes: u64) -> String {
-        if self.is_human_readable { with_unit(bytes, 1000.0) } else { grouped(bytes) }
+    /// Without `%i`, an entry counts as changed only if its content or a directory's metadata has changed.
+    fn is_up_to_date(&self, item: &ReportItem) -> bool {
+        is_unchanged(item)
+            || item.action == ItemAction::Updated && item.kind != ItemKind::Directory
+            || item.action == ItemAction::Linked && item.changes.is_empty() && self.has_link_dest
     }
 }
 
@@ -243,75 +289,6 @@ fn is_unchanged(item: &ReportItem) -> bool {
         }
         _ => false,
     }
-}
-
-fn print(context: &Context, lines: impl Iterator<Item = String>) -> Result<(), CliError> {
-    if context.quiet || context.json {
-        return Ok(());
-    }
-    let text: String = lines.map(|line| line + "\n").collect();
-    // A closed stdout must not change the exit code.
-    output::result(&text).or_else(|failure| if failure.code == Code::Ok { Ok(()) } else { Err(failure) })
-}
-
-/// The failures for the log. As in rsync, a vanished file is not marked as an error.
-fn logged_failures(transfer: &Transfer) -> Vec<String> {
-    let entries = progress::failures(transfer).into_iter().map(|(outcome, entry)| match outcome {
-        EntryOutcome::Failed => marked(&entry),
-        EntryOutcome::LeftOut | EntryOutcome::Either => format!("{}: {entry}", outcome.word()),
-    });
-    entries.chain(overall_failure(transfer).map(|failure| marked(&failure))).collect()
-}
-
-/// One line for each entry that failed, and one for the error that ended the transfer.
-pub(super) fn failure_lines(transfer: &Transfer) -> Vec<String> {
-    let entries = progress::failures(transfer)
-        .into_iter()
-        .map(|(outcome, entry)| format!("{}: {entry}", outcome.word()));
-    entries.chain(overall_failure(transfer)).collect()
-}
-
-fn overall_failure(transfer: &Transfer) -> Option<String> {
-    match transfer.state {
-        TransferState::Failed => {
-            Some(format!("failed: {}", plain(transfer.error.as_deref().unwrap_or_default())))
-        }
-        TransferState::Cancelled => Some(format!("transfer {} was cancelled", transfer.id)),
-        _ => None,
-    }
-}
-
-/// rsync's exit code for the outcome.
-pub(super) fn exit_code(ended: &Ended) -> Code {
-    let summary = ended.report.as_ref().and_then(|report| report.summary);
-    match (ended.transfer.state, summary) {
-        (TransferState::Done, _) => Code::Ok,
-        _ if multicall::is_rsync() && is_disk_failure(ended) => Code::FileIo,
-        (TransferState::Partial | TransferState::Failed, Some(summary)) => {
-            // The removal of source files can fail after the summary is written.
-            let explained = summary.vanished + u64::from(summary.over_max_delete);
-            if summary.errors > 0 || ended.transfer.counts.failures > explained || explained == 0 {
-                Code::SyncPartial
-            } else if summary.vanished > 0 {
-                Code::Vanished
-            } else {
-                Code::MaxDelete
-            }
-        }
-        (TransferState::Partial, None) => Code::SyncPartial,
-        _ => Code::General,
-    }
-}
-
-/// Whether rsync would have stopped with an error in file I/O: the disk is full, or the destination cannot be used.
-fn is_disk_failure(ended: &Ended) -> bool {
-    let transfer = &ended.transfer;
-    let errors = transfer.error.iter().chain(transfer.failures.iter().map(|failure| &failure.error));
-    let is_full = errors
-        .filter_map(|error| errno_in(error))
-        .any(|errno| matches!(errno, Errno::ENOSPC | Errno::EDQUOT));
-    let has_summary = ended.report.as_ref().is_some_and(|report| report.summary.is_some());
-    is_full || transfer.state == TransferState::Failed && !has_summary
 }
 
 const ITEMIZED: &str = "%i %n%L";

@@ -5,6 +5,7 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
 use dwcp_api::PathText;
 
+use super::items::Flow;
 use crate::exit::CliError;
 use crate::output::plain;
 
@@ -78,6 +79,14 @@ pub(crate) struct Operands {
 }
 
 impl Operands {
+    pub(super) fn flow(&self) -> Flow {
+        match self.host {
+            Some(_) if self.is_pull => Flow::Pull,
+            Some(_) => Flow::Push,
+            None => Flow::Local,
+        }
+    }
+
     pub(crate) fn parse(operands: &[OsString]) -> Result<Self, CliError> {
         let mut places =
             operands.iter().map(|operand| Place::parse(operand)).collect::<Result<Vec<_>, _>>()?;

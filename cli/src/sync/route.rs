@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use dwcp_api::client::{Client, ClientError};
 use dwcp_api::{
-    Direction, PathText, SafeguardedRequest, TransferId, TransferOptions, TransferReport, TransferRequest,
+    DetailedReport, Direction, PathText, SafeguardedRequest, TransferId, TransferOptions, TransferRequest,
 };
 use tokio::sync::mpsc;
 
+use super::copy_as::Account;
 use super::far_paths::{self, Arrival};
 use super::far_program;
 use super::places::{Host, Operands, Origin, Selections, split_at_marker};
@@ -18,7 +19,7 @@ use crate::context::Context;
 use crate::exit::CliError;
 use crate::progress::{self, Report};
 use crate::remote_path::local;
-use crate::rsync_options::{Resolved, Settings, Switch};
+use crate::rsync_options::{Field, Resolved, Settings, Switch};
 use crate::temporary::{Access, Pair, has_wildcard, protecting_rules};
 use crate::view::DataplaneView;
 
@@ -52,10 +53,10 @@ impl Route {
     }
 
     /// Reads the report of a transfer that has ended.
-    pub(super) async fn report(&self, id: TransferId) -> Result<TransferReport, CliError> {
+    pub(super) async fn report(&self, id: TransferId) -> Result<DetailedReport, CliError> {
         match self {
             Self::Configured(context) => {
-                Ok(context.client_with_timeout(REQUEST_TIMEOUT)?.transfer_report(id).await?)
+                Ok(context.client_with_timeout(REQUEST_TIMEOUT)?.detailed_report(id).await?)
             }
             Self::Temporary(pair) => pair.report(id).map_err(|error| {
                 CliError::general(format!("cannot read the report of the transfer: {error}"))
@@ -64,9 +65,9 @@ impl Route {
     }
 
     /// One page of a transfer's report, which may still grow.
-    pub(super) async fn report_page(&self, id: TransferId, cursor: Option<&str>) -> Option<TransferReport> {
+    pub(super) async fn report_page(&self, id: TransferId, cursor: Option<&str>) -> Option<DetailedReport> {
         match self {
-            Self::Configured(context) => context.client().ok()?.transfer_report_page(id, cursor).await.ok(),
+            Self::Configured(context) => context.client().ok()?.detailed_report_page(id, cursor).await.ok(),
             Self::Temporary(pair) => {
                 let start = cursor.map_or(Ok(0), str::parse).ok()?;
                 pair.report_page(id, start).ok()
@@ -129,6 +130,10 @@ impl RouteRequest<'_> {
     /// Starts temporary nodes if they are needed, and returns the request as the near node needs it.
     pub(super) async fn open(mut self, context: &Context) -> Result<(Route, SafeguardedRequest), CliError> {
         let Some(peer) = self.peer.take() else { return self.open_temporary(context).await };
+        if self.settings.value(Field::CopyAs).is_some() {
+            return Err(CliError::usage("--copy-as cannot change the user of the service")
+                .with_hint(format!("write USER@{peer} to use ssh")));
+        }
         let is_pull = self.operands.is_pull;
         if !is_pull {
             refuse_home(&mut self.resolved, &peer)?;
@@ -257,10 +262,14 @@ impl RouteRequest<'_> {
             has_lane_count: self.options.streams != 0,
             ..access
         };
-        match self.operands.host.clone() {
-            Some(host) => far_program::start(context, self.settings, host, &access).await,
-            None => Pair::local(context, &access).await,
-        }
+        let account = Account::of(self.settings)?;
+        let Some(host) = self.operands.host.clone() else {
+            account.map_or(Ok(()), Account::assume)?;
+            return Pair::local(context, &access).await;
+        };
+        let pair = far_program::start(context, self.settings, host, &access).await?;
+        account.map_or(Ok(()), Account::assume)?;
+        Ok(pair)
     }
 
     fn direction(&self) -> Direction {

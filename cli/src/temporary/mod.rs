@@ -24,7 +24,7 @@ use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use dwcp_api::{PathText, SafeguardedRequest, TransferId, TransferReport};
+use dwcp_api::{DetailedReport, PathText, SafeguardedRequest, TransferId};
 use dwcp_sys::roots::Attachments;
 use dwcp_sys::state_files;
 use dwcp_temporary::Failure;
@@ -135,19 +135,17 @@ impl Pair {
     }
 
     /// Reads one page of a transfer's report, which may still grow.
-    pub(crate) fn report_page(&self, id: TransferId, start: u64) -> io::Result<TransferReport> {
+    pub(crate) fn report_page(&self, id: TransferId, start: u64) -> io::Result<DetailedReport> {
         let path = Attachments::of(&self.started.state).report(id.0);
         dwcp_job::report::page(state_files::open(&path, state_files::Access::Read)?, start)
     }
 
     /// Reads the whole report of the latest transfer.
-    pub(crate) fn report(&self, id: TransferId) -> io::Result<TransferReport> {
+    pub(crate) fn report(&self, id: TransferId) -> io::Result<DetailedReport> {
         let page = |start| self.report_page(id, start);
         let mut report = page(0)?;
         while let Some(cursor) = report.next_cursor.take() {
-            let mut next = page(cursor.parse().map_err(io::Error::other)?)?;
-            report.items.append(&mut next.items);
-            report = TransferReport { items: report.items, ..next };
+            report.append(page(cursor.parse().map_err(io::Error::other)?)?);
         }
         Ok(report)
     }

@@ -132,7 +132,11 @@ async fn serve_remote(
     // The lookup and the start of the near node run during the login.
     let login_started = Instant::now();
     let named = (plan.far.listen != Listen::Loopback).then(|| tokio::spawn(route::look_up(shell.clone())));
-    let (near, mut rings) = Node::start(Setup { is_sender: !plan.far.write.is_empty(), ..Setup::default() })?;
+    let (near, mut rings) = Node::start(Setup {
+        is_sender: !plan.far.write.is_empty(),
+        omits_directory: shell.login.changes_user,
+        ..Setup::default()
+    })?;
     let open_files = Some(dwcp_sys::limits::open_files());
     far.link
         .send(Message::Prepare(Prepare { attached: Some(near.offer()), open_files, ..plan.far.clone() }))

@@ -31,8 +31,8 @@ pub(crate) struct Login {
     pub(crate) passes_home: bool,
     /// rsync takes over if the far end has no DWCP.
     pub(crate) has_fallback: bool,
-    /// No further login may follow, because this process is about to become another user.
-    pub(crate) is_single: bool,
+    /// This process becomes another user after the login, so it can neither log in again nor remove a directory.
+    pub(crate) changes_user: bool,
 }
 
 /// A checked [`Login`].
@@ -42,7 +42,7 @@ pub(crate) struct RemoteShell {
     words: Vec<OsString>,
     host: OsString,
     program: OsString,
-    login: Login,
+    pub(super) login: Login,
     /// The host name behind an alias, if OpenSSH has reported one.
     host_name: Option<String>,
     /// OpenSSH reaches the host through `ProxyJump` or `ProxyCommand`.
@@ -121,7 +121,7 @@ impl RemoteShell {
     pub(super) fn without_prompts(&self) -> Option<Self> {
         let mut shell = Self { is_unattended: true, ..self.clone() };
         // ssh takes the first value of an option.
-        shell.words.splice(1..1, self.unattended_options.clone().filter(|_| !self.login.is_single)?);
+        shell.words.splice(1..1, self.unattended_options.clone().filter(|_| !self.login.changes_user)?);
         Some(shell)
     }
 

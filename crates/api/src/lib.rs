@@ -176,7 +176,8 @@ pub use transfer::{
     TransferFailure, TransferId, TransferList, TransferQuery, TransferState,
 };
 pub use transfer_report::{
-    ItemAction, ItemChange, ItemKind, ReportItem, ReportSummary, TransferReport, TransferReportQuery,
+    DetailedReport, ItemAction, ItemChange, ItemKind, RemarkKind, ReportFailure, ReportItem, ReportRemark,
+    ReportSummary, TransferReport, TransferReportQuery,
 };
 pub use transfer_request::{
     Direction, Filter, PatternRefused, Priority, SOURCES_MAX, TransferChange, TransferOptions,

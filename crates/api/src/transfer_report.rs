@@ -5,11 +5,81 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::mirrored::mirrored;
 use crate::schema::documents;
-use crate::{PathText, SchemaName};
+use crate::{PathText, SchemaName, TransferFailure};
 
-documents!(TransferReport = "dwcp.transfer-report/1");
+documents!(TransferReport = "dwcp.transfer-report/1", DetailedReport = "dwcp.transfer-report/1");
 
 /// Response of `GET /api/v1/dwcp/transfers/{id}/report`: one page of the report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = TransferReport)]
+#[non_exhaustive]
+pub struct DetailedReport {
+    /// `dwcp.transfer-report/1`.
+    pub schema: SchemaName,
+    /// Entries in the order of their arrival. An entry can occur more than once.
+    pub items: Vec<ReportItem>,
+    /// Every entry that did not arrive. A receiver of release 0.3.0 or older reports none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failures: Vec<ReportFailure>,
+    /// Further facts about entries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remarks: Vec<ReportRemark>,
+    /// Bytes of the transferred files that came from data that the receiver had. Add the values of all pages. A receiver
+    /// of release 0.3.0 or older reports none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub matched_bytes: Option<u64>,
+    /// The totals; null except on the last page of a complete report.
+    pub summary: Option<ReportSummary>,
+    /// Pass it as `cursor` for the next page; null on the last page.
+    pub next_cursor: Option<String>,
+}
+
+impl Default for DetailedReport {
+    fn default() -> Self {
+        Self {
+            schema: Self::SCHEMA,
+            items: Vec::new(),
+            failures: Vec::new(),
+            remarks: Vec::new(),
+            matched_bytes: None,
+            summary: None,
+            next_cursor: None,
+        }
+    }
+}
+
+impl DetailedReport {
+    /// Appends the next page.
+    pub fn append(&mut self, page: Self) {
+        self.items.extend(page.items);
+        self.failures.extend(page.failures);
+        self.remarks.extend(page.remarks);
+        self.matched_bytes =
+            self.matched_bytes.into_iter().chain(page.matched_bytes).reduce(u64::saturating_add);
+        self.summary = page.summary;
+        self.next_cursor = page.next_cursor;
+    }
+}
+
+/// A failure in a report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReportFailure {
+    /// The attempt in which it occurred. Only the failures of the last attempt are final.
+    pub attempt: u32,
+    /// The entry and the cause.
+    pub entry: TransferFailure,
+}
+
+/// A fact about an entry that its item cannot express.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReportRemark {
+    /// The fact.
+    pub kind: RemarkKind,
+    /// The entry's path relative to the destination.
+    pub path: PathText,
+}
+
+/// The items and totals of a [`DetailedReport`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TransferReport {
     /// `dwcp.transfer-report/1`.
@@ -79,6 +149,31 @@ pub struct ReportSummary {
 }
 
 mirrored! {
+    /// The fact that a remark states.
+    #[non_exhaustive]
+    pub enum RemarkKind = wire::RemarkKind {
+        /// The file was skipped, because it is newer at the receiver.
+        Newer,
+        /// The entry was skipped, because it exists at the receiver.
+        Exists,
+        /// The entry, which is no directory, was skipped, because the receiver lacks it.
+        MissingFile,
+        /// The directory was skipped, because the receiver lacks it.
+        MissingDirectory,
+        /// The file's content arrives after its item. This remark precedes the item.
+        Started,
+        /// The content of such a file has arrived.
+        Completed,
+        /// The listed entry is a named pipe.
+        Fifo,
+        /// The listed entry is a socket.
+        Socket,
+        /// The listed entry is a character device.
+        CharacterDevice,
+        /// The listed entry is a block device.
+        BlockDevice,
+    }
+
     /// What the receiver did with an entry.
     pub enum ItemAction = wire::ItemAction {
         /// It wrote the file's content.

@@ -3,6 +3,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use dwcp_abi::wire::{BaselineRef, ContentId};
 use dwcp_hde::{Baseline, BaselineError, Dictionary, Resolver, compound, id_of_digest};
@@ -16,6 +17,8 @@ use dwcp_fstree::FileStamp;
 pub struct FileBaseline {
     parts: Vec<BackingFile>,
     held: BaselineRef,
+    /// The bytes that a received file has taken from it. This is only a statistic, so it orders nothing.
+    matched_bytes: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -31,7 +34,11 @@ impl FileBaseline {
     #[must_use]
     pub fn new(file: OwnedFd, id: ContentId, length: u64) -> Self {
         let held = BaselineRef { content: id, length };
-        Self { parts: vec![BackingFile { file: File::from(file), held, seen: None }], held }
+        Self {
+            parts: vec![BackingFile { file: File::from(file), held, seen: None }],
+            held,
+            matched_bytes: AtomicU64::new(0),
+        }
     }
 
     /// Wraps a file that is only used for a signature, without hashing it.
@@ -49,7 +56,18 @@ impl FileBaseline {
     pub fn compound(baselines: Vec<Self>) -> Option<Self> {
         let held: Vec<BaselineRef> = baselines.iter().map(Self::held).collect();
         let parts: Vec<BackingFile> = baselines.into_iter().flat_map(|baseline| baseline.parts).collect();
-        (!parts.is_empty()).then(|| Self { parts, held: compound(&held) })
+        (!parts.is_empty()).then(|| Self { parts, held: compound(&held), matched_bytes: AtomicU64::new(0) })
+    }
+
+    /// Counts bytes that a received file has taken from this baseline.
+    pub fn count_matched(&self, bytes: u32) {
+        self.matched_bytes.fetch_add(bytes.into(), Ordering::Relaxed);
+    }
+
+    /// The sum of [`Self::count_matched`].
+    #[must_use]
+    pub fn matched_bytes(&self) -> u64 {
+        self.matched_bytes.load(Ordering::Relaxed)
     }
 
     /// Makes reads fail once the file is modified. A write-only peer knows only the old content. If reads continued, it

@@ -64,12 +64,18 @@ const PATH_BYTES_MAX: usize = 400;
 pub(crate) struct Failures {
     pub(crate) kept: Vec<Failure>,
     pub(crate) count: u64,
+    /// A line for each failure, for the report.
+    pub(crate) lines: String,
 }
 
 impl Failures {
     /// Counts a failure.
     pub(crate) fn push(&mut self, failure: Failure) {
         self.count += 1;
+        if self.lines.len() < LINES_BYTES_MAX {
+            self.lines += &failure.line();
+            self.lines.push('\n');
+        }
         if self.kept.len() < FAILURES_KEPT_MAX {
             self.kept.push(failure);
         }
@@ -77,6 +83,7 @@ impl Failures {
 }
 
 const FAILURES_KEPT_MAX: usize = 100;
+const LINES_BYTES_MAX: usize = 32 << 20;
 
 /// Why a call of this module failed.
 #[derive(Debug, thiserror::Error)]

@@ -3,7 +3,10 @@ use std::fs::File;
 use std::io::Write as _;
 
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{FileIdentity, REPORT_BYTES_MAX, REPORT_RECORD_BYTES_MAX, ReportRecord, ReportSummary};
+use dwcp_abi::wire::{
+    FileIdentity, REPORT_BYTES_MAX, REPORT_RECORD_BYTES_MAX, RemarkKind, ReportFailure, ReportRecord,
+    ReportRemark, ReportSummary,
+};
 use nix::sys::stat::FileStat;
 
 /// A report. By default there is no file, and records are dropped.
@@ -15,11 +18,21 @@ pub(crate) struct Report {
     buffer: Vec<u8>,
     length: u64,
     pub(crate) summary: ReportSummary,
+    /// The number of this attempt, if the reader understands failures, matched bytes and remarks.
+    pub(crate) detailed_attempt: Option<u32>,
+    pub(crate) matched_bytes: u64,
 }
 
 impl Default for Report {
     fn default() -> Self {
-        Self { file: None, buffer: Vec::new(), length: 0, summary: ReportSummary::NOTHING }
+        Self {
+            file: None,
+            buffer: Vec::new(),
+            length: 0,
+            summary: ReportSummary::NOTHING,
+            detailed_attempt: None,
+            matched_bytes: 0,
+        }
     }
 }
 
@@ -39,6 +52,31 @@ impl Report {
         }
     }
 
+    pub(crate) fn is_detailed(&self) -> bool {
+        self.detailed_attempt.is_some()
+    }
+
+    pub(crate) fn push_failure(&mut self, line: &str) {
+        if let Some(attempt) = self.detailed_attempt {
+            let line = &line.as_bytes()[..line.floor_char_boundary(LINE_BYTES_MAX)];
+            self.push(&ReportRecord::Failure(ReportFailure { attempt, line }));
+        }
+    }
+
+    pub(crate) fn push_remark(&mut self, kind: RemarkKind, name: &[u8]) {
+        if self.is_detailed() {
+            self.push(&ReportRecord::Remark(ReportRemark { kind, name }));
+        }
+    }
+
+    /// Writes the last records of this attempt, whether or not it has completed the job.
+    fn end_attempt(&mut self) {
+        if self.is_detailed() {
+            self.push(&ReportRecord::Matched(self.matched_bytes));
+        }
+        self.flush();
+    }
+
     /// Appends encoded records.
     pub(crate) fn extend(&mut self, records: &[u8]) {
         if self.has_space(records.len()) {
@@ -48,7 +86,7 @@ impl Report {
 
     /// Completes the report with its summary.
     pub(crate) fn close(&mut self) {
-        self.flush();
+        self.end_attempt();
         encode(&ReportRecord::Summary(self.summary), &mut self.buffer);
         self.flush();
         self.file = None;
@@ -79,7 +117,7 @@ impl Report {
 
 impl Drop for Report {
     fn drop(&mut self) {
-        self.flush();
+        self.end_attempt();
     }
 }
 
@@ -97,3 +135,5 @@ pub(crate) fn identity(stat: &FileStat) -> FileIdentity {
 }
 
 const BUFFER_BYTES: usize = 64 << 10;
+/// The rest of a record has the tag, the attempt and the length.
+const LINE_BYTES_MAX: usize = REPORT_RECORD_BYTES_MAX - 16;

@@ -112,7 +112,7 @@ impl Status<'_> {
 }
 
 /// Parses the line of a failed entry.
-fn failure(line: &str) -> TransferFailure {
+pub(crate) fn failure(line: &str) -> TransferFailure {
     let entry = FailedEntry::parse(line);
     let left_out = entry.is_some_and(|entry| entry.is_omitted);
     // A backslash may be an escape, so such a path is not exact and is reported only as text.

@@ -34,7 +34,7 @@ pub fn error_text(finished: &JobFinished<'_>) -> Option<String> {
 }
 
 /// Sanitises an error text with one line per failed entry. Removes duplicate lines and keeps the field separators.
-fn clean_lines(text: &[u8]) -> String {
+pub(crate) fn clean_lines(text: &[u8]) -> String {
     let one = |line: &str| match FailedEntry::parse(line) {
         // Do not truncate the path, which would then name another file. The ring already bounds the whole text.
         Some(entry) => {

@@ -4,22 +4,20 @@ use std::io;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{self, REPORT_RECORD_BYTES_MAX, ReportRecord};
-use dwcp_api::{PathText, ReportItem, ReportSummary, TransferReport};
+use dwcp_api::{DetailedReport, PathText, ReportFailure, ReportItem, ReportRemark, ReportSummary};
+
+use crate::document::failure;
+use crate::outcome::clean_lines;
 
 /// Reads the records that begin within 1 MiB of `start`. The file may come from a peer, so a malformed record
 /// ends the report without a summary.
 ///
 /// # Errors
 /// The file cannot be read.
-pub fn page(file: File, start: u64) -> io::Result<TransferReport> {
+pub fn page(file: File, start: u64) -> io::Result<DetailedReport> {
     let bytes =
         dwcp_sys::state_files::read_from(&file, start, (PAGE_BYTES + REPORT_RECORD_BYTES_MAX) as u64)?;
-    let mut page = TransferReport {
-        schema: TransferReport::SCHEMA,
-        items: Vec::new(),
-        summary: None,
-        next_cursor: None,
-    };
+    let mut page = DetailedReport::default();
     let mut reader = Reader::new(&bytes);
     while reader.remaining() > 0 {
         page.summary = None;
@@ -31,6 +29,18 @@ pub fn page(file: File, start: u64) -> io::Result<TransferReport> {
         match ReportRecord::read(&mut reader) {
             Ok(ReportRecord::Item(found)) => page.items.extend(item(&found)),
             Ok(ReportRecord::Summary(found)) => page.summary = Some(summary(&found)),
+            Ok(ReportRecord::Failure(found)) => {
+                page.failures
+                    .push(ReportFailure { attempt: found.attempt, entry: failure(&clean_lines(found.line)) });
+            }
+            Ok(ReportRecord::Matched(bytes)) => {
+                page.matched_bytes = Some(bytes.saturating_add(page.matched_bytes.unwrap_or(0)));
+            }
+            Ok(ReportRecord::Remark(found)) => {
+                page.remarks.extend(
+                    PathText::new(found.name).map(|path| ReportRemark { kind: found.kind.into(), path }),
+                );
+            }
             Ok(ReportRecord::NotStored(_) | ReportRecord::Found(_)) => {}
             Err(_) => break,
         }

@@ -140,6 +140,7 @@ async fn prepare(
         is_sender: write.is_empty(),
         local_sources: None,
         answers_pings: offer.is_none(),
+        omits_directory: false,
     };
     let (node, rings) = Node::start(setup)?;
     node.set_peer_open_files(request.open_files);

@@ -45,6 +45,8 @@ pub struct Setup {
     pub local_sources: Option<Arc<LocalSources>>,
     /// A near end of release 0.2.0 verifies its route with a ping.
     pub answers_pings: bool,
+    /// It gets no private directory, and thus no spool.
+    pub omits_directory: bool,
 }
 
 impl Node {
@@ -53,7 +55,7 @@ impl Node {
     /// # Errors
     /// The dataplane cannot be created.
     pub fn start(setup: Setup) -> Result<(Self, Rings), Failure> {
-        let Setup { paths, listener, is_sender, local_sources, answers_pings } = setup;
+        let Setup { paths, listener, is_sender, local_sources, answers_pings, omits_directory } = setup;
         prepare_process();
         let is_limited =
             has_little_memory() || threads::are_scarce() || limits::open_files() < OPEN_FILES_MIN;
@@ -62,7 +64,7 @@ impl Node {
             (false, true) => Scale::Local,
             (false, false) => Scale::Network,
         };
-        let directory = Directory::create();
+        let directory = if omits_directory { None } else { Directory::create() };
         let identity = Identity::generate().map_err(cannot_start)?;
         let fingerprint = identity.fingerprint().to_string();
         // Without a directory, the path only identifies the node's files in memory. Nothing can be created below a device.

@@ -291,7 +291,7 @@ impl Store {
     /// Records a failure. A failed object needs a reply, or the sender would wait for it.
     fn failed(&mut self, failure: Failure) -> Option<OpenedObject> {
         self.failures += 1;
-        add_line(&mut self.lines, failure.line());
+        self.name_failure(failure.line());
         let target = TargetState::Refused(failure.code);
         failure.object.map(|object| OpenedObject {
             object,
@@ -300,6 +300,14 @@ impl Store {
             held: Vec::new(),
             baseline: BaselineRef::NOTHING,
         })
+    }
+
+    /// The job's result has only the first lines, and its report has all of them.
+    fn name_failure(&mut self, line: String) {
+        if let Some(receiver) = &mut self.receiver {
+            receiver.report_failure(&line);
+        }
+        add_line(&mut self.lines, line);
     }
 
     fn commit(&mut self, object: u64, digest: Hash, verified: Result<(), Refusal>) {
@@ -313,7 +321,13 @@ impl Store {
         if let Err((_, text)) = &result {
             receiver.discard(object);
             self.failures += 1;
-            add_line(&mut self.lines, failure_line(&path, text, false));
+            self.name_failure(failure_line(&path, text, false));
+        } else if let Some((file, _, size)) = &known {
+            let matched_bytes =
+                self.node.files.previous_version(*file).map_or(0, |baseline| baseline.matched_bytes());
+            // A chunk that arrives twice is counted twice.
+            receiver.report_matched(matched_bytes.min(*size));
+            receiver.report_completed(&path);
         }
         if let Some((file, descriptor, _)) = known {
             self.node.files.remove(file);
@@ -341,7 +355,7 @@ impl Store {
         let Some(receiver) = &mut self.receiver else { return };
         let path = if is_omitted { receiver.leave_out(object) } else { receiver.discard(object) };
         if let Some(path) = path {
-            add_line(&mut self.lines, line_of(&path, text, is_omitted));
+            self.name_failure(line_of(&path, text, is_omitted));
         }
     }
 

@@ -7,7 +7,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use dwcp_api::{Problem, TransferReport, TransferReportQuery, paths};
+use dwcp_api::{DetailedReport, Problem, TransferReportQuery, paths};
 use dwcp_job::report::page;
 use dwcp_sys::roots::Attachments;
 
@@ -28,7 +28,7 @@ pub(crate) async fn store(app: &App, sync: &SyncRecord, lists: Option<Vec<u8>>) 
 /// Returns a page of the report of a transfer that has the flag `report`. A report is kept for at least an hour.
 #[utoipa::path(get, path = paths::TRANSFER_REPORT_PATTERN, tag = "transfers",
     params(("id" = u64, Path, description = "Transfer ID"), TransferReportQuery),
-    responses((status = 200, body = TransferReport), (status = 400, body = Problem), (status = 404, body = Problem)))]
+    responses((status = 200, body = DetailedReport), (status = 400, body = Problem), (status = 404, body = Problem)))]
 pub(crate) async fn report(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,

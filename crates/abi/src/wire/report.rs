@@ -4,7 +4,7 @@
 use crate::codec::{codes, messages, records};
 
 messages! {
-    /// One record of a report.
+    /// One record of a report. A sender gets those after `Summary` only if it has [`super::hello::FEATURE_SYNC_3`].
     pub enum ReportRecord<'a> {
         /// An entry.
         Item(ReportItem<'a>) = 1,
@@ -15,6 +15,38 @@ messages! {
         Found(FileIdentity) = 3,
         /// The last record of a complete report.
         Summary(ReportSummary) = 4,
+        /// An entry has failed or was left out.
+        Failure(ReportFailure<'a>) = 5,
+        /// This many further bytes of the transferred files came from data that the receiver had.
+        Matched(u64) = 6,
+        /// A fact about an entry that its item cannot express.
+        Remark(ReportRemark<'a>) = 7,
+    }
+}
+
+codes! {
+    /// The fact that a [`ReportRemark`] states.
+    pub enum RemarkKind: u8 {
+        /// The file was skipped, because it is newer at the receiver.
+        Newer = 1,
+        /// The entry was skipped, because it exists at the receiver.
+        Exists = 2,
+        /// The entry, which is no directory, was skipped, because the receiver lacks it.
+        MissingFile = 3,
+        /// The directory was skipped, because the receiver lacks it.
+        MissingDirectory = 4,
+        /// The file's content arrives after its item. This remark precedes the item.
+        Started = 5,
+        /// The content of such a file has arrived.
+        Completed = 6,
+        /// The listed entry is a named pipe.
+        Fifo = 7,
+        /// The listed entry is a socket.
+        Socket = 8,
+        /// The listed entry is a character device.
+        CharacterDevice = 9,
+        /// The listed entry is a block device.
+        BlockDevice = 10,
     }
 }
 
@@ -99,6 +131,22 @@ records! {
         pub name: &'a [u8],
         /// The target of a symbolic or hard link.
         pub target: &'a [u8],
+    }
+
+    /// A failure in a report.
+    pub struct ReportFailure<'a> {
+        /// The attempt in which it occurred. A later attempt may succeed.
+        pub attempt: u32,
+        /// The message, as in [`super::FailedEntry`].
+        pub line: &'a [u8],
+    }
+
+    /// A remark in a report.
+    pub struct ReportRemark<'a> {
+        /// The fact.
+        pub kind: RemarkKind,
+        /// The entry's path below the destination.
+        pub name: &'a [u8],
     }
 
     /// Identifies a file on any host that mounts its file system.

@@ -63,3 +63,17 @@ fn sync_records() {
     writeln!(text, "{:?}\n{:?}\n{:?}", ItemAction::ALL, ItemKind::ALL, ItemChange::ALL).unwrap();
     assert_golden("sync_records.txt", &text);
 }
+
+#[test]
+fn report_details() {
+    let mut text = String::new();
+    for record in [
+        ReportRecord::Failure(ReportFailure { attempt: 2, line: b"l" }),
+        ReportRecord::Matched(3),
+        ReportRecord::Remark(ReportRemark { kind: RemarkKind::Newer, name: b"n" }),
+    ] {
+        writeln!(text, "{}", hex(&record)).unwrap();
+    }
+    writeln!(text, "{:?}", RemarkKind::ALL).unwrap();
+    assert_golden("report_details.txt", &text);
+}

@@ -1,7 +1,7 @@
 //! Reads the report of a transfer.
 use super::{Client, ClientError};
 use crate::paths::{self, percent_encode};
-use crate::{TransferId, TransferReport};
+use crate::{DetailedReport, TransferId, TransferReport};
 
 impl Client {
     /// `GET …/{id}/report`: all pages of the report, joined.
@@ -9,11 +9,18 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn transfer_report(&self, id: TransferId) -> Result<TransferReport, ClientError> {
-        let mut report = self.transfer_report_page(id, None).await?;
+        let DetailedReport { schema, items, summary, next_cursor, .. } = self.detailed_report(id).await?;
+        Ok(TransferReport { schema, items, summary, next_cursor })
+    }
+
+    /// Like [`Self::transfer_report`], with all fields of the response.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn detailed_report(&self, id: TransferId) -> Result<DetailedReport, ClientError> {
+        let mut report = self.detailed_report_page(id, None).await?;
         while let Some(cursor) = report.next_cursor.take() {
-            let page = self.transfer_report_page(id, Some(&cursor)).await?;
-            report.items.extend(page.items);
-            (report.summary, report.next_cursor) = (page.summary, page.next_cursor);
+            report.append(self.detailed_report_page(id, Some(&cursor)).await?);
         }
         Ok(report)
     }
@@ -27,7 +34,23 @@ impl Client {
         id: TransferId,
         cursor: Option<&str>,
     ) -> Result<TransferReport, ClientError> {
-        let query = cursor.map(|cursor| format!("?cursor={}", percent_encode(cursor))).unwrap_or_default();
-        self.document(&format!("{}{query}", paths::transfer_report(id))).await
+        self.document(&page_route(id, cursor)).await
     }
+
+    /// Like [`Self::transfer_report_page`], with all fields of the response.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn detailed_report_page(
+        &self,
+        id: TransferId,
+        cursor: Option<&str>,
+    ) -> Result<DetailedReport, ClientError> {
+        self.document(&page_route(id, cursor)).await
+    }
+}
+
+fn page_route(id: TransferId, cursor: Option<&str>) -> String {
+    let query = cursor.map(|cursor| format!("?cursor={}", percent_encode(cursor))).unwrap_or_default();
+    format!("{}{query}", paths::transfer_report(id))
 }

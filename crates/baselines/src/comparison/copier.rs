@@ -132,6 +132,11 @@ impl SegmentCopier {
             segments.push(ComparedSegment::Copied(leaf));
         }
         self.share(&shared, target)?;
+        for ((_, length), segment) in range.segments().zip(&segments) {
+            if matches!(segment, ComparedSegment::Copied(_)) {
+                self.baseline.count_matched(length);
+            }
+        }
         Ok(segments)
     }
 

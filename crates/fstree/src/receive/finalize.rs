@@ -58,6 +58,7 @@ impl Receiver {
         }
         self.note_refused_metadata();
         self.flush()?;
+        failures.lines.lines().for_each(|line| self.report_failure(line));
         self.close_report(self.errors + failures.count - before_deletion);
         let totals = std::mem::take(&mut self.totals);
         Ok(Totals { failed_at_end: failures.count, failures: failures.kept, ..totals })

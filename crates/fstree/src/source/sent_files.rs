@@ -139,7 +139,12 @@ impl<'a> ReceiverState<'a> {
                 Ok(ReportRecord::NotStored(path)) => _ = state.not_stored.insert(path),
                 Ok(ReportRecord::Found(found)) => state.verdicts.insert(found),
                 Ok(ReportRecord::Summary(summary)) => is_clean = summary.errors == 0 && !summary.is_truncated,
-                Ok(ReportRecord::Item(_)) => {}
+                Ok(
+                    ReportRecord::Item(_)
+                    | ReportRecord::Failure(_)
+                    | ReportRecord::Matched(_)
+                    | ReportRecord::Remark(_),
+                ) => {}
                 Err(_) => break,
             }
         }

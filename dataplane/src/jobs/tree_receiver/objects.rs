@@ -55,6 +55,10 @@ impl Store {
         if self.readings.iter().any(is_it) {
             return None;
         }
+        // In the first attempt, these ranges come from an earlier command, whose partial file serves as a baseline.
+        if let Some(receiver) = self.receiver.as_mut().filter(|_| self.attempt == 1) {
+            receiver.report_matched(partly.held.iter().map(|(start, end)| end.saturating_sub(*start)).sum());
+        }
         // A file with a resume map is known to support held ranges.
         let is_new = partly.held.is_empty() && partly.partial.is_some();
         if let Some(sources) = self.node.config().local_sources().filter(|_| is_new) {

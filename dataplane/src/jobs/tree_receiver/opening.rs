@@ -134,6 +134,10 @@ pub(super) fn open(
     if let Some(path) = spec.temp_dir() {
         receiver = receiver.with_temp_dir(resolve("--temp-dir", path)?).map_err(refusal)?;
     }
+    // An older sender would stop reading the report at the first record that it does not know.
+    if mailbox.is_none() || node.reads_detailed_reports(job.peer) {
+        receiver.report_details(tree.attempt);
+    }
     let report = spec.has_report().then(|| ReportFile::open(node.streams.state(), job, &files, mailbox));
     let (report, report_file) = report.transpose()?.unzip();
     if is_enabled {

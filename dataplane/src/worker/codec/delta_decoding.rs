@@ -6,9 +6,10 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use dwcp_abi::codec::Reader;
 use dwcp_abi::shm::WorkerCounter as Counter;
-use dwcp_abi::wire::FLAG_OWNER;
 use dwcp_abi::wire::hello::FEATURE_DEFERRAL;
+use dwcp_abi::wire::{BlockCodec, BlockHeader, CONTENT_ID_BYTES, DeltaHead, FLAG_OWNER, Stream};
 use dwcp_engine::{FileId, JobKey, LaneId, MissingInput, Owner};
 use dwcp_hde::{DecodeError, Decoder, Limits};
 
@@ -78,7 +79,28 @@ impl Decode {
         );
         let Workspace { decoder, block, plain, .. } = &mut self.workspace;
         self.result = decoder.decode_with(block, plain.len() as u32, &resolver, plain).map(drop);
+        if let Some(baseline) = baseline.as_ref().filter(|_| self.result.is_ok()) {
+            baseline.count_matched(matched_bytes(block).unwrap_or(0));
+        }
     }
+}
+
+/// The bytes that a valid block copies from its baseline.
+fn matched_bytes(block: &[u8]) -> Option<u32> {
+    let (header, rest) = block.split_first_chunk()?;
+    let header = BlockHeader::from_bytes(header).ok()?;
+    let literal_bytes = match header.codec {
+        BlockCodec::Same => 0,
+        BlockCodec::Delta => {
+            let head =
+                DeltaHead::read(&mut Reader::new(rest.get(CONTENT_ID_BYTES..)?), header.plain_length).ok()?;
+            head.lengths[Stream::Literals as usize] + head.lengths[Stream::Values as usize]
+        }
+        // These formats do not separate literals from copies, so their whole payload counts as literal.
+        BlockCodec::Reference | BlockCodec::Archive => header.coded_length,
+        BlockCodec::Raw | BlockCodec::Lz4 | BlockCodec::Snappy | BlockCodec::Zstd => header.plain_length,
+    };
+    header.plain_length.checked_sub(literal_bytes)
 }
 
 impl DeltaDecoding {

@@ -5,19 +5,20 @@ use dwcp_testkit::OutputInTime as _;
 use super::local::Host;
 
 /// A host whose `link/rsync` is DWCP, and which has a small tree in `s`.
-fn host() -> Host {
+pub(super) fn host() -> Host {
     let host = Host::new();
     host.must("mkdir -p link s/sub; ln -s \"$(command -v dwcp)\" link/rsync; echo a > s/a; echo b > s/sub/b");
     host
 }
 
-/// Runs a script with the link first in `PATH`. In it, `exits N COMMAND` checks an exit code.
-fn run(host: &Host, script: &str) {
+/// Runs a script with the link first in `PATH`. In it, `exits N COMMAND` checks an exit code, and `$real` is the
+/// installed rsync.
+pub(super) fn run(host: &Host, script: &str) {
     let exits = "exits() { wanted=$1; shift; code=0; \"$@\" || code=$?; test $code = $wanted; }";
-    host.must(&format!("{exits}; PATH=$PWD/link:$PATH; set -x; {script}"));
+    host.must(&format!("{exits}; real=$(command -v rsync || :); PATH=$PWD/link:$PATH; set -x; {script}"));
 }
 
-fn has_rsync() -> bool {
+pub(super) fn has_rsync() -> bool {
     let has_rsync = Host::new().command("command -v rsync").output_in_time().status.success();
     if !has_rsync {
         println!("skipped: rsync is not installed");
@@ -83,8 +84,9 @@ fn a_full_disk_has_the_error_number_and_exit_code_of_rsync() {
     run(
         &host,
         "head -c 3000000 /dev/urandom > s/large
-         exits 11 unshare -m sh -c 'mount -t tmpfs -o size=1m none full; rsync -a --log-file=log s/ full/'
-         grep -q 'No space left on device (28)' log",
+         exits 11 unshare -m sh -c 'mount -t tmpfs -o size=1m none full; rsync -av --log-file=log s/large full/' > out 2> err
+         for file in log err; do grep -q 'rsync: .*No space left on device (28)$' $file; done
+         exits 1 grep 'total size is' out log",
     );
 }
 

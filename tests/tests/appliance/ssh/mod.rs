@@ -3,6 +3,8 @@ mod callers;
 mod environment;
 mod lanes;
 mod local;
+mod options;
+mod output;
 mod paths;
 mod resources;
 mod restrict;

@@ -1,7 +1,7 @@
 //! `--itemize-changes`: finds how an entry differs from what the destination had, and reports it.
 use dwcp_abi::wire::{
-    Change, Entry, EntryHeader, EntryKind, ItemAction, ItemChange, ItemKind, NodeKind, ReportItem,
-    ReportRecord, SyncFlag,
+    Entry, EntryHeader, EntryKind, ItemAction, ItemChange, ItemKind, NodeKind, ReportItem, ReportRecord,
+    SyncFlag,
 };
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
@@ -14,6 +14,7 @@ use crate::paths::regular::open_leaf;
 use crate::receive::preview::forecast::Existing;
 use crate::receive::receiver::Receiver;
 use crate::receive::write::large_files::Opening;
+use crate::receive::write::linked_nodes::first_name;
 use crate::receive::write::special;
 use crate::receive::write::write_entry::EntryOutcome;
 
@@ -127,6 +128,12 @@ impl Receiver {
                 return;
             }
         };
+        if is_written && is_file(entry) && !comparison.is_from_basis {
+            self.report_content(entry, outcome);
+        }
+        if self.options.hard_links {
+            self.sync.link_changes.insert(entry, comparison.changes);
+        }
         // A directory is reported with its closing entry, and a hard link when it is made.
         if !matches!(entry.header.kind, EntryKind::Directory | EntryKind::HardLink) {
             self.report_item(entry, comparison, is_written);
@@ -153,21 +160,26 @@ impl Receiver {
             changes |= if is_plain { ItemChange::Time } else { ItemChange::CurrentTime }.bit();
         }
         if self.sync.spec.has(SyncFlag::Itemize) {
-            self.sync.report.push(&ReportRecord::Item(ReportItem { changes, ..item(action, entry) }));
+            let mut item = ReportItem { changes, ..item(action, entry) };
+            // A later name of a symbolic link or special file becomes a hard link at the end of the job.
+            if let Some(first) =
+                first_name(entry).filter(|_| action == ItemAction::Created && self.sync.report.is_detailed())
+            {
+                item.action = ItemAction::Linked;
+                item.target = first;
+            }
+            self.sync.report.push(&ReportRecord::Item(item));
         }
     }
 
     /// For `-ii`: reports an entry that the destination or a basis had already.
     pub(super) fn report_unchanged(&mut self, entry: &Entry<'_>, action: ItemAction) {
-        if self.sync.spec.has(SyncFlag::ItemizeUnchanged) {
+        // The command announces a new destination even if a basis has the same directory.
+        let is_new_root =
+            entry.name.is_empty() && action == ItemAction::Created && self.sync.report.is_detailed();
+        if is_new_root || self.sync.spec.has(SyncFlag::ItemizeUnchanged) {
             self.sync.report.push(&ReportRecord::Item(item(action, entry)));
         }
-    }
-
-    /// For `-ii`: reports a hard link that the destination had already.
-    pub(crate) fn report_kept_link(&mut self, name: &[u8]) {
-        let entry = Entry { header: EntryHeader::bare(EntryKind::HardLink), name, extra: &[], content: &[] };
-        self.report_unchanged(&entry, ItemAction::Linked);
     }
 
     /// Reports the destination directory, which has no closing entry. Call this before it gets its metadata.
@@ -181,18 +193,6 @@ impl Receiver {
         let basis = self.find_basis(&entry);
         let comparison = self.compare_for_report(&entry, existing.as_ref(), basis.as_ref());
         self.report_item(&entry, &comparison, true);
-    }
-
-    /// Reports a hard link that was created or replaced.
-    pub(crate) fn report_link(&mut self, name: &[u8], target: &[u8], change: Change) {
-        let entry =
-            Entry { header: EntryHeader::bare(EntryKind::HardLink), name, extra: &[], content: target };
-        let changes = if change == Change::Created { ItemChange::New.bit() } else { 0 };
-        if self.sync.spec.has(SyncFlag::Itemize) {
-            self.sync
-                .report
-                .push(&ReportRecord::Item(ReportItem { changes, ..item(ItemAction::Linked, &entry) }));
-        }
     }
 }
 

@@ -1,10 +1,12 @@
 //! The receiver's part of rsync's options. Before an entry takes the ordinary path, it is compared with what the
 //! destination has. That decides whether it is skipped, linked or written in place, and which metadata it asks for.
+mod details;
 mod fake_super;
 mod from_basis;
 mod implied;
 mod in_place;
 mod itemize;
+mod itemize_links;
 mod link_dest;
 mod moving;
 mod requested;
@@ -38,6 +40,7 @@ pub(crate) use fake_super::FakeSuper;
 use implied::ImpliedDirectories;
 use in_place::{InPlaceFiles, is_incomplete};
 use itemize::{is_file, item, item_kind};
+use itemize_links::LinkChanges;
 use link_dest::LinkDest;
 use requested::{DefaultAclCache, Overrides};
 
@@ -62,6 +65,7 @@ pub(crate) struct SyncState {
     /// Hashes of recently counted names, because a pack can arrive twice.
     counted: HashSet<u64>,
     hasher: RandomState,
+    link_changes: LinkChanges,
 }
 
 impl Receiver {
@@ -207,6 +211,7 @@ impl Receiver {
         if self.sync.spec.has(SyncFlag::List) {
             if entry.header.kind != EntryKind::DirectoryFinal {
                 self.sync.report.push(&ReportRecord::Item(item(ItemAction::Listed, entry)));
+                self.report_node_kind(entry);
             }
             return Ok(Ok(EntryOutcome::Skipped));
         }
@@ -214,6 +219,7 @@ impl Receiver {
         let existing = if self.options.write_only { None } else { self.existing(entry, sole)? };
         let existing = existing.map(|existing| self.apparent(existing));
         if self.is_declined(entry, existing.as_ref()) {
+            self.report_declined(entry, existing.as_ref());
             if self.sync.spec.has(SyncFlag::RemoveSourceFiles) {
                 self.sync.report.push(&ReportRecord::NotStored(entry.name));
             }

@@ -152,6 +152,7 @@ impl Receiver {
                 continue;
             }
             if self.is_link_in_basis(name, target) {
+                self.report_omitted_link(name);
                 continue;
             }
             let is_counted =

@@ -1,0 +1,57 @@
+//! Writes the informational output of `dwcp sync`, as `-8` and `--stderr` direct.
+use std::io::Write as _;
+
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain};
+use crate::rsync_options::{Field, Settings, Switch};
+
+/// Where and how text is written.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Console {
+    uses_stderr: bool,
+    has_8_bits: bool,
+}
+
+impl Console {
+    pub(super) fn new(settings: &Settings) -> Result<Self, CliError> {
+        let mode = settings.value(Field::Stderr).map(|mode| plain(&mode.to_string_lossy()));
+        // rsync accepts any abbreviation. All messages pass through the client, so two of its modes are the same.
+        let uses_stderr = match mode.as_deref() {
+            None => settings.has(Switch::MessagesToStderr),
+            Some(mode) if "errors".starts_with(mode) || "client".starts_with(mode) => false,
+            Some(mode) if "all".starts_with(mode) => true,
+            Some(mode) => {
+                return Err(CliError::usage(format!("--stderr: '{mode}' is not errors, all or client")));
+            }
+        };
+        Ok(Self { uses_stderr, has_8_bits: settings.has(Switch::EightBitOutput) })
+    }
+
+    pub(super) fn print(self, context: &Context, text: &str) -> Result<(), CliError> {
+        if context.quiet || context.json {
+            return Ok(());
+        }
+        let bytes = if self.has_8_bits { with_8_bits(text) } else { text.into() };
+        if self.uses_stderr {
+            // A failure to write to stderr cannot be reported anywhere.
+            drop(std::io::stderr().write_all(&bytes));
+            return Ok(());
+        }
+        // A closed stdout must not change the exit code.
+        output::bytes(&bytes).or_else(|failure| if failure.code == Code::Ok { Ok(()) } else { Err(failure) })
+    }
+}
+
+/// Restores the bytes above 127 that [`super::items::escaped`] has written as `\#ooo`.
+fn with_8_bits(text: &str) -> Vec<u8> {
+    let mut parts = text.split("\\#");
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        match part.get(..3).map(|digits| u8::from_str_radix(digits, 8)) {
+            Some(Ok(byte @ 128..)) => bytes.extend([byte].into_iter().chain(part.bytes().skip(3))),
+            Some(_) | None => bytes.extend("\\#".bytes().chain(part.bytes())),
+        }
+    }
+    bytes
+}

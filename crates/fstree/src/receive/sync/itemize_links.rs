@@ -1,0 +1,96 @@
+//! `--itemize-changes` for the later names of a regular file. They are compared with the destination when their entries
+//! arrive, but are linked and reported only at the end of the job.
+use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
+
+use dwcp_abi::wire::{
+    Change, Entry, EntryHeader, EntryKind, ItemAction, ItemChange, ReportItem, ReportRecord, SyncFlag,
+};
+
+use super::itemize::item;
+use crate::paths::regular::is_same;
+use crate::receive::receiver::Receiver;
+
+/// The [`ItemChange`]s that the items of hard links need, by the hash of a name.
+#[derive(Debug, Default)]
+pub(super) struct LinkChanges {
+    changes: HashMap<u64, u16>,
+    hasher: RandomState,
+}
+
+impl LinkChanges {
+    /// The entry of a link has no size and no attributes, so those changes are taken from the first name.
+    pub(super) fn insert(&mut self, entry: &Entry<'_>, changes: u16) {
+        let of_first_name = ItemChange::Size.bit() | ItemChange::Acl.bit() | ItemChange::Xattr.bit();
+        let is_link = entry.header.kind == EntryKind::HardLink;
+        let needed = changes & if is_link { !(of_first_name | ItemChange::New.bit()) } else { of_first_name };
+        if needed != 0 && self.changes.len() < NAMES_MAX {
+            self.changes.insert(self.hasher.hash_one(entry.name), needed);
+        }
+    }
+
+    fn of(&self, name: &[u8]) -> u16 {
+        self.changes.get(&self.hasher.hash_one(name)).copied().unwrap_or(0)
+    }
+}
+
+impl Receiver {
+    /// For `-ii`: reports a hard link that the destination had already.
+    pub(crate) fn report_kept_link(&mut self, name: &[u8]) {
+        let entry = self.count_link(name, name);
+        self.report_unchanged(&entry, ItemAction::Linked);
+    }
+
+    /// For `-ii`: reports a hard link that `--compare-dest` leaves out.
+    pub(crate) fn report_omitted_link(&mut self, name: &[u8]) {
+        let entry = self.count_link(name, name);
+        self.report_unchanged(&entry, ItemAction::Updated);
+    }
+
+    /// Reports a hard link that was created or replaced.
+    pub(crate) fn report_link(&mut self, name: &[u8], target: &[u8], change: Change) {
+        if !self.sync.spec.has(SyncFlag::Itemize) {
+            return;
+        }
+        let entry = Entry { content: target, ..self.count_link(name, target) };
+        let mut changes = self.sync.link_changes.of(name) | self.sync.link_changes.of(target);
+        if change != Change::Created {
+            if self.sync.spec.has(SyncFlag::NoTimes) {
+                changes |= ItemChange::CurrentTime.bit();
+            }
+        } else if !self.are_linked_in_basis(name, target) {
+            changes = ItemChange::New.bit();
+        } else if changes == 0 && !self.sync.spec.has(SyncFlag::CopyDest) {
+            // The snapshot shares this file with the previous one, under the same names.
+            return self.report_unchanged(&entry, ItemAction::Linked);
+        }
+        self.sync
+            .report
+            .push(&ReportRecord::Item(ReportItem { changes, ..item(ItemAction::Linked, &entry) }));
+    }
+
+    /// Returns an entry for a link with the metadata of `file`. As in rsync, every name adds to the total size.
+    fn count_link<'a>(&mut self, name: &'a [u8], file: &[u8]) -> Entry<'a> {
+        let mut header = EntryHeader::bare(EntryKind::HardLink);
+        if self.sync.spec.has(SyncFlag::Itemize)
+            && !self.options.write_only
+            && let Some(stat) = self.stat_of(file)
+        {
+            header = EntryHeader {
+                size: stat.st_size.unsigned_abs(),
+                ..crate::metadata::header(header.kind, &stat)
+            };
+        }
+        let summary = &mut self.sync.report.summary;
+        summary.total_bytes = summary.total_bytes.saturating_add(header.size);
+        Entry { header, name, extra: &[], content: &[] }
+    }
+
+    fn are_linked_in_basis(&mut self, name: &[u8], target: &[u8]) -> bool {
+        let Some((tree, basis)) = self.sync.link_dest.first_file(target) else { return false };
+        self.sync.link_dest.look_up(tree, name).is_some_and(|other| is_same(&other.stat, &basis.stat))
+    }
+}
+
+/// The capacity of a hash table with 2²⁰ buckets, which takes 18 MB. The items of further links show no changes.
+const NAMES_MAX: usize = 7 << 17;
