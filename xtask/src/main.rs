@@ -92,7 +92,7 @@ struct Command {
 const COMMANDS: &[Command] = &[
     Command {
         name: "setup",
-        arguments: "[--for demo|ebpf|test|full|all|vm|bench]...",
+        arguments: "[--for demo|ebpf|test|full|all|callers|vm|bench]...",
         summary: "install missing tools; non-interactive and idempotent",
         run: setup::run,
     },
@@ -116,7 +116,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "test",
-        arguments: "[FILTER] [--quick | --full | --all | --campaigns | --checks | --demo | --image | --interface | --links | --lints | --loom | --machine | --mixed | --package | --trainer]",
+        arguments: "[FILTER] [--quick | --full | --all | --callers | --campaigns | --checks | --demo | --image | --interface | --links | --lints | --loom | --machine | --mixed | --package | --trainer]",
         summary: "lints and tests; --full is what CI runs, and --all runs every check; FILTER selects tests by name; docs/testing.md describes the other options",
         run: test::run,
     },

@@ -20,7 +20,7 @@ const CROSS_PACKAGES: &[&str] = &["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cros
 pub(crate) enum Group {
     /// `cargo xtask demo`: build and run everything.
     Demo,
-    /// `cargo xtask build-ebpf`. Every group except `Demo` includes it.
+    /// `cargo xtask build-ebpf`. Every group except `Demo` and `Callers` includes it.
     Ebpf,
     /// `cargo xtask test`.
     Test,
@@ -28,6 +28,8 @@ pub(crate) enum Group {
     Full,
     /// `cargo xtask test --all`, in addition to the other test groups.
     All,
+    /// `cargo xtask test --callers`.
+    Callers,
     /// `cargo xtask vm`.
     Vm,
     /// `cargo xtask bench`.
@@ -35,12 +37,13 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    const ALL: [(&'static str, Self); 7] = [
+    const ALL: [(&'static str, Self); 8] = [
         ("demo", Self::Demo),
         ("ebpf", Self::Ebpf),
         ("test", Self::Test),
         ("full", Self::Full),
         ("all", Self::All),
+        ("callers", Self::Callers),
         ("vm", Self::Vm),
         ("bench", Self::Bench),
     ];
@@ -50,6 +53,16 @@ impl Group {
             // util-linux has nsenter, which enters the namespaces of the emulated link. nftables provides NAT.
             Self::Demo => &["rsync", "util-linux", "nftables"],
             Self::Ebpf => &[],
+            Self::Callers => &[
+                "rsync",
+                "rsnapshot",
+                "backintime-common",
+                "fpart",
+                "barman",
+                "postgresql",
+                "openssh-client",
+                SSH_SERVER,
+            ],
             // For the optional feature `hwloc`.
             Self::All => &["libhwloc-dev", "libudev-dev"],
             Self::Test => &[
@@ -153,7 +166,7 @@ pub(crate) fn prepare(groups: &[Group]) {
     }
     apt::install(&packages, &mut report);
     // The demo runs without eBPF, and a newcomer should not wait for LLVM and a linker.
-    if groups.iter().any(|group| *group != Group::Demo) {
+    if groups.iter().any(|group| !matches!(group, Group::Demo | Group::Callers)) {
         kernel_toolchain::install(&mut report);
     }
     if groups.contains(&Group::Vm) {

@@ -67,7 +67,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 type Steps = fn(&mut Session);
 
 /// The options of `test`. docs/testing.md describes them.
-const OPTIONS: [(&str, Steps); 16] = [
+const OPTIONS: [(&str, Steps); 17] = [
     ("--quick", |session| suite(session, Scope::Quick)),
     ("--full", |session| suite(session, Scope::Full)),
     ("--all", all),
@@ -84,6 +84,10 @@ const OPTIONS: [(&str, Steps); 16] = [
     ("--image", |session| with_binaries(session, |session| session.step(IMAGE_STEP, container::image))),
     ("--package", |session| with_binaries(session, package_alone)),
     ("--machine", |session| with_binaries(session, machine)),
+    ("--callers", |session| {
+        session.step("binaries", binaries);
+        callers(session);
+    }),
     ("--campaigns", |session| with_binaries(session, |session| campaigns(session, &[]))),
     ("--mixed", |session| with_binaries(session, |session| session.step(MIXED_STEP, last_release::mixed))),
     ("--links", |session| session.step(LINKS_STEP, vm::long_links)),
@@ -177,6 +181,7 @@ fn all(session: &mut Session) {
     session.step(LOOM_STEP, static_checks::loom);
     campaigns(session, &seeds::exploring());
     session.step(MIXED_STEP, last_release::mixed);
+    callers(session);
     machine(session);
     session.step(LINKS_STEP, vm::long_links);
     session.step(TRAINER_TESTS_STEP, trainer::tests);
@@ -232,6 +237,14 @@ fn campaigns(session: &mut Session, variables: &[(&str, String)]) {
     };
     session.step("the watch campaign", || run("watch::campaign", "100"));
     session.step("the fleet campaign", || run("fleet::campaign", "30"));
+}
+
+fn callers(session: &mut Session) {
+    setup::prepare(&[Group::Callers]);
+    session.step("backup programs that call rsync", || {
+        let mut cargo = build::workspace("test");
+        tallied(cargo.args(["--test", "callers", "--", "--show-output"]).env("DWCP_TEST_CALLERS", "1"))
+    });
 }
 
 fn package_alone(session: &mut Session) {

@@ -10,6 +10,8 @@ const EXPECTED: &[&str] = &[
     "it wants a system of its own",
     // `test --all` builds the last release and runs these tests.
     "it needs the programs of a release",
+    // `test --all` installs these programs and runs their tests.
+    "it needs root and the backup programs",
     // The kernel of a CI machine cannot be changed.
     "this kernel has no XFS",
     // The virtual machine has D-Bus only if its host has it installed.
