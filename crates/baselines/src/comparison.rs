@@ -20,15 +20,16 @@ pub use ranges::ComparedRanges;
 /// at most half a page, and finds moved data in the same pass.
 pub const COMPARED_BYTES_MIN: u64 = 64 << 20;
 
-/// Reads and hashes segments of a source file.
+/// Reads and hashes segments of a source file. If the file has shrunk, its missing end counts as zeros, and the final
+/// check of the source decides whether it arrives.
 ///
 /// # Errors
-/// [`ErrorCode::Changed`] if the file has shrunk, and [`ErrorCode::Io`] if a read fails.
+/// [`ErrorCode::Io`] if a read fails.
 pub fn hash_segments(file: &OwnedFd, range: SegmentRange) -> Result<Vec<SegmentHashes>, ErrorCode> {
     let (hasher, mut buffer) = (PageHasher::new(range.seed), vec![0; SEGMENT_BYTES as usize]);
     let hash = |(offset, length): (u64, u32)| {
         let segment = &mut buffer[..length as usize];
-        read_exact(file, segment, offset)?;
+        read_padded(file, segment, offset)?;
         Ok(SegmentHashes { leaf: leaf(segment, offset, range), pages: hasher.sums(segment) })
     };
     range.segments().map(hash).collect()
@@ -39,11 +40,14 @@ fn leaf(segment: &[u8], offset: u64, range: SegmentRange) -> Hash {
     DigestKind::Blake3.of_object(range.digest.is_sparse).of_chunk(segment, offset, range.digest.object_size)
 }
 
-fn read_exact(file: &OwnedFd, buffer: &mut [u8], offset: u64) -> Result<(), ErrorCode> {
+fn read_padded(file: &OwnedFd, buffer: &mut [u8], offset: u64) -> Result<(), ErrorCode> {
     let mut done = 0;
     while done < buffer.len() {
         match pread(file, &mut buffer[done..], (offset + done as u64) as i64) {
-            Ok(0) => return Err(ErrorCode::Changed),
+            Ok(0) => {
+                buffer[done..].fill(0);
+                break;
+            }
             Ok(count) => done += count,
             Err(Errno::EINTR) => {}
             Err(_) => return Err(ErrorCode::Io),

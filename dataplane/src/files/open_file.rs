@@ -13,7 +13,7 @@ use nix::sys::statfs::{
 };
 use nix::sys::uio::{pread, pwrite};
 
-use crate::tree::{BulkWriter, DigestKind, Partial, Zeros, next_data};
+use crate::tree::{Appender, BulkWriter, DigestKind, Partial, Zeros, next_data};
 
 /// A file whose chunks are read or written. Dropping it may close the file, which can block.
 pub(crate) struct OpenFile {
@@ -22,9 +22,12 @@ pub(crate) struct OpenFile {
     /// `st_dev`: files of one file system stall together.
     pub(crate) device: u64,
     pub(crate) digest_kind: DigestKind,
+    /// If this source shrinks, its missing end is sent as zeros, as in rsync.
+    pub(crate) may_shrink: bool,
     zeros: Zeros,
     partial: Option<Arc<Partial>>,
     writer: Option<BulkWriter>,
+    appender: Option<Arc<Appender>>,
 }
 
 /// Which operations on a file can be done without waiting for storage.
@@ -86,11 +89,17 @@ impl OpenFile {
             zeros,
             partial,
             writer: None,
+            may_shrink: false,
+            appender: None,
         }
     }
 
     pub(crate) fn with_writer(self, writer: Option<BulkWriter>) -> Self {
         Self { writer, ..self }
+    }
+
+    pub(crate) fn with_appender(self, appender: Option<Arc<Appender>>) -> Self {
+        Self { appender, ..self }
     }
 
     /// Whether writes bypass the page cache, so that several can be in progress at the same time.
@@ -103,6 +112,10 @@ impl OpenFile {
         let mut done = 0;
         while done < buffer.len() {
             match pread(&*self.fd, &mut buffer[done..], (offset + done as u64) as i64) {
+                Ok(0) if self.may_shrink => {
+                    buffer[done..].fill(0);
+                    done = buffer.len();
+                }
                 Ok(0) => break,
                 Ok(count) => done += count,
                 Err(Errno::EINTR) => {}
@@ -144,7 +157,13 @@ impl OpenFile {
     fn clear(&self, offset: u64, length: u32) -> Result<(), Errno> {
         static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
         let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-        fallocate(&*self.fd, flags, offset as i64, length.into()).or_else(|_| {
+        // A hole would not extend a file that is appended to.
+        let punched = if self.appender.is_some() {
+            Err(Errno::EOPNOTSUPP)
+        } else {
+            fallocate(&*self.fd, flags, offset as i64, length.into())
+        };
+        punched.or_else(|_| {
             let mut starts = (0..length as usize).step_by(ZEROS.len());
             starts.try_for_each(|at| {
                 self.write_all(&ZEROS[..ZEROS.len().min(length as usize - at)], offset + at as u64)
@@ -169,6 +188,9 @@ impl OpenFile {
     }
 
     fn write_all(&self, mut bytes: &[u8], mut offset: u64) -> Result<(), Errno> {
+        if let Some(appender) = &self.appender {
+            return appender.write(bytes, offset);
+        }
         while !bytes.is_empty() {
             let written = match &self.writer {
                 Some(writer) => writer.write(bytes, offset),

@@ -9,7 +9,10 @@ use crate::network::peer::PeerName;
 use crate::shared::{SharedState, TreeReply};
 
 /// Logs at most one line per attempt, with the peer and its destination.
-pub(super) struct FailureLog(Cell<Option<(PeerName, String)>>);
+pub(super) struct FailureLog {
+    unlogged: Cell<Option<(PeerName, String)>>,
+    lacks_space: Cell<bool>,
+}
 
 impl FailureLog {
     /// Creates the log for a job that receives at `path`. Local jobs are not logged, since they report their errors
@@ -17,7 +20,12 @@ impl FailureLog {
     pub(super) fn new(node: &SharedState, job: JobKey, path: &[u8]) -> Self {
         let is_theirs = job.owner == Owner::Remote;
         let named = || (node.peer_name(job.peer), String::from_utf8_lossy(path).into_owned());
-        Self(Cell::new(is_theirs.then(named)))
+        Self { unlogged: Cell::new(is_theirs.then(named)), lacks_space: Cell::new(false) }
+    }
+
+    /// Whether the attempt has failed for lack of space.
+    pub(super) fn lacks_space(&self) -> bool {
+        self.lacks_space.get()
     }
 
     /// Logs the reply if it is a fatal error.
@@ -33,10 +41,11 @@ impl FailureLog {
 
     /// Logs that the job fails for this reason.
     pub(super) fn ends(&self, code: ErrorCode, reason: &str) {
+        self.lacks_space.set(self.lacks_space() || code == ErrorCode::NoSpace);
         // Other errors are caused by the peer or are transient.
         let is_local_fault =
             matches!(code, ErrorCode::NoSpace | ErrorCode::Forbidden | ErrorCode::NotFound | ErrorCode::Io);
-        if is_local_fault && let Some((peer, path)) = self.0.take() {
+        if is_local_fault && let Some((peer, path)) = self.unlogged.take() {
             tracing::warn!(%peer, %path, reason, "a peer's transfer to this node cannot continue");
         }
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::thread;
 
 use crossbeam_channel::{Receiver as Orders, Select, TryRecvError, unbounded};
-use dwcp_abi::wire::{BaselineRef, ErrorCode};
+use dwcp_abi::wire::{BaselineRef, ErrorCode, ObjectEnd};
 use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
 use dwcp_hde::id_of_digest;
 
@@ -190,6 +190,9 @@ impl Store {
             self.node.files.remove(*file);
         }
         self.node.close_files();
+        if let Some(receiver) = self.receiver.take_if(|_| self.log.lacks_space()) {
+            receiver.stop_for_space();
+        }
     }
 
     fn publish_current_file(&mut self) {
@@ -332,7 +335,8 @@ impl Store {
         if let Some((file, descriptor, _)) = known {
             self.node.files.remove(file);
             if result.is_ok() {
-                let content = (digest_kind == DigestKind::Blake3).then(|| id_of_digest(&digest));
+                let is_content_id = digest_kind == DigestKind::Blake3 && digest != ObjectEnd::CHANGED;
+                let content = is_content_id.then(|| id_of_digest(&digest));
                 if let Some(content) = content {
                     self.node.hash_cache.note(&descriptor, content);
                 }
@@ -365,6 +369,10 @@ impl Store {
         self.comparisons.clear();
         let mut changes = Vec::new();
         let finished = match self.unflushed.failure.clone() {
+            Some(failure @ (ErrorCode::NoSpace, _)) => {
+                receiver.stop_for_space();
+                Err(failure)
+            }
             Some(failure) => {
                 drop(receiver);
                 Err(failure)

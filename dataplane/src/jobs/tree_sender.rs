@@ -9,7 +9,9 @@ use std::thread;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::hello::FEATURE_SYNC_2;
-use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, ErrorCode, Signature, SyncFlag, SyncFlags, TreeOptions};
+use dwcp_abi::wire::{
+    BaselineRef, CHUNK_BYTES, ErrorCode, ObjectEnd, Signature, SyncFlag, SyncFlags, TreeOptions,
+};
 use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey, Offers, Owner};
 use dwcp_hde::{id_of_digest, parts_of};
 use dwcp_sys::limits::descriptors_within;
@@ -18,10 +20,14 @@ use super::pins::{Attempt, SourcePins};
 use super::sync_job::{SyncJob, await_report};
 use super::{Mailbox, Refusal, SourcePaths, add_line};
 use crate::files::current_file::FileTracker;
+use crate::files::open_file::OpenFile;
 use crate::files::stalls::ThreadWatch;
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
-use dwcp_fstree::{DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, Side, SparseDigests, holes};
+use dwcp_fstree::{
+    DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, Side, SparseDigests, Zeros,
+    allows_changing_files, holes,
+};
 
 /// A handle to a sending job's thread. Dropping it stops the thread.
 #[derive(Debug)]
@@ -294,7 +300,9 @@ impl Scan {
         if found.is_sparse {
             self.sparse.insert(found.object);
         }
-        let id = self.node.files.insert_source(Arc::clone(&file), self.digest_kind);
+        let mut source = OpenFile::new(Arc::clone(&file), self.digest_kind, Zeros::Written, None);
+        source.may_shrink = allows_changing_files(self.sync);
+        let id = self.node.files.insert_opened(source, &[], None);
         // Before the first handshake the peer's features are unknown, so only files without a baseline are sent
         // speculatively.
         let may_take = |expected: &BaselineRef| {
@@ -412,7 +420,8 @@ impl Scan {
         self.sparse.remove(&object);
         self.compared.remove(&object);
         let Some((file, seen)) = self.sources.remove(&object) else { return };
-        if let Some(digest) = keep.filter(|_| self.digest_kind == DigestKind::Blake3)
+        if let Some(digest) =
+            keep.filter(|digest| *digest != ObjectEnd::CHANGED && self.digest_kind == DigestKind::Blake3)
             && let Some(peer) = self.node.identity(self.job.peer)
         {
             self.node.sender_cache.keep(peer, file, seen.fingerprint, id_of_digest(&digest));
@@ -421,7 +430,13 @@ impl Scan {
 
     fn check(&mut self, object: u64, kind: DigestKind, digest: Hash) {
         let source = self.sources.get(&object);
-        let check = source.map_or(FinalCheck::Changed, |(file, seen)| seen.check(file, kind, digest));
+        let check = source.map_or(FinalCheck::Changed, |(file, seen)| {
+            if allows_changing_files(self.sync) {
+                seen.check_allowing_change(file, kind, digest)
+            } else {
+                seen.check(file, kind, digest)
+            }
+        });
         self.reply(TreeReply::Checked { job: self.job, object, check });
     }
 }

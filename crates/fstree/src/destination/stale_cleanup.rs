@@ -19,10 +19,16 @@ const DEPTH_MAX: usize = 64;
 /// Removes this job's temporary files from a directory, recursively if it is the job's destination.
 pub(crate) fn remove(directory: &Directory, names: &TemporaryNames, is_destination: bool) {
     let (depth, mut left) = (if is_destination { DEPTH_MAX } else { 0 }, NAMES_MAX);
-    search(directory.as_fd(), names, depth, &mut left);
+    search(directory.as_fd(), &|name| names.is_own(name), depth, &mut left);
 }
 
-fn search(directory: BorrowedFd<'_>, names: &TemporaryNames, depth: usize, left: &mut usize) {
+/// Removes the files below the job's destination whose names `is_stale` accepts.
+pub(crate) fn remove_matching(destination: &Directory, is_stale: &dyn Fn(&[u8]) -> bool) {
+    let mut left = NAMES_MAX;
+    search(destination.as_fd(), is_stale, DEPTH_MAX, &mut left);
+}
+
+fn search(directory: BorrowedFd<'_>, is_stale: &dyn Fn(&[u8]) -> bool, depth: usize, left: &mut usize) {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let Ok(mut listing) = Dir::openat(directory, c".", flags, Mode::empty()) else { return };
     let (mut own, mut below) = (Vec::new(), Vec::new());
@@ -31,7 +37,7 @@ fn search(directory: BorrowedFd<'_>, names: &TemporaryNames, depth: usize, left:
         let name = entry.file_name().to_bytes();
         // Some file systems report no entry type. Opening the entry as a directory then decides.
         let may_be_directory = entry.file_type().is_none_or(|kind| kind == Type::Directory);
-        if names.is_own(name) {
+        if is_stale(name) {
             own.push(name.to_vec());
         } else if depth > 0 && may_be_directory && !matches!(name, b"." | b"..") {
             below.push(name.to_vec());
@@ -48,7 +54,7 @@ fn search(directory: BorrowedFd<'_>, names: &TemporaryNames, depth: usize, left:
             return;
         }
         if let Ok(child) = open_directory(directory, &name, Links::Refuse) {
-            search(child.as_fd(), names, depth - 1, left);
+            search(child.as_fd(), is_stale, depth - 1, left);
         }
     }
 }
@@ -80,11 +86,11 @@ mod tests {
         }
         let left = || made.each_ref().map(|directory| directory.join(&own).exists());
         let opened = File::open(&root).unwrap();
-        search(opened.as_fd(), &names, DEPTH_MAX, &mut 0);
+        search(opened.as_fd(), &|name| names.is_own(name), DEPTH_MAX, &mut 0);
         assert_eq!(left(), [true, true, true], "the budget allows no names");
-        search(opened.as_fd(), &names, 0, &mut 100);
+        search(opened.as_fd(), &|name| names.is_own(name), 0, &mut 100);
         assert_eq!(left(), [false, true, true]);
-        search(opened.as_fd(), &names, DEPTH_MAX, &mut 100);
+        search(opened.as_fd(), &|name| names.is_own(name), DEPTH_MAX, &mut 100);
         assert_eq!(left(), [false, false, true]);
         assert!(made.iter().all(|directory| directory.join(&other).exists()));
     }

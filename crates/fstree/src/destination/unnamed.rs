@@ -2,8 +2,9 @@
 //! the directory, which is a third of the kernel's work for a small file on ext4, and it stays behind after a crash.
 use super::descriptors::Permit;
 use super::dir_cache::Directory;
-use super::files::remove;
+use super::files::{Access, create_exclusive, remove};
 use crate::metadata::{is_refusal, mode, open_up};
+use crate::paths::temp_name::{NameBuffer, TemporaryNames};
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, openat};
 use nix::sys::stat::Mode;
@@ -81,6 +82,20 @@ impl LinkMethod {
             }
         }
     }
+}
+
+/// Creates a file that disappears when it is closed: in `directory` if that is writable, and otherwise in `$TMPDIR`.
+pub(crate) fn scratch_file(directory: &Directory, names: &mut TemporaryNames) -> Result<OwnedFd, Errno> {
+    let flags = OFlag::O_TMPFILE | OFlag::O_RDWR | OFlag::O_CLOEXEC;
+    let number = names.take_number();
+    let mut space = NameBuffer::new();
+    let name = names.inline(number, &mut space);
+    openat(directory, c".", flags, mode(0o600))
+        .or_else(|_| {
+            create_exclusive(directory, name, mode(0o600), Access::ReadWrite)
+                .inspect(|_| remove(directory, name))
+        })
+        .or_else(|errno| openat(AT_FDCWD, &std::env::temp_dir(), flags, mode(0o600)).map_err(|_| errno))
 }
 
 fn open(directory: &Directory, creation_mode: Mode) -> Result<OwnedFd, Errno> {

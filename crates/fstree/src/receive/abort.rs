@@ -5,6 +5,20 @@ use crate::destination::stale_cleanup;
 use crate::destination::target::IsOnlyEntry;
 
 impl Receiver {
+    /// Lets partial files give way if the disk is full. This is for a job that does not wait for space, and whose tag
+    /// earlier jobs have used.
+    pub fn free_space_if_full(&mut self) {
+        self.frees_space = true;
+        self.objects.headroom = Some(0);
+    }
+
+    /// Ends an attempt that has run out of space.
+    pub fn stop_for_space(self) {
+        if self.frees_space {
+            self.abandon_all();
+        }
+    }
+
     /// Removes all incomplete files of this attempt.
     pub fn abandon(mut self) {
         self.discard_all();

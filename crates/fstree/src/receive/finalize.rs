@@ -17,6 +17,7 @@ impl Receiver {
     pub fn finish(mut self) -> Result<Totals, TreeError> {
         let has_received = self.totals.bytes > 0 || self.options.placed_since.is_some();
         if let Some(lack) = self.no_space.take_if(|_| has_received) {
+            self.stop_for_space();
             return Err(TreeError::Destination(lack));
         }
         self.errors += (self.objects.count() + self.sync.in_place.0.len()) as u64;

@@ -117,6 +117,8 @@ pub struct Receiver {
     pub(crate) is_deletion_barred: bool,
     /// The first entry that failed for lack of space.
     pub(crate) no_space: Option<Failure>,
+    /// See [`Receiver::free_space_if_full`].
+    pub(crate) frees_space: bool,
     /// Hard links that are created when the job ends.
     pub(crate) links: Links,
     pub(crate) attributes: Attributes,
@@ -190,6 +192,7 @@ impl Receiver {
             errors: 0,
             is_deletion_barred: false,
             no_space: None,
+            frees_space: false,
             links: Links::new(LINKS_MEMORY_MAX),
             attributes: Attributes::new(options.xattrs, options.acls),
             owner_ids: OwnerIds::default(),
@@ -417,7 +420,10 @@ impl Receiver {
 
     pub(crate) fn remove_object(&mut self, object: u64) -> Option<Vec<u8>> {
         if let Some(open) = self.sync.in_place.0.remove(&object) {
-            return Some(open.path);
+            if let Some(appender) = &open.appender {
+                appender.roll_back();
+            }
+            return Some(open.path.clone());
         }
         let open = self.objects.take(object)?;
         self.tally.take_object(object);

@@ -11,7 +11,7 @@
 use super::source_file::{FileStamp, stat_file};
 use crate::digest::DigestKind;
 use crate::storage::caches::{drop_pages, has_server};
-use dwcp_abi::wire::{PART_BYTES, StreamPart};
+use dwcp_abi::wire::{PART_BYTES, StreamPart, SyncFlag, SyncFlags};
 use dwcp_engine::{FinalCheck, Hash};
 use dwcp_sys::lease;
 use nix::sys::stat::{SFlag, fstat};
@@ -24,6 +24,13 @@ use std::io::ErrorKind;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Whether a job delivers files that change while they are read. `--append` never does, because a source that is
+/// truncated meanwhile would overwrite the collected data with zeros. It accepts growth, as every job does.
+#[must_use]
+pub fn allows_changing_files(flags: SyncFlags) -> bool {
+    flags.has(SyncFlag::AllowChangingFiles) && !flags.has(SyncFlag::Append)
+}
 
 /// The state of a source file before its first byte was read.
 #[derive(Debug, Clone, Copy)]
@@ -54,6 +61,17 @@ impl OpenedVersion {
             prepare_second_read(file);
             digest_kind.of_file(file, self.size()) == Ok(Some(digest))
         })
+    }
+
+    /// As [`OpenedVersion::check`], for a job that [allows changing files](allows_changing_files).
+    #[must_use]
+    pub fn check_allowing_change(&self, file: &OwnedFd, digest_kind: DigestKind, digest: Hash) -> FinalCheck {
+        // A file that has grown arrives in any case, so it needs no second read.
+        if stat_file(file).is_ok_and(|stat| stat.st_size > self.fingerprint.size) {
+            return FinalCheck::ChangeAllowed;
+        }
+        let check = self.check(file, digest_kind, digest);
+        if check == FinalCheck::Changed { FinalCheck::ChangeAllowed } else { check }
     }
 
     /// Whether the file is known, without reading it, to have had the same content since it was opened.

@@ -1,5 +1,5 @@
 //! Adds one item of the scanner's walk to a pack.
-use super::consistency::{Timestamps, compare};
+use super::consistency::{Timestamps, allows_changing_files, compare};
 use super::scanner::{Scanner, SparseDigests};
 use super::seen_files::Linked;
 use super::selection::Selection;
@@ -241,6 +241,7 @@ impl Scanner {
             flags: self.walk.sole_flag(),
             has_fake_status: self.walk.flags.has(SyncFlag::FakeSuperSender),
             old_version: self.offering.old_version.as_ref(),
+            allows_change: allows_changing_files(self.walk.flags),
         };
         match source_file::read_whole(pack, &file, stat, entry, limit, &settle)
             .map_err(|errno| self.walk.entry_error(errno))?
@@ -311,9 +312,10 @@ impl Scanner {
             && is_sparse
             && self.sparse_digests == SparseDigests::Supported
         {
-            sparse_digest = Some(self.digest(&file, stat, DigestKind::SparseBlake3)?);
-        } else if self.tree.has(TreeOptions::CHECKSUM) {
-            let digest = self.digest(&file, stat, DigestKind::Blake3)?;
+            sparse_digest = self.announced_digest(&file, stat, DigestKind::SparseBlake3)?;
+        } else if self.tree.has(TreeOptions::CHECKSUM)
+            && let Some(digest) = self.announced_digest(&file, stat, DigestKind::Blake3)?
+        {
             // If the digest does not fit next to the other records, the file is sent.
             extra.push(&EntryExtension::Digest(ContentDigest { digest }));
         }
@@ -350,6 +352,21 @@ impl Scanner {
             is_sparse,
             parts,
         }))
+    }
+
+    /// As [`Scanner::digest`]. If the job allows it, a changing file has no digest, so the receiver requests it.
+    fn announced_digest(
+        &self,
+        file: &OwnedFd,
+        stat: &FileStat,
+        kind: DigestKind,
+    ) -> Result<Option<[u8; 32]>, EntryError> {
+        match self.digest(file, stat, kind) {
+            Err(error) if error.code == ErrorCode::Changed && allows_changing_files(self.walk.flags) => {
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
     }
 
     /// The digest of a file's content, for a receiver that compares content before it requests the file.

@@ -4,7 +4,7 @@ use super::consistency::{Timestamps, needs_second_read, starts_with};
 use super::old_version::OldVersion;
 use crate::metadata::{self, kind_of};
 use crate::storage::caches::{drop_pages, fresh_fstat};
-use dwcp_abi::wire::{BaselineRef, EntryHeader, EntryKind, PackWriter};
+use dwcp_abi::wire::{BaselineRef, EntryHeader, EntryKind, FLAG_CHANGED, PackWriter};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
@@ -125,6 +125,8 @@ pub(crate) struct SmallEntry<'a> {
     pub(crate) has_fake_status: bool,
     /// The receiver's version, against which the content may be encoded.
     pub(crate) old_version: Option<&'a OldVersion>,
+    /// If the file changes during every read, the last read is packed and marked.
+    pub(crate) allows_change: bool,
 }
 
 /// Reads a small file into the pack and appends its entry, as a delta against the previous version if that is much
@@ -138,9 +140,9 @@ pub(crate) fn read_whole(
     bytes_max: u64,
     settle: &dyn Fn(),
 ) -> Result<Read, Errno> {
-    let SmallEntry { name, extra, flags, has_fake_status, old_version } = entry;
+    let SmallEntry { name, extra, flags, has_fake_status, old_version, allows_change } = entry;
     let (mut is_unsized, mut inconclusive) = (true, 0);
-    for _ in 0..ATTEMPTS {
+    for attempt in 1..=ATTEMPTS {
         let size = u64::try_from(before.st_size).unwrap_or(u64::MAX);
         if size > bytes_max {
             // A cached status would announce an old size, and make the final check see a change.
@@ -167,8 +169,12 @@ pub(crate) fn read_whole(
             Timestamps::Inconclusive => inconclusive == ATTEMPTS && length as u64 >= size && is_confirmed(),
             Timestamps::Modified => false,
         };
-        if is_consistent {
-            let length = size as usize;
+        is_unsized &= timestamps == Timestamps::Same && length as u64 != size;
+        let has_changed = !is_consistent || after.st_size != before.st_size;
+        let is_marked = allows_change && attempt == ATTEMPTS && has_changed && !is_unsized;
+        if is_consistent || is_marked {
+            let length = length.min(size as usize);
+            let flags = if is_marked { flags | FLAG_CHANGED } else { flags };
             let patch = old_version.and_then(|old| old.patch(&buffer[..length]));
             let kind = if patch.is_some() { EntryKind::Patched } else { EntryKind::InlineFile };
             let header = EntryHeader { flags, ..metadata::header(kind, before) };
@@ -176,9 +182,8 @@ pub(crate) fn read_whole(
                 Some(patch) => pack.append_with(header, name, extra, &patch),
                 None => pack.append_in_place(header, name, extra, length),
             };
-            return appended.map(|()| Read::Packed(size)).map_err(|_| Errno::EINVAL);
+            return appended.map(|()| Read::Packed(length as u64)).map_err(|_| Errno::EINVAL);
         }
-        is_unsized &= timestamps == Timestamps::Same && length as u64 != size;
         *before = if has_fake_status { metadata::fake_super::status_of(file, after)? } else { after };
     }
     Ok(if is_unsized { Read::Unsized } else { Read::Changed })

@@ -57,7 +57,7 @@ fn for_each_block(
     Ok(())
 }
 
-fn errno_of(error: io::Error) -> Errno {
+pub(super) fn errno_of(error: io::Error) -> Errno {
     error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
 }
 

@@ -1,4 +1,5 @@
 //! File content on disk: holes, free space, flushing, and the resume map of a partial file.
+pub(crate) mod appender;
 pub(crate) mod bulk_writer;
 pub(crate) mod caches;
 pub(crate) mod copy;

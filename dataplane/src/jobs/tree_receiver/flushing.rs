@@ -8,6 +8,7 @@
 use std::mem::take;
 
 use crossbeam_channel::{Receiver as Signals, Sender, bounded};
+use dwcp_abi::wire::ObjectEnd;
 use dwcp_engine::{Hash, OpenedObject};
 use dwcp_fstree::Receiver;
 
@@ -55,14 +56,25 @@ impl Store {
         if let Some((id, ..)) = self.files.get(&object) {
             self.node.files.close_previous_version(*id);
         }
-        let digest_kind = self.digest_kind.of_object(self.is_sparse(object));
-        let verified = match self.files.get(&object) {
-            Some((_, file, size)) if verify => verify_file(file, *size, digest_kind, digest),
-            _ => Ok(()),
-        };
+        let verified = self.conclude_writes(object, digest, verify);
         self.unflushed.objects.push((object, digest, verified));
         if self.unflushed.objects.len() >= OBJECTS_MAX {
             self.start_flushes();
+        }
+    }
+
+    /// Completes the content of an object, and reads it back if the engine asks for that.
+    fn conclude_writes(&mut self, object: u64, digest: Hash, verify: bool) -> Result<(), Refusal> {
+        if let Some(receiver) = &mut self.receiver {
+            receiver.complete_append(object).map_err(|error| (error.code(), error.to_string()))?;
+            if digest == ObjectEnd::CHANGED && receiver.accept_changed(object) {
+                return Ok(());
+            }
+        }
+        let digest_kind = self.digest_kind.of_object(self.is_sparse(object));
+        match self.files.get(&object) {
+            Some((_, file, size)) if verify => verify_file(file, *size, digest_kind, digest),
+            _ => Ok(()),
         }
     }
 

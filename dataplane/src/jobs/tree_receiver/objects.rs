@@ -130,7 +130,10 @@ impl Store {
         let has_holes = self.receiver.as_ref().is_none_or(|receiver| receiver.has_holes(object));
         let is_fresh = partial.is_some() && held.is_empty() && baseline_file.is_none() && !has_holes;
         let writer = BulkWriter::new(&file, size, if is_fresh { Content::Fresh } else { Content::Mixed });
-        let target = OpenFile::new(Arc::clone(&file), self.digest_kind, zeros, partial).with_writer(writer);
+        let appender = self.receiver.as_ref().and_then(|receiver| receiver.appender(object));
+        let target = OpenFile::new(Arc::clone(&file), self.digest_kind, zeros, partial)
+            .with_writer(writer)
+            .with_appender(appender);
         let id = self.node.files.insert_opened(target, path, baseline_file.map(Arc::new));
         self.files.insert(object, (id, file, size));
         OpenedObject { object, target: self.target_state(object, id), size, held, baseline }

@@ -146,6 +146,9 @@ pub(super) fn open(
         receiver.note_resent_files();
     }
     receiver = receiver.avoiding(missing_mounts);
+    if node.config().temporary.is_some() {
+        receiver.free_space_if_full();
+    }
     if refused {
         receiver.note(UNPRIVILEGED);
     }

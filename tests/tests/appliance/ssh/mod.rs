@@ -9,6 +9,7 @@ mod paths;
 mod resources;
 mod restrict;
 mod rig;
+mod storage;
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};

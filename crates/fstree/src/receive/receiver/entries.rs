@@ -264,6 +264,7 @@ impl Receiver {
                         volumes: &mut directories.volumes,
                         staged: &mut self.staged,
                         objects: &mut self.objects,
+                        waiting: &self.waiting,
                         shared_inodes: &mut self.shared_inodes,
                     };
                     store.entry(parent, leaf, entry)

@@ -2,7 +2,7 @@
 //! interrupted job leaves a mixture of the old and the new content, and the next attempt writes all of it again.
 //!
 //! Until a file is complete, it ends with [`INCOMPLETE`] after its new content. Neither its size nor its new mtime can
-//! then make a later job skip it.
+//! then make a later job skip it. `--append` needs no such marker, because it extends the file [in order](Appender).
 //!
 //! The file is its own baseline. A delta that refers to bytes which were already overwritten fails the checksum of its
 //! chunk, and the sender then sends the rest of the file without deltas.
@@ -13,13 +13,14 @@ use std::sync::Arc;
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, SyncFlag};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
-use nix::sys::stat::{FileStat, Mode, fstat, futimens};
+use nix::sys::stat::{FileStat, Mode, futimens};
 use nix::sys::time::TimeSpec;
 use nix::sys::uio::{pread, pwrite};
 use nix::unistd::{fdatasync, ftruncate};
 
 use crate::destination::files::write_all;
 use crate::destination::target::IsOnlyEntry;
+use crate::destination::unnamed::scratch_file;
 use crate::error::{EntryError, TreeError};
 use crate::metadata::{atime, change_mode, is_unchanged};
 use crate::paths::regular::{is_regular, is_same, open_leaf};
@@ -30,6 +31,7 @@ use crate::receive::receiver::{Receiver, error};
 use crate::receive::write::large_files::{OpenPartial, OpenedObject, Opening};
 use crate::receive::write::write_entry::{EntryOutcome, patched_content};
 use crate::source::source_file::stat_file;
+use crate::storage::appender::Appender;
 use crate::storage::caches::drop_pages;
 use crate::storage::copy::punch_zero_pages;
 use crate::storage::durable::sync_shared;
@@ -46,12 +48,35 @@ pub(crate) struct InPlaceFile {
     is_device: bool,
     /// Deltas may refer to its old content.
     is_baseline: bool,
-    header: EntryHeader,
+    pub(super) header: EntryHeader,
     pub(crate) path: Vec<u8>,
     extra: Vec<u8>,
+    /// Set for a large file with `--append`.
+    pub(crate) appender: Option<Arc<Appender>>,
+}
+
+impl Drop for InPlaceFile {
+    fn drop(&mut self) {
+        if let Some(appender) = &self.appender {
+            appender.interrupt();
+        }
+    }
 }
 
 impl InPlaceFile {
+    /// `stat` is the status of a regular file, and `None` for a device.
+    fn new(file: OwnedFd, entry: &Entry<'_>, stat: Option<&FileStat>) -> Self {
+        Self {
+            file: Arc::new(file),
+            is_device: stat.is_none(),
+            is_baseline: stat.is_some_and(|stat| stat.st_size > 0),
+            header: entry.header,
+            path: entry.name.to_vec(),
+            extra: entry.extra.to_vec(),
+            appender: None,
+        }
+    }
+
     fn opened(&self) -> EntryOutcome {
         let partial = OpenPartial {
             file: Arc::clone(&self.file),
@@ -117,6 +142,13 @@ impl Receiver {
             return None;
         }
         let is_device = self.writes_to_device(entry, sole);
+        // The source may have shrunk between its offer and its patch.
+        let is_longer = |old: &Existing| {
+            self.would_shorten(old, &header) && !self.shared_inodes.is_overwritten_by_other(&old.stat, entry)
+        };
+        if !is_object && existing.is_some_and(is_longer) {
+            return Some(Ok(EntryOutcome::Skipped));
+        }
         let existing = existing.filter(|existing| {
             // If another entry has kept or written this inode, this entry needs a separate file.
             is_regular(&existing.stat)
@@ -149,17 +181,13 @@ impl Receiver {
                 return Some(Err(entry_error));
             }
         }
-        let is_baseline =
-            self.options.baselines && existing.is_some_and(|old| old.stat.st_size > 0) && !is_device;
-        let file = match is_device {
-            true => self.open_device(entry),
-            false => {
-                open_file(existing?, &header).map_err(|errno| EntryError::system(errno, WRITE, entry.name))
-            }
+        let opened = if is_device {
+            self.open_device(entry).map(|device| InPlaceFile::new(device, entry, None))
+        } else {
+            self.open_existing_file(existing?, entry)
+                .map_err(|errno| EntryError::system(errno, WRITE, entry.name))
         };
-        Some(file.and_then(|file| {
-            let (path, extra) = (entry.name.to_vec(), entry.extra.to_vec());
-            let open = InPlaceFile { file: Arc::new(file), is_device, is_baseline, header, path, extra };
+        Some(opened.and_then(|open| {
             if is_object {
                 return Ok(self.sync.in_place.0.entry(header.object).or_insert(open).opened());
             }
@@ -168,6 +196,55 @@ impl Receiver {
                 .map(|()| EntryOutcome::Stored(header.size))
                 .map_err(|errno| EntryError::system(errno, WRITE, entry.name))
         }))
+    }
+
+    /// Whether the job has `--append`, and the existing file has more content than its source.
+    pub(super) fn would_shorten(&self, existing: &Existing, header: &EntryHeader) -> bool {
+        let excess = existing.stat.st_size.unsigned_abs().saturating_sub(header.size);
+        self.sync.spec.has(SyncFlag::Append)
+            && is_regular(&existing.stat)
+            && excess > 0
+            && (excess > INCOMPLETE.len() as u64 || !is_incomplete(existing))
+    }
+
+    fn open_existing_file(&mut self, existing: &Existing, entry: &Entry<'_>) -> Result<InPlaceFile, Errno> {
+        let (file, stat) = open_file(existing)?;
+        let mut open = InPlaceFile::new(file, entry, Some(&stat));
+        open.is_baseline &= self.options.baselines;
+        // A file that an interrupted `--inplace` has marked is no prefix, so it stays marked until it is complete.
+        if !self.sync.spec.has(SyncFlag::Append) || is_incomplete(existing) {
+            mark_incomplete(&open.file, &stat, existing, &entry.header)?;
+        } else if stat.st_size.unsigned_abs() > entry.header.size {
+            // The file has grown since it was compared, or that comparison used a cached size.
+            return Err(Errno::ESTALE);
+        } else if entry.header.kind == EntryKind::Object {
+            let scratch = scratch_file(&existing.parent, &mut self.names)?;
+            open.appender =
+                Some(Arc::new(Appender::new(Arc::clone(&open.file), stat, entry.header.size, scratch)));
+        }
+        if stat.st_mode & 0o6000 != 0 {
+            // A privileged process would keep the set-ID bits while it writes a peer's content.
+            change_mode(&*open.file, stat.st_mode & 0o1777)?;
+        }
+        Ok(open)
+    }
+
+    /// The appender of an open object, if it has one. All writes to the object must then go through it.
+    #[must_use]
+    pub fn appender(&self, object: u64) -> Option<Arc<Appender>> {
+        self.sync.in_place.0.get(&object)?.appender.clone()
+    }
+
+    /// Writes what the appender of an object has held back. Call this when all chunks have arrived.
+    ///
+    /// # Errors
+    /// [`TreeError::Entry`] if the write fails.
+    pub fn complete_append(&self, object: u64) -> Result<(), TreeError> {
+        let Some(InPlaceFile { appender: Some(appender), path, .. }) = self.sync.in_place.0.get(&object)
+        else {
+            return Ok(());
+        };
+        appender.complete().map_err(|errno| error(EntryError::system(errno, WRITE, path), path, Some(object)))
     }
 
     fn open_device(&self, entry: &Entry<'_>) -> Result<OwnedFd, EntryError> {
@@ -247,8 +324,8 @@ pub(super) fn is_incomplete(existing: &Existing) -> bool {
         && tail == *INCOMPLETE
 }
 
-/// Opens a regular file for writing and marks it as incomplete.
-fn open_file(existing: &Existing, header: &EntryHeader) -> Result<OwnedFd, Errno> {
+/// Opens a regular file for writing, and returns it with its current status.
+fn open_file(existing: &Existing) -> Result<(OwnedFd, FileStat), Errno> {
     let (parent, leaf) = (&*existing.parent, existing.leaf());
     let open = || openat(parent, leaf, FLAGS, Mode::empty());
     let file = match open() {
@@ -259,29 +336,35 @@ fn open_file(existing: &Existing, header: &EntryHeader) -> Result<OwnedFd, Errno
         }
         opened => opened,
     }?;
-    let now = fstat(&file)?;
+    let now = stat_file(&file)?;
     if !is_same(&now, &existing.stat) {
         return Err(Errno::ESTALE);
     }
+    Ok((file, now))
+}
+
+/// Ends a file with the marker, at the size of its new content.
+fn mark_incomplete(
+    file: &OwnedFd,
+    now: &FileStat,
+    existing: &Existing,
+    header: &EntryHeader,
+) -> Result<(), Errno> {
     let size = i64::try_from(header.size).map_err(|_| Errno::EFBIG)?;
     let marked_size = size.checked_add(INCOMPLETE.len() as i64).ok_or(Errno::EFBIG)?;
     // A retry reuses the marker of the interrupted attempt, so that it needs no further space.
     if now.st_size != marked_size || !is_incomplete(existing) {
-        append_marker(&file, &now, size.max(now.st_size))?;
+        append_marker(file, now, size.max(now.st_size))?;
     }
     if now.st_size > size {
         // The file shrinks. Its last marker stays until there is one after the new content.
-        write_marker(&file, size)?;
-        ftruncate(&file, marked_size)?;
-    }
-    if now.st_mode & 0o6000 != 0 {
-        // A privileged process would keep the set-ID bits while it writes a peer's content.
-        change_mode(&file, now.st_mode & 0o1777)?;
+        write_marker(file, size)?;
+        ftruncate(file, marked_size)?;
     }
     if header.kind == EntryKind::Object {
-        fdatasync(&file)?;
+        fdatasync(file)?;
     }
-    Ok(file)
+    Ok(())
 }
 
 /// Writes the marker at or beyond the end of a file. If that fails, as on a full disk, the file keeps its old content.

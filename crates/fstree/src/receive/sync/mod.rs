@@ -1,5 +1,6 @@
 //! The receiver's part of rsync's options. Before an entry takes the ordinary path, it is compared with what the
 //! destination has. That decides whether it is skipped, linked or written in place, and which metadata it asks for.
+mod changed;
 mod details;
 mod fake_super;
 mod from_basis;
@@ -62,6 +63,8 @@ pub(crate) struct SyncState {
     /// Listed paths that the source does not have, and that are to be deleted.
     pub(crate) missing: Vec<Vec<u8>>,
     missing_bytes: usize,
+    /// The number of files whose source changed while it was read.
+    changed_sources: u64,
     /// Hashes of recently counted names, because a pack can arrive twice.
     counted: HashSet<u64>,
     hasher: RandomState,
@@ -232,6 +235,7 @@ impl Receiver {
             && existing.as_ref().is_some_and(|existing| self.report_existing(entry, existing));
         let overwritable = existing.as_ref().filter(|existing| self.may_overwrite(existing, &entry.header));
         let entry = &Entry { header: self.requested_header(entry, existing.as_ref()), ..*entry };
+        let entry = &Entry { header: self.backdate_if_changed(entry), ..*entry };
         let basis = self.find_basis(entry);
         if let Some(basis) = basis.as_ref().filter(|_| !must_replace)
             && let Some(outcome) = self.use_identical_basis(entry, sole, basis, existing.as_ref())?
@@ -320,18 +324,23 @@ impl Receiver {
             (ItemKind::Directory, Some(Type::Directory)) => false,
             _ if spec.has(SyncFlag::IgnoreExisting) => true,
             (ItemKind::File, Some(Type::File)) => {
-                let is_newer =
-                    spec.has(SyncFlag::Update) && ours > theirs && !spec.is_same_time(ours, theirs);
-                // An unchanged file still gets its metadata. The offer that preceded a patch has passed this check.
-                let size = stat.st_size.unsigned_abs();
-                let is_complete = spec.has(SyncFlag::Append)
-                    && is_file(entry)
-                    && entry.header.kind != EntryKind::Patched
-                    && (size > entry.header.size
-                        || size == entry.header.size && !spec.is_same_time(ours, theirs));
-                // The time and the size prove nothing after an interrupted write, or after a write to another name.
-                (is_newer || is_complete)
-                    && !is_incomplete(existing)
+                // The offer that preceded a patch has passed the checks of its size.
+                let appends =
+                    spec.has(SyncFlag::Append) && is_file(entry) && entry.header.kind != EntryKind::Patched;
+                // An earlier attempt that was killed while it appended has left the time of its last write.
+                let is_own_time = appends && self.options.placed_since.is_some_and(|since| ours >= since);
+                let is_newer = spec.has(SyncFlag::Update)
+                    && ours > theirs
+                    && !spec.is_same_time(ours, theirs)
+                    && !is_own_time;
+                // An unchanged file still gets its metadata.
+                let is_complete = appends
+                    && stat.st_size.unsigned_abs() == entry.header.size
+                    && !spec.is_same_time(ours, theirs);
+                let is_longer = appends && self.would_shorten(existing, &entry.header);
+                // The time and an equal size prove nothing after an interrupted write, and nothing does after a write to
+                // another name.
+                (is_longer || (is_newer || is_complete) && !is_incomplete(existing))
                     && !self.shared_inodes.is_overwritten_by_other(stat, entry)
             }
             _ => false,

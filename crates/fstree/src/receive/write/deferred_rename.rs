@@ -61,6 +61,10 @@ impl DeferredRenames {
         self.files.get(path).map(Vec::as_slice)
     }
 
+    pub(crate) fn temporary_names(&self) -> impl Iterator<Item = &[u8]> {
+        self.files.values().map(Vec::as_slice)
+    }
+
     /// Removes and returns all entries, so that the caller can rename them.
     pub(crate) fn take(&mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         self.bytes = 0;

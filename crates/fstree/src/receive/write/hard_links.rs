@@ -158,10 +158,13 @@ impl Receiver {
             let is_counted =
                 (self.counts_changes() || self.sync.spec.has(SyncFlag::Itemize)) && name != target;
             let forecast = if is_counted { self.link_change(name, target) } else { Default::default() };
+            let backdating_s = self.backdating_s();
             let made = match self.options.dry_run {
                 true => self.dry_run_link(name, target, &forecast),
                 false => self.link(LinkKind::File, &mut names, name, target, |found_s| {
-                    is_time_free || links.is_meant(target, sent_s, found_s)
+                    is_time_free
+                        || links.is_meant(target, sent_s, found_s)
+                        || links.is_meant(target, sent_s, found_s.saturating_add(backdating_s))
                 }),
             };
             match (made, forecast.if_written) {

@@ -98,6 +98,8 @@ pub(crate) struct Objects {
     settled: Settled,
     pub(crate) free_space: FreeSpaceCheck,
     pub(crate) spool: SpoolDirectory,
+    /// The bytes that are known to fit, as long as the job may [reclaim](super::reclaim) space.
+    pub(crate) headroom: Option<u64>,
     /// The number of partial files that could not be resumed because their source has changed.
     pub(crate) changed: u64,
     /// See [`crate::Options::caller_verifies`].
@@ -178,6 +180,23 @@ impl Objects {
     /// Number of open objects.
     pub(crate) fn count(&self) -> usize {
         self.open.len()
+    }
+
+    /// The space that the open objects still need.
+    pub(crate) fn unwritten_bytes(&self) -> u64 {
+        let unwritten = |open: &OpenObject| {
+            let needed = free_space::needed(open.header.size, &open.extra).unwrap_or(0);
+            needed.saturating_sub(
+                fstat(&open.open_partial.file).map_or(0, |stat| stat.st_blocks.unsigned_abs() * 512),
+            )
+        };
+        self.open.values().map(unwritten).fold(0, u64::saturating_add)
+    }
+
+    /// The resumable names of the open objects and their maps.
+    pub(crate) fn temporary_names(&self, names: &TemporaryNames) -> Vec<Vec<u8>> {
+        let keys = self.keys.iter().flat_map(|key| [*key, !key]);
+        keys.map(|key| names.keyed(key, &mut NameBuffer::new()).to_vec()).collect()
     }
 
     /// The state of an object, if it was announced before.
@@ -280,6 +299,11 @@ impl Objects {
     /// The path of an open object.
     pub(crate) fn path(&self, object: u64) -> Option<&[u8]> {
         self.open.get(&object).map(|open| open.path.as_slice())
+    }
+
+    /// The metadata that an open object will get.
+    pub(crate) fn header_mut(&mut self, object: u64) -> Option<&mut EntryHeader> {
+        self.open.get_mut(&object).map(|open| &mut open.header)
     }
 
     /// Describes an open object for the baseline search.

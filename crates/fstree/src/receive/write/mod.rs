@@ -5,6 +5,7 @@ mod delayed;
 pub(crate) mod hard_links;
 pub(crate) mod large_files;
 pub(crate) mod linked_nodes;
+mod reclaim;
 pub(crate) mod rename_into_place;
 pub(crate) mod replace;
 pub(crate) mod root_metadata;

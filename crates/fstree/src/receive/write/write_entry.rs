@@ -1,4 +1,5 @@
 //! Writes one file, link or object of a pack to disk, under a temporary name if it must wait for a flush.
+use super::deferred_rename::DeferredRenames;
 use super::large_files::{Announced, Objects, OpenedObject, Opening};
 use super::special;
 use super::staged::{Staged, Written};
@@ -59,6 +60,7 @@ pub(crate) struct Store<'a> {
     pub(crate) volumes: &'a mut Volumes,
     pub(crate) staged: &'a mut Staged,
     pub(crate) objects: &'a mut Objects,
+    pub(crate) waiting: &'a DeferredRenames,
     pub(crate) shared_inodes: &'a mut SharedInodes,
 }
 
@@ -93,6 +95,7 @@ impl Store<'_> {
         leaf: &[u8],
         entry: &Entry<'_>,
     ) -> Result<EntryOutcome, EntryError> {
+        self.reclaim_space(&parent, entry.header.size);
         let number = self.names.take_number();
         let mut space = NameBuffer::new();
         let temporary = self.names.inline(number, &mut space);
@@ -365,7 +368,7 @@ impl Store<'_> {
             entry,
             leaf,
             is_persistent: self.volumes.is_persistent(spool.as_ref().unwrap_or(&parent).volume),
-            directory: parent,
+            directory: Arc::clone(&parent),
             spool,
             mode: final_mode | Mode::S_IRUSR | Mode::S_IWUSR,
             wants_baseline: self.options.baselines,
@@ -374,10 +377,11 @@ impl Store<'_> {
         let opening = created.map_err(|errno| EntryError::storage(errno, "create it", entry.name, volume))?;
         if let Opening::Write(open_partial) = &opening {
             let held: u64 = open_partial.held.iter().map(|(start, end)| end - start).sum();
+            let missing = free_space::needed(size, entry.extra).unwrap_or(size).saturating_sub(held);
+            self.reclaim_space(&parent, missing);
             // A write that runs out of space ends the whole attempt, so files for another disk are checked at any size.
             let checked_min = if volume.is_root() { CHECKED_BYTES_MIN } else { 1 };
             let lack = if is_spooled {
-                let missing = free_space::needed(size, entry.extra).unwrap_or(size).saturating_sub(held);
                 (!spool_has_space(&open_partial.file, missing)).then(|| SPOOL_FULL.to_owned())
             } else {
                 self.objects.free_space.lacking(&open_partial.file, size, held, checked_min, entry.extra)
