@@ -2,7 +2,7 @@
 //! another directory at the receiver. [`super::from_basis`] decides what is done with it.
 use std::sync::Arc;
 
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemChange};
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemChange, ItemKind};
 use nix::fcntl::AtFlags;
 use nix::sys::stat::fstatat;
 use nix::unistd::linkat;
@@ -120,6 +120,12 @@ impl Receiver {
     ) -> Result<bool, TreeError> {
         if self.is_open(entry) {
             return Ok(false);
+        }
+        if let Some(old) =
+            existing.filter(|old| self.options.dry_run && kind_of_stat(&old.stat) == ItemKind::Directory)
+        {
+            // This lists what a real run deletes to make room for the link.
+            return Ok(self.replacing().dry_run(&old.parent, old.leaf(), &old.path).is_ok());
         }
         if self.options.dry_run || existing.is_some_and(|existing| is_same(&existing.stat, &basis.entry.stat))
         {

@@ -41,7 +41,7 @@ impl Walk {
         own
     }
 
-    /// Whether the job's rules exclude all listed paths below the current name. As in rsync, the directory is then not
+    /// Whether all listed paths below the current name are excluded or pruned. As in rsync, the directory is then not
     /// sent, because it could replace a file at the destination.
     pub(super) fn leads_only_to_excluded(&self) -> bool {
         let Some((source, selection)) = self.sources.current().zip(self.sources.selection()) else {
@@ -53,14 +53,26 @@ impl Walk {
             Links::Refuse
         };
         let is_excluded = |path: &[u8]| {
-            // Most paths match no rule, and need no lookup. A missing path counts as included, so that it is reported.
-            (self.filters.exclude(path, || true) || self.filters.exclude(path, || false))
-                && source
-                    .locate(path, last)
-                    .and_then(|(parent, leaf)| fstatat(parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW))
-                    .is_ok_and(|stat| self.filters.exclude(path, || kind_of(&stat) == Some(Type::Directory)))
+            // Most paths match no rule, and need no lookup.
+            let may_match = self.filters.exclude(path, || true) || self.filters.exclude(path, || false);
+            if !may_match && !self.flags.has(SyncFlag::PruneEmptyDirs) {
+                return false;
+            }
+            // A missing path counts as included, so that it is reported.
+            let naming = selection.place(path).naming;
+            let Ok((parent, leaf)) =
+                source.locate(path, if naming == Naming::Contents { Links::Follow } else { last })
+            else {
+                return false;
+            };
+            let Ok(stat) = fstatat(&parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW) else { return false };
+            let is_directory = kind_of(&stat) == Some(Type::Directory);
+            self.filters.exclude(path, || is_directory)
+                || is_directory && self.prunes_listed(&parent, &leaf, path, naming)
         };
-        self.flags.has(SyncFlag::Rsync)
+        // The directories above the changed paths of a watch are part of its source.
+        !self.flags.has(SyncFlag::NoImpliedLinks)
+            && self.flags.has(SyncFlag::Rsync)
             && self.place.below.clone().all(|index| is_excluded(selection.path(index)))
     }
 

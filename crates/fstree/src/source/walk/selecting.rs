@@ -84,6 +84,8 @@ impl Walk {
             let stat = fstatat(&parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW)?;
             Ok((parent, leaf, stat))
         });
+        let is_named =
+            self.flags.has(SyncFlag::Rsync) && (self.place.naming != Naming::Found || self.stack.is_empty());
         let follows_all = followed == Followed::Everything;
         match found {
             Ok((parent, leaf, stat)) if follows_all || kind_of(&stat) == Some(Type::Directory) => {
@@ -94,7 +96,8 @@ impl Walk {
                 (self.followed, self.has_followed) = (Some((parent, leaf)), true);
                 Item::Name(kind_of(&stat))
             }
-            Err(errno) if follows_all && !self.excludes_current(|| false) => {
+            // As in rsync, a named path that leads nowhere is reported even if it is excluded.
+            Err(errno) if follows_all && (is_named || !self.excludes_current(|| false)) => {
                 Item::Broken(EntryError::resolving(errno, "follow the symbolic link", &self.path))
             }
             Ok(_) | Err(_) => Item::Name(Some(Type::Symlink)),
@@ -110,7 +113,11 @@ impl Walk {
 
     /// Whether all entries of the current directory are sent. Otherwise only the listed ones are.
     pub(crate) fn sends_all_entries(&self) -> bool {
-        match self.place.naming {
+        self.sends_all_entries_of(self.place.naming)
+    }
+
+    fn sends_all_entries_of(&self, naming: Naming) -> bool {
+        match naming {
             Naming::Implied => false,
             Naming::Contents if self.flags.has(SyncFlag::Dirs) => true,
             Naming::Contents | Naming::Found | Naming::Listed => !self.flags.has(SyncFlag::NoRecursive),
@@ -129,6 +136,24 @@ impl Walk {
             && self.sends_directory()
             && self.is_directory(item)
             && !(self.sends_all_entries() && self.has_files())
+    }
+
+    /// Whether `--prune-empty-dirs` is certain to leave out a listed directory that the walk has not reached yet.
+    pub(super) fn prunes_listed(&self, parent: impl AsFd, leaf: &[u8], path: &[u8], naming: Naming) -> bool {
+        let search = Search {
+            filters: &self.filters,
+            device: self
+                .sources
+                .stays_on_file_systems
+                .then(|| fstatat(&parent, leaf, AtFlags::empty()).ok())
+                .flatten()
+                .map(|stat| stat.st_dev),
+        };
+        // A merge file on the way could include what the other rules exclude.
+        self.flags.has(SyncFlag::PruneEmptyDirs)
+            && !self.filters.has_merges()
+            && !(self.sends_all_entries_of(naming)
+                && has_files(parent, leaf, &mut path.to_vec(), search, self.rules(), self.depth()))
     }
 
     fn has_files(&self) -> bool {
