@@ -1,7 +1,7 @@
 //! Builds `dwcp-remote`, the far end of `dwcp sync`, as one static program for each architecture. `dist` ships both in
 //! every package, because `dwcp sync --install-remote` needs the far end's architecture, not the local one.
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
@@ -21,38 +21,36 @@ pub(crate) fn build(directory: &Path) -> Result<Outcome> {
         if shipped.exists() {
             fs::remove_file(&shipped).with_context(|| shipped.display().to_string())?;
         }
-        let Some((target, mut cargo)) = cargo_for(architecture) else {
+        let Some(built) = build_one(architecture, PROFILE)? else {
             println!("dist: {name} is skipped: no toolchain; `cargo xtask setup --for all` installs it");
             outcome = Outcome::Skipped;
             continue;
         };
-        let target_directory = shell::target().join("static");
-        cargo.args(["--package", "dwcp-temporary", "--bin", "dwcp-remote", "--profile", PROFILE]);
-        cargo.args(["--target", &target, "--target-dir"]).arg(&target_directory);
-        // With `--target`, the flag does not apply to build scripts and procedural macros, which cannot be static.
-        cargo.env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static").env_remove("RUSTFLAGS");
-        shell::run(&mut cargo)?;
-        let built = target_directory.join(target).join(PROFILE).join("dwcp-remote");
-        check_static(&built)?;
         let bytes = fs::copy(&built, &shipped).with_context(|| shipped.display().to_string())?;
         println!("dist: {} ({:.1} MB)", shipped.display(), bytes as f64 / 1e6);
     }
     Ok(outcome)
 }
 
-/// The target and the `cargo build` for an architecture. musl is preferred, because glibc is not meant to be static.
+/// Builds the static program for one architecture. Returns `None` if this machine lacks the toolchain.
+///
+/// # Errors
+/// As for [`build`].
+pub(crate) fn build_one(architecture: &str, profile: &str) -> Result<Option<PathBuf>> {
+    let Some((target, mut cargo)) = cargo_for(architecture) else { return Ok(None) };
+    let target_directory = shell::target().join("static");
+    cargo.args(["--package", "dwcp-temporary", "--bin", "dwcp-remote", "--profile", profile]);
+    cargo.args(["--target", &target, "--target-dir"]).arg(&target_directory);
+    // With `--target`, the flag does not apply to build scripts and procedural macros, which cannot be static.
+    cargo.env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static").env_remove("RUSTFLAGS");
+    shell::run(&mut cargo)?;
+    let built = target_directory.join(target).join(profile).join("dwcp-remote");
+    check_static(&built)?;
+    Ok(Some(built))
+}
+
+/// The target and the `cargo build` for an architecture. The code does not compile for musl.
 fn cargo_for(architecture: &str) -> Option<(String, Command)> {
-    let musl = format!("{architecture}-unknown-linux-musl");
-    let musl_compiler = format!("{architecture}-linux-musl-gcc");
-    if is_installed(&musl) && shell::find(&musl_compiler).is_some() {
-        let mut cargo = shell::cargo(["build"]);
-        cargo.env(format!("CC_{}", musl.replace('-', "_")), &musl_compiler);
-        // For the host's architecture, rustc links with its own copy of musl.
-        if architecture != std::env::consts::ARCH {
-            cargo.env(linker_variable(&musl), musl_compiler);
-        }
-        return Some((musl, cargo));
-    }
     let gnu = format!("{architecture}-unknown-linux-gnu");
     if architecture == std::env::consts::ARCH {
         return Some((gnu, shell::cargo(["build"])));

@@ -12,8 +12,8 @@ use anyhow::Result;
 
 use crate::{Outcome, suggest};
 
-/// Debian's cross compiler for the aarch64 check. Build scripts compile C code even for `cargo check`.
-const CROSS_PACKAGES: &[&str] = &["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"];
+/// Debian's cross compiler and emulator for aarch64. Build scripts compile C code even for `cargo check`.
+const CROSS_PACKAGES: &[&str] = &["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross", "qemu-user"];
 
 /// A set of tools for one task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,6 +98,8 @@ impl Group {
                 "mergerfs",
                 // Gives one node of a test a wrong clock.
                 "faketime",
+                // Imitates a kernel without a system call.
+                "strace",
                 // Puts members behind NAT.
                 "nftables",
                 // The C header that our RDMA declarations are compared with.

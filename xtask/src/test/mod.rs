@@ -187,6 +187,7 @@ fn all(session: &mut Session) {
     session.step(TRAINER_TESTS_STEP, trainer::tests);
     setup::prepare(&[Group::All]);
     session.step("aarch64", aarch64::check);
+    session.step("the aarch64 far end", aarch64::far_end);
     session.step("the feature hwloc", static_checks::hwloc);
     session.step("licences and sources of dependencies", dependencies::terms);
     session.step("security advisories of dependencies", dependencies::advisories);
