@@ -119,6 +119,9 @@ impl IoThreads {
     /// Drops a value on a thread, because closing a file can block: NFS and FUSE flush, and the last close of a deleted
     /// file writes to the file system.
     pub(super) fn close(&mut self, device: u64, value: impl Send + 'static, now: Instant) {
+        if dwcp_sys::limits::open_files() < OPEN_FILES_MIN {
+            return drop(value);
+        }
         self.submit(Operation::Close { device, value: Box::new(value) }, None, now);
     }
 
@@ -231,6 +234,8 @@ impl Queue {
     }
 }
 
+/// Under a lower limit, the files that wait for their thread could use up all descriptors.
+const OPEN_FILES_MIN: u64 = 256;
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

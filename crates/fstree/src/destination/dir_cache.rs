@@ -55,6 +55,9 @@ pub(crate) struct Directories {
     pub(crate) kept_links: Option<KeptLinks>,
 }
 
+/// A directory and its parent.
+const SLOTS_MIN: usize = 2;
+
 #[derive(Debug)]
 struct Slot {
     path: Vec<u8>,
@@ -63,9 +66,9 @@ struct Slot {
 }
 
 impl Directories {
-    /// Keeps at most `slots_max` directories open.
+    /// Keeps at most `slots_max` directories open, and fewer under a low limit on open files.
     pub(crate) fn new(slots_max: usize) -> Self {
-        let slots_max = slots_max.max(1);
+        let slots_max = dwcp_sys::limits::descriptors(slots_max).max(slots_max.min(SLOTS_MIN));
         Self {
             slots: Vec::with_capacity(slots_max),
             slots_max,
