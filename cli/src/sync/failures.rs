@@ -35,6 +35,10 @@ impl Failure {
         self.path.as_ref().map_or_else(|| self.cause.clone(), |path| format!("{path}: {}", self.cause))
     }
 
+    fn is_lack_of_space(&self) -> bool {
+        matches!(errno_in(&self.cause), Some(Errno::ENOSPC | Errno::EDQUOT))
+    }
+
     pub(super) fn as_dwcp(&self) -> String {
         format!("{}: {}", if self.is_left_out { "left out" } else { "failed" }, self.text())
     }
@@ -95,6 +99,12 @@ pub(super) fn of(transfer: &Transfer) -> Vec<Failure> {
     failures
 }
 
+/// The first file for which the receiver had no space. The error of a whole transfer names it only in its text.
+pub(super) fn first_without_space(transfer: &Transfer) -> Option<PathText> {
+    let failure = of(transfer).into_iter().find(Failure::is_lack_of_space)?;
+    PathText::new(failure.path.as_deref().or_else(|| Some(failure.cause.split_once(": ")?.0))?).ok()
+}
+
 /// A failure in rsync's form. Back In Time takes a line for an error only if it starts with `rsync:` and ends with `)`, so
 /// the system's error and its number come last. A failure without one ends with the exit code.
 pub(crate) fn marked(failure: &str, code: Code) -> String {
@@ -139,12 +149,9 @@ pub(super) fn exit_code(ended: &Ended) -> Code {
 /// Whether rsync would have stopped with an error in file I/O: the disk is full, or the destination cannot be used.
 fn is_disk_failure(ended: &Ended) -> bool {
     let transfer = &ended.transfer;
-    let errors = transfer.error.iter().chain(transfer.failures.iter().map(|failure| &failure.error));
-    let is_full = errors
-        .filter_map(|error| errno_in(error))
-        .any(|errno| matches!(errno, Errno::ENOSPC | Errno::EDQUOT));
     let has_summary = ended.report.as_ref().is_some_and(|report| report.summary.is_some());
-    is_full || transfer.state == TransferState::Failed && !has_summary
+    of(transfer).iter().any(Failure::is_lack_of_space)
+        || transfer.state == TransferState::Failed && !has_summary
 }
 
 /// The system's error in a failure. Nodes report failures as text, in the form `PATH: ACTION: ERROR; FIX`.

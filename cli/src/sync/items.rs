@@ -30,6 +30,20 @@ pub(super) fn arrange(items: &mut Vec<ReportItem>) {
     items[..deletions].reverse();
 }
 
+/// The item of a file of which only the path is known, and that the receiver has tried to write.
+pub(super) fn attempted(path: PathText) -> ReportItem {
+    ReportItem {
+        action: ItemAction::Transferred,
+        kind: ItemKind::File,
+        path,
+        changes: Vec::new(),
+        mode: 0,
+        size: 0,
+        mtime: 0,
+        target: None,
+    }
+}
+
 /// The eleven characters of `--itemize-changes`.
 pub(super) fn changes(item: &ReportItem, flow: Flow) -> String {
     let update = match item.action {

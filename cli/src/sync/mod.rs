@@ -26,6 +26,7 @@ mod remote_list;
 mod route;
 mod stats;
 mod stop_time;
+mod warnings;
 mod watch;
 
 use std::ffi::OsString;
@@ -40,7 +41,7 @@ use tokio::time::Instant;
 use crate::arguments::Sync;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
-use crate::output::{self, plain};
+use crate::output;
 use crate::rsync_options::{Field, Settings, Switch, bandwidth_limit, deletion_pass};
 use crate::{deletion_limit, signals};
 use failures::Failure;
@@ -203,7 +204,7 @@ async fn run_once(
         if mirrored_move::is_requested(settings) {
             own_failures.extend(mirrored_move::prepare(&mut request, &transfer).err());
         }
-        printer.print_deletions(context, &transfer, deleted.clone())?;
+        printer.print_without_progress(context, &transfer, deleted.clone())?;
     }
     let mut ended = many_sources::run(route, &request, following).await?;
     watch::check_destination(&ended.transfer)?;
@@ -226,15 +227,7 @@ async fn run_once(
             Err(CliError::new(code, Vec::from_iter(failures.iter().map(Failure::as_dwcp)).join("; ")))
         };
     }
-    // Like rsync, a temporary node keeps owners only if it runs as root, and does not mention it otherwise.
-    let is_relevant =
-        |note: &&String| matches!(route, Route::Configured(_)) || !note.starts_with("owners are not kept");
-    ended
-        .transfer
-        .notes
-        .iter()
-        .filter(is_relevant)
-        .for_each(|note| context.note(&format!("dwcp: note: {}", plain(note))));
+    warnings::print(route, printer, &ended);
     failures.iter().for_each(|failure| failure.print(code));
     Ok(code)
 }

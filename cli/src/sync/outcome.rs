@@ -158,14 +158,16 @@ impl Printer {
         self.console.print(context, &meter.poll(transfer))
     }
 
-    /// Prints and logs the items of a transfer that only deletes, which has no progress.
-    pub(super) fn print_deletions(
+    /// Prints and logs items for which no data has arrived.
+    pub(super) fn print_without_progress(
         &self,
         context: &Context,
         transfer: &Transfer,
         mut items: Vec<ReportItem>,
     ) -> Result<(), CliError> {
-        self.printed.borrow_mut().extend(items.iter().map(|item| (true, item.path.clone())));
+        self.printed
+            .borrow_mut()
+            .extend(items.iter().map(|item| (item.action == ItemAction::Deleted, item.path.clone())));
         items::arrange(&mut items);
         let entries = self.render_and_log(transfer, items);
         self.console.print(context, &entries.into_iter().map(|entry| entry.text).collect::<String>())
@@ -179,6 +181,7 @@ impl Printer {
     /// Prints and logs the remaining changes and the totals of a transfer that has ended, and logs its failures.
     pub(crate) fn print_report(&self, context: &Context, ended: &mut Ended) -> Result<(), CliError> {
         let transfer = &ended.transfer;
+        let unfit = failures::first_without_space(transfer).filter(|_| multicall::is_rsync());
         if let Some(report) = &mut ended.report {
             // The receiver reports an entry before its rename, which can still fail.
             let failed: HashSet<_> = transfer
@@ -187,12 +190,17 @@ impl Printer {
                 .filter(|failure| !failure.left_out)
                 .flat_map(|failure| &failure.path)
                 .collect();
-            report.items.retain(|item| !failed.contains(&item.path));
+            report.items.retain(|item| !failed.contains(&item.path) || unfit.as_ref() == Some(&item.path));
             items::arrange(&mut report.items);
             self.print_items(context, transfer, report.items.clone(), &report.remarks)?;
         }
-        self.printed.take();
         self.end_line(context)?;
+        // rsync lists a file before it writes it. Without any line, Back In Time concludes that nothing has changed, and
+        // discards the error. The receiver may have stopped before it could report the file.
+        if let Some(path) = unfit.filter(|path| !self.printed.borrow().contains(&(false, path.clone()))) {
+            self.print_without_progress(context, transfer, vec![items::attempted(path)])?;
+        }
+        self.printed.take();
         self.print_totals(context, ended)
     }
 

@@ -172,6 +172,8 @@ mirrored! {
         CharacterDevice,
         /// The listed entry is a block device.
         BlockDevice,
+        /// The source changed while it was read, so the copy may mix versions.
+        Changed,
     }
 
     /// What the receiver did with an entry.

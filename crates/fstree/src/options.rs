@@ -14,6 +14,8 @@ pub struct Options {
     pub checksum: bool,
     /// With `skip_unchanged`: keep a file whose size matches, and update its mtime too.
     pub size_only: bool,
+    /// As in rsync, a file whose content matches gets its mtime in place even if it has other names.
+    pub sets_shared_times: bool,
     /// Files get the sender's mtime.
     pub sets_times: bool,
     /// A directory replaces a file or link that has its name.
@@ -101,6 +103,7 @@ impl Default for Options {
             skip_unchanged: false,
             checksum: false,
             size_only: false,
+            sets_shared_times: false,
             sets_times: true,
             replaces_other_types: true,
             overwrites: false,

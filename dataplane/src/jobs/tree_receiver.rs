@@ -325,11 +325,7 @@ impl Store {
             receiver.discard(object);
             self.failures += 1;
             self.name_failure(failure_line(&path, text, false));
-        } else if let Some((file, _, size)) = &known {
-            let matched_bytes =
-                self.node.files.previous_version(*file).map_or(0, |baseline| baseline.matched_bytes());
-            // A chunk that arrives twice is counted twice.
-            receiver.report_matched(matched_bytes.min(*size));
+        } else {
             receiver.report_completed(&path);
         }
         if let Some((file, descriptor, _)) = known {

@@ -31,7 +31,7 @@ fn back_in_time_behaves_as_with_rsync() {
         machine.assert_restored("restored/source");
         let failures = machine.failures(|| machine.outcome(&backup, &status));
         assert_eq!(failures.unreadable_file.status, "3\n1", "the snapshot is marked as failed");
-        assert_ne!(failures.full_disk.code, 0);
+        assert_eq!(failures.full_disk.status, "4\n2", "this one too");
         failures
     });
 }

@@ -41,7 +41,8 @@ fn barman_behaves_as_with_rsync() {
         machine.must(&format!("grep 'secret.*Permission denied (13)' output; rm -f {cluster}/secret"));
         machine.must(&format!("head -c 20M /dev/urandom > {cluster}/huge"));
         shrink_backup_disk();
-        let full_disk = machine.outcome(BACKUP, "grep -o 'No space left on device (28)' output | uniq");
+        let full_disk =
+            machine.outcome(BACKUP, "grep -o 'ERROR:\\|No space left on device' output | sort -u");
         assert_eq!([unreadable_file.code, full_disk.code], [1, 1]);
 
         server.crash();

@@ -168,7 +168,8 @@ pub const FEATURE_SYNC_2: u64 = 1 << 44;
 /// Feature bit: as a sender, this end accepts [`super::AttachmentKind::EarlyReport`].
 pub const FEATURE_EARLY_REPORT: u64 = 1 << 45;
 
-/// Feature bit: this end honours the [`super::SyncFlag`]s from 49 on.
+/// Feature bit: this end honours the [`super::SyncFlag`]s from 49 on, and reads the records of a report that follow
+/// [`super::ReportRecord::Summary`].
 pub const FEATURE_SYNC_3: u64 = 1 << 46;
 
 /// Feature bit: the connection carries the messages of [`super::signalling`] instead of frames. It is negotiated like

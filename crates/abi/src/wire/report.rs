@@ -47,6 +47,8 @@ codes! {
         CharacterDevice = 9,
         /// The listed entry is a block device.
         BlockDevice = 10,
+        /// The source changed while it was read, so the copy may mix versions.
+        Changed = 11,
     }
 }
 

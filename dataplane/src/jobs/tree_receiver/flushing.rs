@@ -53,6 +53,7 @@ impl Store {
     pub(super) fn add_object(&mut self, object: u64, digest: Hash, verify: bool) {
         self.readings.retain(|reading| reading.object() != object);
         self.comparisons.remove(object);
+        self.report_matched(object);
         if let Some((id, ..)) = self.files.get(&object) {
             self.node.files.close_previous_version(*id);
         }
@@ -75,6 +76,17 @@ impl Store {
         match self.files.get(&object) {
             Some((_, file, size)) if verify => verify_file(file, *size, digest_kind, digest),
             _ => Ok(()),
+        }
+    }
+
+    /// Reports what a complete object has taken from its baseline, while that is still open.
+    fn report_matched(&mut self, object: u64) {
+        if let Some((file, _, size)) = self.files.get(&object)
+            && let Some(baseline) = self.node.files.previous_version(*file)
+            && let Some(receiver) = &mut self.receiver
+        {
+            // A chunk that arrives twice is counted twice.
+            receiver.report_matched(baseline.matched_bytes().min(*size));
         }
     }
 

@@ -86,7 +86,7 @@ fn a_full_disk_has_the_error_number_and_exit_code_of_rsync() {
         "head -c 3000000 /dev/urandom > s/large
          exits 11 unshare -m sh -c 'mount -t tmpfs -o size=1m none full; rsync -av --log-file=log s/large full/' > out 2> err
          for file in log err; do grep -q 'rsync: .*No space left on device (28)$' $file; done
-         exits 1 grep 'total size is' out log",
+         grep -qx large out; exits 1 grep 'total size is' out log",
     );
 }
 

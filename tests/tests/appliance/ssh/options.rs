@@ -21,14 +21,14 @@ fn the_ignored_options_change_no_result() {
         &format!(
             r#"seq 50000 > s/large; cp -a s old; echo more >> s/large; cp s/large s/large.2; touch old/extra
                result() {{
-                   rm -rf d; cp -a old d; touch -d 2020-01-01 d; "$@" -ai --delete s/ far:d/ > changes; diff -r s d
+                   rm -rf d; cp -a old d; touch -d 2020-01-01 d; "$@" -ai --delete s/ d/ > changes; diff -r s d
                    sort changes; find d -printf '%p %m %Ts\n' | sort
                }}
-               result $real --rsync-path=$real > wanted
+               result $real --no-whole-file > wanted
                for option in {options}; do
                    # An older rsync lacks some of them.
                    $real $option --version > /dev/null || continue
-                   result $real --rsync-path=$real $option > found; diff wanted found
+                   result $real --no-whole-file $option > found; diff wanted found
                done
                result rsync {options} --cc=md5 --time-limit=9 --bwlimit=1 --no-bwlimit --no-timeout > found
                diff wanted found"#

@@ -40,10 +40,12 @@ fn listings_and_changes_are_those_of_rsync() {
                diff wanted found
            }
            seq 9999 > s/large; mkfifo s/pipe; ln s/pipe s/pipe2; ln -s a s/link; touch "s/$(printf '\351')" 's/\#351'
-           for name in m z c; do ln s/large s/$name; done; find s -exec touch -h -d 2020-01-01 {} +
+           find s -exec touch -h -d 2020-01-01 {} +
            for option in -H --no-human-readable -h -hh -8; do same -a --list-only $option; done
            same -aiH8
-           echo more >> s/large; same -aH --checksum-choice=md5 '--out-format=%i %n%L %l %C'
+           for name in m z x; do ln s/large s/$name; done; same -aiHO
+           echo more >> s/large; same -aHO --checksum-choice=md5 '--out-format=%i %n%L %l %C'
+           touch -d 2021-01-01 s/large; same -aicHO
            touch theirs/a ours/a s/new; same -auO --existing --info=skip"#,
     );
 }

@@ -52,7 +52,7 @@ pub(crate) fn find_unchanged(
     // Setting the mtime in place would also change it for the file's other names, which may belong to a snapshot.
     let changes_others =
         inodes.is_shared(&stat) && stat.st_mtime != parent.as_stored(&entry.header, &stat).mtime_s;
-    if changes_others && options.sets_times && !is_size_enough
+    if changes_others && options.sets_times && !options.sets_shared_times && !is_size_enough
         || u64::try_from(stat.st_size) != Ok(entry.header.size)
     {
         return None;

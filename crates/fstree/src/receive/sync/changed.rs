@@ -1,7 +1,7 @@
 //! `--allow-changing-files`: the receiver's part for a file whose source changed while it was read. The copy gets an
 //! earlier mtime than its source, so that the next run sends it again. The source's own mtime does not ensure that: the
 //! change may fall into the same second, or come through a mapping, which updates no timestamp.
-use dwcp_abi::wire::{Entry, EntryHeader, FLAG_CHANGED, ReportRecord, SyncFlag};
+use dwcp_abi::wire::{Entry, EntryHeader, FLAG_CHANGED, RemarkKind, ReportRecord, SyncFlag};
 
 use crate::error::shortened;
 use crate::receive::receiver::Receiver;
@@ -41,6 +41,7 @@ impl Receiver {
         if self.sync.spec.has(SyncFlag::RemoveSourceFiles) {
             self.sync.report.push(&ReportRecord::NotStored(path));
         }
+        self.sync.report.push_remark(RemarkKind::Changed, path);
         self.note(&format!("{}: {CHANGED}", shortened(path)));
     }
 }

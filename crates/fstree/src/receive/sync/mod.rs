@@ -129,6 +129,7 @@ impl Receiver {
         self.options.delays_updates = flags.has(SyncFlag::DelayUpdates);
         self.options.overwrites = flags.has(SyncFlag::Inplace);
         self.options.size_only = flags.has(SyncFlag::SizeOnly);
+        self.options.sets_shared_times = flags.has(SyncFlag::Rsync);
         self.options.sets_times = !flags.has(SyncFlag::NoTimes);
         self.options.replaces_other_types = !flags.has(SyncFlag::IgnoreExisting);
         self.options.preserves_root_metadata |= flags.has(SyncFlag::Rsync);
