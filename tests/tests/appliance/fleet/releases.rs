@@ -133,6 +133,25 @@ fn a_hook_runs_for_transfers_and_orders_and_a_failure_can_be_retried() {
     );
 }
 
+#[test]
+fn a_hook_runs_once_for_a_command_with_several_transfers() {
+    let fleet = Fleet::form(2);
+    let [paris, lyon] = [&fleet[0], &fleet[1]];
+    let builds = paris.export("builds", "--members all");
+    let hook = write_hook(lyon, "");
+    lyon.export("data", &format!("--access read-write --members all --hook {}", hook.display()));
+    let sources: Vec<_> = (0..260).map(|number| format!("builds/{number}/")).collect();
+    for number in 0..sources.len() {
+        fs::create_dir(builds.join(number.to_string())).unwrap();
+    }
+    paris.ok(&format!("sync -a {} lyon:data/site/", sources.join(" ")));
+    paris.ok("sync -a --delete-before builds/ lyon:data/site/");
+    // This command only deletes, like the first transfer of the previous one, but it is complete.
+    paris.ok("sync -r --delete --existing --ignore-existing builds/0/ lyon:data/site/1/");
+    lyon.until("the last hook has run", || calls(lyon).pop().filter(|call| call.ends_with("site/1")));
+    assert_eq!(calls(lyon).len(), 3, "{:?}", calls(lyon));
+}
+
 /// Writes a hook that records its call, and then runs `script` in the node's directory.
 pub(super) fn write_hook(member: &Node, script: &str) -> PathBuf {
     let path = member.home.join("hook");

@@ -51,7 +51,7 @@ fn a_long_transfer_inside_ssh_uses_several_connections() {
     if let Some(reason) = dwcp_wan::unavailable() {
         return println!("skipped: {reason}");
     }
-    let link = dwcp_wan::LinkSpec::both_ways("rate=40mbit,delay=10ms").unwrap();
+    let link = dwcp_wan::LinkSpec::both_ways("rate=40mbit,delay=25ms").unwrap();
     let emulator = dwcp_wan::Emulator::start(&link).unwrap();
     let [near, far] = [emulator.first(), emulator.second()].map(|end| end.try_clone().unwrap());
     let Some(rig) = Rig::between(near, far) else { return };
@@ -65,8 +65,16 @@ fn a_long_transfer_inside_ssh_uses_several_connections() {
         written > Some(300_000)
     };
     until("three connections carry data", || {
-        let clients = rig.processes().into_iter().filter(|(_, line)| line.starts_with("ssh\0"));
-        clients.filter(|(pid, _)| has_carried_data(pid)).count() >= 3
+        let clients: Vec<_> =
+            rig.processes().into_iter().filter(|(_, line)| line.starts_with("ssh\0")).collect();
+        // A login is complete when its far end runs. These are counted later, so the difference is never too high.
+        let far_ends = rig
+            .processes()
+            .iter()
+            .filter(|(_, line)| !line.starts_with("ssh\0") && line.ends_with("\0temporary-node\0"))
+            .count();
+        assert!(clients.len() <= far_ends + 1, "several logins are in progress: {clients:?}");
+        clients.iter().filter(|(pid, _)| has_carried_data(pid)).count() >= 3
     });
     kill(Pid::from_raw(command.id().cast_signed()), Signal::SIGTERM).unwrap();
     assert_eq!(command.output_in_time().status.code(), Some(143));

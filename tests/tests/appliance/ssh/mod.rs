@@ -10,6 +10,7 @@ mod resources;
 mod restrict;
 mod rig;
 mod storage;
+mod troubled_hosts;
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};

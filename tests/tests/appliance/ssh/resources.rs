@@ -12,7 +12,7 @@ use super::local::Host;
 use super::rig::processes_with;
 use crate::assert_same;
 
-fn may_unshare(host: &Host) -> bool {
+pub(super) fn may_unshare(host: &Host) -> bool {
     let may = host.command("unshare -nm true").output_in_time().status.success();
     if !may {
         println!("skipped: namespaces need root");

@@ -23,6 +23,14 @@ fn the_directory_is_the_root_and_the_home_of_the_key() {
 }
 
 #[test]
+fn wildcards_need_no_openat2() {
+    host("").must(
+        "dwcp sync -a -e 'strace -fo /dev/null -e trace=openat2 -e inject=openat2:error=ENOSYS sh shell' 'far:l*/*.log' d/
+         diff -r jail/logs d",
+    );
+}
+
+#[test]
 fn no_path_leaves_the_directory() {
     let host = host("");
     for arguments in [
