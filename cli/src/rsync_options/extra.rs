@@ -53,6 +53,7 @@ impl Settings {
             (SyncExtraFlag::AllowChangingFiles, allows_changes),
             (SyncExtraFlag::Super, resolved.super_user.is_required(direction)),
             (SyncExtraFlag::AllXattrs, resolved.options.xattrs),
+            (SyncExtraFlag::OmitMountPoints, self.count(Switch::OneFileSystem) > 1),
         ];
         resolved
             .sync

@@ -222,6 +222,8 @@ mirrored! {
         FakeSuperReceiver,
         /// With `options.xattrs`: include all of `security.*`, and the attributes of symbolic links and special files.
         AllXattrs,
+        /// With `options.one_file_system`: do not send the mount points themselves.
+        OmitMountPoints,
         /// This send does not complete the data, so the export's hook does not run. A peer before 0.4.0 ignores it.
         Intermediate,
     }

@@ -184,6 +184,11 @@ impl Filters {
             && rules.decide(&self.segments, &name, path) == Some(false)
     }
 
+    /// Whether the job's own rules exclude a directory, if no merge file exists.
+    pub(crate) fn protects_directory(&self, path: &[u8]) -> bool {
+        self.exclude_in(&self.unread, path, Parent::Kept, || true)
+    }
+
     /// The rules for a name to which no merge file applies.
     pub(crate) fn before_merge_files(&self) -> &DirectoryRules {
         &self.unread

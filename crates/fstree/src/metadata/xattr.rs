@@ -35,6 +35,7 @@ pub(crate) struct Attributes {
     /// The attributes that it excludes are neither set nor removed.
     pub(crate) filter: AttributeFilter,
     allows_privileged: bool,
+    allows_labels: bool,
     /// The number of files that lack ordinary attributes, and the error of the first.
     lacking: RefCell<(u64, String)>,
     /// The error of a privileged attribute that the file system refused.
@@ -49,6 +50,7 @@ impl Attributes {
             kinds,
             filter: AttributeFilter::default(),
             allows_privileged: false,
+            allows_labels: false,
             lacking: RefCell::default(),
             refused: Cell::new(None),
         }
@@ -63,6 +65,7 @@ impl Attributes {
 
     /// Applies all of `security.*` and `trusted.*` if this process can, except for `security.capability`.
     pub(crate) fn allow_labels(&mut self) {
+        self.allows_labels = true;
         self.kinds.labels = self.kinds.users && Capability::SysAdmin.is_held();
         self.kinds.trusted = self.kinds.labels;
     }
@@ -116,7 +119,8 @@ impl Attributes {
         let listed = Kinds::listed_in(entry.extra);
         if has_attributes && !listed.capability {
             notes.add(OLD_SENDER);
-        } else if listed.capability && !listed.trusted && self.allows_privileged {
+        } else if listed.capability && !listed.trusted && self.allows_privileged && !self.allows_labels {
+            // A job with labels runs with its user's rights. Like rsync, it copies what that user can see.
             notes.add(UNREADABLE);
         }
         let is_omitted = |name| Kinds::PRIVILEGED.has(name) && !self.kinds.has(name);

@@ -20,7 +20,7 @@ use super::source_file::FoundObject;
 use super::walk::{Item, Walk};
 use crate::digest::DigestKind;
 use crate::error::{EntryError, Failure, shortened};
-use crate::filters::Filters;
+use crate::filters::{Filters, Side};
 use crate::metadata::dir_metadata::DirMetadata;
 use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::header;
@@ -238,6 +238,9 @@ impl Scanner {
             self.sent_files = Some(SentFiles::new(sources.all.clone()));
         }
         (self.walk.flags, self.sizes) = (sync.flags, sync.sizes.clone());
+        if sync.has(SyncFlag::PruneEmptyDirs) {
+            self.walk.unpruned = Filters::for_side(Side::Receiver, sync, &[])?;
+        }
         self.attributes.widen(sync.flags);
         self.offering.is_wanted |= sync.may_decline() && !is_dry_run;
         Ok(self)

@@ -31,6 +31,8 @@ pub(crate) struct Walk {
     pub(crate) sources: Sources,
     pub(crate) flags: SyncFlags,
     pub(crate) filters: Filters,
+    /// The receiver's rules. As in rsync, `--prune-empty-dirs` spares the directories that they protect.
+    pub(crate) unpruned: Filters,
     /// There is one source, and it is not a directory's contents.
     one_name: bool,
     /// The current source was specified by the local operator, not by a peer.
@@ -115,6 +117,7 @@ impl Walk {
             one_name: sources.len() == 1,
             sources: Sources::new(sources),
             filters,
+            unpruned: Filters::default(),
             is_local: false,
             top: None,
             stack: Vec::new(),

@@ -53,6 +53,8 @@ pub(crate) struct Deleter<'a> {
     pub(crate) only_empty: bool,
     /// A backstop for entries that appeared after the count, or that the count could not see.
     pub(crate) max_delete: Option<u64>,
+    /// Mount points and subvolumes stay, and that is no failure.
+    pub(crate) one_file_system: bool,
     pub(crate) backups: &'a mut Backups,
     pub(crate) planned: &'a mut PlannedDeletions,
     pub(crate) changes: &'a mut Changes,
@@ -254,6 +256,9 @@ impl Deleter<'_> {
         path: &mut Vec<u8>,
         depth: usize,
     ) -> Result<bool, EntryError> {
+        if stat.st_dev != device && self.one_file_system {
+            return Ok(false);
+        }
         if stat.st_dev != device && !is_subvolume(&parent, name) {
             return Err(EntryError::new(ErrorCode::Io, path, MOUNTED));
         }

@@ -153,6 +153,7 @@ impl Receiver {
             delete_mode: delete_mode.unwrap_or(DeleteMode::Delete),
             only_empty: delete_mode.is_none(),
             max_delete: options.max_delete,
+            one_file_system: options.one_file_system,
             backups,
             planned,
             changes,

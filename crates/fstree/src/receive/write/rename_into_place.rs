@@ -220,6 +220,7 @@ impl RenameContext<'_> {
             delete_mode,
             only_empty: removable == Removable::Empty,
             max_delete: self.options.max_delete,
+            one_file_system: self.options.one_file_system,
             backups: self.backups,
             planned: self.planned,
             changes: self.changes,

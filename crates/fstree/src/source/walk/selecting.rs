@@ -129,12 +129,19 @@ impl Walk {
         self.place.naming == Naming::Implied
     }
 
-    /// Whether the item is a directory that `--prune-empty-dirs` leaves out.
+    /// Whether the item is a directory that `--prune-empty-dirs` or `-xx` leaves out.
     pub(super) fn is_pruned(&self, item: &Item) -> bool {
+        let may_be_mount_point = self.flags.has(SyncFlag::OmitMountPoints)
+            && self.place.below.is_empty()
+            && self.is_directory(item);
+        if may_be_mount_point && self.stat().is_ok_and(|stat| self.is_unnamed_mount_point(stat.st_dev)) {
+            return true;
+        }
         self.flags.has(SyncFlag::PruneEmptyDirs)
             && self.place.below.is_empty()
             && self.sends_directory()
             && self.is_directory(item)
+            && !self.unpruned.protects_directory(&self.path)
             && !(self.sends_all_entries() && self.has_files())
     }
 
@@ -142,6 +149,7 @@ impl Walk {
     pub(super) fn prunes_listed(&self, parent: impl AsFd, leaf: &[u8], path: &[u8], naming: Naming) -> bool {
         let search = Search {
             filters: &self.filters,
+            unpruned: &self.unpruned,
             device: self
                 .sources
                 .stays_on_file_systems
@@ -152,6 +160,7 @@ impl Walk {
         // A merge file on the way could include what the other rules exclude.
         self.flags.has(SyncFlag::PruneEmptyDirs)
             && !self.filters.has_merges()
+            && !self.unpruned.protects_directory(path)
             && !(self.sends_all_entries_of(naming)
                 && has_files(parent, leaf, &mut path.to_vec(), search, self.rules(), self.depth()))
     }
@@ -162,7 +171,7 @@ impl Walk {
         if device.is_some_and(|device| self.is_unnamed_mount_point(device)) {
             return false;
         }
-        let search = Search { filters: &self.filters, device };
+        let search = Search { filters: &self.filters, unpruned: &self.unpruned, device };
         has_files(self.parent(), self.leaf(), &mut self.path.clone(), search, self.rules(), self.depth())
     }
 }
@@ -171,6 +180,7 @@ impl Walk {
 #[derive(Clone, Copy)]
 struct Search<'a> {
     filters: &'a Filters,
+    unpruned: &'a Filters,
     /// Set if the search stays on this file system.
     device: Option<u64>,
 }
@@ -187,7 +197,7 @@ fn has_files(
 ) -> bool {
     let opened = open_directory(parent, leaf, Links::Refuse).and_then(Dir::from_fd);
     let Some(mut directory) = opened.ok().filter(|_| depth < COMPONENTS_MAX) else { return true };
-    let Search { filters, device } = search;
+    let Search { filters, unpruned, device } = search;
     if device.is_some_and(|device| fstat(&directory).is_ok_and(|stat| stat.st_dev != device)) {
         return false;
     }
@@ -205,7 +215,9 @@ fn has_files(
         path.push(b'/');
         path.extend_from_slice(name);
         if !filters.exclude_in(&rules, path, Parent::Kept, || is_directory)
-            && (!is_directory || has_files(directory.as_fd(), name, path, search, &rules, depth + 1))
+            && (!is_directory
+                || unpruned.protects_directory(path)
+                || has_files(directory.as_fd(), name, path, search, &rules, depth + 1))
         {
             return true;
         }

@@ -1,0 +1,71 @@
+//! Metadata that only root may set: security labels, `--super`, and `--fake-super` in exchange with rsync.
+use std::fs;
+
+use super::local::Host;
+use super::resources::may_unshare;
+
+/// Creates the tree `s`. The far end runs as nobody, and `same` lets rsync compare a copy with `s`.
+const SET_UP: &str = r#"
+    chmod 777 .; mkdir bin; cp "$(command -v dwcp)" bin; PATH=$PWD/bin:$PATH
+    echo 'shift; exec setpriv --reuid 65534 --regid 65534 --clear-groups sh -c "$*"' >shell
+    mkdir -p s/locked; echo a >s/locked/small; seq 1000 >s/medium; seq 50000 >s/large; ln s/large s/other
+    ln -s large s/link; mkfifo s/pipe; mknod s/disk b 8 1; ln s/disk s/disk2
+    chown -hR 1234:4321 s; chmod 4711 s/large; chmod 0 s/locked/small; chmod 1500 s/locked
+    setfacl -m u:77:rw,g:88:r s/medium; setfacl -d -m u:77:rx s/locked
+    setfattr -n user.note -v 1 s/medium; setfattr -n trusted.mark -v 2 s/large
+    setfattr -h -n security.label -v 3 s/medium s/locked s/link s/disk
+    same() { test "$(rsync -naHAXci --delete s/ $1)" = ''; }
+"#;
+
+fn as_root(script: &str) {
+    let host = Host::new();
+    if may_unshare(&host) {
+        fs::write(host.path().join("script"), format!("{SET_UP}{script}")).unwrap();
+        host.must("sh -ex script");
+    }
+}
+
+#[test]
+fn root_copies_and_updates_the_labels_of_all_kinds_of_entries() {
+    as_root(
+        "dwcp sync -aHAX s/ d; same d
+         setfattr -h -n security.label -v 4 s/link s/medium; setfattr -x security.label s/disk
+         dwcp sync -aHAX s/ d; same d",
+    );
+}
+
+#[test]
+fn super_fails_if_the_receiver_cannot_set_owners() {
+    as_root(
+        "dwcp sync -a s/medium far:plain; dwcp sync -a --super s/medium kept
+         dwcp sync -a --super s/medium far:lost 2>errors || code=$?; test $code = 23; grep 'super.*owner' errors
+         dwcp sync -a --no-super s/medium own; test $(stat -c %u own) = 0",
+    );
+}
+
+#[test]
+fn each_program_restores_and_continues_the_fake_backup_of_the_other() {
+    as_root(
+        "dwcp sync -aHAX -M--fake-super s/ far:ours; rsync -aHAX -M--fake-super s/ far:theirs
+         test \"$(find ours ! -user 65534 -o -perm /7000 -o ! -type f ! -type d)\" = ''
+         rsync -aHAX -M--fake-super far:ours/ by-rsync; same by-rsync
+         for backup in ours theirs; do
+             dwcp sync -aHAX --rsync-path='rsync --fake-super' far:$backup/ from-$backup; same from-$backup
+             test \"$(dwcp sync -aiHAX -M--fake-super s/ far:$backup)\" = ''
+         done",
+    );
+}
+
+#[test]
+fn a_fake_backup_follows_changes_that_keep_size_and_time() {
+    as_root(
+        "dwcp sync -aHAX -M--fake-super s/ far:old; cp -a old updated
+         chown 5 s/medium; setfacl -k s/locked; ln -sf other s/link; rm s/pipe; touch -r old/pipe s/pipe
+         touch -h -r old/link s/link
+         dwcp sync -aHAX -M--fake-super s/ far:updated; dwcp sync -aHAX -M--fake-super --link-dest=../old s/ far:new
+         test old/large -ef new/large -a ! old/medium -ef new/medium
+         for backup in updated new; do dwcp sync -aHAX --fake-super -M--super $backup/ from-$backup; same from-$backup; done
+         setfattr -n user.rsync.%stat -v nonsense new/medium
+         dwcp sync -a --fake-super new/ damaged 2>errors || code=$?; test $code = 23; grep 'medium.*%stat' errors",
+    );
+}
