@@ -1,11 +1,15 @@
 //! Generates a case from a seed: the trees, and a command line that avoids the documented differences from rsync.
+use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fmt, fs};
 
 use dwcp_transfersim::Rng;
+use nix::sys::signal::Signal;
 
+use crate::host::{LARGE_BYTES, Mounts, Trouble};
 use crate::tree::{Features, Kind, Tree};
 
 /// The remote shell runs the far end on this host.
@@ -39,7 +43,7 @@ const OPTIONS: &[(u64, &[&str])] = &[
     (200, &["--link-dest=../old", "--compare-dest=../old", "--copy-dest=../old"]),
     (250, &["--delay-updates", "--force", "--ignore-errors", "--temp-dir=../tmp", "-C"]),
     (70, &["--remove-source-files"]),
-    (150, &["-pH"]),
+    (150, &["-pHog"]),
     (150, &["-pX", "-AX"]),
     (100, &["-m"]),
     (100, &["-n"]),
@@ -70,6 +74,12 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("--delay-updates", "--append"),
     ("-I", "--inplace --no-whole-file -b"),
     ("--append", "-I"),
+    ("--append", "-W"),
+    ("--append", "--link-dest"),
+    ("--append", "--compare-dest"),
+    ("--append", "--copy-dest"),
+    ("-pX", "-k"),
+    ("-AX", "-k"),
     ("--append", "-c"),
     ("--append", "--size-only"),
     ("--ignore-existing", "-k"),
@@ -84,64 +94,162 @@ const PATTERNS: &[&str] = &[
     "* *", "*",
 ];
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Case {
     /// The user and group that run the commands; root if none.
     pub(crate) user: Option<(u32, u32)>,
     pub(crate) arguments: Vec<OsString>,
     trees: Vec<(&'static str, Tree)>,
-    lists: Vec<(&'static str, Vec<u8>)>,
+    pub(crate) lists: Vec<(&'static str, Vec<u8>)>,
+    /// The paths below `src` that `-R` or `--files-from` names.
+    pub(crate) selected: Vec<PathBuf>,
+    mounts: BTreeSet<PathBuf>,
+    pub(crate) trouble: Option<Trouble>,
+    /// A dry run precedes the real one.
+    pub(crate) has_dry_run: bool,
+    /// The destination's rule files differ from the source's.
+    pub(crate) has_changed_rules: bool,
+}
+
+impl fmt::Display for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { user, mounts, trouble, .. } = self;
+        write!(
+            f,
+            "{}; user {user:?}, mounts {mounts:?}, trouble {trouble:?}",
+            self.arguments.join(" ".as_ref()).display()
+        )?;
+        self.lists.iter().try_for_each(|(name, text)| write!(f, "; {name}: {}", text.escape_ascii()))
+    }
 }
 
 impl Case {
     /// `user` is the unprivileged user. If `may_be_root`, half of the cases run as root instead.
-    pub(crate) fn generate(seed: u64, user: (u32, u32), may_be_root: bool) -> Self {
+    pub(crate) fn generate(seed: u64, user: (u32, u32), may_be_root: bool, may_mount: bool) -> Self {
         let rng = &mut Rng::new(seed);
         let user = (rng.chance(500) || !may_be_root).then_some(user);
-        let mut case = Self { user, arguments: vec!["-i".into()], trees: Vec::new(), lists: Vec::new() };
+        let mut case = Self { user, arguments: vec!["-i".into()], ..Self::default() };
         case.choose_options(rng);
         let features = Features { owner: user, hard_links: case.has("-pH") };
         let mut source = Tree::generate(rng, features);
         let is_remote = [(false, false), (false, true), (true, false)];
         let (is_pull, is_push) = rng.pick(&is_remote);
         let (sources, place) = case.choose_sources(rng, &source);
-        let operand = |is_remote: bool, path: &Path| {
-            OsString::from_iter([if is_remote { HOST.as_ref() } else { "".as_ref() }, path.as_os_str()])
-        };
-        // In rsync, a filter that excludes a relative path also drops its parents.
-        if !case.has("-R") && !case.has("--files-from") {
-            case.choose_filters(rng);
-        }
+
+        case.choose_filters(rng);
         // The sender's rule files must not override the user's rules in a pull, so they come last.
-        let has_rule_files =
-            sources.len() == 1 && !case.has("-R") && !case.has("--files-from") && rng.chance(300);
-        if has_rule_files {
+        if rng.chance(300) && (case.selected.is_empty() || !case.has("-m")) {
             case.choose_rule_files(rng, &mut source);
-        } else if case.has("-R") {
+        } else if case.has("-R") && !case.has_nested_paths() {
             case.arguments.extend(rng.chance(400).then(|| "--no-implied-dirs".into()));
         }
+        let has_sudo = may_mount && user.is_some() && (is_pull || is_push) && rng.chance(300);
+        case.arguments.extend(has_sudo.then(|| "--rsync-path=sudo rsync".into()));
+        // With -R, the path of the home directory would be kept, and with --files-from rsync does not expand it.
+        let home = if has_sudo && (is_push || case.selected.is_empty()) { "~/" } else { "" };
+        let operand = |is_remote: bool, path: &Path| {
+            let prefix = if is_remote { format!("{HOST}{home}") } else { String::new() };
+            OsString::from_iter([prefix.as_ref(), path.as_os_str()])
+        };
         case.arguments.extend(sources.iter().map(|path| operand(is_pull, path)));
         let exists = rng.chance(850) || case.has("--mkpath") || case.has("--existing");
         // rsync renames the only entry of its list to a missing destination.
         let may_rename = !exists
-            && (sources.len() > 1 || ["-R", "-d", "--files-from"].iter().any(|option| case.has(option)));
+            && (sources.len() > 1
+                || ["-R", "-d", "--f", "-F", "--ex", "--inc", "-m", "-xx"]
+                    .iter()
+                    .any(|option| case.has(option)));
         case.arguments
             .push(operand(is_push, if may_rename { "dst/" } else { rng.pick(&["dst", "dst/"]) }.as_ref()));
         if exists {
-            case.trees.push((place, source.changed(rng, features)));
+            let mut destination = source.changed(rng, features);
+            case.has_changed_rules = rng.chance(300) && destination.change_rules(rng);
+            if may_mount {
+                case.choose_destination_mount(rng, &source, &destination, place);
+            }
+            case.trees.push((place, destination));
         }
         if case.has("--temp-dir") {
             case.trees.push(("tmp", Tree::empty(rng, features)));
         }
         if case.has_basis() {
-            case.trees.push((if place == "dst" { "old" } else { "old/src" }, source.changed(rng, features)));
+            let mut basis = source.changed(rng, features);
+            basis.undo_unseen_changes(&source, &case);
+            case.trees.push((if place == "dst" { "old" } else { "old/src" }, basis));
         }
+        if may_mount {
+            case.choose_source_mounts(rng, &source);
+        }
+        if exists {
+            case.choose_trouble(rng, may_mount);
+        }
+        if case.trouble.is_some() {
+            source.add_file(Path::new("large"), Kind::File { seed: 1, size: LARGE_BYTES });
+        }
+        case.has_dry_run = case.trouble.is_none()
+            && !case.has("-n")
+            && rng.chance(if case.has("--delete") { 600 } else { 200 });
         case.trees.push(("src", source));
         case
     }
 
+    fn choose_source_mounts(&mut self, rng: &mut Rng, source: &Tree) {
+        // Hard links cannot cross a mount point.
+        if self.has("-pH") || !rng.chance(400) {
+            return;
+        }
+        self.mounts.extend(rng.chance(300).then(PathBuf::new));
+        for _ in 0..rng.between(1, 3) {
+            self.mounts.extend(
+                source.any(rng, |kind| *kind == Kind::Directory).map(|path| Path::new("src").join(path)),
+            );
+        }
+        if rng.chance(700) && !self.has("-x") {
+            self.arguments.insert(
+                1,
+                if rng.chance(250) && !self.has_destination_mount() { "-xx" } else { "-x" }.into(),
+            );
+        }
+    }
+
+    fn choose_destination_mount(&mut self, rng: &mut Rng, source: &Tree, destination: &Tree, place: &str) {
+        let path = destination.any(rng, |kind| *kind == Kind::Directory).unwrap_or_default();
+        // DWCP reports a mount point that it would have to delete, whereas rsync empties it or is silent.
+        let may_be_deleted = source.0.get(&path).is_none_or(|entry| entry.kind != Kind::Directory)
+            || ["--delete-excluded", "--filter", "-F", "-m"].iter().any(|option| self.has(option));
+        if rng.chance(200) && !may_be_deleted && !self.has("-pH") && !self.has("--link-dest") {
+            self.mounts.insert(Path::new(place).join(path));
+        }
+    }
+
+    fn choose_trouble(&mut self, rng: &mut Rng, may_mount: bool) {
+        // With these, two runs differ from one even without trouble.
+        let options = ["-b", "--backup", "--remove-source-files", "-n", "--bwlimit"];
+        if !rng.chance(160) || self.has_changed_rules || options.iter().any(|option| self.has(option)) {
+            return;
+        }
+        // A basis on another file system cannot be linked.
+        if may_mount && !self.has_basis() && rng.chance(500) {
+            self.mounts.insert("dst".into());
+            self.trouble = Some(Trouble::FullDisk);
+        } else {
+            let signal = rng.pick(&[Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGKILL]);
+            self.trouble = Some(Trouble::Interruption(signal, Duration::from_millis(rng.between(50, 900))));
+        }
+    }
+
     pub(crate) fn has(&self, prefix: &str) -> bool {
         self.arguments.iter().any(|argument| argument.as_bytes().starts_with(prefix.as_bytes()))
+    }
+
+    pub(crate) fn has_destination_mount(&self) -> bool {
+        self.mounts.iter().any(|point| point.starts_with("dst"))
+    }
+
+    pub(crate) fn preserves_modes(&self) -> bool {
+        self.has("-p")
+            || self.has("-A")
+            || ["-a", "-rlp", "-rp"].iter().any(|option| self.has(option)) && !self.has("--no-perms")
     }
 
     /// Whether the case has `--link-dest` or one of its relatives.
@@ -166,45 +274,9 @@ impl Case {
         }
     }
 
-    /// Returns the sources, and the directory that corresponds to `src` after the transfer.
-    fn choose_sources(&mut self, rng: &mut Rng, source: &Tree) -> (Vec<PathBuf>, &'static str) {
-        // A remote shell would expand or split unusual names, so only lists contain them.
-        let is_plain =
-            |path: &&PathBuf| path.to_str().is_some_and(|text| !text.is_empty() && !text.contains(' '));
-        let mut some = |count, filter: &dyn Fn(&&PathBuf) -> bool| {
-            let mut paths: Vec<_> = source.0.keys().filter(filter).cloned().collect();
-            rng.shuffle(&mut paths);
-            paths.truncate(count);
-            paths
-        };
-        let (named, listed) = (some(2, &is_plain), some(5, &|path| !path.as_os_str().is_empty()));
-        let top = some(3, &|path| is_plain(path) && path.parent() == Some(Path::new("")));
-        let below =
-            |prefix: &str, paths: &[PathBuf]| paths.iter().map(|path| Path::new(prefix).join(path)).collect();
-        let is_file = |path: &PathBuf| matches!(source.0[path].kind, Kind::File { .. });
-        match rng.below(12) {
-            0 | 1 => (vec!["src".into()], "dst/src"),
-            2 if !named.is_empty() => {
-                self.arguments.push("-R".into());
-                if rng.chance(500) {
-                    (below("src", &named), "dst/src")
-                } else {
-                    (below("src/.", &named), "dst")
-                }
-            }
-            3 => {
-                self.lists.push((
-                    "files",
-                    listed.iter().flat_map(|path| [path.as_os_str().as_bytes(), b"\0"].concat()).collect(),
-                ));
-                self.arguments.extend(["--files-from=files", "--from0"].map(OsString::from));
-                self.arguments.extend(rng.chance(500).then(|| "-r".into()));
-                (vec!["src".into()], "dst")
-            }
-            4 if top.len() > 1 || top.iter().any(is_file) => (below("src", &top), "dst"),
-            5 if rng.chance(300) => (vec!["src/".into(), "missing".into()], "dst"),
-            _ => (vec!["src/".into()], "dst"),
-        }
+    /// `--from0` applies to files of rules too.
+    fn lines(&self, text: &str) -> String {
+        text.replace('\n', if self.has("--from0") { "\0" } else { "\n" })
     }
 
     fn choose_filters(&mut self, rng: &mut Rng) {
@@ -213,17 +285,16 @@ impl Case {
             let argument = match rng.below(8) {
                 0..=2 => format!("--exclude={pattern}"),
                 3 => format!("--include={pattern}"),
-                4 | 5 if self.has("-m") => format!("--filter={} {pattern}", rng.pick(&["-", "+", "-!"])),
                 4 | 5 => format!(
                     "--filter={} {pattern}",
                     rng.pick(&["-", "+", "P", "protect", "H", "R", "S", "-!"])
                 ),
                 6 => {
-                    self.lists.push((name, format!("# comment\n{pattern}\n\n+ {other}").into()));
+                    self.lists.push((name, self.lines(&format!("# comment\n{pattern}\n\n+ {other}")).into()));
                     format!("--{}-from={name}", rng.pick(&["exclude", "include"]))
                 }
                 _ => {
-                    self.lists.push((name, format!("+ {other}\n- {pattern}\n").into()));
+                    self.lists.push((name, self.lines(&format!("+ {other}\n- {pattern}\n")).into()));
                     format!("--filter=merge {name}")
                 }
             };
@@ -243,9 +314,13 @@ impl Case {
         self.arguments.push(option.into());
         for _ in 0..3 {
             let directory = source.any(rng, |kind| *kind == Kind::Directory).unwrap_or_default();
+            // rsync's result for a path below such a file depends on its order of reading directories.
+            if self.selected.iter().any(|path| path.starts_with(&directory) && *path != directory) {
+                continue;
+            }
             let mut line = || format!("{}{}\n", rng.pick(prefixes), rng.pick(PATTERNS));
-            let text = line() + &line();
-            source.add_text(&directory.join(name), text);
+            let text = self.lines(&(line() + &line()));
+            source.add_file(&directory.join(name), Kind::Text(text));
         }
         // rsync reads the receiver's rule files after the transfer only with this option.
         for argument in self.arguments.iter_mut().filter(|argument| *argument == "--delete") {
@@ -253,9 +328,15 @@ impl Case {
         }
     }
 
-    /// Creates the case's files in a new directory.
-    pub(crate) fn write(&self, directory: &Path) {
-        fs::create_dir(directory).unwrap();
+    /// Creates the case's mounts and files in a new directory.
+    pub(crate) fn write(&self, directory: &Path) -> Mounts {
+        let mounts = Mounts::new(self.mounts.iter().map(|point| directory.join(point)));
+        self.write_files(directory);
+        mounts
+    }
+
+    pub(crate) fn write_files(&self, directory: &Path) {
+        fs::create_dir_all(directory).unwrap();
         self.trees.iter().for_each(|(place, tree)| tree.write(&directory.join(place)));
         self.lists.iter().for_each(|(name, content)| fs::write(directory.join(name), content).unwrap());
         for parent in self.trees.iter().filter_map(|(place, _)| Path::new(place).parent()) {

@@ -1,12 +1,13 @@
 //! Records what a command did, as lines that can be compared: its exit code, its output and the files afterwards.
 //! Whatever is left out here is a row of docs/guide/sync.md.
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use crate::case::Case;
+use crate::run::Observed;
 use crate::tree::EPOCH;
 
 pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<String> {
@@ -23,7 +24,7 @@ pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<
     let text = String::from_utf8_lossy(&output.stdout);
     lines.extend(
         text.lines()
-            .filter(|line| !has_failed && is_compared(case, line))
+            .filter(|line| !has_failed && case.trouble.is_none() && is_compared(case, line))
             .map(|line| format!("output {line}")),
     );
     let mut first_names = HashMap::new();
@@ -32,7 +33,7 @@ pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<
         let is_empty_destination =
             path == Path::new("dst") && status.is_dir() && entries(directory, &path).is_empty();
         if status.is_file() || !(has_failed || is_auxiliary || is_empty_destination) {
-            let first = first_names.entry(status.ino()).or_insert_with(|| path.clone());
+            let first = first_names.entry((status.dev(), status.ino())).or_insert_with(|| path.clone());
             lines.insert(format!(
                 "entry {path:?} {} inode of {first:?}",
                 describe(case, &directory.join(&path), &status)
@@ -42,14 +43,84 @@ pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<
     lines
 }
 
+/// What DWCP did differently from rsync.
+pub(crate) fn differences(case: &Case, rsync: &Observed, dwcp: &Observed) -> Vec<String> {
+    // Both versions of a rule file protect names, so DWCP may keep more, which also shows in directories' times.
+    let may_keep_more = case.has_changed_rules && (case.has("--delete") || case.has("--force"));
+    if may_keep_more && dwcp.errors.contains("a directory is in the way") {
+        return Vec::new();
+    }
+    let missing =
+        rsync.lines.difference(&dwcp.lines).filter(|line| !may_keep_more || line.contains(" mode 100"));
+    let extra = dwcp.lines.difference(&rsync.lines).filter(|_| !may_keep_more);
+    let mut differences: Vec<_> = missing
+        .map(|line| format!("rsync: {line}"))
+        .chain(extra.map(|line| format!("dwcp:  {line}")))
+        .collect();
+    // An unannounced deletion is a fault even if rsync has it too.
+    let is_fault = |line: &&String| {
+        line.starts_with("only the real run: *deleting") || !may_keep_more && !rsync.surprises.contains(*line)
+    };
+    differences.extend(dwcp.surprises.iter().filter(is_fault).chain(&dwcp.damaged).cloned());
+    if rsync.met_full_disk != dwcp.met_full_disk {
+        differences.push(format!("rsync reports a full disk: {}; dwcp does not agree", rsync.met_full_disk));
+    }
+    differences
+}
+
+/// The changes that only the dry run or only the real run lists.
+pub(crate) fn surprises(case: &Case, dry_run: &Output, real_run: &Output) -> BTreeSet<String> {
+    if !real_run.status.success() {
+        return BTreeSet::new();
+    }
+    let [dry, real] = [dry_run, real_run].map(|output| {
+        let text = String::from_utf8_lossy(&output.stdout);
+        text.lines().filter(|line| is_compared(case, line)).map(str::to_owned).collect::<BTreeSet<_>>()
+    });
+    let only_dry = dry.difference(&real).map(|line| format!("only the dry run: {line}"));
+    only_dry.chain(real.difference(&dry).map(|line| format!("only the real run: {line}"))).collect()
+}
+
+/// The digests of the regular files that have their final names.
+pub(crate) type Contents = BTreeMap<PathBuf, blake3::Hash>;
+
+pub(crate) fn contents(directory: &Path) -> Contents {
+    let files = entries(directory, Path::new(""))
+        .into_iter()
+        .filter(|(path, status)| status.is_file() && !is_partial(path));
+    files.map(|(path, _)| (path.clone(), blake3::hash(&fs::read(directory.join(path)).unwrap()))).collect()
+}
+
+/// The files that were torn or missing between two runs.
+pub(crate) fn damaged(
+    case: &Case,
+    before: &Contents,
+    between: &Contents,
+    after: &Contents,
+) -> BTreeSet<String> {
+    if case.has("--inplace") || case.has("--append") {
+        return BTreeSet::new();
+    }
+    let is_damaged =
+        |path: &&PathBuf| between.get(*path) != before.get(*path) && between.get(*path) != after.get(*path);
+    before
+        .keys()
+        .chain(between.keys())
+        .filter(is_damaged)
+        .map(|path| format!("neither old nor new: {path:?}"))
+        .collect()
+}
+
+fn is_partial(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".dwcp."))
+}
+
 fn is_compared(case: &Case, line: &str) -> bool {
     let is_remark = ["created ", "cannot delete "].iter().any(|start| line.starts_with(start));
     // Either name of a file with two may be the one that is transferred.
     let may_be_link = case.has("-pH") && matches!(line.get(1..2), Some("f" | "D" | "S"));
-    let has_basis = case.has_basis() && line.starts_with("cd");
-    // rsync lists a copy from the basis whose time is not preserved.
-    let is_local_copy = case.has("--copy-dest") && line.starts_with("cf..T");
-    !is_remark && !may_be_link && !has_basis && !is_local_copy
+    let has_basis = case.has_basis() && line.starts_with('c');
+    !is_remark && !may_be_link && !has_basis
 }
 
 /// The entries below `path`, in order.
@@ -75,6 +146,12 @@ fn describe(case: &Case, path: &Path, status: &Metadata) -> String {
         mode |= 0o200;
     }
     let time = if age < 86_400 { age.to_string() } else { "now".to_owned() };
+    let name = path.to_string_lossy();
+    let is_backup = name.ends_with('~') || name.contains("/saved/");
+    // If rsync has to copy a backup, that keeps only the metadata that the options preserve.
+    if is_backup && (case.has("--inplace") || case.has_destination_mount()) {
+        return format!("backup {:?}", status.is_file().then(|| blake3::hash(&fs::read(path).unwrap())));
+    }
     let content = if status.is_symlink() {
         format!("target {:?}", fs::read_link(path).unwrap())
     } else if status.is_file() || status.is_dir() {

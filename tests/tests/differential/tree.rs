@@ -11,6 +11,8 @@ use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, makedev, mknod, utimensat};
 use nix::sys::time::TimeSpec;
 
+use crate::case::Case;
+
 /// All generated times lie within a day of this one.
 pub(crate) const EPOCH: i64 = 1_600_000_000;
 
@@ -77,10 +79,18 @@ impl Tree {
         Self(BTreeMap::from([(PathBuf::new(), Entry::generate(rng, Kind::Directory, features))]))
     }
 
-    pub(crate) fn add_text(&mut self, path: &Path, text: String) {
+    pub(crate) fn add_file(&mut self, path: &Path, kind: Kind) {
         let root = &self.0[Path::new("")];
-        let entry = Entry { kind: Kind::Text(text), mode: 0o644, attribute: None, ..*root };
+        let entry = Entry { kind, mode: 0o644, attribute: None, ..*root };
         self.0.insert(path.to_owned(), entry);
+    }
+
+    /// Replaces a rule file with one that protects more or less. Returns whether there is such a file.
+    pub(crate) fn change_rules(&mut self, rng: &mut Rng) -> bool {
+        let Some(path) = self.any(rng, |kind| matches!(kind, Kind::Text(_))) else { return false };
+        let prefix = if path.as_os_str().as_bytes().ends_with(b"ignore") { "" } else { "- " };
+        self.add_file(&path, Kind::Text(format!("{prefix}{}", rng.pick(&["*", "?", "none"]))));
+        true
     }
 
     /// A copy with some entries added, removed, replaced and modified.
@@ -111,6 +121,24 @@ impl Tree {
             }
         }
         tree
+    }
+
+    /// Removes the differences of a basis that the options do not compare. rsync would give them to the new file, whereas
+    /// DWCP takes the mode, and the content of a tiny file, from the source.
+    pub(crate) fn undo_unseen_changes(&mut self, source: &Self, case: &Case) {
+        for (path, entry) in &mut self.0 {
+            let Some(original) = source.0.get(path) else { continue };
+            if !case.preserves_modes() {
+                entry.mode = original.mode;
+            }
+            if let (Kind::File { size, .. }, Kind::File { size: original_size, .. }) =
+                (&entry.kind, &original.kind)
+                && size == original_size
+                && !case.has("-c")
+            {
+                entry.kind = original.kind.clone();
+            }
+        }
     }
 
     /// The path of a random entry that passes the test.
@@ -204,7 +232,9 @@ impl Entry {
             Kind::Device(minor) => mknod(path, SFlag::S_IFCHR, Mode::S_IRWXU, makedev(1, *minor)).unwrap(),
         }
         if let (Some(value), Kind::Directory | Kind::File { .. }) = (self.attribute, &self.kind) {
-            dwcp_sys::xattr::set(File::open(path).unwrap(), c"user.test", &[value]).unwrap();
+            let set = dwcp_sys::xattr::set(File::open(path).unwrap(), c"user.test", &[value]);
+            // tmpfs has these attributes since Linux 6.6.
+            assert!(matches!(set, Ok(()) | Err(nix::errno::Errno::EOPNOTSUPP)), "{set:?}");
         }
     }
 

@@ -85,6 +85,8 @@ impl Group {
                 // The far end of `dwcp sync`.
                 "openssh-client",
                 SSH_SERVER,
+                // The differential test runs the far end under it.
+                "sudo",
                 // Mounts and attributes for the storage tests.
                 "bindfs",
                 "fuse3",

@@ -1,0 +1,83 @@
+//! The host of a case: its mounts, sudo, and the trouble that its first run meets. Mounts and sudo exist only in the
+//! mount namespace of the calling thread.
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::Signal;
+use nix::sys::statvfs::statvfs;
+
+/// The free space of a full disk. It holds the generated files, but not one of [`LARGE_BYTES`].
+const FREE_BYTES: u64 = 3 << 20;
+pub(crate) const LARGE_BYTES: usize = 6 << 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trouble {
+    FullDisk,
+    Interruption(Signal, Duration),
+}
+
+/// The mounts of one run, which end when this is dropped.
+pub(crate) struct Mounts(Vec<PathBuf>);
+
+impl Mounts {
+    /// Parents must precede their children.
+    pub(crate) fn new(points: impl Iterator<Item = PathBuf>) -> Self {
+        let points = Vec::from_iter(points);
+        for (index, point) in points.iter().enumerate() {
+            mount_tmpfs(point);
+            // Every tmpfs numbers its inodes from 1, and a move refuses a destination with its source's inode number
+            // and ctime. The trees are written within one clock tick, so their numbers must differ.
+            for _ in 0..100 * index {
+                tempfile::tempfile_in(point).unwrap();
+            }
+        }
+        Self(points)
+    }
+}
+
+impl Drop for Mounts {
+    fn drop(&mut self) {
+        for point in self.0.iter().rev() {
+            umount2(point, MntFlags::MNT_DETACH).unwrap();
+        }
+    }
+}
+
+/// Gives the calling thread its own mounts, in which every user may run sudo. Returns false if that is not permitted.
+pub(crate) fn isolate(scratch: &Path) -> bool {
+    if !Path::new("/etc/sudoers").exists() || unshare(CloneFlags::CLONE_NEWNS).is_err() {
+        return false;
+    }
+    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE).unwrap();
+    let sudoers = scratch.join("sudoers");
+    fs::write(&sudoers, "Defaults !fqdn, !syslog, !pam_session, !pam_acct_mgmt, env_keep += TMPDIR\nALL ALL = (root) NOPASSWD: ALL\n").unwrap();
+    fs::set_permissions(&sudoers, fs::Permissions::from_mode(0o440)).unwrap();
+    mount(Some(&sudoers), "/etc/sudoers", NONE, MsFlags::MS_BIND, NONE).unwrap();
+    // A program that takes `~` for root's home must not delete anything there.
+    mount_tmpfs(Path::new("/root"));
+    true
+}
+
+/// Runs `action` while the file system at `point` is nearly full.
+pub(crate) fn while_full<T>(point: &Path, action: impl FnOnce() -> T) -> T {
+    let status = statvfs(point).unwrap();
+    let used = (status.blocks() - status.blocks_free()) * status.block_size();
+    let resize = |bytes: u64| {
+        mount(NONE, point, NONE, MsFlags::MS_REMOUNT, Some(format!("size={bytes}").as_str())).unwrap()
+    };
+    resize(used + FREE_BYTES);
+    let result = action();
+    resize(1 << 30);
+    result
+}
+
+fn mount_tmpfs(point: &Path) {
+    fs::create_dir_all(point).unwrap();
+    mount(Some("tmpfs"), point, Some("tmpfs"), MsFlags::empty(), Some("mode=755")).unwrap();
+}
+
+const NONE: Option<&str> = None;

@@ -1,0 +1,112 @@
+//! Runs rsync or `dwcp sync` on a fresh copy of a case.
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+
+use dwcp_testkit::OutputInTime as _;
+use nix::sys::signal::killpg;
+use nix::unistd::{Pid, geteuid};
+use tempfile::TempDir;
+
+use crate::case::Case;
+use crate::host::{self, Trouble};
+use crate::outcome;
+
+/// A directory that every user may enter, with `dwcp` and a remote shell that runs its command on this host.
+pub(crate) fn install() -> TempDir {
+    let space = TempDir::new().unwrap();
+    let built = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("dwcp");
+    let from = std::env::var_os("DWCP_PROGRAM").map_or(built, Into::into);
+    let to = space.path().join("dwcp");
+    assert!(from.exists(), "{} is missing: run `cargo build` first", from.display());
+    fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop)).unwrap();
+    fs::write(space.path().join("shell"), "#!/bin/sh\nshift\nexec sh -c \"$*\"\n").unwrap();
+    for path in [space.path(), &space.path().join("shell")] {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    space
+}
+
+pub(crate) struct Run<'a> {
+    pub(crate) case: &'a Case,
+    pub(crate) programs: &'a Path,
+    pub(crate) program: &'a [&'a str],
+    pub(crate) directory: &'a Path,
+}
+
+#[derive(Default)]
+pub(crate) struct Observed {
+    pub(crate) lines: BTreeSet<String>,
+    /// The lines in which the dry run and the real run differ.
+    pub(crate) surprises: BTreeSet<String>,
+    /// The files that the run with trouble has left in neither their old nor their new version.
+    pub(crate) damaged: BTreeSet<String>,
+    pub(crate) met_full_disk: bool,
+    pub(crate) errors: String,
+}
+
+impl Run<'_> {
+    /// With trouble, the command runs twice, and only the first run meets it.
+    pub(crate) fn observe(&self, trouble: Option<Trouble>) -> Observed {
+        let _mounts = self.case.write(self.directory);
+        let mut observed = Observed::default();
+        let before = outcome::contents(self.directory);
+        let dry_run = self.case.has_dry_run.then(|| self.command(&["-n"]).output_in_time());
+        let troubled = trouble.map(|trouble| self.meet(trouble));
+        let between = outcome::contents(self.directory);
+        let output = self.command(&[]).output_in_time();
+        observed.lines = outcome::lines(self.case, &output, self.directory);
+        observed.errors = String::from_utf8_lossy(&output.stderr).into_owned();
+        if let Some(dry_run) = dry_run {
+            observed.surprises = outcome::surprises(self.case, &dry_run, &output);
+            observed
+                .surprises
+                .extend((before != between).then(|| "the dry run has changed files".to_owned()));
+        }
+        if let Some(first) = troubled {
+            let errors = String::from_utf8_lossy(&first.stderr);
+            observed.met_full_disk = !first.status.success() && errors.contains("space");
+            observed.damaged =
+                outcome::damaged(self.case, &before, &between, &outcome::contents(self.directory));
+            observed.errors += &errors;
+        }
+        observed
+    }
+
+    fn meet(&self, trouble: Trouble) -> Output {
+        match trouble {
+            Trouble::FullDisk => {
+                host::while_full(&self.directory.join("dst"), || self.command(&[]).output_in_time())
+            }
+            Trouble::Interruption(signal, delay) => {
+                let mut command = self.command(&["--bwlimit=10M"]);
+                let child =
+                    command.process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+                // The result must be the same whichever step the signal interrupts.
+                std::thread::sleep(delay);
+                killpg(Pid::from_raw(child.id().cast_signed()), signal).unwrap();
+                child.output_in_time()
+            }
+        }
+    }
+
+    fn command(&self, options: &[&str]) -> Command {
+        let mut command = Command::new(self.program[0]);
+        command.args(&self.program[1..]).args(options).args(&self.case.arguments);
+        command.current_dir(self.directory).stdin(Stdio::null()).env_clear();
+        command.env("PATH", format!("{}:{}", self.programs.display(), std::env::var("PATH").unwrap()));
+        command
+            .env("RSYNC_RSH", self.programs.join("shell"))
+            .env("LC_ALL", "C.UTF-8")
+            .env("HOME", self.directory);
+        // The command must not ask a node that is installed on this host for its peers.
+        command.env("DWCP_SOCKET", self.programs.join("no-node")).env("TMPDIR", std::env::temp_dir());
+        if let Some((user, group)) = self.case.user.filter(|_| geteuid().is_root()) {
+            command.uid(user).gid(group);
+        }
+        command
+    }
+}
