@@ -5,12 +5,13 @@
 //! first read; two equal reads prove that the file had that content at one moment. A second read is needed if
 //! - the file has grown, as a log does;
 //! - only its ctime has changed, which a rename, link or unlink causes, but so does a write that restores the mtime;
-//! - a process has it open for writing, because stores to dirty pages of a shared mapping update no timestamp.
+//! - a process has it open for writing, because stores to dirty pages of a shared mapping update no timestamp;
+//! - it is on SMB, whose server may report the mtime of an open file late, or not until it is closed.
 //!
 //! A writer that is paused in the middle of an update during both reads cannot be detected.
 use super::source_file::{FileStamp, stat_file};
 use crate::digest::DigestKind;
-use crate::storage::caches::{drop_pages, has_server};
+use crate::storage::caches::{drop_pages, has_server, is_on_smb};
 use dwcp_abi::wire::{PART_BYTES, StreamPart, SyncFlag, SyncFlags};
 use dwcp_engine::{FinalCheck, Hash};
 use dwcp_sys::lease;
@@ -194,11 +195,14 @@ fn read_range(file: &OwnedFd, start: u64, length: u64, mut accept: impl FnMut(u6
 
 /// Whether a process may be able to change the file without updating its timestamps.
 fn may_have_writer(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
+    if is_on_smb(file) {
+        return true;
+    }
     let lease = lease::has_writer(file);
     let file_system = fstatfs(file).map_or(0, |found| found.filesystem_type().0 as u32);
     match lease {
         Ok(false) if file_system != OVERLAYFS => return false,
-        Ok(true) if !NETWORK_FILE_SYSTEMS.contains(&file_system) => return true,
+        Ok(true) if file_system != NFS => return true,
         // The lease is missing or proves nothing, so the file's age decides.
         Ok(_) | Err(_) => {}
     }
@@ -230,8 +234,8 @@ fn is_removed(file: &OwnedFd) -> bool {
 const BUFFER_BYTES: usize = 16 << 10;
 /// Ten times the default of `vm.dirty_expire_centisecs`.
 const DIRTY_FOR_S_MAX: i64 = 300;
-/// NFS, CIFS and SMB2 (include/uapi/linux/magic.h) refuse a lease if the server has granted no delegation.
-const NETWORK_FILE_SYSTEMS: [u32; 3] = [0x6969, 0xff53_4d42, 0xfe53_4d42];
+/// NFS (include/uapi/linux/magic.h) refuses a lease if the server has granted no delegation.
+const NFS: u32 = 0x6969;
 /// A mapping there holds only the underlying file open, so it does not prevent a lease.
 const OVERLAYFS: u32 = 0x794c_7630;
 /// tmpfs, ramfs and hugetlbfs.

@@ -212,3 +212,32 @@ pub(crate) const SIZELESS: &str = "its reported size does not match its content,
 const ATTEMPTS: usize = 2;
 const FLAGS: OFlag =
     OFlag::O_RDONLY.union(OFlag::O_NOFOLLOW).union(OFlag::O_NONBLOCK).union(OFlag::O_CLOEXEC);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dwcp_abi::wire::{Pack, open_pack};
+
+    #[test]
+    fn a_small_file_that_keeps_shrinking_is_marked_if_the_job_allows_it() {
+        let writer = tempfile::tempfile().unwrap();
+        writer.set_len(1000).unwrap();
+        let file = OwnedFd::from(writer.try_clone().unwrap());
+        let shrink = || writer.set_len(writer.metadata().unwrap().len() - 100).unwrap();
+        let mut bytes = vec![0; 4096];
+        let mut pack = PackWriter::new(&mut bytes);
+        let entry = SmallEntry {
+            name: b"file",
+            extra: &[],
+            flags: 0,
+            old_version: None,
+            has_fake_status: false,
+            allows_change: true,
+        };
+        let read = read_whole(&mut pack, &file, &mut stat_file(&file).unwrap(), entry, 2000, &shrink);
+        assert!(matches!(read, Ok(Read::Packed(800))));
+        let length = pack.finish(|entries| crate::DigestKind::Blake3.of_pack(entries));
+        let packed = Pack::new(open_pack(&bytes[..length]).unwrap().1).next().unwrap().unwrap();
+        assert_eq!((packed.header.flags, packed.content.len()), (FLAG_CHANGED, 800));
+    }
+}
