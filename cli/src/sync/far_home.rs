@@ -11,7 +11,13 @@ use crate::temporary::{Access, Login, Pair};
 pub(super) async fn start(context: &Context, login: &Login, access: &Access) -> Result<Pair, CliError> {
     let names_home = access.read.iter().chain(&access.write).any(|path| Path::new(path).starts_with("~"));
     if names_home && login.program.as_ref().is_some_and(may_change_user) {
-        match Pair::over_ssh(context, &Login { passes_home: true, ..login.clone() }, access).await {
+        match Pair::over_ssh(
+            context,
+            &Login { passes_home: true, has_fallback: true, ..login.clone() },
+            access,
+        )
+        .await
+        {
             // Release 0.3.0 refuses the argument, and so does a sudoers rule that lists the arguments.
             Err(error) if error.code == Code::NoFarNode => check_own_home(context, login).await?,
             started => return started,

@@ -28,6 +28,8 @@ pub(super) struct Meter {
     scope: Scope,
     notation: Notation,
     waiting: VecDeque<Entry>,
+    /// The number of files that have entered `waiting`.
+    listed_files: u64,
     /// The files whose content has not arrived.
     unfinished: HashSet<PathText>,
     /// The completed files that have left `waiting`.
@@ -44,6 +46,7 @@ impl Meter {
             notation,
             waiting: VecDeque::new(),
             unfinished: HashSet::new(),
+            listed_files: 0,
             files: 0,
             file_bytes: 0,
             is_line_open: false,
@@ -51,7 +54,10 @@ impl Meter {
     }
 
     pub(super) fn push(&mut self, entries: impl Iterator<Item = Entry>, remarks: &[ReportRemark]) {
-        self.waiting.extend(entries);
+        for entry in entries {
+            self.listed_files += u64::from(entry.file.is_some());
+            self.waiting.push_back(entry);
+        }
         for remark in remarks {
             if remark.kind == RemarkKind::Started {
                 self.unfinished.insert(remark.path.clone());
@@ -160,7 +166,7 @@ impl Meter {
         } else {
             entries_total.saturating_sub(entries_done)
         };
-        let left = unchecked.max(self.waiting.len() as u64).min(entries_total);
+        let left = unchecked.max(self.listed_files - self.files).min(entries_total);
         let phase = if transfer.scanned { "to" } else { "ir" };
         format!(" (xfr#{}, {phase}-chk={left}/{entries_total})", self.files)
     }

@@ -29,7 +29,7 @@ pub(crate) struct Login {
     pub(crate) family: Option<&'static str>,
     /// The login shell passes its home directory to the far end.
     pub(crate) passes_home: bool,
-    /// rsync takes over if the far end has no DWCP.
+    /// rsync or another login takes over if the far end starts no node.
     pub(crate) has_fallback: bool,
     /// This process becomes another user after the login, so it can neither log in again nor remove a directory.
     pub(crate) changes_user: bool,

@@ -68,7 +68,9 @@ fn failures_have_the_exit_codes_of_rsync_and_destroy_nothing() {
     for pattern in ["''", "'x[y'"] {
         assert_eq!(pair.run(&format!("dwcp send --exclude {pattern} src b:incoming/")).0, 2, "{pattern}");
     }
-    pair.fails("dwcp sync -r --fake-super src/ b:incoming/", "--fake-super");
+    pair.fails("dwcp sync -r --crtimes src/ b:incoming/", "--crtimes");
+    // The result of a transfer has only 20 failures.
+    pair.fails("dwcp sync -a src/ $(seq -f missing%g 30) b:incoming/m/", "missing30");
     pair.must("dwcp sync -rl --mkpath --remove-source-files src/ b:incoming/no/such/");
     assert_eq!(pair.must("test -f b/incoming/no/such/sub/large; find src | sort"), "src\nsrc/sub\n");
 }

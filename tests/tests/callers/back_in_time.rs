@@ -15,6 +15,8 @@ fn back_in_time_behaves_as_with_rsync() {
             "exclude.size=0",
             "min_free_space.enabled=false",
             "min_free_inodes.enabled=false",
+            // Its log sets an alarm, which kills the process if it expires while Python exits.
+            "log_level=0",
             "notify.enabled=false",
         ];
         let lines = settings.map(|setting| format!("profile1.snapshots.{setting}\n"));

@@ -46,7 +46,7 @@ fn listings_and_changes_are_those_of_rsync() {
            for name in m z x; do ln s/large s/$name; done; same -aiHO
            echo more >> s/large; same -aHO --checksum-choice=md5 '--out-format=%i %n%L %l %C'
            touch -d 2021-01-01 s/large; same -aicHO
-           touch theirs/a ours/a s/new; same -auO --existing --info=skip"#,
+           mkdir s/dir; touch theirs/a ours/a s/new s/dir/new; same -auO --existing --info=skip"#,
     );
 }
 

@@ -3,6 +3,7 @@
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{Entry, EntryKind, NodeKind, PatchHead, PatchStep, RemarkKind, SyncFlag};
 
+use crate::paths::temp_name::split;
 use crate::receive::preview::forecast::Existing;
 use crate::receive::receiver::Receiver;
 use crate::receive::write::special;
@@ -63,7 +64,11 @@ impl Receiver {
             }
             None | Some(_) => return,
         };
-        self.sync.report.push_remark(remark, entry.name);
+        // The remark about a missing directory covers its contents.
+        let parent = split(entry.name).0;
+        if existing.is_some() || parent.is_empty() || self.stat_of(parent).is_some() {
+            self.sync.report.push_remark(remark, entry.name);
+        }
     }
 
     /// Reports the exact type of a listed device or special file.
