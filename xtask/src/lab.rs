@@ -40,6 +40,7 @@ fn start(profile: &str, words: &[String]) -> Result<Outcome> {
         return Ok(Outcome::Skipped);
     };
     let guest = Guest {
+        is_tuned: false,
         kernel: crate::setup::vm_kernel::Series::Default,
         files: Files::Image,
         clock: Clock::Instructions,

@@ -116,7 +116,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "test",
-        arguments: "[FILTER] [--quick | --full | --all | --callers | --campaigns | --checks | --demo | --image | --interface | --links | --lints | --loom | --machine | --mixed | --package | --trainer]",
+        arguments: "[FILTER] [--quick | --full | --all | --callers | --campaigns | --checks | --demo | --image | --interface | --links | --lints | --loom | --machine | --mixed | --package | --storage | --trainer]",
         summary: "lints and tests; --full is what CI runs, and --all runs every check; FILTER selects tests by name; docs/testing.md describes the other options",
         run: test::run,
     },

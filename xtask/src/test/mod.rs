@@ -14,6 +14,7 @@ mod seeds;
 mod session;
 mod skips;
 mod static_checks;
+mod storage;
 mod suites;
 mod tally;
 mod trainer;
@@ -32,7 +33,7 @@ use watchdog::tallied;
 
 use crate::{
     Outcome, build, ebpf, fuzz,
-    setup::{self, Group},
+    setup::{self, Group, vm_kernel::Series},
     shell, suggest,
 };
 
@@ -67,7 +68,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 type Steps = fn(&mut Session);
 
 /// The options of `test`. docs/testing.md describes them.
-const OPTIONS: [(&str, Steps); 17] = [
+const OPTIONS: [(&str, Steps); 18] = [
     ("--quick", |session| suite(session, Scope::Quick)),
     ("--full", |session| suite(session, Scope::Full)),
     ("--all", all),
@@ -88,6 +89,7 @@ const OPTIONS: [(&str, Steps); 17] = [
         session.step("binaries", binaries);
         callers(session);
     }),
+    ("--storage", |session| with_binaries(session, file_systems)),
     ("--campaigns", |session| with_binaries(session, |session| campaigns(session, &[]))),
     ("--mixed", |session| with_binaries(session, |session| session.step(MIXED_STEP, last_release::mixed))),
     ("--links", |session| session.step(LINKS_STEP, vm::long_links)),
@@ -148,6 +150,7 @@ fn suite(session: &mut Session, scope: Scope) {
     // This machine measures rates, so it must not run beside the tests.
     if scope == Scope::Full {
         session.step(MACHINE_STEP, || vm::essential(&suites));
+        session.step("file systems in the virtual machine", || storage::short(&suites));
     }
     if let Some(checks) = checks {
         session.step("background checks", || checks?.end());
@@ -183,6 +186,7 @@ fn all(session: &mut Session) {
     session.step(MIXED_STEP, last_release::mixed);
     callers(session);
     machine(session);
+    file_systems(session);
     session.step(LINKS_STEP, vm::long_links);
     session.step(TRAINER_TESTS_STEP, trainer::tests);
     setup::prepare(&[Group::All]);
@@ -257,6 +261,12 @@ fn machine(session: &mut Session) {
     session.step(MACHINE_STEP, || vm::all(&build()?));
     session.step("the package in the virtual machine", || package::test(&build()?, System::Machine));
     session.step("RDMA against perftest in the virtual machine", vm::against_perftest);
+}
+
+fn file_systems(session: &mut Session) {
+    let run = |kernel| storage::all(&suites::build_only(&["storage"])?, kernel);
+    session.step("file systems under Linux 6.1", || run(Series::Default));
+    session.step("file systems under Linux 6.12", || run(Series::Newer));
 }
 
 fn joined<T>(thread: thread::ScopedJoinHandle<'_, Result<T>>) -> Result<T> {

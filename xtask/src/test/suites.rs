@@ -87,7 +87,7 @@ impl Queues {
         let rank = |suite: &Suite| LONGEST_FIRST.iter().position(|name| *name == suite.name);
         suites.sort_by_cached_key(|suite| (rank(suite).unwrap_or(usize::MAX), suite.name.clone()));
         let mut queues = Self::default();
-        for mut suite in suites {
+        for mut suite in suites.into_iter().filter(|suite| suite.name != STORAGE) {
             if SIMULATIONS.iter().any(|prefix| suite.name.starts_with(prefix)) {
                 queues.simulations.push_back(suite);
                 continue;
@@ -134,6 +134,9 @@ pub(super) fn check_names(suites: &[Suite]) -> Result<()> {
     ensure!(missing.is_empty(), "xtask/src/test/suites.rs lists unknown suites: {}", missing.join(", "));
     Ok(())
 }
+
+/// This suite runs only in the virtual machine.
+pub(super) const STORAGE: &str = "tests/storage";
 
 /// Suites and filters of tests that take a minute of CPU time, and check the simulator or a published figure.
 const LONG_TESTS: [(&str, &str); 2] =

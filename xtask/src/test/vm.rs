@@ -62,7 +62,7 @@ fn require_matches(listing: &str, program: &str, filters: &[&str]) -> Result<()>
 
 /// A shell script that runs every command and fails if one fails or skips a test. A skip is an error because the
 /// machine has everything that the tests need.
-fn script_without_skips(commands: &[String]) -> String {
+pub(super) fn script_without_skips(commands: &[String]) -> String {
     let runs: String =
         commands.iter().map(|command| format!("{command} 2>&1 || echo 'failed: status'\n")).collect();
     format!("log=$(mktemp)\n{{\n{runs}}} | tee $log\n! grep -qE '^(skipped: |failed: status)' $log\n")

@@ -51,6 +51,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Guest {
     pub(crate) kernel: Series,
+    /// Turns off features that are expensive to emulate. Guests that measure rates keep them.
+    pub(crate) is_tuned: bool,
     /// Where its files come from.
     pub(crate) files: Files,
     pub(crate) clock: Clock,
@@ -189,6 +191,7 @@ impl Request {
         };
         Guest {
             kernel: self.kernel,
+            is_tuned: self.storage,
             files: Files::Host,
             clock: self.clock,
             boot_limit,
@@ -249,7 +252,9 @@ fn qemu(guest: &Guest, kernel: &Path, initial: &Path, directory: &Path) -> Comma
         Clock::Wall => ["-accel", "tcg,thread=multi", "-smp", "2"],
         Clock::Instructions => ["-accel", "tcg,thread=single", "-icount", "shift=0,sleep=off"],
     });
-    qemu.args(["-cpu", "max", "-m"]).arg(guest.memory_mib.to_string());
+    // With ERMS, programs copy memory with `rep movsb`, which QEMU emulates byte by byte.
+    let cpu = if guest.is_tuned { "max,erms=off,fsrm=off,la57=off,smap=off" } else { "max" };
+    qemu.args(["-cpu", cpu, "-m"]).arg(guest.memory_mib.to_string());
     qemu.args(["-display", "none", "-monitor", "none", "-no-reboot", "-nic", "none"]);
     // Three serial ports carry the command's output, the status of the run and the kernel's messages.
     qemu.args(["-serial", "stdio", "-serial"]).arg(format!("file:{}", status.display()));
@@ -259,7 +264,10 @@ fn qemu(guest: &Guest, kernel: &Path, initial: &Path, directory: &Path) -> Comma
         qemu.args(["-virtfs", host]);
     }
     qemu.arg("-kernel").arg(kernel).arg("-initrd").arg(initial);
-    qemu.args(["-append", "console=ttyS2 panic=-1 no_timer_check"]);
+    // QEMU can reuse its translation of a program only if every process has the same addresses.
+    let tuning =
+        if guest.is_tuned { " norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests" } else { "" };
+    qemu.arg("-append").arg(format!("console=ttyS2 panic=-1 no_timer_check{tuning}"));
     qemu.stdin(Stdio::null());
     qemu
 }
