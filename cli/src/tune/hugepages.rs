@@ -15,7 +15,9 @@ use super::facts::{field, list};
 pub(crate) struct HugepagePool {
     /// The file that sets their number, without the leading slash.
     pub(crate) file: String,
-    pub(crate) total: u64,
+    /// The content of that file, which `--revert` restores.
+    pub(super) setting: String,
+    total: u64,
     /// The pages that the dataplane would get after a restart: the unclaimed ones, and its own.
     pub(crate) available: u64,
     topology: Topology,
@@ -46,12 +48,14 @@ impl HugepagePool {
         let status = read(&format!("proc/{process}/status"));
         let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"));
         let cpus = list(allowed.unwrap_or_default().trim()).into_iter().map(usize::from).collect();
+        let file = if is_default {
+            "proc/sys/vm/nr_hugepages".to_owned()
+        } else {
+            format!("{directory}/nr_hugepages")
+        };
         Some(Self {
-            file: if is_default {
-                "proc/sys/vm/nr_hugepages".to_owned()
-            } else {
-                format!("{directory}/nr_hugepages")
-            },
+            setting: read(&file).trim().to_owned(),
+            file,
             total: count("HugePages_Total:", "nr_hugepages")?,
             available: free.saturating_sub(promised) + own,
             topology: Topology::read(&root.join("sys"), &cpus),

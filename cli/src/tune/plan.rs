@@ -152,7 +152,7 @@ impl TuningPlan {
         self.step(
             TuneKind::Hugepages,
             Change::File(pool.file.clone()),
-            &pool.total.to_string(),
+            &pool.setting,
             wanted.to_string(),
             why,
         );
