@@ -3,7 +3,8 @@
 use std::os::fd::AsFd;
 
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, PosixFadviseAdvice, posix_fadvise};
+use nix::fcntl::{AtFlags, FcntlArg, PosixFadviseAdvice, fcntl, posix_fadvise};
+use nix::libc;
 use nix::sys::stat::{FileStat, fstat, fstatat, major};
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC, fstatfs};
 use rustix::fs::{AtFlags as StatxAt, StatxFlags, statx};
@@ -44,6 +45,24 @@ fn refresh(at: impl AsFd, name: &[u8], flags: StatxAt) -> Result<(), Errno> {
 pub(crate) fn drop_pages(file: impl AsFd) {
     if let Err(errno) = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED) {
         tracing::debug!(%errno, "cannot drop the cached pages of a file");
+    }
+}
+
+/// Makes the last close of a file on SMB reach the server immediately. The client otherwise defers it for seconds, and
+/// meanwhile reports the time of the close as the mtime. It does not defer the close of a file that has seen a lock
+/// request (`CIFS_INO_CLOSE_ON_LOCK` in `fs/smb/client/file.c`).
+pub(crate) fn prevent_deferred_close(file: impl AsFd) {
+    let unlock = libc::flock {
+        l_type: libc::F_UNLCK as libc::c_short,
+        l_whence: libc::SEEK_SET as libc::c_short,
+        l_start: 0,
+        l_len: 1,
+        l_pid: 0,
+    };
+    if is_on_smb(&file)
+        && let Err(errno) = fcntl(file, FcntlArg::F_OFD_SETLK(&unlock))
+    {
+        tracing::debug!(%errno, "the close of a file may be deferred");
     }
 }
 

@@ -1,6 +1,6 @@
 //! `fsync` and `close` with their results checked. Network and FUSE file systems accept a write into a cache and report
 //! its failure only from one of these two calls (close(2), "Dealing with error returns from close()").
-use super::caches::{fresh_fstat, has_server, is_on_smb};
+use super::caches::{fresh_fstat, has_server, is_on_smb, prevent_deferred_close};
 use nix::errno::Errno;
 use nix::sys::stat::futimens;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, FsType, XFS_SUPER_MAGIC};
@@ -40,6 +40,7 @@ pub(crate) fn sync_and_close(file: OwnedFd, times: Option<Times>) -> Result<(), 
     if let Some(times) = times {
         times.restore(&file);
     }
+    prevent_deferred_close(&file);
     close(file)
 }
 

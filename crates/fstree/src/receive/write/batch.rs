@@ -175,7 +175,7 @@ impl Batch {
             let placed = match std::mem::replace(&mut file.state, State::Placed) {
                 State::Placed => Ok(()),
                 State::Open(..) => unreachable!("the flush has closed every file"),
-                State::Unplaced(error) => Err(error.of(directory, path)),
+                State::Unplaced(error) => Err(replacing.failure(error, directory, path)),
                 State::Named => replacing.rename(directory, temporary, leaf, path),
                 State::Unnamed(unnamed) => unnamed
                     .link_temporary(directory, temporary)

@@ -76,7 +76,16 @@ impl RenameContext<'_> {
             }
             other => other,
         };
-        renamed.map_err(|error| error.of(directory, path))
+        renamed.map_err(|error| self.failure(error, directory, path))
+    }
+
+    /// The error of an entry whose rename has failed. A rescued file is protected from `--delete --ignore-errors`.
+    pub(super) fn failure(&mut self, error: ReplaceError, directory: &Directory, path: &[u8]) -> EntryError {
+        if let ReplaceError::Rescued(_, name) = &error {
+            let parent = &path[..path.len() - split(path).1.len()];
+            self.sent.insert(&[parent, name].concat(), SeenAs::Other);
+        }
+        error.of(directory, path)
     }
 
     /// For a dry run: checks whether the directory that has an entry's name would be removed.
