@@ -13,6 +13,7 @@ use std::time::Duration;
 use dwcp_api::client::Streaming;
 use dwcp_api::{PathText, STREAM_PATH, TransferOptions, TransferRequest};
 use nix::errno::Errno;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::unistd::Pid;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -226,9 +227,13 @@ fn open(place: &OsStr) -> Result<File, CliError> {
     } else {
         File::open(place)
     };
-    let file = file.and_then(|file| match file.metadata()?.is_dir() {
-        true => Err(Errno::EISDIR.into()),
-        false => Ok(file),
+    let file = file.and_then(|file| {
+        let kind = file.metadata()?.file_type();
+        if kind.is_block_device() {
+            // Another host may have written to the device since this one cached it.
+            posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
+        }
+        if kind.is_dir() { Err(Errno::EISDIR.into()) } else { Ok(file) }
     });
     file.map_err(|error| CliError::usage(format!("{} cannot be read: {error}", shown(place))))
 }
