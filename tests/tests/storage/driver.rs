@@ -85,12 +85,21 @@ impl Rig {
     pub(crate) fn push(&self, options: &str) -> u64 {
         let result = succeeded(&self.start_push(options).wait());
         self.assert_mirrored();
-        let pointer = match self.driver {
-            Driver::Sync => "/transfer/counts/bytes_wire",
-            Driver::Send => "/counts/bytes_wire",
-            Driver::Order => "/sources/0/bytes_sent",
-        };
-        result.pointer(pointer).and_then(Value::as_u64).unwrap_or_else(|| panic!("{result}"))
+        self.bytes_sent(&result)
+    }
+
+    /// The bytes that the command with this result has sent.
+    pub(crate) fn bytes_sent(&self, result: &Value) -> u64 {
+        match self.driver {
+            Driver::Sync => result["transfer"]["counts"]["bytes_wire"].as_u64().unwrap(),
+            Driver::Send => result["counts"]["bytes_wire"].as_u64().unwrap(),
+            // The command ends with the receiver, before the source has recorded its total.
+            Driver::Order => WAIT.until("the source has ended", || {
+                let order = FLEET[0].get(&format!("/api/v1/dwcp/orders/{}", result["id"]))?;
+                let source = &order["sources"][0];
+                source["bytes_sent"].as_u64().filter(|_| source["is_recorded"] == true)
+            }),
+        }
     }
 
     /// The directory `tree` as the server sees it.

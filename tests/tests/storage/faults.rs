@@ -48,7 +48,7 @@ pub(crate) fn resume_after_a_kill(rig: &Rig) {
         rig.assert_mirrored();
         match result["counts"]["bytes_resumed"].as_u64() {
             Some(resumed) => content.len() as u64 - resumed,
-            None => result["sources"][0]["bytes_sent"].as_u64().unwrap() - 3 * MIB as u64,
+            None => rig.bytes_sent(&result) - 3 * MIB as u64,
         }
     };
     assert!(sent_again < content.len() as u64, "{sent_again} bytes were sent after the kill");

@@ -12,7 +12,7 @@ fn smb_keeps_a_version_of_files_that_another_program_has_open() {
         let old = sizes.map(|(name, _)| create(&rig.stored().join(name), 10));
         let new = sizes.map(|(name, bytes)| create(&rig.other.join(name), bytes));
         let open = sizes.map(|(name, _)| File::open(rig.disk.mount.join("tree").join(name)).unwrap());
-        let finished = rig.start_push("--delete").wait();
+        let finished = rig.start_push("--delete --ignore-errors").wait();
         drop(open);
         // The unmount completes the pending removals.
         shell(&format!("umount {}", rig.disk.mount.display()));
@@ -94,10 +94,28 @@ fn a_device_is_read_past_its_cache() {
         // The open descriptor keeps the device's cache, and the write to its backing file bypasses that cache.
         shell(&format!(
             "cd {}; device=$(losetup -f --show volume); exec 4< $device; cat $device > /dev/null
-             echo changed | dd of=volume conv=notrunc; {} send $device lyon:{copy}; cmp volume {copy}",
+             echo changed | dd of=volume conv=notrunc; {dwcp} send $device lyon:{copy}; cmp volume {copy}
+             echo again | dd of=volume conv=notrunc; {dwcp} send - lyon:{copy} < $device; cmp volume {copy}",
             rig.other.display(),
-            FLEET[0].command_line(),
+            dwcp = FLEET[0].command_line(),
             copy = copy.display()
         ));
     });
+}
+
+#[test]
+fn network_mounts_take_hard_links_appends_and_writes_in_place() {
+    for file_system in [FileSystem::Nfs4, FileSystem::Smb] {
+        run(file_system, Driver::Sync, |rig| {
+            let source = rig.other.join("log");
+            for (bytes, options) in [(200_000, ""), (1_500_000, "--append --delete"), (300_000, "--inplace")]
+            {
+                create(&source, bytes);
+                rig.push(options);
+            }
+            create(&source, 400_000);
+            fs::hard_link(&source, rig.other.join("link")).unwrap();
+            rig.push("-H");
+        });
+    }
 }

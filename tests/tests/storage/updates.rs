@@ -3,7 +3,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use crate::disk::files;
-use crate::driver::{Driver, Rig, create, succeeded};
+use crate::driver::{Driver, Rig, WAIT, create, succeeded};
 
 const LARGE_BYTES: usize = 400_000;
 
@@ -53,7 +53,9 @@ fn move_within_the_disk(rig: &Rig) {
     let mount = &rig.disk.mount;
     succeeded(&rig.start("--remove-source-files", &mount.join("tree"), &mount.join("moved")).wait());
     let left = files(&rig.stored());
-    assert!(left.is_empty(), "{left:?}");
+    assert!(left.iter().all(|name| name.to_string_lossy().contains(".nfs")), "{left:?}");
+    // NFS keeps a removed source under another name until the service has stored it as a baseline.
+    WAIT.until("the sources are closed", || files(&rig.stored()).is_empty());
     fs::remove_dir_all(rig.stored()).unwrap();
     fs::rename(rig.disk.server.join("moved"), rig.stored()).unwrap();
     rig.assert_mirrored();

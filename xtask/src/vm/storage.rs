@@ -62,6 +62,8 @@ pub(super) const MODULES: &[&str] = &[
     "nfsv4",
     "cmac",
     "sha512_generic",
+    "ctr",
+    "ghash_generic",
     "gcm",
     "ccm",
     "ecb",
