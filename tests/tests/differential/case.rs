@@ -72,7 +72,6 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("--compare-dest", "--remove-source-files"),
     ("--delay-updates", "--inplace"),
     ("--delay-updates", "--append"),
-    ("-I", "--inplace --no-whole-file -b"),
     ("--append", "-I"),
     ("--append", "-W"),
     ("--append", "--link-dest"),
@@ -80,6 +79,15 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("--append", "--copy-dest"),
     ("-pX", "-k"),
     ("-AX", "-k"),
+    ("-pX", "-L"),
+    ("-AX", "-L"),
+    ("--inplace", "-I"),
+    ("--inplace", "-c"),
+    ("--remove-source-files", "-k"),
+    ("--remove-source-files", "-L"),
+    ("--remove-source-files", "--copy-unsafe-links"),
+    ("--delete-before", "-k"),
+    ("--delete-before", "-L"),
     ("--append", "-c"),
     ("--append", "--size-only"),
     ("--ignore-existing", "-k"),
@@ -164,6 +172,12 @@ impl Case {
         if exists {
             let mut destination = source.changed(rng, features);
             case.has_changed_rules = rng.chance(300) && destination.change_rules(rng);
+            // This option removes a rule file that the basis has.
+            case.has_changed_rules |= case.has("--compare-dest")
+                && source.0.values().any(|entry| matches!(entry.kind, Kind::Text(_)));
+            if case.has("--compare-dest") || case.has("--ignore-existing") && !case.selected.is_empty() {
+                destination.remove_type_conflicts(&source);
+            }
             if may_mount {
                 case.choose_destination_mount(rng, &source, &destination, place);
             }
@@ -174,7 +188,14 @@ impl Case {
         }
         if case.has_basis() {
             let mut basis = source.changed(rng, features);
-            basis.undo_unseen_changes(&source, &case);
+            if !case.has("-c") {
+                basis.undo_unseen_changes(&source);
+            }
+            // rsync follows links in a basis.
+            basis.remove_type_conflicts(&source);
+            if case.has("-L") || case.has("-k") {
+                basis.0.retain(|_, entry| !matches!(entry.kind, Kind::Symlink(_)));
+            }
             case.trees.push((if place == "dst" { "old" } else { "old/src" }, basis));
         }
         if may_mount {

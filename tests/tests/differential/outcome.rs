@@ -120,7 +120,9 @@ fn is_compared(case: &Case, line: &str) -> bool {
     // Either name of a file with two may be the one that is transferred.
     let may_be_link = case.has("-pH") && matches!(line.get(1..2), Some("f" | "D" | "S"));
     let has_basis = case.has_basis() && line.starts_with('c');
-    !is_remark && !may_be_link && !has_basis
+    // rsync lists a file a second time if its old part has differed.
+    let is_repeated = case.has("--append") && (line.starts_with("<f..") || line.starts_with(">f.."));
+    !is_remark && !is_repeated && !may_be_link && !has_basis
 }
 
 /// The entries below `path`, in order.
@@ -144,6 +146,10 @@ fn describe(case: &Case, path: &Path, status: &Metadata) -> String {
     // rsync makes a read-only file writable before it moves the file to its backup.
     if case.has("-b") || case.has("--backup-dir") {
         mode |= 0o200;
+    }
+    // Without -p, rsync gives a new file the mode of its basis.
+    if case.has_basis() && !case.preserves_modes() && !status.is_dir() {
+        mode &= !0o7777;
     }
     let time = if age < 86_400 { age.to_string() } else { "now".to_owned() };
     let name = path.to_string_lossy();

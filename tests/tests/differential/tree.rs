@@ -11,8 +11,6 @@ use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, makedev, mknod, utimensat};
 use nix::sys::time::TimeSpec;
 
-use crate::case::Case;
-
 /// All generated times lie within a day of this one.
 pub(crate) const EPOCH: i64 = 1_600_000_000;
 
@@ -123,18 +121,28 @@ impl Tree {
         tree
     }
 
-    /// Removes the differences of a basis that the options do not compare. rsync would give them to the new file, whereas
-    /// DWCP takes the mode, and the content of a tiny file, from the source.
-    pub(crate) fn undo_unseen_changes(&mut self, source: &Self, case: &Case) {
+    /// Removes the entries that are directories in only one of the two trees.
+    pub(crate) fn remove_type_conflicts(&mut self, source: &Self) {
+        for (path, original) in &source.0 {
+            if self
+                .0
+                .get(path)
+                .is_some_and(|entry| (entry.kind == Kind::Directory) != (original.kind == Kind::Directory))
+            {
+                self.0.retain(|other, _| !other.starts_with(path));
+            }
+        }
+    }
+
+    /// Gives files of the source's size the source's content. rsync would copy the other content from a basis, whereas
+    /// DWCP takes a tiny file from the source.
+    pub(crate) fn undo_unseen_changes(&mut self, source: &Self) {
         for (path, entry) in &mut self.0 {
             let Some(original) = source.0.get(path) else { continue };
-            if !case.preserves_modes() {
-                entry.mode = original.mode;
-            }
+
             if let (Kind::File { size, .. }, Kind::File { size: original_size, .. }) =
                 (&entry.kind, &original.kind)
                 && size == original_size
-                && !case.has("-c")
             {
                 entry.kind = original.kind.clone();
             }

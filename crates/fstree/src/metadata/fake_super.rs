@@ -4,6 +4,8 @@ mod acl;
 
 use std::borrow::Cow;
 use std::ffi::{CStr, OsString};
+use std::fs::File;
+use std::io::Read as _;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt as _;
 
@@ -17,7 +19,6 @@ use nix::sys::stat::{FileStat, fstat, makedev};
 use super::kind_of;
 use super::xattr::ACL_NAMES;
 use crate::paths::regular::{open_leaf, open_regular};
-use crate::source::source_file::read_from_start;
 
 /// The attribute that holds a [`Status`].
 pub(crate) const STATUS_NAME: &CStr = c"user.rsync.%stat";
@@ -112,9 +113,8 @@ pub(crate) fn link_target(parent: impl AsFd, leaf: &[u8]) -> Result<OsString, Er
     if kind_of(&status_of(&file, real)?) != Some(nix::dir::Type::Symlink) {
         return Err(Errno::EINVAL);
     }
-    let mut target = vec![0; TEXT_BYTES_MAX + 1];
-    let length = read_from_start(&file, &mut target, TEXT_BYTES_MAX + 1)?;
-    target.truncate(length);
+    let mut target = Vec::new();
+    File::from(file).take(TEXT_BYTES_MAX as u64 + 1).read_to_end(&mut target).map_err(|_| Errno::EIO)?;
     if target.is_empty() || target.contains(&0) {
         return Err(Errno::EINVAL);
     }

@@ -141,12 +141,14 @@ pub(crate) fn read_whole(
     settle: &dyn Fn(),
 ) -> Result<Read, Errno> {
     let SmallEntry { name, extra, flags, has_fake_status, old_version, allows_change } = entry;
+    let original =
+        |real| if has_fake_status { metadata::fake_super::status_of(file, real) } else { Ok(real) };
     let (mut is_unsized, mut inconclusive) = (true, 0);
     for attempt in 1..=ATTEMPTS {
         let size = u64::try_from(before.st_size).unwrap_or(u64::MAX);
         if size > bytes_max {
             // A cached status would announce an old size, and make the final check see a change.
-            *before = fresh_fstat(file)?;
+            *before = original(fresh_fstat(file)?)?;
             return Ok(Read::Large);
         }
         // A pack with one entry counts as empty, because every pack may start with the source directory's entry.
@@ -184,7 +186,7 @@ pub(crate) fn read_whole(
             };
             return appended.map(|()| Read::Packed(length as u64)).map_err(|_| Errno::EINVAL);
         }
-        *before = if has_fake_status { metadata::fake_super::status_of(file, after)? } else { after };
+        *before = original(after)?;
     }
     Ok(if is_unsized { Read::Unsized } else { Read::Changed })
 }

@@ -17,7 +17,7 @@ fn with_mounts(script: &str) {
 }
 
 #[test]
-fn one_file_system_starts_anew_at_each_named_path() {
+fn one_file_system_starts_again_at_each_named_path() {
     with_mounts(
         "disk home; disk home/usb; disk home/nas; mkdir home/nas/in; touch home/f home/usb/f home/nas/f home/nas/in/f
          dwcp sync -axR home home/nas/in pushed; dwcp sync -axR far:home :home/nas/in pulled; diff -r pushed pulled

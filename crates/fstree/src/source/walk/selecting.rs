@@ -84,8 +84,9 @@ impl Walk {
             let stat = fstatat(&parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW)?;
             Ok((parent, leaf, stat))
         });
-        let is_named =
-            self.flags.has(SyncFlag::Rsync) && (self.place.naming != Naming::Found || self.stack.is_empty());
+        let is_named = self.flags.has(SyncFlag::Rsync)
+            && self.flags.has(SyncFlag::CopyLinks)
+            && (self.place.naming != Naming::Found || self.stack.is_empty());
         let follows_all = followed == Followed::Everything;
         match found {
             Ok((parent, leaf, stat)) if follows_all || kind_of(&stat) == Some(Type::Directory) => {
@@ -95,6 +96,15 @@ impl Walk {
                 }
                 (self.followed, self.has_followed) = (Some((parent, leaf)), true);
                 Item::Name(kind_of(&stat))
+            }
+            // The type of a missing target is unknown, so a rule for directories excludes the link too.
+            Err(Errno::ENOENT)
+                if follows_all
+                    && !is_named
+                    && self.place.naming == Naming::Found
+                    && self.excludes_current(|| true) =>
+            {
+                Item::Name(Some(Type::Directory))
             }
             // As in rsync, a named path that leads nowhere is reported even if it is excluded.
             Err(errno) if follows_all && (is_named || !self.excludes_current(|| false)) => {
@@ -132,6 +142,7 @@ impl Walk {
     /// Whether the item is a directory that `--prune-empty-dirs` or `-xx` leaves out.
     pub(super) fn is_pruned(&self, item: &Item) -> bool {
         let may_be_mount_point = self.flags.has(SyncFlag::OmitMountPoints)
+            && !self.flags.has(SyncFlag::NoRecursive)
             && self.place.below.is_empty()
             && self.is_directory(item);
         if may_be_mount_point && self.stat().is_ok_and(|stat| self.is_unnamed_mount_point(stat.st_dev)) {
