@@ -38,9 +38,15 @@ pub(crate) fn has_size(file: impl AsFd, header: &EntryHeader) -> bool {
     fstat(file).is_ok_and(|stat| stat.st_size.unsigned_abs() == header.size)
 }
 
+/// Whether a file has the entry's size and mtime.
+pub(crate) fn has_size_and_time(file: impl AsFd, header: &EntryHeader) -> bool {
+    let expected = (header.size, header.mtime_s, i64::from(header.mtime_ns));
+    fstat(file).is_ok_and(|stat| (stat.st_size.unsigned_abs(), stat.st_mtime, stat.st_mtime_nsec) == expected)
+}
+
 /// Whether a file has the entry's size, and its mtime as far as any file system stores it. This only selects the files
 /// whose content is compared. The receiver that keeps one knows the real granularity.
-pub(crate) fn has_size_and_time(file: impl AsFd, header: &EntryHeader) -> bool {
+pub(crate) fn may_be_unchanged(file: impl AsFd, header: &EntryHeader) -> bool {
     /// The granularity of FAT.
     const COARSEST_TIME_S: u64 = 2;
     fstat(file).is_ok_and(|stat| {

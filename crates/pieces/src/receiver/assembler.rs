@@ -286,7 +286,7 @@ fn is_unchanged(old: &OldFiles, reader: &mut TreeReader, extent: &Extent<'_>, co
     let header = &extent.entry.header;
     let file = old
         .open(reader, extent.entry.name, header.flags)
-        .filter(|file| content::has_size_and_time(file, header));
+        .filter(|file| content::may_be_unchanged(file, header));
     file.is_some_and(|file| {
         let mut existing = vec![0; content.len()];
         File::from(file).read_exact_at(&mut existing, 0).is_ok() && existing == content

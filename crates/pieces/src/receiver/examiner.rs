@@ -127,7 +127,7 @@ impl Examiner {
         let entry = &piece.extents[0].entry;
         piece.large_file.as_ref().is_some_and(|pieces| pieces.start == piece.number)
             && self.differing != Some(piece.number)
-            && existing.open_final(entry).is_some_and(|file| content::has_size_and_time(file, &entry.header))
+            && existing.open_final(entry).is_some_and(|file| content::may_be_unchanged(file, &entry.header))
     }
 
     /// Continues a comparison. If it fails, the file is examined again from its start, and its equal pieces are copied.
