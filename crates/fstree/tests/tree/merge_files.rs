@@ -131,6 +131,7 @@ fn the_files_of_a_peer_cannot_override_what_a_fetch_excludes() {
         let space = Space::new();
         create(&space, "from/a.key to/b.key");
         space.put("from/f", "+ *.key\n");
+        space.put("to/f", "+ *.key\n");
         let failures = Job { rules: &[": f", "- *.key"], flags, fetching }.run(&space, &["from/"]);
         (space.list("to"), failures)
     };
