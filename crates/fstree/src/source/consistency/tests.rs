@@ -124,7 +124,14 @@ fn a_small_file_is_never_packed_torn() {
             let mut space = vec![0; 256 << 10];
             let mut pack = PackWriter::new(&mut space);
             let mut stat = fstat(&file).unwrap();
-            let entry = SmallEntry { name: b"file", extra: b"", flags: 0, old_version: None };
+            let entry = SmallEntry {
+                name: b"file",
+                extra: b"",
+                flags: 0,
+                has_fake_status: false,
+                old_version: None,
+                allows_change: false,
+            };
             let read = read_whole(&mut pack, &file, &mut stat, entry, 1 << 20, &|| ()).unwrap();
             assert!(matches!(read, Read::Packed(_) | Read::Changed));
             let length = pack.finish(|_| [0; 32]);
