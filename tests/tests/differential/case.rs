@@ -41,9 +41,9 @@ const OPTIONS: &[(u64, &[&str])] = &[
         &["--chown=1:2", "--chown=:4322", "--numeric-ids", "--usermap=0:1,4000-5000:2", "--groupmap=:7,*:2"],
     ),
     (200, &["--link-dest=../old", "--compare-dest=../old", "--copy-dest=../old"]),
-    (250, &["--delay-updates", "--force", "--ignore-errors", "--temp-dir=../tmp", "-C"]),
+    (250, &["--delay-updates", "--force", "--ignore-errors", "--temp-dir", "-C"]),
     (70, &["--remove-source-files"]),
-    (150, &["-pHog"]),
+    (150, &["-pHogt"]),
     (150, &["-pX", "-AX"]),
     (100, &["-m"]),
     (100, &["-n"]),
@@ -74,6 +74,7 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("--delay-updates", "--append"),
     ("--append", "-I"),
     ("--append", "-W"),
+    ("--remove-source-files", "--link-dest"),
     ("--append", "--link-dest"),
     ("--append", "--compare-dest"),
     ("--append", "--copy-dest"),
@@ -172,6 +173,9 @@ impl Case {
         if exists {
             let mut destination = source.changed(rng, features);
             case.has_changed_rules = rng.chance(300) && destination.change_rules(rng);
+            if case.has("-pH") {
+                destination.undo_unseen_changes(&source);
+            }
             // This option removes a rule file that the basis has.
             case.has_changed_rules |= case.has("--compare-dest")
                 && source.0.values().any(|entry| matches!(entry.kind, Kind::Text(_)));

@@ -32,8 +32,6 @@ const NOBODY: (u32, u32) = (65534, 65534);
 const RSYNC_FAULTS: &[(&str, &str)] = &[
     // It cannot set the mode of a directory behind a link that it keeps.
     ("-K", "failed to set permissions on"),
-    // In a push, it cannot create files in a temporary directory whose path begins with `..`.
-    ("--temp-dir", "mkstemp"),
     // In a pull, it rejects the excluded parent of a named path.
     ("", "rejecting excluded file-list name"),
     // It takes a file or link that it has kept for the directory that it has not created.
@@ -41,7 +39,6 @@ const RSYNC_FAULTS: &[(&str, &str)] = &[
     ("--ignore-existing", "falling back on umask"),
     // A dry run opens what it has not created.
     ("-n", "gen_entry_copy_xattrs"),
-    ("-n", "The temp-dir does not exist"),
     // As root, it does not read the rule files behind another user's link.
     ("", "refusing to follow a symlink owned by an untrusted user"),
 ];

@@ -47,6 +47,11 @@ pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<
 pub(crate) fn differences(case: &Case, rsync: &Observed, dwcp: &Observed) -> Vec<String> {
     // Both versions of a rule file protect names, so DWCP may keep more, which also shows in directories' times.
     let may_keep_more = case.has_changed_rules && (case.has("--delete") || case.has("--force"));
+    // If a rule includes their names, rsync deletes the backups that it has just made.
+    let deletes_backup = |line: &String| {
+        line.starts_with("output *deleting") && ["~", ".old"].iter().any(|suffix| line.ends_with(suffix))
+    };
+    let may_keep_more = may_keep_more || rsync.lines.iter().any(deletes_backup);
     if may_keep_more && dwcp.errors.contains("a directory is in the way") {
         return Vec::new();
     }

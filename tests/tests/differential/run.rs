@@ -95,7 +95,12 @@ impl Run<'_> {
 
     fn command(&self, options: &[&str]) -> Command {
         let mut command = Command::new(self.program[0]);
-        command.args(&self.program[1..]).args(options).args(&self.case.arguments);
+        command.args(&self.program[1..]).args(options);
+        for argument in &self.case.arguments {
+            command.arg(argument);
+            // In a push, rsync 3.5.0 fails or hangs if this path is relative.
+            command.args((argument == "--temp-dir").then(|| self.directory.join("tmp")));
+        }
         command.current_dir(self.directory).stdin(Stdio::null()).env_clear();
         command.env("PATH", format!("{}:{}", self.programs.display(), std::env::var("PATH").unwrap()));
         command

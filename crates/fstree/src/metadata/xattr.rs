@@ -36,8 +36,9 @@ pub(crate) struct Attributes {
     pub(crate) filter: AttributeFilter,
     allows_privileged: bool,
     allows_labels: bool,
-    /// The number of files that lack ordinary attributes, and the error of the first.
-    lacking: RefCell<(u64, String)>,
+    /// The number of files that lack attributes, and the paths and errors of the first ones.
+    lacking: Cell<u64>,
+    errors: RefCell<Vec<(Vec<u8>, Errno)>>,
     /// The error of a privileged attribute that the file system refused.
     refused: Cell<Option<Errno>>,
 }
@@ -51,7 +52,8 @@ impl Attributes {
             filter: AttributeFilter::default(),
             allows_privileged: false,
             allows_labels: false,
-            lacking: RefCell::default(),
+            lacking: Cell::new(0),
+            errors: RefCell::default(),
             refused: Cell::new(None),
         }
     }
@@ -187,17 +189,26 @@ impl Attributes {
         let applied =
             applied.and_then(|()| if is_redundant { xattr::remove(&file, STATUS_NAME) } else { Ok(()) });
         if let Err(errno) = applied {
-            let mut lacking = self.lacking.borrow_mut();
-            if lacking.0 == 0 {
-                lacking.1 = format!("{}: {}", Escaped(path), errno.desc());
-            }
-            lacking.0 += 1;
+            self.fail(path, errno);
         }
         if (kinds.capability || kinds.trusted || kinds.labels)
             && !kinds.is_fake
             && let Err(errno) = apply_all(&file, &|name| self.is_selected(privileged, name), extra)
         {
-            self.refused.set(Some(errno));
+            // As in rsync, this is a failure if the user has asked for all attributes.
+            if self.allows_labels && applied.is_ok() {
+                self.fail(path, errno);
+            } else {
+                self.refused.set(Some(errno));
+            }
+        }
+    }
+
+    fn fail(&self, path: &[u8], errno: Errno) {
+        self.lacking.update(|count| count + 1);
+        let mut errors = self.errors.borrow_mut();
+        if errors.len() < NAMED_MAX {
+            errors.push((path.to_vec(), errno));
         }
     }
 
@@ -219,13 +230,25 @@ impl Attributes {
         }
     }
 
-    /// Reports all files that lack ordinary attributes as one failure.
+    /// Reports the files that lack attributes. A job without rsync's choice of attributes gets one failure for all of them.
     pub(crate) fn report_failures(&self, failures: &mut Failures) {
-        let lacking = self.lacking.borrow();
-        if lacking.0 > 0 {
+        let errors = self.errors.borrow();
+        let Some((first, errno)) = errors.first() else { return };
+        let names_each = self.allows_labels || self.kinds.is_fake;
+        let action = if self.kinds.is_fake {
+            "store its owner and mode in the extended attributes of --fake-super"
+        } else {
+            "set its extended attributes"
+        };
+        for (path, errno) in errors.iter().filter(|_| names_each) {
+            failures.push(EntryError::system(*errno, action, path).of(path, None));
+        }
+        let count = self.lacking.get();
+        if !names_each || count > errors.len() as u64 {
             let text = format!(
-                "{} entries lack some of their extended attributes; the first:  {}",
-                lacking.0, lacking.1
+                "{count} entries lack some of their extended attributes; the first: {}: {}",
+                Escaped(first),
+                errno.desc()
             );
             failures.push(EntryError::new(ErrorCode::Io, b"destination", &text).of(b"", None));
         }
@@ -388,6 +411,7 @@ const UNREADABLE: &str = "any trusted.* attributes were left out: the sending pr
     read them, and a fetch needs a `privileged` export";
 const OLD_SENDER: &str = "any security.capability or trusted.* attributes were left out: the sender did not list them \
     (older versions never do)";
+const NAMED_MAX: usize = 10_000;
 const SELINUX: &[u8] = b"security.selinux";
 const LABELS: &str =
     "security.* attributes other than security.capability, such as SELinux labels, were left out";

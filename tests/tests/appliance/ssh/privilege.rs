@@ -21,7 +21,7 @@ fn as_root(script: &str) {
     let host = Host::new();
     if may_unshare(&host) {
         fs::write(host.path().join("script"), format!("{SET_UP}{script}")).unwrap();
-        host.must("sh -ex script");
+        host.must("unshare -m sh -ex script");
     }
 }
 
@@ -67,5 +67,25 @@ fn a_fake_backup_follows_changes_that_keep_size_and_time() {
          for backup in updated new; do dwcp sync -aHAX --fake-super -M--super $backup/ from-$backup; same from-$backup; done
          setfattr -n user.rsync.%stat -v nonsense new/medium
          dwcp sync -a --fake-super new/ damaged 2>errors || code=$?; test $code = 23; grep 'medium.*%stat' errors",
+    );
+}
+
+#[test]
+fn directories_of_a_backup_keep_their_acls_and_faked_owners() {
+    as_root(
+        "setfacl -m u::rwx,u:5:rx s/locked; mkdir empty
+         dwcp sync -aAX s/ real; dwcp sync -aAX --delete --backup-dir=../real-old empty/ real
+         dwcp sync -aAX -M--fake-super s/ far:fake; dwcp sync -aAX -M--fake-super --delete --backup-dir=../old empty/ far:fake
+         dwcp sync -aAX -M--fake-super far:old/ restored
+         for copy in real-old restored; do test \"$(cd s; getfacl locked)\" = \"$(cd $copy; getfacl locked)\"; done",
+    );
+}
+
+#[test]
+fn each_file_that_lacks_its_attributes_fails_and_is_not_moved() {
+    as_root(
+        "mkdir ram; mount -t ramfs ram ram
+         dwcp sync -aX --remove-source-files s/large s/link ram/ 2>errors || code=$?
+         test $code = 23 -a -f s/large; grep 'large.*attributes' errors; grep 'link.*attributes' errors",
     );
 }

@@ -30,6 +30,7 @@ use crate::destination::target::{Destination, Root};
 use crate::error::{EntryError, TreeError, shortened};
 use crate::metadata::{kind_of, mode};
 use crate::paths::beneath::{Links, open_directory, open_inside};
+use crate::paths::regular::{open_leaf, open_node};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
 use crate::paths::unsafe_link::is_unsafe_at;
 use crate::receive::receiver::Receiver;
@@ -421,7 +422,7 @@ impl BackupTree {
         ends.extend((1..=path.len()).filter(|end| matches!(path.get(*end), None | Some(b'/'))));
         let original = |depth: usize| {
             let ancestor = [relative, &b"../".repeat(ends.len() - 1 - depth), b"."].concat();
-            fstatat(old.directory, &ancestor[..], AtFlags::empty()).ok()
+            open_leaf(old.directory, &ancestor).or_else(|_| open_node(old.directory, &ancestor)).ok()
         };
         let is_first = place.opened().is_none();
         let root = place.inside(&mut self.directories, mode(0o700));

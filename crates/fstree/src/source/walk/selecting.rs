@@ -74,7 +74,11 @@ impl Walk {
         } else if deletes || self.flags.has(SyncFlag::IgnoreMissing) {
             Item::Skipped(SkipReason::Unselected)
         } else {
-            Item::Broken(EntryError::resolving(errno, "read the listed path", &self.path))
+            // The user has typed a path below an implied directory, and not the directory itself.
+            let below =
+                self.place.below.clone().next().filter(|_| self.is_implied()).zip(self.sources.selection());
+            let listed = below.map_or(&self.path[..], |(index, selection)| selection.path(index));
+            Item::Broken(EntryError::resolving(errno, "read the listed path", listed))
         }
     }
 
@@ -169,11 +173,13 @@ impl Walk {
                 .map(|stat| stat.st_dev),
         };
         // A merge file on the way could include what the other rules exclude.
-        self.flags.has(SyncFlag::PruneEmptyDirs)
-            && !self.filters.has_merges()
-            && !self.unpruned.protects_directory(path)
-            && !(self.sends_all_entries_of(naming)
-                && has_files(parent, leaf, &mut path.to_vec(), search, self.rules(), self.depth()))
+        if !self.flags.has(SyncFlag::PruneEmptyDirs) || self.filters.has_merges() {
+            return false;
+        }
+        let is_sent = self.unpruned.protects_directory(path)
+            || self.sends_all_entries_of(naming)
+                && has_files(parent, leaf, &mut path.to_vec(), search, self.rules(), self.depth());
+        !is_sent
     }
 
     fn has_files(&self) -> bool {

@@ -10,7 +10,7 @@ use dwcp_sys::xattr;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat};
-use nix::sys::stat::{FileStat, Mode, SFlag, UtimensatFlags, fchmod, fstatat, mknodat, utimensat};
+use nix::sys::stat::{FileStat, Mode, SFlag, UtimensatFlags, fchmod, fstat, fstatat, mknodat, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, fchown, fchownat, symlinkat};
 
@@ -58,29 +58,47 @@ fn copy_file(from: &OwnedFd, to: &File, stat: &FileStat) -> io::Result<()> {
     if end < size {
         to.set_len(size)?;
     }
-    adopt(to, stat, stat.st_mode);
-    let mut names = vec![0; BLOCK_BYTES];
-    for name in xattr::list(from, &mut names).unwrap_or_default().split_inclusive(|byte| *byte == 0) {
-        if let Ok(name) = CStr::from_bytes_with_nul(name) {
-            tolerate(xattr::value(from, name, &mut buffer).and_then(|value| xattr::set(to, name, value)));
-        }
-    }
+    adopt(to, from, stat, stat.st_mode);
     to.sync_all()
 }
 
-/// Gives a new directory of the backup tree the owner and mode of its original. It stays writable for its owner.
-pub(super) fn adopt_directory(directory: &Directory, original: Option<FileStat>) {
-    if let Some(original) = original {
-        adopt(directory, &original, original.st_mode | 0o700);
+/// Gives a new directory of the backup tree the metadata of its original. It stays writable for its owner.
+pub(super) fn adopt_directory(directory: &Directory, original: Option<OwnedFd>) {
+    if let Some(original) = original
+        && let Ok(stat) = fstat(&original)
+    {
+        adopt(directory, &original, &stat, stat.st_mode | 0o700);
     }
 }
 
 /// Set-ID bits and the group's rights are dropped if they would apply to another user or group than the original's.
-fn adopt(file: impl AsFd, original: &FileStat, bits: u32) {
+fn adopt(file: impl AsFd, from: &OwnedFd, original: &FileStat, bits: u32) {
     let has_group = fchown(&file, None, Some(Gid::from_raw(original.st_gid))).is_ok();
     let has_owner = fchown(&file, Some(Uid::from_raw(original.st_uid)), None).is_ok();
-    let allowed = 0o1707 | if has_group { 0o2070 } else { 0 } | if has_owner { 0o4000 } else { 0 };
+    // Without its ACL, the mask would become the group's permissions.
+    let has_acl = copy_attributes(from, &file);
+    let allowed = 0o1707 | if has_group && has_acl { 0o2070 } else { 0 } | if has_owner { 0o4000 } else { 0 };
     tolerate(fchmod(&file, mode(bits & allowed)));
+}
+
+/// Returns false if the original has an access ACL that the copy lacks.
+fn copy_attributes(from: &OwnedFd, to: impl AsFd) -> bool {
+    const ACCESS_ACL: &CStr = c"system.posix_acl_access";
+    for inherited in [ACCESS_ACL, c"system.posix_acl_default"] {
+        tolerate(xattr::remove(&to, inherited));
+    }
+    let mut buffer = vec![0; BLOCK_BYTES];
+    let mut copy =
+        |name: &CStr| xattr::value(from, name, &mut buffer).and_then(|value| xattr::set(&to, name, value));
+    let mut names = vec![0; BLOCK_BYTES];
+    let names = xattr::list(from, &mut names).unwrap_or_default().split_inclusive(|byte| *byte == 0);
+    let (acls, others): (Vec<_>, Vec<_>) =
+        names.filter_map(|name| CStr::from_bytes_with_nul(name).ok()).partition(|name| *name == ACCESS_ACL);
+    // The ACL comes last, because it may take away the write permission that the others need.
+    for name in others {
+        tolerate(copy(name));
+    }
+    acls.into_iter().all(|name| copy(name).is_ok())
 }
 
 /// Whether the file `new` in the same directory has the kind and content of `old`, and for a regular file its time and
