@@ -52,7 +52,9 @@ pub(crate) fn differences(case: &Case, rsync: &Observed, dwcp: &Observed) -> Vec
         line.starts_with("output *deleting") && ["~", ".old"].iter().any(|suffix| line.ends_with(suffix))
     };
     let may_keep_more = may_keep_more || rsync.lines.iter().any(deletes_backup);
-    if may_keep_more && dwcp.errors.contains("a directory is in the way") {
+    // DWCP does not replace a directory that a rule protects.
+    let may_protect = may_keep_more || case.has("--filter=P") || case.has("--filter=protect");
+    if may_protect && dwcp.errors.contains("a directory is in the way") {
         return Vec::new();
     }
     let missing =
