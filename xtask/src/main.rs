@@ -140,7 +140,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "vm",
-        arguments: "[--timeout SECONDS] [--memory MIB] -- COMMAND...",
+        arguments: "[--storage] [--newer-kernel] [--timeout SECONDS] [--memory MIB] -- COMMAND...",
         summary: "run a command under Debian's kernel in QEMU, with this machine's files read-only",
         run: vm::run,
     },
