@@ -318,7 +318,7 @@ mod tests {
             parse(&words("--for=test,vm --for bench")).unwrap(),
             [Group::Test, Group::Vm, Group::Bench]
         );
-        assert_eq!(parse(&[]).unwrap().len(), 7);
+        assert_eq!(parse(&[]).unwrap().len(), 8);
     }
 
     #[test]

@@ -47,6 +47,8 @@ fn super_fails_if_the_receiver_cannot_set_owners() {
 fn each_program_restores_and_continues_the_fake_backup_of_the_other() {
     as_root(
         "dwcp sync -aHAX -M--fake-super s/ far:ours; rsync -aHAX -M--fake-super s/ far:theirs
+         # With -X, rsync 3.5.0 does not store the default ACL of a new directory.
+         rsync -aHA -M--fake-super s/ far:theirs
          test \"$(find ours ! -user 65534 -o -perm /7000 -o ! -type f ! -type d)\" = ''
          rsync -aHAX -M--fake-super far:ours/ by-rsync; same by-rsync
          for backup in ours theirs; do
