@@ -23,6 +23,7 @@ mod storage;
 mod sync_spec;
 mod volume_index;
 mod warnings;
+mod window;
 
 pub use changes::Changes;
 pub use destination::folding::fold;
@@ -63,3 +64,4 @@ pub use storage::resume_map::Partial;
 pub use storage::zero_pages::next_data;
 pub use sync_spec::SyncSpec;
 pub use warnings::Notes;
+pub use window::{Operation, Task, Window};

@@ -19,6 +19,7 @@ pub mod io_calibration;
 pub mod ipc;
 pub mod lease;
 pub mod limits;
+pub mod loan;
 mod netlink;
 pub mod nss;
 pub mod proactor;

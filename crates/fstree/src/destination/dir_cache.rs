@@ -7,6 +7,7 @@ use crate::error::EntryError;
 use crate::metadata::{mode, open_up};
 use crate::paths::beneath::{Links, open_directory, open_drop_box};
 use crate::volume_index::VolumeIndex;
+use crate::window::Window;
 use dwcp_abi::wire::ErrorCode;
 use nix::errno::Errno;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstat, mkdirat};
@@ -21,12 +22,16 @@ pub(crate) struct Directory {
     pub(crate) descriptor: OwnedFd,
     /// The file system that contains it.
     pub(crate) volume: VolumeIndex,
+    /// The window of that file system.
+    pub(crate) window: Window,
     /// Distinguishes the directories that one receiver has opened.
     pub(crate) serial: u64,
     /// Shared by all directories on the same file system.
     pub(crate) capabilities: Arc<Capabilities>,
     /// The owner that a new file gets here, once it has been probed.
     pub(crate) new_owner: OnceLock<u32>,
+    /// The result of [`Directory::is_exact`].
+    pub(super) is_exact: OnceLock<bool>,
 }
 
 impl AsFd for Directory {

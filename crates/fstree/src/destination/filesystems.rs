@@ -6,6 +6,7 @@ use crate::metadata::refused::RefusedMetadata;
 use crate::storage::durable::SYNCFS_TYPES;
 use crate::storage::durable::{concurrently, sync_directory};
 use crate::volume_index::VolumeIndex;
+use crate::window::Window;
 use dwcp_sys::limits::descriptors;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, openat};
@@ -42,6 +43,7 @@ impl Durability {
 #[derive(Debug)]
 struct Volume {
     device: u64,
+    window: Window,
     durability: Durability,
     /// The next flush must call `syncfs`.
     dirty: bool,
@@ -89,7 +91,8 @@ struct DirtyDirectory {
 impl Volumes {
     /// Wraps an open directory and registers its file system.
     pub(crate) fn adopt(&mut self, descriptor: OwnedFd) -> Result<Arc<Directory>, Errno> {
-        let volume = self.index(&descriptor)?;
+        let device = fstat(&descriptor)?.st_dev;
+        let volume = self.index(&descriptor, device)?;
         if let Some(tag) = self.unannounced_tag.take() {
             self.announcement = running::announce(&descriptor, tag);
         }
@@ -101,14 +104,15 @@ impl Volumes {
         Ok(Arc::new(Directory {
             descriptor,
             volume,
+            window: self.get(volume).map_or_else(|| Window::of(device), |known| known.window.clone()),
             serial: self.serial_last,
             capabilities,
             new_owner: OnceLock::new(),
+            is_exact: OnceLock::new(),
         }))
     }
 
-    fn index(&mut self, directory: &OwnedFd) -> Result<VolumeIndex, Errno> {
-        let device = fstat(directory)?.st_dev;
+    fn index(&mut self, directory: &OwnedFd, device: u64) -> Result<VolumeIndex, Errno> {
         if let Some(at) = self.known.iter().position(|volume| volume.device == device) {
             let volume = &mut self.known[at];
             if !volume.file_system.is_readable && is_readable(directory)? {
@@ -123,6 +127,7 @@ impl Volumes {
         let durability = Durability::of(kind);
         self.known.push(Volume {
             device,
+            window: Window::of(device),
             durability,
             dirty: false,
             tmpfile: durability == Durability::Volatile,

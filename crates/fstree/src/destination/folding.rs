@@ -1,6 +1,7 @@
 //! Finds out whether a directory treats two names as one. File systems differ in what they ignore: ASCII case, Unicode
 //! case, Unicode normalisation, or trailing dots and spaces. The type of a FUSE or network mount reveals none of that.
 //! [`fold`] therefore only selects candidates, and [`are_aliases`] asks the file system about each pair.
+use super::dir_cache::Directory;
 use crate::metadata::mode;
 use crate::paths::beneath::{Links, open_directory};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
@@ -8,7 +9,7 @@ use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag};
 use nix::sys::stat::{Mode, fstatat, mkdirat};
-use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, TMPFS_MAGIC, fstatfs};
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, FsType, TMPFS_MAGIC, fstatfs};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use rustix::fs::ioctl_getflags;
 use std::hash::{BuildHasher as _, RandomState};
@@ -18,8 +19,19 @@ use unicode_normalization::UnicodeNormalization as _;
 /// Whether the kernel guarantees that a directory compares names byte by byte. The listed file systems fold names only
 /// in directories that have `FS_CASEFOLD_FL` (ioctl_iflags(2)).
 pub(crate) fn is_exact(directory: impl AsFd) -> bool {
+    fstatfs(&directory).is_ok_and(|found| is_exact_on(found.filesystem_type(), &directory))
+}
+
+impl Directory {
+    /// As [`is_exact`], without a request to a server.
+    pub(crate) fn is_exact(&self) -> bool {
+        *self.is_exact.get_or_init(|| is_exact_on(self.capabilities.kind, self))
+    }
+}
+
+fn is_exact_on(kind: FsType, directory: impl AsFd) -> bool {
     let flagged_types = [EXT4_SUPER_MAGIC, BTRFS_SUPER_MAGIC, F2FS_SUPER_MAGIC, TMPFS_MAGIC];
-    if !fstatfs(&directory).is_ok_and(|found| flagged_types.contains(&found.filesystem_type())) {
+    if !flagged_types.contains(&kind) {
         return false;
     }
     match ioctl_getflags(directory) {

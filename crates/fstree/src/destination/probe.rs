@@ -23,6 +23,7 @@ use std::sync::OnceLock;
 /// The probed properties of one file system.
 #[derive(Debug)]
 pub(crate) struct Capabilities {
+    pub(crate) kind: FsType,
     /// A dry run must leave no trace, so it can probe only with unnamed files.
     is_dry_run: bool,
     granularity_ns: OnceLock<i128>,
@@ -52,7 +53,7 @@ impl Capabilities {
     pub(crate) fn new(kind: FsType, is_dry_run: bool) -> Self {
         let is_posix = kind == TMPFS_MAGIC || SYNCFS_TYPES.contains(&kind);
         let writes = if is_posix { OnceLock::from(Writes::POSIX) } else { OnceLock::new() };
-        Self { is_dry_run, granularity_ns: OnceLock::new(), writes, link_method: OnceLock::new() }
+        Self { kind, is_dry_run, granularity_ns: OnceLock::new(), writes, link_method: OnceLock::new() }
     }
 }
 

@@ -22,12 +22,12 @@ use dwcp_abi::wire::{
 use dwcp_sys::xattr;
 use nix::errno::Errno;
 use nix::sys::stat::{Mode, fchmod, fstat};
-use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, CString};
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Gives destination files the attributes of their entries. A failure is reported when the job ends; the file stays.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Attributes {
     /// The kinds of attributes that are applied: the job requests them, the peer may set them, and this process is able
     /// to set them.
@@ -36,11 +36,17 @@ pub(crate) struct Attributes {
     pub(crate) filter: AttributeFilter,
     allows_privileged: bool,
     allows_labels: bool,
+    /// All clones share them.
+    omissions: Arc<Mutex<Omissions>>,
+}
+
+#[derive(Debug, Default)]
+struct Omissions {
     /// The number of files that lack attributes, and the paths and errors of the first ones.
-    lacking: Cell<u64>,
-    errors: RefCell<Vec<(Vec<u8>, Errno)>>,
+    lacking: u64,
+    errors: Vec<(Vec<u8>, Errno)>,
     /// The error of a privileged attribute that the file system refused.
-    refused: Cell<Option<Errno>>,
+    refused: Option<Errno>,
 }
 
 impl Attributes {
@@ -52,9 +58,7 @@ impl Attributes {
             filter: AttributeFilter::default(),
             allows_privileged: false,
             allows_labels: false,
-            lacking: Cell::new(0),
-            errors: RefCell::default(),
-            refused: Cell::new(None),
+            omissions: Arc::default(),
         }
     }
 
@@ -199,14 +203,18 @@ impl Attributes {
             if self.allows_labels && applied.is_ok() {
                 self.fail(path, errno);
             } else {
-                self.refused.set(Some(errno));
+                self.omissions().refused = Some(errno);
             }
         }
     }
 
+    fn omissions(&self) -> MutexGuard<'_, Omissions> {
+        self.omissions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn fail(&self, path: &[u8], errno: Errno) {
-        self.lacking.update(|count| count + 1);
-        let mut errors = self.errors.borrow_mut();
+        let Omissions { lacking, errors, .. } = &mut *self.omissions();
+        *lacking += 1;
         if errors.len() < NAMED_MAX {
             errors.push((path.to_vec(), errno));
         }
@@ -218,13 +226,13 @@ impl Attributes {
             && let Some(wanted) = self.wanted(extra).find(|wanted| wanted.name == CAPABILITY.to_bytes())
             && let Err(errno) = xattr::set(file, CAPABILITY, wanted.value)
         {
-            self.refused.set(Some(errno));
+            self.omissions().refused = Some(errno);
         }
     }
 
     /// Adds a note if the file system refused privileged attributes.
     pub(crate) fn note_refusals(&self, notes: &mut Notes) {
-        if let Some(errno) = self.refused.get() {
+        if let Some(errno) = self.omissions().refused {
             let cause = errno.desc();
             notes.add(&format!("security.* or trusted.* attributes were left out: cannot set them: {cause}"));
         }
@@ -232,7 +240,9 @@ impl Attributes {
 
     /// Reports the files that lack attributes. A job without rsync's choice of attributes gets one failure for all of them.
     pub(crate) fn report_failures(&self, failures: &mut Failures) {
-        let errors = self.errors.borrow();
+        let Omissions { lacking, errors, .. } = &mut *self.omissions();
+        // Files are written concurrently, so the order of their errors is arbitrary.
+        errors.sort_by(|one, other| one.0.cmp(&other.0));
         let Some((first, errno)) = errors.first() else { return };
         let names_each = self.allows_labels || self.kinds.is_fake;
         let action = if self.kinds.is_fake {
@@ -243,7 +253,7 @@ impl Attributes {
         for (path, errno) in errors.iter().filter(|_| names_each) {
             failures.push(EntryError::system(*errno, action, path).of(path, None));
         }
-        let count = self.lacking.get();
+        let count = *lacking;
         if !names_each || count > errors.len() as u64 {
             let text = format!(
                 "{count} entries lack some of their extended attributes; the first: {}: {}",

@@ -268,6 +268,7 @@ fn obstructing_directory_is_deleted_entirely_or_not_at_all() {
     let (source, destination) = (from.join(""), to.clone());
     // `setfsuid` drops root's file privileges for this thread only.
     let sending = thread::spawn(move || {
+        dwcp_fstree::Window::isolate_current_thread();
         nix::unistd::setfsuid(nix::unistd::Uid::from_raw(1));
         send_with(DELETE, b"", source, destination)
     });

@@ -100,6 +100,7 @@ fn archive_leaves_another_users_destination_unchanged() {
     let destination = to.clone();
     // `setfsuid` drops root's file privileges for this thread only.
     let sending = thread::spawn(move || {
+        dwcp_fstree::Window::isolate_current_thread();
         nix::unistd::setfsuid(nix::unistd::Uid::from_raw(1));
         send_with(ARCHIVE, b"", from.join(""), destination)
     });

@@ -222,6 +222,7 @@ fn existing_destination_gets_attributes_before_its_mode() {
     let (source, destination) = (from.join(""), to.clone());
     // `setfsuid` drops root's file privileges for this thread only.
     let sending = std::thread::spawn(move || {
+        dwcp_fstree::Window::isolate_current_thread();
         nix::unistd::setfsuid(nix::unistd::Uid::from_raw(1));
         let tree = TreeOptions::OWNER.with(TreeOptions::GROUP, true).with(TreeOptions::XATTRS, true);
         send_with(tree, b"", source, destination)

@@ -44,6 +44,7 @@ fn mode(path: &Path) -> u32 {
 fn as_receiver<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let unprivileged = || {
         setfsgid(Gid::from_raw(GROUP));
+        dwcp_fstree::Window::isolate_current_thread();
         setfsuid(Uid::from_raw(RECEIVER));
         work()
     };

@@ -1,7 +1,6 @@
 //! Keeps an entry from replacing another entry of the same job whose name the destination treats as equal, as a
 //! case-insensitive file system does. Every entry passes this check before anything is written or compared.
 use crate::destination::dir_cache::{Directory, MkdirPolicy};
-use crate::destination::folding::is_exact;
 use crate::destination::target::IsOnlyEntry;
 use crate::error::EntryError;
 use crate::paths::temp_name::{Escaped, split};
@@ -40,7 +39,7 @@ impl Receiver {
 
     /// Keeps `--delete` from removing a path that the job does not write, in any spelling.
     pub(crate) fn protect_name(&mut self, path: &[u8]) {
-        if self.options.delete && !self.open_existing(split(path).0).is_some_and(is_exact) {
+        if self.options.delete && !self.open_existing(split(path).0).is_some_and(|parent| parent.is_exact()) {
             self.sent.spellings.insert(path, Usage::Protected);
         }
     }
@@ -79,7 +78,7 @@ impl Receiver {
         }
         // In a real run, only the first entry finds no destination, and it has no entry to collide with.
         if let Some(directory) = directory {
-            if is_exact(&*directory) {
+            if directory.is_exact() {
                 return Ok(true);
             }
             let spellings = &self.sent.spellings;

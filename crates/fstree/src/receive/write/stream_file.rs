@@ -371,6 +371,7 @@ mod tests {
         let root = Root::Export { directory, destination: b"tool".to_vec() };
         // `setfsuid` drops root's file privileges for this thread only.
         let receiving = std::thread::spawn(move || {
+            crate::window::Window::isolate_current_thread();
             nix::unistd::setfsuid(Uid::from_raw(1));
             let joined = StreamFile::open(root, b"tool", options(1)).unwrap();
             joined.finish(&EntryHeader { mode: 0o755, ..EntryHeader::bare(EntryKind::StreamEnd) }).unwrap();
