@@ -103,7 +103,9 @@ impl Upload<'_> {
         let finished = self.copy(spooled, &file).and_then(|()| finish(&file));
         // Object-store mounts refuse to remove a file that is open for writing.
         let closed = match finished {
-            Ok(finished) => sync_and_close(file, self.times).map(|()| finished),
+            Ok(finished) => {
+                sync_and_close(file, self.times, self.directory.capabilities.kind).map(|()| finished)
+            }
             Err(errno) => {
                 drop(file);
                 Err(errno)

@@ -1,4 +1,8 @@
 //! An LRU cache of a receiver's open directories, keyed by path.
+mod ahead;
+
+pub(crate) use ahead::{Ahead, WantedDirectories};
+
 use super::files::unlink;
 use super::filesystems::Volumes;
 use super::kept_links::KeptLinks;
@@ -12,7 +16,9 @@ use dwcp_abi::wire::ErrorCode;
 use nix::errno::Errno;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstat, mkdirat};
 use nix::unistd::{UnlinkatFlags, geteuid};
+use std::collections::HashMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 /// An open directory of the destination.
@@ -26,12 +32,16 @@ pub(crate) struct Directory {
     pub(crate) window: Window,
     /// Distinguishes the directories that one receiver has opened.
     pub(crate) serial: u64,
+    /// Its device and inode number.
+    pub(crate) inode: (u64, u64),
     /// Shared by all directories on the same file system.
     pub(crate) capabilities: Arc<Capabilities>,
     /// The owner that a new file gets here, once it has been probed.
     pub(crate) new_owner: OnceLock<u32>,
     /// The result of [`Directory::is_exact`].
     pub(super) is_exact: OnceLock<bool>,
+    /// It has been listed to fill the kernel's caches.
+    pub(super) is_listed: AtomicBool,
 }
 
 impl AsFd for Directory {
@@ -55,6 +65,8 @@ pub(crate) struct Directories {
     slots: Vec<Slot>,
     slots_max: usize,
     clock: u64,
+    /// The directories of the current group of entries. They stay open in addition to `slots`.
+    ahead: HashMap<Vec<u8>, Ahead>,
     pub(crate) volumes: Volumes,
     /// Set if symbolic links to directories are followed.
     pub(crate) kept_links: Option<KeptLinks>,
@@ -78,6 +90,7 @@ impl Directories {
             slots: Vec::with_capacity(slots_max),
             slots_max,
             clock: 0,
+            ahead: HashMap::new(),
             volumes: Volumes::default(),
             kept_links: None,
         }
@@ -110,6 +123,13 @@ impl Directories {
         if path.is_empty() {
             return Ok(Arc::clone(root));
         }
+        match (self.ahead.get(path), if_missing) {
+            (Some(Ahead::Open { directory, .. }), _) => return Ok(Arc::clone(directory)),
+            (Some(Ahead::Missing), MkdirPolicy::Refuse) => {
+                return Err(entry_error(Errno::ENOENT, path, root.volume));
+            }
+            (Some(Ahead::Missing) | None, _) => {}
+        }
         let (known, mut directory) = self.nearest(root, path);
         let mut end = known;
         while end < path.len() {
@@ -136,6 +156,7 @@ impl Directories {
                 .and_then(|descriptor| self.adopt(descriptor))
                 .map_err(|errno| entry_error(errno, &path[..end], directory.volume))?;
             directory = opened;
+            self.ahead.remove(&path[..end]);
             self.remember(&path[..end], &directory);
         }
         Ok(directory)
@@ -144,6 +165,7 @@ impl Directories {
     /// Evicts a removed directory and its descendants. The empty path is the root.
     pub(crate) fn forget(&mut self, path: &[u8]) {
         let is_in_it = |rest: &[u8]| path.is_empty() || matches!(rest.first(), None | Some(b'/'));
+        self.ahead.retain(|known, _| !known.strip_prefix(path).is_some_and(is_in_it));
         self.slots.retain(|slot| !slot.path.strip_prefix(path).is_some_and(is_in_it));
     }
 
@@ -153,6 +175,9 @@ impl Directories {
         let mut length = path.len();
         loop {
             let part = &path[..length];
+            if let Some(Ahead::Open { directory, .. }) = self.ahead.get(part) {
+                return (length, Arc::clone(directory));
+            }
             if let Some(slot) = self.slots.iter_mut().find(|slot| slot.path == part) {
                 slot.used = self.clock;
                 return (length, Arc::clone(&slot.directory));

@@ -4,16 +4,17 @@ use super::probe::Capabilities;
 use super::running;
 use crate::metadata::refused::RefusedMetadata;
 use crate::storage::durable::SYNCFS_TYPES;
-use crate::storage::durable::{concurrently, sync_directory};
+use crate::storage::durable::sync_directory;
 use crate::volume_index::VolumeIndex;
-use crate::window::Window;
+use crate::window::{Operation, Window};
 use dwcp_sys::limits::descriptors;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, openat};
-use nix::sys::stat::{Mode, fstat};
+use nix::sys::stat::{FileStat, Mode, fstat};
 use nix::sys::statfs::{FsType, TMPFS_MAGIC, fstatfs};
 use nix::unistd::{sync, syncfs};
 use std::os::fd::OwnedFd;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 /// How writes to a file system become durable.
@@ -47,8 +48,7 @@ struct Volume {
     durability: Durability,
     /// The next flush must call `syncfs`.
     dirty: bool,
-    /// Whether files are created with `O_TMPFILE` and linked afterwards.
-    tmpfile: bool,
+
     file_system: FileSystem,
     capabilities: Arc<Capabilities>,
 }
@@ -71,6 +71,10 @@ pub(crate) struct Volumes {
     /// The first error from syncing directories ahead of [`Volumes::flush`], which returns it.
     failure: Option<Errno>,
     serial_last: u64,
+    /// The result of [`Volumes::fsyncs_per_syncfs`].
+    fsyncs_per_syncfs: OnceLock<u64>,
+    /// The number of directories that have had their own `fsync`.
+    synced_directories: u64,
     /// Probes must not create named files.
     pub(crate) is_dry_run: bool,
     /// Metadata that could not be set.
@@ -85,13 +89,23 @@ pub(crate) struct Volumes {
 struct DirtyDirectory {
     serial: u64,
     volume: VolumeIndex,
+    window: Window,
     descriptor: OwnedFd,
 }
 
 impl Volumes {
     /// Wraps an open directory and registers its file system.
     pub(crate) fn adopt(&mut self, descriptor: OwnedFd) -> Result<Arc<Directory>, Errno> {
-        let device = fstat(&descriptor)?.st_dev;
+        self.adopt_with(&fstat(&descriptor)?, descriptor)
+    }
+
+    /// As [`Volumes::adopt`], for a caller that knows the directory's status.
+    pub(crate) fn adopt_with(
+        &mut self,
+        status: &FileStat,
+        descriptor: OwnedFd,
+    ) -> Result<Arc<Directory>, Errno> {
+        let device = status.st_dev;
         let volume = self.index(&descriptor, device)?;
         if let Some(tag) = self.unannounced_tag.take() {
             self.announcement = running::announce(&descriptor, tag);
@@ -106,9 +120,11 @@ impl Volumes {
             volume,
             window: self.get(volume).map_or_else(|| Window::of(device), |known| known.window.clone()),
             serial: self.serial_last,
+            inode: (device, status.st_ino),
             capabilities,
             new_owner: OnceLock::new(),
             is_exact: OnceLock::new(),
+            is_listed: AtomicBool::new(false),
         }))
     }
 
@@ -130,7 +146,7 @@ impl Volumes {
             window: Window::of(device),
             durability,
             dirty: false,
-            tmpfile: durability == Durability::Volatile,
+
             file_system: FileSystem::of(directory)?,
             capabilities: Arc::new(Capabilities::new(kind, self.is_dry_run)),
         });
@@ -160,6 +176,14 @@ impl Volumes {
         self.is_persistent(index) && !self.syncs_per_file(index)
     }
 
+    /// The number of `fsync` calls that take about as long as `syncfs` would wait for the data of other programs. A job
+    /// makes that many first, so a small job never waits, and a large one loses at most the time of that wait.
+    pub(crate) fn fsyncs_per_syncfs(&self) -> u64 {
+        *self.fsyncs_per_syncfs.get_or_init(|| {
+            std::fs::read_to_string("/proc/meminfo").map_or(FSYNCS_WITHOUT_PROC, |memory| fsyncs_for(&memory))
+        })
+    }
+
     pub(crate) fn file_system(&self, index: VolumeIndex) -> Option<FileSystem> {
         self.get(index).map(|volume| volume.file_system.clone())
     }
@@ -167,6 +191,7 @@ impl Volumes {
     /// Treats all file systems as persistent, because tests may run on tmpfs.
     #[cfg(test)]
     pub(crate) fn keep_all(&mut self) {
+        self.fsyncs_per_syncfs = OnceLock::from(0);
         self.known.iter_mut().for_each(|volume| volume.durability = Durability::Syncfs);
     }
 
@@ -174,19 +199,6 @@ impl Volumes {
     #[cfg(test)]
     pub(crate) fn is_flushed(&self) -> bool {
         self.dirty_directories.is_empty() && self.known.iter().all(|volume| !volume.dirty)
-    }
-
-    /// Whether to create files with `O_TMPFILE` and link them as soon as they are complete, without a flush. On tmpfs
-    /// that is 10% cheaper than a rename.
-    pub(crate) fn uses_tmpfile(&self, index: VolumeIndex) -> bool {
-        self.get(index).is_some_and(|volume| volume.tmpfile)
-    }
-
-    /// Stops using `O_TMPFILE` on a file system, for example because the kernel is too old or a capability is missing.
-    pub(crate) fn disable_tmpfile(&mut self, index: VolumeIndex) {
-        if let Some(volume) = self.known.get_mut(usize::from(index.0)) {
-            volume.tmpfile = false;
-        }
     }
 
     /// Records that a directory, or anything in it, has changed. [`Volumes::flush`] makes that durable.
@@ -202,10 +214,14 @@ impl Volumes {
     /// durable or marked themselves. A few such directories get an `fsync` each, because `syncfs` would also wait for
     /// the data of all other programs.
     pub(crate) fn mark_directory(&mut self, directory: &Directory) {
+        if self.dirty_directories.last().is_some_and(|last| last.serial == directory.serial) {
+            return;
+        }
         let is_clean = self.get(directory.volume).is_some_and(|volume| !volume.dirty);
         let is_cheap = self.uses_syncfs(directory.volume)
             && is_clean
-            && self.dirty_directories.len() < descriptors(DIRTY_DIRECTORIES_MAX)
+            && (self.dirty_directories.len() < descriptors(DIRTY_DIRECTORIES_MAX)
+                || self.synced_directories < self.fsyncs_per_syncfs())
             && is_readable(&directory.descriptor) == Ok(true);
         if is_cheap { self.queue_fsync(directory) } else { self.mark(directory) }
     }
@@ -219,14 +235,25 @@ impl Volumes {
         }
         let (serial, volume) = (directory.serial, directory.volume);
         match dup_directory(&directory.descriptor) {
-            Ok(descriptor) => self.dirty_directories.push(DirtyDirectory { serial, volume, descriptor }),
+            Ok(descriptor) => self.dirty_directories.push(DirtyDirectory {
+                serial,
+                volume,
+                window: directory.window.clone(),
+                descriptor,
+            }),
             Err(_) => self.failure = self.failure.or(sync_directory(&directory.descriptor).err()),
         }
     }
 
     fn sync_directories(&mut self) {
         let directories = std::mem::take(&mut self.dirty_directories);
-        let results = concurrently(directories, |dirty| sync_directory(&dirty.descriptor));
+        self.synced_directories += directories.len() as u64;
+        let results = Window::map_each(
+            Operation::Flush,
+            directories,
+            |dirty| &dirty.window,
+            |dirty| sync_directory(&dirty.descriptor),
+        );
         self.failure = self.failure.or(results.into_iter().find_map(Result::err));
     }
 
@@ -273,6 +300,14 @@ fn dup_directory(directory: &OwnedFd) -> Result<OwnedFd, Errno> {
     directory.try_clone().map_err(|_| Errno::EMFILE)
 }
 
+/// Computes [`Volumes::fsyncs_per_syncfs`] from the text of `/proc/meminfo`, which covers all file systems.
+fn fsyncs_for(memory: &str) -> u64 {
+    let unflushed =
+        memory.lines().filter_map(|line| line.strip_prefix("Dirty:").or(line.strip_prefix("Writeback:")));
+    let kib: u64 = unflushed.filter_map(|value| value.split_whitespace().next()?.parse::<u64>().ok()).sum();
+    if kib < UNFLUSHED_KIB_MIN { 0 } else { (kib / KIB_PER_FSYNC).min(FSYNCS_MAX) }
+}
+
 /// Whether a kernel release, as uname(2) reports it, is 5.8 or later.
 fn is_at_least_5_8(release: &str) -> bool {
     let mut numbers = release.split(|character: char| !character.is_ascii_digit()).map(str::parse::<u32>);
@@ -284,6 +319,13 @@ static SYNCFS_REPORTS_ERRORS: LazyLock<bool> = LazyLock::new(|| {
     nix::sys::utsname::uname().is_ok_and(|system| is_at_least_5_8(&system.release().to_string_lossy()))
 });
 const VOLUMES_MAX: usize = 16;
+/// A disk writes about this much in the time of one of many concurrent `fsync` calls.
+const KIB_PER_FSYNC: u64 = 256;
+/// `syncfs` hardly waits for less data than this.
+const UNFLUSHED_KIB_MIN: u64 = 16 << 10;
+/// This bounds the loss if the unflushed data is on another disk.
+const FSYNCS_MAX: u64 = 4096;
+const FSYNCS_WITHOUT_PROC: u64 = 256;
 /// Each directory that waits for its `fsync` holds a descriptor.
 const DIRTY_DIRECTORIES_MAX: usize = 64;
 
@@ -309,6 +351,14 @@ mod tests {
         };
         assert_eq!(change(3), (3, false));
         assert_eq!(change(DIRTY_DIRECTORIES_MAX + 1), (descriptors(DIRTY_DIRECTORIES_MAX), true));
+    }
+
+    #[test]
+    fn unflushed_data_of_other_programs_postpones_syncfs() {
+        let fsyncs = |kib: u64| {
+            fsyncs_for(&format!("Dirty:  {kib} kB\nWriteback: {kib} kB\nWritebackTmp: 99999 kB\n"))
+        };
+        assert_eq!([100, 128_000, 9_000_000].map(fsyncs), [0, 1000, FSYNCS_MAX]);
     }
 
     #[test]

@@ -10,13 +10,14 @@ use std::time::{Duration, SystemTime};
 
 use nix::dir::Dir;
 use nix::fcntl::{OFlag, openat};
-use nix::sys::stat::{Mode, SFlag, fstat};
+use nix::sys::stat::{Mode, SFlag};
 
 use super::dir_cache::Directory;
 use super::files::remove;
 use super::running::is_running;
 use crate::paths::temp_name::{TemporaryNames, is_numbered, is_temporary, tag_of};
 use crate::storage::caches::{fresh_stat, has_server};
+use crate::window::{Operation, Window};
 
 /// The number of names that are checked per directory.
 const NAMES_MAX: usize = 4096;
@@ -32,7 +33,7 @@ const UNRESUMABLE_AGE_MAX: Duration = Duration::from_secs(12 * 3600);
 #[derive(Debug, Default)]
 pub(crate) struct Orphans {
     seen: HashSet<(u64, u64)>,
-    last: Option<Arc<Directory>>,
+
     own: Vec<(Arc<Directory>, Vec<u8>)>,
     abandoned_before: Option<SystemTime>,
     /// The expiry time for files that no other attempt can find.
@@ -48,27 +49,31 @@ impl Orphans {
 
     /// Scans a directory, if that has not been done, before an object is created in it.
     pub(crate) fn visit(&mut self, directory: &Arc<Directory>, names: &TemporaryNames) {
-        if self.last.as_ref().is_some_and(|last| Arc::ptr_eq(last, directory)) {
-            return;
-        }
-        self.last = Some(Arc::clone(directory));
-        let Ok(stat) = fstat(directory) else { return };
+        self.visit_all([directory], names);
+    }
+
+    /// As [`Orphans::visit`], but lists the directories concurrently.
+    pub(crate) fn visit_all<'a>(
+        &mut self,
+        directories: impl IntoIterator<Item = &'a Arc<Directory>>,
+        names: &TemporaryNames,
+    ) {
         if self.seen.len() >= SEEN_MAX {
             self.seen.clear();
         }
-        if self.seen.insert((stat.st_dev, stat.st_ino)) {
-            self.scan(directory, names);
+        let unseen = directories.into_iter().filter(|directory| self.seen.insert(directory.inode)).collect();
+        let listings = Window::map_each(
+            Operation::List,
+            unseen,
+            |directory| &directory.window,
+            |directory| (directory, temporary_names(directory)),
+        );
+        for (directory, found) in listings {
+            self.clean(directory, found, names);
         }
     }
 
-    fn scan(&mut self, directory: &Arc<Directory>, names: &TemporaryNames) {
-        let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        // A directory that is writable but not readable cannot be cleaned.
-        let Ok(mut listing) = Dir::openat(directory.as_fd(), c".", flags, Mode::empty()) else { return };
-        let found: Vec<Vec<u8>> = (listing.iter().take(NAMES_MAX))
-            .filter_map(|entry| Some(entry.ok()?.file_name().to_bytes().to_vec()))
-            .filter(|name| is_temporary(name))
-            .collect();
+    fn clean(&mut self, directory: &Arc<Directory>, found: Vec<Vec<u8>>, names: &TemporaryNames) {
         for name in found {
             // Small files of this attempt may be staged in the same directory, and must stay.
             let is_own = names.is_object(&name) || names.is_waiting(&name);
@@ -101,6 +106,15 @@ impl Orphans {
             remove(&directory, &name);
         }
     }
+}
+
+fn temporary_names(directory: &Directory) -> Vec<Vec<u8>> {
+    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
+    // A directory that is writable but not readable cannot be cleaned.
+    let Ok(mut listing) = Dir::openat(directory, c".", flags, Mode::empty()) else { return Vec::new() };
+    let names =
+        listing.iter().take(NAMES_MAX).filter_map(|entry| Some(entry.ok()?.file_name().to_bytes().to_vec()));
+    names.filter(|name| is_temporary(name)).collect()
 }
 
 /// Locks a file that no other attempt can find, to show that a running job writes to it. The lock lasts until the last

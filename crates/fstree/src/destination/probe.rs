@@ -12,7 +12,7 @@ use dwcp_abi::wire::EntryHeader;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::sys::stat::{FileStat, UtimensatFlags, fchmod, fstat, fstatat, futimens, major, utimensat};
-use nix::sys::statfs::{FsType, TMPFS_MAGIC};
+use nix::sys::statfs::{FsType, OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC};
 use nix::sys::time::TimeSpec;
 use nix::sys::uio::{pread, pwrite};
 use nix::unistd::{close, fdatasync, ftruncate, geteuid};
@@ -49,6 +49,11 @@ impl Writes {
 }
 
 impl Capabilities {
+    /// Whether the file system is known to have no server.
+    pub(crate) fn is_local(&self) -> bool {
+        [TMPFS_MAGIC, OVERLAYFS_SUPER_MAGIC].contains(&self.kind) || SYNCFS_TYPES.contains(&self.kind)
+    }
+
     /// Starts with what the type of the file system implies.
     pub(crate) fn new(kind: FsType, is_dry_run: bool) -> Self {
         let is_posix = kind == TMPFS_MAGIC || SYNCFS_TYPES.contains(&kind);

@@ -1,6 +1,5 @@
 //! Files that have no name until they are durable (`O_TMPFILE`, open(2)). A temporary name costs two more changes to
 //! the directory, which is a third of the kernel's work for a small file on ext4, and it stays behind after a crash.
-use super::descriptors::Permit;
 use super::dir_cache::Directory;
 use super::files::{Access, create_exclusive, remove};
 use crate::metadata::{is_refusal, mode, open_up};
@@ -16,7 +15,6 @@ use std::os::fd::{AsRawFd, OwnedFd};
 pub(crate) struct UnnamedFile {
     pub(crate) descriptor: OwnedFd,
     method: LinkMethod,
-    _permit: Permit,
 }
 
 /// How this process can give a name to an unnamed file (linkat(2)).
@@ -31,9 +29,8 @@ pub(crate) enum LinkMethod {
 impl UnnamedFile {
     /// Returns `None` if the file must get a temporary name instead. `temporary` is a free name for a probe.
     pub(crate) fn create(directory: &Directory, creation_mode: Mode, temporary: &[u8]) -> Option<Self> {
-        let permit = Permit::take()?;
         let method = directory.link_method(|| LinkMethod::probe(directory, temporary))?;
-        Some(Self { descriptor: open(directory, creation_mode).ok()?, method, _permit: permit })
+        Some(Self { descriptor: open(directory, creation_mode).ok()?, method })
     }
 
     /// Gives the file a name that does not exist yet.

@@ -122,14 +122,27 @@ impl Policy {
         mode(self.wanted(header) & 0o777 | 0o700)
     }
 
-    /// Applies the header's metadata to a file that was created with [`Policy::creation_mode`].
+    /// Applies the header's metadata to a file that was created with [`Policy::creation_mode`]. With its status after the
+    /// creation, calls that would change nothing are left out.
     pub(crate) fn finish_created(
         self,
         file: &OwnedFd,
         header: &EntryHeader,
+        created: Option<&FileStat>,
     ) -> Result<UnappliedMetadata, Errno> {
         let wanted = self.wanted(header);
-        self.finish(file, header, wanted & 0o777 & !self.umask, wanted)
+        let has_owners = |stat: &&FileStat| {
+            !self.has_other_owner(header, stat) && (!self.group || stat.st_gid == header.gid)
+        };
+        match created.filter(has_owners) {
+            Some(stat) => Self { owner: false, group: false, ..self }.finish(
+                file,
+                header,
+                stat.st_mode & 0o7777,
+                wanted,
+            ),
+            None => self.finish(file, header, wanted & 0o777 & !self.umask, wanted),
+        }
     }
 
     /// Applies the header's metadata to a file with any other mode.

@@ -1,10 +1,12 @@
 //! The receiver, which turns packs into a tree. Nothing is visible under its final name before it is complete, verified
 //! and durable, and nothing outside the root is ever opened.
 mod entries;
+mod groups;
 mod publishing;
 
 use super::compare::name_collision::ClaimedDirectory;
 use super::compare::offer_reply::Offered;
+use super::compare::quick_check::Examined;
 use super::compare::rename_detect::RenameDetector;
 use super::compare::resent::ResentFiles;
 use super::compare::shared_inodes::SharedInodes;
@@ -59,6 +61,8 @@ pub struct Unpacked {
     pub lost: u64,
     /// The reply to the pack's offers.
     pub offered: Offered,
+    /// The number of those offers.
+    offers: usize,
 }
 
 /// The totals of a finished job. Duplicate packs count twice.
@@ -92,6 +96,8 @@ pub struct Receiver {
     pub(crate) policy: Policy,
     pub(crate) fake_super: Option<FakeSuper>,
     pub(crate) directories: Directories,
+    /// What the destination has under the name of the entry that is being processed.
+    pub(crate) examined: Option<Examined>,
     pub(crate) staged: Staged,
     pub(crate) objects: Objects,
     pub(crate) dir_metadata_list: DirMetadata,
@@ -176,6 +182,7 @@ impl Receiver {
             policy: Policy::new(options.special_bits, options.owner, options.group),
             directories,
             fake_super,
+            examined: None,
             staged: Staged::default(),
             objects: Objects::new(&options),
             dir_metadata_list: DirMetadata::new(options.dir_metadata_memory_max),
@@ -262,8 +269,8 @@ impl Receiver {
         Ok(unpacked)
     }
 
-    /// Writes a pack's entries under temporary names. They are in place only after
-    /// [`Receiver::publish`], which can flush many packs for the cost of one. `checksum` is the CRC-32C of exactly
+    /// Starts writing a pack's entries. They are in place only after [`Receiver::publish`], which reports the errors of
+    /// the writes, and can flush many packs for the cost of one. `checksum` is the CRC-32C of exactly
     /// these bytes, if the caller has it.
     ///
     /// # Errors
@@ -301,13 +308,15 @@ impl Receiver {
     /// Makes every staged file durable, then renames it. Returns the entries for which that failed.
     ///
     /// # Errors
-    /// [`TreeError::Destination`] if the flush fails. All staged files are then removed.
+    /// [`TreeError::Destination`] if the flush fails; all staged files are then removed. The same error is
+    /// returned if the destination is full or read-only; the complete files are then in place.
     pub fn publish(&mut self) -> Result<Vec<Failure>, TreeError> {
         let mut failures = Vec::new();
         let published = self.publish_staged(0, &mut failures);
         self.totals.failed += failures.len() as u64;
         self.errors += failures.len() as u64;
         self.note_no_space(&failures);
+        self.subtract_losses();
         published.map(|()| failures)
     }
 
@@ -515,7 +524,8 @@ impl Receiver {
             // disk.
             self.staged.discard(&self.names);
             error(stop(EntryError::system(errno, "flush to disk", b"destination")), b"", None)
-        })
+        })?;
+        self.check_losses()
     }
 }
 

@@ -6,7 +6,7 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, FcntlArg, PosixFadviseAdvice, fcntl, posix_fadvise};
 use nix::libc;
 use nix::sys::stat::{FileStat, fstat, fstatat, major};
-use nix::sys::statfs::{FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC, fstatfs};
+use nix::sys::statfs::{FUSE_SUPER_MAGIC, FsType, NFS_SUPER_MAGIC, fstatfs};
 use rustix::fs::{AtFlags as StatxAt, StatxFlags, statx};
 
 /// As fstatat(2), but a FUSE or network file system must ask its server.
@@ -68,14 +68,22 @@ pub(crate) fn prevent_deferred_close(file: impl AsFd) {
 
 /// Whether a file is on NFS, SMB or FUSE.
 pub(crate) fn has_server(file: impl AsFd) -> bool {
-    let Ok(kind) = fstatfs(file).map(|system| system.filesystem_type()) else { return false };
-    kind == NFS_SUPER_MAGIC || kind == FUSE_SUPER_MAGIC || SMB_TYPES.contains(&(kind.0 as u32))
+    fstatfs(file).is_ok_and(|system| is_remote(system.filesystem_type()))
+}
+
+/// As [`has_server`], without statfs(2), which is itself a request to the server.
+pub(crate) fn is_remote(kind: FsType) -> bool {
+    kind == NFS_SUPER_MAGIC || kind == FUSE_SUPER_MAGIC || is_smb(kind)
+}
+
+pub(crate) fn is_smb(kind: FsType) -> bool {
+    SMB_TYPES.contains(&(kind.0 as u32))
 }
 
 /// Whether a file is on an SMB mount.
 #[must_use]
 pub fn is_on_smb(file: impl AsFd) -> bool {
-    fstatfs(file).is_ok_and(|system| SMB_TYPES.contains(&(system.filesystem_type().0 as u32)))
+    fstatfs(file).is_ok_and(|system| is_smb(system.filesystem_type()))
 }
 
 /// CIFS and SMB2 (include/uapi/linux/magic.h).

@@ -1,14 +1,14 @@
 //! `fsync` and `close` with their results checked. Network and FUSE file systems accept a write into a cache and report
 //! its failure only from one of these two calls (close(2), "Dealing with error returns from close()").
-use super::caches::{fresh_fstat, has_server, is_on_smb, prevent_deferred_close};
+use super::caches::{fresh_fstat, is_remote, is_smb, prevent_deferred_close};
 use nix::errno::Errno;
 use nix::sys::stat::futimens;
-use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, FsType, XFS_SUPER_MAGIC};
+use nix::sys::statfs::{
+    BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, FsType, XFS_SUPER_MAGIC, fstatfs,
+};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{close, dup, fsync};
 use std::os::fd::OwnedFd;
-use std::sync::{Mutex, PoisonError};
-use std::thread;
 
 /// The times that were set on a file before its flush.
 #[derive(Debug, Clone, Copy)]
@@ -19,12 +19,12 @@ pub(crate) struct Times {
 
 impl Times {
     /// Sets the times again if the flush may have replaced them. A server stamps a file when its cached data arrives.
-    fn restore(self, file: &OwnedFd) {
-        if !has_server(file) {
+    fn restore(self, file: &OwnedFd, kind: FsType) {
+        if !is_remote(kind) {
             return;
         }
         // An SMB server may apply the time of a write later, so its current answer proves nothing.
-        let is_kept = !is_on_smb(file)
+        let is_kept = !is_smb(kind)
             && fresh_fstat(file)
                 .is_ok_and(|stat| TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec) == self.mtime);
         if !is_kept && let Err(errno) = futimens(file, &self.atime, &self.mtime) {
@@ -34,20 +34,23 @@ impl Times {
     }
 }
 
-/// Makes a file durable, preserves its `times`, and closes it.
-pub(crate) fn sync_and_close(file: OwnedFd, times: Option<Times>) -> Result<(), Errno> {
+/// Makes a file durable, preserves its `times`, and closes it. `kind` is the type of its file system.
+pub(crate) fn sync_and_close(file: OwnedFd, times: Option<Times>, kind: FsType) -> Result<(), Errno> {
     sync_file(&file)?;
     if let Some(times) = times {
-        times.restore(&file);
+        times.restore(&file, kind);
     }
-    prevent_deferred_close(&file);
+    if is_smb(kind) {
+        prevent_deferred_close(&file);
+    }
     close(file)
 }
 
 /// As [`sync_and_close`], for a file that other threads still have open. The kernel flushes a file whenever one of its
 /// descriptors is closed, so closing a duplicate returns the same errors as closing the last one.
 pub(crate) fn sync_shared(file: &OwnedFd, times: Option<Times>) -> Result<(), Errno> {
-    sync_and_close(dup(file)?, times)
+    let kind = fstatfs(file).map_or(FsType(0), |system| system.filesystem_type());
+    sync_and_close(dup(file)?, times, kind)
 }
 
 /// Makes the entries of a directory durable, if its file system can do that.
@@ -58,32 +61,6 @@ pub(crate) fn sync_directory(directory: &OwnedFd) -> Result<(), Errno> {
         Err(Errno::EBADF | Errno::EACCES | Errno::ENOENT | Errno::ESTALE) => Ok(()),
         other => other,
     }
-}
-
-/// Calls `call` for all items on up to [`THREADS_MAX`] threads, and returns the results in no particular order.
-pub(crate) fn concurrently<T: Send, R: Send>(items: Vec<T>, call: impl Fn(T) -> R + Sync) -> Vec<R> {
-    let threads = items.len().min(THREADS_MAX);
-    let results = Mutex::new(Vec::with_capacity(items.len()));
-    let items = Mutex::new(items.into_iter());
-    let next = || items.lock().unwrap_or_else(PoisonError::into_inner).next();
-    let work = || {
-        while let Some(item) = next() {
-            let result = call(item);
-            results.lock().unwrap_or_else(PoisonError::into_inner).push(result);
-        }
-    };
-    thread::scope(|scope| {
-        for _ in 1..threads {
-            if let Err(error) =
-                dwcp_sys::threads::optional("fsync", |builder| builder.spawn_scoped(scope, work))
-            {
-                tracing::debug!(%error, "cannot start another thread for fsync");
-                break;
-            }
-        }
-        work();
-    });
-    results.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A file system without `fsync` is accepted; `close` is then the only check. A failed write can cause the same error
@@ -99,9 +76,6 @@ fn sync_file(file: &OwnedFd) -> Result<(), Errno> {
 fn is_unsupported(errno: Errno) -> bool {
     matches!(errno, Errno::EINVAL | Errno::EOPNOTSUPP | Errno::ENOSYS)
 }
-
-/// On a network file system each `fsync` waits for at least one round trip, so several overlap.
-const THREADS_MAX: usize = 32;
 
 /// Local file systems that implement `syncfs` in full. ext2 and ext3 have the number of ext4.
 pub(crate) const SYNCFS_TYPES: [FsType; 4] =

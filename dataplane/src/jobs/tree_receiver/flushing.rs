@@ -129,7 +129,9 @@ impl Store {
         let objects = take(&mut self.unflushed.objects);
         let Some(receiver) = self.receiver.as_mut().filter(|_| !objects.is_empty()) else { return };
         let verified = objects.iter().filter(|(.., verified)| verified.is_ok());
-        receiver.flush_objects(&verified.map(|(object, ..)| *object).collect::<Vec<_>>());
+        let verified: Vec<u64> = verified.map(|(object, ..)| *object).collect();
+        receiver.flush_objects(&verified);
+        receiver.place_objects(&verified);
         for (object, digest, verified) in objects {
             self.commit(object, digest, verified);
         }

@@ -10,7 +10,7 @@ use super::Store;
 use crate::files::open_file::OpenFile;
 use crate::shared::TreeReply;
 use dwcp_baselines::{BaselineParts, FileBaseline, SignatureBuilder};
-use dwcp_fstree::{BulkWriter, Content, OpenPartial, Opening, is_on_smb};
+use dwcp_fstree::{BulkWriter, Content, OpenPartial, Opening};
 
 /// A file that is read between commands.
 pub(super) enum PendingRead {
@@ -65,7 +65,7 @@ impl Store {
             partly.held.extend(sources.share_blocks(object, size, &partly.file));
         }
         let replaced = partly.old_version.take();
-        let mut choose_baseline = if is_on_smb(&partly.file) {
+        let mut choose_baseline = if partly.is_on_smb {
             // The job may replace any other file, such as a rotated log, and SMB cannot do that while the file is open.
             BaselineParts::new(
                 replaced.as_deref().and_then(|file| self.baseline_access.replaced(&self.node, file)),
@@ -237,7 +237,15 @@ mod tests {
 
     fn partly() -> OpenPartial {
         let (file, held, zeros) = (Arc::new(hole(5)), Vec::new(), Zeros::Written);
-        OpenPartial { file, held, partial: None, is_persistent: false, old_version: None, zeros }
+        OpenPartial {
+            file,
+            held,
+            partial: None,
+            is_persistent: false,
+            old_version: None,
+            zeros,
+            is_on_smb: false,
+        }
     }
 
     /// Otherwise a peer could keep any number of files open, because no other limit counts abandoned signatures.

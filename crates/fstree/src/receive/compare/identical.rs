@@ -17,16 +17,17 @@ use nix::errno::Errno;
 use nix::sys::stat::{FileStat, fstat};
 use nix::unistd::{getegid, geteuid};
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The state of one job's comparisons.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct IdenticalFiles {
     /// The serial number of the latest directory, and the owner and group of new files in it. There are none if new
     /// files would inherit an ACL.
     directory: Option<(u64, Option<(u32, u32)>)>,
-    /// By how much reads from the disk have exceeded [`READ_TIME_MAX`].
-    read_debt: Duration,
+    /// By how much reads from the disk have exceeded [`READ_TIME_MAX`]. All clones share it.
+    read_debt: Arc<Mutex<Duration>>,
     buffer: Vec<u8>,
 }
 
@@ -75,19 +76,22 @@ impl IdenticalFiles {
         owner
     }
 
-    /// Reads are serial, so on slow storage rewriting is faster. They then become rare, but never stop entirely.
+    /// Each read needs a seek, so on a slow disk rewriting is faster. Reads then become rare, but never stop entirely.
     fn has_content(&mut self, file: &OwnedFd, content: &[u8]) -> bool {
         self.buffer.resize(content.len(), 0);
         if read_cached(file, &mut self.buffer, 0) == Ok(content.len()) {
             return self.buffer == content;
         }
-        if self.read_debt > READ_DEBT_MAX {
-            self.read_debt -= READ_TIME_MAX / 10;
+        let mut debt = self.read_debt.lock().unwrap_or_else(PoisonError::into_inner);
+        if *debt > READ_DEBT_MAX {
+            *debt -= READ_TIME_MAX / 10;
             return false;
         }
+        drop(debt);
         let start = Instant::now();
         let length = read_from_start(file, &mut self.buffer, content.len());
-        self.read_debt = (self.read_debt + start.elapsed()).saturating_sub(READ_TIME_MAX);
+        let mut debt = self.read_debt.lock().unwrap_or_else(PoisonError::into_inner);
+        *debt = (*debt + start.elapsed()).saturating_sub(READ_TIME_MAX);
         length == Ok(content.len()) && self.buffer == content
     }
 }

@@ -1,4 +1,5 @@
 //! Compares entries with existing files, to decide what need not be sent or written.
+pub(crate) mod examine;
 pub(crate) mod identical;
 pub(crate) mod name_collision;
 pub(crate) mod offer_reply;

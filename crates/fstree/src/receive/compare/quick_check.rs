@@ -6,7 +6,7 @@ use crate::metadata::refused::UnappliedMetadata;
 use crate::metadata::xattr::Attributes;
 use crate::metadata::{self, Policy};
 use crate::options::Options;
-use crate::paths::regular::{is_regular, open_leaf, open_regular};
+use crate::paths::regular::{is_regular, number, open_leaf, open_regular};
 use crate::paths::temp_name::Escaped;
 use crate::receive::preview::forecast::Existing;
 use crate::source::source_file::read_from_start;
@@ -17,13 +17,66 @@ use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FchmodatFlags, FileStat, fchmodat, fstat, fstatat};
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
+
+/// What another thread has found under an entry's name, shortly before the entry is processed.
+#[derive(Debug)]
+pub(crate) struct Examined {
+    /// The serial number of the directory. If the path leads to another one by now, the findings are void.
+    pub(crate) parent: u64,
+    pub(crate) status: Result<FileStat, Errno>,
+    pub(crate) known: Known,
+    /// The loaded file, if a delta is likely to need it.
+    pub(crate) old_version: Option<Box<SmallFile>>,
+}
+
+/// Results of comparing an entry with the existing one, which need not be repeated.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Known {
+    /// Whether the content, the target of a link or the kind of node is equal, if that was compared.
+    pub(crate) content: Option<bool>,
+    /// The extended attributes are known to be equal.
+    pub(crate) attributes: bool,
+}
+
+impl Known {
+    pub(crate) const EQUAL: Self = Self { content: Some(true), attributes: true };
+}
+
+/// The status of `leaf`, without a call if it was examined.
+pub(crate) fn status(
+    examined: Option<&Examined>,
+    parent: &Directory,
+    leaf: &[u8],
+) -> Result<FileStat, Errno> {
+    examined.map_or_else(|| fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW), |examined| examined.status)
+}
+
+/// Whether a file got its name so recently that a power loss could still undo the rename.
+pub(crate) fn is_recent(stat: &FileStat) -> bool {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs() as i64);
+    // A ctime in the future counts as young, because the clock may have been set back.
+    now - stat.st_ctime < COMMITTED_AFTER_S
+}
 
 /// Finds a regular file that matches the entry by size and mtime or by content, as the options demand. The caller must
 /// claim it with [`SharedInodes::claim`] before it keeps the file.
 pub(crate) fn find_unchanged(
     options: &Options,
     inodes: &mut SharedInodes,
+    parent: &Directory,
+    leaf: &[u8],
+    entry: &Entry<'_>,
+) -> Option<Same> {
+    find_examined(options, inodes, None, parent, leaf, entry)
+}
+
+/// As [`find_unchanged`], but uses what is known about the name.
+pub(crate) fn find_examined(
+    options: &Options,
+    inodes: &mut SharedInodes,
+    examined: Option<&Examined>,
     parent: &Directory,
     leaf: &[u8],
     entry: &Entry<'_>,
@@ -36,14 +89,15 @@ pub(crate) fn find_unchanged(
     if !may_keep {
         return None;
     }
-    let stat = fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok().filter(is_regular)?;
+    let stat = status(examined, parent, leaf).ok().filter(is_regular)?;
+    let known = examined.map(|examined| examined.known).unwrap_or_default();
     // A rename sets the ctime, and no process can set it back. `--checksum` trusts no timestamp, even in a retry.
     let placed = !options.checksum
         && options.placed_since.is_some_and(|since| (stat.st_ctime, stat.st_ctime_nsec) >= since);
     if (options.skip_unchanged || options.caller_verifies || placed)
         && metadata::is_unchanged(&stat, &parent.as_stored(&entry.header, &stat))
     {
-        return Some(Same { stat, compared: None });
+        return Some(Same { stat, known, is_by_time: true });
     }
     let is_size_enough = options.skip_unchanged && options.size_only;
     if !options.checksum && !is_size_enough {
@@ -57,25 +111,19 @@ pub(crate) fn find_unchanged(
     {
         return None;
     }
-    let file = if is_size_enough { open_leaf(parent, leaf).ok() } else { with_content(parent, leaf, entry) };
-    file.map(|file| Same { stat, compared: Some(file) })
+    let is_equal = is_size_enough || known.content.unwrap_or_else(|| has_content(parent, leaf, entry));
+    is_equal.then_some(Same { stat, known, is_by_time: false })
 }
 
 /// An existing file that matches an entry.
 pub(crate) struct Same {
     pub(crate) stat: FileStat,
-    /// The open file, if its mtime may differ from the entry's.
-    compared: Option<OwnedFd>,
+    pub(crate) known: Known,
+    /// Its mtime is the entry's.
+    is_by_time: bool,
 }
 
 impl Same {
-    /// Whether the file got its name so recently that a power loss could still undo the rename.
-    pub(crate) fn is_recent(&self) -> bool {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs() as i64);
-        // A ctime in the future counts as young, because the clock may have been set back.
-        now - self.stat.st_ctime < COMMITTED_AFTER_S
-    }
-
     /// Gives the file the entry's metadata, and returns what the file system refused to set. None if the file must be
     /// written again to get its metadata.
     pub(crate) fn finish(
@@ -87,10 +135,15 @@ impl Same {
         entry: &Entry<'_>,
     ) -> Option<UnappliedMetadata> {
         let policy = policy.for_kept(&self.stat);
+        let header = parent.as_stored(&entry.header, &self.stat);
+        let has_metadata = !policy.would_change(&header, &self.stat);
+        // Usually everything matches, and the file need not be opened.
+        if has_metadata && (self.known.attributes || !attributes.any()) {
+            return Some(UnappliedMetadata::default());
+        }
         let finish = |file: &OwnedFd| {
             // Even a chown to the same owner would remove the file's capabilities.
-            let header = parent.as_stored(&entry.header, &self.stat);
-            if !policy.would_change(&header, &self.stat) && !attributes.differ(file, entry.extra) {
+            if has_metadata && !attributes.differ(file, entry.extra) {
                 return Some(UnappliedMetadata::default());
             }
             attributes.apply(file, entry.extra, entry.name);
@@ -100,35 +153,25 @@ impl Same {
             // file of this user, a new copy would not help.
             unset.filter(|unset| !(unset.mode || unset.time) || parent.is_own(&self.stat))
         };
-        match &self.compared {
-            Some(file) => finish(file),
-            // Usually the owner and the mode match too, and the file need not be opened.
-            None if policy.owns()
-                && !attributes.any()
-                && !policy.would_change(&parent.as_stored(&entry.header, &self.stat), &self.stat) =>
-            {
-                Some(UnappliedMetadata::default())
-            }
-            // Owners and attributes can differ although the mtime is the same.
-            None if policy.owns() || attributes.any() => finish(&open_leaf(parent, leaf).ok()?),
-            None => {
-                let now = self.stat.st_mode & 0o7777;
-                let wanted = limited_mode(parent, leaf, now, policy.wanted(&entry.header));
-                if now != wanted
-                    && let Err(errno) =
-                        fchmodat(parent, leaf, metadata::mode(wanted), FchmodatFlags::NoFollowSymlink)
-                {
-                    // Usually the file belongs to another user. A new copy would change its owner.
-                    tracing::debug!(path = %Escaped(entry.name), %errno, "a file keeps its mode");
-                    return Some(UnappliedMetadata {
-                        is_refused: true,
-                        mode: true,
-                        ..UnappliedMetadata::default()
-                    });
-                }
-                Some(UnappliedMetadata::default())
-            }
+        // Owners and attributes can differ although the mtime is the same.
+        if !self.is_by_time || policy.owns() || attributes.any() {
+            let file = open_leaf(parent, leaf).ok()?;
+            // A file that has changed since the comparison must not get the entry's mtime.
+            let version = |stat: &FileStat| (number(stat), stat.st_size, stat.st_mtime, stat.st_mtime_nsec);
+            fstat(&file).ok().filter(|now| version(now) == version(&self.stat))?;
+            return finish(&file);
         }
+
+        let now = self.stat.st_mode & 0o7777;
+        let wanted = limited_mode(parent, leaf, now, policy.wanted(&entry.header));
+        if now != wanted
+            && let Err(errno) = fchmodat(parent, leaf, metadata::mode(wanted), FchmodatFlags::NoFollowSymlink)
+        {
+            // Usually the file belongs to another user. A new copy would change its owner.
+            tracing::debug!(path = %Escaped(entry.name), %errno, "a file keeps its mode");
+            return Some(UnappliedMetadata { is_refused: true, mode: true, ..UnappliedMetadata::default() });
+        }
+        Some(UnappliedMetadata::default())
     }
 }
 
@@ -148,7 +191,9 @@ pub(crate) fn needs_metadata(
     }
     let header = parent.as_stored(&EntryHeader { mode, ..entry.header }, &existing.stat);
     policy.would_change(&header, &existing.stat)
-        || attributes.any() && open_leaf(parent, leaf).is_ok_and(|file| attributes.differ(file, entry.extra))
+        || attributes.any()
+            && !existing.known.attributes
+            && open_leaf(parent, leaf).is_ok_and(|file| attributes.differ(file, entry.extra))
 }
 
 /// The mode for an existing file that is kept. If ACLs may apply, group and others gain no permissions, because an ACL
@@ -171,22 +216,47 @@ fn may_have_acl(parent: impl AsFd, leaf: &[u8]) -> bool {
 }
 
 /// An existing file that can serve as the basis of a delta.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct SmallFile {
-    file: OwnedFd,
+    content: Arc<Content>,
     pub(crate) size: usize,
     /// Its mtime, in seconds and nanoseconds since 1970.
     pub(crate) modified: (i64, i64),
     changed: (i64, i64),
 }
 
+#[derive(Debug)]
+enum Content {
+    Open(OwnedFd),
+    Loaded(Vec<u8>),
+}
+
 impl SmallFile {
+    /// As [`SmallFile::open`], but uses what is known about the name.
+    pub(crate) fn examined(examined: Option<&Examined>, parent: &Directory, leaf: &[u8]) -> Option<Self> {
+        match examined {
+            Some(Examined { status: Err(_), .. }) => None,
+            Some(Examined { old_version: Some(loaded), .. }) => Some(Self::clone(loaded)),
+            Some(_) | None => Self::open(parent, leaf),
+        }
+    }
+
+    /// Reads the file into memory and closes it.
+    pub(super) fn load(self) -> Option<Self> {
+        Some(Self { content: Arc::new(Content::Loaded(self.read()?)), ..self })
+    }
+
     /// Opens `leaf` if it is a regular file and small enough.
     pub(crate) fn open(parent: impl AsFd, leaf: &[u8]) -> Option<Self> {
         let (file, stat) = open_regular(parent, leaf)?;
         let (size, changed) = (usize::try_from(stat.st_size).ok()?, (stat.st_ctime, stat.st_ctime_nsec));
         let modified = (stat.st_mtime, stat.st_mtime_nsec);
-        (size <= PATCHED_BYTES_MAX).then_some(Self { file, size, modified, changed })
+        (size <= PATCHED_BYTES_MAX).then(|| Self {
+            content: Arc::new(Content::Open(file)),
+            size,
+            modified,
+            changed,
+        })
     }
 
     /// Whether its ctime is at or after `time`, in seconds and nanoseconds since 1970. A rename also sets the ctime.
@@ -196,18 +266,23 @@ impl SmallFile {
 
     /// Reads the whole file. Returns `None` if it has shrunk since it was opened.
     pub(crate) fn read(&self) -> Option<Vec<u8>> {
+        let file = match &*self.content {
+            Content::Open(file) => file,
+            Content::Loaded(bytes) => return Some(bytes.clone()),
+        };
         let mut bytes = vec![0; self.size];
-        let length = read_from_start(&self.file, &mut bytes, self.size).ok()?;
+        let length = read_from_start(file, &mut bytes, self.size).ok()?;
         (length == self.size).then_some(bytes)
     }
 }
 
-/// Opens `leaf` if its content matches the entry.
-fn with_content(parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> Option<OwnedFd> {
-    let file = open_leaf(parent, leaf).ok()?;
-    let stat = fstat(&file).ok().filter(is_regular)?;
-    if u64::try_from(stat.st_size) != Ok(entry.header.size) {
-        return None;
+/// Whether the content of `leaf` matches the entry.
+pub(super) fn has_content(parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> bool {
+    let Ok(file) = open_leaf(parent, leaf) else { return false };
+    if !fstat(&file)
+        .is_ok_and(|stat| is_regular(&stat) && u64::try_from(stat.st_size) == Ok(entry.header.size))
+    {
+        return false;
     }
     let sparse = sparse_record(entry.extra).and_then(|value| value.try_into().ok());
     let is_equal = match (entry.header.kind, digest(entry).or(sparse)) {
@@ -218,7 +293,7 @@ fn with_content(parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> Option<Own
             .map(|found| found == Some(wanted)),
         (_, None) => Ok(false),
     };
-    is_equal.unwrap_or(false).then_some(file)
+    is_equal.unwrap_or(false)
 }
 
 /// The content digest in an entry's records, if there is one.
@@ -244,6 +319,9 @@ fn holds(file: &OwnedFd, content: &[u8]) -> Result<bool, Errno> {
     Ok(read_from_start(file, &mut found, content.len())? == content.len() && found == content)
 }
 
+/// The minimum size of a file and its old version for a delta. In smaller files one block is a large share, and the
+/// checksums of a few bytes would reveal them.
+pub(crate) const PATCHED_BYTES_MIN: usize = 2048;
 /// The longest time after which a file system has committed a rename. ext4 takes 5 s (`commit` in ext4(5), which some
 /// systems raise to minutes); XFS and btrfs take 30 s.
 const COMMITTED_AFTER_S: i64 = 600;

@@ -1,12 +1,11 @@
 //! Notices that a job without a quick check sends files which the destination already has, so that its result can
 //! mention `--skip-unchanged`. It checks a sample, because each check costs a system call.
+use super::quick_check::{Examined, status};
 use crate::destination::dir_cache::Directory;
 use crate::metadata;
 use crate::paths::regular::is_regular;
 use crate::receive::receiver::Receiver;
 use dwcp_abi::wire::{Entry, EntryKind};
-use nix::fcntl::AtFlags;
-use nix::sys::stat::fstatat;
 use nix::time::{ClockId, clock_gettime};
 
 /// The search for the first such file.
@@ -31,7 +30,13 @@ impl Receiver {
 
 impl ResentFiles {
     /// Whether the entry is in the sample and equals the existing file by size and mtime.
-    pub(crate) fn is_resent(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> bool {
+    pub(crate) fn is_resent(
+        &mut self,
+        examined: Option<&Examined>,
+        parent: &Directory,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> bool {
         let kind = entry.header.kind;
         if !matches!(kind, EntryKind::InlineFile | EntryKind::Object) || entry.header.size == 0 {
             return false;
@@ -40,7 +45,7 @@ impl ResentFiles {
         let is_sampled =
             kind == EntryKind::Object || self.files <= SAMPLE || self.files.is_multiple_of(SAMPLE);
         is_sampled
-            && fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok_and(|stat| {
+            && status(examined, parent, leaf).is_ok_and(|stat| {
                 is_regular(&stat)
                     && (stat.st_ctime, stat.st_ctime_nsec) < self.started
                     && metadata::is_unchanged(&stat, &parent.as_stored(&entry.header, &stat))

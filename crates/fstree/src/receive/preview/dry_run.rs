@@ -5,7 +5,7 @@ use crate::destination::target::IsOnlyEntry;
 use crate::error::EntryError;
 use crate::metadata::kind_of;
 use crate::paths::regular::is_regular;
-use crate::receive::compare::quick_check::find_unchanged;
+use crate::receive::compare::quick_check::find_examined;
 use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::receiver::Receiver;
 use crate::receive::write::hard_links::link_error;
@@ -71,7 +71,14 @@ impl Receiver {
 
     fn would_keep(&mut self, existing: &Existing, entry: &Entry<'_>) -> bool {
         let inodes = &mut self.shared_inodes;
-        find_unchanged(&self.options, inodes, &existing.parent, existing.leaf(), entry)
-            .is_some_and(|same| inodes.claim(&same.stat, entry, self.policy, &self.attributes))
+        find_examined(
+            &self.options,
+            inodes,
+            Some(&existing.as_examined()),
+            &existing.parent,
+            existing.leaf(),
+            entry,
+        )
+        .is_some_and(|same| inodes.claim(&same.stat, entry, self.policy, &self.attributes))
     }
 }

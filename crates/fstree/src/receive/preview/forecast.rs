@@ -1,20 +1,20 @@
 //! Compares an entry with the destination before the receiver touches it. Dry runs and real runs share this code, so
 //! they classify every entry in the same way. It changes nothing on disk.
-use crate::destination::dir_cache::{Directory, MkdirPolicy};
+use crate::destination::dir_cache::{Ahead, Directory, MkdirPolicy};
 use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, TreeError};
 use crate::metadata::kind_of;
 use crate::paths::regular::{is_regular, is_same};
 use crate::paths::temp_name::split;
-use crate::receive::compare::quick_check::needs_metadata;
+use crate::receive::compare::quick_check::{Examined, Known, needs_metadata, status};
 use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::receiver::Receiver;
 use crate::receive::write::special;
 use dwcp_abi::wire::{Change, Entry, EntryHeader, EntryKind, ErrorCode};
 use nix::dir::Type;
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, readlinkat};
-use nix::sys::stat::{FileStat, fstat, fstatat};
+use nix::fcntl::readlinkat;
+use nix::sys::stat::{FileStat, fstat};
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::os::unix::ffi::OsStrExt;
@@ -46,9 +46,28 @@ pub(crate) struct Existing {
     pub(crate) stat: FileStat,
     /// It is a directory that this job has created.
     pub(crate) is_new: bool,
+    /// How it compares with the entry that is being processed.
+    pub(crate) known: Known,
 }
 
 impl Existing {
+    /// Looks up the last component of `path` in `parent`, unless it was examined there.
+    pub(crate) fn find(
+        parent: Arc<Directory>,
+        path: &[u8],
+        examined: Option<&Examined>,
+    ) -> Result<Self, Errno> {
+        let examined = examined.filter(|examined| examined.parent == parent.serial);
+        let stat = status(examined, &parent, split(path).1)?;
+        let known = examined.map(|examined| examined.known).unwrap_or_default();
+        Ok(Self { parent, path: path.to_vec(), stat, is_new: false, known })
+    }
+
+    /// Its status and comparisons, in the form that the quick check takes.
+    pub(crate) fn as_examined(&self) -> Examined {
+        Examined { parent: self.parent.serial, status: Ok(self.stat), known: self.known, old_version: None }
+    }
+
     pub(crate) fn leaf(&self) -> &[u8] {
         split(&self.path).1
     }
@@ -104,7 +123,8 @@ impl Receiver {
         }
         let is_parent_new = sole == IsOnlyEntry::No
             && matches!(self.directory_before(split(entry.name).0), DirectoryBefore::Absent(_));
-        let lookup = if is_parent_new { Ok(Lookup::Missing) } else { self.look_up(entry.name, sole)? };
+        let lookup =
+            if is_parent_new { Ok(Lookup::Missing) } else { self.look_up_current(entry.name, sole)? };
         Ok(lookup.map(|lookup| match lookup {
             Lookup::Missing if kind != EntryKind::HardLink => Forecast::certain(Some(Change::Created)),
             Lookup::Denied if kind != EntryKind::HardLink => Forecast::certain(Some(Change::Replaced)),
@@ -126,27 +146,28 @@ impl Receiver {
                 .then_some(Change::Metadata),
             false => Some(Change::Replaced),
         };
-        let forecast = match entry.header.kind {
-            EntryKind::Symlink => Forecast::certain(node(
-                readlinkat(parent, leaf).is_ok_and(|to| to.as_bytes() == entry.content),
-            )),
-            EntryKind::Special => Forecast::certain(node(
-                special::node(entry.extra).is_some_and(|new| special::matches_node(stat, new)),
-            )),
-            EntryKind::InlineFile | EntryKind::Patched | EntryKind::Object | EntryKind::Offered => {
-                let differs = is_regular(stat)
-                    && u64::try_from(stat.st_size) == Ok(entry.header.size)
-                    && !self.shared_inodes.is_claimed_by_other(stat, entry)
-                    && needs_metadata(&self.options, self.policy, &self.attributes, &existing, entry);
-                let if_kept = differs.then_some(Change::Metadata);
-                Forecast { if_written: Some(Change::Replaced), if_kept, existing: None }
-            }
-            EntryKind::HardLink
-            | EntryKind::Directory
-            | EntryKind::DirectoryFinal
-            | EntryKind::Failed
-            | EntryKind::StreamEnd => Forecast::default(),
-        };
+        let forecast =
+            match entry.header.kind {
+                EntryKind::Symlink => Forecast::certain(node(existing.known.content.unwrap_or_else(|| {
+                    readlinkat(parent, leaf).is_ok_and(|to| to.as_bytes() == entry.content)
+                }))),
+                EntryKind::Special => Forecast::certain(node(
+                    special::node(entry.extra).is_some_and(|new| special::matches_node(stat, new)),
+                )),
+                EntryKind::InlineFile | EntryKind::Patched | EntryKind::Object | EntryKind::Offered => {
+                    let differs = is_regular(stat)
+                        && u64::try_from(stat.st_size) == Ok(entry.header.size)
+                        && !self.shared_inodes.is_claimed_by_other(stat, entry)
+                        && needs_metadata(&self.options, self.policy, &self.attributes, &existing, entry);
+                    let if_kept = differs.then_some(Change::Metadata);
+                    Forecast { if_written: Some(Change::Replaced), if_kept, existing: None }
+                }
+                EntryKind::HardLink
+                | EntryKind::Directory
+                | EntryKind::DirectoryFinal
+                | EntryKind::Failed
+                | EntryKind::StreamEnd => Forecast::default(),
+            };
         Forecast { existing: Some(existing), ..forecast }
     }
 
@@ -170,12 +191,13 @@ impl Receiver {
         if !matches!(self.directory_before(path), DirectoryBefore::Present { .. }) {
             return false;
         }
-        let Some(Existing { parent: directory, stat: before, .. }) = self.existing_directory(path) else {
+        let Some(Existing { parent: directory, stat: before, known, .. }) = self.existing_directory(path)
+        else {
             return false;
         };
         let header = EntryHeader { kind: EntryKind::DirectoryFinal, ..*header };
         self.policy.would_change(&directory.as_stored(&header, &before), &before)
-            || self.attributes.differ(&*directory, extra)
+            || !known.attributes && self.attributes.differ(&*directory, extra)
     }
 
     /// The entry that has an entry's name now. A directory has the mode and time from before the job.
@@ -192,7 +214,7 @@ impl Receiver {
         } else if sole == IsOnlyEntry::No {
             self.directory_before(split(entry.name).0);
         }
-        Ok(match self.look_up(entry.name, sole)? {
+        Ok(match self.look_up_current(entry.name, sole)? {
             Ok(Lookup::Found(existing)) => Some(*existing),
             Ok(Lookup::Missing | Lookup::Denied) | Err(_) => None,
         })
@@ -202,7 +224,11 @@ impl Receiver {
     pub(crate) fn existing_directory(&mut self, path: &[u8]) -> Option<Existing> {
         let before = self.directory_before(path);
         let parent = self.directories.open(self.destination.opened()?, path, MkdirPolicy::Refuse).ok()?;
-        let mut stat = fstat(&*parent).ok()?;
+        let mut stat = match self.directories.ahead(path) {
+            Some(Ahead::Open { status, .. }) => **status,
+            Some(Ahead::Missing) | None => fstat(&*parent).ok()?,
+        };
+        let examined = self.examined.as_ref().filter(|examined| examined.parent == parent.serial);
         if let DirectoryBefore::Present { mode, mtime_s, mtime_ns } = before {
             (stat.st_mode, stat.st_mtime, stat.st_mtime_nsec) = (mode.into(), mtime_s, mtime_ns.into());
         }
@@ -211,6 +237,7 @@ impl Receiver {
             path: b".".to_vec(),
             stat,
             is_new: matches!(before, DirectoryBefore::Absent(_)),
+            known: examined.map(|examined| examined.known).unwrap_or_default(),
         })
     }
 
@@ -238,6 +265,11 @@ impl Receiver {
         change
     }
 
+    /// Records the state of a directory and its ancestors before the job creates it.
+    pub(crate) fn record_directory(&mut self, path: &[u8]) {
+        self.directory_before(path);
+    }
+
     /// Records the directory and its ancestors if they are seen for the first time.
     fn directory_before(&mut self, path: &[u8]) -> DirectoryBefore {
         let key = self.directories_before.hasher.hash_one(path);
@@ -250,6 +282,11 @@ impl Receiver {
             root.map_or(missing, |stat| stat.map_or(DirectoryBefore::Unknown, |stat| self.state_of(&stat)))
         } else if matches!(self.directory_before(split(path).0), DirectoryBefore::Absent(_)) {
             missing
+        } else if let Some(ahead) = self.directories.ahead(path) {
+            match ahead {
+                Ahead::Open { status, is_new: false, .. } => self.state_of(status),
+                Ahead::Open { .. } | Ahead::Missing => missing,
+            }
         } else {
             match self.look_up(path, IsOnlyEntry::No) {
                 Ok(Ok(Lookup::Missing)) => missing,
@@ -279,6 +316,18 @@ impl Receiver {
     }
 
     fn look_up(&mut self, name: &[u8], sole: IsOnlyEntry) -> Result<Result<Lookup, EntryError>, TreeError> {
+        let examined = self.examined.take();
+        let lookup = self.look_up_current(name, sole);
+        self.examined = examined;
+        lookup
+    }
+
+    /// Looks up the name of the entry that is being processed.
+    fn look_up_current(
+        &mut self,
+        name: &[u8],
+        sole: IsOnlyEntry,
+    ) -> Result<Result<Lookup, EntryError>, TreeError> {
         // A real run flushes a file system through the first descriptor opened on it, and `stat_of` may open an O_PATH
         // descriptor, which cannot be flushed.
         let target = match sole == IsOnlyEntry::Yes && !self.options.dry_run {
@@ -286,20 +335,15 @@ impl Receiver {
             false => self.destination.existing_target(&mut self.directories, name, sole)?,
         };
         let Some(target) = target else { return Ok(Ok(Lookup::Missing)) };
-        let (parent, leaf) = split(target.path);
+        let parent = split(target.path).0;
         let parent = match self.directories.open(&target.root, parent, MkdirPolicy::Refuse) {
             Ok(parent) => parent,
             Err(entry_error) if entry_error.code == ErrorCode::NotFound => return Ok(Ok(Lookup::Missing)),
             Err(entry_error) if entry_error.code == ErrorCode::Forbidden => return Ok(Ok(Lookup::Denied)),
             Err(entry_error) => return Ok(Err(entry_error)),
         };
-        Ok(match fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
-            Ok(stat) => Ok(Lookup::Found(Box::new(Existing {
-                parent,
-                path: target.path.to_vec(),
-                stat,
-                is_new: false,
-            }))),
+        Ok(match Existing::find(parent, target.path, self.examined.as_ref()) {
+            Ok(existing) => Ok(Lookup::Found(Box::new(existing))),
             Err(Errno::ENOENT) => Ok(Lookup::Missing),
             Err(Errno::EACCES) => Ok(Lookup::Denied),
             Err(errno) => Err(EntryError::system(errno, "inspect the existing entry", name)),

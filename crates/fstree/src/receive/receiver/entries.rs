@@ -1,7 +1,7 @@
 //! Checks each entry of a pack and dispatches it by kind.
 use dwcp_abi::wire::{
-    Attribute, Change, Entry, EntryKind, ErrorCode, FLAG_OMITTED, FLAG_ONLY_ENTRY, Pack, ROOT_CHANGED,
-    SkipReason, WARNING_NAME,
+    Attribute, Change, Entry, EntryKind, ErrorCode, FLAG_OMITTED, FLAG_ONLY_ENTRY, ROOT_CHANGED, SkipReason,
+    SyncFlag, WARNING_NAME,
 };
 
 use super::{Receiver, Unpacked, error, stop};
@@ -17,57 +17,86 @@ use crate::receive::fetch_scope::{DestinationAge, Rejection};
 use crate::receive::preview::forecast::Forecast;
 use crate::receive::write::write_entry::{EntryOutcome, Store};
 
+/// The result of the checks that precede any work on an entry.
+pub(super) enum Admission {
+    Admitted(IsOnlyEntry),
+    /// The entry is a warning from the sender.
+    Warning,
+    SkippedBySender(SkipReason),
+    FailedAtSender,
+    Refused(Box<EntryError>),
+}
+
 impl Receiver {
-    pub(super) fn stage_entries(&mut self, entries: &[u8], unpacked: &mut Unpacked) -> Result<(), TreeError> {
-        let mut offers = 0;
-        for entry in Pack::new(entries) {
-            let entry = entry?;
-            let result = self.entry(&entry)?;
-            if entry.header.kind == EntryKind::Offered {
-                unpacked.offered.answer(entry.header.object, offers, result.as_ref().ok());
-                offers += 1;
+    /// Processes one entry, and adds its result to that of its pack.
+    pub(super) fn stage_entry(
+        &mut self,
+        entry: &Entry<'_>,
+        admission: Admission,
+        unpacked: &mut Unpacked,
+    ) -> Result<(), TreeError> {
+        let result = match admission {
+            Admission::Admitted(sole) => self.entry(entry, sole)?,
+            Admission::Warning => {
+                if entry.header.mode != Attribute::IGNORED_WARNING_MODE {
+                    self.note(&Escaped(entry.content).to_string());
+                }
+                Ok(EntryOutcome::Duplicate)
             }
-            match result {
-                // The entry is counted when its content arrives, or was counted before.
-                Ok(EntryOutcome::Wanted(_) | EntryOutcome::NeedsDigest | EntryOutcome::Duplicate) => {}
-                Ok(EntryOutcome::Stored(bytes)) => {
-                    // A directory's closing entry does not count as another entry.
-                    unpacked.entries += u64::from(entry.header.kind != EntryKind::DirectoryFinal);
-                    unpacked.bytes += bytes;
-                }
-                Ok(EntryOutcome::Skipped | EntryOutcome::Copied) => {
-                    unpacked.skipped += 1;
-                    match entry.header.kind {
-                        EntryKind::Offered => unpacked.offered.held.add(entry.header.size),
-                        EntryKind::InlineFile => unpacked.sent_needlessly.add(entry.header.size),
-                        _ => {}
-                    }
-                }
-                Ok(EntryOutcome::Opened(opened)) => {
-                    unpacked.entries += 1;
-                    unpacked.opened.push(opened);
-                }
-                Ok(EntryOutcome::SenderFailure(failure)) => {
-                    unpacked.lost += 1;
-                    unpacked.omitted += u64::from(failure.omitted);
-                    unpacked.failures.push(failure);
-                }
-                Err(entry_error) => {
-                    let is_object = entry.header.kind == EntryKind::Object;
-                    let object = is_object.then_some(entry.header.object);
-                    if entry_error.stops_job {
-                        return Err(error(entry_error, entry.name, object));
-                    }
-                    unpacked.lost += u64::from(entry.header.kind != EntryKind::DirectoryFinal);
-                    unpacked.failures.push(entry_error.of(entry.name, object));
+            Admission::SkippedBySender(reason) => self.skipped_by_sender(entry, reason),
+            Admission::FailedAtSender => Ok(EntryOutcome::SenderFailure(Failure {
+                path: entry.name.to_vec(),
+                object: None,
+                code: ErrorCode::Io,
+                text: format!("{} (at the sender)", Escaped(entry.content)),
+                omitted: entry.header.flags & FLAG_OMITTED != 0,
+            })),
+            Admission::Refused(entry_error) => Err(*entry_error),
+        };
+        if entry.header.kind == EntryKind::Offered {
+            unpacked.offered.answer(entry.header.object, unpacked.offers, result.as_ref().ok());
+            unpacked.offers += 1;
+        }
+        match result {
+            // The entry is counted when its content arrives, or was counted before.
+            Ok(EntryOutcome::Wanted(_) | EntryOutcome::NeedsDigest | EntryOutcome::Duplicate) => {}
+            Ok(EntryOutcome::Stored(bytes)) => {
+                // A directory's closing entry does not count as another entry.
+                unpacked.entries += u64::from(entry.header.kind != EntryKind::DirectoryFinal);
+                unpacked.bytes += bytes;
+            }
+            Ok(EntryOutcome::Skipped | EntryOutcome::Copied) => {
+                unpacked.skipped += 1;
+                match entry.header.kind {
+                    EntryKind::Offered => unpacked.offered.held.add(entry.header.size),
+                    EntryKind::InlineFile => unpacked.sent_needlessly.add(entry.header.size),
+                    _ => {}
                 }
             }
-            if self.staged.is_full() {
-                let before = unpacked.failures.len() as u64 - unpacked.omitted;
-                self.publish_staged(before, &mut unpacked.failures)?;
+            Ok(EntryOutcome::Opened(opened)) => {
+                unpacked.entries += 1;
+                unpacked.opened.push(opened);
+            }
+            Ok(EntryOutcome::SenderFailure(failure)) => {
+                unpacked.lost += 1;
+                unpacked.omitted += u64::from(failure.omitted);
+                unpacked.failures.push(failure);
+            }
+            Err(entry_error) => {
+                let is_object = entry.header.kind == EntryKind::Object;
+                let object = is_object.then_some(entry.header.object);
+                if entry_error.stops_job {
+                    return Err(error(entry_error, entry.name, object));
+                }
+                unpacked.lost += u64::from(entry.header.kind != EntryKind::DirectoryFinal);
+                unpacked.failures.push(entry_error.of(entry.name, object));
             }
         }
-        unpacked.offered.close();
+        if self.staged.is_full() {
+            let before = unpacked.failures.len() as u64 - unpacked.omitted;
+            self.publish_staged(before, &mut unpacked.failures)?;
+        }
+
         Ok(())
     }
 
@@ -97,17 +126,16 @@ impl Receiver {
         })
     }
 
-    /// Processes one entry. The outer error stops the job; the inner one fails only this entry.
-    fn entry(&mut self, entry: &Entry<'_>) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
+    /// Checks an entry and reserves its name. An error stops the job.
+    pub(super) fn admit(&mut self, entry: &Entry<'_>) -> Result<Admission, TreeError> {
+        let refuse = |entry_error| Ok(Admission::Refused(Box::new(entry_error)));
+        let forbid = |text| refuse(EntryError::new(ErrorCode::Forbidden, entry.name, text));
         if entry.header.kind == EntryKind::Failed && entry.name == WARNING_NAME {
-            if entry.header.mode != Attribute::IGNORED_WARNING_MODE {
-                self.note(&Escaped(entry.content).to_string());
-            }
-            return Ok(Ok(EntryOutcome::Duplicate));
+            return Ok(Admission::Warning);
         }
         if let Err(entry_error) = self.check_scope(entry) {
             self.is_deletion_barred = true;
-            return Ok(Err(entry_error));
+            return refuse(entry_error);
         }
         self.refuse_missing_mount(entry.name)?;
         let is_skipped = self.sync.is_enabled && entry.header.kind == EntryKind::Failed;
@@ -116,14 +144,10 @@ impl Receiver {
         if skipped != Some(&SkipReason::Missing) {
             self.sent.insert(entry.name, SeenAs::of(entry.header.kind));
         } else if has_temporary(entry.name) {
-            return Ok(Err(EntryError::new(
-                ErrorCode::Forbidden,
-                entry.name,
-                "the peer may not delete this name",
-            )));
+            return forbid("the peer may not delete this name");
         }
         if let Some(reason) = skipped {
-            return Ok(self.skipped_by_sender(entry, *reason));
+            return Ok(Admission::SkippedBySender(*reason));
         }
         if let Some(kept) =
             self.directories.kept_links.as_mut().filter(|_| entry.header.kind == EntryKind::Symlink)
@@ -135,33 +159,31 @@ impl Receiver {
             self.protection.root_files = MergeFiles::All;
         }
         if entry.header.kind == EntryKind::Failed {
-            let text = format!("{} (at the sender)", Escaped(entry.content));
-            let (path, omitted) = (entry.name.to_vec(), entry.header.flags & FLAG_OMITTED != 0);
-            return Ok(Ok(EntryOutcome::SenderFailure(Failure {
-                path,
-                object: None,
-                code: ErrorCode::Io,
-                text,
-                omitted,
-            })));
+            return Ok(Admission::FailedAtSender);
         }
         let is_link = entry.header.kind == EntryKind::HardLink;
         if has_temporary(entry.name) || is_link && has_temporary(entry.content) {
             let text = "this name is reserved for incomplete files";
-            return Ok(Err(EntryError::new(ErrorCode::Forbidden, entry.name, text)));
+            return forbid(text);
         }
         if entry.header.kind == EntryKind::Symlink && self.backups.leads_through(entry.name) {
             let text =
                 "this symbolic link would redirect --backup-dir; exclude it or choose another directory";
-            return Ok(Err(EntryError::new(ErrorCode::Forbidden, entry.name, text)));
+            return forbid(text);
         }
         let sole = if entry.header.flags & FLAG_ONLY_ENTRY == 0 { IsOnlyEntry::No } else { IsOnlyEntry::Yes };
         if !self.writes_to_device(entry, sole) {
             self.destination.admit(entry.header.kind, sole)?;
         }
-        if let Err(entry_error) = self.claim_name(entry, sole) {
-            return Ok(Err(entry_error));
-        }
+        self.claim_name(entry, sole).map_or_else(refuse, |()| Ok(Admission::Admitted(sole)))
+    }
+
+    /// Processes an admitted entry. The outer error stops the job; the inner one fails only this entry.
+    fn entry(
+        &mut self,
+        entry: &Entry<'_>,
+        sole: IsOnlyEntry,
+    ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
         let entry = &if self.apparent_policy().owns() {
             Entry { header: self.owner_ids.header(entry), ..*entry }
         } else {
@@ -251,7 +273,12 @@ impl Receiver {
                 let (parent, leaf) = split(target.path);
                 let made = MkdirPolicy::Create(mode(0o700));
                 directories.open_replacing(&target.root, parent, made, may_remove).and_then(|parent| {
-                    if self.resent.take_if(|resent| resent.is_resent(&parent, leaf, entry)).is_some() {
+                    let examined = self.examined.as_ref().filter(|examined| examined.parent == parent.serial);
+                    if self
+                        .resent
+                        .take_if(|resent| resent.is_resent(examined, &parent, leaf, entry))
+                        .is_some()
+                    {
                         self.totals.changes.notes.add(RESENT);
                     }
                     let mut store = Store {
@@ -266,6 +293,8 @@ impl Receiver {
                         objects: &mut self.objects,
                         waiting: &self.waiting,
                         shared_inodes: &mut self.shared_inodes,
+                        examined,
+                        removes_sources: self.sync.spec.has(SyncFlag::RemoveSourceFiles),
                     };
                     store.entry(parent, leaf, entry)
                 })

@@ -49,7 +49,20 @@ impl Receiver {
         let later = self.tally.staged.split_off(self.tally.publishing);
         self.count_published(&failures);
         self.tally.staged = later;
-        Ok(failures)
+        self.subtract_losses();
+        self.check_losses().map(|()| failures)
+    }
+
+    /// Removes the entries from the totals that were staged but could not be written.
+    pub(super) fn subtract_losses(&mut self) {
+        let lost = take(&mut self.staged.losses.files);
+        self.totals.entries = self.totals.entries.saturating_sub(lost.files);
+        self.totals.bytes = self.totals.bytes.saturating_sub(lost.bytes);
+    }
+
+    /// Fails if a write has shown that no further entry can be stored.
+    pub(super) fn check_losses(&mut self) -> Result<(), TreeError> {
+        self.staged.losses.fatal.take().map_or(Ok(()), |failure| Err(TreeError::Destination(failure)))
     }
 
     /// Whether an open object is sent with holes.
@@ -62,5 +75,13 @@ impl Receiver {
     /// The commit reports any error.
     pub fn flush_objects(&mut self, objects: &[u64]) {
         self.objects.flush(objects, self.policy, &self.attributes, &self.names, &self.directories.volumes);
+    }
+
+    /// Renames flushed objects at the same time. Each must then be passed to [`Receiver::commit`], which handles any
+    /// that could not be renamed.
+    pub fn place_objects(&mut self, objects: &[u64]) {
+        if self.options.renames_plainly() {
+            self.objects.place(objects, &self.names);
+        }
     }
 }

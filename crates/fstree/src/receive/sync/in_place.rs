@@ -32,7 +32,7 @@ use crate::receive::write::large_files::{OpenPartial, OpenedObject, Opening};
 use crate::receive::write::write_entry::{EntryOutcome, patched_content};
 use crate::source::source_file::stat_file;
 use crate::storage::appender::Appender;
-use crate::storage::caches::drop_pages;
+use crate::storage::caches::{drop_pages, is_on_smb};
 use crate::storage::copy::punch_zero_pages;
 use crate::storage::durable::sync_shared;
 use crate::storage::extents::Zeros;
@@ -85,6 +85,7 @@ impl InPlaceFile {
             is_persistent: true,
             old_version: Some(Arc::clone(&self.file)).filter(|_| self.is_baseline),
             zeros: Zeros::Overwritten,
+            is_on_smb: is_on_smb(&self.file),
         };
         let EntryHeader { object, size, .. } = self.header;
         EntryOutcome::Opened(OpenedObject { object, size, opening: Opening::Write(partial) })
@@ -117,7 +118,7 @@ impl Receiver {
         existing: Option<&Existing>,
     ) -> Option<Result<EntryOutcome, EntryError>> {
         if let Some(old) = existing.filter(|_| entry.header.kind == EntryKind::Patched) {
-            let content = match patched_content(&self.options, &old.parent, old.leaf(), entry) {
+            let content = match patched_content(&self.options, None, &old.parent, old.leaf(), entry) {
                 Ok(content) => content,
                 Err(entry_error) => return Some(Err(entry_error)),
             };

@@ -66,6 +66,7 @@ impl Receiver {
         let (header, spec, kind) = (parent.as_stored(&entry.header, stat), &self.sync.spec, item_kind(entry));
         let policy = self.apparent_policy();
         let has_other_content = match header.kind {
+            _ if existing.known.content == Some(true) => false,
             EntryKind::Symlink => {
                 !link_target(parent, leaf).is_ok_and(|target| target.as_bytes() == entry.content)
             }
@@ -83,6 +84,7 @@ impl Receiver {
             kind != ItemKind::Symlink && policy.for_kept(stat).has_other_mode(&header, stat)
         };
         let file = match kind {
+            _ if existing.known.attributes => None,
             ItemKind::File | ItemKind::Directory => {
                 self.attributes.any().then(|| open_leaf(parent, leaf).ok()).flatten()
             }

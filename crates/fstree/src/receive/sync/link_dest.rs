@@ -1,11 +1,10 @@
 //! `--link-dest`, `--compare-dest` and `--copy-dest`: finds an entry's *basis*, which is the entry of the same name in
 //! another directory at the receiver. [`super::from_basis`] decides what is done with it.
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemChange, ItemKind};
 use nix::fcntl::AtFlags;
-use nix::sys::stat::fstatat;
-use nix::unistd::linkat;
+use nix::unistd::{geteuid, linkat};
 
 use super::itemize::{is_file, item_kind, kind_of_stat};
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
@@ -16,15 +15,31 @@ use crate::metadata::mode;
 use crate::options::Options;
 use crate::paths::regular::{is_regular, is_same};
 use crate::paths::temp_name::{NameBuffer, split};
-use crate::receive::compare::quick_check::find_unchanged;
+use crate::receive::compare::quick_check::{Examined, find_examined};
 use crate::receive::compare::shared_inodes::SharedInodes;
 use crate::receive::preview::forecast::Existing;
 use crate::receive::receiver::Receiver;
+use crate::receive::write::staged::{JobSettings, NewEntry};
+use crate::receive::write::unwritten::NewKind;
+use crate::volume_index::VolumeIndex;
 use crate::warnings::Notes;
 
-/// The directories, each with a cache of its open subdirectories.
+/// The directories of the option.
 #[derive(Debug, Default)]
-pub(super) struct LinkDest(Vec<(Arc<Directory>, Directories)>);
+pub(crate) struct LinkDest {
+    pub(crate) trees: Vec<BasisTree>,
+    /// The device of the latest basis that could be linked, and the file system of its link.
+    linkable: Option<(u64, VolumeIndex)>,
+}
+
+/// One directory, with a cache of its open subdirectories.
+#[derive(Debug)]
+pub(crate) struct BasisTree {
+    pub(crate) root: Arc<Directory>,
+    pub(crate) directories: Directories,
+    /// What it has under the name of the entry that is being processed.
+    pub(crate) examined: Option<Examined>,
+}
 
 /// The entry of the same name and kind in one of the directories.
 #[derive(Debug)]
@@ -44,25 +59,29 @@ impl LinkDest {
             // No probe may write there.
             directories.volumes.is_dry_run = true;
             match Destination::find(root, &mut directories)?.opened() {
-                Some(root) => trees.push((Arc::clone(root), directories)),
+                Some(root) => trees.push(BasisTree { root: Arc::clone(root), directories, examined: None }),
                 None => notes.add(&format!("a directory of {option} does not exist")),
             }
         }
-        Ok(Self(trees))
+        Ok(Self { trees, linkable: None })
     }
 
     /// The first regular file with this path, and the index of its directory.
     pub(super) fn first_file(&mut self, path: &[u8]) -> Option<(usize, Existing)> {
-        (0..self.0.len())
+        (0..self.trees.len())
             .find_map(|tree| Some((tree, self.look_up(tree, path).filter(|found| is_regular(&found.stat))?)))
     }
 
     pub(super) fn look_up(&mut self, tree: usize, path: &[u8]) -> Option<Existing> {
-        let ((root, directories), path) = (&mut self.0[tree], if path.is_empty() { b"." } else { path });
-        let (parent, leaf) = split(path);
-        let parent = directories.open(root, parent, MkdirPolicy::Refuse).ok()?;
-        let stat = fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
-        Some(Existing { parent, path: path.to_vec(), stat, is_new: false })
+        self.trees[tree].look_up(path, None)
+    }
+}
+
+impl BasisTree {
+    fn look_up(&mut self, path: &[u8], examined: Option<&Examined>) -> Option<Existing> {
+        let path = if path.is_empty() { b"." } else { path };
+        let parent = self.directories.open(&self.root, split(path).0, MkdirPolicy::Refuse).ok()?;
+        Existing::find(parent, path, examined).ok()
     }
 }
 
@@ -71,8 +90,10 @@ impl Receiver {
     pub(super) fn find_basis(&mut self, entry: &Entry<'_>) -> Option<Basis> {
         let is_node = matches!(entry.header.kind, EntryKind::Symlink | EntryKind::Special);
         let mut best: Option<Basis> = None;
-        for tree in 0..self.sync.link_dest.0.len() {
-            let found = self.sync.link_dest.look_up(tree, entry.name).map(|found| self.apparent(found));
+        for tree in 0..self.sync.link_dest.trees.len() {
+            let tree = &mut self.sync.link_dest.trees[tree];
+            let examined = tree.examined.take();
+            let found = tree.look_up(entry.name, examined.as_ref()).map(|found| self.apparent(found));
             let Some(found) = found.filter(|found| kind_of_stat(&found.stat) == item_kind(entry)) else {
                 continue;
             };
@@ -106,8 +127,15 @@ impl Receiver {
             Entry { header: EntryHeader { mtime_s, mtime_ns: mtime_ns as u32, ..entry.header }, ..*entry };
         let options = Options { placed_since: None, ..self.options };
         entry.header.kind != EntryKind::Patched
-            && find_unchanged(&options, &mut SharedInodes::new(false), &found.parent, found.leaf(), &entry)
-                .is_some()
+            && find_examined(
+                &options,
+                &mut SharedInodes::new(false),
+                Some(&found.as_examined()),
+                &found.parent,
+                found.leaf(),
+                &entry,
+            )
+            .is_some()
     }
 
     /// Makes the entry a link to its basis. Returns false if that fails, so that the file is transferred instead.
@@ -137,13 +165,29 @@ impl Receiver {
         let Ok(parent) = self.directories.open(&target.root, parent, MkdirPolicy::Create(mode(0o700))) else {
             return Ok(false);
         };
+        let stat = &basis.entry.stat;
+        let devices = Some((stat.st_dev, parent.volume));
+        // A link that is very likely to succeed is made in the background. Any other may need the sender's content.
+        let is_likely = self.sync.link_dest.linkable == devices
+            && is_regular(stat)
+            && stat.st_nlink < LINKS_OF_ANY_FILE_SYSTEM
+            && (stat.st_uid == *USER || *USER == 0);
+        if is_likely && existing.is_none() && sole == IsOnlyEntry::No {
+            let kind = NewKind::Link(Arc::clone(&basis.entry.parent), Box::new(*stat));
+            let Self { names, options, policy, attributes, directories, .. } = self;
+            let job =
+                JobSettings { names, options, policy: *policy, attributes, volumes: &directories.volumes };
+            return Ok(self.staged.push(NewEntry { directory: parent, leaf, entry, kind }, job).is_ok());
+        }
         let (number, mut space) = (self.names.take_number(), NameBuffer::new());
         let temporary = self.names.inline(number, &mut space);
         remove(&parent, temporary);
         let is_linked =
             linkat(&*basis.entry.parent, basis.entry.leaf(), &*parent, temporary, AtFlags::empty()).is_ok()
                 && self.replacing().rename(&parent, temporary, leaf, entry.name).is_ok();
-        if !is_linked {
+        if is_linked {
+            self.sync.link_dest.linkable = devices;
+        } else {
             remove(&parent, temporary);
         }
         self.directories.volumes.mark(&parent);
@@ -151,5 +195,9 @@ impl Receiver {
     }
 }
 
+/// With `fs.protected_hardlinks`, only root may link the files of other users.
+static USER: LazyLock<u32> = LazyLock::new(|| geteuid().as_raw());
+/// NTFS has the lowest limit on the names of a file.
+const LINKS_OF_ANY_FILE_SYSTEM: nix::libc::nlink_t = 1000;
 /// The number of subdirectories that stay open in each directory.
 const DIRECTORIES_MAX: usize = 4;

@@ -52,7 +52,7 @@ pub(crate) struct SyncState {
     /// The job has the options.
     pub(crate) is_enabled: bool,
     overrides: Overrides,
-    link_dest: LinkDest,
+    pub(crate) link_dest: LinkDest,
     pub(crate) implied: ImpliedDirectories,
     /// The destination only leads to listed paths, so its other entries must not be deleted.
     pub(crate) is_root_implied: bool,

@@ -68,7 +68,7 @@ impl Receiver {
         }
     }
 
-    pub(super) fn requested_header(&mut self, entry: &Entry<'_>, existing: Option<&Existing>) -> EntryHeader {
+    pub(crate) fn requested_header(&mut self, entry: &Entry<'_>, existing: Option<&Existing>) -> EntryHeader {
         let kind = item_kind(entry);
         let mut header = entry.header;
         header.uid = self.sync.overrides.user.unwrap_or(header.uid);

@@ -2,25 +2,32 @@
 //! the receiver, so it can run on another thread. It leaves every entry that needs a decision to [`Batch::conclude`].
 use super::rename_into_place::RenameContext;
 use super::replace::{ReplaceError, replace};
+use super::unwritten::{Flush, NewKind, State, Unwritten};
+use super::write_queue::WriteQueue;
 use crate::destination::descriptors::Permit;
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::remove;
 use crate::destination::filesystems::{FileSystem, Volumes};
-use crate::destination::unnamed::UnnamedFile;
 use crate::error::{EntryError, Failure};
-use crate::paths::temp_name::{NameBuffer, TemporaryNames};
+use crate::metadata::refused::UnappliedMetadata;
+use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
 use crate::receive::deletion::backups::Existing;
-use crate::storage::durable::{Times, concurrently, sync_and_close};
+use crate::storage::durable::sync_and_close;
 use crate::volume_index::VolumeIndex;
+use crate::window::{Operation, Window};
+use dwcp_engine::Files;
 use nix::errno::Errno;
 use nix::unistd::close;
-use std::os::fd::{AsFd, OwnedFd};
+use std::collections::HashMap;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 
 /// Entries that wait for one common flush, in the order of their arrival.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     files: Vec<StagedFile>,
+    /// Writes the entries of `files`.
+    pub(super) queue: WriteQueue,
     /// The path and the final name of each file, concatenated.
     names: Vec<u8>,
     /// The file systems that need `syncfs`.
@@ -28,6 +35,8 @@ pub(super) struct Batch {
     /// The error from `syncfs`. No file of the batch gets its final name after it.
     failure: Option<Errno>,
     permits: Vec<Permit>,
+    /// The directory that the latest hard link keeps open.
+    last_basis: Option<Arc<Directory>>,
     pub(super) usage: Usage,
 }
 
@@ -36,39 +45,9 @@ pub(super) struct Batch {
 pub(super) struct Usage {
     pub(super) files: usize,
     pub(super) bytes: u64,
-    /// Files that are open because they need their own `fsync`.
-    pub(super) unsynced: usize,
-    /// Descriptors of those files and of directories that are held without a [`Permit`].
+
+    /// Descriptors of files and directories that are held without a [`Permit`].
     pub(super) descriptors: usize,
-}
-
-/// A complete file, link or special file that does not have its final name.
-pub(crate) struct Written<'a> {
-    pub(crate) directory: Arc<Directory>,
-    /// The number in its temporary name.
-    pub(crate) number: u64,
-    pub(crate) bytes: u64,
-    /// The path of its entry.
-    pub(crate) path: &'a [u8],
-    /// Its final name in `directory`.
-    pub(crate) leaf: &'a [u8],
-    /// The descriptor through which a regular file was written under its temporary name, and the times that it got.
-    pub(crate) file: Option<(OwnedFd, Option<Times>)>,
-}
-
-/// The progress of an entry.
-#[derive(Debug)]
-pub(super) enum State {
-    /// It has its temporary name, and is open for its own `fsync`.
-    Open(OwnedFd, Option<Times>),
-    /// It has its temporary name.
-    Named,
-    Unnamed(UnnamedFile),
-    /// `fsync` or `close` has failed, so it never gets its final name.
-    Failed(Errno),
-    /// Its rename has failed, and must not be repeated.
-    Unplaced(ReplaceError),
-    Placed,
 }
 
 #[derive(Debug)]
@@ -78,30 +57,59 @@ struct StagedFile {
     path: (usize, usize),
     leaf_end: usize,
     state: State,
-    /// It has had its own `fsync`.
-    is_synced: bool,
+    unapplied: UnappliedMetadata,
+    /// The size of its content, if it counts as a stored entry.
+    bytes: Option<u64>,
+}
+
+/// What the receiver must know about the entries that could not be written.
+#[derive(Debug, Default)]
+pub(crate) struct Losses {
+    /// They were counted as stored.
+    pub(crate) files: Files,
+    /// The first error that shows that the destination is full or read-only.
+    pub(crate) fatal: Option<Failure>,
 }
 
 impl Batch {
-    /// Adds an entry. `written.file` is ignored; `state` holds any descriptor.
-    pub(super) fn push(&mut self, written: Written<'_>, state: State, volumes: &Volumes) {
-        let Written { directory, number, bytes, path, leaf, .. } = written;
+    /// Adds an entry, which the caller then adds to `queue`.
+    pub(super) fn push(&mut self, new: &Unwritten, volumes: &Volumes) {
+        let directory = Arc::clone(&new.directory);
+        let path = new.entry().name;
+        let bytes = match &new.plan.kind {
+            NewKind::File => Some(new.entry().header.size),
+            NewKind::Symlink | NewKind::Special(_) => Some(0),
+            NewKind::Link(basis, _) => {
+                if self.last_basis.replace(Arc::clone(basis)).is_none_or(|last| !Arc::ptr_eq(&last, basis)) {
+                    self.count_descriptor();
+                }
+                None
+            }
+        };
         if !self.files.last().is_some_and(|last| Arc::ptr_eq(&last.directory, &directory)) {
             self.count_descriptor();
         }
         let volume = directory.volume;
-        if matches!(state, State::Open(..)) {
-            self.usage.unsynced += 1;
+        if new.plan.flush == Flush::Undecided {
             self.count_descriptor();
-        } else if volumes.uses_syncfs(volume) && !self.has_syncfs(volume) {
+        } else if new.plan.flush == Flush::Shared && !self.has_syncfs(volume) {
             self.file_systems.extend(volumes.file_system(volume).map(|found| (volume, found)));
         }
-        (self.usage.files, self.usage.bytes) = (self.usage.files + 1, self.usage.bytes + bytes);
+        self.usage.files += 1;
+        self.usage.bytes += bytes.unwrap_or(0);
         let path_at = (self.names.len(), self.names.len() + path.len());
         self.names.extend_from_slice(path);
-        self.names.extend_from_slice(leaf);
+        self.names.extend_from_slice(new.leaf());
         let leaf_end = self.names.len();
-        self.files.push(StagedFile { directory, number, path: path_at, leaf_end, state, is_synced: false });
+        self.files.push(StagedFile {
+            directory,
+            number: new.number,
+            path: path_at,
+            leaf_end,
+            state: State::Pending,
+            unapplied: UnappliedMetadata::default(),
+            bytes,
+        });
     }
 
     fn count_descriptor(&mut self) {
@@ -115,37 +123,56 @@ impl Batch {
         self.file_systems.iter().any(|(known, _)| *known == volume)
     }
 
-    /// Makes every entry durable. If `names` is given, it then gives the entries their final names, up to the first
-    /// one for which that fails.
+    /// Waits until every entry is written, and makes it durable. If `names` is given, it then gives the entries their
+    /// final names, in each directory up to the first one for which that fails.
     pub(super) fn run(&mut self, names: Option<&TemporaryNames>) {
+        for (file, written) in self.files.iter_mut().zip(self.queue.finish()) {
+            (file.state, file.unapplied) = written;
+        }
         self.flush();
         let Some(names) = names.filter(|_| self.failure.is_none()) else { return };
-        let mut space = NameBuffer::new();
-        for file in self.files.iter_mut().filter(|file| !matches!(file.state, State::Failed(_))) {
-            let leaf = &self.names[file.path.1..file.leaf_end];
-            // A later entry may have the same name, so the order must be kept.
-            if file.place(names.inline(file.number, &mut space), leaf).is_err() {
-                return;
-            }
+        // The kernel locks a directory for each rename, so one thread takes all of its entries.
+        let mut directories: Vec<Vec<&mut StagedFile>> = Vec::new();
+        let mut indexes = HashMap::new();
+        for file in
+            self.files.iter_mut().filter(|file| matches!(file.state, State::Named | State::Unnamed { .. }))
+        {
+            let parent = split(&self.names[file.path.0..file.path.1]).0;
+            let index = *indexes.entry(parent).or_insert(directories.len());
+            directories.resize_with(indexes.len(), Vec::new);
+            directories[index].push(file);
         }
+        let place_all = |files: Vec<&mut StagedFile>| {
+            let mut space = NameBuffer::new();
+            for file in files {
+                let leaf = &self.names[file.path.1..file.leaf_end];
+                // A later entry may have the same name, so the order must be kept.
+                if file.place(names.inline(file.number, &mut space), leaf).is_err() {
+                    return;
+                }
+            }
+        };
+        Window::map_each(Operation::Name, directories, |files| &files[0].directory.window, place_all);
     }
 
     fn flush(&mut self) {
         let mut one_by_one = Vec::new();
-        for index in 0..self.files.len() {
-            let is_covered = self.has_syncfs(self.files[index].directory.volume);
-            let state = &mut self.files[index].state;
-            match std::mem::replace(state, State::Named) {
-                State::Open(file, _) if is_covered => *state = State::after(close(file)),
-                State::Open(file, times) => one_by_one.push((index, file, times)),
-                other => *state = other,
+        for staged in &mut self.files {
+            let is_covered = self.file_systems.iter().any(|(volume, _)| *volume == staged.directory.volume);
+            match std::mem::replace(&mut staged.state, State::Named) {
+                State::Open(file, _) if is_covered => staged.state = State::after(close(file)),
+                State::Open(file, times) => one_by_one.push((staged, file, times)),
+                other => staged.state = other,
             }
         }
-        for (index, result) in
-            concurrently(one_by_one, |(index, file, times)| (index, sync_and_close(file, times)))
-        {
-            (self.files[index].state, self.files[index].is_synced) = (State::after(result), true);
-        }
+        Window::map_each(
+            Operation::Flush,
+            one_by_one,
+            |(staged, ..)| &staged.directory.window,
+            |(staged, file, times)| {
+                staged.state = State::after(sync_and_close(file, times, staged.directory.capabilities.kind));
+            },
+        );
         self.failure = self.file_systems.iter().find_map(|(_, file_system)| file_system.sync().err());
     }
 
@@ -158,6 +185,7 @@ impl Batch {
         mut self,
         replacing: &mut RenameContext<'_>,
         failures: &mut Vec<Failure>,
+        losses: &mut Losses,
     ) -> Result<(), Errno> {
         if let Some(errno) = self.failure {
             self.discard(replacing.names);
@@ -174,10 +202,18 @@ impl Batch {
             let (directory, volume) = (&file.directory, file.directory.volume);
             let placed = match std::mem::replace(&mut file.state, State::Placed) {
                 State::Placed => Ok(()),
-                State::Open(..) => unreachable!("the flush has closed every file"),
+                State::Pending | State::Open(..) => unreachable!("`run` has written and closed every file"),
+                State::NotWritten(entry_error) => {
+                    file.bytes.into_iter().for_each(|bytes| losses.files.add(bytes));
+                    if entry_error.stops_job {
+                        losses.fatal.get_or_insert_with(|| entry_error.clone().of(path, None));
+                    }
+                    failures.push(entry_error.of(path, None));
+                    continue;
+                }
                 State::Unplaced(error) => Err(replacing.failure(error, directory, path)),
                 State::Named => replacing.rename(directory, temporary, leaf, path),
-                State::Unnamed(unnamed) => unnamed
+                State::Unnamed { file: unnamed, .. } => unnamed
                     .link_temporary(directory, temporary)
                     .map_err(|errno| EntryError::storage(errno, "put it in place", path, volume))
                     .and_then(|()| replacing.rename(directory, temporary, leaf, path)),
@@ -193,10 +229,13 @@ impl Batch {
                 remove(directory, temporary);
                 failures.push(entry_error.of(path, None));
             }
-            if file.is_synced {
-                replacing.directories.volumes.mark_directory(directory);
+            let volumes = &mut replacing.directories.volumes;
+            volumes.refused.add(file.unapplied, path);
+            // Linking an unnamed file changes its inode too, which an `fsync` of the directory may not cover.
+            if self.file_systems.iter().any(|(synced, _)| *synced == volume) {
+                volumes.mark(directory);
             } else {
-                replacing.directories.volumes.mark(directory);
+                volumes.mark_directory(directory);
             }
         }
         result
@@ -216,30 +255,32 @@ impl Batch {
     }
 
     /// Removes every entry that does not have its final name.
-    pub(super) fn discard(self, names: &TemporaryNames) {
-        let mut space = NameBuffer::new();
-        for StagedFile { directory, number, state, .. } in self.files {
-            let is_named = !matches!(state, State::Unnamed(_) | State::Placed);
-            // Some file systems refuse to remove an open file, or keep it under another name.
-            drop(state);
-            if is_named {
-                remove(&directory, names.inline(number, &mut space));
-            }
+    pub(super) fn discard(mut self, names: &TemporaryNames) {
+        for (file, (state, _)) in self.files.iter_mut().zip(self.queue.cancel()) {
+            file.state = state;
         }
-    }
-}
-
-impl State {
-    /// The state of a file with a temporary name after it was closed.
-    pub(super) fn after(closing: Result<(), Errno>) -> Self {
-        closing.map_or_else(Self::Failed, |()| Self::Named)
+        Window::map_each(
+            Operation::Delete,
+            self.files,
+            |file| &file.directory.window,
+            |file| {
+                let StagedFile { directory, number, state, .. } = file;
+                let is_named =
+                    matches!(state, State::Open(..) | State::Named | State::Failed(_) | State::Unplaced(_));
+                // Some file systems refuse to remove an open file, or keep it under another name.
+                drop(state);
+                if is_named {
+                    remove(&directory, names.inline(number, &mut NameBuffer::new()));
+                }
+            },
+        );
     }
 }
 
 impl StagedFile {
     fn place(&mut self, temporary: &[u8], leaf: &[u8]) -> Result<(), Errno> {
         let directory = &*self.directory;
-        if let State::Unnamed(unnamed) = &self.state {
+        if let State::Unnamed { file: unnamed, .. } = &self.state {
             match unnamed.link(directory, leaf) {
                 Err(Errno::EEXIST) => unnamed.link(directory, temporary)?,
                 other => return other.map(|()| self.state = State::Placed),

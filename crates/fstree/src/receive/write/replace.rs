@@ -21,7 +21,7 @@ use crate::storage::caches::fresh_stat;
 use crate::storage::durable::sync_directory;
 
 /// Why an entry did not get its final name. In either case the caller may remove the temporary name.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum ReplaceError {
     /// The rename has failed.
     Failed(Errno),

@@ -1,17 +1,20 @@
-//! The complete small files and links that do not have their final names yet. The job's thread fills one
+//! The small files and links that do not have their final names yet. The job's thread fills one
 //! [`Batch`] while another thread flushes the previous one and renames its entries.
-pub(crate) use super::batch::Written;
-use super::batch::{Batch, State, Usage};
+use super::batch::{Batch, Losses, Usage};
 use super::rename_into_place::RenameContext;
+use super::unwritten::{Flush, NewKind, Plan, State, Unwritten, Writer};
+use crate::destination::dir_cache::Directory;
 use crate::destination::filesystems::Volumes;
-use crate::destination::unnamed::UnnamedFile;
-use crate::error::Failure;
+use crate::error::{EntryError, Failure};
+use crate::metadata::Policy;
+use crate::metadata::xattr::Attributes;
+use crate::options::Options;
 use crate::paths::temp_name::TemporaryNames;
 use crate::receive::compare::identical::IdenticalFiles;
-use dwcp_abi::wire::checksum;
+use crate::volume_index::VolumeIndex;
+use dwcp_abi::wire::{Entry, FLAG_ONLY_ENTRY, checksum};
 use dwcp_sys::{limits, threads};
 use nix::errno::Errno;
-use nix::unistd::close;
 use std::collections::HashSet;
 use std::mem::take;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,57 +24,103 @@ use std::thread::JoinHandle;
 #[derive(Debug, Default)]
 pub(crate) struct Staged {
     filling: Batch,
-    /// The checksums of the paths of the symlinks and special files in `filling`.
-    node_paths: HashSet<u32>,
+    /// The checksums of the paths in `filling`.
+    paths: HashSet<u32>,
     running: Option<Running>,
     /// The number of entries that the job has staged.
     count: u64,
-    pub(crate) identical: IdenticalFiles,
+    /// The number of offered files that the job has requested.
+    pub(crate) requested: u64,
+    pub(crate) losses: Losses,
+    identical: IdenticalFiles,
+}
+
+/// An entry to write as `leaf` in `directory`.
+pub(crate) struct NewEntry<'a> {
+    pub(crate) directory: Arc<Directory>,
+    pub(crate) leaf: &'a [u8],
+    pub(crate) entry: &'a Entry<'a>,
+    pub(crate) kind: NewKind,
+}
+
+/// The parts of a receiver that decide how an entry is written.
+pub(crate) struct JobSettings<'a> {
+    pub(crate) names: &'a mut TemporaryNames,
+    pub(crate) options: &'a Options,
+    pub(crate) policy: Policy,
+    pub(crate) attributes: &'a Attributes,
+    pub(crate) volumes: &'a Volumes,
 }
 
 /// A batch that was handed to another thread.
 #[derive(Debug)]
 struct Running {
     batch: Arc<Mutex<Batch>>,
-    node_paths: HashSet<u32>,
+    paths: HashSet<u32>,
     /// `None` if no thread could be started, and the job's thread has done the work.
     thread: Option<JoinHandle<()>>,
 }
 
 impl Staged {
-    /// Whether the job has so many files that `syncfs` is cheaper than an `fsync` for each.
-    pub(crate) fn is_bulk(&self) -> bool {
-        self.count >= SYNCED_ONE_BY_ONE_MAX
-    }
-
-    /// Adds an entry that has its temporary name.
-    pub(crate) fn push(&mut self, mut written: Written<'_>, volumes: &Volumes) {
-        let volume = written.directory.volume;
-        let needs_fsync = volumes.syncs_per_file(volume) || volumes.is_persistent(volume) && !self.is_bulk();
-        let state = match written.file.take() {
-            Some((file, times)) if needs_fsync => State::Open(file, times),
-            Some((file, _)) => State::after(close(file)),
-            None => State::Named,
+    /// Adds an entry, which is written in the background. Its errors appear when it is published, unless it is the
+    /// job's only entry.
+    pub(crate) fn push(&mut self, new: NewEntry<'_>, job: JobSettings<'_>) -> Result<(), EntryError> {
+        let NewEntry { directory, leaf, entry, kind } = new;
+        let JobSettings { names, options, policy, attributes, volumes } = job;
+        let path = checksum(entry.name);
+        let is_first = self.paths.insert(path)
+            && self.running.as_ref().is_none_or(|running| !running.paths.contains(&path));
+        let may_skip_rename = is_first && options.renames_plainly();
+        let flush = self.flush_for(&kind, directory.volume, volumes);
+        // A write-only peer could tell from the time that this saves which files exist.
+        let may_keep = may_skip_rename
+            && !options.write_only
+            && self.count >= UNDECIDED_MAX
+            && volumes.uses_syncfs(directory.volume);
+        let new = Unwritten::new(
+            directory,
+            leaf,
+            entry,
+            names.take_number(),
+            Plan { kind, flush, may_skip_rename, may_keep },
+        );
+        let writer = || Writer {
+            names: names.clone(),
+            policy,
+            attributes: attributes.clone(),
+            identical: self.identical.clone(),
         };
+        if entry.header.flags & FLAG_ONLY_ENTRY == 0 {
+            self.filling.push(&new, volumes);
+            self.filling.queue.push(new, self.count, writer);
+        } else {
+            let written = writer().write(&new);
+            if let State::NotWritten(entry_error) = written.0 {
+                return Err(*entry_error);
+            }
+            self.filling.push(&new, volumes);
+            self.filling.queue.push_written(written);
+        }
         self.count += 1;
-        self.filling.push(written, state, volumes);
+        Ok(())
     }
 
-    /// Adds a file that has no name. Its file system must use `syncfs`.
-    pub(crate) fn push_unnamed(&mut self, written: Written<'_>, file: UnnamedFile, volumes: &Volumes) {
-        self.filling.push(written, State::Unnamed(file), volumes);
+    fn flush_for(&self, kind: &NewKind, volume: VolumeIndex, volumes: &Volumes) -> Flush {
+        match kind {
+            _ if !volumes.is_persistent(volume) => Flush::Needless,
+            NewKind::Link(..) => Flush::Needless,
+            NewKind::File if self.count < UNDECIDED_MAX => Flush::Undecided,
+            NewKind::File if volumes.syncs_per_file(volume) => Flush::Immediate,
+            _ if volumes.syncs_per_file(volume) => Flush::Needless,
+            // The job is too small to wait for the data of other programs.
+            _ if self.count.max(self.requested) < volumes.fsyncs_per_syncfs() => Flush::Immediate,
+            _ => Flush::Shared,
+        }
     }
 
-    /// Adds a symlink or special file.
-    pub(crate) fn push_node(&mut self, written: Written<'_>, volumes: &Volumes) {
-        self.node_paths.insert(checksum(written.path));
-        self.push(written, volumes);
-    }
-
-    /// Whether a staged symlink or special file may be renamed to `path`. False positives are possible.
-    pub(crate) fn may_have_node(&self, path: &[u8]) -> bool {
-        let has = |paths: &HashSet<u32>| !paths.is_empty() && paths.contains(&checksum(path));
-        has(&self.node_paths) || self.running.as_ref().is_some_and(|running| has(&running.node_paths))
+    /// Starts writing the entries that wait for their group to fill.
+    pub(crate) fn start_writes(&mut self) {
+        self.filling.queue.start_group();
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -90,10 +139,9 @@ impl Staged {
     }
 
     fn reaches_limits_times(&self, factor: usize) -> bool {
-        let Usage { files, bytes, unsynced, descriptors } = self.filling.usage;
+        let Usage { files, bytes, descriptors } = self.filling.usage;
         files * factor >= FILES_MAX
             || bytes * factor as u64 >= BYTES_PER_FLUSH_MAX
-            || unsynced * factor >= limits::descriptors(UNSYNCED_MAX)
             || descriptors * factor >= limits::descriptors(DESCRIPTORS_MAX).max(DESCRIPTORS_MIN)
     }
 
@@ -109,7 +157,7 @@ impl Staged {
         };
         let thread = threads::optional("publish", |builder| builder.spawn(run.clone()));
         let thread = thread.inspect_err(|_| run()).ok();
-        self.running = Some(Running { batch, node_paths: take(&mut self.node_paths), thread });
+        self.running = Some(Running { batch, paths: take(&mut self.paths), thread });
     }
 
     /// Waits for the batch that [`Staged::start`] has handed over, if any. See [`Batch::conclude`].
@@ -118,7 +166,9 @@ impl Staged {
         replacing: &mut RenameContext<'_>,
         failures: &mut Vec<Failure>,
     ) -> Result<(), Errno> {
-        self.running.take().map_or(Ok(()), |running| running.join().conclude(replacing, failures))
+        self.running
+            .take()
+            .map_or(Ok(()), |running| running.join().conclude(replacing, failures, &mut self.losses))
     }
 
     /// Makes every entry of both batches durable, then renames it. See [`Batch::conclude`].
@@ -128,10 +178,10 @@ impl Staged {
         failures: &mut Vec<Failure>,
     ) -> Result<(), Errno> {
         self.conclude_started(replacing, failures)?;
-        self.node_paths.clear();
+        self.paths.clear();
         let mut batch = take(&mut self.filling);
         batch.run(plain_renames(replacing));
-        batch.conclude(replacing, failures)
+        batch.conclude(replacing, failures, &mut self.losses)
     }
 
     /// Removes every entry that does not have its final name.
@@ -139,7 +189,7 @@ impl Staged {
         if let Some(running) = self.running.take() {
             running.join().discard(names);
         }
-        self.node_paths.clear();
+        self.paths.clear();
         take(&mut self.filling).discard(names);
     }
 }
@@ -160,9 +210,8 @@ fn plain_renames<'a>(replacing: &RenameContext<'a>) -> Option<&'a TemporaryNames
 
 /// Measured on ext4: for 5000 files of 400 bytes, one syncfs takes a fifteenth of the time of one fdatasync each. But
 /// syncfs also waits for other writers' data, so a job's first files are synced individually, all at the same time.
-const SYNCED_ONE_BY_ONE_MAX: u64 = 32;
+const UNDECIDED_MAX: u64 = 32;
 const FILES_MAX: usize = 12_288;
-const UNSYNCED_MAX: usize = 256;
 const DESCRIPTORS_MAX: usize = 96;
 /// Even under a low limit on open files, the files of one directory share a flush.
 const DESCRIPTORS_MIN: usize = 3;

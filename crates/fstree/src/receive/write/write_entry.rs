@@ -1,35 +1,29 @@
-//! Writes one file, link or object of a pack to disk, under a temporary name if it must wait for a flush.
+//! Decides whether one file, link or object of a pack is kept, requested, staged or opened.
 use super::deferred_rename::DeferredRenames;
 use super::large_files::{Announced, Objects, OpenedObject, Opening};
+use super::partial_file;
 use super::special;
-use super::staged::{Staged, Written};
+use super::staged::{JobSettings, NewEntry, Staged};
+use super::unwritten::NewKind;
 use crate::destination::assembly::{SPOOL_FULL, spool_has_space};
 use crate::destination::dir_cache::Directory;
-use crate::destination::files::write_all;
-use crate::destination::files::{Access, create_exclusive, remove, times_of};
 use crate::destination::filesystems::Volumes;
-use crate::destination::unnamed::UnnamedFile;
 use crate::error::{EntryError, Failure};
-use crate::metadata::capabilities::Capability;
-use crate::metadata::refused::UnappliedMetadata;
 use crate::metadata::xattr::Attributes;
-use crate::metadata::{self, Policy, atime};
+use crate::metadata::{Policy, atime};
 use crate::options::Options;
-use crate::paths::temp_name::{NameBuffer, TemporaryNames};
-use crate::receive::compare::quick_check::{SmallFile, digest, find_unchanged};
+use crate::paths::temp_name::TemporaryNames;
+use crate::receive::compare::quick_check::{
+    Examined, Known, PATCHED_BYTES_MIN, SmallFile, digest, find_examined, is_recent, status,
+};
 use crate::receive::compare::rename_detect::{Candidate, RenameDetector};
 use crate::receive::compare::shared_inodes::SharedInodes;
-use crate::storage::extents::Zeros;
 use crate::storage::free_space::{self, CHECKED_BYTES_MIN};
-use crate::storage::zero_pages::next_data;
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY};
 use dwcp_hde::apply_patch;
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, openat};
-use nix::sys::stat::{FileStat, Mode, fstatat};
-use nix::unistd::{Whence, ftruncate, linkat, lseek, symlinkat};
-use std::os::fd::OwnedFd;
-use std::sync::{Arc, LazyLock};
+use nix::sys::stat::FileStat;
+use std::sync::Arc;
 
 /// The result of processing one entry.
 pub(crate) enum EntryOutcome {
@@ -62,6 +56,10 @@ pub(crate) struct Store<'a> {
     pub(crate) objects: &'a mut Objects,
     pub(crate) waiting: &'a DeferredRenames,
     pub(crate) shared_inodes: &'a mut SharedInodes,
+    /// What is already known about the entry's name.
+    pub(crate) examined: Option<&'a Examined>,
+    /// The sender removes its files when the job has succeeded.
+    pub(crate) removes_sources: bool,
 }
 
 impl Store<'_> {
@@ -78,9 +76,14 @@ impl Store<'_> {
             EntryKind::Patched => self.patched(parent, leaf, entry),
             EntryKind::Offered if self.keep_existing(&parent, leaf, entry) => Ok(EntryOutcome::Skipped),
             EntryKind::Offered => self.offered(parent, leaf, entry),
-            EntryKind::Symlink => self.link(parent, leaf, entry),
+            EntryKind::Symlink => {
+                self.node(NewEntry { directory: parent, leaf, entry, kind: NewKind::Symlink })
+            }
             EntryKind::Object => self.object(parent, leaf, entry),
-            EntryKind::Special => self.special(parent, leaf, entry),
+            EntryKind::Special => {
+                let kind = NewKind::Special(special::admit(self.options, entry)?);
+                self.node(NewEntry { directory: parent, leaf, entry, kind })
+            }
             EntryKind::Directory
             | EntryKind::DirectoryFinal
             | EntryKind::HardLink
@@ -96,74 +99,30 @@ impl Store<'_> {
         entry: &Entry<'_>,
     ) -> Result<EntryOutcome, EntryError> {
         self.reclaim_space(&parent, entry.header.size);
-        let number = self.names.take_number();
-        let mut space = NameBuffer::new();
-        let temporary = self.names.inline(number, &mut space);
-        let volume = parent.volume;
-        let failed = |errno| EntryError::storage(errno, "write it", entry.name, volume);
-        let (bytes, path) = (entry.header.size, entry.name);
-        if self.staged.is_bulk() && self.volumes.uses_syncfs(volume) && self.options.renames_plainly() {
-            match fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
-                Ok(stat) if self.keep_identical(&parent, leaf, &stat, entry) => {
-                    return Ok(EntryOutcome::Stored(bytes));
-                }
-                Err(Errno::ENOENT) if !self.policy.owns() || *LINKS_ANY_FILE => {
-                    let mode = self.policy.creation_mode(&entry.header);
-                    if let Some(unnamed) = UnnamedFile::create(&parent, mode, temporary) {
-                        self.fill(&parent, &unnamed.descriptor, entry).map_err(failed)?;
-                        let written = Written { directory: parent, number, bytes, path, leaf, file: None };
-                        self.staged.push_unnamed(written, unnamed, self.volumes);
-                        return Ok(EntryOutcome::Stored(bytes));
-                    }
-                }
-                Ok(_) | Err(_) => {}
-            }
-        }
-        let mut file = None;
-        if !self.options.renames_plainly() {
-            // An unnamed file would get its final name without the further step.
-            self.volumes.disable_tmpfile(volume);
-        }
-        if self.volumes.uses_tmpfile(volume) {
-            match self.tmpfile(&parent, leaf, temporary, entry).map_err(failed)? {
-                TmpfileLink::Finally => return Ok(EntryOutcome::Stored(entry.header.size)),
-                TmpfileLink::Temporarily => {}
-                TmpfileLink::NotAtAll => self.volumes.disable_tmpfile(volume),
-            }
-        }
-        if !self.volumes.uses_tmpfile(volume) {
-            let mode = self.policy.creation_mode(&entry.header);
-            let created = create_exclusive(&parent, temporary, mode, Access::Write).map_err(failed)?;
-            if let Err(errno) = self.fill(&parent, &created, entry) {
-                // Some file systems refuse to remove an open file.
-                drop(created);
-                remove(&parent, temporary);
-                return Err(failed(errno));
-            }
-            file = Some((created, times_of(self.policy, &entry.header, entry.extra)));
-        }
-        self.staged.push(Written { directory: parent, number, bytes, path, leaf, file }, self.volumes);
+        self.stage(NewEntry { directory: parent, leaf, entry, kind: NewKind::File })?;
         Ok(EntryOutcome::Stored(entry.header.size))
     }
 
-    /// Keeps the existing file if writing the entry would change nothing. A write-only peer could tell from the time
-    /// that this saves which files exist.
-    fn keep_identical(
-        &mut self,
-        parent: &Directory,
-        leaf: &[u8],
-        stat: &FileStat,
-        entry: &Entry<'_>,
-    ) -> bool {
-        let is_kept = !self.options.write_only
-            && self.attributes.wanted(entry.extra).next().is_none()
-            && atime::of(entry.extra).is_none()
-            && !self.staged.may_have_node(entry.name)
-            && self.staged.identical.matches(parent, leaf, stat, entry, self.policy);
-        if is_kept {
-            self.volumes.mark(parent);
+    /// Stores a symlink or special file, unless a job that compares entries has found an equal one.
+    fn node(&mut self, new: NewEntry<'_>) -> Result<EntryOutcome, EntryError> {
+        let equal = self
+            .examined
+            .filter(|examined| examined.known == Known::EQUAL)
+            .and_then(|examined| examined.status.ok());
+        let is_current =
+            |stat: &FileStat| stat.st_nlink == 1 && !self.policy.would_change(&new.entry.header, stat);
+        let compares = self.options.skip_unchanged || self.options.checksum || self.options.caller_verifies;
+        match equal.filter(|stat| compares && is_current(stat)) {
+            Some(stat) if is_recent(&stat) => self.volumes.mark_directory(&new.directory),
+            Some(_) => {}
+            None => self.stage(new)?,
         }
-        is_kept
+        Ok(EntryOutcome::Stored(0))
+    }
+
+    fn stage(&mut self, new: NewEntry<'_>) -> Result<(), EntryError> {
+        let Self { names, options, policy, attributes, volumes, .. } = self;
+        self.staged.push(new, JobSettings { names, options, policy: *policy, attributes, volumes })
     }
 
     /// Handles an offered file that is missing or differs: copies it from another name, or requests it.
@@ -180,7 +139,10 @@ impl Store<'_> {
                 self.inline(parent, leaf, &whole).map(|_| EntryOutcome::Copied)
             }
             Some(Candidate::Unconfirmed) => Ok(EntryOutcome::NeedsDigest),
-            None => Ok(EntryOutcome::Wanted(self.old_version(&parent, leaf, entry))),
+            None => {
+                self.staged.requested += 1;
+                Ok(EntryOutcome::Wanted(self.old_version(&parent, leaf, entry)))
+            }
         }
     }
 
@@ -195,7 +157,7 @@ impl Store<'_> {
         if !is_searched {
             return None;
         }
-        match fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
+        match status(self.examined, parent, leaf) {
             // A copy of another file would replace the file that must be overwritten.
             Ok(_) if self.options.overwrites => None,
             Ok(_) => self.renames.find_moved(self.root, entry),
@@ -211,7 +173,7 @@ impl Store<'_> {
             return None;
         }
         let since = self.options.placed_since;
-        SmallFile::open(parent, leaf)
+        SmallFile::examined(self.examined, parent, leaf)
             .filter(|old| old.size >= PATCHED_BYTES_MIN)
             .filter(|old| since.is_none_or(|since| !old.has_changed_since(since)))
     }
@@ -222,118 +184,10 @@ impl Store<'_> {
         leaf: &[u8],
         entry: &Entry<'_>,
     ) -> Result<EntryOutcome, EntryError> {
-        let content = patched_content(self.options, &parent, leaf, entry)?;
+        let content = patched_content(self.options, self.examined, &parent, leaf, entry)?;
         let header = EntryHeader { kind: EntryKind::InlineFile, size: content.len() as u64, ..entry.header };
         let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
         self.inline(parent, leaf, &whole)
-    }
-
-    /// Creates the file with `O_TMPFILE`, so that a crash leaves nothing behind, and links it when it is complete.
-    fn tmpfile(
-        &mut self,
-        parent: &Directory,
-        leaf: &[u8],
-        temporary: &[u8],
-        entry: &Entry<'_>,
-    ) -> Result<TmpfileLink, Errno> {
-        let flags = OFlag::O_TMPFILE | OFlag::O_WRONLY | OFlag::O_CLOEXEC;
-        let Ok(file) = openat(parent, c".", flags, self.policy.creation_mode(&entry.header)) else {
-            return Ok(TmpfileLink::NotAtAll);
-        };
-        self.fill(parent, &file, entry)?;
-        let name = |name: &[u8]| linkat(&file, c"", parent, name, AtFlags::AT_EMPTY_PATH);
-        // A staged symlink of the same name would later replace this file, so the file must be renamed after it.
-        let linked = if self.staged.may_have_node(entry.name) { Err(Errno::EEXIST) } else { name(leaf) };
-        match linked {
-            Ok(()) => return Ok(TmpfileLink::Finally),
-            Err(Errno::EEXIST) => {}
-            // Without CAP_DAC_READ_SEARCH before Linux 6.10 (open_by_handle_at(2) has the same rule).
-            Err(Errno::ENOENT) => return Ok(TmpfileLink::NotAtAll),
-            Err(errno) => return Err(errno),
-        }
-        if let Err(errno) = name(temporary) {
-            if errno != Errno::EEXIST {
-                return Err(errno);
-            }
-            // A killed run has left this name.
-            remove(parent, temporary);
-            name(temporary)?;
-        }
-        Ok(TmpfileLink::Temporarily)
-    }
-
-    /// Writes the content and the metadata of a new small file.
-    fn fill(&mut self, parent: &Directory, file: &OwnedFd, entry: &Entry<'_>) -> Result<(), Errno> {
-        match Zeros::of(entry.content.len() as u64, entry.extra) {
-            Zeros::Skipped if parent.writes().random => write_data(file, entry.content)?,
-            Zeros::Skipped | Zeros::Written | Zeros::Overwritten => write_all(file, entry.content)?,
-        }
-        let unset = if self.attributes.any() {
-            // An inherited ACL may have given the file another mode than the one it was created with.
-            self.attributes.apply(file, entry.extra, entry.name);
-            let unset = self.policy.finish_private(file, &entry.header)?;
-            self.attributes.restore_capability(file, entry.extra);
-            unset
-        } else {
-            self.policy.finish_created(file, &entry.header)?
-        };
-        atime::set(file, entry.extra);
-        self.volumes.refused.add(unset, entry.name);
-        Ok(())
-    }
-
-    fn link(
-        &mut self,
-        parent: Arc<Directory>,
-        leaf: &[u8],
-        entry: &Entry<'_>,
-    ) -> Result<EntryOutcome, EntryError> {
-        let number = self.names.take_number();
-        let mut space = NameBuffer::new();
-        let temporary = self.names.inline(number, &mut space);
-        let failed = |errno| EntryError::storage(errno, "create the link", entry.name, parent.volume);
-        let make = || symlinkat(entry.content, &*parent, temporary);
-        match make() {
-            Err(Errno::EEXIST) => {
-                remove(&parent, temporary);
-                make()
-            }
-            Err(Errno::EACCES) => metadata::open_up(&*parent).and_then(|()| make()),
-            other => other,
-        }
-        .map_err(failed)?;
-        let finished = self.policy.finish_named(&*parent, temporary, &entry.header);
-        let unset = finished.inspect_err(|_| remove(&parent, temporary)).map_err(failed)?;
-        self.attributes.apply_to_node(&*parent, temporary, entry);
-        let written = Written { directory: parent, number, bytes: 0, path: entry.name, leaf, file: None };
-        Ok(self.stage_node(written, unset))
-    }
-
-    /// Adds a symlink or special file to the batch.
-    fn stage_node(&mut self, written: Written<'_>, unset: UnappliedMetadata) -> EntryOutcome {
-        self.volumes.refused.add(unset, written.path);
-        self.staged.push_node(written, self.volumes);
-        EntryOutcome::Stored(0)
-    }
-
-    fn special(
-        &mut self,
-        parent: Arc<Directory>,
-        leaf: &[u8],
-        entry: &Entry<'_>,
-    ) -> Result<EntryOutcome, EntryError> {
-        let node = special::admit(self.options, entry)?;
-        let number = self.names.take_number();
-        let mut space = NameBuffer::new();
-        let temporary = self.names.inline(number, &mut space);
-        let made = special::make(&parent, temporary, node, self.policy, &entry.header);
-        let unset = made.map_err(|errno| {
-            remove(&parent, temporary);
-            EntryError::storage(errno, "create the special file", entry.name, parent.volume)
-        })?;
-        self.attributes.apply_to_node(&*parent, temporary, entry);
-        let written = Written { directory: parent, number, bytes: 0, path: entry.name, leaf, file: None };
-        Ok(self.stage_node(written, unset))
     }
 
     fn object(
@@ -361,16 +215,14 @@ impl Store<'_> {
         let spool =
             spool.map_err(|errno| EntryError::system(errno, "open the spool directory", entry.name))?;
         let is_spooled = spool.is_some() && !self.objects.spool.is_temp_dir();
-        // Without chmod, the file keeps the mode that it is created with.
-        let final_mode =
-            if parent.writes().chmod { Mode::empty() } else { self.policy.creation_mode(&entry.header) };
+
         let announced = Announced {
             entry,
             leaf,
             is_persistent: self.volumes.is_persistent(spool.as_ref().unwrap_or(&parent).volume),
             directory: Arc::clone(&parent),
             spool,
-            mode: final_mode | Mode::S_IRUSR | Mode::S_IWUSR,
+            mode: partial_file::creation_mode(&parent, self.policy, &entry.header),
             wants_baseline: self.options.baselines,
         };
         let created = self.objects.create(self.names, announced);
@@ -405,17 +257,23 @@ impl Store<'_> {
 
     /// Keeps the existing file if it matches the entry, and updates its metadata. Returns whether it was kept.
     fn keep_existing(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> bool {
-        let Some(same) = find_unchanged(self.options, self.shared_inodes, parent, leaf, entry) else {
+        let Some(same) = find_examined(self.options, self.shared_inodes, self.examined, parent, leaf, entry)
+        else {
             return false;
         };
         if !self.shared_inodes.claim(&same.stat, entry, self.policy, self.attributes) {
             return false;
         }
-        // The process that renamed a recent file may have been killed before the rename was durable.
         let header = parent.as_stored(&entry.header, &same.stat);
-        let may_change = self.attributes.any() || self.policy.would_change(&header, &same.stat);
-        if same.is_recent() || may_change && self.volumes.uses_syncfs(parent.volume) {
+        let may_change =
+            self.attributes.any() && !same.known.attributes || self.policy.would_change(&header, &same.stat);
+        let is_recent = is_recent(&same.stat);
+        // Another program may have written a recent file without flushing it, and it is about to be the only copy.
+        if is_recent && self.removes_sources || may_change && self.volumes.uses_syncfs(parent.volume) {
             self.volumes.mark(parent);
+        } else if is_recent {
+            // The process that renamed the file may have been killed before the rename was durable.
+            self.volumes.mark_directory(parent);
         }
         let unset = same.finish(self.policy, self.attributes, parent, leaf, entry);
         if unset.is_some() {
@@ -429,6 +287,7 @@ impl Store<'_> {
 /// be retried.
 pub(crate) fn patched_content(
     options: &Options,
+    examined: Option<&Examined>,
     parent: &Directory,
     leaf: &[u8],
     entry: &Entry<'_>,
@@ -436,7 +295,7 @@ pub(crate) fn patched_content(
     if !options.takes_patches() {
         return Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected delta entry"));
     }
-    let old = SmallFile::open(parent, leaf).and_then(|old| old.read()).unwrap_or_default();
+    let old = SmallFile::examined(examined, parent, leaf).and_then(|old| old.read()).unwrap_or_default();
     let made = apply_patch(entry.content, &old);
     let made = made.map_err(|error| EntryError::new(ErrorCode::Protocol, entry.name, &error.to_string()))?;
     made.ok_or_else(|| EntryError {
@@ -445,29 +304,4 @@ pub(crate) fn patched_content(
     })
 }
 
-/// The minimum size of a file and its old version for a delta. In smaller files one block is a large share, and the
-/// checksums of a few bytes would reveal them.
-const PATCHED_BYTES_MIN: usize = 2048;
-/// With `fs.protected_hardlinks`, a file that was given to another user can be linked only with this capability.
-static LINKS_ANY_FILE: LazyLock<bool> = LazyLock::new(|| Capability::Fowner.is_held());
 const CHANGED: &str = "changed at the destination while its delta was in transit: the job is retried";
-
-/// The name that a file created with `O_TMPFILE` has received.
-enum TmpfileLink {
-    Finally,
-    /// A temporary name. The final name exists or is reserved for a staged entry, so a rename must follow.
-    Temporarily,
-    NotAtAll,
-}
-
-/// Writes a new sparse file, skipping its pages of zeros.
-fn write_data(file: &OwnedFd, content: &[u8]) -> Result<(), Errno> {
-    ftruncate(file, content.len() as i64)?;
-    let (mut from, mut to) = next_data(content, 0);
-    while from < to {
-        lseek(file, i64::from(from), Whence::SeekSet)?;
-        write_all(file, &content[from as usize..to as usize])?;
-        (from, to) = next_data(content, to);
-    }
-    Ok(())
-}
