@@ -93,7 +93,7 @@ pub struct Options {
     pub directories_max: usize,
     /// Bytes of memory for directories' final metadata. The rest spills to a file.
     pub dir_metadata_memory_max: u32,
-    /// The limit on received names that are tracked. If it is exceeded, nothing is deleted.
+    /// The number of received names that are held in memory. The others spill to a file.
     pub names_max: usize,
 }
 
@@ -139,8 +139,8 @@ impl Default for Options {
             caller_verifies: false,
             objects_max: 256,
             directories_max: 32,
-            dir_metadata_memory_max: 64 << 20,
-            names_max: 8 << 20,
+            dir_metadata_memory_max: 16 << 20,
+            names_max: 1 << 19,
         }
     }
 }

@@ -254,7 +254,10 @@ impl Receiver {
     #[must_use]
     pub fn spilling_to(mut self, state: &Path) -> Self {
         self.dir_metadata_list.records.spill_to(state);
-        self.links.records.spill_to(state);
+        self.links.spill_to(state);
+        self.sent.spill_to(state);
+        self.shared_inodes.spill_to(state);
+        self.sync.link_changes.spill_to(state);
         self.objects.spool.set_state_directory(state);
         self
     }
@@ -541,8 +544,8 @@ pub(crate) fn error(entry_error: EntryError, path: &[u8], object: Option<u64>) -
     }
 }
 
-/// Memory for about half a million hard links. Further ones spill to a file.
-const LINKS_MEMORY_MAX: usize = 64 << 20;
+/// Memory for about 130,000 hard links. Further ones spill to a file.
+const LINKS_MEMORY_MAX: usize = 16 << 20;
 const GONE: &str =
     "the destination was removed while the job ran, with the files received until then; send them again";
 const UNSEEN: &str =

@@ -5,8 +5,8 @@
 //! - one path, and one open directory (a descriptor and glibc's 32 KiB buffer) per level, up to [`Limits::depth_max`];
 //! - the final metadata of every directory, about 100 bytes each, up to [`Limits::dir_metadata_memory_max`]; the rest
 //!   spills to a file;
-//! - with hard links, files whose names have not all been seen: 69 MB for 1.8 million files, and 64 MiB for their
-//!   names; further names spill to a file;
+//! - with hard links, files whose names have not all been seen: up to 16 MiB, and as much for their names; the
+//!   rest spills to a file;
 //! - the paths of the files offered in the last 8 packs (16 while files are offered again), and up to 16 KiB per reply;
 //! - the paths of up to 16384 hard-linked files that are offered again after the walk.
 use super::offers::OfferState;
@@ -61,7 +61,7 @@ impl Default for Limits {
             objects_per_pack_max: 32,
             offered_bytes_max: u64::MAX,
             depth_max: COMPONENTS_MAX,
-            dir_metadata_memory_max: 64 << 20,
+            dir_metadata_memory_max: 16 << 20,
         }
     }
 }
@@ -146,10 +146,10 @@ pub enum SparseDigests {
 /// The smallest buffer for a pack: twice the longest name and text, plus the largest optional records.
 pub const PACK_BYTES_MIN: usize = (16 << 10) + EXTENSIONS_BYTES_MAX;
 
-/// The limit on tracked hard-linked files: the capacity of a hash table with 2²¹ buckets.
-const SEEN_FILES_MAX: usize = 7 << 18;
+/// The number of hard-linked files that are tracked in memory. Further ones spill to a file.
+const SEEN_FILES_MAX: usize = 1 << 18;
 /// Memory for the names of these files. Further names spill to a file.
-const SEEN_MEMORY_MAX: usize = 64 << 20;
+const SEEN_MEMORY_MAX: usize = 16 << 20;
 
 #[cfg(test)]
 struct Settle(Box<dyn Fn() + Send>);
@@ -283,7 +283,7 @@ impl Scanner {
     #[must_use]
     pub fn spilling_to(mut self, state: &Path) -> Self {
         self.dir_metadata_list.records.spill_to(state);
-        self.seen.names.spill_to(state);
+        self.seen.spill_to(state);
         self.sent_files.iter_mut().for_each(|sent| sent.records.spill_to(state));
         self
     }
@@ -426,19 +426,23 @@ impl Scanner {
         true
     }
 
-    /// Reports the directories whose metadata could not be stored. Returns false if the pack is full.
+    /// Reports directory metadata and hard links that could not be stored. Returns false if the pack is full.
     fn report_dropped(&mut self, pack: &mut PackWriter<'_>, filled: &mut Filled) -> bool {
         let dropped = self.dir_metadata_list.dropped;
-        if dropped == 0 {
+        if dropped == 0 && !self.seen.has_lost_files {
             return true;
         }
-        let text =
-            format!("mode and time of {dropped} directories are not kept: the state directory is full");
+        let text = match (dropped, self.seen.has_lost_files) {
+            (0, _) => "some hard links".to_owned(),
+            (_, false) => format!("mode and time of {dropped} directories"),
+            (_, true) => format!("some hard links, and mode and time of {dropped} directories,"),
+        } + " are not kept: the state directory is full";
         self.walk.path.clear();
         let visited = self.fail(&EntryError::new(ErrorCode::Busy, b"tree", &text), pack, filled);
         let is_reported = !matches!(visited, Ok(Visited::PackFull));
         if is_reported {
             self.dir_metadata_list.dropped = 0;
+            self.seen.has_lost_files = false;
         }
         is_reported
     }

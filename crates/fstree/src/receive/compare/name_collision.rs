@@ -84,7 +84,7 @@ impl Receiver {
             let spellings = &self.sent.spellings;
             match spellings.find_alias(directory.as_fd(), path, Usage::Stored) {
                 Ok(None) => {}
-                Ok(Some(first)) => return Err(collision(path, first)),
+                Ok(Some(first)) => return Err(collision(path, &first)),
                 Err(errno) => return Err(format!("{UNKNOWN}: {}", errno.desc())),
             }
             // An undetected collision must not cost the only other copy, so the sender then removes no source.

@@ -6,19 +6,27 @@
 //! from outside the transfer, such as `cp -al` snapshots of the destination, cause no split.
 use crate::metadata::Policy;
 use crate::metadata::xattr::Attributes;
+use crate::spill::{Key, SpillMap};
 use dwcp_abi::wire::{Entry, EntryKind};
 use nix::sys::stat::FileStat;
-use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
+use std::path::Path;
 
-/// The destination inodes that had several names when the job first saw them, by a hash of device and inode number.
+/// The destination inodes that had several names when the job first saw them, by device and inode number.
 #[derive(Debug)]
 pub(crate) struct SharedInodes {
-    inodes: HashMap<u64, Option<Claim>>,
+    /// The first word is 0 or the [`Content`] of a claim, and the second has the hashes of that claim.
+    inodes: SpillMap<2>,
     hasher: RandomState,
     preserves_links: bool,
-    /// Some inodes were not tracked because the table was full.
+    /// Some inodes were not tracked for lack of disk space.
     pub(crate) has_overflowed: bool,
+}
+
+/// A tracked inode.
+#[derive(Debug, Clone, Copy)]
+struct Slot {
+    claim: Option<Claim>,
 }
 
 /// Hashes of the entry that keeps an inode.
@@ -33,14 +41,23 @@ struct Claim {
 /// What the claiming entry does with the content of the inode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Content {
-    Kept,
+    Kept = 1,
     /// `--inplace` writes into it.
-    Overwritten,
+    Overwritten = 2,
 }
 
 impl SharedInodes {
     pub(crate) fn new(preserves_links: bool) -> Self {
-        Self { inodes: HashMap::new(), hasher: RandomState::new(), preserves_links, has_overflowed: false }
+        Self {
+            inodes: SpillMap::default(),
+            hasher: RandomState::new(),
+            preserves_links,
+            has_overflowed: false,
+        }
+    }
+
+    pub(crate) fn spill_to(&mut self, state: &Path) {
+        self.inodes.spill_to(state);
     }
 
     /// Whether a file has several names, or had them before the job replaced some. Remembering this makes the result
@@ -51,7 +68,7 @@ impl SharedInodes {
 
     /// Whether another entry has kept or overwritten this inode.
     pub(crate) fn is_claimed_by_other(&mut self, stat: &FileStat, entry: &Entry<'_>) -> bool {
-        let claim = self.slot(stat).and_then(|slot| *slot);
+        let claim = self.slot(stat).and_then(|slot| slot.claim);
         claim.is_some_and(|claim| claim.name != self.hasher.hash_one(entry.name) as u32)
     }
 
@@ -63,9 +80,9 @@ impl SharedInodes {
         policy: Policy,
         attributes: &Attributes,
     ) -> bool {
-        let Some(slot) = self.slot(stat).copied() else { return true };
+        let Some(slot) = self.slot(stat) else { return true };
         let name = self.hasher.hash_one(entry.name) as u32;
-        let Some(first) = slot else {
+        let Some(first) = slot.claim else {
             self.set_claim(stat, entry, self.metadata_hash(entry, policy, attributes), Content::Kept);
             return true;
         };
@@ -99,16 +116,15 @@ impl SharedInodes {
 
     /// Whether another entry has been written into this inode.
     pub(crate) fn is_overwritten_by_other(&mut self, stat: &FileStat, entry: &Entry<'_>) -> bool {
-        let claim = self.slot(stat).and_then(|slot| *slot);
+        let claim = self.slot(stat).and_then(|slot| slot.claim);
         claim.is_some_and(|claim| claim.content == Content::Overwritten)
             && self.is_claimed_by_other(stat, entry)
     }
 
     fn set_claim(&mut self, stat: &FileStat, entry: &Entry<'_>, hash: u32, content: Content) {
         let name = self.hasher.hash_one(entry.name) as u32;
-        if let Some(slot) = self.slot(stat) {
-            *slot = Some(Claim { name, hash, content });
-        }
+        let hashes = (u64::from(name) << 32) | u64::from(hash);
+        self.has_overflowed |= !self.inodes.insert(key(stat), [content as u64, hashes]);
     }
 
     fn metadata_hash(&self, entry: &Entry<'_>, policy: Policy, attributes: &Attributes) -> u32 {
@@ -124,20 +140,25 @@ impl SharedInodes {
         self.hasher.hash_one((metadata, entry.header.size, entry.content)) as u32
     }
 
-    fn slot(&mut self, stat: &FileStat) -> Option<&mut Option<Claim>> {
-        let is_linked = stat.st_nlink > 1;
-        if !is_linked && self.inodes.is_empty() {
+    /// Finds an inode, and starts to track it if it has several names.
+    fn slot(&mut self, stat: &FileStat) -> Option<Slot> {
+        let found = self.inodes.get(key(stat)).inspect_err(|_| self.has_overflowed = true).ok()?;
+        if let Some([state, hashes]) = found {
+            let content =
+                [Content::Kept, Content::Overwritten].into_iter().find(|content| *content as u64 == state);
+            let claim =
+                content.map(|content| Claim { name: (hashes >> 32) as u32, hash: hashes as u32, content });
+            return Some(Slot { claim });
+        }
+        if stat.st_nlink <= 1 {
             return None;
         }
-        let key = self.hasher.hash_one((stat.st_dev, stat.st_ino));
-        if is_linked && self.inodes.len() < INODES_MAX {
-            return Some(self.inodes.entry(key).or_default());
-        }
-        let slot = self.inodes.get_mut(&key);
-        self.has_overflowed |= is_linked && slot.is_none();
-        slot
+        let is_tracked = self.inodes.insert(key(stat), [0, 0]);
+        self.has_overflowed |= !is_tracked;
+        is_tracked.then_some(Slot { claim: None })
     }
 }
 
-/// The capacity of a hash table with 2²¹ buckets, which takes 52 MB.
-pub(crate) const INODES_MAX: usize = 7 << 18;
+fn key(stat: &FileStat) -> Key {
+    Key { group: stat.st_dev, member: stat.st_ino }
+}

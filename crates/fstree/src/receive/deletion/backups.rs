@@ -221,7 +221,9 @@ impl Backups {
             return false;
         };
         let is_of_this_job = |tree: &BackupTree| {
-            tree.journal.contains(original) || tree.journal.contains(&Taken::Backup.record(path))
+            tree.journal.contains(original)
+                || tree.journal.contains(&Taken::Backup.record(path))
+                || tree.journal.check().is_err()
         };
         self.keeps_old || self.tree.as_ref().is_some_and(is_of_this_job)
     }
@@ -333,7 +335,7 @@ impl Backups {
         if self.beside.is_some() {
             tree.journal.insert(old.path);
         }
-        let suffix = tree.free_suffix(&to, old.path);
+        let suffix = tree.free_suffix(&to, old.path)?;
         if renameat(old.directory, old.leaf, &*to, &[old.leaf, &suffix].concat()[..]).is_ok() {
             tree.note_backup(&to, old.path, &suffix);
             return Ok(());
@@ -345,7 +347,7 @@ impl Backups {
 
 impl BackupTree {
     /// The suffix that gives the backup of `path` a name that is not [`Taken`].
-    fn free_suffix(&self, to: &Directory, path: &[u8]) -> Vec<u8> {
+    fn free_suffix(&self, to: &Directory, path: &[u8]) -> Result<Vec<u8>, EntryError> {
         let is_taken = |suffix: &[u8]| {
             let name = [path, suffix].concat();
             let is = |taken: Taken| self.journal.contains(&taken.record(&name));
@@ -357,7 +359,11 @@ impl BackupTree {
         while is_taken(&suffix) {
             suffix.extend_from_slice(self.further_suffix());
         }
-        suffix
+        // An incomplete journal could let this backup replace an earlier one of the same job.
+        self.journal
+            .check()
+            .map_err(|error| EntryError::new(ErrorCode::Io, path, &format!("cannot {BACK_UP}: {error}")))?;
+        Ok(suffix)
     }
 
     /// A suffix that folds to nothing, such as none or a dot, would not lead to another name if it were repeated.
@@ -380,7 +386,7 @@ impl BackupTree {
     /// Gives an entry a second name, or a copy, in the backup tree. That atomically replaces an older backup.
     fn duplicate(&mut self, old: Existing<'_>, stat: &FileStat, how: Duplicate) -> Result<(), EntryError> {
         let to = self.directory(old, b"", split(old.path).0)?;
-        let suffix = self.free_suffix(&to, old.path);
+        let suffix = self.free_suffix(&to, old.path)?;
         let temporary = &self.temporary[..];
         remove(&to, temporary);
         // A link fails across mounts, on FAT and SMB, and for another user's file (fs.protected_hardlinks).

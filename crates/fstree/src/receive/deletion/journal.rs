@@ -1,19 +1,25 @@
 //! A set of paths that a job keeps across its attempts, as an append-only file of 16-byte hashes. Backups and
 //! `--max-delete` have one each.
-use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use dwcp_sys::state_files::{self, Access};
+
+use crate::spill::{Key, Spill, SpillMap};
 
 /// The journal of one job.
 #[derive(Debug)]
 pub(super) struct Journal {
     file: File,
-    paths: HashSet<PathHash>,
-    unwritten: Vec<u8>,
+    paths: SpillMap<0>,
+    /// The number of records, which is the number of paths if none was inserted twice.
+    count: usize,
+    unwritten: Spill,
+    /// A path could not be stored or read back. Relaxed is enough, because the flag guards no data.
+    is_incomplete: AtomicBool,
 }
 
 type PathHash = [u8; 16];
@@ -24,36 +30,70 @@ impl Journal {
         let directory = path.parent().unwrap_or(path);
         state_files::create_directory(directory)?;
         let file = state_files::open(path, Access::Append)?;
-        let bytes = state_files::read_from(&file, 0, u64::MAX)?;
-        let (records, torn) = bytes.as_chunks();
-        file.set_len((bytes.len() - torn.len()) as u64)?;
+        let count = file.metadata()?.len() as usize / size_of::<PathHash>();
+        let length = (count * size_of::<PathHash>()) as u64;
+        // A crash may have torn the last record.
+        file.set_len(length)?;
         // Journals of peers' jobs are pruned by age.
         file.set_modified(SystemTime::now())?;
         if !state_files::is_in_memory(path) {
             File::open(directory)?.sync_all()?;
         }
-        Ok(Self { file, paths: records.iter().copied().collect(), unwritten: Vec::new() })
+        let mut paths = SpillMap::default();
+        paths.spill_to(directory);
+        for start in (0..length).step_by(BUFFER_BYTES) {
+            let bytes = state_files::read_from(&file, start, BUFFER_BYTES as u64)?;
+            if !bytes.as_chunks().0.iter().all(|hash| paths.insert(key(*hash), [])) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+        }
+        let mut unwritten = Spill::new(UNWRITTEN_MEMORY_MAX);
+        unwritten.spill_to(directory);
+        Ok(Self { file, paths, count, unwritten, is_incomplete: AtomicBool::new(false) })
     }
 
+    /// A negative answer is valid only if [`Journal::check`] succeeds afterwards.
     pub(super) fn contains(&self, path: &[u8]) -> bool {
-        self.paths.contains(&hash(path))
+        let found = self.paths.get(key(hash(path)));
+        self.is_incomplete.fetch_or(found.is_err(), Ordering::Relaxed);
+        matches!(found, Ok(Some([])))
     }
 
     pub(super) fn count(&self) -> usize {
-        self.paths.len()
+        self.count
     }
 
     /// Adds a path; [`Journal::write`] stores it.
     pub(super) fn insert(&mut self, path: &[u8]) {
         let hash = hash(path);
-        self.paths.insert(hash);
-        self.unwritten.extend_from_slice(&hash);
+        let is_stored = self.paths.insert(key(hash), []) && self.unwritten.push(&[&hash]).is_some();
+        *self.is_incomplete.get_mut() |= !is_stored;
+        self.count += 1;
+    }
+
+    /// Fails if the journal has lost a path.
+    pub(super) fn check(&self) -> io::Result<()> {
+        if self.is_incomplete.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the state directory is full or unreadable"));
+        }
+        Ok(())
     }
 
     pub(super) fn write(&mut self) -> io::Result<()> {
-        let written = self.file.write_all(&self.unwritten);
+        let written = self.check().and_then(|()| self.copy_unwritten());
         self.unwritten.clear();
         written
+    }
+
+    fn copy_unwritten(&self) -> io::Result<()> {
+        let mut writer = io::BufWriter::new(&self.file);
+        let mut record = Vec::new();
+        let mut next = 0;
+        while next < self.unwritten.length() {
+            next = self.unwritten.read(next, &mut record)?;
+            writer.write_all(&record)?;
+        }
+        writer.flush()
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
@@ -66,6 +106,14 @@ fn hash(path: &[u8]) -> PathHash {
     blake3::Hasher::new().update(path).finalize_xof().fill(&mut hash);
     hash
 }
+
+fn key(hash: PathHash) -> Key {
+    let number = u128::from_le_bytes(hash);
+    Key { group: (number >> 64) as u64, member: number as u64 }
+}
+
+const BUFFER_BYTES: usize = 64 << 10;
+const UNWRITTEN_MEMORY_MAX: usize = 4 << 20;
 
 #[cfg(test)]
 mod tests {

@@ -25,7 +25,6 @@ impl PlannedDeletions {
     /// Adds a path that this attempt will delete.
     pub(crate) fn insert(&mut self, path: &[u8]) {
         if let Some(journal) = &mut self.journal
-            && journal.count() < PATHS_MAX
             && !journal.contains(path)
         {
             journal.insert(path);
@@ -51,7 +50,3 @@ impl PlannedDeletions {
         self.journal = None;
     }
 }
-
-/// The capacity of a hash table with 2²¹ buckets, which takes 36 MB. Further deletions of a killed attempt do not
-/// count.
-const PATHS_MAX: usize = 7 << 18;

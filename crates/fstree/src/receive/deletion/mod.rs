@@ -5,6 +5,7 @@ pub(crate) mod delete;
 pub(crate) mod deleting;
 mod journal;
 pub(crate) mod limit;
+pub(crate) mod listing;
 pub(crate) mod protection;
 pub(crate) mod seen_names;
 pub(crate) mod spellings;

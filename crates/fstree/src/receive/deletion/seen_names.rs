@@ -1,13 +1,18 @@
 //! The set of names that a job has received. It decides what `--delete` removes, and whether an entry may replace one
 //! of another type.
 //!
-//! Each name takes eight bytes, a keyed hash of its path. A collision, once in 2⁶² pairs, can only keep a name that
+//! Each name takes 16 bytes: keyed hashes of its directory and its leaf. A collision can only keep a name that
 //! should be deleted. The receiver records the names, instead of having the sender list them again, for three reasons:
 //! nothing extra is sent, several sources can fill one directory, and the set reflects what was really sent even if the
 //! source has changed since.
+use super::listing::{Listing, TYPE_BITS};
 use super::spellings::Spellings;
+use crate::spill::{Key, SpillMap, name_hash, path_key};
 use dwcp_abi::wire::EntryKind;
-use std::hash::{BuildHasher, RandomState};
+use nix::sys::stat::FileStat;
+use std::ops::{ControlFlow, RangeInclusive};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The type under which a name was received. It is stored in the low bits of the hash.
 #[derive(Debug, Clone, Copy)]
@@ -39,16 +44,14 @@ impl SeenAs {
     }
 }
 
-/// A set of names.
+/// A set of names. Once it has lost a name, it claims to have all names, so that nothing is deleted.
 #[derive(Debug)]
 pub(crate) struct SeenNames {
-    hasher: RandomState,
-    hashes: Vec<u64>,
-    /// The length of the sorted prefix of `hashes`.
-    sorted: usize,
-    names_max: usize,
-    /// The set has overflowed, so nothing may be deleted.
-    is_full: bool,
+    names: SpillMap<0>,
+    /// The fields of each directory's [`Listing`].
+    listings: SpillMap<3>,
+    /// A name could not be stored or read back. Relaxed is enough, because the flag guards no data.
+    is_incomplete: AtomicBool,
     /// The destination directory itself was sent.
     pub(crate) root: bool,
     /// The names in directories that may fold them.
@@ -56,99 +59,111 @@ pub(crate) struct SeenNames {
 }
 
 impl SeenNames {
-    /// Holds at most `names_max` names.
+    /// Holds at most `names_max` names in memory.
     pub(crate) fn new(names_max: usize) -> Self {
-        let (hasher, hashes) = (RandomState::new(), Vec::new());
         Self {
-            hasher,
-            hashes,
-            sorted: 0,
-            names_max,
-            is_full: false,
+            names: SpillMap::new(names_max),
+            listings: SpillMap::default(),
+            is_incomplete: AtomicBool::new(false),
             root: false,
             spellings: Spellings::default(),
         }
     }
 
+    pub(crate) fn spill_to(&mut self, state: &Path) {
+        self.names.spill_to(state);
+        self.listings.spill_to(state);
+        self.spellings.spill_to(state);
+    }
+
+    pub(super) fn state_directory(&self) -> Option<&Path> {
+        self.names.state_directory()
+    }
+
     /// Adds a name, which may be a duplicate.
     pub(crate) fn insert(&mut self, path: &[u8], sent_as: SeenAs) {
-        if self.is_full {
-            return;
-        }
-        if self.hashes.len() >= self.names_max {
-            // Duplicate packs add duplicate names; sorting removes them.
-            self.sort();
-            self.is_full = self.hashes.len() >= self.names_max;
-        }
-        if !self.is_full {
-            self.hashes.push(self.hash(path) | sent_as as u64);
-        }
+        *self.is_incomplete.get_mut() |=
+            !self.names.insert(path_key(path).with(TYPE_BITS, sent_as as u64), []);
     }
 
-    /// Whether a name may have been received with this type. Always true after an overflow.
-    pub(crate) fn may_have(&mut self, path: &[u8], sent_as: SeenAs) -> bool {
-        if self.hashes.len() - self.sorted > UNSORTED_MAX {
-            self.sort();
-        }
-        self.is_full || self.has(path, sent_as)
+    /// Whether a name may have been received with this type.
+    pub(crate) fn may_have(&self, path: &[u8], sent_as: SeenAs) -> bool {
+        let key = path_key(path).with(TYPE_BITS, sent_as as u64);
+        self.may_have_any(key..=key)
     }
 
-    /// Whether the sender has reported a failure for a name, or has skipped it.
+    /// Whether the sender may have reported a failure for a name, or have skipped it.
     pub(crate) fn has_failure(&self, path: &[u8]) -> bool {
-        self.has(path, SeenAs::Failure)
+        self.may_have(path, SeenAs::Failure)
     }
 
-    fn has(&self, path: &[u8], sent_as: SeenAs) -> bool {
-        let hash = self.hash(path) | sent_as as u64;
-        let (sorted, others) = self.hashes.split_at(self.sorted);
-        sorted.binary_search(&hash).is_ok() || others.contains(&hash)
-    }
-
-    /// Sorts the set, which makes [`SeenNames::contains`] fast. Returns false if it has overflowed.
-    pub(crate) fn close(&mut self) -> bool {
-        self.sort();
-        !self.is_full
-    }
-
-    /// Whether a name was received with any type.
+    /// Whether a name may have been received with any type.
     pub(crate) fn contains(&self, path: &[u8]) -> bool {
-        let hash = self.hash(path);
-        let (sorted, others) = self.hashes.split_at(self.sorted);
-        let next = sorted.get(sorted.partition_point(|known| *known < hash));
-        next.into_iter().chain(others).any(|known| known & !SENT_AS == hash)
+        self.may_have_any(path_key(path).with_any(TYPE_BITS))
     }
 
-    fn hash(&self, path: &[u8]) -> u64 {
-        self.hasher.hash_one(path) & !SENT_AS
+    /// Prepares the set for many lookups. Returns whether it is complete.
+    pub(crate) fn close(&mut self) -> bool {
+        self.names.compact();
+        self.is_complete()
     }
 
-    /// The stable sort detects the sorted prefix and only merges the new names into it.
-    fn sort(&mut self) {
-        self.hashes.sort();
-        self.hashes.dedup();
-        self.sorted = self.hashes.len();
+    pub(crate) fn is_complete(&self) -> bool {
+        !self.is_incomplete.load(Ordering::Relaxed)
+    }
+
+    /// Remembers the listing of a directory. Without space for it, the directory is listed again.
+    pub(crate) fn note_listing(&mut self, path: &[u8], listing: Listing) {
+        self.listings.insert(path_key(path), [listing.version, listing.names, listing.has_temporary.into()]);
+    }
+
+    /// Whether a directory with the status `now` is known to have no temporary files.
+    pub(crate) fn lacks_temporary_files(&self, path: &[u8], now: &FileStat) -> bool {
+        self.listed_names(path, now).is_some()
+    }
+
+    /// Whether a directory with the status `now` is known to have only received names.
+    pub(crate) fn has_all_entries(&self, path: &[u8], now: &FileStat) -> bool {
+        let Some(listed) = self.listed_names(path, now) else { return false };
+        // The empty name of the destination itself is in the group of its entries.
+        let own = Key { group: name_hash(path), member: name_hash(b"") & !TYPE_BITS };
+        let mut sum = 0_u64;
+        let mut previous = None;
+        let scanned = self.names.scan(own.with_any(u64::MAX), |key, []| {
+            let hash = key.member & !TYPE_BITS;
+            // A name with several types has adjacent keys.
+            if previous.replace(hash) != Some(hash) && hash != own.member {
+                sum = sum.wrapping_add(hash);
+            }
+            ControlFlow::<()>::Continue(())
+        });
+        scanned.is_ok() && sum == listed
+    }
+
+    /// The sum of the names in a directory, if its listing is still valid and has no temporary files.
+    fn listed_names(&self, path: &[u8], now: &FileStat) -> Option<u64> {
+        let [version, names, has_temporary] = self.listings.get(path_key(path)).ok()??;
+        (version == Listing::new(now).version && has_temporary == 0).then_some(names)
+    }
+
+    fn may_have_any(&self, keys: RangeInclusive<Key>) -> bool {
+        if !self.is_complete() {
+            return true;
+        }
+        match self.names.scan(keys, |_, []| ControlFlow::Break(())) {
+            Ok(found) => found.is_some(),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the spilled names of a job");
+                self.is_incomplete.store(true, Ordering::Relaxed);
+                true
+            }
+        }
     }
 }
-
-/// The bits that a [`SeenAs`] takes.
-const SENT_AS: u64 = 3;
-/// The limit on names that are searched linearly, which takes about a microsecond.
-const UNSORTED_MAX: usize = 4096;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_million_names_cost_eight_bytes_each() {
-        let mut sent = SeenNames::new(1 << 20);
-        for number in 0..1_000_000 {
-            sent.insert(format!("directory/{}/{number}", number % 1000).as_bytes(), SeenAs::Other);
-        }
-        assert!(sent.close());
-        assert!(sent.hashes.capacity() * size_of::<u64>() <= 8 << 20);
-        assert!(sent.contains(b"directory/7/7") && !sent.contains(b"directory/7/8"));
-    }
 
     #[test]
     fn names_beyond_the_bound_are_noticed_and_repeated_ones_are_not() {
@@ -159,19 +174,38 @@ mod tests {
         assert!(sent.close() && sent.contains(b"c"));
         assert!(!sent.may_have(b"d", SeenAs::Other));
         sent.insert(b"d", SeenAs::Other);
-        assert!(!sent.close() && sent.may_have(b"d", SeenAs::Other));
+        assert!(!sent.close() && sent.contains(b"d"));
     }
 
     #[test]
-    fn type_of_a_name_is_found_before_and_after_sorting() {
-        let mut sent = SeenNames::new(1 << 20);
+    fn spilled_names_keep_their_types_and_unreadable_ones_count_as_received() {
+        let state = tempfile::tempdir().unwrap();
+        let mut sent = SeenNames::new(10);
+        sent.spill_to(state.path());
         sent.insert(b"a", SeenAs::Directory);
-        for count in [1, UNSORTED_MAX, 1] {
-            (0..count).for_each(|number| sent.insert(&number.to_le_bytes(), SeenAs::Other));
-            assert!(sent.may_have(b"a", SeenAs::Directory) && !sent.may_have(b"a", SeenAs::Other));
-            assert!(sent.may_have(&[0; 8], SeenAs::Other) && !sent.may_have(&[0; 8], SeenAs::Directory));
-            assert!(sent.contains(b"a") && sent.contains(&[0; 8]) && !sent.contains(b"b"));
+        (0..100).for_each(|number| sent.insert(format!("a/{number}").as_bytes(), SeenAs::Other));
+        assert!(sent.may_have(b"a", SeenAs::Directory) && !sent.may_have(b"a", SeenAs::Other));
+        assert!(sent.contains(b"a/7") && !sent.contains(b"7") && sent.close());
+        sent.names.damage();
+        assert!(sent.contains(b"a/7") && !sent.is_complete());
+    }
+
+    #[test]
+    fn listing_counts_only_with_equal_names_and_an_unchanged_directory() {
+        let mut status = nix::sys::stat::stat(".").unwrap();
+        let mut listing = Listing::new(&status);
+        for name in [".", "..", "a", "b"] {
+            listing.add(name.as_bytes());
         }
-        assert!(sent.sorted > 0, "the set was sorted");
+        let mut sent = SeenNames::new(10);
+        sent.note_listing(b"", listing);
+        sent.insert(b"", SeenAs::Directory);
+        sent.insert(b"a", SeenAs::Other);
+        sent.insert(b"a", SeenAs::Replacement);
+        assert!(!sent.has_all_entries(b"", &status));
+        sent.insert(b"b", SeenAs::Directory);
+        assert!(sent.has_all_entries(b"", &status) && !sent.has_all_entries(b"b", &status));
+        status.st_ctime += 1;
+        assert!(!sent.has_all_entries(b"", &status) && !sent.lacks_temporary_files(b"", &status));
     }
 }

@@ -2,36 +2,35 @@
 //! would replace another entry of the job, or that a name in a listing is a received name in another spelling.
 use crate::destination::folding::{are_aliases, are_listed_as_one, fold, ignores_case};
 use crate::paths::temp_name::split;
+use crate::spill::{Key, Spill, SpillMap, name_hash};
 use nix::errno::Errno;
 use nix::sys::stat::fstat;
-use std::cell::RefCell;
 use std::collections::HashMap;
-use std::hash::{BuildHasher as _, RandomState};
-use std::ops::Range;
+use std::io;
+use std::ops::ControlFlow;
 use std::os::fd::BorrowedFd;
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
 /// The spellings of one job.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Spellings {
-    /// The index of the newest spelling, by a hash of a directory's path and of a folded name in it.
-    newest: HashMap<u64, u32>,
-    spellings: Vec<Spelling>,
-    /// The bytes of all spellings, concatenated.
-    leaves: Vec<u8>,
-    hasher: RandomState,
+    /// The offset of each record, by a directory's path, a folded name in it, and the number of the spelling.
+    index: SpillMap<1>,
+    /// Each record has a [`Usage`] and a leaf.
+    records: Spill,
     /// Names were forgotten because of a limit.
     pub(crate) is_incomplete: bool,
     /// Whether each device ignores ASCII case. Most pairs differ only in that, so one probe decides them all.
-    ignores_ascii_case: RefCell<HashMap<u64, bool>>,
+    ignores_ascii_case: Mutex<HashMap<u64, bool>>,
     /// A dry run must leave no trace, so it only inspects existing names.
     is_dry_run: bool,
 }
 
 #[derive(Debug)]
 struct Spelling {
-    /// The index of the previous spelling with the same key.
-    previous: Option<u32>,
-    leaf: Range<u32>,
+    key: Key,
+    leaf: Vec<u8>,
     usage: Usage,
 }
 
@@ -44,38 +43,61 @@ pub(crate) enum Usage {
     Stored,
 }
 
+impl Default for Spellings {
+    fn default() -> Self {
+        Self {
+            index: SpillMap::default(),
+            records: Spill::new(MEMORY_MAX),
+            is_incomplete: false,
+            ignores_ascii_case: Mutex::default(),
+            is_dry_run: false,
+        }
+    }
+}
+
 impl Spellings {
     pub(crate) fn for_dry_run() -> Self {
         Self { is_dry_run: true, ..Self::default() }
     }
 
+    pub(super) fn spill_to(&mut self, state: &Path) {
+        self.index.spill_to(state);
+        self.records.spill_to(state);
+    }
+
     /// Records the last component of a path, which may be a duplicate.
     pub(crate) fn insert(&mut self, path: &[u8], usage: Usage) {
-        if self.leaves.len() + self.spellings.len() * OVERHEAD_BYTES > BYTES_MAX {
+        if self.try_insert(path, usage).is_none() {
             // The entries of one directory arrive close together, so recent names are the useful ones.
-            self.newest.clear();
-            self.spellings.clear();
-            self.leaves.clear();
+            self.index.clear();
+            self.records.clear();
             self.is_incomplete = true;
+            self.try_insert(path, usage);
         }
+    }
+
+    /// Returns `None` if the disk is full or has failed.
+    fn try_insert(&mut self, path: &[u8], usage: Usage) -> Option<()> {
         let leaf = split(path).1;
-        let key = self.key(path);
-        let known = self.with_key(key).find(|index| self.leaf(*index) == leaf);
-        if let Some(index) = known {
-            self.spellings[index].usage = self.spellings[index].usage.max(usage);
-        } else if self.with_key(key).count() < SPELLINGS_MAX {
-            let previous = self.newest.insert(key, self.spellings.len() as u32);
-            let start = self.leaves.len() as u32;
-            self.leaves.extend_from_slice(leaf);
-            self.spellings.push(Spelling { previous, leaf: start..self.leaves.len() as u32, usage });
-        } else {
-            self.is_incomplete = true;
-        }
+        let folded = key(path);
+        let known = self.with_key(folded).ok()?;
+        let numbered = match known.iter().find(|spelling| spelling.leaf == leaf) {
+            Some(same) if same.usage >= usage => return Some(()),
+            Some(same) => same.key,
+            None if known.len() as u64 > NUMBER_BITS => {
+                self.is_incomplete = true;
+                return Some(());
+            }
+            None => folded.with(NUMBER_BITS, known.len() as u64),
+        };
+        let start = self.records.push(&[&[usage as u8], leaf])?;
+        self.index.insert(numbered, [start]).then_some(())
     }
 
     /// Whether a name may have an alias, judging without the file system.
     pub(crate) fn has_candidate(&self, path: &[u8]) -> bool {
-        self.is_incomplete || !self.newest.is_empty() && self.newest.contains_key(&self.key(path))
+        self.is_incomplete
+            || !self.index.is_empty() && !self.with_key(key(path)).is_ok_and(|known| known.is_empty())
     }
 
     /// Finds another recorded name, with at least this usage, that `directory` treats as the last component of `path`.
@@ -87,12 +109,14 @@ impl Spellings {
         directory: BorrowedFd<'_>,
         path: &[u8],
         usage: Usage,
-    ) -> Result<Option<&[u8]>, Errno> {
+    ) -> Result<Option<Vec<u8>>, Errno> {
         let leaf = split(path).1;
-        let candidates = self.with_key(self.key(path)).filter(|index| self.spellings[*index].usage >= usage);
-        for candidate in candidates.map(|index| self.leaf(index)).filter(|candidate| *candidate != leaf) {
-            if self.are_aliases(directory, candidate, leaf)? {
-                return Ok(Some(candidate));
+        for candidate in self.with_key(key(path)).map_err(|_| Errno::EIO)? {
+            if candidate.usage >= usage
+                && candidate.leaf != leaf
+                && self.are_aliases(directory, &candidate.leaf, leaf)?
+            {
+                return Ok(Some(candidate.leaf));
             }
         }
         Ok(None)
@@ -117,34 +141,41 @@ impl Spellings {
 
     fn ignores_ascii_case(&self, directory: BorrowedFd<'_>) -> Result<bool, Errno> {
         let device = fstat(directory)?.st_dev;
-        if let Some(known) = self.ignores_ascii_case.borrow().get(&device) {
+        let mut devices = self.ignores_ascii_case.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = devices.get(&device) {
             return Ok(*known);
         }
         let is_ignored = ignores_case(directory)?;
-        self.ignores_ascii_case.borrow_mut().insert(device, is_ignored);
+        devices.insert(device, is_ignored);
         Ok(is_ignored)
     }
 
-    /// The indexes of the spellings with this key.
-    fn with_key(&self, key: u64) -> impl Iterator<Item = usize> {
-        let previous = |index: &u32| self.spellings[*index as usize].previous;
-        std::iter::successors(self.newest.get(&key).copied(), previous).map(|index| index as usize)
-    }
-
-    fn leaf(&self, index: usize) -> &[u8] {
-        let Range { start, end } = self.spellings[index].leaf;
-        &self.leaves[start as usize..end as usize]
-    }
-
-    fn key(&self, path: &[u8]) -> u64 {
-        let (parent, leaf) = split(path);
-        self.hasher.hash_one((parent, fold(leaf)))
+    /// The spellings of one folded name.
+    fn with_key(&self, folded: Key) -> io::Result<Vec<Spelling>> {
+        let mut known: Vec<Spelling> = Vec::new();
+        let error = self.index.scan(folded.with_any(NUMBER_BITS), |key, [start]| {
+            let mut record = Vec::new();
+            if let Err(error) = self.records.read(start, &mut record) {
+                return ControlFlow::Break(error);
+            }
+            // An older run may have the same spelling with a lower usage.
+            if let Some((usage, leaf)) = record.split_first()
+                && known.iter().all(|newer| newer.key != key)
+            {
+                let usage = if *usage == Usage::Stored as u8 { Usage::Stored } else { Usage::Protected };
+                known.push(Spelling { key, leaf: leaf.to_vec(), usage });
+            }
+            ControlFlow::Continue(())
+        })?;
+        error.map_or(Ok(known), Err)
     }
 }
 
-/// The memory limit, enough for about a million names.
-const BYTES_MAX: usize = 64 << 20;
-/// The approximate memory per name, in addition to its bytes.
-const OVERHEAD_BYTES: usize = 48;
-/// The limit on spellings of one name in one directory, which bounds the probes per entry.
-const SPELLINGS_MAX: usize = 64;
+fn key(path: &[u8]) -> Key {
+    let (parent, leaf) = split(path);
+    Key { group: name_hash(parent), member: name_hash(&fold(leaf)) }
+}
+
+const MEMORY_MAX: usize = 4 << 20;
+/// The bits of a key that number the spellings of one name. Their limit of 64 bounds the probes per entry.
+const NUMBER_BITS: u64 = 63;

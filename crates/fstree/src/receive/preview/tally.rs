@@ -6,7 +6,6 @@ use crate::changes::Changes;
 use crate::error::Failure;
 use crate::metadata::capabilities::Capability;
 use crate::metadata::kind_of;
-use crate::receive::compare::shared_inodes::INODES_MAX;
 use crate::receive::deletion::limit::DELETIONS_EXTENSION;
 use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::receiver::Receiver;
@@ -186,10 +185,7 @@ impl Receiver {
     /// Counts the changes of the last steps of the job. Called before directories get their metadata.
     pub(crate) fn count_last_changes(&mut self) {
         if self.shared_inodes.has_overflowed && self.options.hard_links {
-            self.note(&format!(
-                "more than {INODES_MAX} files at the destination have several names; hard links that were split at \
-                the source may remain among the others"
-            ));
+            self.note(UNTRACKED_LINKS);
         }
         if !self.counts_changes() {
             return;
@@ -222,6 +218,8 @@ impl Receiver {
 
 /// The capacity of a hash table with 2²⁰ buckets, which takes 9 MB.
 const RECENT_MAX: usize = 7 << 17;
+const UNTRACKED_LINKS: &str = "hard links that were split at the source may remain, because the receiver's state \
+    directory has no space to track them; free some there";
 const ALL_NEW: &str = "the export is write-only, so every entry is counted as new";
 const INCOMPLETE: &str =
     "the change counts omit an earlier attempt, because the receiver was killed during it";

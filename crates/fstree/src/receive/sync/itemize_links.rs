@@ -1,7 +1,6 @@
 //! `--itemize-changes` for the later names of a regular file. They are compared with the destination when their entries
 //! arrive, but are linked and reported only at the end of the job.
-use std::collections::HashMap;
-use std::hash::{BuildHasher as _, RandomState};
+use std::path::Path;
 
 use dwcp_abi::wire::{
     Change, Entry, EntryHeader, EntryKind, ItemAction, ItemChange, ReportItem, ReportRecord, SyncFlag,
@@ -10,27 +9,31 @@ use dwcp_abi::wire::{
 use super::itemize::item;
 use crate::paths::regular::is_same;
 use crate::receive::receiver::Receiver;
+use crate::spill::{SpillMap, path_key};
 
-/// The [`ItemChange`]s that the items of hard links need, by the hash of a name.
+/// The [`ItemChange`]s that the items of hard links need, by name. Without space, an item shows no changes.
 #[derive(Debug, Default)]
-pub(super) struct LinkChanges {
-    changes: HashMap<u64, u16>,
-    hasher: RandomState,
+pub(crate) struct LinkChanges {
+    changes: SpillMap<1>,
 }
 
 impl LinkChanges {
+    pub(crate) fn spill_to(&mut self, state: &Path) {
+        self.changes.spill_to(state);
+    }
+
     /// The entry of a link has no size and no attributes, so those changes are taken from the first name.
     pub(super) fn insert(&mut self, entry: &Entry<'_>, changes: u16) {
         let of_first_name = ItemChange::Size.bit() | ItemChange::Acl.bit() | ItemChange::Xattr.bit();
         let is_link = entry.header.kind == EntryKind::HardLink;
         let needed = changes & if is_link { !(of_first_name | ItemChange::New.bit()) } else { of_first_name };
-        if needed != 0 && self.changes.len() < NAMES_MAX {
-            self.changes.insert(self.hasher.hash_one(entry.name), needed);
+        if needed != 0 {
+            self.changes.insert(path_key(entry.name), [needed.into()]);
         }
     }
 
     fn of(&self, name: &[u8]) -> u16 {
-        self.changes.get(&self.hasher.hash_one(name)).copied().unwrap_or(0)
+        self.changes.get(path_key(name)).ok().flatten().map_or(0, |[changes]| changes as u16)
     }
 }
 
@@ -91,6 +94,3 @@ impl Receiver {
         self.sync.link_dest.look_up(tree, name).is_some_and(|other| is_same(&other.stat, &basis.stat))
     }
 }
-
-/// The capacity of a hash table with 2²⁰ buckets, which takes 18 MB. The items of further links show no changes.
-const NAMES_MAX: usize = 7 << 17;

@@ -68,7 +68,7 @@ pub(crate) struct SyncState {
     /// Hashes of recently counted names, because a pack can arrive twice.
     counted: HashSet<u64>,
     hasher: RandomState,
-    link_changes: LinkChanges,
+    pub(crate) link_changes: LinkChanges,
 }
 
 impl Receiver {

@@ -16,25 +16,24 @@ use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
 use crate::receive::compare::quick_check::find_unchanged;
 use crate::receive::preview::tally::Pending;
 use crate::receive::receiver::Receiver;
-use crate::spill::Spill;
+use crate::spill::{Key, Spill, SpillMap, name_hash, path_key};
 use dwcp_abi::wire::{Entry, ErrorCode, PATCHED_BYTES_MAX, SyncFlag};
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstatat};
 use nix::unistd::linkat;
-use std::collections::BTreeSet;
-use std::hash::{BuildHasher as _, RandomState};
+use std::ops::ControlFlow;
+use std::path::Path;
 use std::sync::Arc;
 
 /// Links that are created at the end of the job, as consecutive records of kind, mtime, name and target.
 #[derive(Debug)]
 pub(crate) struct Links {
-    pub(crate) records: Spill,
-    hasher: RandomState,
+    records: Spill,
     /// The hash of each link's target, and the offset of its record.
-    by_target: BTreeSet<(u64, u64)>,
+    by_target: SpillMap<0>,
     /// Targets that were modified after links to them were sent: the hash and the new mtime.
-    renewed: BTreeSet<(u64, i64)>,
+    renewed: SpillMap<0>,
 }
 
 /// What a link refers to.
@@ -56,8 +55,13 @@ struct LinkContext<'a> {
 impl Links {
     /// Holds at most `memory_max` bytes in memory.
     pub(crate) fn new(memory_max: usize) -> Self {
-        let (hasher, by_target, renewed) = (RandomState::new(), BTreeSet::new(), BTreeSet::new());
-        Self { records: Spill::new(memory_max), hasher, by_target, renewed }
+        Self { records: Spill::new(memory_max), by_target: SpillMap::default(), renewed: SpillMap::default() }
+    }
+
+    pub(crate) fn spill_to(&mut self, state: &Path) {
+        self.records.spill_to(state);
+        self.by_target.spill_to(state);
+        self.renewed.spill_to(state);
     }
 
     /// Records that `name` is to be a link to `target`, whose mtime is `mtime_s`. Returns false if there is no space.
@@ -70,28 +74,35 @@ impl Links {
         if kind == LinkKind::Node {
             return true;
         }
-        if name == target && self.renewed.len() < RENEWED_MAX {
-            self.renewed.insert((self.hasher.hash_one(target), mtime_s));
-        }
-        if self.by_target.len() < INDEXED_MAX {
-            self.by_target.insert((self.hasher.hash_one(target), start));
-        }
-        true
+        // Without space in this index, the content of a file is sent although another name has it.
+        self.by_target.insert(index_key(target, start), []);
+        name != target || self.renewed.insert(version_key(target, mtime_s), [])
     }
 
-    /// The first links to `target` that have arrived and are in memory.
-    fn names_of(&self, target: &[u8]) -> impl Iterator<Item = &[u8]> {
-        let hash = self.hasher.hash_one(target);
-        let links = self.by_target.range((hash, 0)..=(hash, u64::MAX)).take(NAMES_MAX);
-        let link_at = move |(_, start): &(u64, u64)| read(self.records.in_memory(*start)?);
-        links.filter_map(link_at).filter(move |(_, to, _)| *to == target).map(|(name, ..)| name)
+    /// Some of the links to `target` that have arrived.
+    fn names_of(&self, target: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+        let mut starts = Vec::new();
+        if !self.by_target.is_empty() {
+            // After an error, the content of the file is sent.
+            drop(self.by_target.scan(index_key(target, 0).with_any(u64::MAX), |key, []| {
+                starts.push(key.member);
+                if starts.len() < NAMES_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            }));
+        }
+        starts.into_iter().filter_map(move |start| {
+            let mut record = Vec::new();
+            self.records.read(start, &mut record).ok()?;
+            read(&record).filter(|(_, to, _)| *to == target).map(|(name, ..)| name.to_vec())
+        })
     }
 
     /// Whether a file with mtime `found_s` is the intended target of a link that was sent with mtime `sent_s`.
     fn is_meant(&self, target: &[u8], sent_s: i64, found_s: i64) -> bool {
         // Not every file system can store times outside this range.
         let is_storable = (0..=i64::from(i32::MAX)).contains(&sent_s);
-        found_s == sent_s || !is_storable || self.renewed.contains(&(self.hasher.hash_one(target), found_s))
+        found_s == sent_s
+            || !is_storable
+            || matches!(self.renewed.get(version_key(target, found_s)), Ok(Some([])))
     }
 }
 
@@ -103,10 +114,16 @@ fn read(record: &[u8]) -> Option<(&[u8], &[u8], i64)> {
     Some((name, target, i64::from_le_bytes(*modified)))
 }
 
-/// The number of links that are indexed by target, in about 30 MB.
-const INDEXED_MAX: usize = 1 << 20;
-/// The number of files that may be modified between offer and send. Links to further ones fail.
-const RENEWED_MAX: usize = 1 << 16;
+/// The high bits come from the target's directory, so that the targets in one directory share a block of the index.
+fn index_key(target: &[u8], start: u64) -> Key {
+    let path = path_key(target);
+    Key { group: (path.group << 32) | (path.member >> 32), member: start }
+}
+
+fn version_key(target: &[u8], mtime_s: i64) -> Key {
+    Key { group: name_hash(target), member: mtime_s as u64 }
+}
+
 /// The number of a file's other names that are tried before its content is sent.
 const NAMES_MAX: usize = 64;
 
@@ -190,7 +207,7 @@ impl Receiver {
         let Self { destination: place, directories, options, shared_inodes, .. } = self;
         let (links, policy, attributes) = (&self.links, self.policy, &self.attributes);
         let Some(to) = place.opened() else { return false };
-        let is_it = |name: &&[u8]| {
+        let is_it = |name: &Vec<u8>| {
             let (parent, leaf) = split(name);
             let Ok(parent) = directories.open(to, parent, MkdirPolicy::Refuse) else { return false };
             find_unchanged(options, shared_inodes, &parent, leaf, entry).is_some_and(|same| {
@@ -198,7 +215,7 @@ impl Receiver {
                     && same.finish(policy, attributes, &parent, leaf, entry).is_some()
             })
         };
-        let Some(found) = links.names_of(entry.name).find(is_it).map(<[u8]>::to_vec) else { return false };
+        let Some(found) = links.names_of(entry.name).find(is_it) else { return false };
         // The file was compared and given the entry's mtime a moment ago.
         self.link(LinkKind::File, &mut self.names.clone(), entry.name, &found, |_| true).is_ok()
     }
@@ -297,7 +314,10 @@ mod tests {
         assert!(receiver.links.push(LinkKind::File, b"third", b"first", modified));
         // No file system can store this time.
         assert!(receiver.links.push(LinkKind::File, b"fourth", b"first", i64::MAX));
-        assert_eq!(receiver.links.names_of(b"first").collect::<Vec<_>>(), [b"second"]);
+        assert_eq!(
+            receiver.links.names_of(b"first").collect::<Vec<_>>(),
+            [&b"second"[..], b"third", b"fourth"]
+        );
         assert_eq!(receiver.finish().unwrap().failures, []);
         assert_eq!(nix::sys::stat::stat(&to.join("first")).unwrap().st_nlink, 4);
     }
