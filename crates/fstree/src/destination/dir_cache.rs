@@ -1,7 +1,7 @@
 //! An LRU cache of a receiver's open directories, keyed by path.
 mod ahead;
 
-pub(crate) use ahead::{Ahead, WantedDirectories};
+pub(crate) use ahead::{Ahead, Purpose, WantedDirectories};
 
 use super::files::unlink;
 use super::filesystems::Volumes;

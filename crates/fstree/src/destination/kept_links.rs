@@ -1,12 +1,12 @@
 //! `--keep-dirlinks` and `--no-implied-dirs`: opens the directories that symbolic links in the destination refer to.
-use std::collections::HashSet;
-use std::hash::{BuildHasher as _, RandomState};
 use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::sync::Arc;
 
 use crate::paths::beneath::{self, Links};
 use crate::paths::export::{Cursor, ExportDirectory};
 use crate::source::selection::Selection;
+use crate::spill::{SpillMap, path_key};
 
 /// Follows links below a destination. In an export, they are followed only inside it.
 #[derive(Debug)]
@@ -15,15 +15,16 @@ pub(crate) struct KeptLinks {
     destination: Vec<u8>,
     /// Hashes of the paths of the links that the job has received. They are never followed, because the sender could
     /// then choose where its files go.
-    received: HashSet<u64>,
-    hasher: RandomState,
+    received: SpillMap<0>,
+    /// A path could not be stored, so no link is followed.
+    is_incomplete: bool,
     /// If this is set, only the links on the way to these paths are followed.
     listed: Option<Arc<Selection>>,
 }
 
 impl KeptLinks {
     pub(super) fn new(export: Option<ExportDirectory>, destination: Vec<u8>) -> Self {
-        Self { export, destination, received: HashSet::new(), hasher: RandomState::new(), listed: None }
+        Self { export, destination, received: SpillMap::default(), is_incomplete: false, listed: None }
     }
 
     /// Follows only the links that lead to listed paths, and only inside the destination.
@@ -32,14 +33,16 @@ impl KeptLinks {
     }
 
     pub(crate) fn note_received(&mut self, path: &[u8]) {
-        if self.received.len() < RECEIVED_MAX {
-            self.received.insert(self.hasher.hash_one(path));
-        }
+        self.is_incomplete |= !self.received.insert(path_key(path), []);
+    }
+
+    pub(crate) fn spill_to(&mut self, state: &Path) {
+        self.received.spill_to(state);
     }
 
     /// The directory that the link at `path` below the destination refers to.
     pub(super) fn open(&self, path: &[u8]) -> Option<OwnedFd> {
-        if self.received.len() >= RECEIVED_MAX || self.received.contains(&self.hasher.hash_one(path)) {
+        if self.is_incomplete || !matches!(self.received.get(path_key(path)), Ok(None)) {
             return None;
         }
         if self.listed.as_ref().is_some_and(|listed| !listed.implies(path)) {
@@ -51,6 +54,3 @@ impl KeptLinks {
         beneath::open_directory(found, b".", Links::Refuse).ok()
     }
 }
-
-/// The capacity of a hash table with 2²² buckets, which takes 38 MB. Beyond it, no link is followed.
-const RECEIVED_MAX: usize = 7 << 19;

@@ -2,7 +2,8 @@
 //! it during the walk, and the receiver collects it from packs.
 use crate::spill::Spill;
 use dwcp_abi::codec::{Reader, Writer};
-use dwcp_abi::wire::{EntryHeader, EntryKind};
+use dwcp_abi::wire::{EntryHeader, EntryKind, FLAG_MOUNTED};
+use std::collections::HashMap;
 
 /// One stack of records per depth. A record has the offset of the previous record of its depth, a 31-byte header, the
 /// path and the optional records: typically about 100 bytes.
@@ -17,6 +18,18 @@ pub(crate) struct DirMetadata {
     count: u64,
     /// The number of directories that could not be stored.
     pub(crate) dropped: u64,
+    /// One bit for each record that later passes skip, by [`DirRecord::number`].
+    finished: Vec<u64>,
+}
+
+/// The final metadata of one directory.
+#[derive(Debug)]
+pub(crate) struct DirRecord {
+    pub(crate) header: EntryHeader,
+    pub(crate) path: Vec<u8>,
+    pub(crate) extra: Vec<u8>,
+    /// Its distance from the end of the traversal.
+    number: usize,
 }
 
 /// A point in the traversal of [`DirMetadata`].
@@ -31,7 +44,14 @@ impl DirMetadata {
     /// Holds at most `memory_max` bytes of records in memory.
     pub(crate) fn new(memory_max: u32) -> Self {
         let (newest, current) = (Vec::new(), Vec::new());
-        Self { records: Spill::new(memory_max as usize), newest, current, count: 0, dropped: 0 }
+        Self {
+            records: Spill::new(memory_max as usize),
+            newest,
+            current,
+            count: 0,
+            dropped: 0,
+            finished: Vec::new(),
+        }
     }
 
     /// Stores a directory's metadata, or counts it in `dropped` if there is no space.
@@ -65,6 +85,39 @@ impl DirMetadata {
             return None;
         }
         read_record(self.current.get(PREVIOUS_BYTES..)?)
+    }
+
+    /// Removes the next records of one depth. Their directories are distinct, and none contains another, so they can be
+    /// processed concurrently. Returns `None` at the end.
+    pub(crate) fn next_batch(&mut self) -> Option<Vec<DirRecord>> {
+        let mut batch: Vec<DirRecord> = Vec::new();
+        let mut indexes = HashMap::new();
+        let mut bytes = 0;
+        while bytes < BATCH_BYTES_MAX && (batch.is_empty() || self.newest.last() != Some(&NONE)) {
+            let number = self.count as usize;
+            let (header, path, extra) = self.last()?;
+            let mut record = DirRecord { header, path: path.to_vec(), extra: extra.to_vec(), number };
+            self.pop();
+            bytes += size_of::<DirRecord>() + record.path.len() + record.extra.len();
+            let index = *indexes.entry(record.path.clone()).or_insert(batch.len());
+            if let Some(newer) = batch.get_mut(index) {
+                // The oldest record of a directory has precedence, but any record can show that its contents were sent.
+                record.header.flags &= newer.header.flags | !FLAG_MOUNTED;
+                *newer = record;
+            } else {
+                batch.push(record);
+            }
+        }
+        batch.retain(|record| {
+            self.finished.get(record.number / 64).is_none_or(|bits| bits & (1 << (record.number % 64)) == 0)
+        });
+        Some(batch)
+    }
+
+    /// Omits a directory from the batches of all later passes. No record may be pushed afterwards.
+    pub(crate) fn finish(&mut self, record: &DirRecord) {
+        self.finished.resize(self.finished.len().max(record.number / 64 + 1), 0);
+        self.finished[record.number / 64] |= 1 << (record.number % 64);
     }
 
     /// The records that are left, for [`DirMetadata::rewind`].
@@ -119,6 +172,8 @@ fn read_record(bytes: &[u8]) -> Option<(EntryHeader, &[u8], &[u8])> {
     Some((header, path, reader.bytes(extra as usize).ok()?))
 }
 
+/// A batch has about 2,000 directories.
+const BATCH_BYTES_MAX: usize = 256 << 10;
 const HEAD_BYTES: usize = 31;
 /// The size of the previous record's offset, which precedes the header.
 const PREVIOUS_BYTES: usize = size_of::<u64>();

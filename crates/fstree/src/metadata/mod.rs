@@ -166,6 +166,29 @@ impl Policy {
         self.finish(directory, header, current, self.wanted(header) | self.inherited(header, current))
     }
 
+    /// As [`Policy::finish_directory`], but makes only the calls that change something. Unlike a file, a directory keeps its
+    /// mode through chown(2).
+    pub(crate) fn update_directory(
+        self,
+        directory: &OwnedFd,
+        header: &EntryHeader,
+        now: &FileStat,
+    ) -> Result<UnappliedMetadata, Errno> {
+        let current = now.st_mode & 0o7777;
+        let needs_chown = self.has_other_owner(header, now) || self.group && now.st_gid != header.gid;
+        let chown = |owner, group| fchownat(directory, c"", owner, group, AtFlags::AT_EMPTY_PATH);
+        let owner = needs_chown && !self.own(header, chown)?;
+        // The set-ID bits were meant for the sender's owner and group.
+        let wanted =
+            (self.wanted(header) | self.inherited(header, current)) & if owner { 0o1777 } else { 0o7777 };
+        let mode = current != wanted && was_refused(change_mode(directory, wanted))?;
+        let needs_time =
+            self.sets_time(header) && TimeSpec::new(now.st_mtime, now.st_mtime_nsec) != mtime(header);
+        let time = needs_time && was_refused(set_mtime(directory, &mtime(header)))?;
+        let refused = UnappliedMetadata { owner, mode, time, ..UnappliedMetadata::default() };
+        self.differences(refused, &EntryHeader { mode: wanted, ..*header }, || fstat(directory))
+    }
+
     /// The set-group-ID bit of a directory's current mode, unless the sender's mode decides about it.
     fn inherited(self, header: &EntryHeader, current: u32) -> u32 {
         let is_decided = self.mask(header) & 0o2000 != 0 && !self.flags.has(SyncFlag::NoPerms);

@@ -1,10 +1,10 @@
 //! The end of a receiver's job: the steps that must wait until everything else is in place.
+mod directories;
+
 use super::receiver::{Receiver, Totals, error, stop};
-use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::error::{EntryError, Failures, TreeError};
-use crate::metadata::{Policy, may_finish};
-use dwcp_abi::wire::{EntryHeader, ErrorCode};
-use nix::sys::stat::fstat;
+pub(crate) use directories::Pass;
+use dwcp_abi::wire::ErrorCode;
 
 impl Receiver {
     /// Deletes if the job asks for it, gives directories their final metadata, and makes everything durable. Objects
@@ -51,8 +51,8 @@ impl Receiver {
         if self.dir_metadata_list.dropped > 0 {
             let dropped = self.dir_metadata_list.dropped;
             let text = format!(
-                "{dropped} directories keep a provisional mode: their metadata exceeds the limit of 1 GiB, or the free \
-                 space, in the receiver's state directory"
+                "{dropped} directories keep a provisional mode: their metadata exceeds the free space \
+                 in the receiver's state directory"
             );
             failures.push(EntryError::new(ErrorCode::Busy, b"tree", &text).of(b"", None));
             self.totals.failed += self.dir_metadata_list.dropped;
@@ -82,87 +82,4 @@ impl Receiver {
         replacing.rename_deferred(root, failures);
         self.errors += failures.count - before;
     }
-
-    /// Applies the metadata of all directories, deepest first.
-    pub(crate) fn finish_directories(&mut self, pass: Pass, failures: &mut Failures) {
-        let is_made = self.destination.is_created();
-        let Self {
-            destination: place,
-            directories,
-            options,
-            policy,
-            attributes,
-            dir_metadata_list,
-            totals,
-            ..
-        } = self;
-        let Some(root) = place.opened() else { return };
-        let start = dir_metadata_list.position();
-        while let Some((header, path, extra)) = dir_metadata_list.last() {
-            let finished = directories.open(root, path, MkdirPolicy::Refuse).and_then(|directory| {
-                if options.dry_run {
-                    return Ok(());
-                }
-                let shown = if path.is_empty() { b"destination" } else { path };
-                // The destination may belong to another user. That is not a failure, because all entries have arrived.
-                if path.is_empty() && !is_made && !may_finish(&directory.descriptor) {
-                    totals.changes.notes.add(KEPT);
-                    return Ok(());
-                }
-                if pass != Pass::AfterTrial {
-                    attributes.apply(&directory.descriptor, extra, shown);
-                }
-                finish_directory(directories, &directory, &header, shown, *policy, pass)
-            });
-            // Skip failures in a dry run, which has not created the directory, and those that the trial pass has
-            // reported.
-            if let Err(entry_error) = finished
-                && !options.dry_run
-                && !(pass == Pass::AfterTrial && failures.kept.iter().any(|failure| failure.path == path))
-            {
-                failures.push(entry_error.of(path, None));
-            }
-            dir_metadata_list.pop();
-        }
-        dir_metadata_list.rewind(start);
-    }
-}
-
-/// A pass over the directories of a job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pass {
-    /// Applies all metadata.
-    Only,
-    /// Applies the metadata before a deletion, to find failures early. Directories stay accessible to their owner.
-    Trial,
-    /// Sets the final modes, and the times that the deletion has changed.
-    AfterTrial,
-}
-
-const KEPT: &str = "the destination keeps its owner, mode and time: it already existed, and the receiver may not \
-    change them";
-
-fn finish_directory(
-    directories: &mut Directories,
-    directory: &Directory,
-    header: &EntryHeader,
-    path: &[u8],
-    policy: Policy,
-    pass: Pass,
-) -> Result<(), EntryError> {
-    let failed = |errno| EntryError::system(errno, "set the directory's mode and time", path);
-    let now = fstat(&directory.descriptor).map_err(failed)?;
-    directories.volumes.mark_directory(directory);
-    if pass == Pass::Trial {
-        let header = EntryHeader { mode: header.mode | 0o700, ..*header };
-        // Without CAP_DAC_OVERRIDE, the deletion could not enter a directory that already belongs to another user.
-        return policy
-            .without_owner()
-            .finish_directory(&directory.descriptor, &header, &now)
-            .map(drop)
-            .map_err(failed);
-    }
-    let unset = policy.finish_directory(&directory.descriptor, header, &now).map_err(failed)?;
-    directories.volumes.refused.add(unset, path);
-    Ok(())
 }

@@ -1,5 +1,6 @@
 //! The receiving side: unpacks entries into the destination and finishes the job.
 pub(crate) mod abort;
+mod by_path;
 pub(crate) mod compare;
 pub(crate) mod deletion;
 pub(crate) mod fetch_scope;

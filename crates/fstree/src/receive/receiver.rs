@@ -16,7 +16,7 @@ use super::deletion::protection::Protection;
 use super::deletion::seen_names::SeenNames;
 use super::deletion::spellings::Spellings;
 use super::fetch_scope::FetchScope;
-use super::preview::forecast::DirectoriesBefore;
+use super::preview::directories_before::DirectoriesBefore;
 use super::preview::tally::Tally;
 use super::sync::{FakeSuper, SyncState};
 use super::write::deferred_rename::DeferredRenames;
@@ -250,12 +250,14 @@ impl Receiver {
     }
 
     /// Uses the state directory for records that exceed their memory limit, and to assemble large files for a
-    /// destination that accepts only sequential writes.
+    /// destination that accepts only sequential writes. Call this after [`Receiver::with_sync`].
     #[must_use]
     pub fn spilling_to(mut self, state: &Path) -> Self {
         self.dir_metadata_list.records.spill_to(state);
         self.links.spill_to(state);
         self.sent.spill_to(state);
+        self.directories_before.spill_to(state);
+        self.directories.kept_links.iter_mut().for_each(|kept| kept.spill_to(state));
         self.shared_inodes.spill_to(state);
         self.sync.link_changes.spill_to(state);
         self.objects.spool.set_state_directory(state);

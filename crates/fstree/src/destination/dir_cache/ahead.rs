@@ -2,17 +2,18 @@
 //! plain calls fail is left to [`Directories::open_replacing`], which handles the special cases and reports errors.
 use std::collections::{BTreeMap, HashMap};
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use nix::errno::Errno;
-use nix::sys::stat::{FileStat, Mode, fstat, mkdirat};
+use nix::fcntl::{OFlag, openat};
+use nix::sys::stat::{FileStat, Mode, mkdirat};
 use nix::unistd::{Whence, lseek};
 use rustix::fs::RawDir;
 
 use super::{Directories, Directory};
+use crate::destination::listing::{Listing, directory_status};
 use crate::metadata::mode;
-use crate::paths::beneath::{Links, open_directory};
 use crate::paths::temp_name::split;
 use crate::window::{Operation, Window};
 
@@ -27,6 +28,20 @@ pub(crate) enum Ahead {
         is_new: bool,
     },
     Missing,
+}
+
+/// What the directories of a group are opened for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Only their own status is read. They are opened with `O_PATH`, which costs no request on NFS, so they can be neither
+    /// listed nor flushed, and must not stay cached.
+    Status,
+    /// Entries are written without a comparison.
+    Write,
+    /// Their entries are examined. A listing makes a server send the attributes of all entries at once.
+    Compare,
+    /// As `Compare`, in a job that deletes. Even a small directory is listed, which saves opening it again.
+    Mirror,
 }
 
 /// Directories and all their ancestors, each with the number of names that will be looked up in it.
@@ -62,17 +77,32 @@ impl Directories {
         Some(Arc::clone(directory))
     }
 
-    /// Opens up to `count_max` directories until [`Directories::close_ahead`]. With `lists`, it also lists those on a
-    /// server, which then sends the attributes of all their entries at once.
+    /// Opens up to `count_max` directories until [`Directories::close_ahead`]. Returns the complete listings that it has made.
     pub(crate) fn open_ahead(
         &mut self,
         root: &Arc<Directory>,
         wanted: &WantedDirectories<'_>,
         count_max: usize,
-        lists: bool,
-    ) {
-        let is_worth_listing =
-            |path: &[u8], on: &Directory| lists && wanted.0[path] > 1 && !on.capabilities.is_local();
+        purpose: Purpose,
+    ) -> Vec<(Vec<u8>, Listing)> {
+        let is_worth_listing = |path: &[u8], on: &Directory| {
+            !on.capabilities.is_local()
+                && match purpose {
+                    Purpose::Status | Purpose::Write => false,
+                    Purpose::Compare => wanted.0[path] > 1,
+                    Purpose::Mirror => true,
+                }
+        };
+        let access = if purpose == Purpose::Status { OFlag::O_PATH } else { OFlag::O_RDONLY };
+        let listings = Mutex::new(Vec::new());
+        // This returns false if a later group with more names should try again.
+        let list = |directory: &OwnedFd, status: &FileStat, path: &[u8]| {
+            let Some(listing) = list(directory, status, wanted.0[path].max(1)) else {
+                return wanted.0[path] >= NAMES_OF_FULL_GROUP;
+            };
+            listings.lock().unwrap_or_else(PoisonError::into_inner).push((path.to_vec(), listing));
+            true
+        };
         let cached = self.slots.iter().map(|slot| (&slot.path[..], &slot.directory)).chain([(&[][..], root)]);
         let cached: Vec<_> = cached.filter(|(path, _)| wanted.0.contains_key(path)).collect();
         let refreshed = Window::map_each(
@@ -80,10 +110,10 @@ impl Directories {
             cached,
             |(_, directory)| &directory.window,
             |(path, directory)| {
-                let status = Box::new(fstat(&**directory).ok()?);
+                let status = Box::new(directory_status(&**directory).ok()?);
                 // Relaxed: the flag guards no data.
                 if is_worth_listing(path, directory) && !directory.is_listed.load(Ordering::Relaxed) {
-                    directory.is_listed.store(list(&directory.descriptor, wanted.0[path]), Ordering::Relaxed);
+                    directory.is_listed.store(list(&directory.descriptor, &status, path), Ordering::Relaxed);
                 }
                 Some((path.to_vec(), Ahead::Open { directory: Arc::clone(directory), status, is_new: false }))
             },
@@ -105,9 +135,9 @@ impl Directories {
                 children,
                 |(_, parent)| &parent.window,
                 |(path, parent)| {
-                    let opened = open_with_status(&parent, split(path).1);
+                    let opened = open_with_status(&parent, split(path).1, access);
                     let is_listed = is_worth_listing(path, &parent)
-                        && opened.as_ref().is_ok_and(|(child, _)| list(child, wanted.0[path]));
+                        && opened.as_ref().is_ok_and(|(child, status)| list(child, status, path));
                     (path, opened, is_listed)
                 },
             );
@@ -119,6 +149,7 @@ impl Directories {
                 }
             }
         }
+        listings.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Creates missing directories with these modes, and their missing ancestors with mode 0700.
@@ -141,7 +172,8 @@ impl Directories {
                 |(_, parent)| &parent.window,
                 |(path, parent)| {
                     let leaf = split(path).1;
-                    let made = mkdirat(&*parent, leaf, modes[path]).map(|()| open_with_status(&parent, leaf));
+                    let made = mkdirat(&*parent, leaf, modes[path])
+                        .map(|()| open_with_status(&parent, leaf, OFlag::O_RDONLY));
                     (path, parent, made)
                 },
             );
@@ -196,20 +228,34 @@ fn levels<'a>(paths: impl Iterator<Item = &'a [u8]>) -> Vec<Vec<&'a [u8]>> {
     levels.into_values().collect()
 }
 
-fn open_with_status(parent: &Directory, leaf: &[u8]) -> Result<(OwnedFd, Box<FileStat>), Errno> {
-    let directory = open_directory(parent, leaf, Links::Refuse)?;
-    let status = fstat(&directory)?;
+fn open_with_status(
+    parent: &Directory,
+    leaf: &[u8],
+    access: OFlag,
+) -> Result<(OwnedFd, Box<FileStat>), Errno> {
+    let directory = openat(
+        parent,
+        leaf,
+        access | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC,
+        Mode::empty(),
+    )?;
+    let status = directory_status(&directory)?;
     Ok((directory, Box::new(status)))
 }
 
 /// Lists a directory in which `names` names will be looked up. A few names do not justify listing a huge directory, so
-/// it may stop early. Returns false if a later group with more names should try again.
-fn list(directory: &OwnedFd, names: usize) -> bool {
+/// it may stop early. A failure costs only speed, because each name is still looked up.
+fn list(directory: &OwnedFd, status: &FileStat, names: usize) -> Option<Listing> {
+    // An earlier group may have stopped in the middle.
+    lseek(directory, 0, Whence::SeekSet).ok()?;
     let mut buffer = Vec::with_capacity(LISTING_BYTES);
-    let mut listing = RawDir::new(directory, buffer.spare_capacity_mut());
-    let is_cut = (0..names * LISTED_PER_NAME).all(|_| matches!(listing.next(), Some(Ok(_))));
-    // A failure costs only speed, because each name is still looked up.
-    lseek(directory, 0, Whence::SeekSet).is_err() || !is_cut || names >= NAMES_OF_FULL_GROUP
+    let mut entries = RawDir::new(directory, buffer.spare_capacity_mut());
+    let mut listing = Listing::new(status);
+    for _ in 0..names * LISTED_PER_NAME {
+        let Some(entry) = entries.next() else { return Some(listing) };
+        listing.add(entry.ok()?.file_name().to_bytes());
+    }
+    None
 }
 
 const LISTING_BYTES: usize = 32 << 10;

@@ -2,7 +2,6 @@
 use std::sync::Arc;
 
 use dwcp_abi::wire::SyncFlag;
-use nix::sys::stat::fstat;
 
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::receive::receiver::Receiver;
@@ -34,13 +33,18 @@ impl Boundary {
     }
 
     /// Whether a directory is on another file system than the nearest named directory above it.
-    pub(super) fn excludes(&self, root: &Arc<Directory>, directories: &mut Directories, path: &[u8]) -> bool {
+    pub(super) fn excludes(
+        &self,
+        root: &Arc<Directory>,
+        directories: &mut Directories,
+        directory: &Directory,
+        path: &[u8],
+    ) -> bool {
         let source = if self.has_root { None } else { path.split(|byte| *byte == b'/').next() };
         let top = self.listed.listed_ancestor(path).or(source).unwrap_or_default();
-        let mut device = |path| {
-            let directory = directories.open(root, path, MkdirPolicy::Refuse).ok()?;
-            fstat(&*directory).ok().map(|stat| stat.st_dev)
-        };
-        !self.listed.lists(path) && device(path).is_some_and(|own| Some(own) != device(top))
+        !self.listed.lists(path)
+            && !directories
+                .open(root, top, MkdirPolicy::Refuse)
+                .is_ok_and(|top| top.inode.0 == directory.inode.0)
     }
 }

@@ -1,4 +1,4 @@
-//! Deletes entries that the source does not have from the directories that a job has sent, or lists them in a dry run.
+//! The rules that decide which entries of a directory are deleted, or listed in a dry run. [`super::sweep`] applies them.
 //!
 //! Every entry is reached from an open directory, one component at a time and without following symlinks, so nothing
 //! outside it can be deleted. Unexpired temporary files of other jobs, excluded names and other file systems are kept,
@@ -7,25 +7,24 @@ use super::backups::{Backups, Existing};
 use super::limit::PlannedDeletions;
 use super::seen_names::SeenNames;
 use super::spellings::Usage;
+use super::sweep::{Level, Sweep};
+use super::swept::{Candidate, Step, Swept};
 use crate::changes::Changes;
 use crate::destination::dir_cache::Directory;
-use crate::destination::files::unlink;
 use crate::destination::folding::is_exact;
 use crate::destination::orphans::Orphans;
 use crate::error::{EntryError, Failures};
-use crate::filters::{DirectoryRules, Filters, MergeFiles, Parent};
-use crate::metadata::{mode, open_up};
-use crate::paths::beneath::{Links, open_directory};
+use crate::filters::{DirectoryRules, Filters, Parent};
+use crate::metadata::open_up;
 use crate::paths::temp_name::{TemporaryNames, is_temporary, split};
+use crate::receive::by_path::Allowance;
 use dwcp_abi::wire::{COMPONENTS_MAX, ErrorCode};
-use nix::dir::Dir;
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag};
-use nix::sys::stat::{FchmodatFlags, FileStat, Mode, SFlag, fchmodat, fstat, fstatat};
+use nix::sys::stat::{FileStat, fstat};
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, fstatfs};
-use nix::unistd::{AccessFlags, UnlinkatFlags, faccessat, unlinkat};
+use nix::unistd::dup;
 use rustix::fs::{StatxAttributes, StatxFlags, statx};
-use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 
 /// Whether entries are deleted or only counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +41,7 @@ pub(crate) enum DeleteMode {
 pub(crate) struct Deleter<'a> {
     pub(crate) sent: &'a SeenNames,
     pub(crate) filters: &'a Filters,
-    /// The per-directory rules for the entries that are being examined.
+    /// The per-directory rules for the entry of [`Deleter::entry`] or [`Deleter::remove_directory`].
     pub(crate) rules: DirectoryRules,
     /// The job's temporary names. Files of earlier attempts with these names may be removed.
     pub(crate) names: &'a TemporaryNames,
@@ -62,147 +61,104 @@ pub(crate) struct Deleter<'a> {
 }
 
 impl Deleter<'_> {
-    /// Processes one directory that was sent. `path` is its path below the destination, empty for the destination
-    /// itself.
-    pub(crate) fn directory(&mut self, directory: &Directory, path: &[u8]) {
-        if self.backups.protects(path) {
-            return;
-        }
-        let swept = fstat(directory).and_then(|stat| {
-            if self.delete_mode == DeleteMode::Delete && !path.is_empty() && stat.st_mode & 0o700 != 0o700 {
-                // The directory gets its final mode afterwards.
-                open_up(directory)?;
-            }
-            let mut path = path.to_vec();
-            self.inside(directory, stat.st_dev, &mut path, 0)
-        });
-        // Orphans in a directory that cannot be listed are harmless.
-        if let Err(errno) = swept
-            && !self.only_empty
-        {
-            self.fail(EntryError::system(errno, "search it for entries to delete", shown(path)), path);
-        }
-    }
-
     /// Deletes one entry of `directory`, unless it was sent or is protected.
     pub(crate) fn entry(&mut self, directory: &Directory, path: &[u8]) {
-        match fstat(directory) {
-            Ok(_) if self.sent.contains(path) => {}
-            Ok(stat) => drop(self.remove(directory, split(path).1, stat.st_dev, &mut path.to_vec(), 0)),
-            Err(errno) => self.fail(EntryError::system(errno, "delete it", path), path),
+        if self.sent.contains(path) {
+            return;
         }
-    }
-
-    /// Removes a directory's orphaned files and the names that were not sent. Returns whether it is then empty.
-    fn inside(
-        &mut self,
-        directory: impl AsFd,
-        device: u64,
-        path: &mut Vec<u8>,
-        depth: usize,
-    ) -> Result<bool, Errno> {
-        let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        let mut listing = match Dir::openat(directory.as_fd(), c".", flags, Mode::empty()) {
-            // Opening `.` needs search permission, which only a real run grants itself. Reading is enough for a
-            // listing.
-            Err(Errno::EACCES) if self.delete_mode == DeleteMode::DryRun => {
-                let link = format!("/proc/self/fd/{}", directory.as_fd().as_raw_fd());
-                Dir::open(link.as_str(), flags, Mode::empty())?
-            }
-            opened => opened?,
+        let mut group = match self.parent_of(directory, path) {
+            Ok(parent) => [parent],
+            Err(entry_error) => return self.fail(entry_error, path),
         };
-        let (mut is_empty, length) = (true, path.len());
-        let mut names = listing.iter();
-        loop {
-            // Read a batch before removing it, because a file system may lose its position in a directory that shrinks.
-            let batch: Vec<Vec<u8>> = names
-                .by_ref()
-                .take(BATCH)
-                .map(|entry| Ok(entry?.file_name().to_bytes().to_vec()))
-                .collect::<Result<_, Errno>>()?;
-            if batch.is_empty() {
-                return Ok(is_empty);
-            }
-            for name in batch.iter().filter(|name| !matches!(&name[..], b"." | b"..")) {
-                if !path.is_empty() {
-                    path.push(b'/');
-                }
-                path.extend_from_slice(name);
-                let is_temporary = is_temporary(name);
-                let is_orphan =
-                    self.names.is_own(name) || is_temporary && self.orphans.is_abandoned(&directory, name);
-                is_empty &= if is_orphan {
-                    self.unlink(&directory, name, path, UnlinkatFlags::NoRemoveDir).is_ok()
-                } else {
-                    let stays = is_temporary || self.only_empty || self.sent.contains(path);
-                    !stays && self.remove(&directory, name, device, path, depth)
-                };
-                path.truncate(length);
-            }
-        }
+        group[0].pending.push_back(split(path).1.to_vec());
+        let allowance = Allowance::take();
+        let mut sweep = Sweep::new(self, &directory.window, None);
+        sweep.run(&mut group, Level { depth: 0, descriptors: allowance.descriptors });
+        sweep.replay(&group[0].log);
     }
 
-    /// Removes an entry recursively. Returns whether it is gone.
-    fn remove(
+    /// Removes a directory and everything in it that is not protected. Returns whether it is gone. The directory itself
+    /// does not count as a deletion.
+    pub(crate) fn remove_directory(
         &mut self,
-        parent: impl AsFd,
-        name: &[u8],
-        device: u64,
-        path: &mut Vec<u8>,
+        parent: &Directory,
+        leaf: &[u8],
+        stat: &FileStat,
+        path: &[u8],
+    ) -> Result<bool, EntryError> {
+        let mut group = [self.parent_of(parent, path)?];
+        let mut candidate = Candidate::new(0, leaf.to_vec(), path.to_vec(), Ok(*stat));
+        candidate.step = self.decide_directory(&mut group[0], &candidate, stat, 0)?;
+        let allowance = Allowance::take();
+        let mut sweep = Sweep::new(self, &parent.window, None);
+        sweep.execute(
+            &mut group,
+            std::slice::from_mut(&mut candidate),
+            Level { depth: 0, descriptors: allowance.descriptors },
+        );
+        sweep.replay(&candidate.log);
+        if let Step::Failed(entry_error) = candidate.step {
+            return Err(entry_error);
+        }
+        Ok(matches!(candidate.step, Step::Gone))
+    }
+
+    /// The directory of a single entry. It is never listed.
+    fn parent_of(&self, directory: &Directory, path: &[u8]) -> Result<Swept, EntryError> {
+        let failed = |errno| EntryError::system(errno, "delete it", path);
+        let device = fstat(directory).map_err(failed)?.st_dev;
+        let parent = Swept::new(dup(directory).map_err(failed)?, split(path).0, device, self.rules.clone());
+        Ok(Swept { listed: Some(Ok(())), ..parent })
+    }
+
+    /// Chooses the first step for a temporary file or a name that was not sent, and makes its backup. `depth` is the number
+    /// of its ancestors that are being deleted, and `deleted` the number of the job's deletions so far.
+    pub(super) fn decide(
+        &mut self,
+        parent: &mut Swept,
+        candidate: &mut Candidate,
         depth: usize,
-    ) -> bool {
-        let stat = match fstatat(&parent, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
+        deleted: u64,
+    ) -> Result<Step, EntryError> {
+        if is_temporary(&candidate.leaf) {
+            candidate.is_counted = false;
+            let is_orphan = self.names.is_own(&candidate.leaf)
+                || self.orphans.is_abandoned(&parent.descriptor, &candidate.leaf);
+            return Ok(if is_orphan { Step::Unlink } else { Step::Kept });
+        }
+        let path = &candidate.path[..];
+        let fate = if depth == 0 { Parent::Kept } else { Parent::Deleted };
+        let is_excluded = self.filters.exclude_in(&parent.rules, path, fate, || candidate.is_directory());
+        let stat = match candidate.stat {
             Ok(stat) => stat,
             // Another process has already removed it.
-            Err(Errno::ENOENT) => return true,
+            Err(Errno::ENOENT) => {
+                candidate.is_counted = false;
+                return Ok(Step::Gone);
+            }
             // A dry run does not add directory permissions. A real run does, and deletes the entries.
             Err(Errno::EACCES) if self.delete_mode == DeleteMode::DryRun => {
-                let is_deleted = !self.is_excluded(path, depth, || false);
-                if is_deleted {
-                    self.changes.note_deleted(path, false);
-                }
-                return is_deleted;
+                return Ok(if is_excluded { Step::Kept } else { Step::Gone });
             }
-            Err(errno) => {
-                self.fail(EntryError::system(errno, "delete it", path), path);
-                return false;
-            }
+            Err(errno) => return Ok(candidate.failure(errno)),
         };
-        let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
-        if self.is_excluded(path, depth, || is_directory)
+        if is_excluded
             || self.backups.protects(path)
             || self.backups.is_kept_backup(path)
+            || self.is_sent_in_other_spelling(parent.descriptor.as_fd(), path)?
         {
-            return false;
+            return Ok(Step::Kept);
         }
-        let removed = match self.is_sent_in_other_spelling(parent.as_fd(), path) {
-            Ok(true) => Ok(false),
-            Err(entry_error) => Err(entry_error),
-            Ok(false) if is_directory => self.remove_directory(&parent, name, &stat, device, path, depth),
-            Ok(false) => self
-                .before_delete(Existing { directory: parent.as_fd(), leaf: name, path }, &stat)
-                .and_then(|()| self.unlink(&parent, name, path, UnlinkatFlags::NoRemoveDir))
-                .map(|()| true),
-        };
-        match removed {
-            Ok(is_gone) => {
-                if is_gone {
-                    self.changes.note_deleted(path, is_directory);
-                    self.planned.insert(path);
-                }
-                is_gone
-            }
-            Err(entry_error) => {
-                self.fail(entry_error, path);
-                false
-            }
+        if candidate.is_directory() {
+            return self.decide_directory(parent, candidate, &stat, depth);
         }
-    }
-
-    /// `depth` is the number of the entry's ancestors that are being deleted.
-    fn is_excluded(&self, path: &[u8], depth: usize, is_directory: impl FnOnce() -> bool) -> bool {
-        let parent = if depth == 0 { Parent::Kept } else { Parent::Deleted };
-        self.filters.exclude_in(&self.rules, path, parent, is_directory)
+        if let Some(limit) =
+            self.max_delete.filter(|limit| self.delete_mode == DeleteMode::Delete && deleted >= *limit)
+        {
+            let text = format!("not deleted: --max-delete={limit} is reached");
+            return Err(EntryError::new(ErrorCode::Forbidden, path, &text));
+        }
+        self.before_delete(parent, candidate, &stat).map(|()| Step::Unlink)
     }
 
     /// Whether the job may have sent `path` in another spelling. If that is unknown, this reports a failure.
@@ -229,112 +185,72 @@ impl Deleter<'_> {
         }
     }
 
-    /// Enforces the limit on a file, and makes the backup of a file or directory.
-    fn before_delete(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), EntryError> {
+    /// Makes the directory of an entry writable, and makes the backup of the entry.
+    fn before_delete(
+        &mut self,
+        parent: &mut Swept,
+        candidate: &Candidate,
+        stat: &FileStat,
+    ) -> Result<(), EntryError> {
         if self.delete_mode != DeleteMode::Delete || self.only_empty {
             return Ok(());
         }
-        let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
-        if let Some(limit) = self.max_delete.filter(|limit| !is_directory && self.changes.deleted >= *limit) {
-            return Err(EntryError::new(
-                ErrorCode::Forbidden,
-                old.path,
-                &format!("not deleted: --max-delete={limit} is reached"),
-            ));
+        if std::mem::take(&mut parent.needs_permissions)
+            && let Err(errno) = open_up(&parent.descriptor)
+        {
+            // Another user's directory may still be writable. If it is not, the removal fails.
+            tracing::debug!(%errno, "cannot add permissions to a directory");
         }
+        let old =
+            Existing { directory: parent.descriptor.as_fd(), leaf: &candidate.leaf, path: &candidate.path };
         self.backups.before_delete(old, stat)
     }
 
-    /// Removes a directory and everything in it that is not protected. Returns whether it is gone. `device` is the file
-    /// system of its parent.
-    pub(crate) fn remove_directory(
+    fn decide_directory(
         &mut self,
-        parent: impl AsFd,
-        name: &[u8],
+        parent: &mut Swept,
+        candidate: &Candidate,
         stat: &FileStat,
-        device: u64,
-        path: &mut Vec<u8>,
         depth: usize,
-    ) -> Result<bool, EntryError> {
-        if stat.st_dev != device && self.one_file_system {
-            return Ok(false);
+    ) -> Result<Step, EntryError> {
+        let path = &candidate.path;
+        if stat.st_dev != parent.device && self.one_file_system {
+            return Ok(Step::Kept);
         }
-        if stat.st_dev != device && !is_subvolume(&parent, name) {
+        if stat.st_dev != parent.device && !is_subvolume(&parent.descriptor, &candidate.leaf) {
             return Err(EntryError::new(ErrorCode::Io, path, MOUNTED));
         }
         if depth >= COMPONENTS_MAX {
-            return Err(EntryError::new(
-                ErrorCode::Io,
-                path,
-                &format!(
-                    "cannot delete it: directories are nested deeper than the limit of {COMPONENTS_MAX} levels"
-                ),
-            ));
+            let text = format!(
+                "cannot delete it: directories are nested deeper than the limit of {COMPONENTS_MAX} levels"
+            );
+            return Err(EntryError::new(ErrorCode::Io, path, &text));
         }
-        let failed = |errno, path: &[u8]| EntryError::system(errno, "delete it", path);
         if self.backups.protects(path) {
-            return Ok(false);
+            return Ok(Step::Kept);
         }
-        self.before_delete(Existing { directory: parent.as_fd(), leaf: name, path }, stat)?;
-        // An ancestor of the backup directory stays, because deleting its other entries may create that directory.
-        let holds_backups = self.backups.leads_through(path);
-        if self.delete_mode == DeleteMode::Delete && !holds_backups {
-            // A bind mount can have the same device as its parent. rmdir(2) reports it with EBUSY before it checks for
-            // entries.
-            match unlinkat(&parent, name, UnlinkatFlags::RemoveDir) {
-                Ok(()) => return Ok(true),
-                Err(Errno::EBUSY) => return Err(EntryError::new(ErrorCode::Io, path, MOUNTED)),
-                Err(_) => {}
-            }
-        }
-        let directory = match self.open(&parent, name, stat) {
-            // It is not empty, or rmdir would have succeeded. A dry run assumes that an unreadable directory is
-            // deleted.
-            Err(Errno::EACCES) if self.only_empty => return Ok(false),
-            Err(Errno::EACCES) if self.delete_mode == DeleteMode::DryRun => return Ok(true),
-            opened => opened.map_err(|errno| failed(errno, path))?,
-        };
-        let inner_rules = self.filters.enter(&self.rules, &directory, path, MergeFiles::All)?;
-        let outer_rules = std::mem::replace(&mut self.rules, inner_rules);
-        let is_empty = self.inside(&directory, stat.st_dev, path, depth + 1);
-        self.rules = outer_rules;
-        if !is_empty.map_err(|errno| failed(errno, path))? || holds_backups {
-            return Ok(false);
-        }
-        if self.backups.are_beside_originals() && self.delete_mode == DeleteMode::Delete {
-            // As in rsync, the directory stays if it now holds the backups of its files.
-            return Ok(unlinkat(&parent, name, UnlinkatFlags::RemoveDir).is_ok());
-        }
-        self.unlink(parent, name, path, UnlinkatFlags::RemoveDir).map(|()| true)
+        self.before_delete(parent, candidate, stat)?;
+        let may_remove = self.delete_mode == DeleteMode::Delete && !self.backups.leads_through(path);
+        Ok(if may_remove { Step::Probe } else { Step::Enter })
     }
 
-    /// Opens a directory that is to be emptied, first giving its owner full permissions if necessary.
-    fn open(&self, parent: impl AsFd, name: &[u8], stat: &FileStat) -> Result<OwnedFd, Errno> {
-        if self.delete_mode != DeleteMode::DryRun && !self.only_empty && stat.st_mode & 0o700 != 0o700 {
-            let wanted = mode(stat.st_mode & 0o7777 | 0o700);
-            if let Err(errno) = fchmodat(&parent, name, wanted, FchmodatFlags::NoFollowSymlink) {
-                // Another user's directory may still be accessible.
-                tracing::debug!(%errno, "cannot add permissions to a directory");
-            }
+    /// The last step for a directory whose entries have all been deleted.
+    pub(super) fn step_for_empty(&self, path: &[u8]) -> Step {
+        if self.backups.leads_through(path) {
+            // An ancestor of the backup directory stays, because deleting its other entries may create that directory.
+            Step::Kept
+        } else if self.backups.are_beside_originals() && self.delete_mode == DeleteMode::Delete {
+            Step::RemoveUnlessBackups
+        } else {
+            Step::RemoveDirectory
         }
-        open_directory(parent, name, Links::Refuse)
     }
 
-    fn unlink(
-        &self,
-        parent: impl AsFd,
-        name: &[u8],
-        path: &[u8],
-        flags: UnlinkatFlags,
-    ) -> Result<(), EntryError> {
-        let unlinked = match self.delete_mode {
-            DeleteMode::Delete => unlink(parent, name, flags),
-            DeleteMode::Check => {
-                faccessat(parent, c".", AccessFlags::W_OK | AccessFlags::X_OK, AtFlags::AT_EACCESS)
-            }
-            DeleteMode::DryRun => Ok(()),
-        };
-        unlinked.map_err(|errno| EntryError::system(errno, "delete it", path))
+    /// Reports a directory that was sent and cannot be listed. Orphans in such a directory are harmless.
+    pub(super) fn fail_listing(&mut self, errno: Errno, path: &[u8]) {
+        if !self.only_empty {
+            self.fail(EntryError::system(errno, "search it for entries to delete", shown(path)), path);
+        }
     }
 
     pub(super) fn fail(&mut self, entry_error: EntryError, path: &[u8]) {
@@ -364,9 +280,7 @@ fn shown(path: &[u8]) -> &[u8] {
 }
 
 const FORGOTTEN: &str = "not deleted: this file system is case-insensitive, and the transfer has too many names to \
-    track their spellings; send its subdirectories separately";
-const MOUNTED: &str = "another file system is mounted here: it is not deleted";
+    track their spellings; free some space in the receiver's state directory";
+pub(super) const MOUNTED: &str = "another file system is mounted here: it is not deleted";
 const UNNAMED: &str = "an entry that the source does not have cannot be deleted; its name is hidden because the \
     export is write-only";
-/// The number of names that are read before any of them is removed.
-const BATCH: usize = 1024;

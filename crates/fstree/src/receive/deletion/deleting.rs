@@ -6,17 +6,15 @@
 //! `--ignore-errors` lifts this rule for the failures of entries, but not for those of the checks that limit deletion.
 use super::boundary::Boundary;
 use super::delete::{DeleteMode, Deleter};
-use super::protection::{Protection, RuleCache};
+use super::extraneous::Search;
+use super::protection::RuleCache;
 use crate::changes::Changes;
-use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::orphans::Orphans;
 use crate::error::{EntryError, Failure, Failures, TreeError};
 use crate::filters::DirectoryRules;
-use crate::paths::temp_name::split;
 use crate::receive::finalize::Pass;
 use crate::receive::receiver::Receiver;
 use dwcp_abi::wire::{ErrorCode, FLAG_MOUNTED};
-use std::sync::Arc;
 
 impl Receiver {
     /// Runs the checks that precede any deletion. Each failure counts in `errors`, which forbids deletions. Returns
@@ -36,7 +34,7 @@ impl Receiver {
         self.errors += failures.count - before;
         self.run_check(failures, |receiver, failures| {
             if !receiver.sent.close() {
-                failures.push(EntryError::new(ErrorCode::Io, b"destination", TOO_MANY_NAMES).of(b"", None));
+                failures.push(lost_names("nothing is deleted"));
             }
             if let Err(error) = receiver.planned.begin() {
                 failures.push(unrecorded(&error));
@@ -68,8 +66,9 @@ impl Receiver {
     fn check_limit(&mut self, replaced: u64, failures: &mut Failures) {
         let Some(limit) = self.options.max_delete else { return };
         let mut changes = self.totals.changes.clone();
+        changes.records_deletions &= self.options.dry_run;
         // The real deletion reports what it cannot delete.
-        self.delete_all(Some(DeleteMode::DryRun), &mut changes, &mut Failures::default());
+        self.delete_all(Some(DeleteMode::DryRun), Purpose::Count, &mut changes, &mut Failures::default());
         // The counts lack the deletions of a killed attempt, and a job may have no journal, so the larger number
         // applies.
         let count = self.planned.count().max(changes.deleted + replaced);
@@ -105,7 +104,10 @@ impl Receiver {
             return;
         }
         let mut changes = std::mem::take(&mut self.totals.changes);
-        self.delete_all(delete_mode, &mut changes, failures);
+        self.delete_all(delete_mode, Purpose::Report, &mut changes, failures);
+        if delete_mode.is_some() && !self.sent.is_complete() {
+            failures.push(lost_names("the deletion is incomplete"));
+        }
         self.totals.changes = changes;
         if let Err(entry_error) = self.backups.commit(b"destination") {
             failures.push(entry_error.of(b"", None));
@@ -125,6 +127,7 @@ impl Receiver {
     fn delete_all(
         &mut self,
         delete_mode: Option<DeleteMode>,
+        purpose: Purpose,
         changes: &mut Changes,
         failures: &mut Failures,
     ) {
@@ -144,7 +147,7 @@ impl Receiver {
             ..
         } = self;
         let Some(root) = place.opened() else { return };
-        let mut deleter = Deleter {
+        let deleter = Deleter {
             sent,
             filters: &protection.filters,
             rules: DirectoryRules::default(),
@@ -159,103 +162,53 @@ impl Receiver {
             changes,
             failures,
         };
-        let mut sweep = Sweep { root, protection, cache: RuleCache::default() };
+        let report = (purpose == Purpose::Report).then_some(&mut sync.report);
+        let mut search = Search {
+            deleter,
+            root,
+            directories,
+            protection,
+            boundary,
+            report,
+            cache: RuleCache::default(),
+            restores_root_mode: is_root_listed,
+        };
         let start = dir_metadata_list.position();
-        while let Some((header, path, _)) = dir_metadata_list.last() {
+        while let Some(batch) = dir_metadata_list.next_batch() {
+            let paths = batch
+                .iter()
+                .filter(|record| record.header.flags & FLAG_MOUNTED == 0)
+                .map(|record| &record.path[..]);
             // The names of a directory that the sender could not read completely would look removed.
-            let is_unread = options.ignores_errors && deleter.sent.has_failure(path);
-            let is_outside =
-                boundary.as_ref().is_some_and(|boundary| boundary.excludes(root, directories, path));
-            if header.flags & FLAG_MOUNTED == 0 && !is_unread && !is_outside {
-                match directories.open(root, path, MkdirPolicy::Refuse) {
-                    Ok(directory) => sweep.directory(&mut deleter, directories, &directory, path),
-                    Err(entry_error) if delete_mode == Some(DeleteMode::Delete) => {
-                        deleter.failures.push(entry_error.of(path, None))
-                    }
-                    // A dry run has not created the directory.
-                    Err(_) => {}
-                }
-            }
-            dir_metadata_list.pop();
+            search.directories(
+                paths.filter(|path| !(options.ignores_errors && sent.has_failure(path))).collect(),
+            );
         }
         dir_metadata_list.rewind(start);
         for path in sync.missing.iter().filter(|_| delete_mode.is_some()) {
-            // If the job has sent `Docs`, the destination's `docs/a` may be the source's `Docs/a`.
-            let mut ancestors = (0..path.len()).filter(|end| path[*end] == b'/').map(|end| &path[..end]);
-            let is_below_alias = ancestors.any(|ancestor| {
-                deleter.sent.spellings.has_candidate(ancestor)
-                    && directories
-                        .open(root, split(ancestor).0, MkdirPolicy::Refuse)
-                        .is_ok_and(|parent| deleter.may_have_sent_alias(&parent, ancestor))
-            });
-            let is_outside =
-                boundary.as_ref().is_some_and(|boundary| boundary.excludes(root, directories, split(path).0));
-            if is_below_alias || is_outside {
-                continue;
-            }
-            // If the parent is missing, so is the entry.
-            if let Ok(parent) = directories.open(root, split(path).0, MkdirPolicy::Refuse) {
-                sweep.entry(&mut deleter, directories, &parent, path);
-            }
+            search.missing(path);
         }
-        if !is_root_listed && (deleter.only_empty || deleter.sent.root) {
-            sweep.directory(&mut deleter, directories, root, b"");
+        if !is_root_listed && (delete_mode.is_none() || sent.root) {
+            search.directories(vec![b""]);
         }
     }
 }
 
-/// Gives a [`Deleter`] the rules of each directory that it works in.
-struct Sweep<'a> {
-    root: &'a Arc<Directory>,
-    protection: &'a Protection,
-    cache: RuleCache,
+/// What the entries that a search finds are used for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// They are counted for `--max-delete`.
+    Count,
+    /// They go into the job's report.
+    Report,
 }
 
-impl Sweep<'_> {
-    fn directory(
-        &mut self,
-        deleter: &mut Deleter<'_>,
-        directories: &mut Directories,
-        directory: &Directory,
-        path: &[u8],
-    ) {
-        // No rule applies to temporary files.
-        if !deleter.only_empty {
-            match self.protection.rules_at(self.root, directories, path, &mut self.cache) {
-                Ok(rules) => deleter.rules = rules,
-                Err(entry_error) => return deleter.fail(entry_error, path),
-            }
-        }
-        deleter.directory(directory, path);
-        if deleter.delete_mode == DeleteMode::Delete {
-            directories.volumes.mark(directory);
-        }
-    }
-
-    /// Deletes a listed path that the source does not have.
-    fn entry(
-        &mut self,
-        deleter: &mut Deleter<'_>,
-        directories: &mut Directories,
-        parent: &Directory,
-        path: &[u8],
-    ) {
-        let parent_path = split(path).0;
-        let rules =
-            match self.protection.protects_directory(self.root, directories, parent_path, &mut self.cache) {
-                Ok(true) => return,
-                Ok(false) => self.protection.rules_at(self.root, directories, parent_path, &mut self.cache),
-                Err(entry_error) => Err(entry_error),
-            };
-        match rules {
-            Ok(rules) => deleter.rules = rules,
-            Err(entry_error) => return deleter.fail(entry_error, path),
-        }
-        deleter.entry(parent, path);
-        if deleter.delete_mode == DeleteMode::Delete {
-            directories.volumes.mark(parent);
-        }
-    }
+fn lost_names(consequence: &str) -> Failure {
+    let text = format!(
+        "{consequence}: the transfer has too many names for the memory, and the receiver's state directory is full or \
+         unreadable; free more than 1 GiB there, or set TMPDIR for a temporary node"
+    );
+    EntryError::new(ErrorCode::Io, b"destination", &text).of(b"", None)
 }
 
 fn unrecorded(error: &std::io::Error) -> Failure {
@@ -263,6 +216,3 @@ fn unrecorded(error: &std::io::Error) -> Failure {
         format!("cannot record the deletions for --max-delete in the receiver's state directory: {error}");
     EntryError::new(ErrorCode::Io, b"destination", &text).of(b"", None)
 }
-
-const TOO_MANY_NAMES: &str =
-    "nothing is deleted: the transfer has too many names to track; send its subdirectories separately";

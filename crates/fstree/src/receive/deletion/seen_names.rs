@@ -5,8 +5,8 @@
 //! should be deleted. The receiver records the names, instead of having the sender list them again, for three reasons:
 //! nothing extra is sent, several sources can fill one directory, and the set reflects what was really sent even if the
 //! source has changed since.
-use super::listing::{Listing, TYPE_BITS};
 use super::spellings::Spellings;
+use crate::destination::listing::{Listing, TYPE_BITS};
 use crate::spill::{Key, SpillMap, name_hash, path_key};
 use dwcp_abi::wire::EntryKind;
 use nix::sys::stat::FileStat;
@@ -115,6 +115,10 @@ impl SeenNames {
     /// Remembers the listing of a directory. Without space for it, the directory is listed again.
     pub(crate) fn note_listing(&mut self, path: &[u8], listing: Listing) {
         self.listings.insert(path_key(path), [listing.version, listing.names, listing.has_temporary.into()]);
+    }
+
+    pub(super) fn has_listings(&self) -> bool {
+        !self.listings.is_empty()
     }
 
     /// Whether a directory with the status `now` is known to have no temporary files.

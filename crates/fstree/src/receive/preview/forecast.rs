@@ -1,5 +1,6 @@
 //! Compares an entry with the destination before the receiver touches it. Dry runs and real runs share this code, so
 //! they classify every entry in the same way. It changes nothing on disk.
+use super::directories_before::DirectoryBefore;
 use crate::destination::dir_cache::{Ahead, Directory, MkdirPolicy};
 use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, TreeError};
@@ -15,8 +16,6 @@ use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::readlinkat;
 use nix::sys::stat::{FileStat, fstat};
-use std::collections::HashMap;
-use std::hash::{BuildHasher as _, RandomState};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
@@ -78,27 +77,6 @@ enum Lookup {
     /// A parent directory denies access. A real run gives itself the permission and writes the entry again.
     Denied,
     Found(Box<Existing>),
-}
-
-/// The state of each directory before the job wrote into it, by a hash of its path. Writing changes a directory's
-/// mtime, and a child can arrive before its directory's entry, so the state is recorded when the path is first seen.
-#[derive(Debug, Default)]
-pub(crate) struct DirectoriesBefore {
-    states: HashMap<u64, DirectoryBefore>,
-    hasher: RandomState,
-}
-
-#[derive(Debug, Clone, Copy)]
-enum DirectoryBefore {
-    /// There was no directory. The change is taken from here when it is counted, so that it counts once.
-    Absent(Option<Change>),
-    Present {
-        mode: u16,
-        mtime_s: i64,
-        mtime_ns: u32,
-    },
-    /// The directory is unreadable, or an earlier attempt has modified it.
-    Unknown,
 }
 
 impl Receiver {
@@ -260,8 +238,7 @@ impl Receiver {
     /// Returns the change of a new directory only once, however many sources and packs contain it.
     fn take_directory_change(&mut self, path: &[u8]) -> Option<Change> {
         let DirectoryBefore::Absent(change) = self.directory_before(path) else { return None };
-        let DirectoriesBefore { states, hasher } = &mut self.directories_before;
-        states.entry(hasher.hash_one(path)).and_modify(|state| *state = DirectoryBefore::Absent(None));
+        self.directories_before.set(path, DirectoryBefore::Absent(None));
         change
     }
 
@@ -272,9 +249,8 @@ impl Receiver {
 
     /// Records the directory and its ancestors if they are seen for the first time.
     fn directory_before(&mut self, path: &[u8]) -> DirectoryBefore {
-        let key = self.directories_before.hasher.hash_one(path);
-        if let Some(known) = self.directories_before.states.get(&key) {
-            return *known;
+        if let Some(known) = self.directories_before.get(path) {
+            return known;
         }
         let missing = DirectoryBefore::Absent(Some(Change::Created));
         let state = if path.is_empty() {
@@ -297,9 +273,7 @@ impl Receiver {
                 Ok(Ok(Lookup::Denied) | Err(_)) | Err(_) => DirectoryBefore::Unknown,
             }
         };
-        if self.directories_before.states.len() < DIRECTORIES_MAX {
-            self.directories_before.states.insert(key, state);
-        }
+        self.directories_before.set(path, state);
         state
     }
 
@@ -350,7 +324,3 @@ impl Receiver {
         })
     }
 }
-
-/// The capacity of a hash table with 2²¹ buckets, which takes 52 MB. Further directories are compared in their current
-/// state, so a real run can report them as changed only because it wrote into them.
-const DIRECTORIES_MAX: usize = 7 << 18;

@@ -14,7 +14,7 @@ use dwcp_sys::limits;
 use super::entries::Admission;
 use super::{Receiver, Unpacked};
 use crate::destination::descriptors::Permit;
-use crate::destination::dir_cache::{Ahead, Directories, WantedDirectories};
+use crate::destination::dir_cache::{Ahead, Directories, Purpose, WantedDirectories};
 use crate::error::TreeError;
 use crate::paths::regular::is_regular;
 use crate::paths::temp_name::split;
@@ -101,19 +101,41 @@ impl Receiver {
             });
         };
         let count_max = group.directories_max(self.trees());
-        self.directories.open_ahead(root, &group.directories, count_max, self.examines());
+        let purpose = self.purpose(group);
+        let listings = self.directories.open_ahead(root, &group.directories, count_max, purpose);
+        if self.options.delete || self.options.placed_since.is_some() {
+            for (path, listing) in listings {
+                self.sent.note_listing(&path, listing);
+            }
+        }
         for tree in &mut self.sync.link_dest.trees {
-            tree.directories.open_ahead(&tree.root, &group.directories, count_max, true);
+            tree.directories.open_ahead(&tree.root, &group.directories, count_max, Purpose::Compare);
         }
         let result = self.stage_opened(&group.entries, unpacked);
         self.examined = None;
         self.objects.release_unused(&self.names);
-        self.directories.close_ahead(last.name);
+        self.directories.close_ahead(if purpose == Purpose::Status { b"" } else { last.name });
         for tree in &mut self.sync.link_dest.trees {
             tree.examined = None;
             tree.directories.close_ahead(last.name);
         }
         result
+    }
+
+    fn purpose(&self, group: &Group<'_>) -> Purpose {
+        // With these options, the closing entry of a directory also needs its attributes, or may create it.
+        let needs_access = self.attributes.any()
+            || self.sync.spec.flags.has_any(&[SyncFlag::NoPerms, SyncFlag::NoImpliedDirs]);
+        if group.entries.iter().all(|entry| entry.header.kind == EntryKind::DirectoryFinal) {
+            // No names are looked up, so nothing is listed.
+            if needs_access { Purpose::Write } else { Purpose::Status }
+        } else if !self.examines() {
+            Purpose::Write
+        } else if self.options.delete {
+            Purpose::Mirror
+        } else {
+            Purpose::Compare
+        }
     }
 
     fn stage_opened(&mut self, entries: &[Entry<'_>], unpacked: &mut Unpacked) -> Result<(), TreeError> {

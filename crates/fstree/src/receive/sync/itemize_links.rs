@@ -5,6 +5,7 @@ use std::path::Path;
 use dwcp_abi::wire::{
     Change, Entry, EntryHeader, EntryKind, ItemAction, ItemChange, ReportItem, ReportRecord, SyncFlag,
 };
+use nix::sys::stat::FileStat;
 
 use super::itemize::item;
 use crate::paths::regular::is_same;
@@ -39,23 +40,29 @@ impl LinkChanges {
 
 impl Receiver {
     /// For `-ii`: reports a hard link that the destination had already.
-    pub(crate) fn report_kept_link(&mut self, name: &[u8]) {
-        let entry = self.count_link(name, name);
+    pub(crate) fn report_kept_link(&mut self, name: &[u8], known: Option<&FileStat>) {
+        let entry = self.count_link(name, name, known);
         self.report_unchanged(&entry, ItemAction::Linked);
     }
 
     /// For `-ii`: reports a hard link that `--compare-dest` leaves out.
     pub(crate) fn report_omitted_link(&mut self, name: &[u8]) {
-        let entry = self.count_link(name, name);
+        let entry = self.count_link(name, name, None);
         self.report_unchanged(&entry, ItemAction::Updated);
     }
 
     /// Reports a hard link that was created or replaced.
-    pub(crate) fn report_link(&mut self, name: &[u8], target: &[u8], change: Change) {
+    pub(crate) fn report_link(
+        &mut self,
+        name: &[u8],
+        target: &[u8],
+        change: Change,
+        known: Option<&FileStat>,
+    ) {
         if !self.sync.spec.has(SyncFlag::Itemize) {
             return;
         }
-        let entry = Entry { content: target, ..self.count_link(name, target) };
+        let entry = Entry { content: target, ..self.count_link(name, target, known) };
         let mut changes = self.sync.link_changes.of(name) | self.sync.link_changes.of(target);
         if change != Change::Created {
             if self.sync.spec.has(SyncFlag::NoTimes) {
@@ -72,12 +79,13 @@ impl Receiver {
             .push(&ReportRecord::Item(ReportItem { changes, ..item(ItemAction::Linked, &entry) }));
     }
 
-    /// Returns an entry for a link with the metadata of `file`. As in rsync, every name adds to the total size.
-    fn count_link<'a>(&mut self, name: &'a [u8], file: &[u8]) -> Entry<'a> {
+    /// Returns an entry for a link with the metadata of `file`, whose status may be `known`. As in rsync, every name
+    /// adds to the total size.
+    fn count_link<'a>(&mut self, name: &'a [u8], file: &[u8], known: Option<&FileStat>) -> Entry<'a> {
         let mut header = EntryHeader::bare(EntryKind::HardLink);
         if self.sync.spec.has(SyncFlag::Itemize)
             && !self.options.write_only
-            && let Some(stat) = self.stat_of(file)
+            && let Some(stat) = known.copied().or_else(|| self.stat_of(file))
         {
             header = EntryHeader {
                 size: stat.st_size.unsigned_abs(),

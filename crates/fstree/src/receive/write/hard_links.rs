@@ -5,6 +5,7 @@
 //! All names get the content that was sent, even if the source is modified meanwhile. Each link entry carries the mtime
 //! of its target. If the file's mtime changes between the offer and the send, the sender announces the new mtime with a
 //! link from the first name to itself.
+use super::link_batch::Placed;
 use super::rename_into_place::RenameContext;
 use super::write_entry::EntryOutcome;
 use crate::destination::dir_cache::{Directory, MkdirPolicy};
@@ -14,10 +15,11 @@ use crate::error::{EntryError, Failures};
 use crate::paths::regular::{is_regular, is_same};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
 use crate::receive::compare::quick_check::find_unchanged;
+use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::preview::tally::Pending;
 use crate::receive::receiver::Receiver;
 use crate::spill::{Key, Spill, SpillMap, name_hash, path_key};
-use dwcp_abi::wire::{Entry, ErrorCode, PATCHED_BYTES_MAX, SyncFlag};
+use dwcp_abi::wire::{Change, Entry, ErrorCode, PATCHED_BYTES_MAX, SyncFlag};
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstatat};
@@ -42,6 +44,16 @@ pub(crate) enum LinkKind {
     File,
     /// A [symbolic link or special file](super::linked_nodes).
     Node,
+}
+
+/// A stored link.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Link<'a> {
+    pub(super) kind: LinkKind,
+    pub(super) name: &'a [u8],
+    pub(super) target: &'a [u8],
+    /// The mtime that the target had when the link was sent.
+    sent_s: i64,
 }
 
 /// The state needed to create links.
@@ -92,8 +104,20 @@ impl Links {
         starts.into_iter().filter_map(move |start| {
             let mut record = Vec::new();
             self.records.read(start, &mut record).ok()?;
-            read(&record).filter(|(_, to, _)| *to == target).map(|(name, ..)| name.to_vec())
+            read(&record).filter(|link| link.target == target).map(|link| link.name.to_vec())
         })
+    }
+
+    /// Reads some records from the offset `next`, and advances it.
+    fn next_batch(&self, next: &mut u64) -> std::io::Result<Vec<Vec<u8>>> {
+        let end = self.records.length().min(*next + BATCH_BYTES);
+        let mut records = Vec::new();
+        while *next < end {
+            let mut record = Vec::new();
+            *next = self.records.read(*next, &mut record)?;
+            records.push(record);
+        }
+        Ok(records)
     }
 
     /// Whether a file with mtime `found_s` is the intended target of a link that was sent with mtime `sent_s`.
@@ -106,12 +130,12 @@ impl Links {
     }
 }
 
-/// Parses a record: name, target and the target's mtime.
-fn read(record: &[u8]) -> Option<(&[u8], &[u8], i64)> {
+fn read(record: &[u8]) -> Option<Link<'_>> {
     let (modified, rest) = record.get(1..)?.split_first_chunk()?;
     let (length, names) = rest.split_first_chunk()?;
     let (name, target) = names.split_at_checked(u16::from_le_bytes(*length).into())?;
-    Some((name, target, i64::from_le_bytes(*modified)))
+    let kind = if record[0] == LinkKind::Node as u8 { LinkKind::Node } else { LinkKind::File };
+    Some(Link { kind, name, target, sent_s: i64::from_le_bytes(*modified) })
 }
 
 /// The high bits come from the target's directory, so that the targets in one directory share a block of the index.
@@ -124,6 +148,8 @@ fn version_key(target: &[u8], mtime_s: i64) -> Key {
     Key { group: name_hash(target), member: mtime_s as u64 }
 }
 
+/// A batch has a few thousand links.
+const BATCH_BYTES: u64 = 384 << 10;
 /// The number of a file's other names that are tried before its content is sent.
 const NAMES_MAX: usize = 64;
 
@@ -147,54 +173,85 @@ impl Receiver {
     pub(crate) fn make_links(&mut self, failures: &mut Failures) {
         let (links, before) = (std::mem::replace(&mut self.links, Links::new(0)), failures.count);
         // Only links take temporary names from here on.
-        let (mut names, mut next, mut record) = (self.names.clone(), 0, Vec::new());
+        let mut names = self.names.clone();
         // With these options, a target that is up to date can have any mtime.
         let is_time_free = self.sync.spec.has(SyncFlag::NoTimes) || self.sync.spec.modify_window_s > Some(0);
+        let backdating_s = self.backdating_s();
+        let is_meant = |link: &Link<'_>, found_s: i64| {
+            is_time_free
+                || links.is_meant(link.target, link.sent_s, found_s)
+                || links.is_meant(link.target, link.sent_s, found_s.saturating_add(backdating_s))
+        };
+        let mut next = 0;
         while next < links.records.length() {
-            match links.records.read(next, &mut record) {
-                Ok(end) => next = end,
+            let records = match links.next_batch(&mut next) {
+                Ok(records) => records,
                 Err(error) => {
                     let text = format!("hard links are missing: their names cannot be read back: {error}");
                     failures.push(EntryError::new(ErrorCode::Io, b"tree", &text).of(b"", None));
                     break;
                 }
-            }
-            let Some((name, target, sent_s)) = read(&record) else { continue };
-            if record.first() == Some(&(LinkKind::Node as u8)) {
-                if self.are_equal_nodes(name, target)
-                    && let Err(entry_error) = self.link(LinkKind::Node, &mut names, name, target, |_| true)
-                {
-                    failures.push(entry_error.of(name, None));
-                }
-                continue;
-            }
-            if self.is_link_in_basis(name, target) {
-                self.report_omitted_link(name);
-                continue;
-            }
-            let is_counted =
-                (self.counts_changes() || self.sync.spec.has(SyncFlag::Itemize)) && name != target;
-            let forecast = if is_counted { self.link_change(name, target) } else { Default::default() };
-            let backdating_s = self.backdating_s();
-            let made = match self.options.dry_run {
-                true => self.dry_run_link(name, target, &forecast),
-                false => self.link(LinkKind::File, &mut names, name, target, |found_s| {
-                    is_time_free
-                        || links.is_meant(target, sent_s, found_s)
-                        || links.is_meant(target, sent_s, found_s.saturating_add(backdating_s))
-                }),
             };
-            match (made, forecast.if_written) {
-                (Ok(()), Some(change)) => {
-                    self.report_link(name, target, change);
-                    self.count(Pending { change, name: name.to_vec(), file_bytes: None });
+            let batch: Vec<_> = records.iter().filter_map(|record| read(record)).collect();
+            for (link, placed) in batch.iter().zip(self.link_concurrently(&batch, &mut names, &is_meant)) {
+                if let Some(placed) = placed {
+                    self.count_placed_link(link, &placed);
+                } else if let Err(entry_error) =
+                    self.make_link(link, &mut names, |found_s| is_meant(link, found_s))
+                {
+                    failures.push(entry_error.of(link.name, None));
                 }
-                (Ok(()), None) => self.report_kept_link(name),
-                (Err(entry_error), _) => failures.push(entry_error.of(name, None)),
             }
         }
         self.totals.failed += failures.count - before;
         self.errors += failures.count - before;
+    }
+
+    /// Creates and counts one link on this thread.
+    fn make_link(
+        &mut self,
+        link: &Link<'_>,
+        names: &mut TemporaryNames,
+        is_meant: impl Fn(i64) -> bool,
+    ) -> Result<(), EntryError> {
+        let Link { kind, name, target, .. } = *link;
+        if kind == LinkKind::Node {
+            return if self.are_equal_nodes(name, target) {
+                self.link(kind, names, name, target, |_| true)
+            } else {
+                Ok(())
+            };
+        }
+        if self.is_link_in_basis(name, target) {
+            self.report_omitted_link(name);
+            return Ok(());
+        }
+        let is_counted = self.counts_links() && name != target;
+        let forecast = if is_counted { self.link_change(name, target) } else { Default::default() };
+        match self.options.dry_run {
+            true => self.dry_run_link(name, target, &forecast)?,
+            false => self.link(kind, names, name, target, is_meant)?,
+        }
+        self.note_link(link, forecast.if_written, None);
+        Ok(())
+    }
+
+    fn counts_links(&self) -> bool {
+        self.counts_changes() || self.sync.spec.has(SyncFlag::Itemize)
+    }
+
+    /// As in [`Receiver::link_change`], an existing link counts as replaced if its first name was written.
+    fn count_placed_link(&mut self, link: &Link<'_>, placed: &Placed) {
+        let of_target = || self.sent.may_have(link.target, SeenAs::Replacement).then_some(Change::Replaced);
+        let change = if self.counts_links() { placed.change.or_else(of_target) } else { None };
+        self.note_link(link, change, Some(&placed.file));
+    }
+
+    /// Reports and counts a link. `file` is its status, if that is known.
+    fn note_link(&mut self, link: &Link<'_>, change: Option<Change>, file: Option<&FileStat>) {
+        let Some(change) = change else { return self.report_kept_link(link.name, file) };
+        self.report_link(link.name, link.target, change, file);
+        self.count(Pending { change, name: link.name.to_vec(), file_bytes: None });
     }
 
     /// Links an offered file that is missing to one of its other names, if the destination has that name with the same

@@ -4,6 +4,7 @@ pub(crate) mod deferred_rename;
 mod delayed;
 pub(crate) mod hard_links;
 pub(crate) mod large_files;
+mod link_batch;
 pub(crate) mod linked_nodes;
 mod open_object;
 pub(crate) mod partial_file;

@@ -209,7 +209,6 @@ impl RenameContext<'_> {
         if !is_inside || self.sent.may_have(path, SeenAs::Directory) {
             return Err(failed(Errno::EISDIR));
         }
-        let device = fstat(parent).map_err(failed)?.st_dev;
         let filters = &self.protection.filters;
         let mut rules = DirectoryRules::default();
         if let Some(root) = self.root.filter(|_| removable == Removable::Any) {
@@ -235,7 +234,7 @@ impl RenameContext<'_> {
             changes: self.changes,
             failures: &mut failures,
         };
-        let is_gone = deleter.remove_directory(parent, leaf, &existing, device, &mut path.to_vec(), 0)?;
+        let is_gone = deleter.remove_directory(parent, leaf, &existing, path)?;
         if is_gone && delete_mode == DeleteMode::Delete {
             self.directories.forget(path);
         }
