@@ -160,6 +160,7 @@ dataplane:
   backend: auto # auto, io_uring, epoll
   buffer_memory: 64MiB
   hugepages: auto # auto, never
+  storage_concurrency: 64 # most operations in flight per file system
 
 resources: # upper limits on what other keys may use; 0: no limit
   cpu: {limit: 0} # cores

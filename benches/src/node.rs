@@ -87,6 +87,7 @@ pub fn defaults() -> Transport {
         baseline_chain_max: 10,
         baseline_interval_s: 300,
         dictionary_interval_s: 86_400,
+        storage_concurrency: 64,
         fairness: Fairness::Fair,
         log_level: if std::env::var("DWCP_LOG_LEVEL").is_ok_and(|level| level == "trace") {
             LogLevel::Trace

@@ -144,6 +144,7 @@ impl Default for RuntimeConfig {
             baseline_chain_max: 10,
             baseline_interval_s: 300,
             dictionary_interval_s: 0,
+            storage_concurrency: 64,
             fairness: Fairness::Fair,
             log_level: LogLevel::Info,
         };

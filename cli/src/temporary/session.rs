@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use dwcp_api::PathText;
 use dwcp_temporary::message::{Listen, Message, Peer, Prepare, Route};
-use dwcp_temporary::{NamedPaths, Node, Setup};
+use dwcp_temporary::{NamedPaths, Node, Setup, storage_concurrency};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::jobs::{self, Activity, Submission};
@@ -61,9 +61,15 @@ impl SessionSetup {
             attached: None,
             open_files: None,
             heartbeat_ms: silence::heartbeat_ms(context),
+            storage_concurrency: storage_concurrency::from_environment()?,
         };
         let shell = login.map(RemoteShell::new).transpose()?;
         Ok(Self { context: context.clone(), shell, far, has_lane_count: access.has_lane_count })
+    }
+
+    /// The settings that all nodes in this process share.
+    fn node_setup(&self) -> Setup {
+        Setup { storage_concurrency: self.far.storage_concurrency, ..Setup::default() }
     }
 }
 
@@ -100,7 +106,7 @@ async fn serve_local(plan: &SessionSetup, channels: Channels) -> Result<Infallib
     let paths = NamedPaths::resolve(&plan.far, None, None)?;
     let local_sources = Some(Arc::default());
     let (near, mut near_rings) =
-        Node::start(Setup { local_sources: local_sources.clone(), ..Setup::default() })?;
+        Node::start(Setup { local_sources: local_sources.clone(), ..plan.node_setup() })?;
     let started = Started {
         peer: "local".to_owned(),
         read: paths.read.clone(),
@@ -108,7 +114,7 @@ async fn serve_local(plan: &SessionSetup, channels: Channels) -> Result<Infallib
         features: near.offer().features(),
         state: near.state(),
     };
-    let (far, mut far_rings) = Node::start(Setup { paths, local_sources, ..Setup::default() })?;
+    let (far, mut far_rings) = Node::start(Setup { paths, local_sources, ..plan.node_setup() })?;
     near.set_peer(&peer(&started.peer, far.fingerprint(), Route::SameHost))?;
     far.set_peer(&peer(CLIENT, near.fingerprint(), Route::SameHost))?;
     near.connect_locally(&far)?;
@@ -135,7 +141,7 @@ async fn serve_remote(
     let (near, mut rings) = Node::start(Setup {
         is_sender: !plan.far.write.is_empty(),
         omits_directory: shell.login.changes_user,
-        ..Setup::default()
+        ..plan.node_setup()
     })?;
     let open_files = Some(dwcp_sys::limits::open_files());
     far.link

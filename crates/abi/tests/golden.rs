@@ -305,6 +305,7 @@ fn setup() {
         baseline_chain_max: 0x8182,
         baseline_interval_s: 0x9192_9394,
         dictionary_interval_s: 0xc1c2_c3c4,
+        storage_concurrency: 0xd1d2,
         fairness: Fairness::Aggressive,
         log_level: LogLevel::Debug,
     };

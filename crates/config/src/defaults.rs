@@ -107,6 +107,7 @@ impl Default for Config {
                 backend: Backend::Auto,
                 buffer_memory: ByteSize(64 << 20),
                 hugepages: Hugepages::Auto,
+                storage_concurrency: 64,
             },
             tunnels: Tunnels::default(),
             ebpf: Ebpf { enabled: true, cgroup: PathBuf::new() },

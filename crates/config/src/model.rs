@@ -243,6 +243,7 @@ pub struct Dataplane {
     pub backend: Backend,
     pub buffer_memory: ByteSize,
     pub hugepages: Hugepages,
+    pub storage_concurrency: u16,
 }
 
 /// `ebpf.*`

@@ -57,6 +57,7 @@ pub fn transport(config: &Config, pacing_bytes_per_s: u64) -> Transport {
         } else {
             0
         },
+        storage_concurrency: config.dataplane.storage_concurrency,
         log_level: match config.monitoring.log_level {
             LogLevel::Trace => ipc::LogLevel::Trace,
             LogLevel::Debug => ipc::LogLevel::Debug,

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use crate::link::{Event, HEARTBEAT_INTERVAL, LinkEnd};
 use crate::message::{LaneOffer, Listen, Message, Peer, Prepare, Prepared};
 use crate::relay::Target;
-use crate::{Failure, NamedPaths, Node, Rings, Setup, confinement, home, join};
+use crate::{Failure, NamedPaths, Node, Rings, Setup, confinement, home, join, storage_concurrency};
 
 /// Serves the near end on standard input and output. `arguments` are the options of a forced command, or
 /// [`crate::HOME_OPTION`].
@@ -125,6 +125,8 @@ async fn prepare(
     home: Option<&Path>,
     link: &mut LinkEnd,
 ) -> Result<Host, Failure> {
+    let storage_concurrency =
+        request.storage_concurrency.map(|limit| storage_concurrency::granted(limit, confinement.as_ref()));
     let paths = NamedPaths::resolve(request, confinement, home)?;
     let offer = request.attached.filter(|offer| Node::accepts(*offer));
     // Attached lanes do not pass through loopback.
@@ -141,6 +143,7 @@ async fn prepare(
         local_sources: None,
         answers_pings: offer.is_none(),
         omits_directory: false,
+        storage_concurrency,
     };
     let (node, rings) = Node::start(setup)?;
     node.set_peer_open_files(request.open_files);

@@ -13,6 +13,7 @@ mod node;
 mod paths;
 pub mod relay;
 mod rings;
+pub mod storage_concurrency;
 
 pub use directory::protecting_rules;
 pub use failure::Failure;

@@ -57,6 +57,9 @@ pub struct Prepare {
     /// The interval of heartbeats that `--timeout` needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat_ms: Option<u64>,
+    /// The limit on the operations in flight per file system, if the user has set one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage_concurrency: Option<u16>,
 }
 
 /// A node's parameters for attached lanes, which replace the handshake of each lane.

@@ -29,6 +29,7 @@ pub struct Node {
     fingerprint: String,
     directory: Option<Directory>,
     state: PathBuf,
+    storage_concurrency: Option<u16>,
     _state_files: InMemory,
 }
 
@@ -47,6 +48,8 @@ pub struct Setup {
     pub answers_pings: bool,
     /// It gets no private directory, and thus no spool.
     pub omits_directory: bool,
+    /// Replaces the default of `dataplane.storage_concurrency`.
+    pub storage_concurrency: Option<u16>,
 }
 
 impl Node {
@@ -55,7 +58,15 @@ impl Node {
     /// # Errors
     /// The dataplane cannot be created.
     pub fn start(setup: Setup) -> Result<(Self, Rings), Failure> {
-        let Setup { paths, listener, is_sender, local_sources, answers_pings, omits_directory } = setup;
+        let Setup {
+            paths,
+            listener,
+            is_sender,
+            local_sources,
+            answers_pings,
+            omits_directory,
+            storage_concurrency,
+        } = setup;
         prepare_process();
         let is_limited =
             has_little_memory() || threads::are_scarce() || limits::open_files() < OPEN_FILES_MIN;
@@ -74,8 +85,14 @@ impl Node {
         let temporary = Temporary { is_sender, local_sources, ..access(&paths) };
         let settings = EmbeddedSettings { temporary, listener, answers_pings, scale };
         let dataplane = Embedded::start(settings, &identity, &state).map_err(cannot_start_dataplane)?;
-        let node =
-            Self { dataplane: Some(dataplane), fingerprint, directory, state, _state_files: state_files };
+        let node = Self {
+            dataplane: Some(dataplane),
+            fingerprint,
+            directory,
+            state,
+            storage_concurrency,
+            _state_files: state_files,
+        };
         let rings = Rings::open(node.dataplane().workers()).map_err(cannot_start)?;
         Ok((node, rings))
     }
@@ -119,7 +136,9 @@ impl Node {
         };
         let of_peer = self.dataplane().temporary().peer_open_files.get().copied();
         let open_files = limits::open_files().min(of_peer.unwrap_or(u64::MAX));
-        self.dataplane().set_peer(entry, transport(peer.route, self.dataplane().workers().len(), open_files));
+        let mut transport = transport(peer.route, self.dataplane().workers().len(), open_files);
+        transport.storage_concurrency = self.storage_concurrency.unwrap_or(transport.storage_concurrency);
+        self.dataplane().set_peer(entry, transport);
         Ok(())
     }
 

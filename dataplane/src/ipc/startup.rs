@@ -1,6 +1,7 @@
 //! Starts the workers, the connector, the tunnel thread and the swarm thread, and gives them each new configuration.
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::num::NonZero;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -8,6 +9,7 @@ use std::time::Instant;
 
 use dwcp_abi::ipc::Attach;
 use dwcp_abi::wire::CHUNK_BYTES;
+use dwcp_fstree::Window;
 use dwcp_sys::buffers::Preference;
 use dwcp_sys::ipc::DaemonLink;
 use dwcp_sys::proactor::{BackendChoice, Options};
@@ -172,6 +174,8 @@ impl Running {
 
     /// Gives a new configuration to all threads.
     pub(super) fn configure(&self, config: &Arc<RuntimeConfig>) {
+        let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
+        Window::configure(config.transport.storage_concurrency.into(), cpus.max(self.workers.len()));
         self.node.rdma.configure(config.rdma.clone());
         self.connector.handle().set_config(Arc::new(for_connector(config)));
         self.node.set_config(Arc::clone(config));

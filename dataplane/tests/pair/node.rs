@@ -116,6 +116,7 @@ pub(crate) fn transport(shape: Shape) -> Transport {
         baseline_chain_max: 10,
         baseline_interval_s: 300,
         dictionary_interval_s: 0,
+        storage_concurrency: 64,
         fairness: Fairness::Fair,
         log_level: LogLevel::Info,
     }

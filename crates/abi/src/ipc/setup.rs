@@ -235,6 +235,8 @@ records! {
         pub fairness: Fairness,
         /// The dataplane's log level.
         pub log_level: LogLevel,
+        /// The limit on the operations in flight per file system.
+        pub storage_concurrency: u16,
     }
 
     /// A peer that may connect and be connected to.

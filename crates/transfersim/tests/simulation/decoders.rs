@@ -269,6 +269,7 @@ fn setup_messages() {
         baseline_chain_max: 10,
         baseline_interval_s: 300,
         dictionary_interval_s: 86_400,
+        storage_concurrency: 64,
         fairness: dwcp_abi::ipc::Fairness::Fair,
         log_level: dwcp_abi::ipc::LogLevel::Trace,
     };
