@@ -2,6 +2,7 @@
 use nix::errno::Errno;
 use nix::sys::stat::fstat;
 use nix::sys::uio::pread;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{
@@ -11,6 +12,7 @@ use dwcp_engine::{SubtreeDigests, ZERO_CHUNK, ZEROS};
 use dwcp_sys::checksum::crc32c;
 
 use crate::storage::extents::{Extent, holes};
+use crate::window::{Operation, Window};
 
 /// The kind of digest that protects a job's objects and packs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -94,8 +96,8 @@ impl DigestKind {
         }
     }
 
-    /// The digest of a file's first `size` bytes, with holes read as zeros, or `None` if the file is shorter. Reads on
-    /// the calling thread. A sparse kind skips the holes.
+    /// The digest of a file's first `size` bytes, with holes read as zeros, or `None` if the file is shorter. The parts of
+    /// a large file are read and hashed concurrently, in the window of its file system. A sparse kind skips the holes.
     ///
     /// # Errors
     /// A read fails.
@@ -128,18 +130,51 @@ impl DigestKind {
         data: Extent,
         size: u64,
     ) -> Result<bool, Errno> {
-        let (mut at, end) = (data.offset, data.offset + data.length);
-        let mut buffer = vec![0; data.length.min(u64::from(CHUNK_BYTES)) as usize];
-        while at < end {
-            let wanted = usize::try_from(end - at).map_or(buffer.len(), |rest| rest.min(buffer.len()));
-            if !fill(file, &mut buffer[..wanted], at)? {
-                return Ok(false);
+        let end = data.offset + data.length;
+        // A single span needs no window, and most files have only one.
+        let window = if data.length > SPAN_BYTES { Some(Window::of(fstat(file)?.st_dev)) } else { None };
+        let mut spans = (data.offset..end)
+            .step_by(SPAN_BYTES as usize)
+            .map(|start| start..end.min(start + SPAN_BYTES))
+            .peekable();
+        let hash = |span| self.of_span(file, span, size);
+        while spans.peek().is_some() {
+            let batch = spans.by_ref().take(SPANS_PER_BATCH);
+            let hashed = match &window {
+                Some(window) => window.map(Operation::Hash, batch.collect(), hash),
+                None => batch.map(hash).collect(),
+            };
+            for leaves in hashed {
+                let Some(leaves) = leaves? else { return Ok(false) };
+                for Leaf { chunk, digest } in leaves {
+                    digests.insert(chunk.offset, chunk.length, digest);
+                }
             }
-            digests.insert(at, wanted as u64, self.of_chunk(&buffer[..wanted], at, size));
-            at += wanted as u64;
         }
         Ok(true)
     }
+
+    /// Hashes the chunks of a span. Returns `None` if the file ends first.
+    fn of_span(self, file: &OwnedFd, span: Range<u64>, size: u64) -> Result<Option<Vec<Leaf>>, Errno> {
+        let length_at = |offset: u64| (span.end - offset).min(u64::from(CHUNK_BYTES));
+        let mut buffer = vec![0; length_at(span.start) as usize];
+        let mut leaves = Vec::new();
+        for offset in span.clone().step_by(CHUNK_BYTES as usize) {
+            let chunk = Extent { offset, length: length_at(offset) };
+            let bytes = &mut buffer[..chunk.length as usize];
+            if !fill(file, bytes, offset)? {
+                return Ok(None);
+            }
+            leaves.push(Leaf { chunk, digest: self.of_chunk(bytes, offset, size) });
+        }
+        Ok(Some(leaves))
+    }
+}
+
+/// One chunk's digest.
+struct Leaf {
+    chunk: Extent,
+    digest: [u8; 32],
 }
 
 /// Fills the buffer. Returns false if the file ends first.
@@ -155,6 +190,11 @@ fn fill(file: &OwnedFd, buffer: &mut [u8], offset: u64) -> Result<bool, Errno> {
     }
     Ok(true)
 }
+
+/// One thread reads this much in sequence, so that the kernel's readahead still works.
+const SPAN_BYTES: u64 = 8 * CHUNK_BYTES as u64;
+/// This bounds the digests in memory, and the reads that follow an error.
+const SPANS_PER_BATCH: usize = 256;
 
 #[cfg(test)]
 mod tests {
@@ -200,7 +240,7 @@ mod tests {
     #[test]
     fn file_digest_matches_its_chunks_and_detects_changes() {
         let chunk = CHUNK_BYTES as usize;
-        for size in [0, 5, chunk, 2 * chunk + 77] {
+        for size in [0, 5, chunk, 2 * chunk + 77, 2 * SPAN_BYTES as usize + 77] {
             let mut bytes: Vec<u8> = (0..size).map(|at| (at / 3) as u8).collect();
             let written = |bytes: &[u8]| {
                 let file = tempfile::tempfile().expect("create a temporary file");
