@@ -1,5 +1,7 @@
 //! An in-memory FUSE file system with the restrictions and faults of network and object-store mounts. It speaks the few
 //! requests that a receiver causes (include/uapi/linux/fuse.h, protocol 7.31) and answers all others with `ENOSYS`.
+mod network;
+
 use nix::errno::Errno;
 use nix::libc::{S_IFDIR, S_IFREG};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -35,6 +37,8 @@ pub struct Quirks {
     pub granularity_ns: u64,
     /// Each `fsync` is answered after this time. Other requests are served meanwhile.
     pub fsync_delay: Duration,
+    /// Requests are served concurrently, and listings include attributes. See [`Mock::set_round_trip`].
+    pub is_network: bool,
 }
 
 /// A mounted file system. It is unmounted when this is dropped.
@@ -59,6 +63,9 @@ impl Mock {
         let state = Arc::new(Mutex::new(State { quirks, nodes, ..State::default() }));
         let shared = Arc::clone(&state);
         std::thread::spawn(move || {
+            if quirks.is_network {
+                return network::serve(&device, &shared);
+            }
             let arrived = Condvar::new();
             std::thread::scope(|scope| serve(scope, &device, &shared, &arrived));
         });
@@ -149,12 +156,14 @@ struct State {
     fsyncs_peak: usize,
     /// `fsync` has no more delay once this many calls have waited together; 0 = never.
     fsyncs_awaited: usize,
+    network: network::Network,
 }
 
 #[derive(Default)]
 struct Node {
     mode: u32,
     modified_ns: u64,
+    changed_ns: u64,
     content: Vec<u8>,
     children: BTreeMap<Vec<u8>, usize>,
     /// Changed since its last `fsync`.
@@ -165,7 +174,7 @@ struct Node {
 
 impl Node {
     fn new(mode: u32) -> Self {
-        Self { mode, modified_ns: now_ns(), ..Self::default() }
+        Self { mode, modified_ns: now_ns(), changed_ns: now_ns(), ..Self::default() }
     }
 
     /// `Vec::resize` fills byte by byte in an unoptimised build.
@@ -178,10 +187,14 @@ impl Node {
 impl State {
     fn handle(&mut self, opcode: u32, node: usize, body: &[u8]) -> Result<Vec<u8>, Errno> {
         let opened = vec![0; 16];
+        if matches!(opcode, SETATTR | MKDIR | CREATE | WRITE | UNLINK | RMDIR | RENAME) {
+            self.nodes[node].changed_ns = now_ns();
+        }
         match opcode {
+            INIT if self.quirks.is_network => return Ok(network::init(body)),
             INIT => return Ok([u32s(&[7, 31, 0, BIG_WRITES, 0, WRITE_BYTES_MAX, 1]), vec![0; 36]].concat()),
             LOOKUP => return Ok(self.entry(*self.nodes[node].children.get(name(body)).ok_or(Errno::ENOENT)?)),
-            GETATTR => return Ok([vec![0; 16], self.attributes(node)].concat()),
+            GETATTR => return Ok([u64s(&[self.network.cache_s(), 0]), self.attributes(node)].concat()),
             SETATTR => return self.set_attributes(node, body).and_then(|()| self.handle(GETATTR, node, b"")),
             MKDIR => return Ok(self.create(node, name(&body[8..]), S_IFDIR | u32_at(body, 0))),
             CREATE => {
@@ -195,8 +208,16 @@ impl State {
             }
             WRITE => return self.write(node, u64_at(body, 8) as usize, &body[40..]),
             READDIR => return Ok(self.list(node, u64_at(body, 8) as usize, u32_at(body, 16) as usize)),
+            READDIRPLUS => {
+                return Ok(self.list_with_attributes(
+                    node,
+                    u64_at(body, 8) as usize,
+                    u32_at(body, 16) as usize,
+                ));
+            }
             STATFS => return Ok(vec![0; 80]),
             UNLINK => drop(self.nodes[node].children.remove(name(body)).ok_or(Errno::ENOENT)?),
+            RMDIR => self.remove_directory(node, name(body))?,
             RENAME => self.rename(node, body)?,
             FLUSH => self.report(self.quirks.close_error, node)?,
             FSYNC | FSYNCDIR => {
@@ -250,6 +271,15 @@ impl State {
         Ok(())
     }
 
+    fn remove_directory(&mut self, parent: usize, name: &[u8]) -> Result<(), Errno> {
+        let node = *self.nodes[parent].children.get(name).ok_or(Errno::ENOENT)?;
+        if !self.nodes[node].children.is_empty() {
+            return Err(Errno::ENOTEMPTY);
+        }
+        self.nodes[parent].children.remove(name);
+        Ok(())
+    }
+
     fn set_attributes(&mut self, node: usize, body: &[u8]) -> Result<(), Errno> {
         let (valid, node) = (u32_at(body, 0), &mut self.nodes[node]);
         if valid & SET_SIZE != 0 {
@@ -284,9 +314,10 @@ impl State {
         listing
     }
 
-    /// `fuse_entry_out`, with no caching.
+    /// `fuse_entry_out`.
     fn entry(&self, node: usize) -> Vec<u8> {
-        [u64s(&[node as u64, 0, 0, 0, 0]), self.attributes(node)].concat()
+        let cache_s = self.network.cache_s();
+        [u64s(&[node as u64, 0, cache_s, cache_s, 0]), self.attributes(node)].concat()
     }
 
     /// `fuse_attr`.
@@ -295,7 +326,9 @@ impl State {
         let time = node.modified_ns - node.modified_ns % self.quirks.granularity_ns.max(1);
         let (size, seconds, ns) = (node.content.len() as u64, time / SECOND_NS, (time % SECOND_NS) as u32);
         let owner = self.quirks.owner;
-        let wide = u64s(&[number as u64, size, size.div_ceil(512), seconds, seconds, now_ns() / SECOND_NS]);
+        // Only the network mount has a reliable ctime.
+        let changed_ns = if self.quirks.is_network { node.changed_ns } else { now_ns() };
+        let wide = u64s(&[number as u64, size, size.div_ceil(512), seconds, seconds, changed_ns / SECOND_NS]);
         [wide, u32s(&[ns, ns, 0, node.mode, 1, owner, owner, 0, 4096, 0])].concat()
     }
 }
@@ -337,6 +370,7 @@ const GETATTR: u32 = 3;
 const SETATTR: u32 = 4;
 const MKDIR: u32 = 9;
 const UNLINK: u32 = 10;
+const RMDIR: u32 = 11;
 const RENAME: u32 = 12;
 const OPEN: u32 = 14;
 const READ: u32 = 15;
@@ -353,3 +387,4 @@ const FSYNCDIR: u32 = 30;
 const CREATE: u32 = 35;
 const INTERRUPT: u32 = 36;
 const BATCH_FORGET: u32 = 42;
+const READDIRPLUS: u32 = 44;
