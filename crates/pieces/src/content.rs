@@ -1,7 +1,7 @@
 //! Reads the content of a piece from files. Nothing here is verified; callers compare the result with the manifest.
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt as _;
 
 use dwcp_abi::wire::EntryHeader;
@@ -10,19 +10,16 @@ use nix::sys::stat::fstat;
 
 use crate::manifest::{Extent, Piece};
 
-/// Reads a piece from the files that `open` returns. Returns `None` if one is missing, too short or unreadable.
-pub(crate) fn read(
-    piece: &Piece<'_>,
-    mut open: impl FnMut(&Extent<'_>) -> Option<OwnedFd>,
-) -> Option<Vec<u8>> {
-    let mut content = Vec::new();
-    for extent in &piece.extents {
-        let file = File::from(open(extent)?);
-        // Most pieces of a new tree have no file, and must not cost a buffer.
-        content.resize(piece.length as usize, 0);
-        file.read_exact_at(&mut content[extent.range.clone()], extent.offset).ok()?;
-    }
-    Some(content)
+/// Pairs each extent of a piece with its part of the piece's content.
+pub(crate) fn split<'a>(
+    piece: &'a Piece<'a>,
+    mut plain: &'a mut [u8],
+) -> Vec<(&'a Extent<'a>, &'a mut [u8])> {
+    piece
+        .extents
+        .iter()
+        .map_while(|extent| Some((extent, plain.split_off_mut(..extent.range.len())?)))
+        .collect()
 }
 
 /// Fills `out` from an offset. Returns false if the file ends first.

@@ -16,6 +16,7 @@ mod pool;
 mod receiver;
 mod release;
 mod retention;
+mod runs;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -28,7 +29,7 @@ pub use error::Error;
 pub use holder::{Encoding, Holder, ManifestId, Status};
 pub use listing::LISTING_BYTES_MAX;
 pub use pool::{CopyInfo, Damage, Fault, Pool, RULE_BYTES_MAX, StoredCopy};
-pub use receiver::{Base, Destination, DryRun, Receipts, Sink, SinkSpec, Summary, dry_run};
+pub use receiver::{Accepted, Base, Block, Destination, DryRun, Receipts, Sink, SinkSpec, Summary, dry_run};
 pub use release::Release;
 pub use source::{Deltas, Estimate, Origin, OriginSpec, Tree, estimate, estimate_all, list};
 

@@ -3,6 +3,7 @@
 //! disk stops only its own order.
 //!
 //! Control declares the parts on a Unix socket ([`dwcp_abi::ipc::swarm`]), and they keep running without it.
+mod arrivals;
 mod audit;
 mod context;
 mod control;

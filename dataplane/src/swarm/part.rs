@@ -341,9 +341,7 @@ impl RunningPart {
 
     fn handle_verified(&mut self, from: Member, item: Item, result: Result<Step, Error>, cx: &mut Context) {
         match result {
-            Ok(mut step) => {
-                // The storage does not list a piece that it already had.
-                step.held.extend(item.piece().filter(|piece| !step.held.contains(piece)));
+            Ok(step) => {
                 self.unflushed_since.get_or_insert(cx.now);
                 self.handle_step(step, cx);
             }

@@ -1,12 +1,13 @@
 //! A queue of blocking jobs with a bounded number of threads, which start on demand and exit when they are idle. The
 //! threads are never joined, because storage may hang.
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub(super) struct Pool {
     shared: Arc<Shared>,
-    threads_max: usize,
+    threads_max: Cell<usize>,
 }
 
 #[derive(Default)]
@@ -26,7 +27,12 @@ struct State {
 impl Pool {
     /// With one thread, jobs run in the order of submission.
     pub(super) fn new(threads_max: usize) -> Self {
-        Self { shared: Arc::default(), threads_max }
+        Self { shared: Arc::default(), threads_max: Cell::new(threads_max) }
+    }
+
+    /// Surplus threads stay until they are idle.
+    pub(super) fn set_threads_max(&self, threads_max: usize) {
+        self.threads_max.set(threads_max);
     }
 
     pub(super) fn submit(&self, job: impl FnOnce() + Send + 'static) {
@@ -38,7 +44,7 @@ impl Pool {
     /// Starts a thread if jobs are waiting for one. After a failure, the next call tries again.
     pub(super) fn start_thread(&self) {
         let mut state = self.shared.lock();
-        if state.jobs.len() <= state.idle || state.threads == self.threads_max {
+        if state.jobs.len() <= state.idle || state.threads >= self.threads_max.get() {
             return;
         }
         let shared = Arc::clone(&self.shared);

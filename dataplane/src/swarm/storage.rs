@@ -7,12 +7,14 @@ use std::time::Instant;
 use dwcp_abi::ipc::swarm::{self as ipc, Role};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_abi::wire::swarm::Item;
+use dwcp_fstree::Operation;
 use dwcp_pieces::{
     Damage, Deltas, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin, OriginSpec, Release,
     Sink, SinkSpec, Status, StoredCopy, Summary, Tree, block_bytes,
 };
 use dwcp_swarm::Member;
 
+use super::arrivals::{Arrival, Arrivals};
 use super::context::Context;
 use super::destination::backup_dir;
 use super::inbox::{Message, Swarms};
@@ -90,6 +92,7 @@ struct Shared {
     inbox: Swarms,
     directory: PathBuf,
     opened: OnceLock<Opened>,
+    arrivals: Arrivals,
     /// The damage that kept a stored copy from being opened.
     damage: OnceLock<Damage>,
     disposal: OnceLock<Disposal>,
@@ -210,6 +213,7 @@ impl Storage {
             inbox: cx.inbox.clone(),
             directory,
             opened,
+            arrivals: Arrivals::default(),
             damage,
             disposal,
             in_use,
@@ -290,19 +294,25 @@ impl Storage {
     }
 
     pub(super) fn verify(&self, from: Member, item: Item, bytes: PieceBuffer) {
-        let pool = if item.piece().is_some() { &self.writers } else { &self.manifest };
-        self.submit(pool, move |shared| {
-            let result = shared.sink().and_then(|sink| match item {
-                Item::Segment(index) if sink.add_segment(&bytes)?.segments > index => {
-                    Ok(shared.step(Vec::new()))
-                }
-                Item::Segment(_) => Err(Error::Corrupt("the segment is not the one that was requested")),
-                Item::Piece(piece) | Item::Fresh(piece) => {
-                    Ok(Step { held: sink.accept(piece, &bytes)?, status: None })
-                }
-            });
-            Completion::Verified { from, item, result }
-        });
+        match item {
+            Item::Segment(index) => self.submit(&self.manifest, move |shared| {
+                let result = match shared.sink().and_then(|sink| sink.add_segment(&bytes)) {
+                    Ok(status) if status.segments > index => Ok(shared.step(Vec::new())),
+                    Ok(_) => Err(Error::Corrupt("the segment is not the one that was requested")),
+                    Err(error) => Err(error),
+                };
+                Completion::Verified { from, item, result }
+            }),
+            Item::Piece(piece) | Item::Fresh(piece) => {
+                self.shared.arrivals.push(Arrival { from, item, piece, bytes });
+                let shared = Arc::clone(&self.shared);
+                self.writers.submit(move || {
+                    for completion in shared.arrivals.write(shared.sink()) {
+                        shared.inbox.post(Message::Stored { serial: shared.serial, completion });
+                    }
+                });
+            }
+        }
     }
 
     pub(super) fn load(&self, serial: u64, item: Item, encoding: Encoding, node: &SharedState) {
@@ -345,11 +355,18 @@ impl Storage {
         self.submit(&self.manifest, |shared| Completion::Finished(shared.sink().and_then(Sink::finish)));
     }
 
-    /// Starts threads that could not be started earlier, and frees cached pieces. Does not block.
+    /// Adapts the number of readers, starts threads that could not be started earlier, and frees cached pieces. Does not block.
     pub(super) fn handle_tick(&self, now: Instant) {
         if let Some(Opened::Origin(origin)) = self.shared.opened.get() {
             origin.expire_cache(now);
         }
+        let readers = match self.shared.opened.get() {
+            Some(Opened::Origin(origin)) => origin.window().width(Operation::Read),
+            // A receiver has looked for every piece, but may not have read any.
+            Some(Opened::Sink(sink)) => sink.window().width(Operation::Examine),
+            Some(Opened::Copy(_)) | None => THREADS,
+        };
+        self.readers.set_threads_max(readers);
         [&self.manifest, &self.writers, &self.readers].into_iter().for_each(Pool::start_thread);
     }
 
@@ -443,5 +460,5 @@ fn failed(refusal: crate::runtime_config::Refusal) -> Error {
     Error::Failed { code: refusal.0, text: refusal.1 }
 }
 
-/// The number of threads that write a part's pieces, and the number that read them.
+/// The number of threads that pass a part's pieces to the window, and the initial number that read them.
 const THREADS: usize = 4;

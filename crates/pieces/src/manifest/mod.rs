@@ -183,10 +183,8 @@ impl Manifest {
 
     /// Returns a decoded segment other than segment 0.
     pub(crate) fn segment(&self, number: u32) -> Result<Arc<Segment>, Error> {
-        let cached = {
-            let mut decoded = lock(&self.decoded);
-            decoded.iter().position(|(known, _)| *known == number).and_then(|index| decoded.remove(index))
-        };
+        // The segment must stay in the cache meanwhile, or other threads would decode it again.
+        let cached = lock(&self.decoded).iter().find(|(known, _)| *known == number).cloned();
         let segment = match cached {
             Some((_, segment)) => segment,
             None => Arc::new(self.decode(number)?),
@@ -227,6 +225,7 @@ impl Manifest {
 
     fn cache(&self, number: u32, segment: &Arc<Segment>) {
         let mut decoded = lock(&self.decoded);
+        decoded.retain(|(known, _)| *known != number);
         decoded.push_back((number, Arc::clone(segment)));
         if decoded.len() > DECODED_MAX {
             decoded.pop_front();

@@ -1,22 +1,23 @@
 //! Places verified pieces into their files, and completes each file when it has all of its pieces.
+use std::borrow::Cow;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use dwcp_abi::disk::PieceMark;
-use dwcp_abi::wire::ErrorCode;
-use dwcp_fstree::{Escaped, TreeReader};
+use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode};
+use dwcp_fstree::{Escaped, Operation, TreeReader, Window};
 use dwcp_swarm::Bitmap;
 
 use super::ledger::{Ledger, Via};
 use super::old_files::OldFiles;
 use super::state::State;
-use super::tree::{PartialFile, TreeWriter};
+use super::tree::{OPENED_TOGETHER_MAX, PartialFile, TreeWriter};
 use crate::block::Withdrawn;
 use crate::error::Error;
-use crate::manifest::{Extent, Manifest, Piece};
-use crate::{content, lock};
+use crate::manifest::{Manifest, Piece};
+use crate::{content, lock, runs};
 
 /// The parts of a receiver that all of its threads share.
 #[derive(Debug)]
@@ -24,6 +25,7 @@ pub(super) struct Shared {
     pub(super) manifest: Manifest,
     pub(super) state: State,
     pub(super) reader: TreeReader,
+    pub(super) window: Window,
     pub(super) ledger: Mutex<Ledger>,
     pub(super) old: OldFiles,
 }
@@ -34,6 +36,8 @@ pub(super) struct Assembler {
     pub(super) tree: TreeWriter,
     /// Nothing had the tree's name when the order began, so no small file can be kept.
     pub(super) is_new_tree: bool,
+    /// The examiner has passed the pieces below this number. The ledger follows once those that it found are placed.
+    pub(super) examined: u32,
     /// The first piece of each large file that has failed.
     failed: Bitmap,
     /// The pieces whose files are staged, and their size.
@@ -41,6 +45,22 @@ pub(super) struct Assembler {
     staged_bytes: usize,
     /// The batch that another thread is flushing and renaming, while the next one is staged.
     publishing: Option<Publication>,
+}
+
+/// A piece whose content has been verified.
+#[derive(Clone, Copy)]
+pub(super) struct Placement<'a> {
+    pub(super) piece: &'a Piece<'a>,
+    pub(super) plain: &'a [u8],
+    pub(super) via: Via,
+}
+
+/// A file whose whole content is known.
+pub(super) struct WholeFile<'a> {
+    pub(super) entry: Entry<'a>,
+    pub(super) content: Cow<'a, [u8]>,
+    /// Whether its final name already has this content. `None` if that has not been checked.
+    pub(super) is_there: Option<bool>,
 }
 
 #[derive(Debug)]
@@ -55,6 +75,7 @@ impl Assembler {
         Self {
             tree,
             is_new_tree: false,
+            examined: 0,
             failed: Bitmap::default(),
             staged: Vec::new(),
             staged_bytes: 0,
@@ -62,42 +83,74 @@ impl Assembler {
         }
     }
 
-    /// Places a piece whose content has been verified.
-    pub(super) fn place(
-        &mut self,
-        shared: &Shared,
-        piece: &Piece<'_>,
-        plain: &[u8],
-        via: Via,
-    ) -> Result<(), Error> {
-        if piece.large_file.is_none() {
-            return self.place_files(shared, piece, plain, via, |_| false);
+    /// Places the pieces that are not held yet. Their files are written concurrently.
+    pub(super) fn place(&mut self, shared: &Shared, mut placements: Vec<Placement<'_>>) -> Result<(), Error> {
+        placements.sort_by_key(|placement| placement.piece.number);
+        placements.dedup_by_key(|placement| placement.piece.number);
+        placements.retain(|placement| !lock(&shared.ledger).held.contains(placement.piece.number));
+        let mut files = Vec::new();
+        let mut staged = Vec::new();
+        let mut ranges = Vec::new();
+        for group in placements.chunk_by(|one, next| one.piece.large_file == next.piece.large_file) {
+            let entry = group[0].piece.extents[0].entry;
+            match &group[0].piece.large_file {
+                None => files.extend(group.iter().flat_map(|placement| whole_files(*placement))),
+                // A complete file of medium size needs no partial file, and can share its flush with the small files. After
+                // a restart it may have a partial file, which must be used up.
+                Some(pieces)
+                    if pieces.len() == group.len()
+                        && entry.header.size <= JOINED_BYTES_MAX
+                        && !shared.state.is_resumed =>
+                {
+                    let parts: Vec<&[u8]> = group.iter().map(|placement| placement.plain).collect();
+                    files.push(WholeFile { entry, content: parts.concat().into(), is_there: Some(false) });
+                }
+                Some(_) => {
+                    ranges.push(group);
+                    continue;
+                }
+            }
+            staged.extend(group);
         }
-        let offset = piece.extents[0].offset;
-        self.place_range(shared, piece, via, |partial| partial.write(offset, plain).map(|()| true)).map(drop)
+        self.place_files(shared, files, &staged)?;
+        ranges.chunks(OPENED_TOGETHER_MAX).try_for_each(|groups| {
+            self.place_ranges(shared, groups, |partial, placement| {
+                partial.write(placement.piece.extents[0].offset, placement.plain).map(|()| true)
+            })
+        })
     }
 
     /// Places a piece of zeros.
     pub(super) fn place_zeros(&mut self, shared: &Shared, piece: &Piece<'_>) -> Result<(), Error> {
+        let placement = Placement { piece, plain: &[], via: Via::OtherFiles };
         if piece.large_file.is_none() {
-            return self.place(shared, piece, &vec![0; piece.length as usize], Via::OtherFiles);
+            return self
+                .place(shared, vec![Placement { plain: &vec![0; piece.length as usize], ..placement }]);
         }
-        let write = |partial: &mut PartialFile| {
+        self.place_ranges(shared, &[&[placement]], |partial, _| {
             partial.write_zeros(piece.extents[0].offset, piece.length).map(|()| true)
-        };
-        self.place_range(shared, piece, Via::OtherFiles, write).map(drop)
+        })
     }
 
     /// Takes over a piece that an earlier process has written to a partial file. Returns false if the file does not
     /// have it, as after a power failure.
     pub(super) fn resume(&mut self, shared: &Shared, piece: &Piece<'_>) -> Result<bool, Error> {
-        let (head, extent, mut plain) =
-            (shared.manifest.head()?, &piece.extents[0], vec![0; piece.length as usize]);
-        self.place_range(shared, piece, Via::OtherFiles, |partial| {
-            let is_read = content::drop_cached(&partial.file, extent).is_ok()
-                && partial.file.read_exact_at(&mut plain, extent.offset).is_ok();
-            Ok(is_read && head.matches(piece, &plain))
-        })
+        if piece.large_file.is_none() {
+            return Ok(false);
+        }
+        let head = shared.manifest.head()?;
+        let extent = &piece.extents[0];
+        self.place_ranges(
+            shared,
+            &[&[Placement { piece, plain: &[], via: Via::OtherFiles }]],
+            |partial, _| {
+                let mut plain = vec![0; piece.length as usize];
+                let is_read = content::drop_cached(&partial.file, extent).is_ok()
+                    && partial.file.read_exact_at(&mut plain, extent.offset).is_ok();
+                Ok(is_read && head.matches(piece, &plain))
+            },
+        )?;
+        Ok(lock(&shared.ledger).held.contains(piece.number))
     }
 
     /// Places the remaining files of a piece, and fails those that the source has withdrawn.
@@ -111,7 +164,16 @@ impl Assembler {
         if piece.large_file.is_some() {
             self.withdraw(shared, piece)?;
         } else {
-            self.place_files(shared, piece, plain, Via::Partner, |file| withdrawn.contains(file))?;
+            let placement = Placement { piece, plain, via: Via::Partner };
+            let mut remaining = Vec::new();
+            for (index, file) in whole_files(placement).enumerate() {
+                if withdrawn.contains(index) {
+                    self.tree.withdraw(&file.entry)?;
+                } else {
+                    remaining.push(file);
+                }
+            }
+            self.place_files(shared, remaining, &[placement])?;
         }
         let mut ledger = lock(&shared.ledger);
         // Beyond the limit, partners must get further withdrawals from the source.
@@ -175,76 +237,75 @@ impl Assembler {
         std::mem::take(&mut self.staged)
     }
 
-    fn place_files(
+    /// Keeps or stages whole files, and holds the pieces that they come from.
+    pub(super) fn place_files(
         &mut self,
         shared: &Shared,
-        piece: &Piece<'_>,
-        plain: &[u8],
-        via: Via,
-        is_withdrawn: impl Fn(usize) -> bool,
+        mut files: Vec<WholeFile<'_>>,
+        pieces: &[Placement<'_>],
     ) -> Result<(), Error> {
-        let mut reader = shared.reader.clone();
-        let mut written = Vec::new();
-        for (index, extent) in piece.extents.iter().enumerate() {
-            let content = &plain[extent.range.clone()];
-            if is_withdrawn(index) {
-                self.tree.withdraw(&extent.entry)?;
-                continue;
+        let mut unchecked: Vec<_> =
+            files.iter_mut().filter(|file| !self.is_new_tree && file.is_there.is_none()).collect();
+        runs::map(&shared.window, &shared.reader, &mut unchecked, |reader, file| {
+            file.is_there = Some(is_unchanged(&shared.old, reader, &file.entry, &file.content));
+        });
+        let present: Vec<_> =
+            files.iter().filter(|file| file.is_there == Some(true)).map(|file| file.entry).collect();
+        let mut kept = self.tree.keep_files(&present)?.into_iter();
+        files.retain(|file| file.is_there != Some(true) || kept.next() != Some(true));
+        self.tree.add_files(&files.iter().map(|file| (file.entry, &*file.content)).collect::<Vec<_>>())?;
+        for &Placement { piece, plain, via } in pieces {
+            // If all files were kept, partners can be served from their final names.
+            if !files.is_empty() {
+                let content = plain.into();
+                lock(&shared.ledger).unpublished.insert(piece.number, content);
+                self.staged.push(piece.number);
+                self.staged_bytes += plain.len();
             }
-            let is_there = via == Via::FinalFiles
-                || !self.is_new_tree && is_unchanged(&shared.old, &mut reader, extent, content);
-            if !(is_there && self.tree.keep_file(&extent.entry)?) {
-                written.push((extent.entry, content));
-            }
+            lock(&shared.ledger).hold(piece.number, piece.length.into(), via);
         }
-        let is_staged = !written.is_empty();
-        if is_staged {
-            self.tree.add_files(&written)?;
-        }
-        let mut ledger = lock(&shared.ledger);
-        ledger.hold(piece.number, piece.length.into(), via);
-        if is_staged {
-            ledger.unpublished.insert(piece.number, plain.into());
-            self.staged.push(piece.number);
-            self.staged_bytes += plain.len();
-        }
-        drop(ledger);
         if self.staged_bytes >= BATCH_BYTES_MAX || self.tree.should_publish() {
             self.begin_publish(shared)?;
         }
         Ok(())
     }
 
-    /// Holds a piece of a large file if `write` returns true, and commits the file if that completes it. Returns
-    /// whether the piece is held.
-    fn place_range(
+    /// Holds the pieces of large files for which `write` returns true, and commits the files that this completes. Each
+    /// group has the pieces of one file.
+    fn place_ranges(
         &mut self,
         shared: &Shared,
-        piece: &Piece<'_>,
-        via: Via,
-        write: impl FnOnce(&mut PartialFile) -> Result<bool, Error>,
-    ) -> Result<bool, Error> {
-        let (Some(pieces), entry) = (&piece.large_file, &piece.extents[0].entry) else { return Ok(false) };
-        let Some(partial) = self.tree.partial(object(pieces), entry)? else {
-            return self.give_up(shared, piece).map(|()| true);
-        };
-        if partial.is_new && lock(&shared.ledger).held.count_in(pieces) > 0 {
-            let text = format!("{}: its partial file was removed; it is received again", Escaped(entry.name));
-            return Err(Error::new(ErrorCode::Again, text));
+        groups: &[&[Placement<'_>]],
+        write: impl Fn(&mut PartialFile, &Placement<'_>) -> Result<bool, Error> + Sync,
+    ) -> Result<(), Error> {
+        let entries = groups.iter().map(|group| {
+            let entry = group[0].piece.extents[0].entry;
+            Entry { header: EntryHeader { object: object(&pieces_of(group)), ..entry.header }, ..entry }
+        });
+        let partials = self.tree.partials(&entries.collect::<Vec<_>>())?;
+        let written = shared.window.map(
+            Operation::Write,
+            partials.into_iter().zip(groups).collect(),
+            |(partial, group)| partial.map(|partial| write_group(shared, partial, group, &write)),
+        );
+        let mut complete = Vec::new();
+        for (group, written) in groups.iter().zip(written) {
+            match written.transpose()? {
+                // The partial file could not be opened, and the tree has reported that.
+                None => group.iter().try_for_each(|placement| self.give_up(shared, placement.piece))?,
+                Some(true) => complete.push(pieces_of(group)),
+                Some(false) => {}
+            }
         }
-        if !write(partial)? {
-            return Ok(false);
+        if !complete.is_empty() {
+            self.tree.flush(&complete.iter().map(object).collect::<Vec<_>>());
         }
-        shared.state.mark(piece.number..piece.number + 1, PieceMark::Written);
-        let is_complete = {
-            let mut ledger = lock(&shared.ledger);
-            ledger.hold(piece.number, piece.length.into(), via);
-            ledger.held.contains(pieces.end - 1) && ledger.held.count_in(pieces) as usize == pieces.len()
-        };
-        if is_complete && self.tree.commit(object(pieces))? {
-            shared.state.mark(pieces.clone(), PieceMark::Placed);
+        for pieces in complete {
+            if self.tree.commit(object(&pieces))? {
+                shared.state.mark(pieces, PieceMark::Placed);
+            }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Stops receiving a piece's files. The examined pieces of a large file then count as held; its other pieces are
@@ -258,7 +319,7 @@ impl Assembler {
             // The partial file is usually open and has just been removed, or was never created.
             let _removed = shared.reader.clone().remove_partial(entry.name, entry.header.flags);
             let mut ledger = lock(&shared.ledger);
-            for number in pieces.start..pieces.end.min(ledger.examined) {
+            for number in pieces.start..pieces.end.min(self.examined) {
                 let offset = u64::from(number - pieces.start) * piece_bytes;
                 ledger.hold(number, (entry.header.size - offset).min(piece_bytes), Via::Failure);
             }
@@ -266,6 +327,47 @@ impl Assembler {
         lock(&shared.ledger).hold(piece.number, piece.length.into(), Via::Failure);
         Ok(())
     }
+}
+
+/// The files of a piece that is not a range of a large file.
+fn whole_files(placement: Placement<'_>) -> impl Iterator<Item = WholeFile<'_>> {
+    let Placement { piece, plain, via } = placement;
+    let is_there = (via == Via::FinalFiles).then_some(true);
+    piece.extents.iter().map(move |extent| WholeFile {
+        entry: extent.entry,
+        content: plain[extent.range.clone()].into(),
+        is_there,
+    })
+}
+
+/// Writes and holds pieces of one large file. Returns whether they complete it.
+fn write_group(
+    shared: &Shared,
+    partial: &mut PartialFile,
+    group: &[Placement<'_>],
+    write: impl Fn(&mut PartialFile, &Placement<'_>) -> Result<bool, Error>,
+) -> Result<bool, Error> {
+    let pieces = pieces_of(group);
+    if partial.is_new && lock(&shared.ledger).held.count_in(&pieces) > 0 {
+        let name = Escaped(group[0].piece.extents[0].entry.name);
+        return Err(Error::new(
+            ErrorCode::Again,
+            format!("{name}: its partial file was removed; it is received again"),
+        ));
+    }
+    for placement @ Placement { piece, via, .. } in group {
+        if write(partial, placement)? {
+            shared.state.mark(piece.number..piece.number + 1, PieceMark::Written);
+            lock(&shared.ledger).hold(piece.number, piece.length.into(), *via);
+        }
+    }
+    let ledger = lock(&shared.ledger);
+    Ok(ledger.held.contains(pieces.end - 1) && ledger.held.count_in(&pieces) as usize == pieces.len())
+}
+
+/// All pieces of the large file that a group belongs to.
+fn pieces_of(group: &[Placement<'_>]) -> Range<u32> {
+    group[0].piece.large_file.clone().expect("the group belongs to a large file")
 }
 
 /// The object number of the large file with these pieces.
@@ -282,11 +384,10 @@ fn mark_published(shared: &Shared, pieces: &[u32]) {
 }
 
 /// Whether a small file's final name already has its size, mtime and content.
-fn is_unchanged(old: &OldFiles, reader: &mut TreeReader, extent: &Extent<'_>, content: &[u8]) -> bool {
-    let header = &extent.entry.header;
-    let file = old
-        .open(reader, extent.entry.name, header.flags)
-        .filter(|file| content::may_be_unchanged(file, header));
+fn is_unchanged(old: &OldFiles, reader: &mut TreeReader, entry: &Entry<'_>, content: &[u8]) -> bool {
+    let header = &entry.header;
+    let file =
+        old.open(reader, entry.name, header.flags).filter(|file| content::may_be_unchanged(file, header));
     file.is_some_and(|file| {
         let mut existing = vec![0; content.len()];
         File::from(file).read_exact_at(&mut existing, 0).is_ok() && existing == content
@@ -296,3 +397,5 @@ fn is_unchanged(old: &OldFiles, reader: &mut TreeReader, extent: &Extent<'_>, co
 /// Pieces are served from memory until their files have their names.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 const WITHDRAWALS_MAX: usize = 16_384;
+/// The pieces of a file up to this size are joined in memory if they arrive together.
+const JOINED_BYTES_MAX: u64 = 512 << 10;

@@ -6,20 +6,19 @@ use std::os::unix::fs::FileExt as _;
 
 use dwcp_abi::wire::Entry;
 use dwcp_abi::wire::manifest::{OLD_FILE_SHIFT, PieceContent};
-use dwcp_fstree::TreeReader;
+use dwcp_fstree::{Operation, TreeReader};
 use dwcp_hde::{Baseline, BaselineError, ContentId};
 
 use super::assembler::Shared;
-use super::old_files::OldFiles;
 use crate::error::Error;
 use crate::manifest::{Extent, Head, Piece};
-use crate::{codec, content};
+use crate::{codec, content, runs};
 
 /// Reads one piece's files at the destination and in the base. Every result has been verified against the manifest.
 pub(super) struct Existing<'a> {
     head: &'a Head,
     piece: &'a Piece<'a>,
-    old: &'a OldFiles,
+    shared: &'a Shared,
     reader: RefCell<TreeReader>,
     base: Option<RefCell<TreeReader>>,
     /// This order has given the piece's files their final names, so they may be compared whatever the author's rights.
@@ -31,7 +30,7 @@ impl<'a> Existing<'a> {
         Ok(Self {
             head: shared.manifest.head()?,
             piece,
-            old: &shared.old,
+            shared,
             reader: RefCell::new(shared.reader.clone()),
             base: shared.old.base_reader().map(RefCell::new),
             is_placed: false,
@@ -44,17 +43,16 @@ impl<'a> Existing<'a> {
         if self.is_placed {
             return reader.open(entry.name, entry.header.flags).ok();
         }
-        self.old.open(&mut reader, entry.name, entry.header.flags)
+        self.shared.old.open(&mut reader, entry.name, entry.header.flags)
     }
 
     /// Reads the piece from its final names. A small file must also have the right size.
     pub(super) fn in_final_files(&self) -> Option<Vec<u8>> {
-        let fits = |file: &OwnedFd, entry: &Entry<'_>| {
-            self.piece.large_file.is_some() || content::has_size(file, &entry.header)
-        };
-        self.verified(content::read(self.piece, |extent| {
-            self.open_final(&extent.entry).filter(|file| fits(file, &extent.entry))
-        }))
+        self.read_files(|existing, Extent { entry, .. }| {
+            existing
+                .open_final(entry)
+                .filter(|file| existing.piece.large_file.is_some() || content::has_size(file, &entry.header))
+        })
     }
 
     /// Reads the piece from the previous version, if it is at another path or offset there.
@@ -64,7 +62,7 @@ impl<'a> Existing<'a> {
             if self.base.is_none() {
                 self.head.previous_path(first.entry.name)?;
             }
-            return self.verified(content::read(self.piece, |extent| self.open_previous(extent)));
+            return self.read_files(Self::open_previous);
         };
         let mut plain = vec![0; self.piece.length as usize];
         File::from(self.open_previous(first)?)
@@ -84,18 +82,43 @@ impl<'a> Existing<'a> {
         self.verified(codec::decode_delta(delta, self.piece.length, self))
     }
 
+    /// Reads the piece from the files that `open` returns. Returns `None` if one is missing, too short or unreadable.
+    fn read_files(&self, open: impl Fn(&Self, &Extent<'_>) -> Option<OwnedFd> + Sync) -> Option<Vec<u8>> {
+        let Self { shared, piece, is_placed, .. } = *self;
+        // Most pieces of a new tree have no file, and must cost neither a buffer nor further lookups.
+        let first = File::from(open(self, &piece.extents[0])?);
+        let mut plain = vec![0; piece.length as usize];
+        let mut parts = content::split(piece, &mut plain);
+        let ((extent, out), rest) = parts.split_first_mut()?;
+        first.read_exact_at(out, extent.offset).ok()?;
+        let runs = rest.chunks_mut(runs::run_length(&shared.window)).collect();
+        let read = shared.window.map(Operation::Read, runs, |run| {
+            let existing = Self { is_placed, ..Self::new(shared, piece).ok()? };
+            run.iter_mut().try_for_each(|(extent, out)| {
+                File::from(open(&existing, extent)?).read_exact_at(out, extent.offset).ok()
+            })
+        });
+        self.verified(read.iter().all(Option::is_some).then_some(plain))
+    }
+
     fn verified(&self, plain: Option<Vec<u8>>) -> Option<Vec<u8>> {
         plain.filter(|plain| self.head.matches(self.piece, plain))
     }
 
     fn open_previous(&self, extent: &Extent<'_>) -> Option<OwnedFd> {
         let Entry { name, header, .. } = extent.entry;
-        let in_base =
-            self.base.as_ref().and_then(|base| self.old.open_in_base(&mut base.borrow_mut(), &extent.entry));
+        let in_base = self
+            .base
+            .as_ref()
+            .and_then(|base| self.shared.old.open_in_base(&mut base.borrow_mut(), &extent.entry));
         // A receiver that has missed the base may still have an older version at the destination.
         in_base.or_else(|| {
             let previous = self.head.previous_path(name);
-            self.old.open(&mut self.reader.borrow_mut(), previous.as_deref().unwrap_or(name), header.flags)
+            self.shared.old.open(
+                &mut self.reader.borrow_mut(),
+                previous.as_deref().unwrap_or(name),
+                header.flags,
+            )
         })
     }
 

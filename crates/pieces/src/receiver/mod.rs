@@ -1,4 +1,5 @@
 //! A receiver of an order. It verifies segments and pieces from any partner, builds the tree, and serves what it holds.
+mod accept;
 mod assembler;
 mod dry_run;
 mod examiner;
@@ -15,8 +16,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use dwcp_abi::wire::{EntryKind, ErrorCode, SyncFlag, TreeOptions};
-use dwcp_fstree::{BackupDir, Escaped, FetchScope, Root};
+use dwcp_fstree::{BackupDir, Escaped, FetchScope, Operation, Root, Window};
 
+pub use accept::{Accepted, Block};
 pub use dry_run::{DryRun, dry_run};
 pub use old_files::Base;
 pub use receipt::Receipts;
@@ -24,13 +26,11 @@ pub use state::Summary;
 
 use self::assembler::{Assembler, Shared};
 use self::examiner::Examiner;
-use self::existing::Existing;
-use self::ledger::Via;
 use self::old_files::OldFiles;
 use self::opening::{Mode, Rules, open_receiver};
 use self::state::State;
 use self::tree::TreeWriter;
-use crate::block::{self, Verified, Withdrawn};
+use crate::block::{self, Withdrawn};
 use crate::content;
 use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
@@ -40,6 +40,7 @@ use crate::manifest::{Manifest, Piece, Segment, remove_state};
 use crate::options::ParsedOptions;
 use crate::pool::{IncomingCopy, Pool};
 use crate::release::{Release, has_name};
+use crate::runs;
 
 /// Where a receiver puts the tree.
 #[derive(Debug)]
@@ -152,8 +153,14 @@ impl Sink {
         let tree = receiver.transpose()?.map(TreeWriter::new);
         let is_named = spec.source_path.as_deref().is_some_and(has_name);
         let old = OldFiles::new(may_read, spec.base, is_named, spec.receipts.as_ref())?;
+        let top = spec
+            .source_path
+            .as_deref()
+            .filter(|_| is_named)
+            .and_then(|path| path.rsplit(|byte| *byte == b'/').next());
+        let window = runs::window_of(&reader, top.unwrap_or_default());
         Ok(Self {
-            shared: Shared { manifest, state, reader, ledger: Mutex::default(), old },
+            shared: Shared { manifest, state, reader, window, ledger: Mutex::default(), old },
             spool: DeltaSpool::open(&directory)?,
             work: Mutex::new(Work {
                 examiner: Examiner::new(),
@@ -215,43 +222,10 @@ impl Sink {
         if lock(&self.shared.ledger).has_baseline.contains(piece) { Encoding::Delta } else { Encoding::Plain }
     }
 
-    /// Verifies a partner's block and writes its piece. Returns the pieces that have become held: none for a duplicate,
-    /// and several if a file has failed or if earlier pieces had to be examined first.
-    ///
-    /// # Errors
-    /// [`Error::Corrupt`], [`Error::NeedsPlain`], or [`Error::Unavailable`] if the piece's segment has not arrived.
-    /// Other errors stop the part.
-    pub fn accept(&self, piece: u32, block: &[u8]) -> Result<Vec<u32>, Error> {
-        let (segment, head) = (self.shared.manifest.segment_of(piece)?, self.shared.manifest.head()?);
-        let piece = segment.piece(piece);
-        let (plain, withdrawn) = match block::verify(head, &piece, block)? {
-            Verified::Plain(plain) => {
-                if block.len() < plain.len() && !self.is_held(piece.number) {
-                    lock(&self.shared.ledger).cache(piece.number, block.into());
-                }
-                (plain, None)
-            }
-            Verified::Withdrawn(plain, withdrawn) => (plain.into(), Some(withdrawn)),
-            Verified::Delta(_) if self.is_held(piece.number) => return Ok(Vec::new()),
-            Verified::Delta(delta) => (self.apply(&piece, delta)?.into(), None),
-        };
-        self.work(|work| {
-            while lock(&self.shared.ledger).examined <= piece.number {
-                if !self.has_work() {
-                    // The piece's file is being compared, and continues in a segment that has not arrived.
-                    return Err(Error::Unavailable);
-                }
-                work.examiner.step(&self.shared, work.assembler.as_mut())?;
-            }
-            match (work.assembler.as_mut().filter(|_| !self.is_held(piece.number)), withdrawn) {
-                (Some(assembler), None) => assembler.place(&self.shared, &piece, &plain, Via::Partner)?,
-                (Some(assembler), Some(withdrawn)) => {
-                    assembler.place_rest(&self.shared, &piece, &plain, withdrawn)?
-                }
-                (None, _) => {}
-            }
-            Ok(self.take_newly_held())
-        })
+    /// The window of the destination's file system.
+    #[must_use]
+    pub const fn window(&self) -> &Window {
+        &self.shared.window
     }
 
     /// Gives waiting small files their names, and writes partial files to the disk. Call it about once a second.
@@ -273,10 +247,14 @@ impl Sink {
         })?;
         // This shortens the flush before the rename. Each open file description reports a writeback error separately
         // (fsync(2)), so that flush still sees any error that is ignored here.
-        let mut reader = self.shared.reader.clone();
-        for (name, flags) in written {
-            let _flushed = reader.open_partial(&name, flags).map(|file| File::from(file).sync_data());
-        }
+        self.shared.window.map(Operation::Flush, written, |(name, flags)| {
+            let _flushed = self
+                .shared
+                .reader
+                .clone()
+                .open_partial(&name, flags)
+                .map(|file| File::from(file).sync_data());
+        });
         Ok(())
     }
 
@@ -376,15 +354,6 @@ impl Sink {
                 Escaped(entry.name)
             );
             Err(Error::new(ErrorCode::Forbidden, text))
-        })
-    }
-
-    /// Stores a genuine delta for partners, and applies it.
-    fn apply(&self, piece: &Piece<'_>, delta: &[u8]) -> Result<Vec<u8>, Error> {
-        self.spool.store(piece.delta_offset, delta);
-        Existing::new(&self.shared, piece)?.apply(delta).ok_or_else(|| {
-            lock(&self.shared.ledger).has_baseline.remove(piece.number);
-            Error::NeedsPlain
         })
     }
 

@@ -1,13 +1,13 @@
 //! Hands verified entries and content to the `dwcp_fstree` receiver, which confines, flushes and renames them. Pieces
 //! arrive in any order, so only the most recently written large files stay open.
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
 use dwcp_abi::wire::{
     ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryKind, ErrorCode, PACK_DIGEST_BYTES, PackWriter,
 };
-use dwcp_fstree::{Escaped, Failure, Opening, Receiver, TreeError, Unpacked, Zeros, next_data};
+use dwcp_fstree::{Escaped, Failure, OpenedObject, Opening, Receiver, TreeError, Unpacked, Zeros, next_data};
 
 use super::opening::DIGEST;
 use super::state::Summary;
@@ -53,9 +53,22 @@ impl TreeWriter {
         }
     }
 
-    /// Stages an entry that is not a regular file.
-    pub(super) fn add(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
-        self.stage(entry).map(drop)
+    /// Stages entries that need no later content.
+    pub(super) fn add(&mut self, entries: &[Entry<'_>]) -> Result<(), Error> {
+        let mut rest = entries;
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let has_room = |entry: &&Entry<'_>| {
+                let before = bytes;
+                bytes += entry.content.len();
+                before < PACK_BYTES
+            };
+            let (pack, later) =
+                rest.split_at(rest.iter().take(PACK_ENTRIES_MAX).take_while(has_room).count());
+            self.stage(pack)?;
+            rest = later;
+        }
+        Ok(())
     }
 
     /// Stages small files, each with its content. They get their names in [`TreeWriter::publish`].
@@ -64,35 +77,54 @@ impl TreeWriter {
             let header = EntryHeader { kind: EntryKind::InlineFile, object: 0, ..entry.header };
             Entry { header, content, ..entry }
         });
-        self.stage_all(&inline.collect::<Vec<_>>()).map(drop)
+        self.add(&inline.collect::<Vec<_>>())
     }
 
-    /// Keeps an existing file whose content the caller has verified, and updates its metadata. Returns false if the
-    /// file must be written again, for example because it has another mtime.
-    pub(super) fn keep_file(&mut self, entry: &Entry<'_>) -> Result<bool, Error> {
-        let header = EntryHeader { kind: EntryKind::Offered, object: 1, ..entry.header };
-        self.stage(&Entry { header, ..*entry }).map(|unpacked| unpacked.skipped + unpacked.lost > 0)
+    /// Keeps existing files whose content the caller has verified, and updates their metadata. Returns false for each file
+    /// that must be written again, for example because it has another mtime.
+    pub(super) fn keep_files(&mut self, entries: &[Entry<'_>]) -> Result<Vec<bool>, Error> {
+        let mut kept = Vec::new();
+        for pack in entries.chunks(PACK_ENTRIES_MAX) {
+            let offers = pack.iter().map(|entry| Entry {
+                header: EntryHeader { kind: EntryKind::Offered, object: 1, ..entry.header },
+                ..*entry
+            });
+            let wanted = self.stage(&offers.collect::<Vec<_>>())?.offered.missing;
+            kept.extend(
+                (0..pack.len())
+                    .map(|index| wanted.get(index / 8).is_some_and(|byte| byte >> (index % 8) & 1 == 0)),
+            );
+        }
+        Ok(kept)
     }
 
     /// Reports a file that the source has withdrawn. After that, `--delete` removes nothing.
     pub(super) fn withdraw(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
         let text = format!("{}: {WITHDRAWN}", Escaped(&entry.name[..entry.name.len().min(NAME_SHOWN_MAX)]));
         let header = EntryHeader::bare(EntryKind::Failed);
-        self.add(&Entry { header, name: entry.name, extra: &[], content: text.as_bytes() })
+        self.add(&[Entry { header, name: entry.name, extra: &[], content: text.as_bytes() }])
     }
 
-    /// Opens or creates a large file's partial file. Returns `None` if that file has failed.
-    pub(super) fn partial(
-        &mut self,
-        object: u64,
-        entry: &Entry<'_>,
-    ) -> Result<Option<&mut PartialFile>, Error> {
-        if let Some(mut partial) = self.take_open(object) {
-            partial.is_new = false;
-            self.open.push_back(partial);
-            return Ok(self.open.back_mut());
+    /// Opens or creates the partial files of at most [`OPENED_TOGETHER_MAX`] large files, whose entries have distinct object
+    /// numbers. Returns `None` for each file that has failed.
+    pub(super) fn partials(&mut self, entries: &[Entry<'_>]) -> Result<Vec<Option<&mut PartialFile>>, Error> {
+        let mut closed = Vec::new();
+        for entry in entries {
+            match self.take_open(entry.header.object) {
+                Some(partial) => self.open.push_back(PartialFile { is_new: false, ..partial }),
+                None => closed.push(*entry),
+            }
         }
-        if self.open.len() >= OPEN_MAX
+        if !closed.is_empty() {
+            self.open_partials(&closed)?;
+        }
+        let mut open: HashMap<_, _> =
+            self.open.iter_mut().rev().take(entries.len()).map(|partial| (partial.object, partial)).collect();
+        Ok(entries.iter().map(|entry| open.remove(&entry.header.object)).collect())
+    }
+
+    fn open_partials(&mut self, entries: &[Entry<'_>]) -> Result<(), Error> {
+        while self.open.len() + entries.len() > OPEN_MAX
             && let Some(oldest) = self.open.pop_front()
         {
             // The kernel may forget a writeback error once the file is closed.
@@ -104,29 +136,35 @@ impl TreeWriter {
             }
             self.receiver.close(oldest.object);
         }
-        let header = EntryHeader { object, ..entry.header };
-        let opened = self.stage(&Entry { header, ..*entry })?.opened.pop();
-        let Some(Opening::Write(partial)) = opened.map(|opened| opened.opening) else { return Ok(None) };
-        self.open.push_back(PartialFile {
-            object,
-            name: entry.name.to_vec(),
-            flags: header.flags,
-            file: partial
-                .file
-                .try_clone()
-                .map_err(|error| Error::system(error, "open it", entry.name))?
-                .into(),
-            zeros: partial.zeros,
-            is_persistent: partial.is_persistent,
-            is_new: partial.held.is_empty(),
-            is_written: false,
-        });
-        Ok(self.open.back_mut())
+        for OpenedObject { object, opening, .. } in self.stage(entries)?.opened {
+            let Opening::Write(partial) = opening else { continue };
+            let Some(entry) = entries.iter().find(|entry| entry.header.object == object) else { continue };
+            self.open.push_back(PartialFile {
+                object,
+                name: entry.name.to_vec(),
+                flags: entry.header.flags,
+                file: partial
+                    .file
+                    .try_clone()
+                    .map_err(|error| Error::system(error, "open it", entry.name))?
+                    .into(),
+                zeros: partial.zeros,
+                is_persistent: partial.is_persistent,
+                is_new: partial.held.is_empty(),
+                is_written: false,
+            });
+        }
+        Ok(())
     }
 
-    /// Flushes a complete, open large file and gives it its name. Returns false if that file has failed.
+    /// Flushes complete, open large files concurrently. [`TreeWriter::commit`] must follow for each, and reports any error.
+    pub(super) fn flush(&mut self, objects: &[u64]) {
+        self.open.retain(|partial| !objects.contains(&partial.object));
+        self.receiver.flush_objects(objects);
+    }
+
+    /// Gives a flushed large file its name. Returns false if that file has failed.
     pub(super) fn commit(&mut self, object: u64) -> Result<bool, Error> {
-        self.take_open(object);
         match self.receiver.commit(object) {
             Ok(()) => Ok(true),
             Err(TreeError::Entry(failure)) => self.report(&[failure]).map(|()| false),
@@ -192,12 +230,8 @@ impl TreeWriter {
         self.open.remove(self.open.iter().rposition(|partial| partial.object == object)?)
     }
 
-    fn stage(&mut self, entry: &Entry<'_>) -> Result<Unpacked, Error> {
-        self.stage_all(std::slice::from_ref(entry))
-    }
-
-    /// The receiver checks the destination and resolves directories once per pack, so the entries share one.
-    fn stage_all(&mut self, entries: &[Entry<'_>]) -> Result<Unpacked, Error> {
+    /// The receiver works on the entries of one pack concurrently, so the entries share one.
+    fn stage(&mut self, entries: &[Entry<'_>]) -> Result<Unpacked, Error> {
         let size = |entry: &Entry<'_>| {
             ENTRY_HEADER_BYTES + entry.name.len() + 4 + entry.extra.len() + entry.content.len()
         };
@@ -261,6 +295,10 @@ fn omission_line(failure: &Failure) -> String {
 
 /// Each open file takes up to three descriptors.
 const OPEN_MAX: usize = 64;
+pub(super) const OPENED_TOGETHER_MAX: usize = OPEN_MAX / 2;
+const PACK_ENTRIES_MAX: usize = 2048;
+/// A pack ends after this much content.
+const PACK_BYTES: usize = 2 << 20;
 const LINES_MAX: usize = 100;
 const OMISSIONS_MAX: usize = 10;
 /// An escaped byte takes four characters, and the text of an entry is limited to 4,095 bytes.

@@ -1,11 +1,15 @@
 //! Collects the entries and pieces of one manifest segment, and encodes and signs it.
+use std::sync::Arc;
+
 use dwcp_abi::wire::Entry;
 use dwcp_abi::wire::manifest::{ManifestHead, PieceContent, PieceRecord, SEGMENT_DOMAIN, SegmentHeader};
-use dwcp_hde::{BlockCodec, Choice};
+use dwcp_fstree::{Operation, Window};
+use dwcp_hde::{BlockCodec, Choice, Copied};
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::identity::Identity;
 
-use super::delta::Delta;
+use super::buffers::Buffer;
+use super::delta::{Delta, encode_copies};
 use super::pack_cache::PackCache;
 use crate::codec::{append_block, append_record, is_zero};
 use crate::delta_spool::DeltaSpool;
@@ -27,7 +31,12 @@ pub(super) struct Builder<'a> {
     tail: Tail,
     entries: Vec<u8>,
     records: Vec<u8>,
+    window: &'a Window,
+    /// The number of pieces, including those that wait.
     pieces: u32,
+    /// The last pieces, which are hashed together, and their size.
+    waiting: Vec<NewPiece>,
+    waiting_bytes: usize,
     delta_bytes: u64,
     /// One value per entry: the content ID of a packed file, otherwise zeros.
     pub(super) content_ids: Vec<[u8; 16]>,
@@ -35,16 +44,32 @@ pub(super) struct Builder<'a> {
     pub(super) checksums: Vec<Option<u32>>,
 }
 
-/// The content of a piece to add.
-pub(super) struct NewPiece<'a> {
+/// A piece to add.
+#[derive(Default)]
+pub(super) struct NewPiece {
     pub(super) files: u16,
     /// The offset in its first file.
     pub(super) offset: u64,
-    pub(super) content: &'a [u8],
+    /// `None` withdraws the piece. The content of a hole may be empty.
+    pub(super) content: Option<Arc<Buffer>>,
+    /// The piece's delta, or else the ranges from which the builder encodes one.
+    pub(super) delta: Option<Delta>,
+    pub(super) copied: Vec<Copied>,
+    /// A later change of the file would also change its mtime, so a checksum is enough to recognise the piece.
+    pub(super) is_quiet: bool,
+    /// The content goes into the [`PackCache`].
+    pub(super) is_cached: bool,
+}
+
+/// A piece with its digest and its delta.
+struct Hashed {
+    piece: NewPiece,
+    record: PieceContent,
+    checksum: Option<u32>,
 }
 
 impl<'a> Builder<'a> {
-    pub(super) fn new(head: &'a Head, spool: &'a DeltaSpool, tail: Tail) -> Self {
+    pub(super) fn new(head: &'a Head, spool: &'a DeltaSpool, window: &'a Window, tail: Tail) -> Self {
         let (entries, records, content_ids, checksums) = Default::default();
         Self {
             head,
@@ -54,6 +79,9 @@ impl<'a> Builder<'a> {
             entries,
             records,
             pieces: 0,
+            window,
+            waiting: Vec::new(),
+            waiting_bytes: 0,
             delta_bytes: 0,
             content_ids,
             checksums,
@@ -71,50 +99,52 @@ impl<'a> Builder<'a> {
         self.content_ids.push(content_id);
     }
 
-    /// Adds a piece that has no content to transfer.
-    pub(super) fn push_record(&mut self, files: u16, content: PieceContent) {
-        append_record(&mut self.records, &PieceRecord { files, content }, 0);
+    /// Adds a piece. [`Builder::hash_waiting`] must follow the segment's last piece.
+    pub(super) fn push_piece(&mut self, piece: NewPiece) {
+        self.waiting_bytes += piece.content.as_ref().map_or(0, |content| content.bytes.len());
+        self.waiting.push(piece);
         self.pieces += 1;
-        self.checksums.push(None);
+        if self.waiting_bytes >= BATCH_BYTES {
+            self.hash_waiting();
+        }
     }
 
-    /// Hashes and adds a piece, and stores the delta that `encode` returns.
-    pub(super) fn push_piece(&mut self, piece: &NewPiece<'_>, encode: impl FnOnce() -> Option<Delta>) {
-        if is_zero(piece.content) {
-            return self.push_record(piece.files, PieceContent::Zeros);
+    /// Hashes the waiting pieces concurrently, and records them in order.
+    pub(super) fn hash_waiting(&mut self) {
+        let first = self.tail.position.pieces + self.pieces - self.waiting.len() as u32;
+        let numbered = (first..).zip(self.waiting.drain(..)).collect();
+        self.waiting_bytes = 0;
+        let head = self.head;
+        let hashed = self.window.map(Operation::Hash, numbered, |(number, piece)| hash(head, number, piece));
+        for (number, Hashed { piece, mut record, checksum }) in (first..).zip(hashed) {
+            if let PieceContent::Plain(digest) = record {
+                record = self.with_delta(number, &piece, digest);
+            }
+            append_record(&mut self.records, &PieceRecord { files: piece.files, content: record }, 0);
+            self.checksums.push(checksum);
+            if let Some((cache, content)) = self.pack_cache.filter(|_| piece.is_cached).zip(piece.content) {
+                cache.insert(number, content);
+            }
         }
-        let number = self.tail.position.pieces + self.pieces;
-        let digest = self.head.digest(number, piece.content);
-        let content = match encode() {
-            Some(Delta::Same(base)) if piece.files == 1 && base != piece.offset => {
+    }
+
+    /// Stores a piece's delta, if it has one, and returns the piece's record.
+    fn with_delta(&mut self, number: u32, piece: &NewPiece, digest: [u8; 16]) -> PieceContent {
+        match &piece.delta {
+            Some(Delta::Same(base)) if piece.files == 1 && *base != piece.offset => {
                 PieceContent::Moved { digest, shift: base.wrapping_sub(piece.offset).cast_signed() }
             }
             Some(Delta::Block(block))
-                if self.spool.store(self.tail.position.delta_bytes + self.delta_bytes, &block) =>
+                if self.spool.store(self.tail.position.delta_bytes + self.delta_bytes, block) =>
             {
                 self.delta_bytes += block.len() as u64;
                 PieceContent::Delta {
                     digest,
-                    block_digest: self.head.digest(number, &block),
+                    block_digest: self.head.digest(number, block),
                     block_bytes: block.len() as u32,
                 }
             }
             Some(Delta::Same(_) | Delta::Block(_)) | None => PieceContent::Plain(digest),
-        };
-        self.push_record(piece.files, content);
-    }
-
-    /// Records the checksum of the piece that was added last.
-    pub(super) fn sum_last_piece(&mut self, content: &[u8]) {
-        if let Some(checksum) = self.checksums.last_mut().filter(|_| !content.is_empty()) {
-            *checksum = Some(crc32c(content));
-        }
-    }
-
-    /// Caches the content of the piece that was added last.
-    pub(super) fn cache_last_piece(&self, content: Vec<u8>) {
-        if let Some(cache) = self.pack_cache {
-            cache.insert(self.tail.position.pieces + self.pieces - 1, content);
         }
     }
 
@@ -151,12 +181,28 @@ pub(super) enum End {
     InsideFile { changed_ns: i64 },
 }
 
+fn hash(head: &Head, number: u32, mut piece: NewPiece) -> Hashed {
+    let content = piece.content.as_ref().map(|content| &content.bytes[..]);
+    let checksum = content.filter(|content| piece.is_quiet && !content.is_empty()).map(crc32c);
+    let record = match content {
+        None => PieceContent::Withdrawn,
+        Some(content) if is_zero(content) => PieceContent::Zeros,
+        Some(content) => {
+            piece.delta = piece.delta.take().or_else(|| encode_copies(0, content, &piece.copied));
+            PieceContent::Plain(head.digest(number, content))
+        }
+    };
+    Hashed { piece, record, checksum }
+}
+
 fn signed(identity: &Identity, order: &[u8; 16], mut segment: Vec<u8>) -> Result<Vec<u8>, Error> {
     let signature = sign(identity, SEGMENT_DOMAIN, order, &segment)?;
     segment.extend_from_slice(&signature);
     Ok(segment)
 }
 
+/// The content that is read or hashed together. With the largest pieces, it occupies eight cores.
+pub(super) const BATCH_BYTES: usize = 8 << 20;
 /// One more entry and the piece records still fit into `BODY_BYTES_MAX`.
 const ENTRIES_BYTES: usize = 256 << 10;
 const FIRST_PIECES: u32 = 32;

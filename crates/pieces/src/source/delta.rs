@@ -1,5 +1,6 @@
 //! Encodes pieces against the previous version while the source hashes them, and records this version for the next.
 use std::fs::File;
+use std::ops::Range;
 use std::sync::Arc;
 
 use dwcp_abi::disk::HistorySlot;
@@ -10,7 +11,7 @@ use dwcp_fstree::FileStamp;
 use dwcp_hde::{Copied, Encoded, RemoteBaseline, WINDOW_BYTES, encoded_length_max};
 
 use super::baselines::PendingBaselines;
-use super::history::History;
+use super::history::{History, Record};
 use super::signature::{Search, Signer, find_copies};
 use crate::codec::with_encoder;
 
@@ -22,10 +23,9 @@ pub(super) enum Delta {
     Block(Vec<u8>),
 }
 
-/// The previous and the next history of an order. Either may be missing.
+/// The previous version of an order, if it has one, and the baseline store.
 pub(super) struct Versions {
     pub(super) previous: Option<History>,
-    pub(super) next: Option<History>,
     pub(super) baselines: Arc<SenderCache>,
     pub(super) pending: Arc<PendingBaselines>,
 }
@@ -37,34 +37,56 @@ pub(super) struct Version<'a> {
     pub(super) content: ContentId,
 }
 
-impl Versions {
-    /// Records a packed file, and adds the ranges that it shares with its previous version to `copied`. The file is
-    /// number `index` of its piece, and starts at offset `at`.
-    pub(super) fn add_packed(
-        &mut self,
-        version: &Version<'_>,
-        bytes: &[u8],
-        index: usize,
-        at: u64,
-        copied: &mut Vec<Copied>,
-    ) {
-        let length = bytes.len() as u64;
-        let mut signer = Signer::new(length);
-        signer.push(bytes);
-        self.record(version, signer);
-        let Some((previous, slot)) = self.previous_of(version.name) else { return };
-        if slot.content == version.content.0 {
-            match copied.last_mut() {
-                Some(last) if last.base == last.target && last.target + last.length == at => {
-                    last.length += length
-                }
-                _ => copied.push(Copied { target: at, base: at, length }),
+/// How a packed file relates to its previous version.
+pub(super) enum Shared {
+    Everything,
+    Ranges(Vec<Copied>),
+}
+
+impl Version<'_> {
+    /// The record for the next order's history.
+    pub(super) fn record(&self, signer: Signer) -> Record {
+        let slot = HistorySlot {
+            key: [0; 16],
+            content: self.content.0,
+            length: self.stamp.size.unsigned_abs(),
+            modified_ns: nanoseconds(self.stamp.mtime),
+            signature_at: 0,
+            signature_bytes: 0,
+        };
+        Record { name: self.name.to_vec(), slot, signature: signer.finish() }
+    }
+}
+
+impl Shared {
+    /// Adds the shared ranges to those of a piece. The file is number `index` of that piece, and lies at `range`.
+    pub(super) fn add_to(self, copied: &mut Vec<Copied>, index: u16, range: Range<u64>) {
+        let at = range.start;
+        let length = range.end - at;
+        match (self, copied.last_mut()) {
+            // Consecutive unchanged files need only one copy.
+            (Self::Everything, Some(last)) if last.base == last.target && last.target + last.length == at => {
+                last.length += length
             }
-        } else if let Some(signature) = previous.signature(&slot) {
-            let base = (index as u64 + 1) << OLD_FILE_SHIFT;
-            let place = |copy: Copied| Copied { target: at + copy.target, base: base + copy.base, ..copy };
-            copied.extend(find_copies(bytes, &signature, slot.length).into_iter().map(place));
+            (Self::Everything, _) => copied.push(Copied { target: at, base: at, length }),
+            (Self::Ranges(ranges), _) => {
+                let base = (u64::from(index) + 1) << OLD_FILE_SHIFT;
+                let place =
+                    |copy: Copied| Copied { target: at + copy.target, base: base + copy.base, ..copy };
+                copied.extend(ranges.into_iter().map(place));
+            }
         }
+    }
+}
+
+impl Versions {
+    /// Compares a packed file with its previous version.
+    pub(super) fn compare_packed(&self, version: &Version<'_>, bytes: &[u8]) -> Option<Shared> {
+        let (previous, slot) = self.previous_of(version.name)?;
+        if slot.content == version.content.0 {
+            return Some(Shared::Everything);
+        }
+        Some(Shared::Ranges(find_copies(bytes, &previous.signature(&slot)?, slot.length)))
     }
 
     /// Prepares the previous version of a file that has its own pieces. A file with the same size and mtime is not
@@ -83,32 +105,9 @@ impl Versions {
         Some(Matcher::Signature(Box::new(search)))
     }
 
-    /// Records a file that has its own pieces, also for the baseline store.
-    pub(super) fn add_large(&mut self, version: &Version<'_>, signer: Signer) {
-        self.record(version, signer);
-        self.pending.push(version);
-    }
-
     fn previous_of(&self, name: &[u8]) -> Option<(&History, HistorySlot)> {
         let previous = self.previous.as_ref()?;
         Some((previous, previous.find(name)?))
-    }
-
-    fn record(&mut self, version: &Version<'_>, signer: Signer) {
-        let Some(next) = &mut self.next else { return };
-        let (length, modified_ns) = (version.stamp.size.unsigned_abs(), nanoseconds(version.stamp.mtime));
-        let slot = HistorySlot {
-            key: [0; 16],
-            content: version.content.0,
-            length,
-            modified_ns,
-            signature_at: 0,
-            signature_bytes: 0,
-        };
-        if let Err(error) = next.insert(version.name, slot, &signer.finish()) {
-            tracing::warn!(%error, "cannot record an order's files; its next version may send more data");
-            self.next = None;
-        }
     }
 }
 

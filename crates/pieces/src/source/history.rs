@@ -138,6 +138,13 @@ pub(super) struct History {
     length: u64,
 }
 
+/// One file for [`History::insert`].
+pub(super) struct Record {
+    pub(super) name: Vec<u8>,
+    pub(super) slot: HistorySlot,
+    pub(super) signature: Vec<u8>,
+}
+
 impl History {
     fn open(file: File, is_named: bool) -> Option<Self> {
         let mut bytes = [0; HISTORY_TABLE_AT as usize];
@@ -162,17 +169,26 @@ impl History {
         (!signature.is_empty()).then_some(signature)
     }
 
-    /// Records a file. The slot's key and signature fields are set here.
-    pub(super) fn insert(&mut self, name: &[u8], slot: HistorySlot, signature: &[u8]) -> io::Result<()> {
-        let key = self.key(name);
-        let Some((at, _)) = self.probe(key) else { return Ok(()) };
-        self.file.write_all_at(signature, self.length)?;
-        let slot =
-            HistorySlot { key, signature_at: self.length, signature_bytes: signature.len() as u32, ..slot };
-        self.length += signature.len() as u64;
+    /// Records files. The slots' key and signature fields are set here.
+    pub(super) fn insert(&mut self, records: &[Record]) -> io::Result<()> {
+        let signatures: Vec<&[u8]> = records.iter().map(|record| &record.signature[..]).collect();
+        self.file.write_all_at(&signatures.concat(), self.length)?;
         let mut bytes = Vec::new();
-        append_record(&mut bytes, &slot, 0);
-        self.file.write_all_at(&bytes, at)
+        for Record { name, slot, signature } in records {
+            let key = self.key(name);
+            let slot = HistorySlot {
+                key,
+                signature_at: self.length,
+                signature_bytes: signature.len() as u32,
+                ..*slot
+            };
+            self.length += signature.len() as u64;
+            let Some((at, _)) = self.probe(key) else { continue };
+            bytes.clear();
+            append_record(&mut bytes, &slot, 0);
+            self.file.write_all_at(&bytes, at)?;
+        }
+        Ok(())
     }
 
     /// The key omits the source's own name, which may differ between versions.

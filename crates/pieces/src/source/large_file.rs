@@ -1,24 +1,37 @@
-//! Hashes a file that has its own pieces, one piece at a time, and checks that they all belong to one version.
+//! Reads a file that has its own pieces, one batch at a time, and checks that the pieces all belong to one version.
+use std::collections::VecDeque;
 use std::fs::File;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
-use dwcp_abi::wire::manifest::PieceContent;
 use dwcp_engine::FinalCheck;
-use dwcp_fstree::{DigestKind, FileStamp, OpenedVersion, may_report_false_holes};
+use dwcp_fstree::{DigestKind, FileStamp, OpenedVersion, Operation, may_report_false_holes};
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
-use super::builder::{Builder, NewPiece};
+use super::buffers::Buffer;
+use super::builder::{BATCH_BYTES, NewPiece};
 use super::delta::{Matcher, Version, Versions, nanoseconds};
+use super::file_reader::FileReader;
+use super::history::Record;
 use super::scan::{Listed, data_bytes};
 use super::signature::Signer;
+use super::stage::Stage;
+use crate::codec::is_zero;
 use crate::content::{fill, has_size_and_time};
 
 /// A file in the middle of hashing.
 pub(super) struct LargeFile {
     pub(super) listed: Listed,
+    /// The value for [`LargeFile::resume`]. It is 0 once the file has changed.
+    pub(super) changed_ns: i64,
+    /// The file's record for the history, after its last batch.
+    pub(super) record: Option<Record>,
+    /// The start of the next batch.
     offset: u64,
-    /// `None` once the file has changed. Its remaining pieces are then withdrawn.
+    /// The rest of the previous batch.
+    pieces: VecDeque<NewPiece>,
+    /// `None` after the last batch, and once the file has changed. Its remaining pieces are then withdrawn.
     reading: Option<Reading>,
 }
 
@@ -29,11 +42,9 @@ struct Reading {
     /// No process had the file open for writing, so a later change also changes its mtime.
     is_quiet: bool,
     /// The hash of all bytes so far. It is missing after a restart, and for a file that is mostly holes.
-    whole: Option<blake3::Hasher>,
-    signer: Option<Signer>,
+    whole: Option<Stage<blake3::Hasher>>,
+    signer: Option<Stage<Signer>>,
     matcher: Option<Matcher>,
-    /// The latest piece. It is empty for a hole that need not be hashed.
-    content: Vec<u8>,
 }
 
 impl LargeFile {
@@ -42,11 +53,11 @@ impl LargeFile {
         let (size, data) = (listed.header.size, data_bytes(&listed.entry()));
         let mut reading = Reading::new(&listed, file, stamp);
         if size <= HOLES_HASHED_MAX || data >= size / 16 {
-            reading.whole = Some(blake3::Hasher::new());
-            reading.signer = versions.map(|_| Signer::new(size));
+            reading.whole = Some(Stage::Idle(blake3::Hasher::new()));
+            reading.signer = versions.map(|_| Stage::Idle(Signer::new(size)));
             reading.matcher = versions.and_then(|versions| versions.matcher(&listed.name, &stamp));
         }
-        Self { listed, offset: 0, reading: Some(reading) }
+        Self::at(listed, 0, Some(reading))
     }
 
     /// Continues after a restart, provided that the file still has the ctime of the published pieces.
@@ -56,46 +67,88 @@ impl LargeFile {
                 FileStamp::of_file(&file).ok().filter(|stamp| nanoseconds(stamp.ctime) == changed_ns)?;
             Some(Reading::new(&listed, file, stamp))
         });
-        Self { listed, offset, reading }
+        Self::at(listed, offset, reading)
     }
 
-    /// The value for [`LargeFile::resume`].
-    pub(super) fn changed_ns(&self) -> i64 {
-        self.reading.as_ref().map_or(0, |reading| nanoseconds(reading.version.fingerprint.ctime))
+    fn at(listed: Listed, offset: u64, reading: Option<Reading>) -> Self {
+        let changed_ns = reading.as_ref().map_or(0, |reading| nanoseconds(reading.version.fingerprint.ctime));
+        Self { listed, changed_ns, record: None, offset, pieces: VecDeque::new(), reading }
     }
 
-    /// Adds the next piece, and returns the file unless that piece was its last.
-    pub(super) fn push_piece(
-        mut self,
-        builder: &mut Builder<'_>,
-        versions: Option<&mut Versions>,
-    ) -> Option<Self> {
-        let (size, offset) = (self.listed.header.size, self.offset);
-        let length = (size - offset).min(builder.head.piece_bytes.into());
-        self.offset += length;
+    /// Whether [`LargeFile::next_piece`] may be called.
+    pub(super) fn has_pieces(&self) -> bool {
+        !self.pieces.is_empty() || self.offset < self.listed.header.size
+    }
+
+    pub(super) fn next_piece(&mut self, reader: &FileReader) -> NewPiece {
+        if self.pieces.is_empty() {
+            self.read_batch(reader);
+        }
+        self.pieces.pop_front().expect("the file has another piece")
+    }
+
+    /// Reads the next [`BATCH_BYTES`], and closes the file at its end.
+    pub(super) fn read_batch(&mut self, reader: &FileReader) {
+        let end = self.listed.header.size.min(self.offset + BATCH_BYTES as u64);
+        let offsets: Vec<u64> = (self.offset..end).step_by(reader.piece_bytes as usize).collect();
+        self.offset = end;
+        self.pieces = self.read_pieces(&offsets, reader).unwrap_or_else(|| {
+            self.changed_ns = 0;
+            offsets.iter().map(|&offset| NewPiece { files: 1, offset, ..NewPiece::default() }).collect()
+        });
+    }
+
+    /// Returns `None` if the file has changed or cannot be read.
+    fn read_pieces(&mut self, offsets: &[u64], reader: &FileReader) -> Option<VecDeque<NewPiece>> {
+        let size = self.listed.header.size;
+        let mut reading = self.reading.take()?;
+        let contents = reading.read(offsets, reader)?;
         let is_last = self.offset == size;
-        let read = self.reading.as_mut().and_then(|reading| reading.read(offset, length as usize));
-        // No receiver completes the file without its last piece, so the check precedes that piece.
-        let (Some(()), Some(reading)) =
-            (read, self.reading.as_mut().filter(|reading| !is_last || reading.is_unchanged()))
-        else {
-            builder.push_record(1, PieceContent::Withdrawn);
-            return (!is_last).then_some(Self { reading: None, ..self });
-        };
-        let content = &reading.content;
-        let encode = || reading.matcher.as_mut()?.encode(&reading.file, offset, content);
-        builder.push_piece(&NewPiece { files: 1, offset, content }, encode);
-        if reading.is_quiet {
-            builder.sum_last_piece(content);
-        }
+        // The last batch has no later work to overlap with, so `finish` hashes it on this thread.
         if !is_last {
-            return Some(self);
+            reading.start_hashing(&contents, reader);
         }
-        let Reading { version, whole, signer, .. } = self.reading?;
-        let content = dwcp_hde::id_of_digest(whole?.finalize().as_bytes());
-        let version = Version { name: &self.listed.name, stamp: version.fingerprint, content };
-        versions?.add_large(&version, signer?);
-        None
+        let piece = |(&offset, content): (&u64, &Arc<Buffer>)| {
+            let matcher = reading.matcher.as_mut().filter(|_| !is_zero(&content.bytes));
+            NewPiece {
+                files: 1,
+                offset,
+                content: Some(Arc::clone(content)),
+                delta: matcher.and_then(|matcher| matcher.encode(&reading.file, offset, &content.bytes)),
+                copied: Vec::new(),
+                is_quiet: reading.is_quiet,
+                is_cached: size <= CACHED_BYTES_MAX && !content.bytes.is_empty(),
+            }
+        };
+        let pieces = offsets.iter().zip(&contents).map(piece).collect();
+        if is_last {
+            // No receiver completes the file without its last piece, so the check precedes that piece.
+            return self.finish(reading, &contents, reader).then_some(pieces);
+        }
+        self.reading = Some(reading);
+        Some(pieces)
+    }
+
+    /// Hashes the last batch, and applies the same check as a transfer. Returns whether the file is unchanged.
+    fn finish(&mut self, reading: Reading, contents: &[Arc<Buffer>], reader: &FileReader) -> bool {
+        let Reading { file, version, whole, signer, .. } = reading;
+        let Some(mut whole) = whole.map(Stage::finish) else {
+            // Without a hash for a second read, any new timestamp counts as a change.
+            return FileStamp::of_file(&file).is_ok_and(|stamp| stamp == version.fingerprint);
+        };
+        hash(&mut whole, contents);
+        let digest = *whole.finalize().as_bytes();
+        if version.check(&file.into(), DigestKind::Blake3, digest) != FinalCheck::Unchanged {
+            return false;
+        }
+        if let Some((versions, mut signer)) = reader.versions.as_ref().zip(signer.map(Stage::finish)) {
+            sign(&mut signer, contents);
+            let content = dwcp_hde::id_of_digest(&digest);
+            let version = Version { name: &self.listed.name, stamp: version.fingerprint, content };
+            versions.pending.push(&version);
+            self.record = Some(version.record(signer));
+        }
+        true
     }
 }
 
@@ -111,49 +164,65 @@ impl Reading {
             whole: None,
             signer: None,
             matcher: None,
-            content: Vec::new(),
         }
     }
 
-    /// Reads a piece into `content`. Returns `None` if the read fails.
-    fn read(&mut self, offset: u64, length: usize) -> Option<()> {
-        if self.is_sparse && self.whole.is_none() && self.is_hole(offset, length) {
-            self.content.clear();
-            return Some(());
-        }
-        self.content.resize(length, 0);
-        match fill(&self.file, &mut self.content, offset) {
-            Ok(true) => {}
-            Ok(false) => return None,
-            Err(error) => {
-                tracing::warn!(%error, "cannot read a file of an order; the file fails");
-                return None;
+    /// Reads the pieces at these offsets. A hole that need not be hashed is empty. Returns `None` if a read fails.
+    fn read(&self, offsets: &[u64], reader: &FileReader) -> Option<Vec<Arc<Buffer>>> {
+        let file = &self.file;
+        let size = self.version.size();
+        let skips_holes = self.is_sparse && self.whole.is_none();
+        let read_piece = |&offset: &u64| {
+            let length = (size - offset).min(reader.piece_bytes.into()) as usize;
+            if skips_holes && is_hole(file, offset, length) {
+                return Some(Arc::default());
             }
-        }
-        if let Some(whole) = &mut self.whole {
-            whole.update(&self.content);
-        }
-        if let Some(signer) = &mut self.signer {
-            signer.push(&self.content);
-        }
-        Some(())
-    }
-
-    fn is_hole(&self, offset: u64, length: usize) -> bool {
-        let data = lseek(&self.file, offset.cast_signed(), Whence::SeekData);
-        data.map_or_else(|errno| errno == Errno::ENXIO, |data| data.unsigned_abs() >= offset + length as u64)
-    }
-
-    /// Applies the same check as a transfer. Without a hash for a second read, any new timestamp counts as a change.
-    fn is_unchanged(&self) -> bool {
-        let Some(whole) = &self.whole else {
-            return FileStamp::of_file(&self.file).is_ok_and(|stamp| stamp == self.version.fingerprint);
+            let is_full = length == reader.piece_bytes as usize;
+            let mut content = if is_full { reader.buffers.take(length) } else { vec![0; length].into() };
+            let is_complete = fill(file, &mut content.bytes, offset).inspect_err(
+                |error| tracing::warn!(%error, "cannot read a file of an order; the file fails"),
+            );
+            is_complete.ok()?.then(|| Arc::new(content))
         };
-        let check =
-            |file: File| self.version.check(&file.into(), DigestKind::Blake3, *whole.finalize().as_bytes());
-        self.file.try_clone().is_ok_and(|file| check(file) == FinalCheck::Unchanged)
+        let read_span = |span: &[u64]| span.iter().map(read_piece).collect::<Vec<_>>();
+        let spans: Vec<_> = offsets.chunks(SPAN_BYTES.div_ceil(reader.piece_bytes as usize)).collect();
+        if let [only] = spans[..] {
+            return read_span(only).into_iter().collect();
+        }
+        reader.window.map(Operation::Read, spans, read_span).into_iter().flatten().collect()
+    }
+
+    /// The file's hash and its signature each need the bytes in order, so each runs as a stage of its own.
+    fn start_hashing(&mut self, contents: &[Arc<Buffer>], reader: &FileReader) {
+        let signed = contents.to_vec();
+        self.signer =
+            self.signer.take().map(|stage| stage.update(&reader.window, move |signer| sign(signer, &signed)));
+        let hashed = contents.to_vec();
+        self.whole =
+            self.whole.take().map(|stage| stage.update(&reader.window, move |whole| hash(whole, &hashed)));
     }
 }
 
+fn hash(whole: &mut blake3::Hasher, contents: &[Arc<Buffer>]) {
+    for content in contents {
+        whole.update(&content.bytes);
+    }
+}
+
+fn sign(signer: &mut Signer, contents: &[Arc<Buffer>]) {
+    for content in contents {
+        signer.push(&content.bytes);
+    }
+}
+
+fn is_hole(file: &File, offset: u64, length: usize) -> bool {
+    let data = lseek(file, offset.cast_signed(), Whence::SeekData);
+    data.map_or_else(|errno| errno == Errno::ENXIO, |data| data.unsigned_abs() >= offset + length as u64)
+}
+
+/// One thread reads this much in sequence, so that the kernel's readahead still works.
+const SPAN_BYTES: usize = 1 << 20;
+/// Up to this size, opening a file again costs about as much as reading it.
+const CACHED_BYTES_MAX: u64 = 256 << 10;
 /// A larger file that is mostly holes gets no deltas, because hashing its zeros would take too long.
 const HOLES_HASHED_MAX: u64 = 64 << 20;

@@ -1,17 +1,21 @@
 //! The source of an order. It lists the tree, then hashes it and publishes the manifest segment by segment, and serves
 //! pieces from the source files. Its state in the part's directory survives a restart.
 mod baselines;
+mod buffers;
 mod builder;
 mod checksums;
 mod delta;
 mod estimate;
+mod file_reader;
 mod hasher;
 mod history;
 mod large_file;
 mod list;
 mod pack_cache;
+mod read_ahead;
 mod scan;
 mod signature;
+mod stage;
 
 use std::fs::File;
 use std::io::Write as _;
@@ -22,7 +26,7 @@ use std::time::Instant;
 
 use dwcp_abi::wire::SyncFlag;
 use dwcp_abi::wire::manifest::{MANIFEST_VERSION, ManifestHead, PIECE_BYTES_MAX, PIECE_BYTES_MIN};
-use dwcp_fstree::TreeReader;
+use dwcp_fstree::{TreeReader, Window};
 use dwcp_hde::content_id;
 use dwcp_sys::identity::Identity;
 use nix::errno::Errno;
@@ -33,9 +37,11 @@ pub use list::list;
 pub use scan::Tree;
 
 use self::baselines::PendingBaselines;
+use self::buffers::Buffers;
 use self::builder::{Builder, End, head_segment};
 use self::checksums::Checksums;
 use self::delta::Versions;
+use self::file_reader::FileReader;
 use self::hasher::Hasher;
 use self::history::Lineage;
 use self::pack_cache::PackCache;
@@ -46,7 +52,7 @@ use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};
 use crate::manifest::{Extent, Manifest, open_state_file, remove_state, sign};
 use crate::options::ParsedOptions;
-use crate::{content, lock};
+use crate::{content, lock, runs};
 
 /// The parameters of an [`Origin`].
 pub struct OriginSpec {
@@ -67,6 +73,7 @@ pub struct Origin {
     spec: OriginSpec,
     manifest: Manifest,
     reader: TreeReader,
+    window: Window,
     spool: DeltaSpool,
     /// The content ID of each packed file, by entry index. It shows which files of a piece have changed.
     content_ids: File,
@@ -98,6 +105,7 @@ impl Origin {
         let id = ManifestId::Signed { order: spec.order, source: spec.identity.fingerprint() };
         Ok(Self {
             manifest: Manifest::open_in(&spec.directory, id)?,
+            window: runs::window_of(&reader, spec.tree.source.arrives_as()),
             reader,
             spool: DeltaSpool::open(&spec.directory)?,
             content_ids: open_state_file(&spec.directory.join("content-ids"))?,
@@ -118,6 +126,12 @@ impl Origin {
     #[must_use]
     pub fn with_cache(self) -> Self {
         Self { pack_cache: Some(PackCache::default()), ..self }
+    }
+
+    /// The window of the source's file system.
+    #[must_use]
+    pub const fn window(&self) -> &Window {
+        &self.window
     }
 
     /// Frees the cached pieces that were not requested in time. This call performs no I/O.
@@ -182,12 +196,9 @@ impl Origin {
                 Ok(Phase::Scanning(Box::new(scan), File::create(listing).map_err(Error::state)?))
             }
             Phase::Idle => {
-                let hasher = Hasher::new(
-                    &self.manifest,
-                    Listing::open(&listing)?,
-                    self.reader.clone(),
-                    self.versions(),
-                )?;
+                let history = self.lineage.as_ref().and_then(Lineage::next);
+                let hasher =
+                    Hasher::new(&self.manifest, Listing::open(&listing)?, self.file_reader()?, history)?;
                 self.hash(Box::new(hasher))
             }
             Phase::Scanning(scan, listing) => self.scan(scan, listing),
@@ -234,7 +245,7 @@ impl Origin {
 
     fn hash(&self, mut hasher: Box<Hasher>) -> Result<Phase, Error> {
         let tail = self.manifest.tail();
-        let mut builder = Builder::new(self.manifest.head()?, &self.spool, tail);
+        let mut builder = Builder::new(self.manifest.head()?, &self.spool, &self.window, tail);
         builder.pack_cache = self.pack_cache.as_ref();
         let end = hasher.fill(&mut builder)?;
         let at = tail.position.entries * CONTENT_ID_BYTES;
@@ -248,11 +259,23 @@ impl Origin {
         Ok(if end == End::Last { Phase::Idle } else { Phase::Hashing(hasher) })
     }
 
+    fn file_reader(&self) -> Result<FileReader, Error> {
+        let head = self.manifest.head()?;
+        Ok(FileReader {
+            tree: self.reader.clone(),
+            window: self.window.clone(),
+            versions: self.versions(),
+            buffers: Buffers::default(),
+            piece_bytes: head.piece_bytes,
+            order_bytes: head.bytes,
+        })
+    }
+
     fn versions(&self) -> Option<Versions> {
         let (lineage, baselines) =
             (self.lineage.as_ref()?, Arc::clone(&self.spec.deltas.as_ref()?.baselines));
         let pending = Arc::clone(&self.pending_baselines);
-        Some(Versions { previous: lineage.previous(), next: lineage.next(), baselines, pending })
+        Some(Versions { previous: lineage.previous(), baselines, pending })
     }
 
     /// Whether a packed file's content is the one that was hashed.
@@ -286,17 +309,19 @@ impl Holder for Origin {
             *out = block;
             return Ok(());
         }
-        let mut reader = self.reader.clone();
         let plain = block::content_of(out, &piece);
         // The digest was computed from these very bytes, so they need no verification.
         if let Some(cached) = self.pack_cache.as_ref().and_then(|cache| cache.take(piece.number)) {
-            plain.copy_from_slice(&cached.content);
+            plain.copy_from_slice(&cached.content.bytes);
             block::finish_uncompressed(out);
             return Ok(());
         }
         let mut has_same_status = true;
-        for extent in &piece.extents {
-            has_same_status &= read_extent(&mut reader, extent, &mut plain[extent.range.clone()])?;
+        let mut parts = content::split(&piece, plain);
+        for read in runs::map(&self.window, &self.reader, &mut parts, |reader, (extent, out)| {
+            read_extent(reader, extent, out)
+        }) {
+            has_same_status &= read?;
         }
         let checksum = block::finish_uncompressed(out);
         let plain = block::content_of(out, &piece);

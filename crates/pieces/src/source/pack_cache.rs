@@ -1,10 +1,11 @@
 //! Keeps the pieces of small files in memory for a moment after they are hashed. Opening their files a second time costs
 //! more than sending them, and on a fast path they are requested almost at once.
 use std::collections::VecDeque;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use super::buffers::Buffer;
 use crate::lock;
 
 /// The pieces of one order, in ascending order.
@@ -14,15 +15,15 @@ pub(super) struct PackCache(Mutex<VecDeque<CachedPack>>);
 /// The content of a piece as it was hashed.
 pub(super) struct CachedPack {
     piece: u32,
-    pub(super) content: Vec<u8>,
+    pub(super) content: Arc<Buffer>,
     hashed_at: Instant,
 }
 
 impl PackCache {
     /// Adds a piece, unless the caches of all orders together are full.
-    pub(super) fn insert(&self, piece: u32, content: Vec<u8>) {
+    pub(super) fn insert(&self, piece: u32, content: Arc<Buffer>) {
         // Relaxed: the counter guards no other data.
-        let cached_bytes = CACHED_BYTES.fetch_add(content.capacity(), Ordering::Relaxed);
+        let cached_bytes = CACHED_BYTES.fetch_add(content.bytes.capacity(), Ordering::Relaxed);
         let pack = CachedPack { piece, content, hashed_at: Instant::now() };
         if cached_bytes < CACHED_BYTES_MAX {
             lock(&self.0).push_back(pack);
@@ -46,7 +47,7 @@ impl PackCache {
 
 impl Drop for CachedPack {
     fn drop(&mut self) {
-        CACHED_BYTES.fetch_sub(self.content.capacity(), Ordering::Relaxed);
+        CACHED_BYTES.fetch_sub(self.content.bytes.capacity(), Ordering::Relaxed);
     }
 }
 

@@ -1,4 +1,5 @@
 //! Tests of whole orders, with this module in the role of the dataplane: it carries segments and blocks between parts.
+mod batches;
 mod changes;
 mod hostile;
 mod pools;

@@ -65,7 +65,7 @@ fn damage_is_found_and_repaired() {
     let damaged = || -> Vec<u32> {
         (0..copy.status().pieces).filter(|piece| copy.verify_piece(*piece).is_err()).collect()
     };
-    assert_eq!(damaged(), []);
+    assert_eq!(damaged(), [0; 0]);
     let mut large = world.read("a/scan/data/tree/large");
     large[PIECE] ^= 1;
     world.write("a/scan/data/tree/large", &large);

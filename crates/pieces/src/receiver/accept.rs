@@ -1,0 +1,136 @@
+//! Verifies the blocks that partners have sent, and passes them to the assembler. Blocks that are accepted together are
+//! verified and written concurrently.
+use std::borrow::Cow;
+
+use dwcp_fstree::Operation;
+
+use super::assembler::Placement;
+use super::existing::Existing;
+use super::ledger::Via;
+use super::{Sink, Work};
+use crate::block::{self, Verified, Withdrawn};
+use crate::error::Error;
+use crate::lock;
+use crate::manifest::{Piece, Segment};
+
+/// An encoded piece from a partner.
+#[derive(Debug, Clone, Copy)]
+pub struct Block<'a> {
+    /// The piece's number.
+    pub piece: u32,
+    /// The unverified bytes.
+    pub bytes: &'a [u8],
+}
+
+/// The result of [`Sink::accept_all`].
+#[derive(Debug, Default)]
+pub struct Accepted {
+    /// The pieces that have become held. They exclude duplicates, and include other pieces if a file has failed or if
+    /// earlier pieces had to be examined first.
+    pub held: Vec<u32>,
+    /// The index of each block that was not placed, with [`Error::Corrupt`], [`Error::NeedsPlain`], or
+    /// [`Error::Unavailable`] if the piece's segment has not arrived.
+    pub refused: Vec<(usize, Error)>,
+}
+
+/// A block that comes from the source.
+struct Genuine<'a> {
+    piece: Piece<'a>,
+    /// It may be empty if the piece is held.
+    plain: Cow<'a, [u8]>,
+    withdrawn: Option<Withdrawn>,
+}
+
+impl Sink {
+    /// As [`Sink::accept_all`], for one block. Returns [`Accepted::held`].
+    ///
+    /// # Errors
+    /// Also those in [`Accepted::refused`].
+    pub fn accept(&self, piece: u32, bytes: &[u8]) -> Result<Vec<u32>, Error> {
+        let Accepted { held, mut refused } = self.accept_all(&[Block { piece, bytes }])?;
+        refused.pop().map_or(Ok(held), |(_, error)| Err(error))
+    }
+
+    /// Verifies blocks and writes their pieces. A bad block does not affect the others.
+    ///
+    /// # Errors
+    /// The destination is full or has failed, which stops the part.
+    pub fn accept_all(&self, blocks: &[Block<'_>]) -> Result<Accepted, Error> {
+        let segments: Vec<_> =
+            blocks.iter().map(|block| self.shared.manifest.segment_of(block.piece)).collect();
+        let verified = self.shared.window.map(
+            Operation::Hash,
+            blocks.iter().zip(&segments).collect(),
+            |(block, segment)| self.verify(segment.as_ref().map_err(Error::clone)?, *block),
+        );
+        self.work(|work| {
+            let mut refused = Vec::new();
+            let mut genuine = Vec::new();
+            for (index, verified) in verified.into_iter().enumerate() {
+                match verified {
+                    Ok(block) if self.examine_through(work, block.piece.number)? => genuine.push(block),
+                    Ok(_) => refused.push((index, Error::Unavailable)),
+                    Err(error) => refused.push((index, error)),
+                }
+            }
+            self.place(work, &genuine)?;
+            // The caller reports held pieces together with an accepted block.
+            let held = if genuine.is_empty() { Vec::new() } else { self.take_newly_held() };
+            Ok(Accepted { held, refused })
+        })
+    }
+
+    fn verify<'a>(&self, segment: &'a Segment, block: Block<'a>) -> Result<Genuine<'a>, Error> {
+        let piece = segment.piece(block.piece);
+        let plain = match block::verify(self.shared.manifest.head()?, &piece, block.bytes)? {
+            Verified::Plain(plain) => {
+                if block.bytes.len() < plain.len() && !self.is_held(piece.number) {
+                    let compressed = block.bytes.into();
+                    lock(&self.shared.ledger).cache(piece.number, compressed);
+                }
+                plain
+            }
+            Verified::Withdrawn(plain, withdrawn) => {
+                return Ok(Genuine { piece, plain: plain.into(), withdrawn: Some(withdrawn) });
+            }
+            // The baseline of a held piece may have been replaced.
+            Verified::Delta(_) if self.is_held(piece.number) => Cow::default(),
+            Verified::Delta(delta) => self.apply(&piece, delta)?.into(),
+        };
+        Ok(Genuine { piece, plain, withdrawn: None })
+    }
+
+    /// Stores a genuine delta for partners, and applies it.
+    fn apply(&self, piece: &Piece<'_>, delta: &[u8]) -> Result<Vec<u8>, Error> {
+        self.spool.store(piece.delta_offset, delta);
+        Existing::new(&self.shared, piece)?.apply(delta).ok_or_else(|| {
+            lock(&self.shared.ledger).has_baseline.remove(piece.number);
+            Error::NeedsPlain
+        })
+    }
+
+    /// Returns false if the piece's file is being compared, and continues in a segment that has not arrived.
+    fn examine_through(&self, work: &mut Work, piece: u32) -> Result<bool, Error> {
+        while lock(&self.shared.ledger).examined <= piece {
+            if !self.has_work() {
+                return Ok(false);
+            }
+            work.examiner.step(&self.shared, work.assembler.as_mut())?;
+        }
+        Ok(true)
+    }
+
+    fn place(&self, work: &mut Work, blocks: &[Genuine<'_>]) -> Result<(), Error> {
+        let Some(assembler) = &mut work.assembler else { return Ok(()) };
+        let mut placements = Vec::new();
+        for Genuine { piece, plain, withdrawn } in
+            blocks.iter().filter(|block| !self.is_held(block.piece.number))
+        {
+            match withdrawn {
+                Some(withdrawn) => assembler.place_rest(&self.shared, piece, plain, withdrawn.clone())?,
+                None => placements.push(Placement { piece, plain, via: Via::Partner }),
+            }
+        }
+        assembler.place(&self.shared, placements)
+    }
+}
