@@ -41,6 +41,17 @@ pub struct Quirks {
     pub is_network: bool,
 }
 
+/// Numbers of requests. If the kernel caches nothing, a `stat` by name costs one `lookup` and one `getattr`.
+#[derive(Debug, Clone, Copy)]
+#[expect(missing_docs, reason = "the names are those of the protocol")]
+pub struct Counts {
+    pub lookup: usize,
+    pub getattr: usize,
+    pub open: usize,
+    pub opendir: usize,
+    pub statfs: usize,
+}
+
 /// A mounted file system. It is unmounted when this is dropped.
 pub struct Mock {
     path: PathBuf,
@@ -81,6 +92,28 @@ impl Mock {
     /// The largest number of delayed `fsync` calls that were in progress together.
     pub fn concurrent_fsyncs(&self) -> usize {
         self.state.lock().unwrap().fsyncs_peak
+    }
+
+    /// The number of requests since [`Mock::take_counts`] that a file server would see. A close is not among them.
+    #[must_use]
+    pub fn requests(&self) -> usize {
+        let state = self.state.lock().unwrap();
+        let sent = state.requests.iter().filter(|(opcode, _)| ![FLUSH, RELEASE, RELEASEDIR].contains(opcode));
+        sent.map(|(_, count)| count).sum()
+    }
+
+    /// The reading requests since the previous call.
+    #[must_use]
+    pub fn take_counts(&self) -> Counts {
+        let requests = std::mem::take(&mut self.state.lock().unwrap().requests);
+        let count = |opcode| requests.get(&opcode).copied().unwrap_or(0);
+        Counts {
+            lookup: count(LOOKUP),
+            getattr: count(GETATTR),
+            open: count(OPEN),
+            opendir: count(OPENDIR),
+            statfs: count(STATFS),
+        }
     }
 
     /// Asserts that every file was synced before it was renamed, and every directory after its last change.
@@ -139,6 +172,7 @@ fn serve<'a>(scope: &'a Scope<'a, '_>, mut device: &'a File, state: &'a Mutex<St
 /// Returns false if the file system has been unmounted.
 fn answer(mut device: &File, state: &Mutex<State>, request: &[u8]) -> bool {
     let (opcode, unique, node) = (u32_at(request, 4), &request[8..16], u64_at(request, 16) as usize);
+    *state.lock().unwrap().requests.entry(opcode).or_default() += 1;
     let result = state.lock().unwrap().handle(opcode, node, &request[40..]);
     let (error, body) = result.map_or_else(|errno| (-(errno as i32), Vec::new()), |body| (0, body));
     let reply = [&u32s(&[16 + body.len() as u32, error as u32]), unique, &body].concat();
@@ -156,6 +190,8 @@ struct State {
     fsyncs_peak: usize,
     /// `fsync` has no more delay once this many calls have waited together; 0 = never.
     fsyncs_awaited: usize,
+    /// The number of requests by opcode.
+    requests: BTreeMap<u32, usize>,
     network: network::Network,
 }
 

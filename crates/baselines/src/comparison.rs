@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{ErrorCode, SEGMENT_BYTES};
 use dwcp_engine::{Hash, SegmentHashes, SegmentRange};
-use dwcp_fstree::DigestKind;
+use dwcp_fstree::{DigestKind, DropBehind};
 use dwcp_hde::PageHasher;
 use nix::errno::Errno;
 use nix::sys::uio::pread;
@@ -27,8 +27,10 @@ pub const COMPARED_BYTES_MIN: u64 = 64 << 20;
 /// [`ErrorCode::Io`] if a read fails.
 pub fn hash_segments(file: &OwnedFd, range: SegmentRange) -> Result<Vec<SegmentHashes>, ErrorCode> {
     let (hasher, mut buffer) = (PageHasher::new(range.seed), vec![0; SEGMENT_BYTES as usize]);
+    let pages = DropBehind::new(file);
     let hash = |(offset, length): (u64, u32)| {
         let segment = &mut buffer[..length as usize];
+        pages.prepare(offset, segment.len());
         read_padded(file, segment, offset)?;
         Ok(SegmentHashes { leaf: leaf(segment, offset, range), pages: hasher.sums(segment) })
     };

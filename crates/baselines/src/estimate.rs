@@ -4,6 +4,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
 
 use dwcp_abi::wire::BlockCodec;
+use dwcp_fstree::DropBehind;
 use dwcp_hde::{Encoder, Limits};
 
 use crate::prepared::Chunk;
@@ -38,9 +39,11 @@ pub fn estimate_delta(file: &OwnedFd, length: u64, against: &PreparedBaseline) -
     let (mut encoder, mut cursor) = (Encoder::new(limits), SearchCursor::new(WINDOW_BYTES));
     let mut plain = vec![0; SAMPLE_BYTES as usize];
     let mut out = vec![0; 2 * SAMPLE_BYTES as usize];
+    let pages = DropBehind::new(&file);
     let mut coded = 0;
     for sample in 0..SAMPLES {
         let offset = length / (2 * SAMPLES) * (2 * sample + 1);
+        pages.prepare(offset, plain.len());
         if file.read_exact_at(&mut plain, offset).is_err() {
             // The worker that reads the chunks will report the error.
             return DeltaEstimate::Most;

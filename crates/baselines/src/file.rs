@@ -9,7 +9,7 @@ use dwcp_abi::wire::{BaselineRef, ContentId};
 use dwcp_hde::{Baseline, BaselineError, Dictionary, Resolver, compound, id_of_digest};
 use nix::sys::uio::pread;
 
-use dwcp_fstree::FileStamp;
+use dwcp_fstree::{DropBehind, FileStamp};
 
 /// A file with its content ID, or a concatenation of such files. Other processes may write to them at any time, so
 /// callers must verify whatever they decode.
@@ -248,7 +248,12 @@ fn hash_content(file: &File, length: u64) -> io::Result<Option<ContentId>> {
 /// Reads a file to its end, or slightly past `length` if it is longer. Returns the number of bytes read.
 pub(crate) fn each_part(file: &File, length: u64, take: impl FnMut(&[u8])) -> io::Result<u64> {
     let mut walk = ReadCursor { at: 0, length };
-    walk.advance(|out, at| file.read_at(out, at), u64::MAX, take)?;
+    let pages = DropBehind::new(file);
+    let read_at = |out: &mut [u8], at| {
+        pages.prepare(at, out.len());
+        file.read_at(out, at)
+    };
+    walk.advance(read_at, u64::MAX, take)?;
     Ok(walk.at)
 }
 

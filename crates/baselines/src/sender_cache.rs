@@ -75,7 +75,7 @@ impl SenderCache {
     /// Queues a delivered file to be stored, provided that it still has the content that was sent.
     pub fn keep(&self, peer: identity::Fingerprint, file: Arc<OwnedFd>, seen: FileStamp, content: ContentId) {
         let (peer, path) = (Tag::of(&peer.0), path_of(&file));
-        self.submit(WriterCommand::Keep(DeliveredFile { peer, file, path, seen, content }));
+        self.submit(WriterCommand::Keep(DeliveredFile { peer, file, pages: None, path, seen, content }));
     }
 
     /// Waits briefly at shutdown for queued files, so that the next process knows which files peers have.

@@ -23,7 +23,7 @@ use dwcp_sys::fs::{Durability, PRIVATE, replace};
 
 use crate::file::each_part;
 use crate::metadata::path_of;
-use dwcp_fstree::{LIKE_MAX, SimilarFiles, SimilarityIndex};
+use dwcp_fstree::{DropBehind, LIKE_MAX, SimilarFiles, SimilarityIndex};
 use entry::{SentFile, read, write};
 use index::State;
 
@@ -230,8 +230,11 @@ fn read_pieces(file: &OwnedFd, length: u64) -> io::Result<Features> {
     let file = File::from(file.try_clone()?);
     let bytes = (length / PIECES_SHARE).clamp(PIECES_BYTES_MIN, PIECES_BYTES_MAX).min(length);
     let (mut piece, mut features) = (vec![0; (bytes / PIECES) as usize], Features::default());
+    let pages = DropBehind::new(&file);
     for number in 0..PIECES {
-        file.read_exact_at(&mut piece, length / PIECES * number)?;
+        let offset = length / PIECES * number;
+        pages.prepare(offset, piece.len());
+        file.read_exact_at(&mut piece, offset)?;
         features.add(&piece);
     }
     Ok(features)

@@ -19,7 +19,7 @@ use nix::sys::statvfs::statvfs;
 use crate::index_cache::IndexCache;
 use crate::metadata::{Note, Notes, content_of, name, since_epoch};
 use crate::{BaselineIndex, FileBaseline};
-use dwcp_fstree::FileStamp;
+use dwcp_fstree::{DropBehind, FileStamp};
 
 pub(crate) struct Store {
     directory: PathBuf,
@@ -152,7 +152,7 @@ impl Store {
         self.ensure_free_space(size)?;
         let mut from = File::from(file.try_clone()?);
         from.rewind()?;
-        let copied = self.create().and_then(|mut to| io::copy(&mut from.take(size), &mut to));
+        let copied = self.create().and_then(|mut to| copy_source(&from, &mut to, size));
         if !matches!(copied, Ok(count) if count == size) || !may_begin_as(file, seen) {
             // A copy truncated by a full disk would keep the disk full.
             drop(fs::remove_file(self.new_path()));
@@ -344,6 +344,18 @@ impl Store {
 fn may_begin_as(file: &OwnedFd, seen: &FileStamp) -> bool {
     let is_it = |now: FileStamp| now.size > seen.size || (now.size, now.mtime) == (seen.size, seen.mtime);
     FileStamp::of_file(file).is_ok_and(is_it)
+}
+
+/// Copies up to `size` bytes of a rewound source, without leaving its cold pages in the page cache.
+fn copy_source(from: &File, to: &mut File, size: u64) -> io::Result<u64> {
+    const STEP_BYTES: u64 = 32 << 20;
+    let pages = DropBehind::new(from);
+    let copy_step = |offset: u64| {
+        let length = STEP_BYTES.min(size - offset);
+        pages.prepare(offset, length as usize);
+        io::copy(&mut from.take(length), to)
+    };
+    (0..size).step_by(STEP_BYTES as usize).map(copy_step).sum()
 }
 
 #[cfg(test)]

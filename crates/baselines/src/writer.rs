@@ -10,7 +10,7 @@ use dwcp_abi::wire::{CHUNK_BYTES, ContentId};
 
 use crate::sent_catalog::{SentCatalog, Tag};
 use crate::store::Store;
-use dwcp_fstree::FileStamp;
+use dwcp_fstree::{DropBehind, FileStamp};
 
 /// A handle to the writer thread.
 pub(crate) struct BaselineWriter {
@@ -30,6 +30,8 @@ pub(crate) enum WriterCommand {
 pub(crate) struct DeliveredFile {
     pub(crate) peer: Tag,
     pub(crate) file: Arc<OwnedFd>,
+    /// Keeps the pages that the transfer has read in the page cache until the file is stored.
+    pub(crate) pages: Option<DropBehind<Arc<OwnedFd>>>,
     /// The file's path at delivery, since it may be gone by the time it is copied. Empty if unknown.
     pub(crate) path: Arc<[u8]>,
     pub(crate) seen: FileStamp,
@@ -40,6 +42,8 @@ pub(crate) struct DeliveredFile {
 const STORED_BYTES_MIN: u64 = CHUNK_BYTES as u64 / 2;
 /// Queue capacity. Files that do not fit are not stored.
 const QUEUE_MAX: usize = 1024;
+/// Only this many queued files keep their pages. Later ones are read from their storage again.
+const CACHED_MAX: usize = 32;
 /// A version may take at most 1/N of the store.
 const SHARE_MAX: u64 = 2;
 /// The catalog is saved after this much idle time, because the machine may be powered off right after a backup.
@@ -62,9 +66,13 @@ impl BaselineWriter {
         Ok(Self { sent: Arc::clone(sent), commands: Mutex::new(Some(commands)), ended })
     }
 
-    pub(crate) fn submit(&self, command: WriterCommand) {
-        let commands = self.lock();
-        let Some(commands) = &*commands else { return };
+    pub(crate) fn submit(&self, mut command: WriterCommand) {
+        let Some(commands) = self.lock().clone() else { return };
+        if let WriterCommand::Keep(delivered) = &mut command
+            && commands.len() < CACHED_MAX
+        {
+            delivered.pages = Some(DropBehind::new(Arc::clone(&delivered.file)));
+        }
         if let Err(TrySendError::Full(WriterCommand::Keep(_))) = commands.try_send(command) {
             tracing::debug!("baseline queue is full; a sent file is not stored as a baseline");
         }
@@ -106,12 +114,14 @@ fn run(store: &Store, sent: &SentCatalog, commands: &Receiver<WriterCommand>) {
 fn keep(
     store: &Store,
     sent: &SentCatalog,
-    DeliveredFile { peer, file, path, seen, content }: &DeliveredFile,
+    DeliveredFile { peer, file, path, seen, content, .. }: &DeliveredFile,
 ) {
     let (size, bytes_max) = (seen.size.unsigned_abs(), store.lock().rules().bytes_max);
     if size < STORED_BYTES_MIN || size > bytes_max / SHARE_MAX {
         return;
     }
+    // Both of the following steps read the file.
+    let _pages = DropBehind::new(file);
     let noted = sent.note(*peer, file, path, size, *content);
     if let Err(error) = noted.and_then(|()| store.keep(file, path, seen, *content)) {
         tracing::warn!(%error, "cannot store a sent file as a baseline; its next transfer may send more data");

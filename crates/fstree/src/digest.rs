@@ -11,6 +11,7 @@ use dwcp_abi::wire::{
 use dwcp_engine::{SubtreeDigests, ZERO_CHUNK, ZEROS};
 use dwcp_sys::checksum::crc32c;
 
+use crate::storage::drop_behind::DropBehind;
 use crate::storage::extents::{Extent, holes};
 use crate::window::{Operation, Window};
 
@@ -103,8 +104,10 @@ impl DigestKind {
     /// A read fails.
     pub fn of_file(self, file: &OwnedFd, size: u64) -> Result<Option<[u8; 32]>, Errno> {
         let mut digests = SubtreeDigests::new(size);
+        let pages = (size > SMALL_BYTES_MAX).then(|| DropBehind::new(file).for_distant_reads());
+        let input = Input { file, size, pages };
         if !self.is_sparse() {
-            let is_read = self.add_data(&mut digests, file, Extent { offset: 0, length: size }, size)?;
+            let is_read = self.add_data(&mut digests, &input, Extent { offset: 0, length: size })?;
             return Ok(digests.root().filter(|_| is_read));
         }
         let mut at = 0;
@@ -112,7 +115,7 @@ impl DigestKind {
             for start in (at..data.offset).step_by(HOLE_BYTES_MAX as usize) {
                 digests.insert(start, (data.offset - start).min(u64::from(HOLE_BYTES_MAX)), ZEROS);
             }
-            if !self.add_data(&mut digests, file, data, size)? {
+            if !self.add_data(&mut digests, &input, data)? {
                 return Ok(None);
             }
             at = data.offset + data.length;
@@ -123,21 +126,16 @@ impl DigestKind {
     }
 
     /// Reads and hashes a range of whole chunks. Returns false if the file ends first.
-    fn add_data(
-        self,
-        digests: &mut SubtreeDigests,
-        file: &OwnedFd,
-        data: Extent,
-        size: u64,
-    ) -> Result<bool, Errno> {
+    fn add_data(self, digests: &mut SubtreeDigests, input: &Input<'_>, data: Extent) -> Result<bool, Errno> {
         let end = data.offset + data.length;
         // A single span needs no window, and most files have only one.
-        let window = if data.length > SPAN_BYTES { Some(Window::of(fstat(file)?.st_dev)) } else { None };
+        let window =
+            if data.length > SPAN_BYTES { Some(Window::of(fstat(input.file)?.st_dev)) } else { None };
         let mut spans = (data.offset..end)
             .step_by(SPAN_BYTES as usize)
             .map(|start| start..end.min(start + SPAN_BYTES))
             .peekable();
-        let hash = |span| self.of_span(file, span, size);
+        let hash = |span| self.of_span(input, span);
         while spans.peek().is_some() {
             let batch = spans.by_ref().take(SPANS_PER_BATCH);
             let hashed = match &window {
@@ -155,20 +153,30 @@ impl DigestKind {
     }
 
     /// Hashes the chunks of a span. Returns `None` if the file ends first.
-    fn of_span(self, file: &OwnedFd, span: Range<u64>, size: u64) -> Result<Option<Vec<Leaf>>, Errno> {
+    fn of_span(self, input: &Input<'_>, span: Range<u64>) -> Result<Option<Vec<Leaf>>, Errno> {
         let length_at = |offset: u64| (span.end - offset).min(u64::from(CHUNK_BYTES));
         let mut buffer = vec![0; length_at(span.start) as usize];
         let mut leaves = Vec::new();
         for offset in span.clone().step_by(CHUNK_BYTES as usize) {
             let chunk = Extent { offset, length: length_at(offset) };
             let bytes = &mut buffer[..chunk.length as usize];
-            if !fill(file, bytes, offset)? {
+            if let Some(pages) = &input.pages {
+                pages.prepare(offset, bytes.len());
+            }
+            if !fill(input.file, bytes, offset)? {
                 return Ok(None);
             }
-            leaves.push(Leaf { chunk, digest: self.of_chunk(bytes, offset, size) });
+            leaves.push(Leaf { chunk, digest: self.of_chunk(bytes, offset, input.size) });
         }
         Ok(Some(leaves))
     }
+}
+
+/// A file that is being hashed.
+struct Input<'a> {
+    file: &'a OwnedFd,
+    size: u64,
+    pages: Option<DropBehind<&'a OwnedFd>>,
 }
 
 /// One chunk's digest.
@@ -191,6 +199,8 @@ fn fill(file: &OwnedFd, buffer: &mut [u8], offset: u64) -> Result<bool, Errno> {
     Ok(true)
 }
 
+/// The scanner itself evicts the cold pages of a file that fits into a pack, with fewer calls.
+const SMALL_BYTES_MAX: u64 = 128 << 10;
 /// One thread reads this much in sequence, so that the kernel's readahead still works.
 const SPAN_BYTES: u64 = 8 * CHUNK_BYTES as u64;
 /// This bounds the digests in memory, and the reads that follow an error.

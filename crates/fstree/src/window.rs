@@ -24,6 +24,8 @@ pub use task::Task;
 /// A kind of work. Each has its own width, because a server that scales for reads may not scale for creations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
+    /// A task that runs other operations in the background. Only those operations are measured.
+    Batch,
     /// Opening and listing directories.
     List,
     /// Reading metadata.

@@ -27,6 +27,7 @@ pub mod process;
 pub mod qdisc;
 pub mod rdma;
 pub mod reflink;
+pub mod residency;
 pub mod roots;
 pub mod scheduling;
 pub mod service;

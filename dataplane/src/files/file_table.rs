@@ -10,7 +10,7 @@ use dwcp_engine::FileId;
 
 use crate::baselines::{FileBaseline, PreparedBaseline};
 use crate::files::open_file::OpenFile;
-use crate::tree::{DigestKind, Partial, Zeros};
+use crate::tree::{DigestKind, DropBehind, Partial, Zeros};
 
 /// The table.
 #[derive(Default)]
@@ -43,7 +43,9 @@ impl Entry {
 impl FileTable {
     /// Adds a file that is read. This queries its file system, so a worker must not call it.
     pub fn insert_source(&self, file: Arc<OwnedFd>, digest_kind: DigestKind) -> FileId {
-        self.insert(Entry::new(Arc::new(OpenFile::new(file, digest_kind, Zeros::Written, None))))
+        let mut source = OpenFile::new(Arc::clone(&file), digest_kind, Zeros::Written, None);
+        source.pages = Some(DropBehind::new(file));
+        self.insert(Entry::new(Arc::new(source)))
     }
 
     /// Adds a file that is written; a worker must not call this either. `path` is for messages, `partial` records which

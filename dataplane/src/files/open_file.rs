@@ -9,11 +9,10 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::{SFlag, fstat};
 use nix::sys::statfs::{
     BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, HUGETLBFS_MAGIC, TMPFS_MAGIC, XFS_SUPER_MAGIC,
-    fstatfs,
 };
 use nix::sys::uio::{pread, pwrite};
 
-use crate::tree::{Appender, BulkWriter, DigestKind, Partial, Zeros, next_data};
+use crate::tree::{Appender, BulkWriter, DigestKind, DropBehind, FileSystem, Partial, Zeros, next_data};
 
 /// A file whose chunks are read or written. Dropping it may close the file, which can block.
 pub(crate) struct OpenFile {
@@ -24,6 +23,8 @@ pub(crate) struct OpenFile {
     pub(crate) digest_kind: DigestKind,
     /// If this source shrinks, its missing end is sent as zeros, as in rsync.
     pub(crate) may_shrink: bool,
+    /// Set for a source.
+    pub(crate) pages: Option<DropBehind<Arc<OwnedFd>>>,
     zeros: Zeros,
     partial: Option<Arc<Partial>>,
     writer: Option<BulkWriter>,
@@ -70,14 +71,14 @@ impl OpenFile {
     ) -> Self {
         let stat = fstat(&*fd).ok();
         let kind = stat.map(|stat| SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits()));
-        let system = fstatfs(&*fd).map(|system| system.filesystem_type());
+        let system = FileSystem::of(&fd).kind;
         let medium = match (kind, system) {
             // For a block device, the file system type describes only the device node, so it is ignored.
             (Some(SFlag::S_IFBLK), _) => Medium::Local,
-            (Some(SFlag::S_IFREG), Ok(TMPFS_MAGIC | HUGETLBFS_MAGIC)) => Medium::Memory,
+            (Some(SFlag::S_IFREG), TMPFS_MAGIC | HUGETLBFS_MAGIC) => Medium::Memory,
             (
                 Some(SFlag::S_IFREG),
-                Ok(EXT4_SUPER_MAGIC | XFS_SUPER_MAGIC | BTRFS_SUPER_MAGIC | F2FS_SUPER_MAGIC),
+                EXT4_SUPER_MAGIC | XFS_SUPER_MAGIC | BTRFS_SUPER_MAGIC | F2FS_SUPER_MAGIC,
             ) => Medium::Local,
             _ => Medium::Other,
         };
@@ -90,6 +91,7 @@ impl OpenFile {
             partial,
             writer: None,
             may_shrink: false,
+            pages: None,
             appender: None,
         }
     }
@@ -107,8 +109,16 @@ impl OpenFile {
         self.writer.as_ref().is_some_and(BulkWriter::is_direct)
     }
 
+    /// Whether a chunk must be read with [`OpenFile::read`], which also examines and evicts cached pages.
+    pub(crate) fn needs_blocking_read(&self, offset: u64) -> bool {
+        self.pages.as_ref().is_some_and(|pages| !pages.is_prepared(offset))
+    }
+
     /// Reads until the buffer is full or the file ends.
     pub(crate) fn read(&self, buffer: &mut [u8], offset: u64) -> Result<u32, Errno> {
+        if let Some(pages) = &self.pages {
+            pages.prepare(offset, buffer.len());
+        }
         let mut done = 0;
         while done < buffer.len() {
             match pread(&*self.fd, &mut buffer[done..], (offset + done as u64) as i64) {

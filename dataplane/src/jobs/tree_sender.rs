@@ -1,5 +1,6 @@
 //! The thread of a sending job. It walks the sources and fills packs on request.
 mod comparison;
+mod objects;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::os::fd::OwnedFd;
@@ -12,7 +13,7 @@ use dwcp_abi::wire::hello::FEATURE_SYNC_2;
 use dwcp_abi::wire::{
     BaselineRef, CHUNK_BYTES, ErrorCode, ObjectEnd, Signature, SyncFlag, SyncFlags, TreeOptions,
 };
-use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey, Offers, Owner};
+use dwcp_engine::{FileId, FoundObject, Hash, JobKey, Offers, Owner};
 use dwcp_hde::{id_of_digest, parts_of};
 use dwcp_sys::limits::descriptors_within;
 
@@ -20,14 +21,11 @@ use super::pins::{Attempt, SourcePins};
 use super::sync_job::{SyncJob, await_report};
 use super::{Mailbox, Refusal, SourcePaths, add_line};
 use crate::files::current_file::FileTracker;
-use crate::files::open_file::OpenFile;
 use crate::files::stalls::ThreadWatch;
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
-use dwcp_fstree::{
-    DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, Side, SparseDigests, Zeros,
-    allows_changing_files, holes,
-};
+use dwcp_fstree::{DigestKind, Filled, Filters, Limits, Scanner, Side, SparseDigests};
+use objects::{Check, Inspected, SourceFile};
 
 /// A handle to a sending job's thread. Dropping it stops the thread.
 #[derive(Debug)]
@@ -121,6 +119,8 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
             job,
             serial,
             sources: HashMap::new(),
+            checks: Vec::new(),
+            ended: Vec::new(),
             parts: HashMap::new(),
             sparse: HashSet::new(),
             compared: HashMap::new(),
@@ -164,7 +164,11 @@ struct Scan {
     /// Every file is sent regardless of the receiver's reply, so chunks may be sent speculatively.
     is_speculative: bool,
     /// Objects that were found and have not ended.
-    sources: HashMap<u64, (Arc<OwnedFd>, OpenedVersion)>,
+    sources: HashMap<u64, SourceFile>,
+    /// The final checks that have been requested. They run together once no command is waiting.
+    checks: Vec<Check>,
+    /// The objects that have ended. Their files are closed together, at the same point.
+    ended: Vec<SourceFile>,
     /// For some objects, the sent files that contain parts of them.
     parts: HashMap<u64, Vec<BaselineRef>>,
     /// Objects whose announcement offers a sparse digest.
@@ -191,33 +195,37 @@ const BLIND_SPECULATION_BYTES_MAX: u64 = 1 << 30;
 impl Scan {
     fn run(&mut self, commands: &Receiver<ScanCommand>, watch: &ThreadWatch) {
         while let Ok(command) = watch.idle(|| commands.recv()) {
-            match command {
-                ScanCommand::Fill { buffer, compare } => {
-                    let peer = self.node.identity(self.job.peer).filter(|_| compare);
-                    self.scanner.compare_with(peer.and_then(|peer| self.node.sender_cache.sent_to(peer)));
-                    self.scanner.set_fast_path(!compare);
-                    self.buffer = Some(buffer);
-                    self.fill_if_ready();
-                }
-                ScanCommand::OnOfferReply { offer_id, missing } => {
-                    self.scanner.on_offer_reply(offer_id, &missing);
-                    self.fill_if_ready();
-                }
-                ScanCommand::FillDirMetadata(buffer) => self.finals(buffer),
-                ScanCommand::Check { object, digest, is_sparse } => {
-                    self.check(object, self.digest_kind.of_object(is_sparse), digest);
-                }
-                ScanCommand::HashSegments(range) => self.hash_segments(range),
-                ScanCommand::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
-                ScanCommand::OnSignature { object, part } => self.on_signature(object, &part),
-                ScanCommand::Forget { object, keep } => {
-                    self.forget(object, keep);
-                    self.fill_if_ready();
-                }
-            }
+            // Later commands wait, so that a steady flow of them cannot delay the checks and the next pack.
+            let waiting = commands.try_iter().take(commands.len());
+            std::iter::once(command).chain(waiting).for_each(|command| self.handle(command));
+            self.run_checks();
+            self.close_ended();
+            self.fill_if_ready();
             if let Some(tracker) = &mut self.current_file {
                 tracker.publish(|object| self.sources.contains_key(&object));
             }
+        }
+    }
+
+    fn handle(&mut self, command: ScanCommand) {
+        match command {
+            ScanCommand::Fill { buffer, compare } => {
+                let peer = self.node.identity(self.job.peer).filter(|_| compare);
+                self.scanner.compare_with(peer.and_then(|peer| self.node.sender_cache.sent_to(peer)));
+                self.scanner.set_fast_path(!compare);
+                self.buffer = Some(buffer);
+            }
+            ScanCommand::OnOfferReply { offer_id, missing } => {
+                self.scanner.on_offer_reply(offer_id, &missing);
+            }
+            ScanCommand::FillDirMetadata(buffer) => self.finals(buffer),
+            ScanCommand::Check { object, digest, is_sparse } => {
+                self.checks.push(Check { object, kind: self.digest_kind.of_object(is_sparse), digest });
+            }
+            ScanCommand::HashSegments(range) => self.hash_segments(range),
+            ScanCommand::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
+            ScanCommand::OnSignature { object, part } => self.on_signature(object, &part),
+            ScanCommand::Forget { object, keep } => self.forget(object, keep),
         }
     }
 
@@ -268,7 +276,7 @@ impl Scan {
             add_line(&mut lines, failure.line());
         }
         lines.resize(failed, String::new());
-        let objects = objects.into_iter().map(|found| self.found(found)).collect();
+        let objects = self.inspect(objects).into_iter().map(|found| self.found(found)).collect();
         let (job, entries) = (self.job, u64::from(entries));
         self.reply(TreeReply::Filled { job, pack: buffer, entries, bytes, objects, failures: lines, end });
     }
@@ -280,15 +288,10 @@ impl Scan {
             .map_err(|error| (ErrorCode::Busy, format!("cannot start a thread for the job: {error}")))
     }
 
-    fn found(&mut self, found: dwcp_fstree::FoundObject) -> FoundObject {
-        let parts = holes(&found.file, found.size, u64::from(CHUNK_BYTES));
-        let mut extents: Vec<_> = parts.map(|part| (part.offset, part.offset + part.length)).collect();
-        if self.sync.has(SyncFlag::Inplace) && found.size > 0 {
-            // The receiver's old content may have data where the source has holes.
-            extents = vec![(0, found.size)];
-        }
-        let file = Arc::new(found.file);
-        self.sources.insert(found.object, (Arc::clone(&file), OpenedVersion::new(&file, found.fingerprint)));
+    fn found(&mut self, Inspected { found, version, extents, source }: Inspected) -> FoundObject {
+        let file = found.file;
+        self.sources
+            .insert(found.object, SourceFile { file: Arc::clone(&file), version, _pages: found.pages });
         // Shared blocks would neither become holes, nor be written in place.
         let may_share = !self.sync.has(SyncFlag::Sparse) && !self.sync.has(SyncFlag::Inplace);
         if let Some(sources) = self.node.config().local_sources().filter(|_| may_share) {
@@ -300,8 +303,6 @@ impl Scan {
         if found.is_sparse {
             self.sparse.insert(found.object);
         }
-        let mut source = OpenFile::new(Arc::clone(&file), self.digest_kind, Zeros::Written, None);
-        source.may_shrink = allows_changing_files(self.sync);
         let id = self.node.files.insert_opened(source, &[], None);
         // Before the first handshake the peer's features are unknown, so only files without a baseline are sent
         // speculatively.
@@ -365,8 +366,8 @@ impl Scan {
         if self.signature_requests.len() >= QUESTIONS_MAX {
             return self.queued_requests.push_back((object, file, baseline));
         }
-        let Some((source, seen)) = self.sources.get(&object) else { return self.prepared(object, None) };
-        let mut request = SignatureRequest::new(Arc::clone(source), seen.size(), baseline);
+        let Some(source) = self.sources.get(&object) else { return self.prepared(object, None) };
+        let mut request = SignatureRequest::new(Arc::clone(&source.file), source.version.size(), baseline);
         self.reply(TreeReply::Unknown { job: self.job, object, seed: request.seed() });
         match request.read_ahead() {
             Ok(()) => drop(self.signature_requests.insert(object, (file, request))),
@@ -378,9 +379,10 @@ impl Scan {
     fn prepared(&mut self, object: u64, found: Option<(FileId, PreparedBaseline)>) {
         let mut whole = false;
         if let Some((file, against)) = found
-            && let Some((source, seen)) = self.sources.get(&object)
+            && let Some(source) = self.sources.get(&object)
         {
-            whole = self.use_baseline(file, source, seen.size(), against) == DeltaEstimate::Most;
+            whole =
+                self.use_baseline(file, &source.file, source.version.size(), against) == DeltaEstimate::Most;
         }
         self.reply(TreeReply::Prepared { job: self.job, object, whole });
     }
@@ -419,25 +421,22 @@ impl Scan {
         self.parts.remove(&object);
         self.sparse.remove(&object);
         self.compared.remove(&object);
-        let Some((file, seen)) = self.sources.remove(&object) else { return };
+        if self.checks.iter().any(|check| check.object == object) {
+            self.run_checks();
+        }
+        let Some(source) = self.sources.remove(&object) else { return };
         if let Some(digest) =
             keep.filter(|digest| *digest != ObjectEnd::CHANGED && self.digest_kind == DigestKind::Blake3)
             && let Some(peer) = self.node.identity(self.job.peer)
         {
-            self.node.sender_cache.keep(peer, file, seen.fingerprint, id_of_digest(&digest));
+            self.node.sender_cache.keep(
+                peer,
+                Arc::clone(&source.file),
+                source.version.fingerprint,
+                id_of_digest(&digest),
+            );
         }
-    }
-
-    fn check(&mut self, object: u64, kind: DigestKind, digest: Hash) {
-        let source = self.sources.get(&object);
-        let check = source.map_or(FinalCheck::Changed, |(file, seen)| {
-            if allows_changing_files(self.sync) {
-                seen.check_allowing_change(file, kind, digest)
-            } else {
-                seen.check(file, kind, digest)
-            }
-        });
-        self.reply(TreeReply::Checked { job: self.job, object, check });
+        self.ended.push(source);
     }
 }
 

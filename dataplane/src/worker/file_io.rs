@@ -6,6 +6,8 @@
 //! | local | io_uring; with epoll the page cache, then an I/O thread | an I/O thread |
 //! | other | an I/O thread | an I/O thread |
 //!
+//! An I/O thread also reads the first chunk of each [region](crate::tree::DropBehind) of a local source.
+//!
 //! The worker hashes every chunk, while its bytes are in the CPU's cache.
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -87,7 +89,7 @@ impl FileIo {
                 let result = file.read(cx.proactor.bytes_mut(span), offset);
                 return self.on_read(cx, task, result);
             }
-            Medium::Local => {
+            Medium::Local if !file.needs_blocking_read(offset) => {
                 if let Some(handle) = self.ring_handle(&mut cx.proactor, id) {
                     return cx.proactor.read_at(handle, offset, span, Token::Read(task).pack());
                 }
@@ -95,7 +97,7 @@ impl FileIo {
                     return self.on_read(cx, task, Ok(span.length));
                 }
             }
-            Medium::Other => {}
+            Medium::Local | Medium::Other => {}
         }
         let bytes = cx.proactor.lend(span);
         cx.io_threads.submit(Operation::Read { task, file, offset, bytes }, None, cx.now);

@@ -10,8 +10,17 @@ impl ExtraList {
     /// Appends a record. Returns false if it does not fit.
     pub(crate) fn push(&mut self, extra: &EntryExtension<'_>) -> bool {
         let start = self.0.len();
-        self.0.resize(start + RECORD_BYTES_MAX, 0);
-        let length = extra.encode(&mut self.0[start..]).unwrap_or(EXTENSIONS_BYTES_MAX);
+        let mut short = [0; SHORT_RECORD_BYTES_MAX];
+        // Most records are short, and must not cost the space of the longest one.
+        let length = if let Ok(length) = extra.encode(&mut short) {
+            self.0.extend_from_slice(&short[..length]);
+            length
+        } else {
+            let mut long = vec![0; RECORD_BYTES_MAX];
+            let Ok(length) = extra.encode(&mut long) else { return false };
+            self.0.extend_from_slice(&long[..length]);
+            length
+        };
         let fits = start + length <= EXTENSIONS_BYTES_MAX;
         self.0.truncate(if fits { start + length } else { start });
         fits
@@ -33,5 +42,6 @@ impl ExtraList {
     }
 }
 
+const SHORT_RECORD_BYTES_MAX: usize = 256;
 /// A tag and two byte strings with their lengths.
 const RECORD_BYTES_MAX: usize = 1 + 2 * (2 + SHORT_BYTES_MAX);

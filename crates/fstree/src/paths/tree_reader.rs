@@ -4,6 +4,7 @@ use super::beneath::{self, Links};
 use super::export::{Cursor, ExportDirectory};
 use super::regular::is_regular;
 use super::temp_name::{NameBuffer, TemporaryNames, has_temporary, object_key, split};
+use crate::storage::file_system::FileSystem;
 use dwcp_abi::wire::{FLAG_ONLY_ENTRY, check_name};
 use nix::dir::Dir;
 use nix::errno::Errno;
@@ -27,7 +28,7 @@ pub struct TreeReader {
 #[derive(Debug)]
 enum Top {
     /// The directory that a source's entry names are relative to.
-    Source(OwnedFd),
+    Source { directory: OwnedFd, _system: Arc<FileSystem> },
     /// The path of that directory, if the scan follows symlinks. `last` decides about a symlink that has an entry's name.
     LinkedSource { export: Option<Arc<ExportDirectory>>, path: Vec<u8>, last: Links },
     /// A destination is resolved for each use, because the receiver may create it later.
@@ -36,7 +37,8 @@ enum Top {
 
 impl TreeReader {
     pub(crate) fn of_source(directory: OwnedFd) -> Self {
-        Self::new(Top::Source(directory))
+        // The file system stays known, so its files need no statfs(2).
+        Self::new(Top::Source { _system: FileSystem::of(&directory), directory })
     }
 
     pub(crate) fn of_linked_source(export: Option<Arc<ExportDirectory>>, path: Vec<u8>, last: Links) -> Self {
@@ -147,7 +149,7 @@ impl TreeReader {
 impl Top {
     fn open(&self) -> Result<OwnedFd, Errno> {
         match self {
-            Self::Source(directory) => beneath::walk(directory, &[], Links::Refuse),
+            Self::Source { directory, .. } => beneath::walk(directory, &[], Links::Refuse),
             Self::LinkedSource { export, path, .. } => {
                 Cursor::new(export.as_deref())?.walk(&components(export.as_deref(), path)?)
             }

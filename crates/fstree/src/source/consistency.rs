@@ -11,12 +11,14 @@
 //! A writer that is paused in the middle of an update during both reads cannot be detected.
 use super::source_file::{FileStamp, stat_file};
 use crate::digest::DigestKind;
-use crate::storage::caches::{drop_pages, has_server, is_on_smb};
+use crate::paths::regular::is_regular;
+use crate::storage::caches::{drop_pages, has_server, refreshed};
+use crate::storage::drop_behind::DropBehind;
+use crate::storage::file_system::FileSystem;
 use dwcp_abi::wire::{PART_BYTES, StreamPart, SyncFlag, SyncFlags};
 use dwcp_engine::{FinalCheck, Hash};
 use dwcp_sys::lease;
-use nix::sys::stat::{SFlag, fstat};
-use nix::sys::statfs::fstatfs;
+use nix::sys::stat::{FileStat, fstat};
 use nix::sys::uio::pread;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -119,6 +121,8 @@ impl StreamedVersion {
         let size = self.version.size();
         let is_last = self.digests.len() as u64 >= size.div_ceil(PART_BYTES);
         let matches = |(part, digest): (&StreamPart, &Hash)| {
+            let pages = DropBehind::new(file);
+            pages.prepare(part.start(), part.length(size) as usize);
             let mut hasher = blake3::Hasher::new();
             let is_complete = read_range(file, part.start(), part.length(size), |_, bytes| {
                 hasher.update(bytes);
@@ -157,8 +161,19 @@ impl Timestamps {
 }
 
 /// Compares the current size and timestamps of a file with earlier ones.
-pub(crate) fn compare(file: &OwnedFd, before: &FileStamp) -> Timestamps {
+fn compare(file: &OwnedFd, before: &FileStamp) -> Timestamps {
     stat_file(file).map_or(Timestamps::Modified, |stat| Timestamps::between(before, &FileStamp::of(&stat)))
+}
+
+/// As [`compare`], with fewer system calls.
+pub(super) fn compare_with_status(file: &OwnedFd, before: &FileStat) -> Timestamps {
+    let stamp = FileStamp::of(before);
+    // The status of a block device lacks its size.
+    if !is_regular(before) {
+        return compare(file, &stamp);
+    }
+    refreshed(file, before)
+        .map_or(Timestamps::Modified, |after| Timestamps::between(&stamp, &FileStamp::of(&after)))
 }
 
 /// Whether a small file is to be read twice even if its timestamps do not change. Must be called before the first read.
@@ -195,28 +210,28 @@ fn read_range(file: &OwnedFd, start: u64, length: u64, mut accept: impl FnMut(u6
 
 /// Whether a process may be able to change the file without updating its timestamps.
 fn may_have_writer(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
-    if is_on_smb(file) {
+    let system = FileSystem::with_device(file, fingerprint.device);
+    if system.is_smb() {
         return true;
     }
     let lease = lease::has_writer(file);
-    let file_system = fstatfs(file).map_or(0, |found| found.filesystem_type().0 as u32);
+    let file_system = system.kind.0 as u32;
     match lease {
         Ok(false) if file_system != OVERLAYFS => return false,
         Ok(true) if file_system != NFS => return true,
         // The lease is missing or proves nothing, so the file's age decides.
         Ok(_) | Err(_) => {}
     }
-    // The timestamps of a device node say nothing about the device.
-    let is_regular =
-        fstat(file).is_ok_and(|stat| stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFREG.bits());
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs() as i64);
-    is_regular && may_have_dirty_pages(file_system, now_s.saturating_sub(fingerprint.ctime.0))
+    // The timestamps of a device node say nothing about the device.
+    may_have_dirty_pages(&system, now_s.saturating_sub(fingerprint.ctime.0))
+        && fstat(file).is_ok_and(|stat| is_regular(&stat))
 }
 
 /// The fallback if no lease is available. The first store to a clean page updates the timestamps, and writeback makes a
 /// page clean again, so only a recently changed file has dirty pages. Memory file systems have no writeback.
-fn may_have_dirty_pages(file_system: u32, unchanged_for_s: i64) -> bool {
-    unchanged_for_s < DIRTY_FOR_S_MAX || MEMORY_FILE_SYSTEMS.contains(&file_system)
+fn may_have_dirty_pages(system: &FileSystem, unchanged_for_s: i64) -> bool {
+    unchanged_for_s < DIRTY_FOR_S_MAX || system.is_in_memory()
 }
 
 /// Whether the name of an open file was removed and no other file has taken it (see proc_pid_fd(5)). Returns false if
@@ -238,8 +253,6 @@ const DIRTY_FOR_S_MAX: i64 = 300;
 const NFS: u32 = 0x6969;
 /// A mapping there holds only the underlying file open, so it does not prevent a lease.
 const OVERLAYFS: u32 = 0x794c_7630;
-/// tmpfs, ramfs and hugetlbfs.
-const MEMORY_FILE_SYSTEMS: [u32; 3] = [0x0102_1994, 0x8584_58f6, 0x9584_58f6];
 
 #[cfg(test)]
 mod tests;

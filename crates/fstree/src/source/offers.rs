@@ -5,29 +5,31 @@
 //! If the reply has the signature of a file's old version, the file is sent as a delta. A file is offered a second time
 //! - with its digest, if its signature did not fit into the reply or the receiver may have it under another name;
 //! - after the walk, if it is missing and has hard links, because the receiver may have one of the other names.
+use super::directory::{Directory, Holder, Reopened};
+use super::entry::{Entry, Name, Origin, Subject};
 use super::old_version::{OldVersion, SIGNATURE_BYTES_NEARLY_FULL, parse_signatures};
 use super::seen_files::Linked;
-use crate::paths::beneath::{self, Links};
 use crate::paths::temp_name::split;
-use dwcp_abi::wire::OLD_VERSION_SIGNATURE_BYTES;
+use dwcp_abi::wire::{OLD_VERSION_SIGNATURE_BYTES, TreeOptions};
 use dwcp_engine::Offers;
 use dwcp_hde::block_sums_bytes;
-use nix::errno::Errno;
+use nix::dir::Type;
 use std::collections::{BTreeMap, VecDeque};
-use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// The state of a job's offers.
 #[derive(Debug, Default)]
 pub(crate) struct OfferState {
     /// Whether the receiver may already have files.
     pub(crate) is_wanted: bool,
-    /// Whether the receiver replies to offers.
-    pub(crate) is_answered: bool,
     /// Sending whole files is faster than computing deltas, so signatures are ignored.
     pub(crate) is_fast: bool,
-    /// The directory that is being walked, and the length of its path.
-    root: Option<(Arc<OwnedFd>, usize)>,
+    /// The top directory of the source that is being packed.
+    root: Option<Arc<Root>>,
+    /// The number of names that the walk has yielded.
+    walked: u64,
+    /// The latest reply has requested most of its files.
+    is_mostly_missing: bool,
     /// The number of the latest offer. Offers are numbered from 1.
     offer_id: u64,
     filling: Vec<Offer>,
@@ -39,11 +41,12 @@ pub(crate) struct OfferState {
     again: VecDeque<Offer>,
     /// Files to be offered again after the walk.
     late: VecDeque<Offer>,
-    /// Set if the current file comes from `again` or `late`: its root, the root's path length, and whether it is from
-    /// `again`.
-    reoffering: Option<(Arc<OwnedFd>, usize, bool)>,
-    /// The receiver's old version of the current file.
-    pub(crate) old_version: Option<OldVersion>,
+    /// The files that have left `wanted`, but have not reached a pack.
+    wanted_ahead: usize,
+    /// The same for `again` and `late`.
+    repeated_ahead: usize,
+    /// The directory of the latest file that has left one of the queues.
+    reopened: Weak<Reopened>,
     /// The expected size of the signatures for this pack's repeated offers, assuming that the old versions have the
     /// same sizes.
     signature_bytes: usize,
@@ -54,19 +57,30 @@ pub(crate) struct OfferState {
 /// A file that was offered.
 #[derive(Debug)]
 pub(crate) struct Offer {
-    root: Arc<OwnedFd>,
-    root_length: usize,
+    root: Arc<Root>,
+    /// The `st_dev` of its directory.
+    device: u64,
     /// Relative to the destination.
-    pub(crate) path: Vec<u8>,
+    path: Vec<u8>,
     size: u64,
-    old_version: Option<OldVersion>,
+    /// The receiver's old version.
+    pub(crate) old_version: Option<Box<OldVersion>>,
     /// Set if the file has other names, which are sent as links to this one.
     pub(crate) linked: Option<Linked>,
     is_again: bool,
 }
 
-/// Sending a smaller file costs about as much as offering it.
+/// A source's top directory, from which offered files are reopened.
+#[derive(Debug)]
+struct Root {
+    directory: Arc<Directory>,
+    path_length: usize,
+}
+
+/// On the wire, a smaller file costs about as much as its offer.
 const BYTES_MIN: u64 = 256;
+/// Such files are not offered among a job's first names, which saves a small job one RTT.
+const FIRST_NAMES: u64 = 64;
 /// The limit on files in one offer. The receiver compares an offer while the scanner fills the next one, so a tree needs
 /// several offers for both to work at the same time.
 const FILES_MAX: usize = 2048;
@@ -80,28 +94,23 @@ const REOFFERS_IN_FLIGHT_MAX: usize = 16;
 const LATE_MAX: usize = 1 << 14;
 
 impl OfferState {
-    /// Whether a file of this size is worth offering.
-    pub(crate) fn takes(&self, size: i64) -> bool {
-        self.is_wanted
-            && self.is_answered
-            && self.root.is_some()
-            && u64::try_from(size).is_ok_and(|size| size >= BYTES_MIN)
+    /// Decides from which size on an entry of the walk is offered.
+    pub(super) fn admit(&mut self, mut entry: Entry, tree: TreeOptions) -> Entry {
+        if self.is_wanted
+            && let Subject::Name(name) = &mut entry.subject
+            && matches!(name.origin, Origin::Walk)
+        {
+            self.walked += 1;
+            // The offer of a tiny file saves only its reading, at both ends, and only if the receiver has the file.
+            let saves_reading = !self.is_mostly_missing && !tree.has(TreeOptions::CHECKSUM);
+            name.offered_bytes_min = if saves_reading && self.walked > FIRST_NAMES { 0 } else { BYTES_MIN };
+        }
+        entry
     }
 
-    /// Whether the current file is to be offered again.
-    pub(crate) const fn is_reoffering(&self) -> bool {
-        self.reoffering.is_some()
-    }
-
-    /// Whether the current file's offer needs a digest, because the receiver may have its content.
-    pub(crate) fn needs_digest(&self) -> bool {
-        matches!(self.reoffering, Some((.., true)))
-    }
-
-    /// Records a source's top directory, from which offered files are reopened.
-    pub(crate) fn enter(&mut self, directory: &OwnedFd, path_length: usize) {
-        // Without a descriptor, its files are sent without an offer.
-        self.root = directory.try_clone().ok().map(|root| (Arc::new(root), path_length));
+    /// Records a source's top directory.
+    pub(super) fn enter(&mut self, directory: &Arc<Directory>, path_length: usize) {
+        self.root = Some(Arc::new(Root { directory: Arc::clone(directory), path_length }));
     }
 
     /// The offer number for the pack that is being filled.
@@ -110,17 +119,22 @@ impl OfferState {
     }
 
     /// Records a file that was added to the pack as an offer.
-    pub(crate) fn note(&mut self, path: &[u8], size: u64, linked: Option<Linked>) {
-        let reoffering = self.reoffering.take();
-        let is_again = reoffering.is_some();
-        if let Some((.., true)) = reoffering {
+    pub(super) fn note(&mut self, path: &[u8], name: &Name, size: u64, linked: Option<Linked>) {
+        let earlier = name.offer();
+        if earlier.is_some_and(Offer::needs_digest) {
             self.signature_bytes += OLD_VERSION_SIGNATURE_BYTES + block_sums_bytes(size as usize);
         }
-        let found = reoffering.map(|(root, root_length, _)| (root, root_length));
-        let Some((root, root_length)) = found.or_else(|| self.root.clone()) else { return };
+        let root = earlier.map(|offer| &offer.root).or(self.root.as_ref());
         self.counts.offered.add(size);
-        let (path, old_version) = (path.to_vec(), None);
-        self.filling.push(Offer { root, root_length, path, size, old_version, linked, is_again });
+        self.filling.push(Offer {
+            root: Arc::clone(root.expect("a source's top directory is packed before its files")),
+            device: name.holder.device(),
+            path: path.to_vec(),
+            size,
+            old_version: None,
+            linked,
+            is_again: earlier.is_some(),
+        });
     }
 
     /// Whether the pack's offer is full: it has [`FILES_MAX`] files, it covers `bytes_max` bytes, or the signatures of
@@ -148,15 +162,20 @@ impl OfferState {
         let signatures =
             missing.get(offers.len().div_ceil(8)..).filter(|_| !self.is_fast).unwrap_or_default();
         let mut old_versions = parse_signatures(signatures, offers.len());
+        let requested: u32 =
+            missing.iter().take(offers.len().div_ceil(8)).map(|bits| bits.count_ones()).sum();
+        self.is_mostly_missing = 2 * requested as usize > offers.len();
         for (index, mut offer) in offers.into_iter().enumerate() {
             let bits = missing.get(index / 8).copied().unwrap_or(0);
             if bits >> (index % 8) & 1 == 0 {
                 self.counts.held.add(offer.size);
                 continue;
             }
-            offer.old_version = old_versions.remove(&index);
-            match offer.old_version {
-                Some(OldVersion::Unknown) if !offer.is_again => self.again.push_back(offer),
+            offer.old_version = old_versions.remove(&index).map(Box::new);
+            match offer.old_version.as_deref() {
+                Some(OldVersion::Unknown) if !offer.is_again && offer.size >= BYTES_MIN => {
+                    self.again.push_back(offer)
+                }
                 None if offer.linked.is_some() && !offer.is_again && self.late.len() < LATE_MAX => {
                     self.late.push_back(offer);
                 }
@@ -165,56 +184,75 @@ impl OfferState {
         }
     }
 
-    /// The next file to send or to offer again.
-    pub(crate) fn next(&mut self) -> Option<Offer> {
-        (self.old_version, self.reoffering) = (None, None);
-        let mut offer = match self.wanted.pop_front() {
-            Some(offer) => offer,
-            None => {
-                let offer = self.again.pop_front()?;
-                self.reoffering = Some((Arc::clone(&offer.root), offer.root_length, true));
-                offer
-            }
-        };
-        self.old_version = offer.old_version.take();
-        self.counts.wanted.add(offer.size);
-        Some(offer)
+    /// Whether a requested file has not reached a pack.
+    pub(super) fn has_wanted(&self) -> bool {
+        !self.wanted.is_empty() || self.wanted_ahead > 0
     }
 
-    /// The next hard-linked file to offer again. Call this after the walk, when [`OfferState::next`] returns `None`;
-    /// the receiver knows the file's other names by then.
-    pub(crate) fn next_late(&mut self) -> Option<Offer> {
-        let offer = self.late.pop_front()?;
-        self.reoffering = Some((Arc::clone(&offer.root), offer.root_length, false));
+    /// Whether a file can be offered again now. The receiver knows all names of a file only after the walk.
+    pub(super) fn has_repeated(&self, is_walked: bool) -> bool {
+        !self.again.is_empty() || self.repeated_ahead > 0 || is_walked && !self.late.is_empty()
+    }
+
+    /// The next requested file to examine.
+    pub(super) fn next_wanted(&mut self) -> Option<Entry> {
+        let offer = self.wanted.pop_front()?;
+        self.wanted_ahead += 1;
+        Some(self.entry_of(offer, u64::MAX))
+    }
+
+    /// The next file to examine for a repeated offer.
+    pub(super) fn next_repeated(&mut self, is_walked: bool) -> Option<Entry> {
+        let queue = if self.again.is_empty() && is_walked { &mut self.late } else { &mut self.again };
+        let offer = queue.pop_front()?;
+        self.repeated_ahead += 1;
+        Some(self.entry_of(offer, 0))
+    }
+
+    /// Records that one of these entries is the next in the pack.
+    pub(super) fn on_turn(&mut self, entry: &Entry) {
+        let Some(name) = entry.name() else { return };
+        let Some(offer) = name.offer() else { return };
+        let is_repeated = name.offered_bytes_min == 0;
+        let ahead = if is_repeated { &mut self.repeated_ahead } else { &mut self.wanted_ahead };
+        *ahead -= 1;
         self.counts.wanted.add(offer.size);
-        Some(offer)
+    }
+
+    fn entry_of(&mut self, mut offer: Offer, offered_bytes_min: u64) -> Entry {
+        let path = std::mem::take(&mut offer.path);
+        let root = &offer.root.directory;
+        let below = split(&path[offer.root.path_length..]).0;
+        let shared =
+            self.reopened.upgrade().filter(|latest| Arc::ptr_eq(&latest.root, root) && latest.path == below);
+        let reopened =
+            shared.unwrap_or_else(|| Reopened::new(Arc::clone(root), below.to_vec(), offer.device));
+        self.reopened = Arc::downgrade(&reopened);
+        let name = Name::new(Holder::Reopened(reopened), Some(Type::File), Origin::Offer(Box::new(offer)));
+        Entry { path, subject: Subject::Name(Box::new(Name { offered_bytes_min, ..name })) }
     }
 
     /// Whether any offered file is still unresolved.
     pub(crate) fn is_open(&self) -> bool {
-        let is_settled = self.wanted.is_empty() && self.again.is_empty() && self.late.is_empty();
-        !(self.open.is_empty() && self.filling.is_empty() && is_settled)
+        !self.open.is_empty() || !self.filling.is_empty() || self.has_wanted() || self.has_repeated(true)
     }
 
     /// Whether the scanner must wait for a reply before it continues.
     pub(crate) fn must_wait(&self, is_walked: bool) -> bool {
-        let has_more = !self.again.is_empty() || is_walked && !self.late.is_empty();
-        let enough = match (has_more, is_walked) {
+        let enough = match (self.has_repeated(is_walked), is_walked) {
             (true, _) => REOFFERS_IN_FLIGHT_MAX,
             (false, false) => IN_FLIGHT_MAX,
             (false, true) => 1,
         };
         let full = self.open.values().filter(|offers| offers.len() >= FILES_MAX).count();
         let in_flight = self.open.len() - full + full.div_ceil(FULL_OFFERS_PER_PACK);
-        self.wanted.is_empty() && in_flight >= enough
+        !self.has_wanted() && in_flight >= enough
     }
 }
 
 impl Offer {
-    /// Reopens the file's directory from its root without following symlinks.
-    pub(crate) fn parent(&self) -> Result<OwnedFd, Errno> {
-        let below = self.path.get(self.root_length..).unwrap_or_default();
-        let components = beneath::components(split(below).0, Links::Refuse).ok_or(Errno::EINVAL)?;
-        beneath::walk(self.root.as_fd(), &components, Links::Refuse)
+    /// Whether a repeated offer of the file needs a digest, because the receiver may have its content.
+    pub(super) fn needs_digest(&self) -> bool {
+        matches!(self.old_version.as_deref(), Some(OldVersion::Unknown))
     }
 }

@@ -1,493 +1,378 @@
-//! Adds one item of the scanner's walk to a pack.
-use super::consistency::{Timestamps, allows_changing_files, compare};
-use super::scanner::{Scanner, SparseDigests};
+//! Adds an examined entry to a pack. The decisions that depend on earlier entries are made here: object numbers, offers
+//! and hard links.
+use std::collections::HashSet;
+use std::time::Duration;
+
+use dwcp_abi::wire::{
+    ContentDigest, EntryExtension, EntryHeader, EntryKind, PackWriter, SkipReason, SyncFlag, TreeOptions,
+    check_name,
+};
+use nix::dir::Type;
+use nix::sys::stat::FileStat;
+
+use super::entry::{Body, Content, Demand, Entered, Entry, Examined, Name, Object, Subject};
+use super::read_ahead::examine_batch;
+use super::scanner::Scanner;
 use super::seen_files::Linked;
-use super::selection::Selection;
-use super::similar::{LIKE_MAX, SimilarFiles};
-use super::source_file::{self, FileStamp, FoundObject, Read, SIZELESS};
-use super::walk::Item;
-use crate::digest::DigestKind;
+use super::similar::SimilarFiles;
+use super::source_file::{FileStamp, FoundObject, verify_unchanged};
 use crate::error::EntryError;
 use crate::metadata::entry_extensions::ExtraList;
-use crate::metadata::{atime, fake_super, header, kind_of};
+use crate::metadata::{header, kind_of};
 use crate::paths::beneath::Links;
-use crate::storage::extents::{allocated, has_large_holes};
-use dwcp_abi::wire::{
-    COMPONENT_BYTES_MAX, COMPONENTS_MAX, CONTENT_ID_BYTES, ContentDigest, EntryExtension, EntryHeader,
-    EntryKind, ErrorCode, NAME_BYTES_MAX, PackWriter, SkipReason, SyncFlag, TreeOptions, check_name,
-};
-use dwcp_hde::PARTS_MAX;
-use nix::dir::Type;
-use nix::errno::Errno;
-use nix::fcntl::AtFlags;
-use nix::sys::stat::{FileStat, fstat, fstatat};
-use std::os::fd::OwnedFd;
+use crate::paths::regular::number;
 
-/// The result of visiting an item.
-pub(crate) enum Visited {
+/// The result of visiting an entry.
+pub(super) enum Visited {
+    /// It is in the pack, with this many bytes of content.
     Packed(u64),
     Object(FoundObject),
-    /// The directory, its status, and the records for its closing entry.
-    Directory(OwnedFd, FileStat, ExtraList),
     PackFull,
+    /// It must be examined again.
+    Again(Demand),
 }
 
 impl Scanner {
-    /// Appends the current item to the pack.
-    pub(crate) fn visit(&mut self, item: &Item, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
-        let kind = match item {
-            Item::Name(kind) => *kind,
-            Item::Contents(directory) => {
-                let directory = directory.try_clone().map_err(|_| self.walk.entry_error(Errno::EMFILE))?;
-                return self.visit_directory(directory, pack);
-            }
-            Item::Broken(entry_error) => {
-                return Err(entry_error.clone());
-            }
-            Item::Skipped(reason) => return Ok(self.skip(*reason, pack)),
-            Item::Invented(mode) => {
+    /// Appends an entry to the pack.
+    pub(super) fn visit(
+        &mut self,
+        entry: &mut Entry,
+        pack: &mut PackWriter<'_>,
+    ) -> Result<Visited, EntryError> {
+        let path = &entry.path[..];
+        Ok(match &mut entry.subject {
+            Subject::Name(name) => self.visit_name(path, name, pack)?,
+            Subject::Directory(entered) => self.visit_directory(path, entered, pack),
+            Subject::Broken(entry_error) => return Err(entry_error.clone()),
+            Subject::Skipped(reason) => skip(*reason, path, pack),
+            Subject::SkippedContents => outcome(pack.append(skip_header(SkipReason::Directory), path, b".")),
+            Subject::Invented(mode) => {
                 let header = EntryHeader { mode: *mode, ..EntryHeader::bare(EntryKind::Directory) };
-                check_name(&self.walk.path).map_err(|_| self.walk.entry_error(Errno::EINVAL))?;
-                return Ok(pack
-                    .append(header, &self.walk.path, &[])
-                    .map_or(Visited::PackFull, |()| Visited::Packed(0)));
+                outcome(pack.append(header, path, &[]))
             }
-            Item::Renewed(header) => {
-                let appended = pack.append(*header, &self.walk.path, &self.walk.path);
-                return Ok(appended.map_or(Visited::PackFull, |()| Visited::Packed(0)));
-            }
-        };
-        if check_name(&self.walk.path).is_err() {
-            let text = format!(
-                "the path exceeds a limit: {COMPONENTS_MAX} directory levels, {NAME_BYTES_MAX} bytes, or \
-                 {COMPONENT_BYTES_MAX} bytes per name"
-            );
-            return Err(EntryError::new(ErrorCode::Io, &self.walk.path, &text));
-        }
-        let kind = match kind {
-            Some(kind) => Some(kind),
-            None => self.walk.file_type()?,
-        };
-        if matches!(kind, Some(Type::Symlink | Type::BlockDevice)) && self.is_device_to_read() {
-            return self.visit_device(pack);
-        }
-        match kind {
-            Some(Type::Directory) if !self.walk.sends_directory() => {
-                Ok(self.skip(SkipReason::Directory, pack))
-            }
-            Some(Type::File | Type::Directory) if self.is_only_listed(kind) => self.visit_unopened(pack),
-            Some(Type::Symlink) => self.visit_link(self.walk.stat()?, pack),
-            Some(Type::File) => self.visit_by_status(pack).map_or_else(|| self.visit_opened(pack), Ok),
-            Some(Type::Directory) => self.visit_opened(pack),
-            Some(Type::Fifo | Type::CharacterDevice | Type::BlockDevice | Type::Socket) | None => {
-                self.visit_special(self.walk.stat()?, pack)
-            }
-        }
-    }
-
-    /// Tells the receiver that the current name is left out.
-    pub(super) fn skip(&self, reason: SkipReason, pack: &mut PackWriter<'_>) -> Visited {
-        let header = EntryHeader { mode: reason as u32, ..EntryHeader::bare(EntryKind::Failed) };
-        let appended = match self.walk.sources.current().filter(|_| self.walk.path.is_empty()) {
-            Some(source) => pack.append(header, &source.name(), b"."),
-            None if check_name(&self.walk.path).is_err() => Ok(()),
-            None => pack.append(header, &self.walk.path, &[]),
-        };
-        appended.map_or(Visited::PackFull, |()| Visited::Packed(0))
-    }
-
-    /// Whether a listing needs only the entry's status, so that it also shows what the dataplane may not read.
-    fn is_only_listed(&self, kind: Option<Type>) -> bool {
-        self.walk.flags.has(SyncFlag::List)
-            && !self.walk.flags.has(SyncFlag::FakeSuperSender)
-            && self.tree.has(TreeOptions::DRY_RUN)
-            && (kind == Some(Type::File) || !self.walk.sends_all_entries() && !self.walk.is_implied())
-    }
-
-    fn visit_unopened(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
-        let stat = self.walk.stat()?;
-        let header = match kind_of(&stat) {
-            Some(Type::Directory) => header(EntryKind::Directory, &stat),
-            _ if !self.sizes.contains(&stat.st_size.unsigned_abs()) => return Ok(Visited::Packed(0)),
-            _ => EntryHeader {
-                size: stat.st_size.unsigned_abs(),
-                object: 1,
-                ..header(EntryKind::Object, &stat)
-            },
-        };
-        Ok(pack.append(header, &self.walk.path, &[]).map_or(Visited::PackFull, |()| Visited::Packed(0)))
-    }
-
-    /// Records the current entry for `--remove-source-files`. A followed link is removed, and its target stays.
-    pub(super) fn note_sent(&mut self, stat: &FileStat) {
-        if let Some(sent) = self.sent_files.as_mut().filter(|_| !self.walk.was_offered()) {
-            let last = if self.walk.is_followed() { Links::Follow } else { Links::Refuse };
-            sent.push(self.walk.sources.index(), &self.walk.path, stat, last);
-        }
-    }
-
-    fn visit_opened(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
-        let file = match source_file::open(self.walk.parent(), self.walk.leaf()) {
-            Ok(file) => file,
-            Err(Errno::ELOOP) => return self.visit_link(self.walk.stat()?, pack),
-            Err(Errno::ENXIO) => return Err(self.special()),
-            Err(errno) => return Err(self.walk.entry_error(errno)),
-        };
-        let stat = fstat(&file).map_err(|errno| self.walk.entry_error(errno))?;
-        match kind_of(&stat) {
-            Some(Type::Directory) if self.walk.was_offered() => Err(self.changed()),
-            Some(Type::Directory) => self.visit_directory(file, pack),
-            Some(Type::File) => {
-                let stat = self.original_status(&file, stat)?;
-                match kind_of(&stat) {
-                    Some(Type::File) => self.visit_file(file, stat, pack),
-                    Some(Type::Symlink) => self.visit_link(stat, pack),
-                    _ => self.visit_special(stat, pack),
-                }
-            }
-            _ => Err(self.special()),
-        }
-    }
-
-    /// The status that a file or directory stands for with `--fake-super`, and otherwise its real one.
-    fn original_status(&self, file: &OwnedFd, real: FileStat) -> Result<FileStat, EntryError> {
-        if !self.walk.flags.has(SyncFlag::FakeSuperSender) {
-            return Ok(real);
-        }
-        fake_super::status_of(file, real).map_err(|errno| match errno {
-            Errno::EBADMSG => EntryError::new(
-                ErrorCode::Io,
-                &self.walk.path,
-                "its attribute user.rsync.%stat is invalid; correct or remove it with setfattr",
-            ),
-            errno => self.walk.entry_error(errno),
+            Subject::Renewed(header) => outcome(pack.append(*header, path, path)),
         })
     }
 
-    fn visit_file(
+    /// Repeats the examination of a name. If the name is the first of a file with hard links, the first names that
+    /// follow it are examined concurrently.
+    pub(super) fn examine_again(&mut self, entry: &mut Entry, demand: Demand) {
+        let device = entry.device();
+        let Subject::Name(name) = &mut entry.subject else { return };
+        let mut files: HashSet<_> = name.found().map(|found| number(&found.stat)).into_iter().collect();
+        name.demand = name.demand.max(demand);
+        name.examined = None;
+        let mut batch = vec![entry];
+        let count = if demand == Demand::FirstName { FIRST_NAMES_AHEAD_MAX } else { 0 };
+        for later in self.walked.ready.iter_mut().take(count).filter(|later| later.device() == device) {
+            let Subject::Name(name) = &mut later.subject else { continue };
+            if let Some(Examined { stat, body: Body::File(Content::Unread(Demand::FirstName)), .. }) =
+                name.found()
+                && files.insert(number(stat))
+                && self.seen.first_name(stat).is_none()
+            {
+                name.demand = Demand::FirstName;
+                name.examined = None;
+            }
+            batch.push(later);
+        }
+        examine_batch(&self.examiner, batch);
+    }
+
+    fn visit_name(
         &mut self,
-        file: OwnedFd,
-        mut stat: FileStat,
+        path: &[u8],
+        name: &mut Name,
         pack: &mut PackWriter<'_>,
     ) -> Result<Visited, EntryError> {
-        if !self.walk.was_offered() && !self.sizes.contains(&stat.st_size.unsigned_abs()) {
-            return Ok(self.skip(SkipReason::Unselected, pack));
-        }
-        self.note_sent(&stat);
-        self.ctime_sum = self.ctime_sum.wrapping_add(crate::report::identity(&stat).ctime_ns);
-        // An offered file has already been recorded under this name.
-        let has_names =
-            stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS) && !self.walk.was_offered();
-        if has_names && let Some(visited) = self.visit_other_name(&stat, pack) {
-            return Ok(visited);
-        }
-        let visited = self.visit_first_name(file, &mut stat, pack)?;
-        if matches!(visited, Visited::PackFull) {
-            return Ok(visited);
-        }
-        if has_names {
-            self.seen.insert(&stat, &self.walk.path);
-        }
-        if self.walk.linked().is_some_and(|linked| linked.is_renewed(&stat)) {
-            self.renewed = Some(header(EntryKind::HardLink, &stat));
+        // The budget of `examine_again` may have ended before this name.
+        let Some(examined) = name.examined.take() else { return Ok(Visited::Again(name.demand)) };
+        let mut examined = examined?;
+        let Examined { stat, records, body } = &mut examined;
+        let mut item = Item { path, name, stat, list: &mut records.list };
+        let visited = match body {
+            Body::Skipped(reason) => skip(*reason, path, pack),
+            Body::Shown => self.visit_shown(&item, pack),
+            Body::Node(kind, target) => self.visit_node(&mut item, *kind, target, pack),
+            Body::Device(content) => self.visit_content(&mut item, content, pack),
+            Body::File(content) => self.visit_file(&mut item, content, pack),
+        };
+        if matches!(visited, Visited::PackFull | Visited::Again(_)) {
+            name.examined = Some(Ok(examined));
+        } else if let Some(error) = examined.records.error {
+            self.follow_with(path, Subject::Broken(*error));
         }
         Ok(visited)
     }
 
+    /// Makes a further entry for this path the next one.
+    fn follow_with(&mut self, path: &[u8], subject: Subject) {
+        self.held = Some(Entry { path: path.to_vec(), subject });
+    }
+
+    fn visit_shown(&self, item: &Item<'_>, pack: &mut PackWriter<'_>) -> Visited {
+        let size = item.size();
+        let header = match kind_of(item.stat) {
+            Some(Type::Directory) => header(EntryKind::Directory, item.stat),
+            _ if !self.examiner.sizes.contains(&size) => return Visited::Packed(0),
+            _ => EntryHeader { size, object: 1, ..header(EntryKind::Object, item.stat) },
+        };
+        outcome(pack.append(header, item.path, &[]))
+    }
+
+    /// Packs a symlink or special file. A later name of one is a complete entry too, so that it passes the same checks
+    /// at the receiver, and it also refers to the first name.
+    fn visit_node(
+        &mut self,
+        item: &mut Item<'_>,
+        kind: EntryKind,
+        target: &[u8],
+        pack: &mut PackWriter<'_>,
+    ) -> Visited {
+        let has_names = self.links_nodes && self.examiner.is_linked(item.stat);
+        let first = if has_names { self.seen.first_name(item.stat) } else { None };
+        let length = item.list.len();
+        if let Some((_, first)) = &first {
+            item.list.push(&EntryExtension::FirstName(first));
+        }
+        if !item.append(item.header(kind), target, pack) {
+            item.list.truncate(length);
+            return Visited::PackFull;
+        }
+        self.note_sent(item);
+        if first.is_some() {
+            self.seen.pass(item.stat);
+        } else if has_names {
+            self.seen.insert(item.stat, item.path);
+        }
+        Visited::Packed(0)
+    }
+
+    fn visit_file(
+        &mut self,
+        item: &mut Item<'_>,
+        content: &mut Content,
+        pack: &mut PackWriter<'_>,
+    ) -> Visited {
+        // An offered file has already been recorded under this name.
+        let has_names = self.examiner.is_linked(item.stat) && item.name.offer().is_none();
+        let link = if has_names { self.visit_other_name(item, pack) } else { None };
+        let is_first_name = has_names && link.is_none();
+        let visited = link.unwrap_or_else(|| self.visit_content(item, content, pack));
+        if matches!(visited, Visited::PackFull | Visited::Again(_)) {
+            return visited;
+        }
+        self.note_sent(item);
+        if !matches!(content, Content::Unopened) {
+            self.ctime_sum = self.ctime_sum.wrapping_add(crate::report::identity(item.stat).ctime_ns);
+        }
+        if is_first_name {
+            self.seen.insert(item.stat, item.path);
+        }
+        if item.name.offer().and_then(|offer| offer.linked).is_some_and(|linked| linked.is_renewed(item.stat))
+        {
+            self.follow_with(item.path, Subject::Renewed(header(EntryKind::HardLink, item.stat)));
+        }
+        visited
+    }
+
+    /// Records an entry for `--remove-source-files`. A followed link is removed, and its target stays.
+    fn note_sent(&mut self, item: &Item<'_>) {
+        if let Some(sent) = self.sent_files.as_mut().filter(|_| item.name.offer().is_none()) {
+            let last = if item.name.followed.is_some() { Links::Follow } else { Links::Refuse };
+            sent.push(item.name.source_index, item.path, item.stat, last);
+        }
+    }
+
     /// Packs a later name of an already sent file as a hard link.
-    fn visit_other_name(&mut self, stat: &FileStat, pack: &mut PackWriter<'_>) -> Option<Visited> {
-        let (mtime_s, first) = self.seen.first_name(stat)?;
+    fn visit_other_name(&mut self, item: &Item<'_>, pack: &mut PackWriter<'_>) -> Option<Visited> {
+        let (mtime_s, first) = self.seen.first_name(item.stat)?;
         // The inode may have been reused by another file, which must be sent separately.
-        if mtime_s != stat.st_mtime && !self.walk.leads_to(&first, stat) {
+        if mtime_s != item.stat.st_mtime && !self.walk.sources.has(&first, item.stat) {
             return None;
         }
-        let header = EntryHeader { mtime_s, ..header(EntryKind::HardLink, stat) };
-        if pack.append(header, &self.walk.path, &first).is_err() {
+        let header = EntryHeader { mtime_s, ..header(EntryKind::HardLink, item.stat) };
+        if pack.append(header, item.path, &first).is_err() {
             return Some(Visited::PackFull);
         }
-        self.seen.pass(stat);
+        self.seen.pass(item.stat);
         Some(Visited::Packed(0))
     }
 
-    fn visit_first_name(
+    fn visit_content(
         &mut self,
-        file: OwnedFd,
-        stat: &mut FileStat,
+        item: &mut Item<'_>,
+        content: &mut Content,
         pack: &mut PackWriter<'_>,
-    ) -> Result<Visited, EntryError> {
-        let mut extra = self.extra(&file, stat);
-        if self.walk.flags.has(SyncFlag::Atimes) {
-            extra.push(&atime::record(stat));
-        }
-        if self.tree.has(TreeOptions::DRY_RUN) {
-            return self.announce(file, stat, extra, pack);
-        }
-        let is_new = !self.walk.was_offered() && self.walk.depth() > 0;
-        if (is_new || self.offering.is_reoffering()) && self.offering.takes(stat.st_size) {
-            let size = stat.st_size.unsigned_abs();
-            if size <= self.limits.inline_bytes_max
-                && let Some(visited) = self.offer(&file, &*stat, size, &mut extra, pack)
+    ) -> Visited {
+        match content {
+            Content::Unread(demand) => Visited::Again(*demand),
+            // The receiver's features have changed since the examination.
+            Content::Offered if !self.examiner.may_offer => Visited::Again(Demand::Complete),
+            Content::Offered => self.offer(item, pack),
+            // The file was read before the handshake showed that the receiver replies to offers.
+            Content::Inline { kind: EntryKind::InlineFile, flags: 0, length, bytes }
+                if item.name.offer().is_none() && self.examiner.offers(item.name, *length) =>
             {
-                return Ok(visited);
+                if self.examiner.tree.has(TreeOptions::CHECKSUM) {
+                    let digest = *blake3::hash(bytes).as_bytes();
+                    item.list.push(&EntryExtension::Digest(ContentDigest { digest }));
+                }
+                *content = Content::Offered;
+                self.offer(item, pack)
             }
-        }
-        let base_length = extra.len();
-        self.push_allocated(&file, stat, &mut extra);
-        let settle = || self.settle();
-        let limit = self.limits.inline_bytes_max;
-        let entry = source_file::SmallEntry {
-            name: &self.walk.path,
-            extra: extra.as_bytes(),
-            flags: self.walk.sole_flag(),
-            has_fake_status: self.walk.flags.has(SyncFlag::FakeSuperSender),
-            old_version: self.offering.old_version.as_ref(),
-            allows_change: allows_changing_files(self.walk.flags),
-        };
-        match source_file::read_whole(pack, &file, stat, entry, limit, &settle)
-            .map_err(|errno| self.walk.entry_error(errno))?
-        {
-            Read::Packed(bytes) => Ok(Visited::Packed(bytes)),
-            Read::PackFull => Ok(Visited::PackFull),
-            Read::Changed => Err(self.changed()),
-            Read::Unsized => Err(EntryError::new(ErrorCode::Io, &self.walk.path, SIZELESS)),
-            Read::Large => {
-                extra.truncate(base_length);
-                self.announce(file, stat, extra, pack)
+            Content::Inline { kind, flags, length, bytes } => {
+                let mut header = item.header(*kind);
+                header.flags |= *flags;
+                if item.append(header, bytes, pack) {
+                    Visited::Packed(*length)
+                } else if pack.entries() <= 1 {
+                    // Every pack may start with the source directory's entry, so no pack has more space.
+                    Visited::Again(Demand::Object)
+                } else {
+                    Visited::PackFull
+                }
             }
+            Content::Unopened | Content::Readable if self.announce(item, pack) => Visited::Packed(0),
+            Content::Unopened | Content::Readable => Visited::PackFull,
+            Content::Object(object) => self.visit_object(item, object, pack),
         }
     }
 
-    /// Offers a small file that the receiver may have. Returns `None` if its digest is needed and the file changes or
-    /// cannot be read; the caller then tries to send it.
-    fn offer(
+    fn offer(&mut self, item: &Item<'_>, pack: &mut PackWriter<'_>) -> Visited {
+        let size = item.size();
+        let header =
+            EntryHeader { size, object: self.offering.offer_id(), ..item.header(EntryKind::Offered) };
+        if !item.append(header, &[], pack) {
+            return Visited::PackFull;
+        }
+        let linked = self.examiner.is_linked(item.stat).then(|| Linked::of(item.stat));
+        self.offering.note(item.path, item.name, size, linked);
+        Visited::Packed(0)
+    }
+
+    fn visit_object(
         &mut self,
-        file: &OwnedFd,
-        stat: &FileStat,
-        size: u64,
-        extra: &mut ExtraList,
+        item: &mut Item<'_>,
+        object: &mut Object,
         pack: &mut PackWriter<'_>,
-    ) -> Option<Visited> {
-        if self.tree.has(TreeOptions::CHECKSUM) || self.offering.needs_digest() {
-            if !self.fits(extra, pack) {
-                return Some(Visited::PackFull);
-            }
-            let digest = self.digest(file, stat, DigestKind::Blake3).ok()?;
-            // If the digest does not fit next to the other records, the receiver requests the file.
-            extra.push(&EntryExtension::Digest(ContentDigest { digest }));
+    ) -> Visited {
+        let fingerprint = FileStamp::of(item.stat);
+        // A file must not fail its final check for a change that happened while it waited for its pack.
+        if object.examined_at.elapsed() > STATUS_AGE_MAX && !verify_unchanged(&object.file, &fingerprint) {
+            return Visited::Again(Demand::Complete);
         }
-        self.push_allocated(file, stat, extra);
-        let object = self.offering.offer_id();
-        let header = EntryHeader { size, object, ..header(EntryKind::Offered, stat) };
-        if pack.append_with(header, &self.walk.path, extra.as_bytes(), &[]).is_err() {
-            return Some(Visited::PackFull);
+        let size = item.size();
+        // The catalog is unknown before the first handshake.
+        let similar = self.examiner.sent.as_ref().map_or(SimilarFiles::NOTHING, |sent| {
+            object.similar.take().unwrap_or_else(|| sent.similar_files(&object.file, size))
+        });
+        let length = item.list.len();
+        for content in similar.like {
+            item.list.push(&EntryExtension::Similar(content));
         }
-        let is_linked = stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS);
-        self.offering.note(&self.walk.path, size, is_linked.then(|| Linked::of(stat)));
-        Some(Visited::Packed(0))
-    }
-
-    /// Whether the current item fits with the largest possible content records. Checking first avoids a wasted read.
-    fn fits(&self, extra: &ExtraList, pack: &mut PackWriter<'_>) -> bool {
-        let records = [extra.as_bytes(), &[0; CONTENT_RECORDS_BYTES_MAX]].concat();
-        pack.content_buffer(&self.walk.path, &records).is_some()
-    }
-
-    /// Announces a file whose content is sent separately, or not at all in a dry run.
-    fn announce(
-        &mut self,
-        file: OwnedFd,
-        stat: &FileStat,
-        mut extra: ExtraList,
-        pack: &mut PackWriter<'_>,
-    ) -> Result<Visited, EntryError> {
-        if !self.fits(&extra, pack) {
-            return Ok(Visited::PackFull);
+        for part in &similar.parts {
+            item.list.push(&EntryExtension::Part(part.content));
         }
-        let (size, object) = (u64::try_from(stat.st_size).unwrap_or(0), self.objects + 1);
-        let is_sparse = self.sparse_digests != SparseDigests::Off
-            && allocated(&file, stat).is_some()
-            && has_large_holes(&file, size);
-        let mut sparse_digest = None;
-        if self.tree.has(TreeOptions::CHECKSUM)
-            && is_sparse
-            && self.sparse_digests == SparseDigests::Supported
-        {
-            sparse_digest = self.announced_digest(&file, stat, DigestKind::SparseBlake3)?;
-        } else if self.tree.has(TreeOptions::CHECKSUM)
-            && let Some(digest) = self.announced_digest(&file, stat, DigestKind::Blake3)?
-        {
-            // If the digest does not fit next to the other records, the file is sent.
-            extra.push(&EntryExtension::Digest(ContentDigest { digest }));
+        if !self.announce(item, pack) {
+            item.list.truncate(length);
+            return Visited::PackFull;
         }
-        let sent = self.sent.as_ref().filter(|_| !self.tree.has(TreeOptions::DRY_RUN));
-        let SimilarFiles { previous_version, like, parts } =
-            sent.map_or(SimilarFiles::NOTHING, |sent| sent.similar_files(&file, size));
-        for content in like {
-            extra.push(&EntryExtension::Similar(content));
-        }
-        self.push_allocated(&file, stat, &mut extra);
-        for part in &parts {
-            extra.push(&EntryExtension::Part(part.content));
-        }
-        if is_sparse {
-            extra.push(&EntryExtension::Sparse(sparse_digest.as_ref().map_or(&[], |digest| digest)));
-        }
-        let flags = self.walk.sole_flag();
-        let header = EntryHeader { flags, size, object, ..header(EntryKind::Object, stat) };
-        if pack.append_with(header, &self.walk.path, extra.as_bytes(), &[]).is_err() {
-            return Ok(Visited::PackFull);
-        }
-        self.objects = object;
-        if self.tree.has(TreeOptions::DRY_RUN) {
-            return Ok(Visited::Packed(0));
-        }
-        let fingerprint = FileStamp::of(stat);
-        Ok(Visited::Object(FoundObject {
-            object,
-            file,
+        Visited::Object(FoundObject {
+            object: self.objects,
+            file: std::sync::Arc::clone(&object.file),
+            pages: object.pages.clone(),
             size,
             fingerprint,
             // The receiver's reply selects the digest, so no chunk of a sparse file can be hashed before it.
-            old_version: previous_version.filter(|_| !is_sparse),
-            is_sparse,
-            parts,
-        }))
+            old_version: similar.previous_version.filter(|_| !object.is_sparse),
+            is_sparse: object.is_sparse,
+            parts: similar.parts,
+        })
     }
 
-    /// As [`Scanner::digest`]. If the job allows it, a changing file has no digest, so the receiver requests it.
-    fn announced_digest(
-        &self,
-        file: &OwnedFd,
-        stat: &FileStat,
-        kind: DigestKind,
-    ) -> Result<Option<[u8; 32]>, EntryError> {
-        match self.digest(file, stat, kind) {
-            Err(error) if error.code == ErrorCode::Changed && allows_changing_files(self.walk.flags) => {
-                Ok(None)
-            }
-            result => result.map(Some),
-        }
+    /// Gives a file the next object number. Returns false if the pack is full.
+    fn announce(&mut self, item: &Item<'_>, pack: &mut PackWriter<'_>) -> bool {
+        let header =
+            EntryHeader { size: item.size(), object: self.objects + 1, ..item.header(EntryKind::Object) };
+        let is_appended = item.append(header, &[], pack);
+        self.objects += u64::from(is_appended);
+        is_appended
     }
 
-    /// The digest of a file's content, for a receiver that compares content before it requests the file.
-    fn digest(&self, file: &OwnedFd, stat: &FileStat, kind: DigestKind) -> Result<[u8; 32], EntryError> {
-        let size = u64::try_from(stat.st_size).unwrap_or(0);
-        self.settle();
-        let read = || kind.of_file(file, size);
-        let digest = read().map_err(|errno| self.walk.entry_error(errno))?;
-        let is_consistent = match compare(file, &FileStamp::of(stat)) {
-            Timestamps::Same => true,
-            Timestamps::Inconclusive => read() == Ok(digest),
-            Timestamps::Modified => false,
-        };
-        digest.filter(|_| is_consistent).ok_or_else(|| self.changed())
+    fn visit_directory(&mut self, path: &[u8], entered: &mut Entered, pack: &mut PackWriter<'_>) -> Visited {
+        let opening = header(EntryKind::Directory, &entered.stat);
+        let is_sent = !path.is_empty() || self.sends_root(entered);
+        let records = entered.records.get_or_insert_default();
+        // The source directory has no closing entry for its records, because a destination may keep its own metadata.
+        let opening_records = if path.is_empty() { records.list.as_bytes() } else { &[] };
+        if is_sent && pack.append_with(opening, path, opening_records, &[]).is_err() {
+            return Visited::PackFull;
+        }
+        if is_sent && path.is_empty() {
+            self.root_header = Some(opening);
+        }
+        if let Some(flags) = entered.closing_flags {
+            let closing = EntryHeader { flags, ..header(EntryKind::DirectoryFinal, &entered.stat) };
+            self.dir_metadata_list.push(&closing, path, records.list.as_bytes());
+        }
+        if let Some(error) = records.error.take().filter(|_| is_sent) {
+            self.follow_with(path, Subject::Broken(*error));
+        }
+        if entered.is_top {
+            self.offering.enter(&entered.directory, path.len());
+        }
+        Visited::Packed(0)
     }
 
-    fn changed(&self) -> EntryError {
-        let text = "changed while it was read; send it again when nothing writes to it";
-        EntryError::new(ErrorCode::Changed, &self.walk.path, text)
-    }
-
-    fn visit_directory(
-        &mut self,
-        directory: OwnedFd,
-        pack: &mut PackWriter<'_>,
-    ) -> Result<Visited, EntryError> {
-        if self.walk.depth() >= self.limits.depth_max {
-            let text =
-                format!("directories are nested deeper than the limit of {} levels", self.limits.depth_max);
-            return Err(EntryError::new(ErrorCode::Io, &self.walk.path, &text));
-        }
-        let stat = fstat(&directory).map_err(|errno| self.walk.entry_error(errno))?;
-        if self.walk.path.is_empty() && !self.walk.sends_directory() && !self.walk.is_implied() {
-            return Ok(self.skip(SkipReason::Directory, pack));
-        }
-        let stat = self.original_status(&directory, stat)?;
-        self.walk.read_rules(&directory)?;
-        if self.walk.path.is_empty() {
-            return Ok(self.visit_root(directory, stat, pack));
-        }
-        if pack.append(header(EntryKind::Directory, &stat), &self.walk.path, &[]).is_err() {
-            return Ok(Visited::PackFull);
-        }
-        let extra = self.extra(&directory, &stat);
-        Ok(Visited::Directory(directory, stat, extra))
-    }
-
-    /// Packs the entry and records of the first directory whose contents are sent. It has no closing entry, because an
-    /// existing destination may keep its own metadata.
-    fn visit_root(&mut self, directory: OwnedFd, stat: FileStat, pack: &mut PackWriter<'_>) -> Visited {
+    /// Only the first directory whose contents are sent gets an entry.
+    fn sends_root(&self, root: &Entered) -> bool {
         let is_named = self.sends_implied_root
-            && self.walk.flags.has(SyncFlag::Rsync)
-            && !self.walk.flags.has(SyncFlag::NoImpliedDirs)
-            && self.walk.sources.selection().is_some_and(Selection::names_root);
-        if self.root_header.is_none() && (!self.walk.is_implied() || is_named) {
-            let extra = self.extra(&directory, &stat);
-            let header = header(EntryKind::Directory, &stat);
-            if pack.append_with(header, b"", extra.as_bytes(), &[]).is_err() {
-                return Visited::PackFull;
-            }
-            self.root_header = Some(header);
-        }
-        Visited::Directory(directory, stat, ExtraList::default())
-    }
-
-    /// Whether the operator named a block device or a symlink to one. Its content is then sent, whatever the job does
-    /// with devices inside trees.
-    fn is_device_to_read(&self) -> bool {
-        let kind = || {
-            fstatat(self.walk.parent(), self.walk.leaf(), AtFlags::empty()).ok().as_ref().and_then(kind_of)
-        };
-        // rsync sends the node, unless the user asks to write in place.
-        let is_node = self.walk.flags.has(SyncFlag::Rsync) && !self.walk.flags.has(SyncFlag::Inplace);
-        !is_node && self.walk.is_named() && kind() == Some(Type::BlockDevice)
-    }
-
-    /// Sends the content of a block device as a regular file.
-    fn visit_device(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
-        if self.tree.has(TreeOptions::SKIP_UNCHANGED) && !self.tree.has(TreeOptions::CHECKSUM) {
-            let text = "the modification time of a device does not show whether its content has changed: use \
-                --checksum instead of --skip-unchanged";
-            return Err(EntryError::new(ErrorCode::Io, &self.walk.path, text));
-        }
-        let file = source_file::open_device(self.walk.parent(), self.walk.leaf())
-            .map_err(|errno| self.walk.entry_error(errno))?;
-        let stat = source_file::stat_file(&file).map_err(|errno| self.walk.entry_error(errno))?;
-        if kind_of(&stat) != Some(Type::BlockDevice) {
-            return Err(self.changed());
-        }
-        if stat.st_size == 0 {
-            return Err(EntryError::new(
-                ErrorCode::Io,
-                &self.walk.path,
-                "the device is empty, or has no medium",
-            ));
-        }
-        self.announce(file, &stat, ExtraList::default(), pack)
-    }
-
-    /// Builds an entry's optional records: owner names and extended attributes.
-    fn extra(&mut self, file: &OwnedFd, stat: &FileStat) -> ExtraList {
-        let mut extra = ExtraList::default();
-        self.owners.push(stat, self.tree, &mut extra);
-        let read = self.attributes.read(file, &self.walk.path, stat.st_mode, &mut extra);
-        // The file itself is still sent.
-        self.pending_error = read.err().filter(|_| !self.walk.was_offered());
-        extra
-    }
-
-    /// Records the allocated size of a file with holes, so that it stays as sparse at the destination. With `--sparse`,
-    /// every file claims to have a hole, which makes the receiver skip its pages of zeros.
-    fn push_allocated(&self, file: &OwnedFd, stat: &FileStat, extra: &mut ExtraList) {
-        let mut bytes = allocated(file, stat);
-        if self.walk.flags.has(SyncFlag::Sparse) {
-            bytes = stat.st_size.unsigned_abs().checked_sub(1).map(|most| bytes.unwrap_or(most).min(most));
-        }
-        if let Some(bytes) = bytes {
-            extra.push(&EntryExtension::Allocated(bytes));
-        }
+            && self.examiner.flags.has(SyncFlag::Rsync)
+            && !self.examiner.flags.has(SyncFlag::NoImpliedDirs)
+            && root.is_named_by_dot;
+        self.root_header.is_none() && (!root.is_implied || is_named)
     }
 }
 
-/// Space for a digest record, the content ID records, an allocated-size record and a sparse record.
-const CONTENT_RECORDS_BYTES_MAX: usize = 1 + 32 + (LIKE_MAX + PARTS_MAX) * (1 + CONTENT_ID_BYTES) + 1 + 8 + 3;
+/// A name with its status and its records.
+struct Item<'a> {
+    path: &'a [u8],
+    name: &'a Name,
+    stat: &'a FileStat,
+    list: &'a mut ExtraList,
+}
+
+impl Item<'_> {
+    const fn size(&self) -> u64 {
+        self.stat.st_size.unsigned_abs()
+    }
+
+    fn header(&self, kind: EntryKind) -> EntryHeader {
+        EntryHeader { flags: self.name.sole_flag(), ..header(kind, self.stat) }
+    }
+
+    /// Returns false if the pack is full.
+    fn append(&self, header: EntryHeader, content: &[u8], pack: &mut PackWriter<'_>) -> bool {
+        pack.append_with(header, self.path, self.list.as_bytes(), content).is_ok()
+    }
+}
+
+/// Reports to the receiver that a name is left out.
+fn skip(reason: SkipReason, path: &[u8], pack: &mut PackWriter<'_>) -> Visited {
+    if check_name(path).is_err() {
+        return Visited::Packed(0);
+    }
+    outcome(pack.append(skip_header(reason), path, &[]))
+}
+
+fn skip_header(reason: SkipReason) -> EntryHeader {
+    EntryHeader { mode: reason as u32, ..EntryHeader::bare(EntryKind::Failed) }
+}
+
+fn outcome<E>(appended: Result<(), E>) -> Visited {
+    appended.map_or(Visited::PackFull, |()| Visited::Packed(0))
+}
+
+const FIRST_NAMES_AHEAD_MAX: usize = 256;
+const STATUS_AGE_MAX: Duration = Duration::from_secs(1);

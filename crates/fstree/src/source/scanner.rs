@@ -1,30 +1,31 @@
-//! The sender's side of a tree transfer: it turns sources into packs of entries, on demand. `walk` yields the next
-//! name, and `visit` adds it to the pack.
+//! The sender's side of a tree transfer: it turns sources into packs of entries, on demand. The walk yields entries,
+//! the threads of a window examine them, and the scanner's thread packs them in walk order.
 //!
 //! Memory use:
-//! - one path, and one open directory (a descriptor and glibc's 32 KiB buffer) per level, up to [`Limits::depth_max`];
+//! - one open directory and two batches of its names per level, up to [`Limits::depth_max`];
+//! - the directories that are listed ahead, and two batches of examined entries in each [`ReadAhead`];
 //! - the final metadata of every directory, about 100 bytes each, up to [`Limits::dir_metadata_memory_max`]; the rest
 //!   spills to a file;
 //! - with hard links, files whose names have not all been seen: up to 16 MiB, and as much for their names; the
 //!   rest spills to a file;
 //! - the paths of the files offered in the last 8 packs (16 while files are offered again), and up to 16 KiB per reply;
 //! - the paths of up to 16384 hard-linked files that are offered again after the walk.
+use super::entry::{Entry, Subject};
+use super::examine::Examiner;
 use super::offers::OfferState;
 use super::pack_entry::Visited;
+use super::read_ahead::ReadAhead;
 use super::roots::Source;
 use super::seen_files::SeenFiles;
 use super::selection::Selection;
 use super::sent_files::SentFiles;
 use super::similar::SimilarityIndex;
 use super::source_file::FoundObject;
-use super::walk::{Item, Walk};
+use super::walk::Walk;
 use crate::digest::DigestKind;
 use crate::error::{EntryError, Failure, shortened};
 use crate::filters::{Filters, Side};
 use crate::metadata::dir_metadata::DirMetadata;
-use crate::metadata::entry_extensions::ExtraList;
-use crate::metadata::header;
-use crate::metadata::owners::OwnerNames;
 use crate::metadata::xattr::AttributeReader;
 use crate::paths::temp_name::split;
 use crate::sync_spec::SyncSpec;
@@ -34,10 +35,8 @@ use dwcp_abi::wire::{
     check_name,
 };
 use dwcp_engine::Offers;
-use nix::sys::stat::FileStat;
-use std::ops::RangeInclusive;
-use std::os::fd::OwnedFd;
 use std::path::Path;
+use std::sync::Arc;
 
 /// The limits of a scan.
 #[derive(Debug, Clone, Copy)]
@@ -46,7 +45,7 @@ pub struct Limits {
     pub inline_bytes_max: u64,
     /// Objects after which a pack ends, so that their content can start to flow.
     pub objects_per_pack_max: usize,
-    /// A pack ends once it offers this many bytes.
+    /// A pack ends once it offers or announces this many bytes.
     pub offered_bytes_max: u64,
     /// The maximum nesting of directories.
     pub depth_max: usize,
@@ -88,11 +87,17 @@ pub struct Filled {
 /// Fills packs with the entries of a job's sources.
 #[derive(Debug)]
 pub struct Scanner {
-    pub(crate) walk: Walk,
-    pub(crate) limits: Limits,
-    pub(crate) tree: TreeOptions,
-    /// The current item, if it did not fit into the last pack.
-    held: Option<Item>,
+    pub(super) walk: Walk,
+    limits: Limits,
+    pub(super) examiner: Examiner,
+    /// The entries of the walk.
+    pub(super) walked: ReadAhead,
+    /// The files that the receiver has requested.
+    wanted: ReadAhead,
+    /// The files that are offered again.
+    repeated: ReadAhead,
+    /// The entry that precedes all queues, for example because it did not fit into the last pack.
+    pub(super) held: Option<Entry>,
     pub(crate) objects: u64,
     /// Sent files that have further names.
     pub(crate) seen: SeenFiles,
@@ -100,22 +105,9 @@ pub struct Scanner {
     pub(crate) links_nodes: bool,
     /// The receiver deletes nothing in the destination if that only leads to listed paths, even if it gets its entry.
     pub(crate) sends_implied_root: bool,
-    /// A dry run need not find out whether small files are readable.
-    pub(crate) defers_opening: bool,
-    pub(crate) owners: OwnerNames,
-    pub(crate) attributes: AttributeReader,
-    /// An error to report for the current item, although the item is sent.
-    pub(crate) pending_error: Option<EntryError>,
-    /// The current file's new header, if links to it were sent with another mtime.
-    pub(crate) renewed: Option<EntryHeader>,
-    pub(crate) offering: OfferState,
-    pub(crate) sparse_digests: SparseDigests,
+    pub(super) offering: OfferState,
     /// The header of the source directory whose contents are sent, once it has been packed.
     pub(crate) root_header: Option<EntryHeader>,
-    /// The files sent to this receiver before, for finding similar ones.
-    pub(crate) sent: Option<Box<dyn SimilarityIndex>>,
-    /// The sizes of the files that are sent.
-    pub(crate) sizes: RangeInclusive<u64>,
     /// Set if the sent files are removed at the end.
     pub(crate) sent_files: Option<SentFiles>,
     /// The wrapping sum of the regular files' ctimes, in nanoseconds.
@@ -127,9 +119,7 @@ pub struct Scanner {
     unmounted: Vec<Vec<u8>>,
     /// Those that must still be reported as failures.
     unreported_mounts: Vec<Vec<u8>>,
-    dir_metadata_list: DirMetadata,
-    #[cfg(test)]
-    settle: Option<Settle>,
+    pub(super) dir_metadata_list: DirMetadata,
 }
 
 /// Whether files with large holes are announced with [`dwcp_abi::wire::EntryExtension::Sparse`].
@@ -151,39 +141,26 @@ const SEEN_FILES_MAX: usize = 1 << 18;
 /// Memory for the names of these files. Further names spill to a file.
 const SEEN_MEMORY_MAX: usize = 16 << 20;
 
-#[cfg(test)]
-struct Settle(Box<dyn Fn() + Send>);
-
-#[cfg(test)]
-impl std::fmt::Debug for Settle {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Settle")
-    }
-}
-
 impl Scanner {
     /// Creates a scanner that walks `sources` in order and skips what `filters` exclude. It opens nothing yet.
     #[must_use]
     pub fn new(sources: Vec<Source>, filters: Filters, limits: Limits) -> Self {
+        let attributes =
+            AttributeReader::new(sources.iter().all(Source::is_privileged), filters.attributes());
         Self {
-            attributes: AttributeReader::new(sources.iter().all(Source::is_privileged), filters.attributes()),
-            walk: Walk::new(sources, filters),
+            walk: Walk::new(sources, filters, limits.depth_max),
             limits,
-            tree: TreeOptions::NONE,
+            examiner: Examiner::new(attributes, limits.inline_bytes_max),
+            walked: ReadAhead::default(),
+            wanted: ReadAhead::default(),
+            repeated: ReadAhead::default(),
             held: None,
             objects: 0,
             seen: SeenFiles::new(SEEN_FILES_MAX, SEEN_MEMORY_MAX),
             links_nodes: false,
-            defers_opening: false,
             sends_implied_root: false,
-            owners: OwnerNames::default(),
-            pending_error: None,
-            renewed: None,
             offering: OfferState::default(),
-            sparse_digests: SparseDigests::Off,
             root_header: None,
-            sent: None,
-            sizes: 0..=u64::MAX,
             sent_files: None,
             ctime_sum: 0,
             is_walked: false,
@@ -191,8 +168,6 @@ impl Scanner {
             unmounted: Vec::new(),
             unreported_mounts: Vec::new(),
             dir_metadata_list: DirMetadata::new(limits.dir_metadata_memory_max),
-            #[cfg(test)]
-            settle: None,
         }
     }
 
@@ -205,13 +180,12 @@ impl Scanner {
     /// Applies a job's options.
     #[must_use]
     pub fn with_options(mut self, tree: TreeOptions) -> Self {
-        self.tree = tree;
-        self.attributes.select(tree);
+        self.examiner.tree = tree;
+        self.examiner.attributes.select(tree);
         self.walk.stays_on_file_systems(tree.has(TreeOptions::ONE_FILE_SYSTEM));
         if tree.has(TreeOptions::CHECKSUM) {
             // Each file is hashed before it is announced, so packs are kept small, or the first file would wait until
-            // the others are hashed. The receiver then hashes its small files while the sender hashes the next ones.
-            self.limits.objects_per_pack_max = 1;
+            // the others are hashed. The receiver then hashes its files while the sender hashes the next ones.
             self.limits.offered_bytes_max = 16 << 20;
         }
         self
@@ -221,9 +195,10 @@ impl Scanner {
     /// run sends no content and needs no offers.
     #[must_use]
     pub fn at_attempt(mut self, attempt: u32) -> Self {
-        let may_have_files =
-            attempt > 1 || self.tree.has(TreeOptions::SKIP_UNCHANGED) || self.tree.has(TreeOptions::CHECKSUM);
-        self.offering.is_wanted |= may_have_files && !self.tree.has(TreeOptions::DRY_RUN);
+        let may_have_files = attempt > 1
+            || self.examiner.tree.has(TreeOptions::SKIP_UNCHANGED)
+            || self.examiner.tree.has(TreeOptions::CHECKSUM);
+        self.offering.is_wanted |= may_have_files && !self.examiner.tree.has(TreeOptions::DRY_RUN);
         self
     }
 
@@ -232,16 +207,20 @@ impl Scanner {
     /// # Errors
     /// A message that names the invalid listed path.
     pub fn with_sync(mut self, sync: &SyncSpec) -> Result<Self, String> {
-        let (sources, is_dry_run) = (&mut self.walk.sources, self.tree.has(TreeOptions::DRY_RUN));
-        sources.selections = Selection::parse(&sync.lists, sources.all.len())?;
+        let (sources, is_dry_run) = (&mut self.walk.sources, self.examiner.tree.has(TreeOptions::DRY_RUN));
+        let selections = Selection::parse(&sync.lists, sources.all.len())?;
+        sources.selections = selections.into_iter().map(|selection| selection.map(Arc::new)).collect();
         if sync.has(SyncFlag::RemoveSourceFiles) && !is_dry_run {
             self.sent_files = Some(SentFiles::new(sources.all.clone()));
         }
-        (self.walk.flags, self.sizes) = (sync.flags, sync.sizes.clone());
+        self.walk.flags = sync.flags;
+        self.examiner.flags = sync.flags;
+        self.examiner.sizes = sync.sizes.clone();
+        self.walk.only_shows = self.examiner.only_shows();
         if sync.has(SyncFlag::PruneEmptyDirs) {
             self.walk.unpruned = Filters::for_side(Side::Receiver, sync, &[])?;
         }
-        self.attributes.widen(sync.flags);
+        self.examiner.attributes.widen(sync.flags);
         self.offering.is_wanted |= sync.may_decline() && !is_dry_run;
         Ok(self)
     }
@@ -273,7 +252,7 @@ impl Scanner {
     /// Keeps the receiver from deleting anything below these mount points, whose file systems have gone. Each is also a
     /// failure, unless the job would not have read it. Call this before [`Scanner::fill_dir_metadata`].
     pub fn protect_unmounted(&mut self, points: Vec<Vec<u8>>) {
-        if !self.tree.has(TreeOptions::ONE_FILE_SYSTEM) {
+        if !self.examiner.tree.has(TreeOptions::ONE_FILE_SYSTEM) {
             self.unreported_mounts.clone_from(&points);
         }
         self.unmounted = points;
@@ -290,13 +269,14 @@ impl Scanner {
 
     /// Sets whether the receiver replies to offers. Until this is enabled, all content is sent immediately.
     pub fn may_offer(&mut self, answers: bool) {
-        self.offering.is_answered = answers;
+        self.examiner.may_offer = answers;
     }
 
     /// Lets a dry run list small files without opening them, for a caller that opens them later.
     #[must_use]
-    pub fn deferring_opens(self) -> Self {
-        Self { defers_opening: true, ..self }
+    pub fn deferring_opens(mut self) -> Self {
+        self.examiner.defers_opening = true;
+        self
     }
 
     /// Sets whether the receiver supports hard links between symbolic links or special files.
@@ -311,18 +291,18 @@ impl Scanner {
 
     /// Sets how files with large holes are announced.
     pub fn set_sparse_digests(&mut self, sparse_digests: SparseDigests) {
-        self.sparse_digests = sparse_digests;
+        self.examiner.sparse_digests = sparse_digests;
     }
 
-    /// On a fast network path, small files are sent whole and signatures are ignored, because a single thread would
-    /// have to compute all deltas.
+    /// On a fast network path, small files are sent whole and signatures are ignored, because computing a delta would
+    /// take longer than sending the file.
     pub fn set_fast_path(&mut self, is_fast: bool) {
         self.offering.is_fast = is_fast;
     }
 
     /// Compares later large files with the files sent to this receiver before, under any name.
     pub fn compare_with(&mut self, sent: Option<impl SimilarityIndex + 'static>) {
-        self.sent = sent.map(|sent| Box::new(sent) as _);
+        self.examiner.sent = sent.map(|sent| Arc::new(sent) as _);
     }
 
     /// Handles the receiver's reply to an offer, in the format of [`dwcp_abi::wire::Wanted`].
@@ -344,38 +324,35 @@ impl Scanner {
         assert!(out.len() >= PACK_BYTES_MIN, "a pack needs {PACK_BYTES_MIN} bytes");
         let mut filled = Filled::default();
         let (mut pack, repeated) = self.begin(out);
-        while filled.objects.len() < self.limits.objects_per_pack_max
-            && !self.offering.is_full(self.limits.offered_bytes_max)
-        {
-            let Some(mut item) = self.held.take().or_else(|| self.next_item()) else {
-                self.is_walked = true;
+        let mut bytes_left = self.limits.offered_bytes_max;
+        while filled.objects.len() < self.limits.objects_per_pack_max && !self.offering.is_full(bytes_left) {
+            let Some(mut entry) = self.held.take().or_else(|| self.next_entry()) else {
                 filled.end = !self.offering.is_open();
                 break;
             };
-            let mut visited = self.visit(&item, &mut pack);
-            if let Err(entry_error) = visited {
-                visited = self.fail(&entry_error, &mut pack, &mut filled);
-                item = Item::Broken(entry_error);
-            }
+            let visited = self.visit(&mut entry, &mut pack).unwrap_or_else(|entry_error| {
+                let visited = fail(&entry.path, &entry_error, &mut pack, &mut filled);
+                entry.subject = Subject::Broken(entry_error);
+                visited
+            });
             match visited {
-                Ok(Visited::Packed(bytes)) => filled.bytes += bytes,
-                Ok(Visited::Object(object)) => filled.objects.push(object),
-                Ok(Visited::Directory(directory, stat, extra)) => self.enter(directory, &stat, &extra),
-                Ok(Visited::PackFull) | Err(_) => {
-                    self.held = Some(item);
-                    self.pending_error = None;
+                Visited::Packed(bytes) => filled.bytes += bytes,
+                Visited::Object(object) => {
+                    bytes_left = bytes_left.saturating_sub(object.size);
+                    filled.objects.push(object);
+                }
+                Visited::Again(demand) => {
+                    self.examine_again(&mut entry, demand);
+                    self.held = Some(entry);
+                }
+                Visited::PackFull => {
+                    self.held = Some(entry);
                     break;
                 }
             }
-            if let Some(entry_error) = self.pending_error.take() {
-                self.held.get_or_insert(Item::Broken(entry_error));
-            }
-            if let Some(header) = self.renewed.take() {
-                self.held.get_or_insert(Item::Renewed(header));
-            }
         }
         filled.entries = pack.entries() - repeated;
-        filled.length = pack.finish(|entries| DigestKind::of(self.tree).of_pack(entries));
+        filled.length = pack.finish(|entries| DigestKind::of(self.examiner.tree).of_pack(entries));
         filled.offers = self.offering.close();
         if filled.offers != Offers::default() {
             filled.offers.pack_bytes = filled.length as u64;
@@ -408,7 +385,7 @@ impl Scanner {
             self.dir_metadata_list.pop();
         };
         filled.entries = pack.entries() - repeated;
-        filled.length = pack.finish(|entries| DigestKind::of(self.tree).of_pack(entries));
+        filled.length = pack.finish(|entries| DigestKind::of(self.examiner.tree).of_pack(entries));
         filled
     }
 
@@ -417,8 +394,7 @@ impl Scanner {
         while let Some(point) = self.unreported_mounts.last() {
             let text = "its file system was unmounted during the transfer, so its copy may be incomplete";
             let error = EntryError::new(ErrorCode::Io, point, text);
-            self.walk.path.clone_from(point);
-            if matches!(self.fail(&error, pack, filled), Ok(Visited::PackFull)) {
+            if matches!(fail(point, &error, pack, filled), Visited::PackFull) {
                 return false;
             }
             self.unreported_mounts.pop();
@@ -437,9 +413,8 @@ impl Scanner {
             (_, false) => format!("mode and time of {dropped} directories"),
             (_, true) => format!("some hard links, and mode and time of {dropped} directories,"),
         } + " are not kept: the state directory is full";
-        self.walk.path.clear();
-        let visited = self.fail(&EntryError::new(ErrorCode::Busy, b"tree", &text), pack, filled);
-        let is_reported = !matches!(visited, Ok(Visited::PackFull));
+        let visited = fail(b"", &EntryError::new(ErrorCode::Busy, b"tree", &text), pack, filled);
+        let is_reported = !matches!(visited, Visited::PackFull);
         if is_reported {
             self.dir_metadata_list.dropped = 0;
             self.seen.has_lost_files = false;
@@ -464,8 +439,8 @@ impl Scanner {
         append((count > 0).then_some(&incomplete), 0)
             && append(blank.as_deref(), 0)
             && append(overruled.as_deref(), 0)
-            && append(self.attributes.note(), 0)
-            && append(self.attributes.note_for_old_receiver(), Attribute::IGNORED_WARNING_MODE)
+            && append(self.examiner.attributes.note(), 0)
+            && append(self.examiner.attributes.note_for_old_receiver(), Attribute::IGNORED_WARNING_MODE)
     }
 
     /// Starts a pack, and returns it with the number of repeated entries in it. Every pack starts with the source
@@ -473,7 +448,8 @@ impl Scanner {
     /// creates nothing and omits the entry.
     fn begin<'a>(&self, out: &'a mut [u8]) -> (PackWriter<'a>, u32) {
         let mut pack = PackWriter::new(out);
-        if let Some(root_header) = self.root_header.filter(|_| !self.tree.has(TreeOptions::DRY_RUN)) {
+        if let Some(root_header) = self.root_header.filter(|_| !self.examiner.tree.has(TreeOptions::DRY_RUN))
+        {
             // The pack is empty, so this cannot fail.
             let _appended = pack.append(root_header, b"", &[]);
         }
@@ -483,72 +459,49 @@ impl Scanner {
 
     /// Requested and repeated offers come first, then the walk, then the offers that were deferred until after the
     /// walk.
-    fn next_item(&mut self) -> Option<Item> {
-        if let Some(offer) = self.offering.next() {
-            return Some(self.walk.revisit(offer));
-        }
-        let walked = self.walk.next();
-        walked.or_else(|| self.offering.next_late().map(|offer| self.walk.revisit(offer)))
-    }
-
-    /// Descends into an announced directory.
-    fn enter(&mut self, directory: OwnedFd, stat: &FileStat, extra: &ExtraList) {
-        self.walk.stop_at_mount_point(stat.st_dev);
-        let path = &self.walk.path;
-        if self.walk.depth() == 0 {
-            self.offering.enter(&directory, path.len());
-        }
-
-        // If several sources contain the same directory, it gets its metadata from the first source.
-        if !path.is_empty() && !self.walk.is_merged {
-            let flags = if self.walk.sends_all_entries() { 0 } else { FLAG_MOUNTED };
-            let header = EntryHeader { flags, ..header(EntryKind::DirectoryFinal, stat) };
-            self.dir_metadata_list.push(&header, path, extra.as_bytes());
-        }
-
-        self.held = self.walk.enter(directory, stat.st_dev).err().map(Item::Broken);
-    }
-
-    /// Reports an entry that cannot be sent to the receiver. If its path is not a valid name, the nearest valid
-    /// ancestor is used.
-    fn fail(
-        &self,
-        entry_error: &EntryError,
-        pack: &mut PackWriter<'_>,
-        filled: &mut Filled,
-    ) -> Result<Visited, EntryError> {
-        let mut name = self.walk.path.as_slice();
-        while check_name(name).is_err() {
-            name = split(&name[..name.len().min(NAME_BYTES_MAX)]).0;
-            if name.is_empty() {
-                name = b"source";
+    fn next_entry(&mut self) -> Option<Entry> {
+        let Self { walk, examiner, offering, .. } = self;
+        if !offering.has_wanted() && !offering.has_repeated(self.is_walked) {
+            let walked =
+                self.walked.next(examiner, || Some(offering.admit(walk.next_entry()?, examiner.tree)));
+            if walked.is_some() {
+                return walked;
             }
+            self.is_walked = true;
         }
-        let text = entry_error.text.as_bytes();
-        let text = &text[..text.len().min(TEXT_BYTES_MAX)];
-        let flags = if entry_error.omitted { FLAG_OMITTED } else { 0 };
-        if pack.append(EntryHeader { flags, ..EntryHeader::bare(EntryKind::Failed) }, name, text).is_err() {
-            return Ok(Visited::PackFull);
-        }
-        filled.failures.push(entry_error.clone().of(name, None));
-        Ok(Visited::Packed(0))
+        let entry = if offering.has_wanted() {
+            self.wanted.next(examiner, || Some(walk.relocate(offering.next_wanted()?)))
+        } else {
+            self.repeated.next(examiner, || Some(walk.relocate(offering.next_repeated(self.is_walked)?)))
+        };
+        entry.inspect(|entry| offering.on_turn(entry))
     }
+}
 
-    #[cfg(not(test))]
-    #[expect(clippy::unused_self, reason = "the test's version needs it")]
-    pub(crate) fn settle(&self) {}
-
-    #[cfg(test)]
-    pub(crate) fn settle(&self) {
-        if let Some(Settle(settle)) = &self.settle {
-            settle();
+/// Reports an entry that cannot be sent to the receiver. If its path is not a valid name, the nearest valid
+/// ancestor is used.
+fn fail(path: &[u8], entry_error: &EntryError, pack: &mut PackWriter<'_>, filled: &mut Filled) -> Visited {
+    let mut name = path;
+    while check_name(name).is_err() {
+        name = split(&name[..name.len().min(NAME_BYTES_MAX)]).0;
+        if name.is_empty() {
+            name = b"source";
         }
     }
+    let text = entry_error.text.as_bytes();
+    let text = &text[..text.len().min(TEXT_BYTES_MAX)];
+    let flags = if entry_error.omitted { FLAG_OMITTED } else { 0 };
+    if pack.append(EntryHeader { flags, ..EntryHeader::bare(EntryKind::Failed) }, name, text).is_err() {
+        return Visited::PackFull;
+    }
+    filled.failures.push(entry_error.clone().of(name, None));
+    Visited::Packed(0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::source::examine::Settle;
     use crate::source::roots::Base;
     use dwcp_abi::wire::{Pack, open_pack};
     use std::fs::{self, File};
@@ -558,11 +511,11 @@ mod tests {
     use std::time::{Duration, SystemTime};
 
     /// Scans one file of 1000 bytes, and calls `act` each time between the stat and the read.
-    fn scan_while(act: impl Fn(u32, &File) + Send + 'static) -> (Filled, Vec<u8>) {
+    fn scan_while(act: impl Fn(u32, &File) + Send + Sync + 'static) -> (Filled, Vec<u8>) {
         scan_as(TreeOptions::NONE, act)
     }
 
-    fn scan_as(tree: TreeOptions, act: impl Fn(u32, &File) + Send + 'static) -> (Filled, Vec<u8>) {
+    fn scan_as(tree: TreeOptions, act: impl Fn(u32, &File) + Send + Sync + 'static) -> (Filled, Vec<u8>) {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().join("file");
         fs::write(&path, [1; 1000]).unwrap();
@@ -571,7 +524,8 @@ mod tests {
         let mut scanner =
             Scanner::new(vec![source], Filters::default(), Limits::default()).with_options(tree);
         let calls = AtomicU32::new(0);
-        scanner.settle = Some(Settle(Box::new(move || act(calls.fetch_add(1, Ordering::Relaxed), &writer))));
+        scanner.examiner.settle =
+            Some(Settle(Arc::new(move || act(calls.fetch_add(1, Ordering::Relaxed), &writer))));
         let mut bytes = vec![0; 256 << 10];
         let filled = scanner.fill(&mut bytes);
         bytes.truncate(filled.length);
@@ -628,7 +582,7 @@ mod tests {
         let scanner = Scanner::new(sources, Filters::default(), Limits::default());
         let mut scanner = scanner.with_options(TreeOptions::HARD_LINKS);
         let calls = AtomicU32::new(0);
-        scanner.settle = Some(Settle(Box::new(move || {
+        scanner.examiner.settle = Some(Settle(Arc::new(move || {
             if calls.fetch_add(1, Ordering::Relaxed) == 0 {
                 writer.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(5)).unwrap();
             }

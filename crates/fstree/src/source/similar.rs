@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use dwcp_abi::wire::{BaselineRef, ContentId};
 
 /// Finds files that were sent to the receiver earlier and resemble a new one.
-pub trait SimilarityIndex: Debug + Send {
+pub trait SimilarityIndex: Debug + Send + Sync {
     /// Finds baseline candidates for a file of `length` bytes. This may read part of the file.
     fn similar_files(&self, file: &OwnedFd, length: u64) -> SimilarFiles;
 }

@@ -1,10 +1,10 @@
-//! Regular source files. They are opened without blocking or following symlinks, and then either read into a pack or
+//! Regular source files. They are opened without blocking or following symlinks, and then either read whole or
 //! handed out as objects.
 use super::consistency::{Timestamps, needs_second_read, starts_with};
-use super::old_version::OldVersion;
 use crate::metadata::{self, kind_of};
-use crate::storage::caches::{drop_pages, fresh_fstat};
-use dwcp_abi::wire::{BaselineRef, EntryHeader, EntryKind, FLAG_CHANGED, PackWriter};
+use crate::storage::caches::{drop_pages, fresh_fstat, may_cache_status, refreshed};
+use crate::storage::drop_behind::DropBehind;
+use dwcp_abi::wire::{BaselineRef, FLAG_CHANGED};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
@@ -12,6 +12,7 @@ use nix::sys::stat::{FileStat, Mode};
 use nix::sys::uio::pread;
 use nix::unistd::{Whence, lseek};
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
 
 /// The file status that must not change while a file is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -54,7 +55,9 @@ pub struct FoundObject {
     /// Its number within the job, from 1.
     pub object: u64,
     /// The file.
-    pub file: OwnedFd,
+    pub file: Arc<OwnedFd>,
+    /// Evicts the pages that reading the file adds to the page cache.
+    pub pages: DropBehind<Arc<OwnedFd>>,
     /// Size in bytes.
     pub size: u64,
     /// Size and timestamps when the file was opened.
@@ -93,19 +96,26 @@ pub(crate) fn open_device(parent: impl AsFd, name: &[u8]) -> Result<OwnedFd, Err
 /// Opens a file for reading without following a symlink or blocking on a FIFO. It keeps the file's access time if
 /// that is permitted.
 pub(crate) fn open(parent: impl AsFd, name: &[u8]) -> Result<OwnedFd, Errno> {
-    match openat(&parent, name, FLAGS.union(OFlag::O_NOATIME), Mode::empty()) {
+    open_with(parent, name, FLAGS)
+}
+
+/// As [`open`], but only for a directory.
+pub(super) fn open_directory(parent: impl AsFd, name: &[u8]) -> Result<OwnedFd, Errno> {
+    open_with(parent, name, FLAGS | OFlag::O_DIRECTORY)
+}
+
+fn open_with(parent: impl AsFd, name: &[u8], flags: OFlag) -> Result<OwnedFd, Errno> {
+    match openat(&parent, name, flags.union(OFlag::O_NOATIME), Mode::empty()) {
         // Only the owner may use `O_NOATIME` (open(2)).
-        Err(Errno::EPERM) => openat(parent, name, FLAGS, Mode::empty()),
+        Err(Errno::EPERM) => openat(parent, name, flags, Mode::empty()),
         other => other,
     }
 }
 
-/// The result of reading a small file into a pack.
+/// The result of reading a small file.
 pub(crate) enum Read {
-    /// It was packed, and has this many bytes.
-    Packed(u64),
-    /// It does not fit into the rest of the pack.
-    PackFull,
+    /// Its content, and the flags for its entry.
+    Whole { bytes: Vec<u8>, flags: u8 },
     /// It is too large for any pack.
     Large,
     /// It was modified during both reads, and not only appended to.
@@ -114,33 +124,26 @@ pub(crate) enum Read {
     Unsized,
 }
 
-/// The entry under which a small file is packed.
+/// The options of [`read_whole`].
 #[derive(Clone, Copy)]
-pub(crate) struct SmallEntry<'a> {
-    pub(crate) name: &'a [u8],
-    /// Its extension records.
-    pub(crate) extra: &'a [u8],
-    pub(crate) flags: u8,
+pub(crate) struct ReadOptions {
+    pub(crate) bytes_max: u64,
     /// The file has its status in the attribute of `--fake-super`.
     pub(crate) has_fake_status: bool,
-    /// The receiver's version, against which the content may be encoded.
-    pub(crate) old_version: Option<&'a OldVersion>,
     /// If the file changes during every read, the last read is packed and marked.
     pub(crate) allows_change: bool,
 }
 
-/// Reads a small file into the pack and appends its entry, as a delta against the previous version if that is much
-/// smaller. A file that changes during the read is read again, and `before` is updated. If it grows or gets a new ctime
-/// every time, the last read is accepted once a second read confirms it. `settle` is called before each attempt's read.
+/// Reads a small file. A file that changes during the read is read again, and `before` is updated. If it grows or gets
+/// a new ctime every time, the last read is accepted once a second read confirms it. `settle` is called before each
+/// attempt's read.
 pub(crate) fn read_whole(
-    pack: &mut PackWriter<'_>,
     file: &OwnedFd,
     before: &mut FileStat,
-    entry: SmallEntry<'_>,
-    bytes_max: u64,
+    options: ReadOptions,
     settle: &dyn Fn(),
 ) -> Result<Read, Errno> {
-    let SmallEntry { name, extra, flags, has_fake_status, old_version, allows_change } = entry;
+    let ReadOptions { bytes_max, has_fake_status, allows_change } = options;
     let original =
         |real| if has_fake_status { metadata::fake_super::status_of(file, real) } else { Ok(real) };
     let (mut is_unsized, mut inconclusive) = (true, 0);
@@ -148,21 +151,18 @@ pub(crate) fn read_whole(
         let size = u64::try_from(before.st_size).unwrap_or(u64::MAX);
         if size > bytes_max {
             // A cached status would announce an old size, and make the final check see a change.
-            *before = original(fresh_fstat(file)?)?;
+            if may_cache_status(before.st_dev) {
+                *before = original(refreshed(file, before)?)?;
+            }
             return Ok(Read::Large);
         }
-        // A pack with one entry counts as empty, because every pack may start with the source directory's entry.
-        let empty = pack.entries() <= 1;
         // Reading one extra byte reveals whether the file has grown.
-        let buffer = pack.content_buffer(name, extra).and_then(|buffer| buffer.get_mut(..size as usize + 1));
-        let Some(buffer) = buffer else {
-            return Ok(if empty { Read::Large } else { Read::PackFull });
-        };
+        let mut buffer = vec![0; size as usize + 1];
         let found = FileStamp::of(before);
         let is_doubtful = needs_second_read(file, &found);
         settle();
-        let length = read_from_start(file, buffer, size as usize)?;
-        let after = fresh_fstat(file)?;
+        let length = read_from_start(file, &mut buffer, size as usize)?;
+        let after = refreshed(file, before)?;
         let timestamps = Timestamps::between(&found, &FileStamp::of(&after));
         inconclusive += usize::from(timestamps == Timestamps::Inconclusive);
         let is_confirmed = || starts_with(file, &buffer[..size as usize]);
@@ -175,16 +175,8 @@ pub(crate) fn read_whole(
         let has_changed = !is_consistent || after.st_size != before.st_size;
         let is_marked = allows_change && attempt == ATTEMPTS && has_changed && !is_unsized;
         if is_consistent || is_marked {
-            let length = length.min(size as usize);
-            let flags = if is_marked { flags | FLAG_CHANGED } else { flags };
-            let patch = old_version.and_then(|old| old.patch(&buffer[..length]));
-            let kind = if patch.is_some() { EntryKind::Patched } else { EntryKind::InlineFile };
-            let header = EntryHeader { flags, ..metadata::header(kind, before) };
-            let appended = match patch {
-                Some(patch) => pack.append_with(header, name, extra, &patch),
-                None => pack.append_in_place(header, name, extra, length),
-            };
-            return appended.map(|()| Read::Packed(length as u64)).map_err(|_| Errno::EINVAL);
+            buffer.truncate(length.min(size as usize));
+            return Ok(Read::Whole { bytes: buffer, flags: if is_marked { FLAG_CHANGED } else { 0 } });
         }
         *before = original(after)?;
     }
@@ -218,7 +210,6 @@ const FLAGS: OFlag =
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dwcp_abi::wire::{Pack, open_pack};
 
     #[test]
     fn a_small_file_that_keeps_shrinking_is_marked_if_the_job_allows_it() {
@@ -226,20 +217,8 @@ mod tests {
         writer.set_len(1000).unwrap();
         let file = OwnedFd::from(writer.try_clone().unwrap());
         let shrink = || writer.set_len(writer.metadata().unwrap().len() - 100).unwrap();
-        let mut bytes = vec![0; 4096];
-        let mut pack = PackWriter::new(&mut bytes);
-        let entry = SmallEntry {
-            name: b"file",
-            extra: &[],
-            flags: 0,
-            old_version: None,
-            has_fake_status: false,
-            allows_change: true,
-        };
-        let read = read_whole(&mut pack, &file, &mut stat_file(&file).unwrap(), entry, 2000, &shrink);
-        assert!(matches!(read, Ok(Read::Packed(800))));
-        let length = pack.finish(|entries| crate::DigestKind::Blake3.of_pack(entries));
-        let packed = Pack::new(open_pack(&bytes[..length]).unwrap().1).next().unwrap().unwrap();
-        assert_eq!((packed.header.flags, packed.content.len()), (FLAG_CHANGED, 800));
+        let options = ReadOptions { bytes_max: 2000, has_fake_status: false, allows_change: true };
+        let read = read_whole(&file, &mut stat_file(&file).unwrap(), options, &shrink);
+        assert!(matches!(read, Ok(Read::Whole { bytes, flags: FLAG_CHANGED }) if bytes.len() == 800));
     }
 }

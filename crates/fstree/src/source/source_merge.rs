@@ -11,13 +11,14 @@ use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstat, fstatat};
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 /// The sources of a job.
 #[derive(Debug, Default)]
 pub(crate) struct Sources {
     pub(crate) all: Vec<Source>,
     /// The listed paths of the sources that have any, by index.
-    pub(crate) selections: Vec<Option<Selection>>,
+    pub(crate) selections: Vec<Option<Arc<Selection>>>,
     /// The number of sources that were started, including the current one.
     begun: usize,
     /// First component of the last queried path; empty if there was no query since the current source started.
@@ -77,7 +78,7 @@ impl Sources {
 
     /// The listed paths of the source that is being walked.
     pub(crate) fn selection(&self) -> Option<&Selection> {
-        self.selections.get(self.index())?.as_ref()
+        self.selections.get(self.index())?.as_deref()
     }
 
     /// Whether a source's list, if it has one, covers a path.

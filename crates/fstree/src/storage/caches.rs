@@ -5,38 +5,100 @@ use std::os::fd::AsFd;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, FcntlArg, PosixFadviseAdvice, fcntl, posix_fadvise};
 use nix::libc;
-use nix::sys::stat::{FileStat, fstat, fstatat, major};
-use nix::sys::statfs::{FUSE_SUPER_MAGIC, FsType, NFS_SUPER_MAGIC, fstatfs};
-use rustix::fs::{AtFlags as StatxAt, StatxFlags, statx};
+use nix::sys::stat::{FileStat, fstat, fstatat, major, makedev};
+use rustix::fs::{AtFlags as StatxAt, Statx, StatxFlags, statx};
+
+use super::file_system::FileSystem;
+
+/// The part of a file's status that is needed without a round trip.
+pub(super) struct CachedStatus {
+    pub(super) device: u64,
+    pub(super) inode: u64,
+    pub(super) size: u64,
+    pub(super) is_block_device: bool,
+    ctime: (i64, i64),
+}
+
+/// Reads the attribute cache, even if it has expired.
+pub(super) fn cached_status(file: impl AsFd) -> Result<CachedStatus, Errno> {
+    let Some(found) = query(&file, b"", StatxAt::EMPTY_PATH | StatxAt::STATX_DONT_SYNC)? else {
+        return fstat(file).map(|stat| CachedStatus {
+            device: stat.st_dev,
+            inode: stat.st_ino,
+            size: stat.st_size.unsigned_abs(),
+            is_block_device: stat.st_mode & libc::S_IFMT == libc::S_IFBLK,
+            ctime: (stat.st_ctime, stat.st_ctime_nsec),
+        });
+    };
+    Ok(CachedStatus {
+        device: makedev(found.stx_dev_major.into(), found.stx_dev_minor.into()),
+        inode: found.stx_ino,
+        size: found.stx_size,
+        is_block_device: u32::from(found.stx_mode) & libc::S_IFMT == libc::S_IFBLK,
+        ctime: (found.stx_ctime.tv_sec, found.stx_ctime.tv_nsec.into()),
+    })
+}
 
 /// As fstatat(2), but a FUSE or network file system must ask its server.
 pub(crate) fn fresh_stat(directory: impl AsFd, leaf: &[u8]) -> Result<FileStat, Errno> {
-    refresh(&directory, leaf, StatxAt::SYMLINK_NOFOLLOW)?;
+    query(&directory, leaf, StatxAt::SYMLINK_NOFOLLOW | StatxAt::STATX_FORCE_SYNC)?;
     fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW)
 }
 
 /// As [`fresh_stat`], for an open file.
 pub(crate) fn fresh_fstat(file: impl AsFd) -> Result<FileStat, Errno> {
-    let cached = fstat(&file)?;
-    // A file system on a block device has no server.
-    if major(cached.st_dev) != 0 {
-        return Ok(cached);
+    let cached = cached_status(&file)?;
+    if may_cache_status(cached.device) {
+        query(&file, b"", StatxAt::EMPTY_PATH | StatxAt::STATX_FORCE_SYNC)?;
     }
-    refresh(&file, b"", StatxAt::EMPTY_PATH)?;
     let fresh = fstat(&file)?;
-    let version = |stat: &FileStat| (stat.st_size, stat.st_ctime, stat.st_ctime_nsec);
-    // FUSE may keep the old version's pages.
-    if version(&fresh) != version(&cached) && has_server(&file) {
-        drop_pages(file);
-    }
+    drop_stale_pages(file, &fresh, cached.size, cached.ctime);
     Ok(fresh)
 }
 
-fn refresh(at: impl AsFd, name: &[u8], flags: StatxAt) -> Result<(), Errno> {
+/// As [`fresh_fstat`], in one system call. `before` is an earlier status of the same descriptor.
+pub(crate) fn refreshed(file: impl AsFd, before: &FileStat) -> Result<FileStat, Errno> {
+    if !may_cache_status(before.st_dev) {
+        return fstat(file);
+    }
+    let Some(found) = query(&file, b"", StatxAt::EMPTY_PATH | StatxAt::STATX_FORCE_SYNC)? else {
+        return fstat(file);
+    };
+    let mut fresh = *before;
+    fresh.st_ino = found.stx_ino;
+    fresh.st_mode = found.stx_mode.into();
+    fresh.st_nlink = found.stx_nlink.into();
+    fresh.st_uid = found.stx_uid;
+    fresh.st_gid = found.stx_gid;
+    fresh.st_size = found.stx_size.cast_signed();
+    fresh.st_blocks = found.stx_blocks.cast_signed();
+    fresh.st_mtime = found.stx_mtime.tv_sec;
+    fresh.st_mtime_nsec = found.stx_mtime.tv_nsec.into();
+    fresh.st_ctime = found.stx_ctime.tv_sec;
+    fresh.st_ctime_nsec = found.stx_ctime.tv_nsec.into();
+    drop_stale_pages(file, &fresh, before.st_size.unsigned_abs(), (before.st_ctime, before.st_ctime_nsec));
+    Ok(fresh)
+}
+
+/// A file system on a block device has no server.
+pub(crate) const fn may_cache_status(device: u64) -> bool {
+    major(device) == 0
+}
+
+/// FUSE may keep the pages of the version that had this size and ctime.
+fn drop_stale_pages(file: impl AsFd, fresh: &FileStat, size: u64, ctime: (i64, i64)) {
+    let has_changed = fresh.st_size.unsigned_abs() != size || (fresh.st_ctime, fresh.st_ctime_nsec) != ctime;
+    if has_changed && has_server(&file) {
+        drop_pages(file);
+    }
+}
+
+fn query(at: impl AsFd, name: &[u8], flags: StatxAt) -> Result<Option<Statx>, Errno> {
     use rustix::io::Errno as Raw;
-    match statx(at, name, flags | StatxAt::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS) {
-        // An old kernel or a seccomp filter lacks the call, so the cache is the only source.
-        Ok(_) | Err(Raw::NOSYS | Raw::PERM) => Ok(()),
+    match statx(at, name, flags, StatxFlags::BASIC_STATS) {
+        Ok(found) => Ok(Some(found)),
+        // An old kernel or a seccomp filter lacks the call, so stat(2) is the only source.
+        Err(Raw::NOSYS | Raw::PERM) => Ok(None),
         Err(errno) => Err(Errno::from_raw(errno.raw_os_error())),
     }
 }
@@ -68,23 +130,11 @@ pub(crate) fn prevent_deferred_close(file: impl AsFd) {
 
 /// Whether a file is on NFS, SMB or FUSE.
 pub(crate) fn has_server(file: impl AsFd) -> bool {
-    fstatfs(file).is_ok_and(|system| is_remote(system.filesystem_type()))
-}
-
-/// As [`has_server`], without statfs(2), which is itself a request to the server.
-pub(crate) fn is_remote(kind: FsType) -> bool {
-    kind == NFS_SUPER_MAGIC || kind == FUSE_SUPER_MAGIC || is_smb(kind)
-}
-
-pub(crate) fn is_smb(kind: FsType) -> bool {
-    SMB_TYPES.contains(&(kind.0 as u32))
+    FileSystem::of(file).has_server()
 }
 
 /// Whether a file is on an SMB mount.
 #[must_use]
 pub fn is_on_smb(file: impl AsFd) -> bool {
-    fstatfs(file).is_ok_and(|system| is_smb(system.filesystem_type()))
+    FileSystem::of(file).is_smb()
 }
-
-/// CIFS and SMB2 (include/uapi/linux/magic.h).
-const SMB_TYPES: [u32; 2] = [0xff53_4d42, 0xfe53_4d42];

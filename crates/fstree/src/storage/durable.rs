@@ -1,6 +1,7 @@
 //! `fsync` and `close` with their results checked. Network and FUSE file systems accept a write into a cache and report
 //! its failure only from one of these two calls (close(2), "Dealing with error returns from close()").
-use super::caches::{fresh_fstat, is_remote, is_smb, prevent_deferred_close};
+use super::caches::{fresh_fstat, prevent_deferred_close};
+use super::file_system::{is_remote, is_smb};
 use nix::errno::Errno;
 use nix::sys::stat::futimens;
 use nix::sys::statfs::{

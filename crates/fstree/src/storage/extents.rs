@@ -1,10 +1,11 @@
 //! Finds the data extents of a sparse source file, and keeps the destination file equally sparse.
+use super::file_system::FileSystem;
 use super::free_space::CHECKED_BYTES_MIN;
 use dwcp_abi::wire::{CHUNK_BYTES, EntryExtension, extension_records};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::{FileStat, fstat};
-use nix::sys::statfs::{FsType, TMPFS_MAGIC, fstatfs};
+use nix::sys::statfs::{FsType, TMPFS_MAGIC};
 use nix::unistd::{Whence, lseek};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -31,10 +32,9 @@ pub fn holes(file: &OwnedFd, size: u64, chunk: u64) -> Extents<'_> {
 /// was not yet on disk (openzfs/zfs issues 15526 and 15933).
 #[must_use]
 pub fn may_report_false_holes(file: &OwnedFd) -> bool {
-    let Ok(system) = fstatfs(file) else { return false };
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs() as i64);
     let is_recent = |stat: FileStat| now_s.saturating_sub(stat.st_ctime) < ZFS_DIRTY_FOR_S_MAX;
-    system.filesystem_type() == ZFS_SUPER_MAGIC && fstat(file).is_ok_and(is_recent)
+    FileSystem::of(file).kind == ZFS_SUPER_MAGIC && fstat(file).is_ok_and(is_recent)
 }
 
 pub(crate) const ZFS_SUPER_MAGIC: FsType = FsType(0x2fc1_2fc1);
@@ -44,7 +44,7 @@ const ZFS_DIRTY_FOR_S_MAX: i64 = 300;
 /// Whether a file is on tmpfs and has no holes. Seeking holes there is slow, because tmpfs checks every page (30 ms per
 /// GiB). The block count is conclusive only on tmpfs: other file systems also count preallocated space.
 fn is_dense_in_memory(file: &OwnedFd, size: u64) -> bool {
-    let is_in_memory = fstatfs(file).is_ok_and(|system| system.filesystem_type() == TMPFS_MAGIC);
+    let is_in_memory = FileSystem::of(file).kind == TMPFS_MAGIC;
     is_in_memory && fstat(file).is_ok_and(|stat| stat.st_blocks.unsigned_abs() * 512 >= size)
 }
 

@@ -2,9 +2,12 @@
 pub(crate) mod appender;
 pub(crate) mod bulk_writer;
 pub(crate) mod caches;
+pub(crate) mod cold_pages;
 pub(crate) mod copy;
+pub(crate) mod drop_behind;
 pub(crate) mod durable;
 pub(crate) mod extents;
+pub(crate) mod file_system;
 pub(crate) mod flusher;
 pub(crate) mod free_space;
 pub(crate) mod resume_map;

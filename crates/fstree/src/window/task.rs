@@ -73,7 +73,7 @@ impl<R> Shared<R> {
         let Some(call) = lock(&self.call).take() else { return };
         let mut slice = self.pool.begin(self.operation);
         let result = catch_unwind(AssertUnwindSafe(call));
-        slice.operations += 1;
+        slice.operations += u32::from(self.operation != Operation::Batch);
         drop(slice);
         *lock(&self.result) = Some(result);
         self.done.notify_one();

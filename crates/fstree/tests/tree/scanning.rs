@@ -1,4 +1,7 @@
 //! The scanner on trees that are partly or entirely unreadable.
+mod page_cache;
+mod read_ahead;
+
 use crate::filtering::list;
 use crate::support::{drain, entries, scan, source};
 use dwcp_abi::wire::{EntryKind, ErrorCode, FLAG_MOUNTED, FLAG_OMITTED, TreeOptions};
@@ -65,8 +68,8 @@ fn proc_file_gets_a_hint_to_send_it_as_a_stream() {
 #[test]
 fn files_that_vanish_during_the_walk_are_reported() {
     let space = tempfile::tempdir().unwrap();
-    for number in 0..20 {
-        fs::write(space.path().join(format!("{number}")), vec![1; 10 << 10]).unwrap();
+    for number in 0..2000 {
+        fs::write(space.path().join(format!("{number}")), vec![1; 2 << 10]).unwrap();
     }
     let mut scanner = Scanner::new(source(space.path()), Filters::default(), Limits::default());
     let mut bytes = vec![0; 96 << 10];
@@ -76,14 +79,19 @@ fn files_that_vanish_during_the_walk_are_reported() {
     for entry in fs::read_dir(space.path()).unwrap() {
         fs::remove_file(entry.unwrap().path()).unwrap();
     }
+    bytes.resize(8 << 20, 0);
     let rest = scanner.fill(&mut bytes);
     assert!(rest.end);
-    // They include the name that did not fit into the first pack.
-    assert_eq!(rest.failures.len() as u32, 20 - sent);
+    // The files that were read ahead are still sent.
+    assert_eq!(rest.entries, 2000 - sent);
+    assert!(rest.failures.len() > 1000);
     assert!(rest.failures.iter().all(|failure| failure.code == ErrorCode::Changed));
     // Vanished files do not prevent deletion at the receiver.
     let packed = entries(&bytes[..rest.length]);
-    assert!(packed.iter().all(|entry| entry.header.flags & FLAG_OMITTED != 0));
+    assert_eq!(
+        packed.iter().filter(|entry| entry.header.flags & FLAG_OMITTED != 0).count(),
+        rest.failures.len()
+    );
 }
 
 /// As in rsync, a mount point is sent as an empty directory unless it is also a source.

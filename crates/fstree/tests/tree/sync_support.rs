@@ -117,7 +117,7 @@ pub(crate) fn spec_with(flags: &[SyncFlag], records: &[ListRecord<'_>]) -> SyncS
     spec
 }
 
-fn spec(flags: &[SyncFlag]) -> SyncSpec {
+pub(crate) fn spec(flags: &[SyncFlag]) -> SyncSpec {
     let flags = flags.iter().copied().collect();
     SyncSpec::parse(&SyncOptions { flags, suffix: b"~", ..SyncOptions::NONE }).unwrap()
 }

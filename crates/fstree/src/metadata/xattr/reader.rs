@@ -1,5 +1,7 @@
 //! The sender's side of extended attributes and ACLs.
 use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use dwcp_abi::codec::SHORT_BYTES_MAX;
 use dwcp_abi::wire::{Attribute, EntryExtension, ErrorCode, SyncFlag, SyncFlags, TreeOptions};
@@ -15,30 +17,28 @@ use crate::metadata::fake_super;
 use crate::paths::regular::open_node;
 
 /// Reads the attributes of a job's source files.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct AttributeReader {
     kinds: Kinds,
     filter: AttributeFilter,
     may_send_trusted: bool,
-    has_sent_privileged: bool,
-    has_skipped_labels: bool,
-    has_skipped_nodes: bool,
+    findings: Arc<Findings>,
     /// The attributes are in the format of `--fake-super`.
     is_fake: bool,
+}
+
+/// The reasons for notes, which all clones of a reader share. Relaxed is enough, because they guard no data.
+#[derive(Debug, Default)]
+struct Findings {
+    has_sent_privileged: AtomicBool,
+    has_skipped_labels: AtomicBool,
+    has_skipped_nodes: AtomicBool,
 }
 
 impl AttributeReader {
     /// Reads nothing until [`AttributeReader::select`] is called.
     pub(crate) fn new(may_send_trusted: bool, filter: AttributeFilter) -> Self {
-        Self {
-            kinds: Kinds::default(),
-            filter,
-            may_send_trusted,
-            has_sent_privileged: false,
-            has_skipped_labels: false,
-            has_skipped_nodes: false,
-            is_fake: false,
-        }
+        Self { kinds: Kinds::default(), filter, may_send_trusted, findings: Arc::default(), is_fake: false }
     }
 
     /// Selects the attributes that the job's options request.
@@ -57,7 +57,7 @@ impl AttributeReader {
 
     /// As [`AttributeReader::read`], for a symbolic link or a special file.
     pub(crate) fn read_node(
-        &mut self,
+        &self,
         parent: impl AsFd,
         leaf: &[u8],
         path: &[u8],
@@ -70,7 +70,7 @@ impl AttributeReader {
         // A name that has just vanished is sent as it was seen.
         let Ok(node) = open_node(parent, leaf) else { return Ok(()) };
         if xattr::list(&node, &mut []) == Err(Errno::ENOENT) {
-            self.has_skipped_nodes = true;
+            self.findings.has_skipped_nodes.store(true, Ordering::Relaxed);
             return Ok(());
         }
         self.read(node, path, mode, list)
@@ -81,7 +81,7 @@ impl AttributeReader {
     /// # Errors
     /// The attributes are too large or unreadable. None of them is appended then.
     pub(crate) fn read(
-        &mut self,
+        &self,
         file: impl AsFd,
         path: &[u8],
         mode: u32,
@@ -106,15 +106,19 @@ impl AttributeReader {
 
     /// The note for an older receiver to show. Such a receiver would otherwise ignore privileged attributes silently.
     pub(crate) fn note_for_old_receiver(&self) -> Option<&'static str> {
-        self.has_sent_privileged.then_some(OLD_RECEIVER)
+        self.findings.has_sent_privileged.load(Ordering::Relaxed).then_some(OLD_RECEIVER)
     }
 
     /// The note about attributes that were not sent.
     pub(crate) fn note(&self) -> Option<&'static str> {
-        self.has_skipped_labels.then_some(LABELS).or(self.has_skipped_nodes.then_some(NO_PROC))
+        self.findings.has_skipped_labels.load(Ordering::Relaxed).then_some(LABELS).or(self
+            .findings
+            .has_skipped_nodes
+            .load(Ordering::Relaxed)
+            .then_some(NO_PROC))
     }
 
-    fn read_all(&mut self, file: impl AsFd, mode: u32, list: &mut ExtraList) -> Result<(), Errno> {
+    fn read_all(&self, file: impl AsFd, mode: u32, list: &mut ExtraList) -> Result<(), Errno> {
         if self.kinds.capability {
             let name =
                 if self.kinds.trusted { Attribute::LISTED_TRUSTED } else { Attribute::LISTED_CAPABILITY };
@@ -141,7 +145,9 @@ impl AttributeReader {
                 continue;
             }
             if !self.kinds.has(bytes) {
-                self.has_skipped_labels |= self.kinds.users && bytes.starts_with(b"security.");
+                if self.kinds.users && bytes.starts_with(b"security.") {
+                    self.findings.has_skipped_labels.store(true, Ordering::Relaxed);
+                }
                 continue;
             }
             buffer.resize(SHORT_BYTES_MAX, 0);
@@ -158,7 +164,9 @@ impl AttributeReader {
             if !list.push(&EntryExtension::Attribute(Attribute { name: bytes, value })) {
                 return Err(Errno::ERANGE);
             }
-            self.has_sent_privileged |= Kinds::PRIVILEGED.has(bytes);
+            if Kinds::PRIVILEGED.has(bytes) {
+                self.findings.has_sent_privileged.store(true, Ordering::Relaxed);
+            }
         }
         Ok(())
     }

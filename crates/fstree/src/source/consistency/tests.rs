@@ -1,9 +1,8 @@
 //! Sources that are renamed, rewritten or changed through a shared mapping between the first read and the check.
 use super::*;
-use crate::source::source_file::SmallEntry;
-use crate::source::source_file::{Read, read_whole};
-use dwcp_abi::wire::{Pack, PackWriter, open_pack};
+use crate::source::source_file::{Read, ReadOptions, read_whole};
 use dwcp_sys::shm::SharedMemory;
+use nix::sys::statfs::{EXT4_SUPER_MAGIC, TMPFS_MAGIC};
 use std::fs::File;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
@@ -97,9 +96,10 @@ fn a_file_without_writers_is_not_read_again() {
 
 #[test]
 fn without_a_lease_recent_files_and_memory_files_are_read_again() {
-    let ext4 = 0xef53;
+    let ext4 = &FileSystem { device: 0, kind: EXT4_SUPER_MAGIC };
+    let tmpfs = &FileSystem { device: 0, kind: TMPFS_MAGIC };
     assert!(may_have_dirty_pages(ext4, 10) && may_have_dirty_pages(ext4, -10));
-    assert!(!may_have_dirty_pages(ext4, 3600) && may_have_dirty_pages(MEMORY_FILE_SYSTEMS[0], 3600));
+    assert!(!may_have_dirty_pages(ext4, 3600) && may_have_dirty_pages(tmpfs, 3600));
 }
 
 #[test]
@@ -121,21 +121,10 @@ fn a_small_file_is_never_packed_torn() {
         let ((memory, file), is_done) = (mapped(bytes), AtomicBool::new(false));
         let words = memory.words();
         let read = || {
-            let mut space = vec![0; 256 << 10];
-            let mut pack = PackWriter::new(&mut space);
-            let mut stat = fstat(&file).unwrap();
-            let entry = SmallEntry {
-                name: b"file",
-                extra: b"",
-                flags: 0,
-                has_fake_status: false,
-                old_version: None,
-                allows_change: false,
-            };
-            let read = read_whole(&mut pack, &file, &mut stat, entry, 1 << 20, &|| ()).unwrap();
-            assert!(matches!(read, Read::Packed(_) | Read::Changed));
-            let length = pack.finish(|_| [0; 32]);
-            let content = Pack::new(open_pack(&space[..length]).ok()?.1).next()?.unwrap().content;
+            let options = ReadOptions { bytes_max: 1 << 20, has_fake_status: false, allows_change: false };
+            let read = read_whole(&file, &mut fstat(&file).unwrap(), options, &|| ()).unwrap();
+            assert!(matches!(read, Read::Whole { .. } | Read::Changed));
+            let Read::Whole { bytes: content, .. } = read else { return None };
             Some(u64::from_ne_bytes(*content.last_chunk()?) > u64::from_ne_bytes(*content.first_chunk()?))
         };
         let torn = std::thread::scope(|scope| {

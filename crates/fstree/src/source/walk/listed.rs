@@ -16,7 +16,7 @@ impl Walk {
     /// Resolves the current name, and decides whether it is sent for its own sake or only leads to listed paths.
     pub(super) fn classify(&mut self, item: Item) -> Item {
         let Item::Name(kind) = item else { return item };
-        let is_in_whole = self.stack.last().is_some_and(|frame| frame.is_whole);
+        let is_in_whole = self.stack.last().is_some_and(|frame| frame.scope.is_whole);
         if self.place.below.is_empty() || self.is_implied() && !is_in_whole {
             return self.resolve(item);
         }
@@ -99,7 +99,7 @@ impl Walk {
         let is_named = self.place.naming != Naming::Found && !self.flags.has(SyncFlag::NoImpliedLinks);
         self.sources.stays_on_file_systems
             && !is_named
-            && self.stack.last().is_some_and(|parent| parent.device != device)
+            && self.stack.last().is_some_and(|parent| parent.scope.stat.st_dev != device)
     }
 
     /// Whether the walk of another source reads the directory that holds the current path, or lists that path.

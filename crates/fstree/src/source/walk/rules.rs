@@ -1,6 +1,4 @@
-//! Applies the filter rules during a walk, and reads the per-directory merge files of each directory that it enters.
-use std::os::fd::OwnedFd;
-
+//! Applies the filter rules during a walk, including those of per-directory merge files.
 use super::{Item, Walk};
 use crate::error::EntryError;
 use crate::filters::{DirectoryRules, MergeFiles, Parent};
@@ -20,7 +18,7 @@ pub(super) struct RivalRules {
 impl Walk {
     /// The rules of the directory that holds the current name.
     pub(super) fn rules(&self) -> &DirectoryRules {
-        self.stack.last().map_or(&self.top_rules, |frame| &frame.rules)
+        self.stack.last().map_or(&self.top_rules, |frame| &frame.scope.rules)
     }
 
     pub(super) fn excludes_current(&self, is_directory: impl FnOnce() -> bool) -> bool {
@@ -35,17 +33,7 @@ impl Walk {
 
     /// As in rsync, the merge files beside and above a source apply to its contents, but not to its own name.
     fn rules_for_name(&self) -> &DirectoryRules {
-        self.stack.last().map_or(self.filters.before_merge_files(), |frame| &frame.rules)
-    }
-
-    /// Reads the merge files of the current directory. This precedes the directory's entry, so that the receiver
-    /// deletes nothing in a directory whose rules cannot be read.
-    pub(crate) fn read_rules(&mut self, directory: &OwnedFd) -> Result<(), EntryError> {
-        self.next_rules = self.filters.enter(self.rules(), directory, &self.path, MergeFiles::All)?;
-        if self.next_rules.has_trailing_blank {
-            self.first_blank_rule.get_or_insert_with(|| self.path.clone());
-        }
-        Ok(())
+        self.stack.last().map_or(self.filters.before_merge_files(), |frame| &frame.scope.rules)
     }
 
     /// The rules that a source inherits from the directories above it.

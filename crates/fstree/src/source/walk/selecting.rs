@@ -2,19 +2,20 @@
 //! how far it descends.
 use std::os::fd::AsFd;
 
-use dwcp_abi::wire::{COMPONENTS_MAX, ErrorCode, SkipReason, SyncFlag};
-use nix::dir::{Dir, Type};
+use dwcp_abi::wire::{COMPONENTS_MAX, ErrorCode, SkipReason, SyncFlag, SyncFlags};
+use nix::dir::{Dir, Entry, Type};
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{fstat, fstatat};
 
-use super::{Item, Walk, next_name};
+use super::{Item, Walk};
 use crate::error::EntryError;
 use crate::filters::{DirectoryRules, Filters, MergeFiles, Parent};
 use crate::metadata::kind_of;
 use crate::paths::beneath::{Links, open_directory};
 use crate::paths::regular::is_same;
 use crate::paths::unsafe_link::is_unsafe_at;
+use crate::source::directory::Directory;
 use crate::source::selection::Naming;
 
 /// The targets for which a symlink is followed.
@@ -37,8 +38,7 @@ impl Walk {
         if !may_be_missing && !follows_directories && !copies_unsafe {
             return item;
         }
-        let stat = || fstatat(self.parent(), self.leaf(), AtFlags::AT_SYMLINK_NOFOLLOW);
-        let kind = kind.map_or_else(|| stat().map(|stat| kind_of(&stat)), |kind| Ok(Some(kind)));
+        let kind = kind.map_or_else(|| self.stat().map(|stat| kind_of(&stat)), |kind| Ok(Some(kind)));
         let item = match kind {
             Ok(Some(Type::Symlink))
                 if self.flags.has(SyncFlag::CopyLinks)
@@ -94,11 +94,12 @@ impl Walk {
         let follows_all = followed == Followed::Everything;
         match found {
             Ok((parent, leaf, stat)) if follows_all || kind_of(&stat) == Some(Type::Directory) => {
-                let mut ancestors = self.stack.iter().filter_map(|frame| fstat(&frame.directory).ok());
+                let mut ancestors = self.stack.iter().map(|frame| frame.scope.stat);
                 if self.place.naming == Naming::Found && ancestors.any(|ancestor| is_same(&ancestor, &stat)) {
                     return Item::Broken(EntryError::new(ErrorCode::Io, &self.path, LOOP));
                 }
-                (self.followed, self.has_followed) = (Some((parent, leaf)), true);
+                self.followed = Some((Directory::new(parent), leaf));
+                self.has_followed = true;
                 Item::Name(kind_of(&stat))
             }
             // The type of a missing target is unknown, so a rule for directories excludes the link too.
@@ -127,15 +128,7 @@ impl Walk {
 
     /// Whether all entries of the current directory are sent. Otherwise only the listed ones are.
     pub(crate) fn sends_all_entries(&self) -> bool {
-        self.sends_all_entries_of(self.place.naming)
-    }
-
-    fn sends_all_entries_of(&self, naming: Naming) -> bool {
-        match naming {
-            Naming::Implied => false,
-            Naming::Contents if self.flags.has(SyncFlag::Dirs) => true,
-            Naming::Contents | Naming::Found | Naming::Listed => !self.flags.has(SyncFlag::NoRecursive),
-        }
+        sends_all_entries_of(self.flags, self.place.naming)
     }
 
     /// Whether the current directory is only on the way to listed paths.
@@ -177,7 +170,7 @@ impl Walk {
             return false;
         }
         let is_sent = self.unpruned.protects_directory(path)
-            || self.sends_all_entries_of(naming)
+            || sends_all_entries_of(self.flags, naming)
                 && has_files(parent, leaf, &mut path.to_vec(), search, self.rules(), self.depth());
         !is_sent
     }
@@ -190,6 +183,15 @@ impl Walk {
         }
         let search = Search { filters: &self.filters, unpruned: &self.unpruned, device };
         has_files(self.parent(), self.leaf(), &mut self.path.clone(), search, self.rules(), self.depth())
+    }
+}
+
+/// As [`Walk::sends_all_entries`], for any directory.
+pub(super) fn sends_all_entries_of(flags: SyncFlags, naming: Naming) -> bool {
+    match naming {
+        Naming::Implied => false,
+        Naming::Contents if flags.has(SyncFlag::Dirs) => true,
+        Naming::Contents | Naming::Found | Naming::Listed => !flags.has(SyncFlag::NoRecursive),
     }
 }
 
@@ -240,6 +242,14 @@ fn has_files(
         }
     }
     false
+}
+
+fn next_name(directory: &mut Dir) -> Option<Result<Entry, Errno>> {
+    let mut names = directory.iter();
+    let next = names.next();
+    // Dropping the iterator would rewind the directory.
+    std::mem::forget(names);
+    next
 }
 
 const LOOP: &str =

@@ -1,0 +1,307 @@
+//! Reads everything that an entry's record in a pack needs. This runs on the threads of a window, so it uses nothing
+//! that depends on earlier entries.
+mod file;
+
+use std::ops::RangeInclusive;
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStringExt as _;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use dwcp_abi::wire::{
+    EntryExtension, EntryKind, ErrorCode, Node, NodeKind, SkipReason, SyncFlag, SyncFlags, TEXT_BYTES_MAX,
+    TreeOptions,
+};
+use nix::dir::Type;
+use nix::errno::Errno;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{FileStat, fstat, fstatat, major, minor};
+
+use super::directory::Directory;
+use super::entry::{Body, Entry, Examined, Name, Origin, Records, Subject, check_path, read_error};
+use super::roots::Base;
+use super::scanner::SparseDigests;
+use super::similar::SimilarityIndex;
+use super::source_file;
+use crate::error::EntryError;
+use crate::metadata::entry_extensions::ExtraList;
+use crate::metadata::owners::OwnerNames;
+use crate::metadata::xattr::AttributeReader;
+use crate::metadata::{fake_super, kind_of};
+use crate::paths::temp_name::split;
+
+/// The settings of a job. Each batch has a copy, so a change applies only to later batches.
+#[derive(Debug, Clone)]
+pub(super) struct Examiner {
+    pub(super) tree: TreeOptions,
+    pub(super) flags: SyncFlags,
+    /// The sizes of the files that are sent.
+    pub(super) sizes: RangeInclusive<u64>,
+    pub(super) inline_bytes_max: u64,
+    /// A dry run need not find out whether small files are readable.
+    pub(super) defers_opening: bool,
+    /// The receiver replies to offers.
+    pub(super) may_offer: bool,
+    pub(super) sparse_digests: SparseDigests,
+    /// The files sent to this receiver before, for finding similar ones.
+    pub(super) sent: Option<Arc<dyn SimilarityIndex>>,
+    pub(super) attributes: AttributeReader,
+    owners: Arc<Mutex<OwnerNames>>,
+    #[cfg(test)]
+    pub(super) settle: Option<Settle>,
+}
+
+/// Called between the stat and the read of a file.
+#[cfg(test)]
+#[derive(Clone)]
+pub(super) struct Settle(pub(super) Arc<dyn Fn() + Send + Sync>);
+
+#[cfg(test)]
+impl std::fmt::Debug for Settle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Settle")
+    }
+}
+
+impl Examiner {
+    pub(super) fn new(attributes: AttributeReader, inline_bytes_max: u64) -> Self {
+        Self {
+            tree: TreeOptions::NONE,
+            flags: SyncFlags::NONE,
+            sizes: 0..=u64::MAX,
+            inline_bytes_max,
+            defers_opening: false,
+            may_offer: false,
+            sparse_digests: SparseDigests::Off,
+            sent: None,
+            attributes,
+            owners: Arc::default(),
+            #[cfg(test)]
+            settle: None,
+        }
+    }
+
+    /// Stores the result in the entry, unless the entry has one.
+    pub(super) fn examine(&self, entry: &mut Entry) {
+        if entry.is_examined() {
+            return;
+        }
+        if let Subject::Name(name) = &mut entry.subject {
+            name.examined = Some(self.examine_name(&entry.path, name));
+        } else if let Subject::Directory(entered) = &mut entry.subject {
+            entered.records = Some(self.records(&entered.directory, &entry.path, &entered.stat));
+        }
+    }
+
+    pub(super) fn examine_name(&self, path: &[u8], name: &Name) -> Result<Examined, EntryError> {
+        check_path(path)?;
+        let parent = name.holder.open().map_err(|errno| EntryError::system(errno, "read it", path))?;
+        let leaf = name.followed.as_deref().unwrap_or_else(|| split(path).1);
+        Examination { examiner: self, name, path, parent, leaf }.run()
+    }
+
+    /// Whether a listing needs only the status of entries, so that it also shows what the dataplane may not read.
+    pub(super) fn only_shows(&self) -> bool {
+        self.flags.has(SyncFlag::List)
+            && !self.flags.has(SyncFlag::FakeSuperSender)
+            && self.tree.has(TreeOptions::DRY_RUN)
+    }
+
+    /// Whether a name need not be opened if it is a small file: its content is not sent yet, and no option adds to its
+    /// entry.
+    pub(super) fn needs_only_status(&self, name: &Name) -> bool {
+        let is_deferred = if self.tree.has(TreeOptions::DRY_RUN) {
+            self.defers_opening
+        } else {
+            self.offers(name, self.inline_bytes_max)
+        };
+        let adding =
+            [SyncFlag::Atimes, SyncFlag::Sparse, SyncFlag::FakeSuperSender, SyncFlag::RemoveSourceFiles];
+        is_deferred
+            && matches!(name.origin, Origin::Walk)
+            && !self.attributes.any()
+            && !self.tree.has(TreeOptions::CHECKSUM)
+            && !self.flags.has_any(&adding)
+    }
+
+    /// Whether a file of this size is offered instead of sent.
+    pub(super) fn offers(&self, name: &Name, size: u64) -> bool {
+        self.may_offer && (name.offered_bytes_min..=self.inline_bytes_max).contains(&size)
+    }
+
+    /// Whether the job preserves the further names of this file.
+    pub(super) fn is_linked(&self, stat: &FileStat) -> bool {
+        stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS)
+    }
+
+    /// The owner names and extended attributes of an open file or directory.
+    fn records(&self, file: impl AsFd, path: &[u8], stat: &FileStat) -> Records {
+        let mut list = ExtraList::default();
+        self.push_owners(stat, &mut list);
+        let error = self.attributes.read(file, path, stat.st_mode, &mut list).err().map(Box::new);
+        Records { list, error }
+    }
+
+    fn push_owners(&self, stat: &FileStat, list: &mut ExtraList) {
+        // Root's name is never sent, so its files need no lock.
+        if stat.st_uid != 0 || stat.st_gid != 0 {
+            self.owners.lock().unwrap_or_else(PoisonError::into_inner).push(stat, self.tree, list);
+        }
+    }
+
+    fn settle(&self) {
+        #[cfg(test)]
+        if let Some(Settle(settle)) = &self.settle {
+            settle();
+        }
+    }
+}
+
+/// The examination of one name.
+struct Examination<'a> {
+    examiner: &'a Examiner,
+    name: &'a Name,
+    path: &'a [u8],
+    parent: &'a Directory,
+    leaf: &'a [u8],
+}
+
+impl Examination<'_> {
+    fn run(&self) -> Result<Examined, EntryError> {
+        match self.name.kind {
+            Some(Type::Symlink | Type::BlockDevice) if self.is_device_to_read() => self.device(),
+            Some(Type::File | Type::Directory) if self.examiner.only_shows() => {
+                Ok(without_records(self.stat()?, Body::Shown))
+            }
+            Some(Type::Symlink) => self.link(self.stat()?),
+            Some(Type::File | Type::Directory) => self.by_status().map_or_else(|| self.by_opening(), Ok),
+            Some(Type::Fifo | Type::CharacterDevice | Type::BlockDevice | Type::Socket) | None => {
+                self.special(self.stat()?)
+            }
+        }
+    }
+
+    fn by_opening(&self) -> Result<Examined, EntryError> {
+        let file = match source_file::open(self.parent, self.leaf) {
+            Ok(file) => file,
+            // Another type has taken the name since it was listed.
+            Err(Errno::ELOOP) => return self.link(self.stat_again()?),
+            Err(Errno::ENXIO) => return Err(self.unsent_type()),
+            Err(errno) => return Err(self.error(errno)),
+        };
+        let real = fstat(&file).map_err(|errno| self.error(errno))?;
+        match kind_of(&real) {
+            Some(Type::File) => {}
+            Some(Type::Directory) => return Err(self.changed()),
+            _ => return Err(self.unsent_type()),
+        }
+        let stat = original_status(self.examiner.flags, &file, real, self.path)?;
+        match kind_of(&stat) {
+            Some(Type::File) => self.file(file, stat),
+            Some(Type::Symlink) => self.link(stat),
+            _ => self.special(stat),
+        }
+    }
+
+    fn link(&self, stat: FileStat) -> Result<Examined, EntryError> {
+        if self.examiner.flags.has(SyncFlag::NoLinks) {
+            return Ok(without_records(stat, Body::Skipped(SkipReason::NotRegular)));
+        }
+        let target = fake_super::link_target(self.parent, self.leaf).map_err(|errno| self.error(errno))?;
+        if target.len() > TEXT_BYTES_MAX {
+            let text = format!("the symbolic link's target exceeds the limit of {TEXT_BYTES_MAX} bytes");
+            return Err(EntryError::new(ErrorCode::Io, self.path, &text));
+        }
+        Ok(self.node(stat, ExtraList::default(), Body::Node(EntryKind::Symlink, target.into_vec())))
+    }
+
+    /// Examines a pipe, socket or device node without opening it.
+    fn special(&self, stat: FileStat) -> Result<Examined, EntryError> {
+        let kind = match kind_of(&stat) {
+            Some(Type::Fifo) => NodeKind::Fifo,
+            Some(Type::Socket) => NodeKind::Socket,
+            Some(Type::CharacterDevice) => NodeKind::Character,
+            Some(Type::BlockDevice) => NodeKind::Block,
+            Some(Type::Directory | Type::File | Type::Symlink) | None => return Err(self.unsent_type()),
+        };
+        let (wanted, major, minor) = match kind {
+            NodeKind::Fifo | NodeKind::Socket => (TreeOptions::SPECIALS, 0, 0),
+            NodeKind::Character | NodeKind::Block => {
+                // Linux device numbers have 12 and 20 bits (makedev(3)).
+                (TreeOptions::DEVICES, major(stat.st_rdev) as u32, minor(stat.st_rdev) as u32)
+            }
+        };
+        if !self.examiner.tree.has(wanted) && self.examiner.flags.has(SyncFlag::Rsync) {
+            return Ok(without_records(stat, Body::Skipped(SkipReason::NotRegular)));
+        }
+        if !self.examiner.tree.has(wanted) {
+            return Err(self.unsent_type());
+        }
+        let mut list = ExtraList::default();
+        list.push(&EntryExtension::Node(Node { kind, major, minor }));
+        Ok(self.node(stat, list, Body::Node(EntryKind::Special, Vec::new())))
+    }
+
+    fn node(&self, stat: FileStat, mut list: ExtraList, body: Body) -> Examined {
+        self.examiner.push_owners(&stat, &mut list);
+        let read =
+            self.examiner.attributes.read_node(self.parent, self.leaf, self.path, stat.st_mode, &mut list);
+        Examined { stat, records: Records { list, error: read.err().map(Box::new) }, body }
+    }
+
+    /// Whether the operator named a block device or a symlink to one. Its content is then sent, whatever the job does
+    /// with devices inside trees.
+    fn is_device_to_read(&self) -> bool {
+        let kind = || fstatat(self.parent, self.leaf, AtFlags::empty()).ok().as_ref().and_then(kind_of);
+        // rsync sends the node, unless the user asks to write in place.
+        let is_node = self.examiner.flags.has(SyncFlag::Rsync) && !self.examiner.flags.has(SyncFlag::Inplace);
+        let is_named = self.name.source().is_some_and(|source| matches!(source.base, Base::Local));
+        !is_node && is_named && kind() == Some(Type::BlockDevice)
+    }
+
+    fn stat(&self) -> Result<FileStat, EntryError> {
+        self.name.stat.as_deref().map_or_else(|| self.stat_again(), |stat| Ok(*stat))
+    }
+
+    fn stat_again(&self) -> Result<FileStat, EntryError> {
+        fstatat(self.parent, self.leaf, AtFlags::AT_SYMLINK_NOFOLLOW).map_err(|errno| self.error(errno))
+    }
+
+    fn error(&self, errno: Errno) -> EntryError {
+        read_error(errno, self.path, self.name.source())
+    }
+
+    fn changed(&self) -> EntryError {
+        let text = "changed while it was read; send it again when nothing writes to it";
+        EntryError::new(ErrorCode::Changed, self.path, text)
+    }
+
+    fn unsent_type(&self) -> EntryError {
+        let text = "not a regular file, directory or symbolic link; it is left out unless --specials or --devices \
+            is given";
+        EntryError { omitted: true, ..EntryError::new(ErrorCode::Io, self.path, text) }
+    }
+}
+
+/// The status that a file or directory stands for with `--fake-super`, and otherwise its real one.
+pub(super) fn original_status(
+    flags: SyncFlags,
+    file: impl AsFd,
+    real: FileStat,
+    path: &[u8],
+) -> Result<FileStat, EntryError> {
+    if !flags.has(SyncFlag::FakeSuperSender) {
+        return Ok(real);
+    }
+    fake_super::status_of(file, real).map_err(|errno| match errno {
+        Errno::EBADMSG => EntryError::new(
+            ErrorCode::Io,
+            path,
+            "its attribute user.rsync.%stat is invalid; correct or remove it with setfattr",
+        ),
+        errno => read_error(errno, path, None),
+    })
+}
+
+fn without_records(stat: FileStat, body: Body) -> Examined {
+    Examined { stat, records: Records::default(), body }
+}

@@ -1,0 +1,239 @@
+//! Examines a regular file or a block device, and reads or hashes its content if the entry needs that.
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Instant;
+
+use dwcp_abi::wire::{
+    ContentDigest, EntryExtension, EntryKind, ErrorCode, SkipReason, SyncFlag, TreeOptions,
+};
+use nix::dir::Type;
+use nix::sys::stat::FileStat;
+
+use super::{Examination, without_records};
+use crate::digest::DigestKind;
+use crate::error::EntryError;
+use crate::metadata::entry_extensions::ExtraList;
+use crate::metadata::{atime, kind_of};
+use crate::source::consistency::{Timestamps, allows_changing_files, compare_with_status};
+use crate::source::directory::CountedDescriptor;
+use crate::source::entry::{Body, Content, Demand, Examined, Object, Records};
+use crate::source::offers::Offer;
+use crate::source::scanner::SparseDigests;
+use crate::source::source_file::{self, Read, ReadOptions, SIZELESS};
+use crate::storage::cold_pages::ColdPages;
+use crate::storage::drop_behind::DropBehind;
+use crate::storage::extents::{allocated, has_large_holes};
+use crate::storage::file_system::FileSystem;
+
+impl Examination<'_> {
+    /// Examines a small file by its status alone, because most files of a repeated transfer are never read. As in
+    /// rsync, an unreadable file is then an error only if its content is needed. Returns `None` if it must be opened.
+    pub(super) fn by_status(&self) -> Option<Examined> {
+        let examiner = self.examiner;
+        if !examiner.needs_only_status(self.name) {
+            return None;
+        }
+        // The caller's attempt to open the file reports an error.
+        let stat = self.stat().ok()?;
+        let size = stat.st_size.unsigned_abs();
+        // Some file systems store a tiny file in its inode, so it has no blocks although it has no hole.
+        let is_dense = stat.st_blocks.unsigned_abs() * 512 >= size || size < HOLE_BYTES_MIN;
+        if kind_of(&stat) != Some(Type::File) || !examiner.sizes.contains(&size) || !is_dense {
+            return None;
+        }
+        let content = if examiner.tree.has(TreeOptions::DRY_RUN) {
+            (size <= examiner.inline_bytes_max && !examiner.is_linked(&stat)).then_some(Content::Unopened)
+        } else {
+            examiner.offers(self.name, size).then_some(Content::Offered)
+        };
+        let mut examined = without_records(stat, Body::File(content?));
+        examiner.push_owners(&stat, &mut examined.records.list);
+        Some(examined)
+    }
+
+    pub(super) fn file(&self, file: OwnedFd, mut stat: FileStat) -> Result<Examined, EntryError> {
+        let examiner = self.examiner;
+        // An offered file has been selected, and recorded as the first of its names.
+        let is_new = self.name.offer().is_none();
+        if is_new && !examiner.sizes.contains(&stat.st_size.unsigned_abs()) {
+            return Ok(without_records(stat, Body::Skipped(SkipReason::Unselected)));
+        }
+        if is_new && examiner.is_linked(&stat) && self.name.demand < Demand::FirstName {
+            return Ok(without_records(stat, Body::File(Content::Unread(Demand::FirstName))));
+        }
+        let mut records = examiner.records(&file, self.path, &stat);
+        records.error = records.error.filter(|_| is_new);
+        if examiner.flags.has(SyncFlag::Atimes) {
+            records.list.push(&atime::record(&stat));
+        }
+        let is_announced = examiner.tree.has(TreeOptions::DRY_RUN) || self.name.demand == Demand::Object;
+        let small = if is_announced { None } else { self.small(&file, &mut stat, &mut records.list)? };
+        let content = small.map_or_else(|| self.announce(file, &stat, &mut records.list), Ok)?;
+        Ok(Examined { stat, records, body: Body::File(content) })
+    }
+
+    /// Offers or reads a file. Returns `None` if it is too large for a pack.
+    fn small(
+        &self,
+        file: &OwnedFd,
+        stat: &mut FileStat,
+        list: &mut ExtraList,
+    ) -> Result<Option<Content>, EntryError> {
+        let examiner = self.examiner;
+        if examiner.offers(self.name, stat.st_size.unsigned_abs()) && self.offer(file, stat, list) {
+            return Ok(Some(Content::Offered));
+        }
+        let options = ReadOptions {
+            bytes_max: examiner.inline_bytes_max,
+            has_fake_status: examiner.flags.has(SyncFlag::FakeSuperSender),
+            allows_change: allows_changing_files(examiner.flags),
+        };
+        let cold = self.cold_pages(file, stat);
+        let read = source_file::read_whole(file, stat, options, &|| examiner.settle());
+        cold.evict(file);
+        match read.map_err(|errno| self.error(errno))? {
+            Read::Whole { bytes, flags } => {
+                self.push_allocated(file, stat, list);
+                let length = bytes.len() as u64;
+                let patch = self.name.offer().and_then(|offer| offer.old_version.as_ref()?.patch(&bytes));
+                let kind = if patch.is_some() { EntryKind::Patched } else { EntryKind::InlineFile };
+                Ok(Some(Content::Inline { kind, flags, length, bytes: patch.unwrap_or(bytes) }))
+            }
+            Read::Large => Ok(None),
+            Read::Changed => Err(self.changed()),
+            Read::Unsized => Err(EntryError::new(ErrorCode::Io, self.path, SIZELESS)),
+        }
+    }
+
+    /// Adds the records of an offer. Returns false if the offer needs a digest and the file changes or cannot be read;
+    /// the caller then tries to send the file.
+    fn offer(&self, file: &OwnedFd, stat: &FileStat, list: &mut ExtraList) -> bool {
+        if self.examiner.tree.has(TreeOptions::CHECKSUM) || self.name.offer().is_some_and(Offer::needs_digest)
+        {
+            let Ok(digest) = self.digest(file, stat, DigestKind::Blake3) else { return false };
+            // If the digest does not fit next to the other records, the receiver requests the file.
+            list.push(&EntryExtension::Digest(ContentDigest { digest }));
+        }
+        self.push_allocated(file, stat, list);
+        true
+    }
+
+    /// Examines a block device whose content is sent as a regular file.
+    pub(super) fn device(&self) -> Result<Examined, EntryError> {
+        let tree = self.examiner.tree;
+        if tree.has(TreeOptions::SKIP_UNCHANGED) && !tree.has(TreeOptions::CHECKSUM) {
+            let text = "the modification time of a device does not show whether its content has changed: use \
+                --checksum instead of --skip-unchanged";
+            return Err(EntryError::new(ErrorCode::Io, self.path, text));
+        }
+        let file = source_file::open_device(self.parent, self.leaf).map_err(|errno| self.error(errno))?;
+        let stat = source_file::stat_file(&file).map_err(|errno| self.error(errno))?;
+        if kind_of(&stat) != Some(Type::BlockDevice) {
+            return Err(self.changed());
+        }
+        if stat.st_size == 0 {
+            return Err(EntryError::new(ErrorCode::Io, self.path, "the device is empty, or has no medium"));
+        }
+        let mut records = Records::default();
+        let content = self.announce(file, &stat, &mut records.list)?;
+        Ok(Examined { stat, records, body: Body::Device(content) })
+    }
+
+    /// Examines a file whose content is sent separately, or not at all in a dry run.
+    fn announce(&self, file: OwnedFd, stat: &FileStat, list: &mut ExtraList) -> Result<Content, EntryError> {
+        let examiner = self.examiner;
+        let size = stat.st_size.unsigned_abs();
+        let is_hashed = examiner.tree.has(TreeOptions::CHECKSUM);
+        if is_hashed && size > HASHED_AHEAD_BYTES_MAX && self.name.demand < Demand::Complete {
+            return Ok(Content::Unread(Demand::Complete));
+        }
+        let file = Arc::new(file);
+        // This precedes the hashing, so that a cold file is read from its storage only once.
+        let pages = (!examiner.tree.has(TreeOptions::DRY_RUN)).then(|| DropBehind::new(Arc::clone(&file)));
+        let is_sparse = examiner.sparse_digests != SparseDigests::Off
+            && allocated(&file, stat).is_some()
+            && has_large_holes(&file, size);
+        let mut sparse_digest = None;
+        if is_hashed && is_sparse && examiner.sparse_digests == SparseDigests::Supported {
+            sparse_digest = self.announced_digest(&file, stat, DigestKind::SparseBlake3)?;
+        } else if is_hashed && let Some(digest) = self.announced_digest(&file, stat, DigestKind::Blake3)? {
+            // If the digest does not fit next to the other records, the file is sent.
+            list.push(&EntryExtension::Digest(ContentDigest { digest }));
+        }
+        self.push_allocated(&file, stat, list);
+        if is_sparse {
+            list.push(&EntryExtension::Sparse(sparse_digest.as_ref().map_or(&[], |digest| digest)));
+        }
+        let Some(pages) = pages else { return Ok(Content::Readable) };
+        Ok(Content::Object(Box::new(Object {
+            similar: examiner.sent.as_ref().map(|sent| sent.similar_files(&file, size)),
+            file,
+            pages,
+            is_sparse,
+            examined_at: Instant::now(),
+            _counted: CountedDescriptor::new(),
+        })))
+    }
+
+    /// As [`Examination::digest`]. If the job allows it, a changing file has no digest, so the receiver requests it.
+    fn announced_digest(
+        &self,
+        file: &OwnedFd,
+        stat: &FileStat,
+        kind: DigestKind,
+    ) -> Result<Option<[u8; 32]>, EntryError> {
+        match self.digest(file, stat, kind) {
+            Err(error) if error.code == ErrorCode::Changed && allows_changing_files(self.examiner.flags) => {
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    /// The digest of a file's content, for a receiver that compares content before it requests the file.
+    fn digest(&self, file: &OwnedFd, stat: &FileStat, kind: DigestKind) -> Result<[u8; 32], EntryError> {
+        self.examiner.settle();
+        let read = || {
+            let cold = self.cold_pages(file, stat);
+            let digest = kind.of_file(file, stat.st_size.unsigned_abs());
+            cold.evict(file);
+            digest
+        };
+        let digest = read().map_err(|errno| self.error(errno))?;
+        let is_consistent = match compare_with_status(file, stat) {
+            Timestamps::Same => true,
+            Timestamps::Inconclusive => read() == Ok(digest),
+            Timestamps::Modified => false,
+        };
+        digest.filter(|_| is_consistent).ok_or_else(|| self.changed())
+    }
+
+    /// The cold pages of a small file. The readers of a large one use [`DropBehind`].
+    fn cold_pages(&self, file: &OwnedFd, stat: &FileStat) -> ColdPages {
+        let size = stat.st_size.unsigned_abs();
+        if size > self.examiner.inline_bytes_max {
+            ColdPages::default()
+        } else if stat.st_dev == self.parent.system.device {
+            ColdPages::find(file, &self.parent.system, 0..size)
+        } else {
+            ColdPages::find(file, &FileSystem::with_device(file, stat.st_dev), 0..size)
+        }
+    }
+
+    /// Records the allocated size of a file with holes, so that it stays as sparse at the destination. With `--sparse`,
+    /// every file claims to have a hole, which makes the receiver skip its pages of zeros.
+    fn push_allocated(&self, file: &OwnedFd, stat: &FileStat, list: &mut ExtraList) {
+        let mut bytes = allocated(file, stat);
+        if self.examiner.flags.has(SyncFlag::Sparse) {
+            bytes = stat.st_size.unsigned_abs().checked_sub(1).map(|most| bytes.unwrap_or(most).min(most));
+        }
+        if let Some(bytes) = bytes {
+            list.push(&EntryExtension::Allocated(bytes));
+        }
+    }
+}
+
+/// The receiver makes holes of whole pages only.
+const HOLE_BYTES_MIN: u64 = 4096;
+/// A larger file is hashed when it is next in the pack. Its hashing alone fills the window.
+const HASHED_AHEAD_BYTES_MAX: u64 = 16 << 20;

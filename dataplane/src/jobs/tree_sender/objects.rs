@@ -1,0 +1,104 @@
+//! The calls that a sending job makes before and after the workers read a large file. Each may wait for a server, so
+//! those of many files run concurrently.
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use dwcp_abi::wire::{CHUNK_BYTES, SyncFlag};
+use dwcp_engine::{FinalCheck, Hash};
+use dwcp_fstree::{
+    DigestKind, DropBehind, FoundObject, OpenedVersion, Operation, Window, Zeros, allows_changing_files,
+    holes,
+};
+
+use super::Scan;
+use crate::files::open_file::OpenFile;
+use crate::shared::TreeReply;
+
+/// The file of an object that has not ended.
+pub(super) struct SourceFile {
+    pub(super) file: Arc<OwnedFd>,
+    pub(super) version: OpenedVersion,
+    pub(super) _pages: DropBehind<Arc<OwnedFd>>,
+}
+
+/// An object that is ready for the workers.
+pub(super) struct Inspected {
+    pub(super) found: FoundObject,
+    pub(super) version: OpenedVersion,
+    /// The start and end of each range that is sent.
+    pub(super) extents: Vec<(u64, u64)>,
+    pub(super) source: OpenFile,
+}
+
+/// A request for the final check of an object that was read with this digest.
+pub(super) struct Check {
+    pub(super) object: u64,
+    pub(super) kind: DigestKind,
+    pub(super) digest: Hash,
+}
+
+impl Scan {
+    pub(super) fn inspect(&self, objects: Vec<FoundObject>) -> Vec<Inspected> {
+        let Self { sync, digest_kind, is_speculative, .. } = *self;
+        let inspect = |found: FoundObject| {
+            let extents = if sync.has(SyncFlag::Inplace) && found.size > 0 {
+                // The receiver's old content may have data at the offsets of the source's holes.
+                vec![(0, found.size)]
+            } else {
+                let parts = holes(&found.file, found.size, u64::from(CHUNK_BYTES));
+                parts.map(|part| (part.offset, part.offset + part.length)).collect()
+            };
+            // The file is certain to be read, and its first chunk then needs no I/O thread.
+            if is_speculative {
+                found.pages.prepare(0, 1);
+            }
+            let mut source = OpenFile::new(Arc::clone(&found.file), digest_kind, Zeros::Written, None);
+            source.may_shrink = allows_changing_files(sync);
+            source.pages = Some(found.pages.clone());
+            Inspected { version: OpenedVersion::new(&found.file, found.fingerprint), found, extents, source }
+        };
+        concurrently(Operation::Examine, objects, |found| found.fingerprint.device, inspect)
+    }
+
+    pub(super) fn run_checks(&mut self) {
+        let job = self.job;
+        let mut known = Vec::new();
+        for check in std::mem::take(&mut self.checks) {
+            match self.sources.get(&check.object) {
+                Some(source) => known.push((source, check)),
+                None => {
+                    self.reply(TreeReply::Checked { job, object: check.object, check: FinalCheck::Changed })
+                }
+            }
+        }
+        let allows_change = allows_changing_files(self.sync);
+        let run = |(source, Check { object, kind, digest }): (&SourceFile, Check)| {
+            let check = if allows_change {
+                source.version.check_allowing_change(&source.file, kind, digest)
+            } else {
+                source.version.check(&source.file, kind, digest)
+            };
+            self.reply(TreeReply::Checked { job, object, check });
+        };
+        concurrently(Operation::Read, known, |(source, _)| source.version.fingerprint.device, run);
+    }
+
+    pub(super) fn close_ended(&mut self) {
+        let ended = std::mem::take(&mut self.ended);
+        concurrently(Operation::Examine, ended, |source| source.version.fingerprint.device, drop);
+    }
+}
+
+/// Calls `call` for each item in the window of its file system, and returns the results in order.
+fn concurrently<T: Send, R: Send>(
+    operation: Operation,
+    items: Vec<T>,
+    device_of: impl Fn(&T) -> u64,
+    call: impl Fn(T) -> R + Sync,
+) -> Vec<R> {
+    if items.len() <= 1 {
+        return items.into_iter().map(call).collect();
+    }
+    let items = items.into_iter().map(|item| (Window::of(device_of(&item)), item)).collect();
+    Window::map_each(operation, items, |(window, _)| window, |(_, item)| call(item))
+}
