@@ -1,4 +1,6 @@
 //! Which entries `--delete` removes, and which it keeps.
+mod finishing;
+
 use crate::filtering::list;
 use crate::support::{
     TAG, deliver, header, inline, is_root, names, pack, receiver_with, send_with, source, state,

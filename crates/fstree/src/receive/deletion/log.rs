@@ -87,4 +87,5 @@ fn entries(bytes: &[u8]) -> impl Iterator<Item = (&u8, &[u8])> {
 
 const PART_BYTES: usize = 2048;
 const MEMORY_MAX: usize = 8 << 20;
-const RECORDS_BYTES_MAX: usize = 1 << 20;
+/// The command sorts the deletions that it reads together, so the records are held back as long as memory allows.
+const RECORDS_BYTES_MAX: usize = 16 << 20;
