@@ -184,8 +184,8 @@ struct Scan {
 /// Limit on a job's announced and unfinished objects. Each is an open file on both sides.
 pub(crate) const OBJECTS_MAX: u32 = 128;
 
-/// Maximum number of signature requests in flight, at up to three megabytes each. It covers all objects of a pack, so
-/// that they share one RTT.
+/// Maximum number of signature requests in flight, at up to three megabytes each. It covers half of the objects of a
+/// pack.
 const QUESTIONS_MAX: usize = 32;
 
 /// A file of this size without a known baseline waits for the receiver's reply. The RTT hardly adds to its transfer
@@ -445,7 +445,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_objects_of_a_pack_are_asked_about_in_one_round_trip() {
-        assert!(QUESTIONS_MAX >= Limits::default().objects_per_pack_max);
+    fn all_objects_of_a_pack_are_asked_about_in_two_round_trips() {
+        assert!(2 * QUESTIONS_MAX >= Limits::default().objects_per_pack_max);
     }
 }

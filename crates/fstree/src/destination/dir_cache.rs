@@ -6,6 +6,7 @@ pub(crate) use ahead::{Ahead, Purpose, WantedDirectories};
 use super::files::unlink;
 use super::filesystems::Volumes;
 use super::kept_links::KeptLinks;
+use super::listed_names::ListedNames;
 use super::probe::Capabilities;
 use crate::error::EntryError;
 use crate::metadata::{mode, open_up};
@@ -18,7 +19,6 @@ use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstat, mkdirat};
 use nix::unistd::{UnlinkatFlags, geteuid};
 use std::collections::HashMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 /// An open directory of the destination.
@@ -40,8 +40,8 @@ pub(crate) struct Directory {
     pub(crate) new_owner: OnceLock<u32>,
     /// The result of [`Directory::is_exact`].
     pub(super) is_exact: OnceLock<bool>,
-    /// It has been listed to fill the kernel's caches.
-    pub(super) is_listed: AtomicBool,
+    /// Set once it has been listed; to `None` if it is too large for that.
+    pub(super) listed: OnceLock<Option<ListedNames>>,
 }
 
 impl AsFd for Directory {

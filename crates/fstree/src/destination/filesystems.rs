@@ -5,6 +5,7 @@ use super::running;
 use crate::metadata::refused::RefusedMetadata;
 use crate::storage::durable::SYNCFS_TYPES;
 use crate::storage::durable::sync_directory;
+use crate::storage::file_system::FileSystem;
 use crate::volume_index::VolumeIndex;
 use crate::window::{Operation, Window};
 use dwcp_sys::limits::descriptors;
@@ -14,7 +15,6 @@ use nix::sys::stat::{FileStat, Mode, fstat};
 use nix::sys::statfs::{FsType, TMPFS_MAGIC, fstatfs};
 use nix::unistd::{sync, syncfs};
 use std::os::fd::OwnedFd;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 /// How writes to a file system become durable.
@@ -44,18 +44,20 @@ impl Durability {
 #[derive(Debug)]
 struct Volume {
     device: u64,
+    /// Saves a statfs(2) for each large file.
+    _type: Arc<FileSystem>,
     window: Window,
     durability: Durability,
     /// The next flush must call `syncfs`.
     dirty: bool,
 
-    file_system: FileSystem,
+    file_system: SyncHandle,
     capabilities: Arc<Capabilities>,
 }
 
 /// A handle for `syncfs`. Its clones share one open directory, so each failed write is reported to exactly one of them.
 #[derive(Debug, Clone)]
-pub(crate) struct FileSystem {
+pub(crate) struct SyncHandle {
     directory: Arc<OwnedFd>,
     /// `directory` is open for reading. `syncfs` rejects an `O_PATH` descriptor.
     is_readable: bool,
@@ -124,7 +126,7 @@ impl Volumes {
             capabilities,
             new_owner: OnceLock::new(),
             is_exact: OnceLock::new(),
-            is_listed: AtomicBool::new(false),
+            listed: OnceLock::new(),
         }))
     }
 
@@ -132,22 +134,24 @@ impl Volumes {
         if let Some(at) = self.known.iter().position(|volume| volume.device == device) {
             let volume = &mut self.known[at];
             if !volume.file_system.is_readable && is_readable(directory)? {
-                volume.file_system = FileSystem::of(directory)?;
+                volume.file_system = SyncHandle::of(directory)?;
             }
             return Ok(VolumeIndex(at as u8));
         }
         if self.known.len() == VOLUMES_MAX {
             return Ok(VolumeIndex(VOLUMES_MAX as u8));
         }
-        let kind = fstatfs(directory)?.filesystem_type();
+        let mounted = FileSystem::with_device(directory, device);
+        let kind = mounted.kind;
         let durability = Durability::of(kind);
         self.known.push(Volume {
             device,
+            _type: mounted,
             window: Window::of(device),
             durability,
             dirty: false,
 
-            file_system: FileSystem::of(directory)?,
+            file_system: SyncHandle::of(directory)?,
             capabilities: Arc::new(Capabilities::new(kind, self.is_dry_run)),
         });
         Ok(VolumeIndex(self.known.len() as u8 - 1))
@@ -184,7 +188,7 @@ impl Volumes {
         })
     }
 
-    pub(crate) fn file_system(&self, index: VolumeIndex) -> Option<FileSystem> {
+    pub(crate) fn file_system(&self, index: VolumeIndex) -> Option<SyncHandle> {
         self.get(index).map(|volume| volume.file_system.clone())
     }
 
@@ -272,7 +276,7 @@ impl Volumes {
     }
 }
 
-impl FileSystem {
+impl SyncHandle {
     fn of(directory: &OwnedFd) -> Result<Self, Errno> {
         Ok(Self { directory: Arc::new(dup_directory(directory)?), is_readable: is_readable(directory)? })
     }

@@ -6,6 +6,7 @@ pub(crate) mod files;
 pub(crate) mod filesystems;
 pub(crate) mod folding;
 pub(crate) mod kept_links;
+mod listed_names;
 pub(crate) mod listing;
 pub(crate) mod object_stores;
 pub(crate) mod orphans;

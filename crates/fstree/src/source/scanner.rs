@@ -57,7 +57,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             inline_bytes_max: 128 << 10,
-            objects_per_pack_max: 32,
+            objects_per_pack_max: 64,
             offered_bytes_max: u64::MAX,
             depth_max: COMPONENTS_MAX,
             dir_metadata_memory_max: 16 << 20,

@@ -2,7 +2,6 @@
 //! plain calls fail is left to [`Directories::open_replacing`], which handles the special cases and reports errors.
 use std::collections::{BTreeMap, HashMap};
 use std::os::fd::OwnedFd;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use nix::errno::Errno;
@@ -12,6 +11,7 @@ use nix::unistd::{Whence, lseek};
 use rustix::fs::RawDir;
 
 use super::{Directories, Directory};
+use crate::destination::listed_names::ListedNames;
 use crate::destination::listing::{Listing, directory_status};
 use crate::metadata::mode;
 use crate::paths::temp_name::split;
@@ -95,13 +95,16 @@ impl Directories {
         };
         let access = if purpose == Purpose::Status { OFlag::O_PATH } else { OFlag::O_RDONLY };
         let listings = Mutex::new(Vec::new());
-        // This returns false if a later group with more names should try again.
         let list = |directory: &OwnedFd, status: &FileStat, path: &[u8]| {
-            let Some(listing) = list(directory, status, wanted.0[path].max(1)) else {
-                return wanted.0[path] >= NAMES_OF_FULL_GROUP;
-            };
+            let (listing, names) = list(directory, status, wanted.0[path].max(1))?;
             listings.lock().unwrap_or_else(PoisonError::into_inner).push((path.to_vec(), listing));
-            true
+            Some(names)
+        };
+        let record = |directory: &Directory, path: &[u8], names: Option<ListedNames>| {
+            // A later group with more names tries an incomplete listing again.
+            if names.is_some() || wanted.0[path] >= NAMES_OF_FULL_GROUP {
+                directory.listed.get_or_init(|| names);
+            }
         };
         let cached = self.slots.iter().map(|slot| (&slot.path[..], &slot.directory)).chain([(&[][..], root)]);
         let cached: Vec<_> = cached.filter(|(path, _)| wanted.0.contains_key(path)).collect();
@@ -111,9 +114,8 @@ impl Directories {
             |(_, directory)| &directory.window,
             |(path, directory)| {
                 let status = Box::new(directory_status(&**directory).ok()?);
-                // Relaxed: the flag guards no data.
-                if is_worth_listing(path, directory) && !directory.is_listed.load(Ordering::Relaxed) {
-                    directory.is_listed.store(list(&directory.descriptor, &status, path), Ordering::Relaxed);
+                if is_worth_listing(path, directory) && directory.listed.get().is_none() {
+                    record(directory, path, list(&directory.descriptor, &status, path));
                 }
                 Some((path.to_vec(), Ahead::Open { directory: Arc::clone(directory), status, is_new: false }))
             },
@@ -136,14 +138,14 @@ impl Directories {
                 |(_, parent)| &parent.window,
                 |(path, parent)| {
                     let opened = open_with_status(&parent, split(path).1, access);
-                    let is_listed = is_worth_listing(path, &parent)
-                        && opened.as_ref().is_ok_and(|(child, status)| list(child, status, path));
-                    (path, opened, is_listed)
+                    let listable = opened.as_ref().ok().filter(|_| is_worth_listing(path, &parent));
+                    let names = listable.and_then(|(child, status)| list(child, status, path));
+                    (path, opened, names)
                 },
             );
-            for (path, opened, is_listed) in results {
+            for (path, opened, names) in results {
                 match opened.and_then(|opened| self.add_ahead(path, opened, false)) {
-                    Ok(directory) => directory.is_listed.store(is_listed, Ordering::Relaxed),
+                    Ok(directory) => record(&directory, path, names),
                     Err(Errno::ENOENT) => drop(self.ahead.insert(path.to_vec(), Ahead::Missing)),
                     Err(_) => {}
                 }
@@ -198,6 +200,11 @@ impl Directories {
     ) -> Result<Arc<Directory>, Errno> {
         let (descriptor, status) = opened;
         let directory = self.volumes.adopt_with(&status, descriptor)?;
+        if is_new {
+            directory.listed.get_or_init(|| {
+                Some(ListedNames::new(Vec::new())).filter(|_| !directory.capabilities.is_local())
+            });
+        }
         self.ahead.insert(path.to_vec(), Ahead::Open { directory: Arc::clone(&directory), status, is_new });
         Ok(directory)
     }
@@ -245,15 +252,18 @@ fn open_with_status(
 
 /// Lists a directory in which `names` names will be looked up. A few names do not justify listing a huge directory, so
 /// it may stop early. A failure costs only speed, because each name is still looked up.
-fn list(directory: &OwnedFd, status: &FileStat, names: usize) -> Option<Listing> {
+fn list(directory: &OwnedFd, status: &FileStat, names: usize) -> Option<(Listing, ListedNames)> {
     // An earlier group may have stopped in the middle.
     lseek(directory, 0, Whence::SeekSet).ok()?;
     let mut buffer = Vec::with_capacity(LISTING_BYTES);
     let mut entries = RawDir::new(directory, buffer.spare_capacity_mut());
     let mut listing = Listing::new(status);
+    let mut keys = Vec::new();
     for _ in 0..names * LISTED_PER_NAME {
-        let Some(entry) = entries.next() else { return Some(listing) };
-        listing.add(entry.ok()?.file_name().to_bytes());
+        let Some(entry) = entries.next() else { return Some((listing, ListedNames::new(keys))) };
+        let entry = entry.ok()?;
+        listing.add(entry.file_name().to_bytes());
+        keys.push(ListedNames::key(entry.file_name().to_bytes()));
     }
     None
 }

@@ -34,6 +34,8 @@ pub(crate) struct Examiner<'a> {
     /// `None` if only the status is of use, because the entries are converted before they are compared.
     pub(crate) attributes: Option<&'a Attributes>,
     pub(crate) compares_content: bool,
+    /// If an existing name is taken for a missing one, its entry is only sent needlessly.
+    pub(crate) trusts_listings: bool,
     /// The memory that is left for old versions.
     pub(crate) loadable_bytes: AtomicU64,
 }
@@ -79,7 +81,8 @@ impl Examiner<'_> {
 
     fn examine(&self, question: &Question<'_>) -> Examined {
         let Question { entry, parent, leaf, is_parent_new, .. } = *question;
-        let status = if is_parent_new { Err(Errno::ENOENT) } else { status(None, parent, leaf) };
+        let is_missing = is_parent_new || self.trusts_listings && parent.was_missing(leaf);
+        let status = if is_missing { Err(Errno::ENOENT) } else { status(None, parent, leaf) };
         let mut examined =
             Examined { parent: parent.serial, status, known: Known::default(), old_version: None };
         let (Ok(stat), Some(attributes)) = (&status, self.attributes) else { return examined };

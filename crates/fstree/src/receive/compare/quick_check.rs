@@ -116,6 +116,7 @@ pub(crate) fn find_examined(
 }
 
 /// An existing file that matches an entry.
+#[derive(Debug)]
 pub(crate) struct Same {
     pub(crate) stat: FileStat,
     pub(crate) known: Known,

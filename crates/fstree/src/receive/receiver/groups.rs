@@ -222,6 +222,8 @@ impl Receiver {
                 && !self.sync.spec.has(SyncFlag::IgnoreExisting)
                 && (is_destination
                     || std::ptr::eq(tree, &raw const self.sync.link_dest.trees[0].directories)),
+            trusts_listings: !self.sync.spec.may_decline()
+                && !self.sync.spec.flags.has_any(&NEED_EXACT_STATUS),
             loadable_bytes: if loads { LOADED_BYTES_MAX } else { 0 }.into(),
         };
         examiner.examine_all(&questions, last + 1)
@@ -284,6 +286,8 @@ fn is_directory(entry: &Entry<'_>) -> bool {
     matches!(entry.header.kind, EntryKind::Directory | EntryKind::DirectoryFinal)
 }
 
+/// With these options, the result depends on the file that is replaced.
+const NEED_EXACT_STATUS: [SyncFlag; 3] = [SyncFlag::Inplace, SyncFlag::RemoveSourceFiles, SyncFlag::NoPerms];
 /// The findings of this many entries take about a megabyte.
 const ENTRIES_MAX: usize = 4096;
 const DIRECTORIES_WITHOUT_PERMIT: usize = 64;

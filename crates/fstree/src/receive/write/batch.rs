@@ -7,7 +7,7 @@ use super::write_queue::WriteQueue;
 use crate::destination::descriptors::Permit;
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::remove;
-use crate::destination::filesystems::{FileSystem, Volumes};
+use crate::destination::filesystems::{SyncHandle, Volumes};
 use crate::error::{EntryError, Failure};
 use crate::metadata::refused::UnappliedMetadata;
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
@@ -31,7 +31,7 @@ pub(super) struct Batch {
     /// The path and the final name of each file, concatenated.
     names: Vec<u8>,
     /// The file systems that need `syncfs`.
-    file_systems: Vec<(VolumeIndex, FileSystem)>,
+    file_systems: Vec<(VolumeIndex, SyncHandle)>,
     /// The error from `syncfs`. No file of the batch gets its final name after it.
     failure: Option<Errno>,
     permits: Vec<Permit>,
@@ -60,6 +60,8 @@ struct StagedFile {
     unapplied: UnappliedMetadata,
     /// The size of its content, if it counts as a stored entry.
     bytes: Option<u64>,
+    /// It is a hard link with a temporary name.
+    is_renamed_link: bool,
 }
 
 /// What the receiver must know about the entries that could not be written.
@@ -79,6 +81,7 @@ impl Batch {
         let bytes = match &new.plan.kind {
             NewKind::File => Some(new.entry().header.size),
             NewKind::Symlink | NewKind::Special(_) => Some(0),
+            NewKind::Kept(_) => None,
             NewKind::Link(basis, _) => {
                 if self.last_basis.replace(Arc::clone(basis)).is_none_or(|last| !Arc::ptr_eq(&last, basis)) {
                     self.count_descriptor();
@@ -108,6 +111,7 @@ impl Batch {
             leaf_end,
             state: State::Pending,
             unapplied: UnappliedMetadata::default(),
+            is_renamed_link: false,
             bytes,
         });
     }
@@ -128,6 +132,7 @@ impl Batch {
     pub(super) fn run(&mut self, names: Option<&TemporaryNames>) {
         for (file, written) in self.files.iter_mut().zip(self.queue.finish()) {
             (file.state, file.unapplied) = written;
+            file.is_renamed_link = file.bytes.is_none() && matches!(file.state, State::Named);
         }
         self.flush();
         let Some(names) = names.filter(|_| self.failure.is_none()) else { return };
@@ -225,8 +230,11 @@ impl Batch {
                     Err(entry_error)
                 }
             };
-            if let Err(entry_error) = placed {
+            // If a pack has arrived twice, both names of a link are one file, and rename(2) leaves both.
+            if placed.is_err() || file.is_renamed_link && !replacing.options.delays_updates {
                 remove(directory, temporary);
+            }
+            if let Err(entry_error) = placed {
                 failures.push(entry_error.of(path, None));
             }
             let volumes = &mut replacing.directories.volumes;

@@ -184,7 +184,7 @@ impl Objects {
                 let mut changed = 0;
                 let mut open_partial =
                     request.open(names, Temporary::Keyed(key), self.caller_verifies, &mut changed).ok()?;
-                if wants_baselines {
+                if wants_baselines && !request.holder.was_missing(request.leaf) {
                     open_partial.old_version = regular_file(&*request.holder, request.leaf).map(Arc::new);
                 }
                 Some((

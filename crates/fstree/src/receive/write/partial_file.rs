@@ -113,7 +113,11 @@ impl Request<'_> {
             is_mapped && PartialLayout::of(header.size).is_some() && holder.writes().fills_holes;
         let map_name = temporary.map_name(names, &mut map_space).filter(|_| has_separate_map);
         let file_names = FileNames { data: name, map: map_name };
-        let resumed = if is_mapped { find(holder, file_names, &header, path, hash, changed)? } else { None };
+        let resumed = if is_mapped && !holder.was_missing(name) {
+            find(holder, file_names, &header, path, hash, changed)?
+        } else {
+            None
+        };
         // If the old file holds no chunks, a new one costs nothing and has no stale data.
         let resumed = resumed.filter(|found| !found.held.is_empty());
         let zeros = Zeros::of(header.size, extra);

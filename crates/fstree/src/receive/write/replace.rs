@@ -18,6 +18,7 @@ use crate::metadata::open_up;
 use crate::paths::temp_name::Escaped;
 use crate::receive::deletion::backups::{Existing, copy::copy};
 use crate::storage::caches::fresh_stat;
+use crate::storage::file_system::is_smb;
 use crate::storage::durable::sync_directory;
 
 /// Why an entry did not get its final name. In either case the caller may remove the temporary name.
@@ -55,7 +56,9 @@ impl ReplaceError {
 
 /// Renames `temporary` to `leaf`.
 pub(crate) fn replace(directory: &Directory, temporary: &[u8], leaf: &[u8]) -> Result<(), ReplaceError> {
-    let had_old_version = fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok();
+    // SMB is known to remove the old version, so there the answer must be current.
+    let is_new = directory.was_missing(leaf) && !is_smb(directory.capabilities.kind);
+    let had_old_version = !is_new && fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok();
     let rename = || renameat(directory, temporary, directory, leaf);
     let renamed = match rename() {
         // Another job may have given the directory its final, read-only mode.

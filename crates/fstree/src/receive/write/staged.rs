@@ -32,6 +32,8 @@ pub(crate) struct Staged {
     /// The number of offered files that the job has requested.
     pub(crate) requested: u64,
     pub(crate) losses: Losses,
+    /// The file system and the owner of the latest kept file whose metadata could be updated.
+    pub(crate) updatable: Option<(VolumeIndex, u32)>,
     identical: IdenticalFiles,
 }
 
@@ -108,7 +110,7 @@ impl Staged {
     fn flush_for(&self, kind: &NewKind, volume: VolumeIndex, volumes: &Volumes) -> Flush {
         match kind {
             _ if !volumes.is_persistent(volume) => Flush::Needless,
-            NewKind::Link(..) => Flush::Needless,
+            NewKind::Link(..) | NewKind::Kept(_) => Flush::Needless,
             NewKind::File if self.count < UNDECIDED_MAX => Flush::Undecided,
             NewKind::File if volumes.syncs_per_file(volume) => Flush::Immediate,
             _ if volumes.syncs_per_file(volume) => Flush::Needless,

@@ -3,7 +3,7 @@
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::{Arc, LazyLock};
 
-use dwcp_abi::wire::{Entry, EntryHeader, Node};
+use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode, Node};
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstat, fstatat};
@@ -23,6 +23,7 @@ use crate::metadata::{Policy, atime, open_up};
 use crate::paths::regular::open_leaf;
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
 use crate::receive::compare::identical::IdenticalFiles;
+use crate::receive::compare::quick_check::Same;
 use crate::receive::deletion::backups::{Existing, copy::copy};
 use crate::source::source_file::FileStamp;
 use crate::storage::durable::{Times, sync_and_close, sync_directory};
@@ -60,6 +61,8 @@ pub(crate) enum NewKind {
     Special(Node),
     /// A hard link to the file of the same name in this directory of `--link-dest`, which has this status.
     Link(Arc<Directory>, Box<FileStat>),
+    /// New metadata for an existing file.
+    Kept(Box<Same>),
 }
 
 /// How an entry becomes durable.
@@ -152,6 +155,17 @@ impl Writer {
         let named = |unapplied| self.finish_node(new, temporary, unapplied);
         let (action, written) = match &new.plan.kind {
             NewKind::File => ("write it", self.file(new, temporary)),
+            NewKind::Kept(same) => {
+                let entry = new.entry();
+                let Some(unapplied) =
+                    same.finish(self.policy, &self.attributes, directory, new.leaf(), &entry)
+                else {
+                    let entry_error = EntryError::new(ErrorCode::Io, entry.name, NOT_UPDATED);
+                    return (State::NotWritten(Box::new(entry_error)), UnappliedMetadata::default());
+                };
+                atime::set_by_name(directory, new.leaf(), entry.extra);
+                return (State::Placed, unapplied);
+            }
             NewKind::Symlink => ("create the link", self.symlink(new, temporary).map(named)),
             NewKind::Special(node) => {
                 let made = special::make(directory, temporary, *node, self.policy, &new.header);
@@ -310,6 +324,8 @@ fn link_or_copy(
     Ok(State::Named)
 }
 
+const NOT_UPDATED: &str = "cannot update the metadata of the existing file; check the destination, or replace the file \
+    with --ignore-times";
 /// With `fs.protected_hardlinks`, a file that was given to another user can be linked only with this capability.
 static LINKS_ANY_FILE: LazyLock<bool> = LazyLock::new(|| Capability::Fowner.is_held());
 

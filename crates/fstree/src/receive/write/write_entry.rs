@@ -256,7 +256,7 @@ impl Store<'_> {
     }
 
     /// Keeps the existing file if it matches the entry, and updates its metadata. Returns whether it was kept.
-    fn keep_existing(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> bool {
+    fn keep_existing(&mut self, parent: &Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> bool {
         let Some(same) = find_examined(self.options, self.shared_inodes, self.examined, parent, leaf, entry)
         else {
             return false;
@@ -275,7 +275,20 @@ impl Store<'_> {
             // The process that renamed the file may have been killed before the rename was durable.
             self.volumes.mark_directory(parent);
         }
+        // A file that cannot be updated is sent instead, so only updates that are very likely to succeed run in the
+        // background. Other names of the file would see them too late.
+        let owner = Some((parent.volume, same.stat.st_uid));
+        let is_likely = self.staged.updatable == owner && same.stat.st_mode & 0o400 != 0;
+        if may_change && is_likely && same.stat.st_nlink == 1 && !self.removes_sources {
+            let kind = NewKind::Kept(Box::new(same));
+            return self.stage(NewEntry { directory: Arc::clone(parent), leaf, entry, kind }).is_ok();
+        }
         let unset = same.finish(self.policy, self.attributes, parent, leaf, entry);
+        if unset.is_some_and(|unset| !unset.is_refused)
+            && self.policy.for_kept(&same.stat).would_change(&header, &same.stat)
+        {
+            self.staged.updatable = owner;
+        }
         if unset.is_some() {
             atime::set_by_name(parent, leaf, entry.extra);
         }
