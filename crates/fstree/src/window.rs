@@ -7,6 +7,7 @@ mod pool;
 mod task;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod width;
 
 use std::cell::Cell;

@@ -5,8 +5,9 @@ use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use dwcp_sys::loan::Loan;
-use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
+use nix::sys::resource::{Resource, getrlimit};
 
+use super::usage::Usage;
 use super::width::{Sample, Width};
 use super::{Operation, lock};
 
@@ -49,7 +50,7 @@ pub(super) struct Slice<'a> {
     round: u64,
     in_flight: usize,
     start: Instant,
-    sleeps: i64,
+    usage: Usage,
     pub(super) operations: u32,
 }
 
@@ -104,7 +105,7 @@ impl Pool {
             round,
             in_flight,
             start: Instant::now(),
-            sleeps: sleeps(),
+            usage: Usage::now(),
             operations: 0,
         }
     }
@@ -213,7 +214,7 @@ impl Queue {
 impl Drop for Slice<'_> {
     fn drop(&mut self) {
         let time = self.start.elapsed();
-        let has_slept = sleeps() - self.sleeps >= i64::from(self.operations);
+        let has_slept = self.usage.has_waited(time, self.operations);
         let mut state = lock(&self.pool.state);
         let queue = &mut state.queues[self.operation as usize];
         let in_flight = self.in_flight.max(queue.in_flight);
@@ -241,11 +242,6 @@ impl std::fmt::Debug for Pool {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str("Pool")
     }
-}
-
-/// The voluntary context switches of this thread. Unlike elapsed time, they do not grow if the CPU is merely busy.
-fn sleeps() -> i64 {
-    getrusage(UsageWho::RUSAGE_THREAD).map_or(0, |usage| usage.voluntary_context_switches())
 }
 
 /// The lowest `pids.max` of this process's cgroup and its ancestors, which systemd's `TasksMax=` sets.

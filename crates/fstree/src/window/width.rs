@@ -13,7 +13,7 @@ pub(super) struct Sample {
     pub(super) operations: u32,
     pub(super) time: Duration,
     pub(super) in_flight: usize,
-    /// The thread slept at least once per operation.
+    /// The thread slept because it waited for the storage.
     pub(super) has_slept: bool,
 }
 
