@@ -256,6 +256,8 @@ impl Receiver {
         self.dir_metadata_list.records.spill_to(state);
         self.links.spill_to(state);
         self.sent.spill_to(state);
+        self.waiting.spill_to(state);
+        self.tally.deferred.spill_to(state);
         self.directories_before.spill_to(state);
         self.directories.kept_links.iter_mut().for_each(|kept| kept.spill_to(state));
         self.shared_inodes.spill_to(state);

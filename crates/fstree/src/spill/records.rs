@@ -25,6 +25,12 @@ struct Block {
     bytes: Vec<u8>,
 }
 
+impl Default for Spill {
+    fn default() -> Self {
+        Self::new(MEMORY_BYTES)
+    }
+}
+
 impl Spill {
     /// Holds up to `memory_max` bytes in memory. Spilling is not enabled yet.
     pub(crate) fn new(memory_max: usize) -> Self {
@@ -128,5 +134,6 @@ impl Spill {
     }
 }
 
+const MEMORY_BYTES: usize = 4 << 20;
 const PREFIX_BYTES: usize = size_of::<u32>();
 const BLOCK_BYTES: usize = 4096;

@@ -47,7 +47,7 @@ impl Journal {
                 return Err(io::ErrorKind::StorageFull.into());
             }
         }
-        let mut unwritten = Spill::new(UNWRITTEN_MEMORY_MAX);
+        let mut unwritten = Spill::default();
         unwritten.spill_to(directory);
         Ok(Self { file, paths, count, unwritten, is_incomplete: AtomicBool::new(false) })
     }
@@ -113,7 +113,6 @@ fn key(hash: PathHash) -> Key {
 }
 
 const BUFFER_BYTES: usize = 64 << 10;
-const UNWRITTEN_MEMORY_MAX: usize = 4 << 20;
 
 #[cfg(test)]
 mod tests {

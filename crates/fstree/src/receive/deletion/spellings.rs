@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 /// The spellings of one job.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Spellings {
     /// The offset of each record, by a directory's path, a folded name in it, and the number of the spelling.
     index: SpillMap<1>,
@@ -41,18 +41,6 @@ pub(crate) enum Usage {
     Protected,
     /// The job stores an entry under the name.
     Stored,
-}
-
-impl Default for Spellings {
-    fn default() -> Self {
-        Self {
-            index: SpillMap::default(),
-            records: Spill::new(MEMORY_MAX),
-            is_incomplete: false,
-            ignores_ascii_case: Mutex::default(),
-            is_dry_run: false,
-        }
-    }
 }
 
 impl Spellings {
@@ -176,6 +164,5 @@ fn key(path: &[u8]) -> Key {
     Key { group: name_hash(parent), member: name_hash(&fold(leaf)) }
 }
 
-const MEMORY_MAX: usize = 4 << 20;
 /// The bits of a key that number the spellings of one name. Their limit of 64 bounds the probes per entry.
 const NUMBER_BITS: u64 = 63;

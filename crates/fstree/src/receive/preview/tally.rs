@@ -11,6 +11,7 @@ use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::receiver::Receiver;
 use crate::receive::write::large_files::Opening;
 use crate::receive::write::write_entry::EntryOutcome;
+use crate::spill::Spill;
 use dwcp_abi::wire::{Change, Entry, EntryKind};
 use dwcp_sys::state_files;
 use nix::dir::Type;
@@ -31,8 +32,8 @@ pub(crate) struct Tally {
     pub(crate) publishing: usize,
     /// Large files that are being written, by object number.
     objects: HashMap<u64, Pending>,
-    /// Entries that replace a non-empty directory when the job ends.
-    deferred: Vec<Pending>,
+    /// Entries that get their names when the job ends. Each record has the change, the size and the name.
+    pub(crate) deferred: Spill,
     /// Directories get their metadata when the job ends.
     directory_metadata: Changes,
     /// Hashes of recently counted names, because a pack can arrive twice.
@@ -176,10 +177,17 @@ impl Receiver {
         if pending.file_bytes.is_some() && self.options.hard_links {
             self.sent.insert(&pending.name, SeenAs::Replacement);
         }
-        if self.waiting.name_of(&pending.name).is_some() {
-            return self.tally.deferred.push(pending);
+        let bytes = pending.file_bytes.unwrap_or(0);
+        // Without space for its record, a waiting entry is counted now, although its rename may still fail.
+        let is_deferred = matches!(self.waiting.name_of(&pending.name), Ok(Some(_)))
+            && self
+                .tally
+                .deferred
+                .push(&[&[pending.change as u8], &bytes.to_le_bytes(), &pending.name])
+                .is_some();
+        if !is_deferred {
+            self.totals.changes.note(pending.change, &pending.name, bytes);
         }
-        self.totals.changes.note(pending.change, &pending.name, pending.file_bytes.unwrap_or(0));
     }
 
     /// Counts the changes of the last steps of the job. Called before directories get their metadata.
@@ -203,9 +211,17 @@ impl Receiver {
 
     /// Counts each file that waited to replace a directory, if it has replaced it.
     pub(crate) fn count_deferred(&mut self) {
-        for Pending { change, name, file_bytes } in std::mem::take(&mut self.tally.deferred) {
-            if self.stat_of(&name).is_some_and(|stat| kind_of(&stat) != Some(Type::Directory)) {
-                self.totals.changes.note(change, &name, file_bytes.unwrap_or(0));
+        let deferred = std::mem::take(&mut self.tally.deferred);
+        let mut record = Vec::new();
+        let mut start = 0;
+        // The read after the last record fails.
+        while let Ok(next) = deferred.read(start, &mut record) {
+            start = next;
+            if let Some(([code, bytes @ ..], name)) = record.split_first_chunk::<9>()
+                && let Some(change) = Change::ALL.iter().find(|change| **change as u8 == *code)
+                && self.stat_of(name).is_some_and(|stat| kind_of(&stat) != Some(Type::Directory))
+            {
+                self.totals.changes.note(*change, name, u64::from_le_bytes(*bytes));
             }
         }
     }

@@ -5,22 +5,36 @@ use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::error::EntryError;
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
+use crate::spill::{Spill, SpillMap, path_key};
 use dwcp_abi::wire::ErrorCode;
 use nix::fcntl::renameat;
-use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 /// The deferred renames of one job.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct DeferredRenames {
-    /// Maps each path below the destination to its temporary name in the same directory.
-    files: BTreeMap<Vec<u8>, Vec<u8>>,
-    bytes: usize,
+    /// Each record has a path below the destination, a slash, and its temporary name in the same directory.
+    records: Spill,
+    /// The offset of the newest record of each path.
+    newest: SpillMap<1>,
     /// The number of files that were given a new temporary name while they wait.
     renamed: u64,
 }
 
+impl Default for DeferredRenames {
+    fn default() -> Self {
+        Self { records: Spill::new(MEMORY_MAX), newest: SpillMap::default(), renamed: 0 }
+    }
+}
+
 impl DeferredRenames {
+    pub(crate) fn spill_to(&mut self, state: &Path) {
+        self.records.spill_to(state);
+        self.newest.spill_to(state);
+    }
+
     /// Defers a rename. An earlier file for the same path is removed.
     pub(crate) fn push(
         &mut self,
@@ -29,10 +43,7 @@ impl DeferredRenames {
         temporary: &[u8],
         path: &[u8],
     ) -> Result<(), EntryError> {
-        let cost = path.len() + FILE_BYTES;
-        if self.bytes + cost > BYTES_MAX {
-            return Err(EntryError::new(ErrorCode::Busy, path, TOO_MANY));
-        }
+        let previous = self.name_of(path)?;
         let mut space = NameBuffer::new();
         let mut kept = temporary;
         // An object keeps its name, so that the next attempt finds it. Other files get a name that the next attempt
@@ -43,37 +54,68 @@ impl DeferredRenames {
             renameat(directory, temporary, directory, kept)
                 .map_err(|errno| EntryError::storage(errno, "defer its rename", path, directory.volume))?;
         }
-        self.bytes += cost;
-        if let Some(previous) = self.files.insert(path.to_vec(), kept.to_vec())
-            && previous != kept
-        {
+        self.insert(path, kept).inspect_err(|_| remove(directory, kept))?;
+        if let Some(previous) = previous.filter(|previous| previous != kept) {
             remove(directory, &previous);
         }
         Ok(())
     }
 
+    /// Records a file that has the name under which it waits.
+    pub(crate) fn insert(&mut self, path: &[u8], temporary: &[u8]) -> Result<(), EntryError> {
+        let start = self.records.push(&[path, b"/", temporary]);
+        let is_stored = start.is_some_and(|start| self.newest.insert(path_key(path), [start]));
+        if is_stored { Ok(()) } else { Err(EntryError::new(ErrorCode::Busy, path, NO_SPACE)) }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
-        self.files.is_empty()
+        self.newest.is_empty()
     }
 
     /// The temporary name of the file that waits for this path.
-    pub(crate) fn name_of(&self, path: &[u8]) -> Option<&[u8]> {
-        self.files.get(path).map(Vec::as_slice)
+    pub(crate) fn name_of(&self, path: &[u8]) -> Result<Option<Vec<u8>>, EntryError> {
+        if self.is_empty() {
+            return Ok(None);
+        }
+        let Some([start]) = self.newest.get(path_key(path)).map_err(|error| unreadable(&error))? else {
+            return Ok(None);
+        };
+        let mut record = Vec::new();
+        self.records.read(start, &mut record).map_err(|error| unreadable(&error))?;
+        Ok(Some(split(&record).1.to_vec()))
     }
 
-    pub(crate) fn temporary_names(&self) -> impl Iterator<Item = &[u8]> {
-        self.files.values().map(Vec::as_slice)
+    /// Calls `visit` with each path and its temporary name. The paths are sorted within large batches.
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(&[u8], &[u8])) -> Result<(), EntryError> {
+        let mut next = 0;
+        while next < self.records.length() {
+            let mut batch = self.next_batch(&mut next).map_err(|error| unreadable(&error))?;
+            batch.sort_unstable_by(|one, other| split(one).0.cmp(split(other).0));
+            batch.iter().map(|record| split(record)).for_each(|(path, temporary)| visit(path, temporary));
+        }
+        Ok(())
+    }
+
+    /// Reads some current records from the offset `next`, and advances it.
+    fn next_batch(&self, next: &mut u64) -> io::Result<Vec<Vec<u8>>> {
+        let end = self.records.length().min(*next + MEMORY_MAX as u64);
+        let mut batch = Vec::new();
+        while *next < end {
+            let start = *next;
+            let mut record = Vec::new();
+            *next = self.records.read(start, &mut record)?;
+            if self.newest.get(path_key(split(&record).0))? == Some([start]) {
+                batch.push(record);
+            }
+        }
+        Ok(batch)
     }
 
     /// Removes and returns all entries, so that the caller can rename them.
-    pub(crate) fn take(&mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
-        self.bytes = 0;
-        std::mem::take(&mut self.files)
-    }
-
-    /// Puts back an entry that [`DeferredRenames::take`] has returned.
-    pub(crate) fn put_back(&mut self, path: Vec<u8>, temporary: Vec<u8>) {
-        self.files.insert(path, temporary);
+    pub(crate) fn take(&mut self) -> Self {
+        let mut empty = Self { renamed: self.renamed, ..Self::default() };
+        self.newest.state_directory().into_iter().for_each(|state| empty.spill_to(state));
+        std::mem::replace(self, empty)
     }
 
     /// Forgets all entries, and deletes the files whose temporary names `should_remove` accepts.
@@ -83,20 +125,48 @@ impl DeferredRenames {
         directories: &mut Directories,
         should_remove: impl Fn(&[u8]) -> bool,
     ) {
-        for (path, temporary) in self.take() {
-            if should_remove(&temporary)
+        let discarded = self.take().for_each(|path, temporary| {
+            if should_remove(temporary)
                 && let Some(root) = root
-                && let Ok(directory) = directories.open(root, split(&path).0, MkdirPolicy::Refuse)
+                && let Ok(directory) = directories.open(root, split(path).0, MkdirPolicy::Refuse)
             {
-                remove(&directory, &temporary);
+                remove(&directory, temporary);
             }
+        });
+        if let Err(entry_error) = discarded {
+            tracing::warn!(error = entry_error.text, "temporary files stay until they expire");
         }
     }
 }
 
-/// The memory limit, enough for about 1.3 million entries.
-const BYTES_MAX: usize = 256 << 20;
-/// The approximate overhead per entry, in addition to its path.
-const FILE_BYTES: usize = 128;
-const TOO_MANY: &str =
-    "the list of entries that wait for the end of the transfer exceeds 256 MiB; send the tree in parts";
+fn unreadable(error: &io::Error) -> EntryError {
+    let text = format!("the names that wait for the end of the transfer cannot be read back: {error}");
+    EntryError::new(ErrorCode::Io, b"destination", &text)
+}
+
+const MEMORY_MAX: usize = 16 << 20;
+const NO_SPACE: &str = "cannot record its delayed rename: free some space in the receiver's state directory";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spilled_paths_are_visited_once_with_their_newest_names() {
+        let state = tempfile::tempdir().unwrap();
+        let mut waiting = DeferredRenames { records: Spill::new(100), newest: SpillMap::new(4), renamed: 0 };
+        waiting.spill_to(state.path());
+        let paths: Vec<_> = (10..40).map(|number| format!("a/{number}").into_bytes()).collect();
+        for temporary in [b"old", b"new"] {
+            paths.iter().rev().for_each(|path| waiting.insert(path, temporary).unwrap());
+        }
+        assert_eq!(waiting.name_of(b"a/39").unwrap().unwrap(), b"new");
+        let mut visited = Vec::new();
+        let visit = |path: &[u8], temporary: &[u8]| {
+            assert_eq!(temporary, b"new");
+            visited.push(path.to_vec());
+        };
+        waiting.take().for_each(visit).unwrap();
+        assert_eq!(visited, paths);
+    }
+}

@@ -18,27 +18,29 @@ impl Receiver {
         }
         let delayed = self.waiting.take();
         // All backups come first, so that one flush covers them. If a backup fails, the rename reports the error.
-        for (path, temporary) in delayed.iter().filter(|_| self.options.backs_up) {
-            let (parent, leaf) = split(path);
-            let root = self.destination.opened();
-            if let Some(Ok(directory)) =
-                root.map(|root| self.directories.open(root, parent, MkdirPolicy::Refuse))
-            {
-                drop(
-                    self.backups.before_replace(
-                        Existing { directory: directory.as_fd(), leaf, path },
-                        Some(temporary),
-                    ),
-                );
-            }
+        if self.options.backs_up {
+            drop(delayed.for_each(|path, temporary| drop(self.back_up_one(path, temporary))));
         }
-        for (path, temporary) in delayed {
-            if let Err(entry_error) = self.rename_one(&path, &temporary) {
-                self.errors += 1;
-                self.totals.failed += 1;
-                failures.push(entry_error.of(&path, None));
+        let before = failures.count;
+        let renamed = delayed.for_each(|path, temporary| {
+            if let Err(entry_error) = self.rename_one(path, temporary) {
+                failures.push(entry_error.of(path, None));
             }
+        });
+        if let Err(entry_error) = renamed {
+            // The deletion would remove the complete files as orphans.
+            self.is_deletion_barred = true;
+            failures.push(entry_error.of(b"", None));
         }
+        self.errors += failures.count - before;
+        self.totals.failed += failures.count - before;
+    }
+
+    fn back_up_one(&mut self, path: &[u8], temporary: &[u8]) -> Result<(), EntryError> {
+        let Some(root) = self.destination.opened() else { return Ok(()) };
+        let (parent, leaf) = split(path);
+        let directory = self.directories.open(root, parent, MkdirPolicy::Refuse)?;
+        self.backups.before_replace(Existing { directory: directory.as_fd(), leaf, path }, Some(temporary))
     }
 
     fn rename_one(&mut self, path: &[u8], temporary: &[u8]) -> Result<(), EntryError> {

@@ -301,7 +301,8 @@ impl LinkContext<'_> {
         let ((to, to_leaf), (at, leaf)) = (split(target), split(name));
         let to = self.replacing.directories.open(self.root, to, MkdirPolicy::Refuse)?;
         let at = self.replacing.directories.open(self.root, at, MkdirPolicy::Refuse)?;
-        let to_leaf = self.replacing.waiting.name_of(target).unwrap_or(to_leaf);
+        let waiting = self.replacing.waiting.name_of(target)?;
+        let to_leaf = waiting.as_deref().unwrap_or(to_leaf);
         let found = stat_entry(&to, to_leaf).map_err(failed)?;
         if is_regular(&found) != (self.kind == LinkKind::File) {
             return Err(failed(Errno::EINVAL));

@@ -7,6 +7,7 @@ use nix::sys::statvfs::fstatvfs;
 use super::write_entry::Store;
 use crate::destination::dir_cache::Directory;
 use crate::destination::stale_cleanup;
+use crate::spill::name_hash;
 
 impl Store<'_> {
     /// Accounts for `bytes` that are about to be written into `parent`.
@@ -23,10 +24,16 @@ impl Store<'_> {
         if self.objects.headroom.is_some() {
             return;
         }
-        let open = self.objects.temporary_names(self.names);
-        let used: HashSet<&[u8]> =
-            open.iter().map(Vec::as_slice).chain(self.waiting.temporary_names()).collect();
-        stale_cleanup::remove_matching(self.root, &|name| self.names.is_object(name) && !used.contains(name));
+        let mut used: HashSet<u64> =
+            self.objects.temporary_names(self.names).iter().map(|name| name_hash(name)).collect();
+        let listed =
+            self.waiting.for_each(|_, name| used.extend(self.names.is_object(name).then(|| name_hash(name))));
+        // Without the whole list, a file that waits for its rename could be taken for a stale one.
+        if listed.is_ok() {
+            stale_cleanup::remove_matching(self.root, &|name| {
+                self.names.is_object(name) && !used.contains(&name_hash(name))
+            });
+        }
     }
 }
 

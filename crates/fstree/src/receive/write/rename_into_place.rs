@@ -102,20 +102,19 @@ impl RenameContext<'_> {
     pub(crate) fn check_deferred(&mut self, failures: &mut Failures) -> u64 {
         let Some(root) = self.root else { return 0 };
         let mut count = 0;
-        for (path, temporary) in self.waiting.take() {
-            let (parent, leaf) = split(&path);
+        let listed = self.waiting.take().for_each(|path, temporary| {
+            let (parent, leaf) = split(path);
             let checked = self.directories.open(root, parent, MkdirPolicy::Refuse).and_then(|directory| {
-                let checked = self.count_deletions(&directory, &temporary, leaf, &path);
-                checked.inspect_err(|_| remove(&directory, &temporary))
+                self.count_deletions(&directory, temporary, leaf, path)
+                    .and_then(|entries| self.waiting.insert(path, temporary).map(|()| entries))
+                    .inspect_err(|_| remove(&directory, temporary))
             });
             match checked {
-                Ok(entries) => {
-                    count += entries;
-                    self.waiting.put_back(path, temporary);
-                }
-                Err(entry_error) => failures.push(entry_error.of(&path, None)),
+                Ok(entries) => count += entries,
+                Err(entry_error) => failures.push(entry_error.of(path, None)),
             }
-        }
+        });
+        listed.unwrap_or_else(|entry_error| failures.push(entry_error.of(b"", None)));
         count
     }
 
@@ -141,12 +140,13 @@ impl RenameContext<'_> {
 
     /// Renames the deferred entries, after everything else has arrived.
     pub(crate) fn rename_deferred(&mut self, root: &Arc<Directory>, failures: &mut Failures) {
-        for (path, temporary) in self.waiting.take() {
-            if let Err(entry_error) = self.place(root, &temporary, &path) {
+        let listed = self.waiting.take().for_each(|path, temporary| {
+            if let Err(entry_error) = self.place(root, temporary, path) {
                 self.errors += 1;
-                failures.push(entry_error.of(&path, None));
+                failures.push(entry_error.of(path, None));
             }
-        }
+        });
+        listed.unwrap_or_else(|entry_error| failures.push(entry_error.of(b"", None)));
     }
 
     fn place(&mut self, root: &Arc<Directory>, temporary: &[u8], path: &[u8]) -> Result<(), EntryError> {
