@@ -161,6 +161,8 @@ impl Shared {
         for (number, dialler) in self.listener.incoming().map_while(Result::ok).enumerate() {
             // If the target is down, the dialling side sees its connection closed.
             let Ok(target) = TcpStream::connect(target) else { continue };
+            // An automatically tuned buffer would absorb megabytes, so the target would not notice a slow link.
+            setsockopt(&target, sockopt::RcvBuf, &BUFFER_BYTES).unwrap();
             let is_limited = number < limited_connections;
             let connection = Arc::new(Connection { dialler, target, is_limited, opening: OnceLock::new() });
             self.state().connections.push(Arc::downgrade(&connection));

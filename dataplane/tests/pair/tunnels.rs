@@ -177,7 +177,8 @@ fn a_lane_cut_in_mid_stream_costs_a_moment_and_not_a_byte() {
 
 #[test]
 fn tunnel_data_is_compressed_on_a_slow_network() {
-    let target = echo();
+    // An immediate echo would arrive no faster than the link can return it, and would then need no compression.
+    let target = late_echo();
     let mut fixture = Fixture::new(CLEAR, &target, true);
     fixture.proxy.slow_down();
     let dial = fixture.proxy.address.clone();
