@@ -228,6 +228,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/design/trees.md",
     "docs/design/tunnels.md",
     "docs/design/watch.md",
+    "docs/design/window.md",
     "docs/design/wire-protocol.md",
     "docs/design/worker.md",
     "docs/glossary.md",

@@ -291,7 +291,7 @@ fn full_nested_mount_blocks_no_other_file_but_fails_the_attempt() {
     assert_eq!((unpacked.failures.len(), unpacked.opened.len()), (2, 0));
     assert!(unpacked.failures.iter().all(|failure| failure.code == ErrorCode::NoSpace));
     let Err(TreeError::Destination(failure)) = receiver.finish() else { panic!("a file is missing") };
-    assert_eq!((failure.code, failure.path.as_slice()), (ErrorCode::NoSpace, &b"below/a"[..]));
+    assert_eq!((failure.code, failure.path.as_slice()), (ErrorCode::NoSpace, &b"below/large"[..]));
     assert_eq!(names(space.path()), ["b", "below"]);
 }
 
