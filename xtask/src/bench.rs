@@ -29,9 +29,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         return Ok(Outcome::Skipped);
     }
     setup::prepare(&[Group::Bench]);
-    // `fleet` takes all three programs from this directory if it is given.
-    let has_programs =
-        std::env::var_os("DWCP_BENCH_PROGRAMS").is_some() && chosen.iter().all(|(name, _)| *name == "fleet");
+    // These benchmarks take all programs from this directory if it is given.
+    let has_programs = std::env::var_os("DWCP_BENCH_PROGRAMS").is_some()
+        && chosen.iter().all(|(name, _)| ["fleet", "nas", "sync"].contains(name));
     let release = if has_programs { shell::target().join("release") } else { build::release()? };
     let mut cargo = shell::cargo(["build", "--release", "--package", "dwcp-benches"]);
     shell::run(cargo.args(chosen.iter().flat_map(|(name, _)| ["--bin", name])))?;

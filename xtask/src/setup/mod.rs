@@ -130,6 +130,7 @@ impl Group {
                 "xdelta3",
                 "zstd",
                 "rclone",
+                "fpart",
                 "aria2",
                 "python3-libtorrent",
                 "syncthing",

@@ -49,7 +49,7 @@ fn main() -> Result<()> {
         for tool in [Tool::Dwcp, Tool::Rsync] {
             let destination = scratch.fresh("to")?;
             bench.run(tool, &source, &destination)?;
-            let (bytes, processes) = peak_use(&mut bench.command(tool, &source, &destination)?)?;
+            let (bytes, processes) = peak_use(&mut bench.command(tool, &source, &destination))?;
             println!(
                 "memory of a local run without changes, {tool:?}: {:.1} MiB in {processes} processes",
                 bytes as f64 / MIB as f64
@@ -174,7 +174,7 @@ impl<'a> Bench<'a> {
     }
 
     fn run(&self, tool: Tool, source: &Path, destination: &Path) -> Result<()> {
-        let mut command = self.command(tool, source, destination)?;
+        let mut command = self.command(tool, source, destination);
         let output = match &self.remote {
             Some((_, emulator)) => emulator.first().run(|| command.output())?,
             None => command.output()?,
@@ -183,8 +183,8 @@ impl<'a> Bench<'a> {
         Ok(())
     }
 
-    fn command(&self, tool: Tool, source: &Path, destination: &Path) -> Result<Command> {
-        let program = std::env::current_exe()?.with_file_name("dwcp");
+    fn command(&self, tool: Tool, source: &Path, destination: &Path) -> Command {
+        let program = dwcp_benches::full_node::host().programs.join("dwcp");
         let mut command = match tool {
             Tool::Dwcp => Command::new(&program),
             Tool::Rsync => Command::new("rsync"),
@@ -200,7 +200,7 @@ impl<'a> Bench<'a> {
             }
             None => command.arg(destination),
         };
-        Ok(command)
+        command
     }
 
     /// Returns whether the results are valid, which they are not if the emulator fell behind.

@@ -63,8 +63,8 @@ fn copy(bench: &Bench<'_>, tool: &str, tuning: [&str; 2], source: &Path) -> Resu
     let (server, emulator) = bench.remote.as_ref().context("these routes are remote")?;
     let destination = bench.scratch.fresh("to")?;
     let command = match tool {
-        "DWCP" => Some(bench.command(Tool::Dwcp, source, &destination)?),
-        "rsync" => Some(bench.command(Tool::Rsync, source, &destination)?),
+        "DWCP" => Some(bench.command(Tool::Dwcp, source, &destination)),
+        "rsync" => Some(bench.command(Tool::Rsync, source, &destination)),
         "rclone" => rclone(server, source, &destination),
         _ => qcp(server, tuning, source, &destination),
     };
