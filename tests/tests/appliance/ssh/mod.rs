@@ -12,6 +12,7 @@ mod resources;
 mod restrict;
 mod rig;
 mod storage;
+mod storage_concurrency;
 mod troubled_hosts;
 
 use std::ffi::OsStr;
