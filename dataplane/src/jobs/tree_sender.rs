@@ -1,6 +1,7 @@
 //! The thread of a sending job. It walks the sources and fills packs on request.
 mod comparison;
 mod objects;
+mod prefetch;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::os::fd::OwnedFd;
@@ -26,6 +27,7 @@ use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
 use dwcp_fstree::{DigestKind, Filled, Filters, Limits, Scanner, Side, SparseDigests};
 use objects::{Check, Inspected, SourceFile};
+use prefetch::Prefetcher;
 
 /// A handle to a sending job's thread. Dropping it stops the thread.
 #[derive(Debug)]
@@ -121,6 +123,7 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
             sources: HashMap::new(),
             checks: Vec::new(),
             ended: Vec::new(),
+            prefetcher: Prefetcher::default(),
             parts: HashMap::new(),
             sparse: HashSet::new(),
             compared: HashMap::new(),
@@ -169,6 +172,7 @@ struct Scan {
     checks: Vec<Check>,
     /// The objects that have ended. Their files are closed together, at the same point.
     ended: Vec<SourceFile>,
+    prefetcher: Prefetcher,
     /// For some objects, the sent files that contain parts of them.
     parts: HashMap<u64, Vec<BaselineRef>>,
     /// Objects whose announcement offers a sparse digest.
@@ -198,6 +202,7 @@ impl Scan {
             // Later commands wait, so that a steady flow of them cannot delay the checks and the next pack.
             let waiting = commands.try_iter().take(commands.len());
             std::iter::once(command).chain(waiting).for_each(|command| self.handle(command));
+            self.prefetch();
             self.run_checks();
             self.close_ended();
             self.fill_if_ready();
@@ -220,6 +225,7 @@ impl Scan {
             }
             ScanCommand::FillDirMetadata(buffer) => self.finals(buffer),
             ScanCommand::Check { object, digest, is_sparse } => {
+                self.prefetcher.on_read(object);
                 self.checks.push(Check { object, kind: self.digest_kind.of_object(is_sparse), digest });
             }
             ScanCommand::HashSegments(range) => self.hash_segments(range),
@@ -276,6 +282,8 @@ impl Scan {
             add_line(&mut lines, failure.line());
         }
         lines.resize(failed, String::new());
+        let last_object = objects.last().map_or(0, |found| found.object);
+        objects.iter().for_each(|found| self.prefetcher.on_announced(found.object, found.size, last_object));
         let objects = self.inspect(objects).into_iter().map(|found| self.found(found)).collect();
         let (job, entries) = (self.job, u64::from(entries));
         self.reply(TreeReply::Filled { job, pack: buffer, entries, bytes, objects, failures: lines, end });
@@ -291,7 +299,7 @@ impl Scan {
     fn found(&mut self, Inspected { found, version, extents, source }: Inspected) -> FoundObject {
         let file = found.file;
         self.sources
-            .insert(found.object, SourceFile { file: Arc::clone(&file), version, _pages: found.pages });
+            .insert(found.object, SourceFile { file: Arc::clone(&file), version, pages: found.pages });
         // Shared blocks would neither become holes, nor be written in place.
         let may_share = !self.sync.has(SyncFlag::Sparse) && !self.sync.has(SyncFlag::Inplace);
         if let Some(sources) = self.node.config().local_sources().filter(|_| may_share) {
@@ -418,6 +426,7 @@ impl Scan {
         if self.signature_requests.remove(&object).is_some() {
             self.request_next_signatures();
         }
+        self.prefetcher.on_ended(object);
         self.parts.remove(&object);
         self.sparse.remove(&object);
         self.compared.remove(&object);

@@ -26,6 +26,7 @@ mod mounts;
 mod node;
 mod offers;
 mod options;
+mod page_cache;
 mod patches;
 mod rates;
 mod rdma;

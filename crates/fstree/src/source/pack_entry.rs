@@ -1,7 +1,8 @@
 //! Adds an examined entry to a pack. The decisions that depend on earlier entries are made here: object numbers, offers
 //! and hard links.
 use std::collections::HashSet;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::{
     ContentDigest, EntryExtension, EntryHeader, EntryKind, PackWriter, SkipReason, SyncFlag, TreeOptions,
@@ -21,6 +22,7 @@ use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::{header, kind_of};
 use crate::paths::beneath::Links;
 use crate::paths::regular::number;
+use crate::window::{Operation, Window};
 
 /// The result of visiting an entry.
 pub(super) enum Visited {
@@ -259,8 +261,11 @@ impl Scanner {
     ) -> Visited {
         let fingerprint = FileStamp::of(item.stat);
         // A file must not fail its final check for a change that happened while it waited for its pack.
-        if object.examined_at.elapsed() > STATUS_AGE_MAX && !verify_unchanged(&object.file, &fingerprint) {
-            return Visited::Again(Demand::Complete);
+        if object.examined_at.elapsed() > STATUS_AGE_MAX {
+            if !verify_unchanged(&object.file, &fingerprint) {
+                return Visited::Again(Demand::Complete);
+            }
+            self.verify_next_objects(item.name.holder.device());
         }
         let size = item.size();
         // The catalog is unknown before the first handshake.
@@ -280,7 +285,7 @@ impl Scanner {
         }
         Visited::Object(FoundObject {
             object: self.objects,
-            file: std::sync::Arc::clone(&object.file),
+            file: Arc::clone(&object.file),
             pages: object.pages.clone(),
             size,
             fingerprint,
@@ -289,6 +294,25 @@ impl Scanner {
             is_sparse: object.is_sparse,
             parts: similar.parts,
         })
+    }
+
+    /// Checks the objects that follow a stale one concurrently, because they are as old.
+    fn verify_next_objects(&mut self, device: u64) {
+        let entries = self.walked.ready.iter_mut().filter(|entry| entry.device() == Some(device));
+        let objects = entries.filter_map(|entry| {
+            let Subject::Name(name) = &mut entry.subject else { return None };
+            let Some(Ok(Examined { stat, body: Body::File(Content::Object(object)), .. })) =
+                &mut name.examined
+            else {
+                return None;
+            };
+            (object.examined_at.elapsed() > STATUS_AGE_MAX / 2).then(|| (object, FileStamp::of(stat)))
+        });
+        Window::of(device).map(Operation::Read, objects.collect(), |(object, stamp)| {
+            if verify_unchanged(&object.file, &stamp) {
+                object.examined_at = Instant::now();
+            }
+        });
     }
 
     /// Gives a file the next object number. Returns false if the pack is full.

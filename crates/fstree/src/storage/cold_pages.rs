@@ -10,6 +10,7 @@ use dwcp_sys::proactor::read_cached;
 use dwcp_sys::residency::{cached_pages, count_cached, page_bytes};
 use nix::errno::Errno;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::statfs::OVERLAYFS_SUPER_MAGIC;
 
 use super::extents::ZFS_SUPER_MAGIC;
@@ -19,7 +20,7 @@ use super::file_system::FileSystem;
 /// not cached, the descriptor has no readahead afterwards.
 pub fn without_caching<T>(file: impl AsFd, range: Range<u64>, read: impl FnOnce() -> T) -> T {
     let cold = ColdPages::find(&file, &FileSystem::of(&file), range);
-    if !cold.0.is_empty() {
+    if !cold.is_empty() {
         // Readahead would leave pages outside the range in the cache.
         advise(&file, &(0..0), PosixFadviseAdvice::POSIX_FADV_RANDOM);
     }
@@ -80,12 +81,21 @@ impl ColdPages {
     fn by_sample(file: BorrowedFd<'_>, pages: &Range<u64>) -> Option<Self> {
         let middle = pages.start.midpoint(pages.end) / page_bytes() * page_bytes();
         // A miss may start a read, which is useful only at the start of a small file.
-        let offset = if pages.end <= SAMPLED_BYTES_MAX { pages.start } else { middle };
+        let is_small = pages.end <= SAMPLED_BYTES_MAX;
+        let offset = if is_small { pages.start } else { middle };
+        // That read may finish so early that the call succeeds. For a large range, this is worth two further calls.
+        let blocks_read =
+            || (!is_small).then(|| getrusage(UsageWho::RUSAGE_THREAD).map(|usage| usage.block_reads()));
+        let before = blocks_read();
         match read_cached(file, &mut [0], offset) {
-            Ok(_) => Some(Self::default()),
-            Err(Errno::EAGAIN) => Some(Self(vec![pages.clone()])),
+            Ok(_) if blocks_read() == before => Some(Self::default()),
+            Ok(_) | Err(Errno::EAGAIN) => Some(Self(vec![pages.clone()])),
             Err(_) => None,
         }
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// The kernel keeps the pages that are dirty or mapped by now.
@@ -101,10 +111,10 @@ pub(super) fn is_evictable(system: &FileSystem) -> bool {
     !system.is_in_memory() && system.kind != ZFS_SUPER_MAGIC
 }
 
-fn advise(file: impl AsFd, range: &Range<u64>, advice: PosixFadviseAdvice) {
+pub(super) fn advise(file: impl AsFd, range: &Range<u64>, advice: PosixFadviseAdvice) {
     let length = range.end - range.start;
     if let Err(errno) = posix_fadvise(file, range.start.cast_signed(), length.cast_signed(), advice) {
-        tracing::debug!(%errno, "pages of a source may stay in the page cache");
+        tracing::debug!(%errno, "cannot advise the kernel about the pages of a source");
     }
 }
 

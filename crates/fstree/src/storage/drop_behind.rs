@@ -8,8 +8,10 @@ use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use nix::fcntl::PosixFadviseAdvice;
+
 use super::caches::cached_status;
-use super::cold_pages::{ColdPages, is_evictable};
+use super::cold_pages::{ColdPages, advise, is_evictable};
 use super::file_system::FileSystem;
 
 /// One reader of a file. Dropping the last one evicts the remaining cold pages, which can block.
@@ -80,6 +82,30 @@ impl<F: AsFd> DropBehind<F> {
         }
     }
 
+    /// Makes the kernel read the first `length` bytes in the background, unless they are cached.
+    pub fn prefetch(&self, length: u64) {
+        let Some(shared) = &self.shared else { return };
+        self.prepare(0, length as usize);
+        let is_cold = lock(&shared.regions).iter().any(|(region, cold)| *region == 0 && !cold.is_empty());
+        // The state of a file on a server may be concealed.
+        if is_cold || shared.system.has_server() {
+            for start in (0..length).step_by(PREFETCH_STEP_BYTES as usize) {
+                advise(
+                    &self.file,
+                    &(start..start + PREFETCH_STEP_BYTES),
+                    PosixFadviseAdvice::POSIX_FADV_WILLNEED,
+                );
+            }
+        }
+    }
+
+    /// Evicts the remaining cold pages without waiting for the other readers.
+    pub fn evict_all(&self) {
+        if let Some(shared) = &self.shared {
+            shared.evict_all(&self.file);
+        }
+    }
+
     fn enter(&self, shared: &Shared, current: u64) {
         let mut regions = lock(&shared.regions);
         for region in (current..=current + REGIONS_AHEAD).filter(|region| !self.range(*region).is_empty()) {
@@ -109,6 +135,10 @@ impl<F: AsFd> DropBehind<F> {
 
 impl<F: AsFd> Drop for DropBehind<F> {
     fn drop(&mut self) {
+        // The other readers would hold the long tail of this one until they finish.
+        if self.regions_behind > REGIONS_BEHIND && self.size > REGIONS_BEHIND * REGION_BYTES {
+            self.evict_all();
+        }
         let Some(shared) = self.shared.take() else { return };
         let mut files = lock(&FILES);
         // The table has one reference. The count falls only under its lock.
@@ -117,11 +147,18 @@ impl<F: AsFd> Drop for DropBehind<F> {
         }
         files.remove(&(shared.system.device, shared.inode));
         drop(files);
-        lock(&shared.regions).iter().for_each(|(_, cold)| cold.evict(&self.file));
+        shared.evict_all(&self.file);
     }
 }
 
 impl Shared {
+    fn evict_all(&self, file: impl AsFd) {
+        for (region, cold) in lock(&self.regions).drain(..) {
+            self.slot(region).store(NO_REGION, Ordering::Relaxed);
+            cold.evict(&file);
+        }
+    }
+
     fn has(&self, region: u64) -> bool {
         self.slot(region).load(Ordering::Relaxed) == region
     }
@@ -146,4 +183,6 @@ const REGIONS_AHEAD: u64 = 5;
 const REGIONS_BEHIND: u64 = 6;
 const REGIONS_BEHIND_DISTANT: u64 = 40;
 const REGIONS_MAX: usize = 64;
+/// One call may read no more than `read_ahead_kb`, which has this default.
+const PREFETCH_STEP_BYTES: u64 = 128 << 10;
 const NO_REGION: u64 = u64::MAX;

@@ -4,7 +4,9 @@ use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{EntryHeader, EntryKind, FLAG_ONLY_ENTRY};
 use dwcp_engine::FinalCheck;
-use dwcp_fstree::{DigestKind, Escaped, FileStamp, OpenedVersion, TreeReader, Window, refusal};
+use dwcp_fstree::{
+    DigestKind, Escaped, FileStamp, OpenedVersion, TreeReader, Window, refusal, without_caching,
+};
 use dwcp_hde::{ContentId, id_of_digest};
 use nix::errno::Errno;
 
@@ -113,8 +115,9 @@ fn read_consistently(file: OwnedFd, stamp: FileStamp) -> Result<Option<(Vec<u8>,
         let mut bytes = vec![0; size];
         fill(&file, &mut bytes, 0).map(|is_complete| is_complete.then_some(bytes)).map_err(errno_of)
     };
-    let Some(bytes) = read()? else { return Ok(None) };
-    let is_confirmed = version.is_none() && read()?.as_ref() == Some(&bytes);
+    let (first, second) = without_caching(&file, 0..size as u64, || (read(), version.is_none().then(read)));
+    let Some(bytes) = first? else { return Ok(None) };
+    let is_confirmed = second.transpose()?.flatten().as_ref() == Some(&bytes);
     let file = OwnedFd::from(file);
     let digest = *blake3::hash(&bytes).as_bytes();
     let is_unchanged =

@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_engine::FinalCheck;
-use dwcp_fstree::{DigestKind, FileStamp, OpenedVersion, Operation, may_report_false_holes};
+use dwcp_fstree::{DigestKind, DropBehind, FileStamp, OpenedVersion, Operation, may_report_false_holes};
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
@@ -36,7 +36,8 @@ pub(super) struct LargeFile {
 }
 
 struct Reading {
-    file: File,
+    file: Arc<File>,
+    pages: DropBehind<Arc<File>>,
     version: OpenedVersion,
     is_sparse: bool,
     /// No process had the file open for writing, so a later change also changes its mtime.
@@ -138,7 +139,8 @@ impl LargeFile {
         };
         hash(&mut whole, contents);
         let digest = *whole.finalize().as_bytes();
-        if version.check(&file.into(), DigestKind::Blake3, digest) != FinalCheck::Unchanged {
+        let check = file.try_clone().map(|file| version.check(&file.into(), DigestKind::Blake3, digest));
+        if !matches!(check, Ok(FinalCheck::Unchanged)) {
             return false;
         }
         if let Some((versions, mut signer)) = reader.versions.as_ref().zip(signer.map(Stage::finish)) {
@@ -156,9 +158,12 @@ impl Reading {
     fn new(listed: &Listed, file: OwnedFd, stamp: FileStamp) -> Self {
         let version = OpenedVersion::new(&file, stamp);
         let is_sparse = data_bytes(&listed.entry()) < listed.header.size && !may_report_false_holes(&file);
+        let is_quiet = version.is_untouched(&file);
+        let file = Arc::new(File::from(file));
         Self {
-            is_quiet: version.is_untouched(&file),
-            file: file.into(),
+            is_quiet,
+            pages: DropBehind::new(Arc::clone(&file)),
+            file,
             version,
             is_sparse,
             whole: None,
@@ -169,7 +174,7 @@ impl Reading {
 
     /// Reads the pieces at these offsets. A hole that need not be hashed is empty. Returns `None` if a read fails.
     fn read(&self, offsets: &[u64], reader: &FileReader) -> Option<Vec<Arc<Buffer>>> {
-        let file = &self.file;
+        let Self { file, pages, .. } = self;
         let size = self.version.size();
         let skips_holes = self.is_sparse && self.whole.is_none();
         let read_piece = |&offset: &u64| {
@@ -179,6 +184,7 @@ impl Reading {
             }
             let is_full = length == reader.piece_bytes as usize;
             let mut content = if is_full { reader.buffers.take(length) } else { vec![0; length].into() };
+            pages.prepare(offset, length);
             let is_complete = fill(file, &mut content.bytes, offset).inspect_err(
                 |error| tracing::warn!(%error, "cannot read a file of an order; the file fails"),
             );

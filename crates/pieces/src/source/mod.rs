@@ -26,7 +26,7 @@ use std::time::Instant;
 
 use dwcp_abi::wire::SyncFlag;
 use dwcp_abi::wire::manifest::{MANIFEST_VERSION, ManifestHead, PIECE_BYTES_MAX, PIECE_BYTES_MIN};
-use dwcp_fstree::{TreeReader, Window};
+use dwcp_fstree::{TreeReader, Window, without_caching};
 use dwcp_hde::content_id;
 use dwcp_sys::identity::Identity;
 use nix::errno::Errno;
@@ -344,8 +344,9 @@ impl Holder for Origin {
 /// Reads an extent, and returns whether its file still has the entry's size and mtime. If the file is gone or too short,
 /// `out` stays incomplete and the piece will not match.
 fn read_extent(reader: &mut TreeReader, extent: &Extent<'_>, out: &mut [u8]) -> Result<bool, Error> {
+    let range = extent.offset..extent.offset + out.len() as u64;
     let read = match reader.open(extent.entry.name, 0).map(File::from) {
-        Ok(file) => content::fill(&file, out, extent.offset)
+        Ok(file) => without_caching(&file, range, || content::fill(&file, out, extent.offset))
             .map(|is_complete| is_complete && content::has_size_and_time(&file, &extent.entry.header)),
         Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP | Errno::ENXIO | Errno::EACCES | Errno::EXDEV) => {
             Ok(false)

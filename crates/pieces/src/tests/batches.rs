@@ -94,3 +94,21 @@ fn a_source_reads_several_files_at_a_time() {
     deliver_all(&origin, &world.sink("a", ""));
     world.assert_same("source", "a");
 }
+
+#[test]
+fn an_order_leaves_its_cold_source_out_of_the_page_cache() {
+    use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+    let world = World::new();
+    let files = [("source/small", 10_000), ("source/large", 20 * PIECE)].map(|(name, size)| {
+        world.write(name, &random(size, 1));
+        let file = File::open(world.path(name)).unwrap();
+        file.sync_all().unwrap();
+        posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
+        (file, 0..size as u64)
+    });
+    let cached =
+        || files.each_ref().map(|(file, range)| dwcp_sys::residency::cached_pages(file, range).unwrap());
+    let before = cached();
+    assert_eq!(deliver(&world.origin(""), &world.sink("a", "")).0.failed, 0);
+    assert_eq!(cached(), before);
+}

@@ -18,7 +18,7 @@ use crate::shared::TreeReply;
 pub(super) struct SourceFile {
     pub(super) file: Arc<OwnedFd>,
     pub(super) version: OpenedVersion,
-    pub(super) _pages: DropBehind<Arc<OwnedFd>>,
+    pub(super) pages: DropBehind<Arc<OwnedFd>>,
 }
 
 /// An object that is ready for the workers.
@@ -60,6 +60,14 @@ impl Scan {
         concurrently(Operation::Examine, objects, |found| found.fingerprint.device, inspect)
     }
 
+    pub(super) fn prefetch(&mut self) {
+        let started = self.prefetcher.poll().into_iter();
+        let sources =
+            started.filter_map(|(object, length)| Some((self.sources.get(&object)?, length))).collect();
+        let start = |(source, length): (&SourceFile, u64)| source.pages.prefetch(length);
+        concurrently(Operation::Examine, sources, |(source, _)| source.version.fingerprint.device, start);
+    }
+
     pub(super) fn run_checks(&mut self) {
         let job = self.job;
         let mut known = Vec::new();
@@ -78,6 +86,10 @@ impl Scan {
             } else {
                 source.version.check(&source.file, kind, digest)
             };
+            // A temporary node may exit before its workers have released the file.
+            if self.node.config().temporary.is_some() {
+                source.pages.evict_all();
+            }
             self.reply(TreeReply::Checked { job, object, check });
         };
         concurrently(Operation::Read, known, |(source, _)| source.version.fingerprint.device, run);

@@ -18,13 +18,22 @@ use crate::window::{Operation, Window};
 
 /// The directory at the walk's current name, or `None` if the walk must open it itself and report any error.
 pub(super) fn take_current(stack: &mut [Frame]) -> Option<Frame> {
-    if matches!(stack.last_mut()?.current_subdirectory()?, Subdirectory::Pending(_)) {
-        read_next(stack);
-    }
-    match std::mem::replace(stack.last_mut()?.current_subdirectory()?, Subdirectory::Unavailable) {
+    match std::mem::replace(current(stack)?, Subdirectory::Unavailable) {
         Subdirectory::Read(frame) => Some(*frame),
         Subdirectory::Pending(_) | Subdirectory::Unavailable => None,
     }
+}
+
+/// Whether the directory at the walk's current name is known to hold a file that is not excluded.
+pub(super) fn current_shows_files(stack: &mut [Frame]) -> bool {
+    current(stack).is_some_and(|subdirectory| subdirectory.shows_files())
+}
+
+fn current(stack: &mut [Frame]) -> Option<&mut Subdirectory> {
+    if matches!(stack.last_mut()?.current_subdirectory()?, Subdirectory::Pending(_)) {
+        read_next(stack);
+    }
+    stack.last_mut()?.current_subdirectory()
 }
 
 fn read_next(stack: &mut [Frame]) {

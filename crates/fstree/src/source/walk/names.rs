@@ -129,6 +129,20 @@ impl Frame {
     }
 }
 
+impl Subdirectory {
+    /// Whether a name that has been read in it, or below it, is neither excluded nor a directory.
+    pub(super) fn shows_files(&self) -> bool {
+        let Self::Read(frame) = self else { return false };
+        let Frame { scope, batch, .. } = &**frame;
+        let is_sent = |name: &DirEntry| {
+            name.kind.is_some_and(|kind| {
+                kind != Type::Directory && !scope.excludes(&scope.path_of(name.bytes(&batch.text)), kind)
+            })
+        };
+        batch.names.iter().any(is_sent) || batch.subdirectories.iter().any(Self::shows_files)
+    }
+}
+
 impl Batch {
     fn read(scope: &Scope, start: Position) -> Self {
         let mut batch = Self::default();

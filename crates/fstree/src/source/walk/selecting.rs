@@ -8,7 +8,7 @@ use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{fstat, fstatat};
 
-use super::{Item, Walk};
+use super::{Item, Walk, list_ahead};
 use crate::error::EntryError;
 use crate::filters::{DirectoryRules, Filters, MergeFiles, Parent};
 use crate::metadata::kind_of;
@@ -137,7 +137,7 @@ impl Walk {
     }
 
     /// Whether the item is a directory that `--prune-empty-dirs` or `-xx` leaves out.
-    pub(super) fn is_pruned(&self, item: &Item) -> bool {
+    pub(super) fn is_pruned(&mut self, item: &Item) -> bool {
         let may_be_mount_point = self.flags.has(SyncFlag::OmitMountPoints)
             && !self.flags.has(SyncFlag::NoRecursive)
             && self.place.below.is_empty()
@@ -175,7 +175,11 @@ impl Walk {
         !is_sent
     }
 
-    fn has_files(&self) -> bool {
+    fn has_files(&mut self) -> bool {
+        // The search below reads one directory at a time.
+        if list_ahead::current_shows_files(&mut self.stack) {
+            return true;
+        }
         let device =
             self.sources.stays_on_file_systems.then(|| self.stat().ok()).flatten().map(|stat| stat.st_dev);
         if device.is_some_and(|device| self.is_unnamed_mount_point(device)) {
