@@ -153,7 +153,11 @@ enum Outcome {
 impl Finisher<'_> {
     fn finish(&self, directory: &Directory, record: &DirRecord) -> Result<Outcome, Errno> {
         let descriptor = &directory.descriptor;
-        let mut header = directory.as_stored(&record.header, &directory_status(descriptor)?);
+        let found = directory_status(descriptor)?;
+        // A slightly later time may come from this job's own writes, so only an earlier one counts as rounded.
+        let is_earlier =
+            (found.st_mtime, found.st_mtime_nsec) < (record.header.mtime_s, record.header.mtime_ns.into());
+        let mut header = if is_earlier { directory.as_stored(&record.header, &found) } else { record.header };
         // `as_stored` may have created a probe in the directory.
         let mut now = directory_status(descriptor)?;
         let needs_attributes = self.needs_attributes(descriptor, record);

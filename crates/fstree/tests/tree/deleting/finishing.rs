@@ -7,7 +7,7 @@ use std::time::Duration;
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{ItemAction, ReportRecord, SyncFlag, TreeOptions};
 use dwcp_fstree::{Filters, Limits, Options, Receiver, Scanner, Totals};
-use dwcp_testkit::fuse::Mock;
+use dwcp_testkit::fuse::{Mock, Quirks};
 
 use crate::support::{access_list, deliver, names, receiver_with, scan, source, state};
 use crate::sync_support::{MIRROR, QUICK_CHECK, Space, assert_clean};
@@ -52,6 +52,16 @@ fn an_unchanged_directory_is_not_written() {
         assert_eq!(ctimes(), before);
     }
     space.run("chmod -R u+w from to");
+}
+
+#[test]
+fn a_directory_that_is_one_coarse_tick_late_gets_its_time() {
+    let space = Space::new();
+    let quirks = Quirks { granularity_ns: 1_000_000_000, ..Quirks::default() };
+    let Some(_mock) = Mock::mount(&space.path("to"), quirks) else { return };
+    space.run("mkdir -p from/a to/a; touch -d @1000.5 from/a; touch -d @1001 to/a");
+    assert_clean(space.sync("from", "to", QUICK_CHECK, &[]));
+    assert_eq!(fs::metadata(space.path("to/a")).unwrap().mtime(), 1000);
 }
 
 #[test]
