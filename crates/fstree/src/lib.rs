@@ -53,7 +53,7 @@ pub use source::scanner::{Filled, Limits, PACK_BYTES_MIN, Scanner, SparseDigests
 pub use source::selection::Selection;
 pub use source::sent_files::SentFiles;
 pub use source::similar::{LIKE_MAX, SimilarFiles, SimilarityIndex};
-pub use source::source_file::{FileStamp, FoundObject, verify_unchanged};
+pub use source::source_file::{FileStamp, FoundObject, SmallRead, read_small_file, verify_unchanged};
 pub use storage::appender::Appender;
 pub use storage::bulk_writer::{BulkWriter, Content};
 pub use storage::caches::is_on_smb;

@@ -9,7 +9,7 @@ use dwcp_abi::wire::{FLAG_ONLY_ENTRY, check_name};
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
-use nix::sys::stat::{Mode, fstat, fstatat};
+use nix::sys::stat::{FileStat, Mode, fstat, fstatat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -61,6 +61,11 @@ impl TreeReader {
 
     /// Opens the file that has the entry's final name.
     pub fn open(&mut self, name: &[u8], flags: u8) -> Result<OwnedFd, Errno> {
+        self.open_with_status(name, flags).map(|(file, _)| file)
+    }
+
+    /// As [`TreeReader::open`], and also returns the open file's status, which may come from an attribute cache.
+    pub fn open_with_status(&mut self, name: &[u8], flags: u8) -> Result<(OwnedFd, FileStat), Errno> {
         let (directory, leaf) = self.locate(name, flags)?;
         open_file(&directory, &leaf)
     }
@@ -68,7 +73,7 @@ impl TreeReader {
     /// Opens the partial file of an object at the destination.
     pub fn open_partial(&mut self, name: &[u8], flags: u8) -> Result<OwnedFd, Errno> {
         let (directory, temporary) = self.locate_partial(name, flags)?;
-        open_file(&directory, &temporary)
+        open_file(&directory, &temporary).map(|(file, _)| file)
     }
 
     /// Removes the partial file of an object at the destination.
@@ -177,7 +182,7 @@ fn joined<'a>(
 }
 
 /// The type is checked first, because opening a FIFO or device has side effects.
-fn open_file(directory: &OwnedFd, leaf: &[u8]) -> Result<OwnedFd, Errno> {
+fn open_file(directory: &OwnedFd, leaf: &[u8]) -> Result<(OwnedFd, FileStat), Errno> {
     if !is_regular(&fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW)?) {
         return Err(Errno::ENXIO);
     }
@@ -187,5 +192,6 @@ fn open_file(directory: &OwnedFd, leaf: &[u8]) -> Result<OwnedFd, Errno> {
         Err(Errno::EPERM) => openat(directory, leaf, flags, Mode::empty()),
         opened => opened,
     }?;
-    if is_regular(&fstat(&file)?) { Ok(file) } else { Err(Errno::ENXIO) }
+    let status = fstat(&file)?;
+    if is_regular(&status) { Ok((file, status)) } else { Err(Errno::ENXIO) }
 }

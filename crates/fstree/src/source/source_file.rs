@@ -183,6 +183,30 @@ pub(crate) fn read_whole(
     Ok(if is_unsized { Read::Unsized } else { Read::Changed })
 }
 
+/// The result of [`read_small_file`].
+#[derive(Debug)]
+pub enum SmallRead {
+    /// One version's content and status.
+    Whole(Vec<u8>, FileStamp),
+    /// The file has grown beyond the limit.
+    Large,
+    /// No read gave a consistent version.
+    Changed,
+}
+
+/// Reads a file of at most `bytes_max` bytes with the checks of a transfer. `status` may come from an attribute cache.
+///
+/// # Errors
+/// A read fails.
+pub fn read_small_file(file: &OwnedFd, mut status: FileStat, bytes_max: u64) -> Result<SmallRead, Errno> {
+    let options = ReadOptions { bytes_max, has_fake_status: false, allows_change: false };
+    Ok(match read_whole(file, &mut status, options, &|| ())? {
+        Read::Whole { bytes, .. } => SmallRead::Whole(bytes, FileStamp::of(&status)),
+        Read::Large => SmallRead::Large,
+        Read::Changed | Read::Unsized => SmallRead::Changed,
+    })
+}
+
 /// Reads until it has `wanted` bytes or the file ends. A file of that size takes one call. May return up to
 /// `buffer.len()`.
 pub(crate) fn read_from_start(file: &OwnedFd, buffer: &mut [u8], wanted: usize) -> Result<usize, Errno> {

@@ -27,6 +27,8 @@ pub(super) fn head_segment(identity: &Identity, head: &ManifestHead<'_>) -> Resu
 pub(super) struct Builder<'a> {
     pub(super) head: &'a Head,
     pub(super) pack_cache: Option<&'a PackCache>,
+    /// The order has a previous version, so the manifest may be most of what the source sends.
+    pub(super) is_next_version: bool,
     spool: &'a DeltaSpool,
     tail: Tail,
     entries: Vec<u8>,
@@ -74,6 +76,7 @@ impl<'a> Builder<'a> {
         Self {
             head,
             pack_cache: None,
+            is_next_version: false,
             spool,
             tail,
             entries,
@@ -163,10 +166,11 @@ impl<'a> Builder<'a> {
         let mut segment = self.tail.segments.to_le_bytes().to_vec();
         append_record(&mut segment, &header, 0);
         if body_bytes > 0 {
+            let level = if self.is_next_version { NEXT_VERSION_LEVEL } else { LEVEL };
             append_block(
                 &mut segment,
                 &self.entries,
-                Choice::new(BlockCodec::Zstd, LEVEL).unwrap_or(Choice::ZSTD_3),
+                Choice::new(BlockCodec::Zstd, level).unwrap_or(Choice::ZSTD_3),
             );
         }
         signed(identity, &self.head.order, segment)
@@ -207,5 +211,5 @@ pub(super) const BATCH_BYTES: usize = 8 << 20;
 const ENTRIES_BYTES: usize = 256 << 10;
 const FIRST_PIECES: u32 = 32;
 const PIECES: u32 = 256;
-/// For a next version, the manifest may be most of what the source sends.
-const LEVEL: u8 = 9;
+const LEVEL: u8 = 3;
+const NEXT_VERSION_LEVEL: u8 = 9;

@@ -7,13 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, Pack};
-use dwcp_fstree::TreeReader;
+use dwcp_fstree::{Operation, TreeReader, Window};
 use dwcp_hde::{Choice, SizeSample};
 
 use super::scan::{Scan, Tree, data_bytes};
 use crate::block;
 use crate::codec::is_zero;
 use crate::error::Error;
+use crate::runs::window_of;
 
 /// The size of some sources.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -174,20 +175,30 @@ impl Places {
     fn compress(&self, trees: &[Tree], codec: Choice) -> SizeSample {
         let start = Instant::now();
         let mut ratios = vec![None; self.chosen.len()];
-        let mut reader: Option<(usize, Option<TreeReader>)> = None;
+        let Some(first_place) = self.chosen.first() else { return SizeSample::default() };
+        let first_tree = &trees[first_place.tree];
+        let first_reader = first_tree.reader().ok();
+        let window = first_reader
+            .as_ref()
+            .map_or_else(|| Window::of(0), |reader| window_of(reader, first_tree.source.arrives_as()));
         // Every pass spreads over the whole source, so slow storage gives a coarser sample and not only its start.
         let passes = (0..PASSES)
             .flat_map(|first| (first..self.chosen.len()).step_by(PASSES).map(move |at| (first, at)));
-        for (pass, index) in passes {
+        let sampled = window.map(Operation::Read, passes.collect(), |(pass, index)| {
             if pass > 0 && start.elapsed() > READING_TIME_MAX {
-                break;
+                return None;
             }
             let place = &self.chosen[index];
-            if reader.as_ref().is_none_or(|(tree, _)| *tree != place.tree) {
-                reader = Some((place.tree, trees[place.tree].reader().ok()));
-            }
-            let opened = reader.as_mut().and_then(|(_, reader)| reader.as_mut());
-            ratios[index] = opened.and_then(|reader| place.thousandths(reader, codec));
+            // Most jobs have one source, whose options need to be parsed only once.
+            let mut reader = if place.tree == first_place.tree {
+                first_reader.clone()?
+            } else {
+                trees[place.tree].reader().ok()?
+            };
+            Some((index, place.thousandths(&mut reader, codec)?))
+        });
+        for (index, ratio) in sampled.into_iter().flatten() {
+            ratios[index] = Some(ratio);
         }
         let Some(mut previous) = ratios.iter().copied().flatten().next() else {
             return SizeSample::default();

@@ -1,13 +1,11 @@
 //! Opens and reads one listed file of an order. Many threads do this at the same time.
-use std::fs::File;
 use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{EntryHeader, EntryKind, FLAG_ONLY_ENTRY};
-use dwcp_engine::FinalCheck;
 use dwcp_fstree::{
-    DigestKind, Escaped, FileStamp, OpenedVersion, TreeReader, Window, refusal, without_caching,
+    Escaped, FileStamp, SmallRead, TreeReader, Window, read_small_file, refusal, without_caching,
 };
-use dwcp_hde::{ContentId, id_of_digest};
+use dwcp_hde::{ContentId, content_id};
 use nix::errno::Errno;
 
 use super::buffers::Buffers;
@@ -16,7 +14,6 @@ use super::history::Record;
 use super::large_file::LargeFile;
 use super::scan::Listed;
 use super::signature::Signer;
-use crate::content::fill;
 
 /// The settings and resources with which an order's files are read.
 pub(super) struct FileReader {
@@ -53,9 +50,20 @@ impl FileReader {
         if listed.header.kind != EntryKind::Object {
             return Opened::Bare(listed);
         }
-        let (stamp, file) = match tree.open(&listed.name, 0).and_then(|file| Ok((stamp_of(&file)?, file))) {
+        let (file, read) = match self.read_if_small(tree, &listed.name) {
             Ok(opened) => opened,
             Err(errno) => return Opened::Bare(unreadable(listed, errno)),
+        };
+        let stamp = match read {
+            SmallRead::Whole(_, stamp) => stamp,
+            SmallRead::Large => match FileStamp::of_file(&file) {
+                Ok(stamp) => stamp,
+                Err(error) => return Opened::Bare(unreadable(listed, errno_of(&error))),
+            },
+            SmallRead::Changed => {
+                let text = format!("{}: {CHANGED}", Escaped(&listed.name));
+                return Opened::Bare(listed.failed(&text));
+            }
         };
         // The file may have changed since the scan. Equal object numbers compress better; receivers assign their own.
         let size = stamp.size.unsigned_abs();
@@ -68,22 +76,26 @@ impl FileReader {
         };
         if size == 0 {
             Opened::Bare(listed)
-        } else if self.is_packed(size) {
-            self.read_small(listed, file, stamp)
+        } else if let SmallRead::Whole(bytes, _) = read {
+            self.hash_small(listed, bytes, stamp)
         } else {
             Opened::Large(Box::new(LargeFile::new(listed, file, stamp, self.versions.as_ref())))
         }
     }
 
-    fn read_small(&self, listed: Listed, file: OwnedFd, stamp: FileStamp) -> Opened {
-        let (bytes, content) = match read_consistently(file, stamp) {
-            Ok(Some(read)) => read,
-            Ok(None) => {
-                let text = format!("{}: {CHANGED}", Escaped(&listed.name));
-                return Opened::Bare(listed.failed(&text));
-            }
-            Err(errno) => return Opened::Bare(unreadable(listed, errno)),
-        };
+    fn read_if_small(&self, tree: &mut TreeReader, name: &[u8]) -> Result<(OwnedFd, SmallRead), Errno> {
+        let (file, status) = tree.open_with_status(name, 0)?;
+        let size = status.st_size.unsigned_abs();
+        let bytes_max = self.packed_bytes_max();
+        if size > bytes_max {
+            return Ok((file, SmallRead::Large));
+        }
+        let read = without_caching(&file, 0..size, || read_small_file(&file, status, bytes_max))?;
+        Ok((file, read))
+    }
+
+    fn hash_small(&self, listed: Listed, bytes: Vec<u8>, stamp: FileStamp) -> Opened {
+        let content = content_id(&bytes);
         let version = Version { name: &listed.name, stamp, content };
         let shared = self.versions.as_ref().and_then(|versions| versions.compare_packed(&version, &bytes));
         let record = self.versions.is_some().then(|| {
@@ -94,43 +106,15 @@ impl FileReader {
         Opened::Small(Box::new(SmallFile { listed, bytes, content, shared, record }))
     }
 
-    /// Whether a file shares its piece with others. Files that the baseline store accepts have their own pieces, unless
-    /// the order is so large that this would give too many pieces.
-    fn is_packed(&self, size: u64) -> bool {
-        size <= u64::from(self.piece_bytes / 2) && (size < 256 << 10 || self.order_bytes > 64 << 30)
+    /// The size up to which a file shares its piece with others. Files that the baseline store accepts have their own
+    /// pieces, unless the order is so large that this would give too many pieces.
+    fn packed_bytes_max(&self) -> u64 {
+        let half_piece = u64::from(self.piece_bytes / 2);
+        if self.order_bytes > 64 << 30 { half_piece } else { half_piece.min((256 << 10) - 1) }
     }
 }
 
-fn stamp_of(file: &OwnedFd) -> Result<FileStamp, Errno> {
-    FileStamp::of_file(file).map_err(errno_of)
-}
-
-/// Reads a small file and returns it with its content ID, or `None` if it changed meanwhile.
-fn read_consistently(file: OwnedFd, stamp: FileStamp) -> Result<Option<(Vec<u8>, ContentId)>, Errno> {
-    let size = stamp.size as usize;
-    // As in a transfer, a tiny file is read twice, which costs less than testing for writers with a lease.
-    let version = (size > READ_TWICE_BYTES_MAX).then(|| OpenedVersion::new(&file, stamp));
-    let file = File::from(file);
-    let read = || {
-        let mut bytes = vec![0; size];
-        fill(&file, &mut bytes, 0).map(|is_complete| is_complete.then_some(bytes)).map_err(errno_of)
-    };
-    let (first, second) = without_caching(&file, 0..size as u64, || (read(), version.is_none().then(read)));
-    let Some(bytes) = first? else { return Ok(None) };
-    let is_confirmed = second.transpose()?.flatten().as_ref() == Some(&bytes);
-    let file = OwnedFd::from(file);
-    let digest = *blake3::hash(&bytes).as_bytes();
-    let is_unchanged =
-        |version: OpenedVersion| version.check(&file, DigestKind::Blake3, digest) == FinalCheck::Unchanged;
-    let is_consistent = match version {
-        Some(version) => is_unchanged(version),
-        // New timestamps need the full check, because a file that has only grown is still consistent.
-        None => is_confirmed && (stamp_of(&file)? == stamp || is_unchanged(OpenedVersion::new(&file, stamp))),
-    };
-    Ok(is_consistent.then_some((bytes, id_of_digest(&digest))))
-}
-
-fn errno_of(error: std::io::Error) -> Errno {
+fn errno_of(error: &std::io::Error) -> Errno {
     error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
 }
 
@@ -152,4 +136,3 @@ fn unreadable(listed: Listed, errno: Errno) -> Listed {
 }
 
 const CHANGED: &str = "changed while it was read; place the order again when nothing writes to it";
-const READ_TWICE_BYTES_MAX: usize = 16 << 10;

@@ -68,6 +68,8 @@ impl Hasher {
 
     /// Fills one segment. The history is complete when the last one is.
     pub(super) fn fill(&mut self, builder: &mut Builder<'_>) -> Result<End, Error> {
+        builder.is_next_version =
+            self.reader.versions.as_ref().is_some_and(|versions| versions.previous.is_some());
         if let Some(large) = &self.large {
             builder.push_entry(&large.listed.entry(), [0; 16]);
         }
