@@ -44,6 +44,7 @@ use crate::exit::{CliError, Code};
 use crate::help::Intent;
 
 fn main() -> ExitCode {
+    dwcp_temporary::grow_descriptor_table();
     let arguments = multicall::rewrite(std::env::args_os().collect());
     let sync = as_rsync::Call::of(&arguments);
     let arguments = rsync_options::prepare(arguments);

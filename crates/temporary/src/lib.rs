@@ -2,6 +2,7 @@
 //! it, without control. This crate has the node, the protocol between the ends, and all of the far end. The near end's
 //! part is in `cli/src/temporary`.
 mod confinement;
+mod descriptor_table;
 mod directory;
 mod failure;
 mod home;
@@ -15,6 +16,7 @@ pub mod relay;
 mod rings;
 pub mod storage_concurrency;
 
+pub use descriptor_table::grow_descriptor_table;
 pub use directory::protecting_rules;
 pub use failure::Failure;
 pub use home::HOME_OPTION;

@@ -11,6 +11,7 @@ usage: dwcp-remote temporary-node [--restrict DIR [--read-only] [--privileged]]
 The far end of `dwcp sync`, which starts it through ssh. Name its location with `dwcp sync --dwcp-path`.";
 
 fn main() -> ExitCode {
+    dwcp_temporary::grow_descriptor_table();
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match &arguments[..] {
         [first, options @ ..] if first == SUBCOMMAND => return run(options),
