@@ -4,6 +4,7 @@ mod disk;
 mod driver;
 mod faults;
 mod particular;
+mod requests;
 mod updates;
 
 use disk::{Disk, FileSystem};

@@ -29,7 +29,9 @@ pub(super) fn all(suites: &[Suite], kernel: Series) -> Result<Tally> {
     match std::env::var("DWCP_STORAGE_TESTS") {
         Ok(words) => run(suites, kernel, &[&words.split_whitespace().collect::<Vec<_>>()]),
         // The first group needs no daemons, which would take the CPU even while they are idle.
-        Err(_) => run(suites, kernel, &[&["::sync::"], &["::send::", "::order::", "particular::"]]),
+        Err(_) => {
+            run(suites, kernel, &[&["::sync::", "requests::"], &["::send::", "::order::", "particular::"]])
+        }
     }
 }
 

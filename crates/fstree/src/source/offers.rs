@@ -79,7 +79,7 @@ struct Root {
 
 /// On the wire, a smaller file costs about as much as its offer.
 const BYTES_MIN: u64 = 256;
-/// Such files are not offered among a job's first names, which saves a small job one RTT.
+/// Such files are not offered among the first names of a local source, which saves a small job one RTT.
 const FIRST_NAMES: u64 = 64;
 /// The limit on files in one offer. The receiver compares an offer while the scanner fills the next one, so a tree needs
 /// several offers for both to work at the same time.
@@ -103,7 +103,10 @@ impl OfferState {
             self.walked += 1;
             // The offer of a tiny file saves only its reading, at both ends, and only if the receiver has the file.
             let saves_reading = !self.is_mostly_missing && !tree.has(TreeOptions::CHECKSUM);
-            name.offered_bytes_min = if saves_reading && self.walked > FIRST_NAMES { 0 } else { BYTES_MIN };
+            // A file server would get several requests for each file that is read, even in a run without changes.
+            let has_server = name.holder.open().is_ok_and(|directory| directory.system.has_server());
+            let is_worth_an_rtt = has_server || self.walked > FIRST_NAMES;
+            name.offered_bytes_min = if saves_reading && is_worth_an_rtt { 0 } else { BYTES_MIN };
         }
         entry
     }
