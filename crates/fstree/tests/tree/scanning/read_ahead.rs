@@ -72,9 +72,9 @@ fn an_unchanged_file_costs_one_stat() {
 }
 
 #[test]
-fn only_the_first_unchanged_tiny_files_are_opened() {
+fn unchanged_tiny_files_are_not_opened() {
     let Some(counts) = count(Quirks::default(), 0, QUICK_CHECK) else { return };
-    assert_eq!(counts.open, 64);
+    assert_eq!(counts.open, 0);
 }
 
 /// Without an attribute cache, the kernel adds one `getattr` to a read that reaches the end of the file.
