@@ -75,7 +75,7 @@ impl Window {
         let key = (device, width_max, CORES.load(Ordering::Relaxed));
         let mut pools = lock(&POOLS);
         let known = pools.iter().filter(|(known, _)| *known == key).find_map(|(_, pool)| pool.upgrade());
-        Self(known.unwrap_or_else(|| {
+        Self(known.inspect(|pool| pool.reset_if_unused(key.2)).unwrap_or_else(|| {
             let pool = Arc::new(Pool::new(width_max, key.2));
             pools.retain(|(_, pool)| pool.strong_count() > 0);
             pools.push((key, Arc::downgrade(&pool)));

@@ -56,15 +56,25 @@ pub(super) struct Slice<'a> {
 
 impl Pool {
     pub(super) fn new(width_max: usize, cores: usize) -> Self {
-        let queues = std::array::from_fn(|index| {
-            let mut width = Width::new(width_max, cores);
-            if index == Operation::Flush as usize {
-                width.expect_waiting();
-            }
-            Queue { waiting: VecDeque::new(), serving: 0, in_flight: 0, width }
+        let queues = std::array::from_fn(|index| Queue {
+            waiting: VecDeque::new(),
+            serving: 0,
+            in_flight: 0,
+            width: initial_width(index, width_max, cores),
         });
         let state = Mutex::new(State { queues, turn: 0, threads: 0, sleeping: 0 });
         Self { state, has_work: Condvar::new(), threads_max: width_max - 1 }
+    }
+
+    /// Discards the measurements if no job uses the pool. Its idle threads outlive an unmount, and the kernel gives the
+    /// device number to the next mount.
+    pub(super) fn reset_if_unused(self: &Arc<Self>, cores: usize) {
+        let mut state = lock(&self.state);
+        if Arc::strong_count(self) <= state.threads + 1 {
+            for (index, queue) in state.queues.iter_mut().enumerate() {
+                queue.width = initial_width(index, self.threads_max + 1, cores);
+            }
+        }
     }
 
     pub(super) fn width(&self, operation: Operation) -> usize {
@@ -242,6 +252,14 @@ impl std::fmt::Debug for Pool {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str("Pool")
     }
+}
+
+fn initial_width(operation: usize, width_max: usize, cores: usize) -> Width {
+    let mut width = Width::new(width_max, cores);
+    if operation == Operation::Flush as usize {
+        width.expect_waiting();
+    }
+    width
 }
 
 /// The lowest `pids.max` of this process's cgroup and its ancestors, which systemd's `TasksMax=` sets.
