@@ -7,7 +7,7 @@ use crate::metadata::{change_mode, kind_of, mode, open_up};
 use crate::paths::beneath::{self, Links};
 use crate::paths::export::{Cursor, ExportDirectory};
 use crate::paths::temp_name::is_temporary;
-use crate::paths::tree_reader::TreeReader;
+use crate::tree_reader::TreeReader;
 use dwcp_abi::wire::{EntryKind, ErrorCode};
 use nix::dir::Type;
 use nix::errno::Errno;

@@ -4,5 +4,4 @@ pub(crate) mod export;
 pub(crate) mod inode_search;
 pub(crate) mod regular;
 pub(crate) mod temp_name;
-pub(crate) mod tree_reader;
 pub(crate) mod unsafe_link;

@@ -1,7 +1,6 @@
 //! Checks that a disk has space for a large file, or for the rest of it, so that an attempt fails before its first byte
 //! and not hours later. The check runs only if its result is reliable: a file system that compresses or shares blocks
 //! can hold more than it reports.
-use crate::paths::tree_reader::TreeReader;
 use dwcp_abi::wire::{EntryExtension, extension_records};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, TMPFS_MAGIC, XFS_SUPER_MAGIC, fstatfs};
 use nix::sys::statvfs::fstatvfs;
@@ -67,8 +66,8 @@ impl FreeSpaceCheck {
 
 /// Returns an error message if the file system of a destination certainly cannot hold `needed` more bytes.
 #[must_use]
-pub fn lacks_space(destination: &TreeReader, needed: u64) -> Option<String> {
-    FreeSpaceCheck::default().lacking(&destination.nearest_directory()?, needed, 0, 1, &[])
+pub fn lacks_space(destination: &OwnedFd, needed: u64) -> Option<String> {
+    FreeSpaceCheck::default().lacking(destination, needed, 0, 1, &[])
 }
 
 /// The bytes that the file will occupy. `None` if that is unknown, because the source has preallocated holes that take

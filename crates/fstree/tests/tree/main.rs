@@ -24,6 +24,7 @@ mod resuming;
 mod round_trip;
 mod safeguards;
 mod scanning;
+mod slow_destination;
 mod support;
 mod symlinked_paths;
 mod sync_options;

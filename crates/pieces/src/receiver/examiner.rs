@@ -247,7 +247,8 @@ fn is_new_tree(shared: &Shared, first: &Segment) -> bool {
 /// Refuses a new tree that certainly does not fit. If the tree exists, its files may be kept or replaced one by one, so
 /// only each large file is checked, when it is created.
 fn check_space(shared: &Shared) -> Result<(), Error> {
-    let lack = lacks_space(&shared.reader, shared.manifest.head()?.data_bytes);
+    let Some(directory) = shared.reader.nearest_directory() else { return Ok(()) };
+    let lack = lacks_space(&directory, shared.manifest.head()?.data_bytes);
     lack.map_or(Ok(()), |lack| Err(Error::NoSpace(format!("the order {lack}"))))
 }
 

@@ -18,8 +18,8 @@ use crate::metadata::open_up;
 use crate::paths::temp_name::Escaped;
 use crate::receive::deletion::backups::{Existing, copy::copy};
 use crate::storage::caches::fresh_stat;
-use crate::storage::file_system::is_smb;
 use crate::storage::durable::sync_directory;
+use crate::storage::file_system::is_smb;
 
 /// Why an entry did not get its final name. In either case the caller may remove the temporary name.
 #[derive(Debug, Clone)]

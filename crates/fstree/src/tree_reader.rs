@@ -1,9 +1,9 @@
 //! Opens the files of a source or destination by their entry names, in any order. `crates/pieces` reads the pieces of
 //! an order with it. It opens only regular files, and follows a symlink inside the tree only if an option asks for that.
-use super::beneath::{self, Links};
-use super::export::{Cursor, ExportDirectory};
-use super::regular::is_regular;
-use super::temp_name::{NameBuffer, TemporaryNames, has_temporary, object_key, split};
+use crate::paths::beneath::{self, Links};
+use crate::paths::export::{Cursor, ExportDirectory};
+use crate::paths::regular::is_regular;
+use crate::paths::temp_name::{NameBuffer, TemporaryNames, has_temporary, object_key, split};
 use crate::storage::file_system::FileSystem;
 use dwcp_abi::wire::{FLAG_ONLY_ENTRY, check_name};
 use nix::dir::Dir;
