@@ -15,6 +15,8 @@ pub struct PathEstimate {
     pub is_long: bool,
     /// Whether there is a sign other than a measured rate that a short path is fast.
     pub seems_fast: bool,
+    /// Whether the path has been idle because its lanes waited for the CPU.
+    pub outruns_encoder: bool,
     /// The highest recent rate, over all lanes and workers.
     pub bytes_per_s: Option<u64>,
     /// The bottleneck rate or the configured limit, if either is known.
@@ -29,6 +31,13 @@ impl PathEstimate {
     pub fn compression_is_worthwhile(self, choice: Choice, workers: u16) -> bool {
         let share = self.bytes_per_s.map(|rate| rate / u64::from(workers.max(1)));
         share.map_or(self.is_presumed_slow(), |share| share < rate_cutoff(choice))
+    }
+
+    /// The rate for which a codec is chosen. A path gets no measured rate while the encoder is its bottleneck, so such
+    /// a path counts as Gigabit Ethernet. If it is slower, it fills up and is measured.
+    #[must_use]
+    pub fn presumed_bytes_per_s(self) -> Option<u64> {
+        self.bytes_per_s.or_else(|| self.outruns_encoder.then_some(GIGABIT_BYTES_PER_S))
     }
 
     /// Whether computing deltas on this many workers is faster than sending everything.
@@ -86,6 +95,7 @@ const fn rate_cutoff(choice: Choice) -> u64 {
     }
 }
 
+const GIGABIT_BYTES_PER_S: u64 = 125_000_000;
 /// Delta encoding speed of one core, measured on version pairs at Zstandard level 3.
 const DELTA_BYTES_PER_S: u64 = 250_000_000;
 /// Delta encoding of archives runs at 20 to 30 MB/s, including indexing the old one, and some chunks gain nothing.

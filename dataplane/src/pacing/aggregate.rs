@@ -37,6 +37,15 @@ pub struct Measurement {
     pub job_limited: bool,
 }
 
+impl Measurement {
+    /// Whether the path delivers data faster than the worker supplies it. At the start of a job, lanes wait for the CPU on
+    /// any path, so little data proves nothing.
+    #[must_use]
+    pub const fn outruns_encoder(&self) -> bool {
+        self.delivered_bytes >= 128 << 10 && self.starved.lacks_cpu(self.busy as u32)
+    }
+}
+
 /// What all workers measured since the last sample.
 #[derive(Debug, Default)]
 pub(super) struct SampleTotals {
@@ -207,3 +216,23 @@ impl PeakRate {
 const PEAK_WINDOW: Duration = Duration::from_secs(10);
 /// Upper bound of the keepalive traffic of idle lanes in one sample.
 const IDLE_BYTES_MAX: u64 = 16 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use dwcp_engine::LaneWait;
+
+    use super::*;
+
+    #[test]
+    fn a_path_outruns_the_encoder_if_it_delivers_data_and_its_lanes_wait_for_the_cpu() {
+        let outruns = |delivered_bytes, busy, wait| {
+            let mut measured = Measurement { delivered_bytes, busy, ..Measurement::default() };
+            measured.starved.count(wait);
+            measured.outruns_encoder()
+        };
+        assert!(outruns(500_000, 0, LaneWait::Driver));
+        assert!(!outruns(500_000, 1, LaneWait::Driver));
+        assert!(!outruns(500_000, 0, LaneWait::Storage));
+        assert!(!outruns(64_000, 0, LaneWait::Driver));
+    }
+}

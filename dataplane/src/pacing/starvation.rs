@@ -59,6 +59,11 @@ impl Starvation {
         self.lanes() > busy
     }
 
+    /// Whether more lanes wait for the CPU than are `busy`.
+    pub(super) const fn lacks_cpu(&self, busy: u32) -> bool {
+        self.cpu > busy
+    }
+
     /// Whether a significant part of the lanes has no buffer, in addition to the `busy` ones.
     pub(super) const fn lacks_buffers(&self, busy: u32) -> bool {
         self.buffer * 4 > busy

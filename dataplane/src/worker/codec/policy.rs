@@ -155,7 +155,7 @@ impl CodecPolicy {
             choice => Configured::Fixed(choice),
         };
         let cores_thousandths = if path.at_home { 1000 } else { u32::from(self.workers) * 1000 };
-        Some(Conditions { link_bytes_per_s: path.bytes_per_s, cores_thousandths, configured })
+        Some(Conditions { link_bytes_per_s: path.presumed_bytes_per_s(), cores_thousandths, configured })
     }
 }
 
@@ -189,6 +189,7 @@ mod tests {
     const UNKNOWN_SHORT: PathEstimate = PathEstimate {
         is_long: false,
         seems_fast: false,
+        outruns_encoder: false,
         bytes_per_s: None,
         limit_bytes_per_s: None,
         at_home: false,
@@ -302,6 +303,18 @@ mod tests {
         let mut text: Vec<u8> = crate::shared::random_bytes(120_000, 7).chunks(2).flat_map(word).collect();
         text.truncate(CHUNK_BYTES as usize / 2);
         text
+    }
+
+    #[test]
+    fn a_path_that_outruns_the_encoder_gets_a_faster_codec_until_it_is_measured() {
+        let policy = policy(3, true);
+        let plain = &text();
+        let is_weaker = |path| {
+            let idle = PathEstimate { outruns_encoder: true, ..path };
+            length(&policy, idle, plain) > length(&policy, path, plain)
+        };
+        let measured = PathEstimate { is_long: false, ..SLOW };
+        assert_eq!([UNKNOWN_SHORT, UNKNOWN_LONG, measured].map(is_weaker), [true, true, false]);
     }
 
     #[test]

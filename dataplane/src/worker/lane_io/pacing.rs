@@ -30,6 +30,7 @@ struct PeerState {
     /// Bytes exchanged since the last liveness signal to the engine.
     exchanged_bytes: u64,
     is_long_path: bool,
+    outruns_encoder: bool,
     /// Whether only parts were sending at the last measurement, and each at its cap.
     is_capped: bool,
 }
@@ -94,6 +95,7 @@ impl Pacer {
         let PeerMeasurement { path: mut measured, flows, job_bytes } = measure(cx, lanes, peer);
         let state = self.peers.entry(peer).or_default();
         measured.job_limited |= state.is_capped;
+        state.outruns_encoder |= measured.outruns_encoder();
         state.exchanged_bytes += job_bytes;
         if state.exchanged_bytes >= ALIVE_BYTES {
             state.exchanged_bytes = 0;
@@ -121,6 +123,8 @@ impl Pacer {
         let estimate = PathEstimate {
             is_long: decision.is_long,
             seems_fast: lanes.of_peer(peer).any(|lane| lane.info.is_loopback),
+            // A job with its own rate limit gains nothing from a fast path.
+            outruns_encoder: state.outruns_encoder && !measured.job_limited,
             bytes_per_s: capped(decision.peak_bytes_per_s, &limits),
             limit_bytes_per_s: capped(decision.bottleneck_bytes_per_s, &limits),
             at_home: cx.engine.sends_at_home(peer),
@@ -150,8 +154,15 @@ impl Pacer {
             cx.control.decision(&change.event(&name.0, &congestion));
         }
         let interval = Duration::from_nanos(decision.interval_ns);
+        // The choice of the codec waits for a sign of the rate.
+        let is_unknown =
+            estimate.presumed_bytes_per_s().is_none() && measured.sent_bytes > 0 && !estimate.seems_fast;
         // The first flow is that of jobs, so any other is a part.
-        if limits.has_rate_limit() || flows.len() > 1 { interval.min(LIMITED_INTERVAL) } else { interval }
+        if limits.has_rate_limit() || flows.len() > 1 || is_unknown {
+            interval.min(LIMITED_INTERVAL)
+        } else {
+            interval
+        }
     }
 
     fn is_long_path(&self, peer: PeerId) -> bool {
