@@ -3,7 +3,9 @@
 use super::consistency::{Timestamps, needs_second_read, starts_with};
 use crate::metadata::{self, kind_of};
 use crate::storage::caches::{drop_pages, fresh_fstat, may_cache_status, refreshed};
+use crate::storage::cold_pages::ColdPages;
 use crate::storage::drop_behind::DropBehind;
+use crate::storage::file_system::FileSystem;
 use dwcp_abi::wire::{BaselineRef, FLAG_CHANGED};
 use nix::dir::Type;
 use nix::errno::Errno;
@@ -195,12 +197,17 @@ pub enum SmallRead {
 }
 
 /// Reads a file of at most `bytes_max` bytes with the checks of a transfer. `status` may come from an attribute cache.
+/// Pages that were not cached are evicted afterwards.
 ///
 /// # Errors
 /// A read fails.
 pub fn read_small_file(file: &OwnedFd, mut status: FileStat, bytes_max: u64) -> Result<SmallRead, Errno> {
     let options = ReadOptions { bytes_max, has_fake_status: false, allows_change: false };
-    Ok(match read_whole(file, &mut status, options, &|| ())? {
+    let system = FileSystem::with_device(file, status.st_dev);
+    let cold = ColdPages::find(file, &system, 0..status.st_size.unsigned_abs());
+    let read = read_whole(file, &mut status, options, &|| ());
+    cold.evict(file);
+    Ok(match read? {
         Read::Whole { bytes, .. } => SmallRead::Whole(bytes, FileStamp::of(&status)),
         Read::Large => SmallRead::Large,
         Read::Changed | Read::Unsized => SmallRead::Changed,

@@ -2,9 +2,7 @@
 use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{EntryHeader, EntryKind, FLAG_ONLY_ENTRY};
-use dwcp_fstree::{
-    Escaped, FileStamp, SmallRead, TreeReader, Window, read_small_file, refusal, without_caching,
-};
+use dwcp_fstree::{Escaped, FileStamp, SmallRead, TreeReader, Window, read_small_file, refusal};
 use dwcp_hde::{ContentId, content_id};
 use nix::errno::Errno;
 
@@ -90,7 +88,7 @@ impl FileReader {
         if size > bytes_max {
             return Ok((file, SmallRead::Large));
         }
-        let read = without_caching(&file, 0..size, || read_small_file(&file, status, bytes_max))?;
+        let read = read_small_file(&file, status, bytes_max)?;
         Ok((file, read))
     }
 

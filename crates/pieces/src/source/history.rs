@@ -157,7 +157,7 @@ impl History {
 
     /// Looks up a file by its entry's name.
     pub(super) fn find(&self, name: &[u8]) -> Option<HistorySlot> {
-        let find = |key| self.probe(key).map(|(_, slot)| slot).filter(|slot| slot.key == key);
+        let find = |key| self.probe(key, None).map(|(_, slot)| slot).filter(|slot| slot.key == key);
         // One version may have been sent as a directory, and the other as a directory's contents.
         find(self.key(name)).or_else(|| find(self.key_of_other_form(name)))
     }
@@ -173,6 +173,7 @@ impl History {
     pub(super) fn insert(&mut self, records: &[Record]) -> io::Result<()> {
         let signatures: Vec<&[u8]> = records.iter().map(|record| &record.signature[..]).collect();
         self.file.write_all_at(&signatures.concat(), self.length)?;
+        let mut table = self.load_table_for(records.len())?;
         let mut bytes = Vec::new();
         for Record { name, slot, signature } in records {
             let key = self.key(name);
@@ -183,12 +184,26 @@ impl History {
                 ..*slot
             };
             self.length += signature.len() as u64;
-            let Some((at, _)) = self.probe(key) else { continue };
+            let Some((at, _)) = self.probe(key, table.as_deref()) else { continue };
             bytes.clear();
             append_record(&mut bytes, &slot, 0);
-            self.file.write_all_at(&bytes, at)?;
+            match &mut table {
+                Some(table) => table[at as usize..][..bytes.len()].copy_from_slice(&bytes),
+                None => self.file.write_all_at(&bytes, at)?,
+            }
         }
-        Ok(())
+        table.map_or(Ok(()), |table| self.file.write_all_at(&table, 0))
+    }
+
+    /// Reads the file up to the end of its table, if that is cheaper than two system calls for each new record.
+    fn load_table_for(&self, records: usize) -> io::Result<Option<Vec<u8>>> {
+        let end = (HISTORY_TABLE_AT + self.slots * SLOT_BYTES) as usize;
+        if end > records * LOADED_BYTES_PER_RECORD {
+            return Ok(None);
+        }
+        let mut table = vec![0; end];
+        self.file.read_exact_at(&mut table, 0)?;
+        Ok(Some(table))
     }
 
     /// The key omits the source's own name, which may differ between versions.
@@ -206,12 +221,15 @@ impl History {
     }
 
     /// Returns the offset and content of the slot that has this key, or of the first free slot.
-    fn probe(&self, key: [u8; 16]) -> Option<(u64, HistorySlot)> {
+    fn probe(&self, key: [u8; 16], table: Option<&[u8]>) -> Option<(u64, HistorySlot)> {
         let first = u128::from_le_bytes(key) as u64 % self.slots;
         (first..first + PROBES_MAX).find_map(|index| {
             let (at, mut bytes) =
                 (HISTORY_TABLE_AT + index % self.slots * SLOT_BYTES, [0; HISTORY_SLOT_BYTES]);
-            self.file.read_exact_at(&mut bytes, at).ok()?;
+            match table {
+                Some(table) => bytes = *table[at as usize..].first_chunk()?,
+                None => self.file.read_exact_at(&mut bytes, at).ok()?,
+            }
             HistorySlot::decode(&bytes)
                 .ok()
                 .filter(|slot| slot.key == key || slot.key == [0; 16])
@@ -228,5 +246,6 @@ fn relink(file: &Path, key: &Path) -> io::Result<()> {
 }
 
 const SLOT_BYTES: u64 = HISTORY_SLOT_BYTES as u64;
+const LOADED_BYTES_PER_RECORD: usize = 2048;
 /// The table is at most half full, so a longer run is practically impossible.
 const PROBES_MAX: u64 = 128;
