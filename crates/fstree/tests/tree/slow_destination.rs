@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
-use dwcp_abi::wire::{EntryKind, ErrorCode, SyncFlag};
+use dwcp_abi::wire::{EntryKind, ErrorCode, SyncFlag, TreeOptions};
 use dwcp_fstree::{Options, Root};
 use dwcp_testkit::fuse::Mock;
 
@@ -129,4 +129,15 @@ fn a_basis_that_cannot_be_linked_in_the_background_is_copied() {
         let links = fs::metadata(space.path("to").join(&path)).unwrap().nlink();
         assert_eq!(links, if path.starts_with("7/") { 1 } else { 2 }, "{path}");
     }
+}
+
+#[test]
+fn comparing_content_keeps_the_access_time() {
+    let Some(space) = Space::new().mount("to", "mount -t tmpfs -o strictatime none to") else { return };
+    receiver(space.path("to")).unpack(&files()).unwrap();
+    let file = fs::File::open(space.path("to/0/0")).unwrap();
+    file.set_times(fs::FileTimes::new().set_accessed(std::time::UNIX_EPOCH)).unwrap();
+    let mut receiver = receiver_with(space.path("to"), Options::of(TreeOptions::CHECKSUM)).unwrap();
+    assert_eq!(receiver.unpack(&files()).unwrap().skipped, FILES as u64);
+    assert_eq!(file.metadata().unwrap().atime(), 0);
 }

@@ -9,7 +9,7 @@ use crate::options::Options;
 use crate::paths::regular::{is_regular, number, open_leaf, open_regular};
 use crate::paths::temp_name::Escaped;
 use crate::receive::preview::forecast::Existing;
-use crate::source::source_file::read_from_start;
+use crate::source::source_file::{self, read_from_start};
 use crate::storage::extents::sparse_record;
 use dwcp_abi::wire::{Entry, EntryExtension, EntryHeader, EntryKind, PATCHED_BYTES_MAX, extension_records};
 use dwcp_sys::xattr;
@@ -279,7 +279,8 @@ impl SmallFile {
 
 /// Whether the content of `leaf` matches the entry.
 pub(super) fn has_content(parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> bool {
-    let Ok(file) = open_leaf(parent, leaf) else { return false };
+    // A new access time would make a run without changes write to the disk.
+    let Ok(file) = source_file::open(parent, leaf) else { return false };
     if !fstat(&file)
         .is_ok_and(|stat| is_regular(&stat) && u64::try_from(stat.st_size) == Ok(entry.header.size))
     {

@@ -79,7 +79,7 @@ impl Batch {
         let directory = Arc::clone(&new.directory);
         let path = new.entry().name;
         let bytes = match &new.plan.kind {
-            NewKind::File => Some(new.entry().header.size),
+            NewKind::File { .. } => Some(new.entry().header.size),
             NewKind::Symlink | NewKind::Special(_) => Some(0),
             NewKind::Kept(_) => None,
             NewKind::Link(basis, _) => {

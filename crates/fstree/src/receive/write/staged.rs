@@ -111,8 +111,8 @@ impl Staged {
         match kind {
             _ if !volumes.is_persistent(volume) => Flush::Needless,
             NewKind::Link(..) | NewKind::Kept(_) => Flush::Needless,
-            NewKind::File if self.count < UNDECIDED_MAX => Flush::Undecided,
-            NewKind::File if volumes.syncs_per_file(volume) => Flush::Immediate,
+            NewKind::File { .. } if self.count < UNDECIDED_MAX => Flush::Undecided,
+            NewKind::File { .. } if volumes.syncs_per_file(volume) => Flush::Immediate,
             _ if volumes.syncs_per_file(volume) => Flush::Needless,
             // The job is too small to wait for the data of other programs.
             _ if self.count.max(self.requested) < volumes.fsyncs_per_syncfs() => Flush::Immediate,

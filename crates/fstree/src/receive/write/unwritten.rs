@@ -56,7 +56,10 @@ pub(super) struct Plan {
 
 #[derive(Debug)]
 pub(crate) enum NewKind {
-    File,
+    File {
+        /// The name did not exist when the entry was examined.
+        was_missing: bool,
+    },
     Symlink,
     Special(Node),
     /// A hard link to the file of the same name in this directory of `--link-dest`, which has this status.
@@ -154,7 +157,7 @@ impl Writer {
         let directory = &*new.directory;
         let named = |unapplied| self.finish_node(new, temporary, unapplied);
         let (action, written) = match &new.plan.kind {
-            NewKind::File => ("write it", self.file(new, temporary)),
+            NewKind::File { .. } => ("write it", self.file(new, temporary)),
             NewKind::Kept(same) => {
                 let entry = new.entry();
                 let Some(unapplied) =
@@ -205,7 +208,12 @@ impl Writer {
         }
         let may_be_unnamed = may_link && plan.flush == Flush::Shared;
         if plan.may_keep || may_be_unnamed {
-            let existing = fstatat(&**directory, new.leaf(), AtFlags::AT_SYMLINK_NOFOLLOW);
+            // If the name has appeared since, the link fails and a rename follows.
+            let existing = if matches!(plan.kind, NewKind::File { was_missing: true }) {
+                Err(Errno::ENOENT)
+            } else {
+                fstatat(&**directory, new.leaf(), AtFlags::AT_SYMLINK_NOFOLLOW)
+            };
             if existing.is_ok_and(|stat| self.keeps_identical(new, &stat)) {
                 return Ok((State::Placed, UnappliedMetadata::default()));
             }

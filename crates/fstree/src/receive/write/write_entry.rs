@@ -99,7 +99,8 @@ impl Store<'_> {
         entry: &Entry<'_>,
     ) -> Result<EntryOutcome, EntryError> {
         self.reclaim_space(&parent, entry.header.size);
-        self.stage(NewEntry { directory: parent, leaf, entry, kind: NewKind::File })?;
+        let was_missing = self.examined.is_some_and(|examined| examined.status.is_err());
+        self.stage(NewEntry { directory: parent, leaf, entry, kind: NewKind::File { was_missing } })?;
         Ok(EntryOutcome::Stored(entry.header.size))
     }
 
