@@ -7,7 +7,7 @@ use nix::errno::Errno;
 use nix::sys::stat::{FileStat, fstat, makedev};
 use rustix::fs::{AtFlags, StatxFlags, statx};
 
-use crate::paths::temp_name::is_temporary;
+use crate::paths::temp_name::{is_inline, is_temporary};
 use crate::spill::name_hash;
 
 /// The summary of a complete listing.
@@ -18,6 +18,8 @@ pub(crate) struct Listing {
     /// The sum of the hashes of its names, which does not depend on their order.
     pub(crate) names: u64,
     pub(crate) has_temporary: bool,
+    /// One of the temporary files is a small file or a link.
+    pub(crate) has_inline: bool,
 }
 
 impl Listing {
@@ -29,6 +31,7 @@ impl Listing {
             version: name_hash(words.map(i64::to_ne_bytes).as_flattened()),
             names: 0,
             has_temporary: false,
+            has_inline: false,
         }
     }
 
@@ -36,6 +39,7 @@ impl Listing {
         if !matches!(name, b"." | b"..") {
             self.names = self.names.wrapping_add(name_hash(name) & !TYPE_BITS);
             self.has_temporary |= is_temporary(name);
+            self.has_inline |= is_temporary(name) && is_inline(name);
         }
     }
 }

@@ -135,6 +135,11 @@ pub(crate) fn is_numbered(temporary: &[u8]) -> bool {
     letter == Some(&b'o')
 }
 
+/// Whether a temporary name comes from [`TemporaryNames::inline`]. No attempt resumes such a file.
+pub(crate) fn is_inline(temporary: &[u8]) -> bool {
+    temporary.get(PREFIX.len() + TAG_DIGITS + 1).is_some_and(u8::is_ascii_digit)
+}
+
 /// Whether any component of a path is a temporary name.
 pub(crate) fn has_temporary(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').any(is_temporary)

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
-use dwcp_abi::wire::{EntryKind, ErrorCode, SyncFlag, TreeOptions};
-use dwcp_fstree::{Options, Root};
+use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode, SyncFlag, TreeOptions};
+use dwcp_fstree::{Options, Receiver, Root};
 use dwcp_testkit::fuse::Mock;
 
 use crate::support::{header, inline, link, names, object, pack, receiver, receiver_with};
@@ -140,4 +140,23 @@ fn comparing_content_keeps_the_access_time() {
     let mut receiver = receiver_with(space.path("to"), Options::of(TreeOptions::CHECKSUM)).unwrap();
     assert_eq!(receiver.unpack(&files()).unwrap().skipped, FILES as u64);
     assert_eq!(file.metadata().unwrap().atime(), 0);
+}
+
+#[test]
+fn a_new_run_removes_the_small_temporary_files_of_a_killed_one() {
+    let space = Space::new();
+    let Some(_mock) = Mock::mount_network(&space.path("to")) else { return };
+    fs::create_dir(space.path("to/0")).unwrap();
+    let left = [".dwcp.0101010101010101.999.part", ".dwcp.0202020202020202.999.part", "unrelated"]
+        .map(|name| space.path("to/0").join(name));
+    for path in &left {
+        fs::write(path, "").unwrap();
+    }
+    let root = Root::Local { destination: space.path("to").into_os_string().into_encoded_bytes() };
+    let mut receiver = Receiver::open(root, [1; 8], Options::of(QUICK_CHECK)).unwrap();
+    receiver.unpack(&files()).unwrap();
+    let closing = EntryHeader { mode: 0o755, ..header(EntryKind::DirectoryFinal) };
+    receiver.unpack(&pack(&[(closing, &b"0"[..], &[][..])])).unwrap();
+    assert_eq!(receiver.finish().unwrap().failed, 0);
+    assert_eq!(left.map(|path| path.exists()), [false, true, true]);
 }

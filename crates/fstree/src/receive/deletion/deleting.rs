@@ -100,7 +100,8 @@ impl Receiver {
         }
         let delete_mode = if self.options.dry_run { DeleteMode::DryRun } else { DeleteMode::Delete };
         let delete_mode = (self.options.delete && !self.has_failed()).then_some(delete_mode);
-        if delete_mode.is_none() && (self.options.placed_since.is_none() || self.options.dry_run) {
+        let may_have_orphans = self.options.placed_since.is_some() || self.sent.may_have_orphans;
+        if delete_mode.is_none() && (!may_have_orphans || self.options.dry_run) {
             return;
         }
         let mut changes = std::mem::take(&mut self.totals.changes);

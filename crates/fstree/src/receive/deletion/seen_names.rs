@@ -54,6 +54,8 @@ pub(crate) struct SeenNames {
     is_incomplete: AtomicBool,
     /// The destination directory itself was sent.
     pub(crate) root: bool,
+    /// A listing has shown small temporary files, which a killed run of the same command may have left.
+    pub(super) may_have_orphans: bool,
     /// The names in directories that may fold them.
     pub(crate) spellings: Spellings,
 }
@@ -66,6 +68,7 @@ impl SeenNames {
             listings: SpillMap::default(),
             is_incomplete: AtomicBool::new(false),
             root: false,
+            may_have_orphans: false,
             spellings: Spellings::default(),
         }
     }
@@ -114,6 +117,7 @@ impl SeenNames {
 
     /// Remembers the listing of a directory. Without space for it, the directory is listed again.
     pub(crate) fn note_listing(&mut self, path: &[u8], listing: Listing) {
+        self.may_have_orphans |= listing.has_inline;
         self.listings.insert(path_key(path), [listing.version, listing.names, listing.has_temporary.into()]);
     }
 

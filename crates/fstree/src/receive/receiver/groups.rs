@@ -103,10 +103,8 @@ impl Receiver {
         let count_max = group.directories_max(self.trees());
         let purpose = self.purpose(group);
         let listings = self.directories.open_ahead(root, &group.directories, count_max, purpose);
-        if self.options.delete || self.options.placed_since.is_some() {
-            for (path, listing) in listings {
-                self.sent.note_listing(&path, listing);
-            }
+        for (path, listing) in listings {
+            self.sent.note_listing(&path, listing);
         }
         for tree in &mut self.sync.link_dest.trees {
             tree.directories.open_ahead(&tree.root, &group.directories, count_max, Purpose::Compare);
