@@ -33,7 +33,8 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn new(file_system: FileSystem) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("disk{}", COUNT.fetch_add(1, Ordering::Relaxed));
+        // The disks of an earlier test process in the same machine are still mounted.
+        let name = format!("disk{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let (mkfs, mebibytes) = match file_system {
             // This is the smallest size that mkfs.xfs accepts.
             FileSystem::Xfs => ("mkfs.xfs -q", 300),
