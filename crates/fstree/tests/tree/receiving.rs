@@ -171,9 +171,11 @@ fn full_disk_stops_the_job_and_keeps_complete_files() {
     let content = vec![7; 100 << 10];
     let fits = pack(&[inline(b"fits", &content)]);
     assert_eq!(receiver.unpack(&fits).unwrap().failures, []);
-    // A file that replaces another is staged until the rest of its pack is written.
+    // The files of one pack are written concurrently, so any of them could find the disk full.
     fs::write(space.path().join("to/b"), "old").unwrap();
-    let full = pack(&[inline(b"small", b"x"), inline(b"b", &content), inline(b"c", &content)]);
+    let replacing = pack(&[inline(b"small", b"x"), inline(b"b", &content)]);
+    assert_eq!(receiver.unpack(&replacing).unwrap().failures, []);
+    let full = pack(&[inline(b"c", &content)]);
     let Err(TreeError::Destination(failure)) = receiver.unpack(&full) else { panic!("the disk is full") };
     assert_eq!(failure.code, ErrorCode::NoSpace);
     assert!(failure.text.starts_with("c: ") && failure.text.contains("free space"), "{}", failure.text);
