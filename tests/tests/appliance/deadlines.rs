@@ -77,8 +77,13 @@ fn a_deadline_is_judged_at_once_and_survives_a_restart() {
     assert!(code == 2 && output.contains("expected a time such as 06:00"), "{output}");
     let (code, output) = send("in 2 minutes");
     let verdict = "infeasible: it needs 1.3 Mbit/s, but the bandwidth limits allow 1.0 Mbit/s";
-    assert!(code == 0 && output.contains(verdict), "{output}");
-    let (before, control) = (west.transfer().unwrap(), west.control());
+    // The command waits only two seconds for the sample of the source.
+    let is_pending = output.contains("unknown: it is not known yet how well its data compresses");
+    assert!(code == 0 && (output.contains(verdict) || is_pending), "{output}");
+    let before = west.until("the deadline is judged", || {
+        west.transfer().filter(|transfer| transfer["deadline"]["state"] == "infeasible")
+    });
+    let control = west.control();
     process::kill(control);
     let after = west.until("the new control has judged the deadline", || {
         west.find("dwcp-control").filter(|pid| *pid != control)?;

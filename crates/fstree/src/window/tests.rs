@@ -78,7 +78,7 @@ fn a_stalled_thread_delays_no_other_task_and_a_dropped_task_never_runs() {
 fn a_new_mount_does_not_inherit_the_widths_of_its_device_number() {
     const DEVICE: u64 = u64::MAX;
     let first = Window::of(DEVICE);
-    while !first.is_slow() {
+    for _ in (0..1000).take_while(|_| !first.is_slow()) {
         first.map(Operation::List, vec![Duration::from_millis(5); 8], std::thread::sleep);
     }
     assert!(Window::of(DEVICE).is_slow());

@@ -234,6 +234,7 @@ fn congestion_in_use(cx: &Context, lanes: &LaneTable, peer: PeerId) -> String {
 /// Measurement interval while there are no lanes.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest measurement interval under a rate limit or with several flows, so that unused share is soon redistributed.
+/// It also applies to a path without an estimate, whose codec depends on one.
 const LIMITED_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for a job's lanes to get their first tasks: reading and sealing sixteen chunks.
 const START_DELAY: Duration = Duration::from_millis(5);
