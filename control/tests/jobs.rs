@@ -145,8 +145,16 @@ fn filters_and_changes_survive_kill_9_of_control() {
 
     // The change report also survives a restart, and malformed entries from a peer are dropped.
     let names = b"\x03\x01\0a\x07";
-    let changes =
-        JobChanges { created: 1, replaced: 0, bytes: 9, deleted: 2, metadata: 0, names, notes: b"n" };
+    let changes = JobChanges {
+        created: 1,
+        replaced: 0,
+        bytes: 9,
+        deleted: 2,
+        metadata: 0,
+        names,
+        notes: b"n",
+        savings: Default::default(),
+    };
     dataplane.changes = vec![0; 64];
     let length = changes.encode(&mut dataplane.changes).unwrap();
     dataplane.changes.truncate(length);

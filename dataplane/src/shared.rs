@@ -357,6 +357,12 @@ impl SharedState {
         self.has(peer, FEATURE_COMPARE)
     }
 
+    /// Whether a peer builds files from earlier ones of the same job. False before the first handshake.
+    #[must_use]
+    pub fn reuses_files(&self, peer: PeerId) -> bool {
+        self.has(peer, dwcp_abi::wire::hello::FEATURE_REUSE)
+    }
+
     /// Whether a peer can resume an interrupted stream. False before the first handshake.
     #[must_use]
     pub fn resumes_streams(&self, peer: PeerId) -> bool {

@@ -298,6 +298,9 @@ fn details(transfer: &Transfer) -> String {
             &format!("{} {}", units::bytes(counts.bytes_resumed), progress::resumed_reason(transfer)),
         );
     }
+    if let Some(saved) = progress::savings(transfer) {
+        line("Saved", &saved);
+    }
     line("Rate", &rate(transfer));
     if let Some(changes) = &transfer.changes {
         line("Changes", &progress::changes::line(changes, transfer.direction, options.dry_run));

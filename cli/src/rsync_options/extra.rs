@@ -39,6 +39,7 @@ impl Settings {
             (SyncExtraFlag::TrustSender, trusts_sender && !sync.rule_texts.is_empty()),
             (SyncExtraFlag::AllowChangingFiles, self.has(Switch::AllowChangingFiles)),
             (SyncExtraFlag::Atimes, self.has(Switch::Atimes)),
+            (SyncExtraFlag::CopyDevices, self.has(Switch::CopyDevices)),
             (SyncExtraFlag::ChmodSetId, !options.owner && chmod_grants_set_id(&sync.chmod)),
         ];
         sync.extra_flags.extend(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag));

@@ -106,7 +106,7 @@ fn of_switch(switch: Switch) -> Support {
     use Switch as S;
     match switch {
         S::Recursive | S::ExplicitRecursive | S::Links | S::Perms | S::Times | S::HumanReadable => ALWAYS,
-        S::SecludedArgs | S::EightBitOutput => ALWAYS,
+        S::SecludedArgs | S::EightBitOutput | S::Compress => ALWAYS,
         S::Owner | S::Group | S::NumericIds | S::Acls | S::Xattrs => ALWAYS,
         // An order always compares content, so it does what these ask for.
         S::Checksum | S::SkipUnchanged | S::IgnoreTimes => ALWAYS,

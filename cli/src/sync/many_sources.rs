@@ -178,6 +178,12 @@ fn add(latest: &mut Ended, mut earlier: Ended) {
     before.notes.retain(|note| !transfer.notes.contains(note));
     transfer.notes.append(&mut before.notes);
     transfer.elapsed_seconds += before.elapsed_seconds;
+    if let Some(more) = before.savings {
+        let saved = transfer.savings.get_or_insert_default();
+        saved.reused_bytes = saved.reused_bytes.saturating_add(more.reused_bytes);
+        saved.delta_bytes = saved.delta_bytes.saturating_add(more.delta_bytes);
+        saved.compression_bytes = saved.compression_bytes.saturating_add(more.compression_bytes);
+    }
     let counts = &mut transfer.counts;
     for (count, more) in [
         (&mut counts.entries_done, before.counts.entries_done),

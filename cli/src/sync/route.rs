@@ -260,6 +260,7 @@ impl RouteRequest<'_> {
         let access = Access {
             removes_sources: self.settings.has(Switch::RemoveSourceFiles),
             has_lane_count: self.options.streams != 0,
+            always_compresses: self.settings.has(Switch::Compress),
             ..access
         };
         let account = Account::of(self.settings)?;

@@ -3,7 +3,7 @@ use dwcp_api::{DetailedReport, ItemAction, ItemChange, ItemKind, ReportItem, Rep
 
 use super::format::Notation;
 use super::items::Flow;
-use crate::{multicall, units};
+use crate::{multicall, progress, units};
 
 /// The results of a transfer that has a complete report.
 pub(super) struct Stats<'a> {
@@ -46,6 +46,10 @@ impl Stats<'_> {
             lines.push(format!("Total bytes sent: {}", size(self.sent_bytes())));
             lines.push(format!("Total bytes received: {}", size(self.received_bytes())));
         } else {
+            let saved = self.transfer.savings.unwrap_or_default();
+            lines.push(format!("Reused from other files: {} bytes", size(saved.reused_bytes)));
+            lines.push(format!("Saved by deltas: {} bytes", size(saved.delta_bytes)));
+            lines.push(format!("Saved by compression: {} bytes", size(saved.compression_bytes)));
             lines.push(format!("Total bytes sent: {}", size(self.transfer.counts.bytes_wire)));
         }
         lines.join("\n")
@@ -66,7 +70,13 @@ impl Stats<'_> {
         let wire_bytes = self.transfer.counts.bytes_wire;
         let seconds = self.transfer.elapsed_seconds;
         if !multicall::is_rsync() {
-            return format!("sent {} bytes in {}", self.notation.size(wire_bytes), units::elapsed(seconds));
+            let saved =
+                progress::savings(self.transfer).map(|saved| format!("saved {saved}\n")).unwrap_or_default();
+            return format!(
+                "{saved}sent {} bytes in {}",
+                self.notation.size(wire_bytes),
+                units::elapsed(seconds)
+            );
         }
         format!(
             "sent {} bytes  received {} bytes  {} bytes/sec",

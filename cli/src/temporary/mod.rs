@@ -64,6 +64,8 @@ pub(crate) struct Access {
     pub(crate) removes_sources: bool,
     /// The user has chosen the number of lanes.
     pub(crate) has_lane_count: bool,
+    /// The user has asked for compression.
+    pub(crate) always_compresses: bool,
 }
 
 /// Two running temporary nodes that are each other's only peer. Dropping it stops both.

@@ -62,6 +62,7 @@ impl SessionSetup {
             open_files: None,
             heartbeat_ms: silence::heartbeat_ms(context),
             storage_concurrency: storage_concurrency::from_environment()?,
+            always_compresses: access.always_compresses,
         };
         let shell = login.map(RemoteShell::new).transpose()?;
         Ok(Self { context: context.clone(), shell, far, has_lane_count: access.has_lane_count })
@@ -69,7 +70,11 @@ impl SessionSetup {
 
     /// The settings that all nodes in this process share.
     fn node_setup(&self) -> Setup {
-        Setup { storage_concurrency: self.far.storage_concurrency, ..Setup::default() }
+        Setup {
+            storage_concurrency: self.far.storage_concurrency,
+            always_compresses: self.far.always_compresses,
+            ..Setup::default()
+        }
     }
 }
 

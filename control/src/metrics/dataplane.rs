@@ -90,6 +90,8 @@ pub(super) fn compression(page: &mut Page, state: &NodeState) {
     page.one("dwcp_hde_delta_encoding_ratio", deltas.saved());
     page.one("dwcp_hde_delta_hit_rate", deltas.hit_rate());
     page.one("dwcp_hde_delta_chunks_unmade_total", deltas.chunks_unmade);
+    page.one("dwcp_hde_reused_bytes_total", deltas.bytes_reused);
+    page.one("dwcp_hde_matched_bytes_total", deltas.bytes_matched);
     let ratio = state.dataplane.rates().compression_ratio();
     page.one("dwcp_hde_compression_ratio", ratio);
     page.one("dwcp_compression_ratio", ratio.map(|ratio| 100.0 * (1.0 - 1.0 / ratio)));

@@ -78,6 +78,8 @@ families! {
     "dwcp_hde_delta_encoding_ratio" Gauge "Fraction of bytes saved in delta-encoded chunks (1 - delta bytes / original bytes); NaN before the first.";
     "dwcp_hde_delta_hit_rate" Gauge "Fraction of files for which both sender and receiver had a previous version; NaN before the first.";
     "dwcp_hde_delta_chunks_unmade_total" Counter "Delta-encoded chunks that this node could not decode and that were resent in full.";
+    "dwcp_hde_reused_bytes_total" Counter "Bytes that finished incoming transfers took from moved, copied or similar files.";
+    "dwcp_hde_matched_bytes_total" Counter "Bytes that finished incoming transfers took from the old versions of their files.";
     "dwcp_hde_compression_ratio" Gauge "Original bytes divided by compressed bytes over 5 minutes; NaN until 1 MiB was compressed.";
     "dwcp_compression_ratio" Gauge "Percent saved by compression over 5 minutes; NaN until 1 MiB was compressed.";
     "dwcp_requests_total" Counter "Transfers started on this node that have ended. Cancelled transfers, dry runs and interruptions are not counted.";

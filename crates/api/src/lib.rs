@@ -172,7 +172,7 @@ pub use sync::{
 };
 pub use timestamp::{Timestamp, TimestampError};
 pub use transfer::{
-    Change, ChangedName, Changes, Counts, EVENT_FINISHED, EVENT_PROGRESS, FAILURES_MAX, Transfer,
+    Change, ChangedName, Changes, Counts, EVENT_FINISHED, EVENT_PROGRESS, FAILURES_MAX, Savings, Transfer,
     TransferFailure, TransferId, TransferList, TransferQuery, TransferState,
 };
 pub use transfer_report::{

@@ -224,6 +224,8 @@ mirrored! {
         AllXattrs,
         /// With `options.one_file_system`: do not send the mount points themselves.
         OmitMountPoints,
+        /// Send the contents of block devices as regular files.
+        CopyDevices,
         /// This send does not complete the data, so the export's hook does not run. A peer before 0.4.0 ignores it.
         Intermediate,
     }

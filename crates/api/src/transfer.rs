@@ -135,6 +135,18 @@ pub struct Counts {
     pub failures: u64,
 }
 
+/// The bytes of a transfer's new and changed files that did not have to be sent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct Savings {
+    /// Bytes that the receiver took from moved, copied or similar files.
+    pub reused_bytes: u64,
+    /// Bytes that the receiver took from the old versions of the files.
+    pub delta_bytes: u64,
+    /// The remaining bytes minus those on the wire. With a peer before 0.4.0, this includes the two other kinds.
+    pub compression_bytes: u64,
+}
+
 /// One entry that did not arrive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TransferFailure {
@@ -248,6 +260,9 @@ pub struct Transfer {
     /// The predicted time left, with its interval; absent unless the transfer is running and its size is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub eta: Option<crate::TransferEta>,
+    /// Why less data was sent than written. It is absent until the transfer has ended, and if nothing was saved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub savings: Option<Savings>,
     /// When it was accepted.
     pub created_at: Timestamp,
     /// When the dataplane first started it.

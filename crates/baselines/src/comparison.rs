@@ -3,6 +3,7 @@
 //! the protocol (`crates/engine/src/transfer/send/comparison.rs`). Everything here may block.
 mod copier;
 mod ranges;
+mod shift;
 
 use std::os::fd::OwnedFd;
 
@@ -32,7 +33,11 @@ pub fn hash_segments(file: &OwnedFd, range: SegmentRange) -> Result<Vec<SegmentH
         let segment = &mut buffer[..length as usize];
         pages.prepare(offset, segment.len());
         read_padded(file, segment, offset)?;
-        Ok(SegmentHashes { leaf: leaf(segment, offset, range), pages: hasher.sums(segment) })
+        Ok(SegmentHashes {
+            leaf: leaf(segment, offset, range),
+            pages: hasher.sums(segment),
+            anchor: segment.first_chunk().copied().unwrap_or_default(),
+        })
     };
     range.segments().map(hash).collect()
 }

@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use dwcp_abi::wire::{BaselineRef, ContentId};
+use dwcp_abi::wire::{BaselineHint, BaselineRef, ContentId};
 use dwcp_hde::{Baseline, BaselineError, Dictionary, Resolver, compound, id_of_digest};
 use nix::sys::uio::pread;
 
@@ -46,9 +46,14 @@ impl FileBaseline {
     /// # Errors
     /// Fails if `fstat` fails.
     pub fn unhashed(file: OwnedFd) -> io::Result<Self> {
-        let file = File::from(file);
-        let length = file.metadata()?.len();
-        Ok(Self::new(file.into(), ContentId([0; 16]), length))
+        let length = FileStamp::of_file(&file)?.size.unsigned_abs();
+        Ok(Self::new(file, ContentId([0; 16]), length))
+    }
+
+    /// Replaces the content ID with a hint.
+    #[must_use]
+    pub fn with_hint(self, hint: BaselineHint) -> Self {
+        Self { held: hint.with_length(self.held.length), ..self }
     }
 
     /// Concatenates baselines. Returns `None` if the list is empty.
@@ -83,9 +88,9 @@ impl FileBaseline {
         self.parts.iter().all(BackingFile::is_usable)
     }
 
-    /// The baseline's file, unless it is a concatenation.
-    pub(crate) fn only_file(&self) -> Option<&File> {
-        if let [only] = &self.parts[..] { Some(&only.file) } else { None }
+    /// The file in which the baseline starts, and its length.
+    pub(crate) fn first_file(&self) -> (&File, u64) {
+        (&self.parts[0].file, self.parts[0].held.length)
     }
 
     /// The content ID and length that are reported to the sender.

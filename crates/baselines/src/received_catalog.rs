@@ -22,7 +22,7 @@ use dwcp_sys::fs::{Durability, PRIVATE, replace};
 
 use crate::PendingHash;
 use crate::sent_catalog::Tag;
-use dwcp_fstree::{FileStamp, IncomingFile};
+use dwcp_fstree::{FileStamp, IncomingFile, is_similar_size, name_pattern};
 use dwcp_sys::identity;
 use entry::{FileIdentity, ReceivedFile, read, write};
 
@@ -64,8 +64,6 @@ pub enum MatchKind {
 const FILES_MAX: usize = 4096;
 /// Longest path that is recorded, in bytes.
 const PATH_BYTES_MAX: usize = 1024;
-/// The sizes of the incoming file and of a candidate found by name must differ by less than this factor.
-const SERIES_SIZE_FACTOR: u64 = 2;
 /// Candidates per file. Several are needed because some may be unreadable or deleted.
 const CANDIDATES_MAX: usize = 4;
 
@@ -118,12 +116,9 @@ impl ReceivedCatalog {
         let (peer, state) = (Tag::of(&peer.0), self.lock());
         let series: Vec<u8> = series(incoming.name).collect();
         let (like, _) = listed_contents(incoming);
-        let is_near = |size: u64| {
-            size < incoming.size.saturating_mul(SERIES_SIZE_FACTOR)
-                && incoming.size < size.saturating_mul(SERIES_SIZE_FACTOR)
-        };
         let is_next = |stored: &ReceivedFile| {
-            is_near(stored.mark.size) && self::series(&stored.path).eq(series.iter().copied())
+            is_similar_size(stored.mark.size, incoming.size)
+                && self::series(&stored.path).eq(series.iter().copied())
         };
         let is_same =
             |FileIdentity { size, modified, .. }| (size, modified) == (incoming.size, incoming.modified);
@@ -218,6 +213,7 @@ fn listed_contents(incoming: IncomingFile<'_>) -> (Vec<ContentId>, Vec<ContentId
             | EntryExtension::Allocated(_)
             | EntryExtension::Sparse(_)
             | EntryExtension::FirstName(_)
+            | EntryExtension::CopyOf(_)
             | EntryExtension::AccessTime(_) => {}
         }
     }
@@ -258,18 +254,9 @@ impl State {
     }
 }
 
-/// The last path component, with each run of digits replaced by one `0`.
+/// The pattern of a path's last component.
 fn series(path: &[u8]) -> impl Iterator<Item = u8> {
-    let start = path.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
-    let mut in_number = false;
-    path[start..].iter().filter_map(move |byte| {
-        let was_in_number = std::mem::replace(&mut in_number, byte.is_ascii_digit());
-        match (in_number, was_in_number) {
-            (true, true) => None,
-            (true, false) => Some(b'0'),
-            (false, _) => Some(*byte),
-        }
-    })
+    name_pattern(path.rsplit(|byte| *byte == b'/').next().unwrap_or(path))
 }
 
 #[cfg(test)]

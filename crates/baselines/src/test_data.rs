@@ -6,3 +6,10 @@ pub(crate) fn random_bytes(length: usize, seed: u8) -> Vec<u8> {
     blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
     bytes
 }
+
+/// An unnamed file with this content.
+pub(crate) fn file_with(content: &[u8]) -> std::os::fd::OwnedFd {
+    let mut file = tempfile::tempfile().unwrap();
+    std::io::Write::write_all(&mut file, content).unwrap();
+    file.into()
+}

@@ -75,6 +75,8 @@ impl Node {
     async fn assert_calls(&self, other: &Self) {
         let (local, to) = (self.local(), other.local().me);
         until(|| local.reached().contains(&to)).await;
+        // After a restart, a voter on the way may still have the old route, and a call that is sent once may be lost.
+        local.call_idempotent(to, "caller", Vec::new(), TIMEOUT).await.unwrap();
         let answer = local.call(to, "caller", vec![0; CALL_REQUEST_BYTES_MAX], TIMEOUT).await;
         assert_eq!(answer, Ok(local.me.0.to_le_bytes().into()));
     }

@@ -90,8 +90,15 @@ impl World {
         let home = id as usize % self.engines.len();
         let size = CHUNKS * CHUNK;
         let extents = vec![(0, size)];
-        let found =
-            FoundObject { object: 1, file: FileId(id), size, extents, expected_baseline: None, whole: false };
+        let found = FoundObject {
+            object: 1,
+            file: FileId(id),
+            size,
+            extents,
+            expected_baseline: None,
+            whole: false,
+            may_be_copy: false,
+        };
         self.fill(job, 0, vec![found]);
         let opened = ObjectOpened {
             object: 1,

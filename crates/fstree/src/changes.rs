@@ -3,7 +3,7 @@ use super::warnings::Notes;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     CHANGED_NAMES_BYTES_MAX, Change, ChangedName, ItemAction, ItemKind, JOB_CHANGES_BYTES_MAX, JobChanges,
-    ReportItem, ReportRecord, changed_names,
+    JobSavings, ReportItem, ReportRecord, changed_names,
 };
 
 /// The changes of one job.
@@ -21,6 +21,8 @@ pub struct Changes {
     pub metadata: u64,
     /// Warnings for the operator.
     pub notes: Notes,
+    /// What did not have to be sent.
+    pub savings: JobSavings,
     /// Deletions come last in a job and matter most, so other names must not displace them.
     deleted_names: Names,
     other_names: Names,
@@ -66,21 +68,22 @@ impl Changes {
         self.bytes = self.bytes.saturating_add(other.bytes);
         self.deleted = self.deleted.saturating_add(other.deleted);
         self.metadata = self.metadata.saturating_add(other.metadata);
+        self.savings.add(other.savings);
         other.other_names.iter().chain(other.deleted_names.iter()).for_each(|name| self.list(name));
     }
 
     /// Encodes the changes as [`JobChanges`].
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let &Self { created, replaced, bytes, deleted, metadata, ref notes, .. } = self;
+        let &Self { created, replaced, bytes, deleted, metadata, savings, ref notes, .. } = self;
         let mut names = Names { encoded: Vec::new(), is_full: self.deleted_names.is_full };
         let capacity = CHANGED_NAMES_BYTES_MAX - self.deleted_names.encoded.len();
         self.other_names.iter().for_each(|name| names.push(name, capacity));
         let names = &[&names.encoded[..], &self.deleted_names.encoded].concat();
         let notes = notes.as_str().as_bytes();
         let mut encoded = vec![0; JOB_CHANGES_BYTES_MAX];
-        let length =
-            JobChanges { created, replaced, bytes, deleted, metadata, names, notes }.encode(&mut encoded);
+        let length = JobChanges { created, replaced, bytes, deleted, metadata, names, notes, savings }
+            .encode(&mut encoded);
         // Names and notes are bounded, so they fit.
         encoded.truncate(length.unwrap_or(0));
         encoded
@@ -88,9 +91,9 @@ impl Changes {
 
     /// Decodes the result of [`Changes::to_bytes`].
     pub(crate) fn from_bytes(encoded: &[u8]) -> Option<Self> {
-        let JobChanges { created, replaced, bytes, deleted, metadata, names, notes } =
+        let JobChanges { created, replaced, bytes, deleted, metadata, names, notes, savings } =
             JobChanges::decode(encoded).ok()?;
-        let mut changes = Self { created, replaced, bytes, deleted, metadata, ..Self::default() };
+        let mut changes = Self { created, replaced, bytes, deleted, savings, metadata, ..Self::default() };
         changed_names(names).map_while(Result::ok).for_each(|name| changes.list(name));
         String::from_utf8_lossy(notes).lines().for_each(|line| changes.notes.add(line));
         Some(changes)

@@ -44,6 +44,8 @@ pub use receive::deletion::backups::BackupDir;
 pub use receive::deletion::limit::DELETIONS_EXTENSION;
 pub use receive::fetch_scope::{FetchScope, FetchSources};
 pub use receive::receiver::{Receiver, Totals, Unpacked};
+pub use receive::reuse::index::{is_similar_size, name_pattern};
+pub use receive::reuse::lookup::OtherFiles;
 pub use receive::write::large_files::{IncomingFile, OpenPartial, OpenedObject, Opening};
 pub use receive::write::staged::BYTES_PER_FLUSH_MAX;
 pub use receive::write::stream_file::{StreamFile, StreamOptions};
@@ -57,6 +59,7 @@ pub use source::source_file::{FileStamp, FoundObject, SmallRead, read_small_file
 pub use storage::appender::Appender;
 pub use storage::bulk_writer::{BulkWriter, Content};
 pub use storage::caches::is_on_smb;
+pub use storage::changed_pages::changed_pages;
 pub use storage::cold_pages::without_caching;
 pub use storage::drop_behind::DropBehind;
 pub use storage::extents::{Extent, Extents, Zeros, holes, may_report_false_holes};

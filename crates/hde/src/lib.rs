@@ -44,7 +44,7 @@ pub use limits::{Limits, LimitsError};
 pub use page_sums::PageHasher;
 pub use retention::{ChainError, Discard, Eviction, ObjectStats, VersionRecord, VersionRules, Versions};
 pub use rsync_delta::{apply_patch, block_sums, block_sums_bytes, make_patch};
-pub use signature::{Chunker, Copied, Copies, ENTRY_BYTES, SIGNATURE_BYTES_MAX, SignedChunk};
+pub use signature::{Chunker, Copied, Copies, ENTRY_BYTES, SIGNATURE_BYTES_MAX, SignedChunk, quick_hash};
 pub use size_sample::{SizeSample, WireRatio};
 pub use strategy::PathEstimate;
 

@@ -66,7 +66,7 @@ impl Chunker {
         while self.pending.len() - at >= remaining_min {
             let (_, end) = cutter.cut(at, self.pending.len() - at);
             let bytes = &self.pending[at..end];
-            let entry = hash(bytes, self.seed) << LENGTH_BITS | bytes.len() as u64;
+            let entry = quick_hash(bytes, self.seed) << LENGTH_BITS | bytes.len() as u64;
             found(SignedChunk { offset: self.offset + at as u64, entry });
             at = end;
         }
@@ -175,7 +175,8 @@ const SHORTEST: usize = 4;
 const LONGEST: usize = 8;
 
 /// A hash by folded multiplication, as in wyhash (Wang Yi, 2019), over two words at a time.
-fn hash(bytes: &[u8], seed: u64) -> u64 {
+#[must_use]
+pub fn quick_hash(bytes: &[u8], seed: u64) -> u64 {
     let fold = |left: u64, right: u64| {
         let product = u128::from(left) * u128::from(right);
         product as u64 ^ (product >> 64) as u64

@@ -1,6 +1,7 @@
 //! Describes a job as a [`Transfer`] of the API.
-use dwcp_abi::wire::FailedEntry;
-use dwcp_api::{Counts, PathText, Transfer, TransferFailure, TransferId, TransferState};
+use dwcp_abi::codec::Encoded as _;
+use dwcp_abi::wire::{FailedEntry, JobChanges};
+use dwcp_api::{Counts, PathText, Savings, Transfer, TransferFailure, TransferId, TransferState};
 
 use crate::Parameters;
 use crate::encode::{changes, notes};
@@ -44,6 +45,21 @@ impl Status<'_> {
         }
         let entries_done = u64::from(self.state == TransferState::Done);
         Counts { entries_total: 1, entries_done, ..self.counts }
+    }
+
+    fn savings(&self, request: &Parameters<'_>) -> Option<Savings> {
+        let counted = JobChanges::decode(self.changes).map(|changes| changes.savings).unwrap_or_default();
+        let literal_bytes =
+            self.counts.bytes_moved.saturating_sub(counted.reused).saturating_sub(counted.matched);
+        let mut savings = Savings::default();
+        savings.reused_bytes = counted.copied.saturating_add(counted.reused);
+        savings.delta_bytes = counted.matched;
+        savings.compression_bytes = literal_bytes.saturating_sub(self.counts.bytes_wire);
+        // The receiver of a stream does not count what its deltas save.
+        let is_known = matches!(self.state, TransferState::Done | TransferState::Partial)
+            && !request.options.dry_run
+            && !request.is_stream();
+        (is_known && savings != Savings::default()).then_some(savings)
     }
 
     /// Splits the error text into the overall error and the failed entries. If the transfer is partial, or if it failed
@@ -99,6 +115,7 @@ impl Status<'_> {
             ratio: ratio(moved, self.counts.bytes_wire),
             eta_seconds: has_end.then(|| left.div_ceil(rate.max(1))),
             eta: None,
+            savings: self.savings(request),
             created_at: timestamp(self.created_ms),
             started_at: self.started_ms.map(timestamp),
             finished_at: self.finished_ms.map(timestamp),

@@ -88,7 +88,7 @@ pub fn transfer_options(streams: u16, tree: TreeOptions, filters: Vec<Filter>) -
 
 /// Decodes a job's change report. Returns `None` if it is absent or malformed; it may come from a peer.
 pub(crate) fn changes(bytes: &[u8]) -> Option<Changes> {
-    let JobChanges { created, replaced, bytes, deleted, metadata, names, notes: _ } =
+    let JobChanges { created, replaced, bytes, deleted, metadata, names, .. } =
         JobChanges::decode(bytes).ok()?;
     let named = |named: dwcp_abi::wire::ChangedName<'_>| {
         let change = match named.change {

@@ -144,6 +144,7 @@ async fn prepare(
         answers_pings: offer.is_none(),
         omits_directory: false,
         storage_concurrency,
+        always_compresses: request.always_compresses,
     };
     let (node, rings) = Node::start(setup)?;
     node.set_peer_open_files(request.open_files);

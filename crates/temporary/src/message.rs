@@ -60,6 +60,9 @@ pub struct Prepare {
     /// The limit on the operations in flight per file system, if the user has set one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_concurrency: Option<u16>,
+    /// The user has asked for compression, whatever the speed of the path.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub always_compresses: bool,
 }
 
 /// A node's parameters for attached lanes, which replace the handshake of each lane.

@@ -30,6 +30,7 @@ pub struct Node {
     directory: Option<Directory>,
     state: PathBuf,
     storage_concurrency: Option<u16>,
+    always_compresses: bool,
     _state_files: InMemory,
 }
 
@@ -50,6 +51,8 @@ pub struct Setup {
     pub omits_directory: bool,
     /// Replaces the default of `dataplane.storage_concurrency`.
     pub storage_concurrency: Option<u16>,
+    /// It compresses with Zstandard, whatever the speed of the path.
+    pub always_compresses: bool,
 }
 
 impl Node {
@@ -66,6 +69,7 @@ impl Node {
             answers_pings,
             omits_directory,
             storage_concurrency,
+            always_compresses,
         } = setup;
         prepare_process();
         let is_limited =
@@ -91,6 +95,7 @@ impl Node {
             directory,
             state,
             storage_concurrency,
+            always_compresses,
             _state_files: state_files,
         };
         let rings = Rings::open(node.dataplane().workers()).map_err(cannot_start)?;
@@ -138,6 +143,7 @@ impl Node {
         let open_files = limits::open_files().min(of_peer.unwrap_or(u64::MAX));
         let mut transport = transport(peer.route, self.dataplane().workers().len(), open_files);
         transport.storage_concurrency = self.storage_concurrency.unwrap_or(transport.storage_concurrency);
+        transport.codec_adaptive &= !self.always_compresses;
         self.dataplane().set_peer(entry, transport);
         Ok(())
     }

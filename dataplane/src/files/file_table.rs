@@ -102,6 +102,17 @@ impl FileTable {
         self.lock().entries.get(&split_id(id).0.0)?.previous_version.clone()
     }
 
+    /// Replaces the baseline of a file that has received no delta yet. A worker must not call this.
+    pub(crate) fn set_previous_version(&self, id: FileId, baseline: Option<FileBaseline>) {
+        let replaced = self
+            .lock()
+            .entries
+            .get_mut(&id.0)
+            .map(|entry| std::mem::replace(&mut entry.previous_version, baseline.map(Arc::new)));
+        // Closing a file can block, so it follows the unlocking.
+        drop(replaced);
+    }
+
     /// As [`Self::previous_version`], for a worker. The reference does not keep the file open.
     pub(crate) fn weak_previous_version(&self, id: FileId) -> Option<Weak<FileBaseline>> {
         self.lock().entries.get(&split_id(id).0.0)?.previous_version.as_ref().map(Arc::downgrade)

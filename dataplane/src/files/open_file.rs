@@ -12,7 +12,9 @@ use nix::sys::statfs::{
 };
 use nix::sys::uio::{pread, pwrite};
 
-use crate::tree::{Appender, BulkWriter, DigestKind, DropBehind, FileSystem, Partial, Zeros, next_data};
+use crate::tree::{
+    Appender, BulkWriter, DigestKind, DropBehind, FileSystem, Partial, Zeros, changed_pages, next_data,
+};
 
 /// A file whose chunks are read or written. Dropping it may close the file, which can block.
 pub(crate) struct OpenFile {
@@ -29,6 +31,8 @@ pub(crate) struct OpenFile {
     partial: Option<Arc<Partial>>,
     writer: Option<BulkWriter>,
     appender: Option<Arc<Appender>>,
+    /// Below this offset, only the pages that differ from the file's content are written.
+    compared_bytes: u64,
 }
 
 /// Which operations on a file can be done without waiting for storage.
@@ -93,6 +97,7 @@ impl OpenFile {
             may_shrink: false,
             pages: None,
             appender: None,
+            compared_bytes: 0,
         }
     }
 
@@ -102,6 +107,10 @@ impl OpenFile {
 
     pub(crate) fn with_appender(self, appender: Option<Arc<Appender>>) -> Self {
         Self { appender, ..self }
+    }
+
+    pub(crate) fn comparing_below(self, compared_bytes: u64) -> Self {
+        Self { compared_bytes, ..self }
     }
 
     /// Whether writes bypass the page cache, so that several can be in progress at the same time.
@@ -181,8 +190,13 @@ impl OpenFile {
         })
     }
 
-    /// Leaves out the zero pages of a sparse file.
+    /// Leaves out the zero pages of a sparse file, and the unchanged pages of a file that is written in place.
     fn write_data(&self, bytes: &[u8], offset: u64) -> Result<(), Errno> {
+        if offset < self.compared_bytes {
+            let mut changed = changed_pages(&self.fd, self.compared_bytes, bytes, offset);
+            return changed
+                .try_for_each(|range| self.write_all(&bytes[range.clone()], offset + range.start as u64));
+        }
         if self.zeros != Zeros::Skipped {
             return self.write_all(bytes, offset);
         }

@@ -257,7 +257,7 @@ impl StreamReceiver {
                 }
                 self.send_signature();
             }
-            ReceiveCommand::CompareSegments { .. } => {
+            ReceiveCommand::CompareSegments { .. } | ReceiveCommand::OpenOriginal { .. } => {
                 self.give_up((ErrorCode::Protocol, "a stream cannot be compared by segments".to_owned()));
             }
             ReceiveCommand::Abandon => {}

@@ -373,6 +373,7 @@ impl StreamSender {
                 extents,
                 expected_baseline: None,
                 whole: true,
+                may_be_copy: false,
             });
         }
         for &part in parts {
@@ -381,7 +382,15 @@ impl StreamSender {
             let appended = pack.append(header, NAME, &[]);
             debug_assert!(appended.is_ok(), "a pack has room for its parts");
             let (file, extents) = (part_of(self.id, part), vec![(0, size)]);
-            objects.push(FoundObject { object, file, size, extents, expected_baseline: None, whole: false });
+            objects.push(FoundObject {
+                object,
+                file,
+                size,
+                extents,
+                expected_baseline: None,
+                whole: false,
+                may_be_copy: false,
+            });
         }
         if end {
             let appended = pack.append(whole, NAME, &[]);

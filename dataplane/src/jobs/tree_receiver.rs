@@ -4,14 +4,15 @@ mod comparison;
 mod flushing;
 mod objects;
 mod opening;
+mod reuse;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::thread;
 
 use crossbeam_channel::{Receiver as Orders, Select, TryRecvError, unbounded};
-use dwcp_abi::wire::{BaselineRef, ErrorCode, ObjectEnd};
+use dwcp_abi::wire::{BaselineRef, ErrorCode, JobSavings, ObjectEnd};
 use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
 use dwcp_hde::id_of_digest;
 
@@ -106,6 +107,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
             digest_kind,
             files: HashMap::new(),
             readings: Vec::new(),
+            reusing: HashSet::new(),
             comparisons,
             lines: Vec::new(),
             unflushed: Unflushed::default(),
@@ -139,6 +141,8 @@ struct Store {
     /// Pending reads for unfinished objects. Objects that wait for a baseline hash count towards the receiver's limit
     /// on open objects.
     readings: Vec<PendingRead>,
+    /// The open objects whose baseline is not the file that they replace.
+    reusing: HashSet<u64>,
     comparisons: Comparisons,
     lines: Vec<String>,
     unflushed: Unflushed,
@@ -157,6 +161,7 @@ impl Store {
                 }
                 ReceiveCommand::Commit { object, digest, verify } => self.add_object(object, digest, verify),
                 ReceiveCommand::Sign { object, seed } => self.sign(object, seed),
+                ReceiveCommand::OpenOriginal { object, original } => self.open_original(object, original),
                 ReceiveCommand::CompareSegments { range, tags } => self.comparisons.push(range, tags),
                 ReceiveCommand::Discard { object, text, omitted } => {
                     self.commit_objects();
@@ -327,6 +332,9 @@ impl Store {
             self.name_failure(failure_line(&path, text, false));
         } else {
             receiver.report_completed(&path);
+            if let Some((_, descriptor, _)) = &known {
+                receiver.note_original(object, &path, descriptor);
+            }
         }
         if let Some((file, descriptor, _)) = known {
             self.node.files.remove(file);
@@ -351,6 +359,7 @@ impl Store {
         // Otherwise a peer could abandon object after object and leave their large baselines queued for signing.
         self.readings.retain(|reading| reading.object() != object);
         self.comparisons.remove(object);
+        self.reusing.remove(&object);
         self.failures += 1;
         let Some(receiver) = &mut self.receiver else { return };
         let path = if is_omitted { receiver.leave_out(object) } else { receiver.discard(object) };
@@ -380,7 +389,10 @@ impl Store {
         let (result, failed) = match finished {
             Ok(totals) => {
                 let mut failed = totals.failed_at_end;
-                if self.reports_changes || !totals.changes.notes.as_str().is_empty() {
+                if self.reports_changes
+                    || totals.changes.savings != JobSavings::NONE
+                    || !totals.changes.notes.as_str().is_empty()
+                {
                     changes = totals.changes.to_bytes();
                 }
                 // These may explain why nothing was deleted, so earlier lines make room for some of them.

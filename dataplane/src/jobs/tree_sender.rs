@@ -1,5 +1,6 @@
 //! The thread of a sending job. It walks the sources and fills packs on request.
 mod comparison;
+mod copies;
 mod objects;
 mod prefetch;
 
@@ -10,7 +11,7 @@ use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::hello::FEATURE_SYNC_2;
+use dwcp_abi::wire::hello::{FEATURE_REUSE, FEATURE_SYNC_2};
 use dwcp_abi::wire::{
     BaselineRef, CHUNK_BYTES, ErrorCode, ObjectEnd, Signature, SyncFlag, SyncFlags, TreeOptions,
 };
@@ -24,6 +25,7 @@ use super::{Mailbox, Refusal, SourcePaths, add_line};
 use crate::files::current_file::FileTracker;
 use crate::files::stalls::ThreadWatch;
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
+use copies::Copies;
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
 use dwcp_fstree::{DigestKind, Filled, Filters, Limits, Scanner, Side, SparseDigests};
 use objects::{Check, Inspected, SourceFile};
@@ -125,6 +127,7 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
             ended: Vec::new(),
             prefetcher: Prefetcher::default(),
             parts: HashMap::new(),
+            copies: Copies::default(),
             sparse: HashSet::new(),
             compared: HashMap::new(),
             signature_requests: HashMap::new(),
@@ -173,6 +176,7 @@ struct Scan {
     /// The objects that have ended. Their files are closed together, at the same point.
     ended: Vec<SourceFile>,
     prefetcher: Prefetcher,
+    copies: Copies,
     /// For some objects, the sent files that contain parts of them.
     parts: HashMap<u64, Vec<BaselineRef>>,
     /// Objects whose announcement offers a sparse digest.
@@ -203,6 +207,7 @@ impl Scan {
             let waiting = commands.try_iter().take(commands.len());
             std::iter::once(command).chain(waiting).for_each(|command| self.handle(command));
             self.prefetch();
+            self.find_originals();
             self.run_checks();
             self.close_ended();
             self.fill_if_ready();
@@ -218,6 +223,9 @@ impl Scan {
                 let peer = self.node.identity(self.job.peer).filter(|_| compare);
                 self.scanner.compare_with(peer.and_then(|peer| self.node.sender_cache.sent_to(peer)));
                 self.scanner.set_fast_path(!compare);
+                self.copies.is_enabled = compare
+                    && !self.sync.has(SyncFlag::WholeFile)
+                    && !self.node.lacks(self.job.peer, FEATURE_REUSE);
                 self.buffer = Some(buffer);
             }
             ScanCommand::OnOfferReply { offer_id, missing } => {
@@ -254,6 +262,7 @@ impl Scan {
         // The first pack may precede the handshake. An older receiver ignores the record of such a link.
         self.scanner.may_link_nodes(!self.node.lacks(self.job.peer, FEATURE_SYNC_2));
         self.scanner.may_send_implied_root(self.node.takes_implied_root(self.job.peer));
+        self.scanner.may_offer_copies(self.copies.is_enabled && self.node.reuses_files(self.job.peer));
         let is_supported = self.node.accepts_sparse_digests(self.job.peer);
         self.scanner.set_sparse_digests(if is_supported {
             SparseDigests::Supported
@@ -284,6 +293,8 @@ impl Scan {
         lines.resize(failed, String::new());
         let last_object = objects.last().map_or(0, |found| found.object);
         objects.iter().for_each(|found| self.prefetcher.on_announced(found.object, found.size, last_object));
+        // The only large file of a job has no original, and is none.
+        self.copies.is_enabled &= !(end && last_object == 1);
         let objects = self.inspect(objects).into_iter().map(|found| self.found(found)).collect();
         let (job, entries) = (self.job, u64::from(entries));
         self.reply(TreeReply::Filled { job, pack: buffer, entries, bytes, objects, failures: lines, end });
@@ -333,7 +344,15 @@ impl Scan {
                 None => expected_baseline = None,
             }
         }
-        FoundObject { object: found.object, file: id, size: found.size, extents, expected_baseline, whole }
+        FoundObject {
+            object: found.object,
+            file: id,
+            size: found.size,
+            extents,
+            expected_baseline,
+            whole,
+            may_be_copy: self.copies.is_enabled,
+        }
     }
 
     /// Enables delta encoding for a file if that is worthwhile.
@@ -364,6 +383,9 @@ impl Scan {
     fn prepare(&mut self, object: u64, file: FileId, baseline: BaselineRef) {
         let parts = self.parts.get(&object).and_then(|parts| parts_of(baseline, parts));
         if !self.compared.contains_key(&object) {
+            if !self.is_related(object, baseline) {
+                return self.copies.unmatched.push(object);
+            }
             if let Some(against) = self.node.sender_cache.find_all(&parts.unwrap_or_else(|| vec![baseline])) {
                 return self.prepared(object, Some((file, against)));
             }
@@ -427,6 +449,7 @@ impl Scan {
             self.request_next_signatures();
         }
         self.prefetcher.on_ended(object);
+        self.release_copies(object);
         self.parts.remove(&object);
         self.sparse.remove(&object);
         self.compared.remove(&object);

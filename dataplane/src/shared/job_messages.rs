@@ -42,6 +42,8 @@ pub enum ReceiveCommand {
     Commit { object: u64, digest: Hash, verify: bool },
     /// Compute the signature of the file that an object will replace.
     Sign { object: u64, seed: u64 },
+    /// Make a committed object the baseline of another.
+    OpenOriginal { object: u64, original: BaselineRef },
     /// Copy the segments that have these tags from an object's baseline.
     CompareSegments { range: SegmentRange, tags: Vec<Option<SegmentTag>> },
     /// Discard the object for the reason in `text`. With `omitted`, it was skipped and has not failed.
@@ -86,6 +88,8 @@ pub enum TreeReply {
     Prepared { job: JobKey, object: u64, whole: bool },
     /// The baseline is not stored here, so the receiver must send its signature.
     Unknown { job: JobKey, object: u64, seed: u64 },
+    /// The object resembles one that the receiver has committed.
+    ProposeOriginal { job: JobKey, object: u64, original: BaselineRef },
     /// The baseline is large and not stored here, so the object is compared with it.
     Compare { job: JobKey, object: u64, seed: u64, baseline: BaselineRef },
     /// Segments of a source were hashed.

@@ -101,6 +101,9 @@ impl Parts {
             Output::Commit { job, object, digest, verify } => {
                 command_receiver(cx, job, ReceiveCommand::Commit { object, digest, verify });
             }
+            Output::OpenOriginal { job, object, original } => {
+                command_receiver(cx, job, ReceiveCommand::OpenOriginal { object, original });
+            }
             Output::Sign { job, object, seed } => {
                 command_receiver(cx, job, ReceiveCommand::Sign { object, seed })
             }

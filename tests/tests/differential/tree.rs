@@ -98,7 +98,7 @@ impl Tree {
             let path = tree.any(rng, |_| true).unwrap_or_default();
             let fresh = Entry::generate(rng, tree.0[&path].kind.clone(), features);
             let entry = tree.0.get_mut(&path).unwrap();
-            match (rng.below(10), &mut entry.kind) {
+            match (rng.below(13), &mut entry.kind) {
                 // Both programs would read a replacement as rules.
                 (_, Kind::Text(_)) => {}
                 (0, _) => entry.mode = fresh.mode,
@@ -115,10 +115,33 @@ impl Tree {
                         tree.0.insert(path, Entry::generate(rng, kind, features));
                     }
                 }
+                (10..=12, _) => tree.move_or_copy(rng, &path),
                 _ => tree.add(rng, features),
             }
         }
         tree
+    }
+
+    /// Gives a file or a directory another name, which may be that of another file.
+    fn move_or_copy(&mut self, rng: &mut Rng, from: &Path) {
+        let parent = self.any(rng, |kind| *kind == Kind::Directory).unwrap_or_default();
+        let to = parent.join(OsStr::from_bytes(rng.pick(NAMES)));
+        // A symbolic link that is moved by itself could form a loop.
+        let is_movable = matches!(self.0[from].kind, Kind::Directory | Kind::File { .. });
+        if !is_movable
+            || to.starts_with(from)
+            || self.0.get(&to).is_some_and(|old| !matches!(old.kind, Kind::File { .. }))
+        {
+            return;
+        }
+        let renamed = |(path, entry): (&PathBuf, &Entry)| {
+            Some((to.iter().chain(path.strip_prefix(from).ok()?).collect(), entry.clone()))
+        };
+        let copies: Vec<(PathBuf, Entry)> = self.0.iter().filter_map(renamed).collect();
+        if rng.chance(700) {
+            self.0.retain(|path, _| !path.starts_with(from));
+        }
+        self.0.extend(copies);
     }
 
     /// Removes the entries that are directories in only one of the two trees.

@@ -1,4 +1,5 @@
-//! The life of a mirror: a first copy, a run that sends nothing, a delta with a deletion, a backup, and a move.
+//! The life of a mirror: a first copy, a run that sends nothing, a delta with a deletion, a backup, a renamed
+//! directory, and a move.
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
@@ -42,6 +43,10 @@ pub(crate) fn copy_and_update(rig: &Rig) {
             "the backup of {name} differs"
         );
     }
+
+    fs::rename(source("a"), source("b")).unwrap();
+    let sent = rig.push("--delete");
+    assert!(sent < LARGE_BYTES as u64 / 10, "the renamed directory took {sent} bytes");
 
     // An order cannot remove its sources.
     if rig.driver != Driver::Order {

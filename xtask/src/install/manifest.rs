@@ -218,6 +218,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/design/placement.md",
     "docs/design/predictor.md",
     "docs/design/rate-control.md",
+    "docs/design/reuse.md",
     "docs/design/routes.md",
     "docs/design/scheduling.md",
     "docs/design/security.md",

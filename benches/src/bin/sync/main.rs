@@ -4,6 +4,7 @@
 //! DWCP flushes what it writes and rsync does not, so each row also compares with rsync followed by syncfs(2).
 //! `DWCP_BENCH_FILES` and `DWCP_BENCH_MIB` set the size of the tree and of the large file.
 mod peers;
+mod reuse;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -43,6 +44,7 @@ fn main() -> Result<()> {
     if is_selected("peers") {
         peers::run(&scratch)?;
     }
+    reuse::run(is_selected)?;
     if is_selected("memory") {
         let bench = Bench::new(&scratch, &LOCAL)?.context("a local copy needs no server")?;
         let source = Work::Unchanged.create(&scratch)?;
@@ -184,6 +186,11 @@ impl<'a> Bench<'a> {
     }
 
     fn command(&self, tool: Tool, source: &Path, destination: &Path) -> Command {
+        self.command_for(tool, &source.join(""), destination)
+    }
+
+    /// As [`Bench::command`], for a source that need not be a directory.
+    fn command_for(&self, tool: Tool, source: &Path, destination: &Path) -> Command {
         let program = dwcp_benches::full_node::host().programs.join("dwcp");
         let mut command = match tool {
             Tool::Dwcp => Command::new(&program),
@@ -192,7 +199,7 @@ impl<'a> Bench<'a> {
         if let Tool::Dwcp = tool {
             command.arg("sync").arg("--dwcp-path").arg(&program);
         }
-        command.arg("-a").arg(source.join("")).stdin(Stdio::null());
+        command.arg("-a").arg(source).stdin(Stdio::null());
         match &self.remote {
             Some((server, _)) => {
                 command.arg("-e").arg(format!("ssh {}", server.client_options().join(" ")));

@@ -75,6 +75,8 @@ impl DataplaneStats {
             bytes_original: self.sum(WorkerCounter::DeltaBytesIn),
             bytes_sent: self.sum(WorkerCounter::DeltaBytesOut),
             chunks_unmade: self.sum(WorkerCounter::DeltaChunksUndecodable),
+            bytes_reused: self.sum(WorkerCounter::BytesReused),
+            bytes_matched: self.sum(WorkerCounter::BytesMatched),
             named: self.node.value(NodeCounter::BaselinesAdvertised),
             found: self.node.value(NodeCounter::BaselinesFound),
             baselines: self.node.value(NodeCounter::BaselinesStored),
@@ -104,6 +106,10 @@ pub(crate) struct Deltas {
     pub(crate) bytes_original: u64,
     pub(crate) bytes_sent: u64,
     pub(crate) chunks_unmade: u64,
+    /// Received bytes that came from other files.
+    pub(crate) bytes_reused: u64,
+    /// Received bytes that came from replaced versions.
+    pub(crate) bytes_matched: u64,
     pub(crate) baselines: u64,
     pub(crate) dictionary_bytes: u64,
     pub(crate) baseline_bytes: u64,

@@ -101,6 +101,10 @@ counters! {
         RdmaLanesLost = 40, "rdma_lanes_lost", Counter;
         /// Running jobs that peers started.
         JobsOfPeers = 41, "jobs_of_peers", Gauge;
+        /// Bytes of received files that came from files with other names.
+        BytesReused = 42, "bytes_reused", Counter;
+        /// Bytes of received files that came from the versions that they replaced.
+        BytesMatched = 43, "bytes_matched", Counter;
     }
 }
 

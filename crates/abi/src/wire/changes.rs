@@ -34,6 +34,8 @@ pub struct JobChanges<'a> {
     pub names: &'a [u8],
     /// Warnings for the operator, as lines of UTF-8, at most [`WARNINGS_BYTES_MAX`] bytes.
     pub notes: &'a [u8],
+    /// It ends the record, and is left out if it is zero. A node without [`super::hello::FEATURE_REUSE`] cannot read it.
+    pub savings: JobSavings,
 }
 
 impl<'a> Encoded<'a> for JobChanges<'a> {
@@ -41,7 +43,9 @@ impl<'a> Encoded<'a> for JobChanges<'a> {
         let [created, replaced, bytes, deleted] =
             [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
         let (names, metadata) = without_number(Encoded::read(reader)?);
-        Ok(Self { created, replaced, bytes, deleted, metadata, names, notes: Encoded::read(reader)? })
+        let notes = Encoded::read(reader)?;
+        let savings = if reader.remaining() == 0 { JobSavings::NONE } else { Encoded::read(reader)? };
+        Ok(Self { created, replaced, bytes, deleted, metadata, names, notes, savings })
     }
 
     fn write(&self, writer: &mut Writer<'_>) -> Result<(), CodecError> {
@@ -60,7 +64,8 @@ impl<'a> Encoded<'a> for JobChanges<'a> {
             writer.u8(NUMBER)?;
             writer.u64(self.metadata)?;
         }
-        self.notes.write(writer)
+        self.notes.write(writer)?;
+        if self.savings == JobSavings::NONE { Ok(()) } else { self.savings.write(writer) }
     }
 }
 
@@ -86,6 +91,16 @@ const NUMBER: u8 = 0;
 const NUMBER_BYTES: usize = 1 + size_of::<u64>();
 
 records! {
+    /// The bytes of written files that came from data that the receiver had.
+    pub struct JobSavings {
+        /// Small files that were copied or moved from other names. The job counts them as resumed, not as moved.
+        pub copied: u64,
+        /// Bytes of the remaining files that came from other files.
+        pub reused: u64,
+        /// Bytes that came from the version that a file replaced.
+        pub matched: u64,
+    }
+
     /// One name.
     pub struct ChangedName<'a> {
         /// The kind of change.
@@ -95,8 +110,29 @@ records! {
     }
 }
 
+impl JobSavings {
+    /// Nothing was saved.
+    pub const NONE: Self = Self { copied: 0, reused: 0, matched: 0 };
+    /// The encoded size.
+    pub const BYTES: usize = 24;
+
+    /// Adds the counts of `other`.
+    pub const fn add(&mut self, other: Self) {
+        self.copied = self.copied.saturating_add(other.copied);
+        self.reused = self.reused.saturating_add(other.reused);
+        self.matched = self.matched.saturating_add(other.matched);
+    }
+}
+
+impl Default for JobSavings {
+    fn default() -> Self {
+        Self::NONE
+    }
+}
+
 /// Longest [`JobChanges`] in bytes.
-pub const JOB_CHANGES_BYTES_MAX: usize = CHANGED_NAMES_BYTES_MAX + NUMBER_BYTES + WARNINGS_BYTES_MAX + 36;
+pub const JOB_CHANGES_BYTES_MAX: usize =
+    CHANGED_NAMES_BYTES_MAX + NUMBER_BYTES + WARNINGS_BYTES_MAX + 36 + JobSavings::BYTES;
 
 /// Maximum size of the warnings in bytes.
 pub const WARNINGS_BYTES_MAX: usize = 1024;
@@ -146,8 +182,16 @@ mod tests {
         let length = one.encode(&mut list).unwrap();
         let names = &list[..length];
         for metadata in [0, 7] {
-            let changes =
-                JobChanges { created: 1, replaced: 2, bytes: 3, deleted: 4, metadata, names, notes: b"n" };
+            let changes = JobChanges {
+                created: 1,
+                replaced: 2,
+                bytes: 3,
+                deleted: 4,
+                metadata,
+                names,
+                notes: b"n",
+                savings: JobSavings::NONE,
+            };
             let mut bytes = [0; 128];
             let length = changes.encode(&mut bytes).unwrap();
             assert_eq!(JobChanges::decode(&bytes[..length]), Ok(changes));

@@ -19,7 +19,7 @@ records! {
     pub struct CompareRequest<'a> {
         /// The object.
         pub object: u64,
-        /// The offset of the first segment, a multiple of [`SEGMENT_BYTES`].
+        /// The offset of the first segment, a multiple of [`SEGMENT_BYTES`]. It may also have [`Self::ANCHORED`].
         pub offset: u64,
         /// The seed of the tags and page sums, new for each object.
         pub seed: u64,
@@ -54,6 +54,14 @@ pub const SEGMENT_TAG_BYTES: usize = 6;
 
 /// Bytes of a segment's tag and sample.
 pub const SEGMENT_ENTRY_BYTES: usize = SEGMENT_TAG_BYTES + 2;
+
+impl CompareRequest<'_> {
+    /// A flag in `offset`, for a receiver with [`super::hello::FEATURE_REUSE`]: each entry is followed by the first
+    /// [`Self::ANCHOR_BYTES`] of its segment, by which the receiver can find the segment at another offset.
+    pub const ANCHORED: u64 = 1;
+    /// The length of an anchor.
+    pub const ANCHOR_BYTES: usize = 8;
+}
 
 /// Bytes of a segment's page sums.
 pub const SEGMENT_SUMS_BYTES: usize = 4 * SEGMENT_PAGES;

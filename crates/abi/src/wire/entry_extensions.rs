@@ -36,6 +36,9 @@ messages! {
         FirstName(&'a [u8]) = 17,
         /// The file's access time. Only with [`super::SyncFlag::Atimes`].
         AccessTime(AccessTime) = 18,
+        /// The offered file has the content of the entry with this path, which the job has sent. It comes with `Digest`,
+        /// and only with [`super::hello::FEATURE_REUSE`].
+        CopyOf(&'a [u8]) = 19,
     }
 }
 

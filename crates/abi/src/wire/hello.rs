@@ -172,6 +172,10 @@ pub const FEATURE_EARLY_REPORT: u64 = 1 << 45;
 /// [`super::ReportRecord::Summary`].
 pub const FEATURE_SYNC_3: u64 = 1 << 46;
 
+/// Feature bit: as a receiver, this end builds a file from an earlier one of the same job
+/// ([`super::BaselineHint::Original`], [`super::EntryExtension::CopyOf`]). As a sender, it reads [`super::JobSavings`].
+pub const FEATURE_REUSE: u64 = 1 << 47;
+
 /// Feature bit: the connection carries the messages of [`super::signalling`] instead of frames. It is negotiated like
 /// [`FEATURE_TUNNEL`].
 pub const FEATURE_SIGNALLING: u64 = 1 << 52;

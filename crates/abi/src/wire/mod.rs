@@ -13,6 +13,7 @@
 mod ack;
 mod archive;
 mod attachment;
+mod baseline_hint;
 mod block;
 mod changes;
 mod chmod;
@@ -56,13 +57,14 @@ pub use attachment::{
     ATTACHMENT_PART_BYTES, ATTACHMENT_WINDOW_PARTS, AttachmentAck, AttachmentKind, AttachmentMessage,
     AttachmentPart,
 };
+pub use baseline_hint::{BaselineHint, SAMPLED_WINDOWS};
 pub use block::{
     BLOCK_HEADER_BYTES, BLOCK_PLAIN_MAX, BLOCK_VERSION, BlockCodec, BlockHeader, BlockReference,
     CONTENT_ID_BYTES, ContentId, REFERENCE_PLAIN_MAX, ZSTD_LEVEL_MAX,
 };
 pub use changes::{
-    CHANGED_NAMES_BYTES_MAX, Change, ChangedName, JOB_CHANGES_BYTES_MAX, JobChanges, WARNINGS_BYTES_MAX,
-    changed_names,
+    CHANGED_NAMES_BYTES_MAX, Change, ChangedName, JOB_CHANGES_BYTES_MAX, JobChanges, JobSavings,
+    WARNINGS_BYTES_MAX, changed_names,
 };
 pub use chmod::{InvalidModeChange, ModeChange, granted_set_id_bits, mode_changes};
 pub use chunk::{CHUNK_HEAD_BYTES, ChunkHead, Codec, PACK_HEAD_BYTES, PackHead};

@@ -115,6 +115,8 @@ codes! {
         FakeSuperReceiver = 52,
         /// Extended attributes include all of `security.*`, and those of symbolic links and special files.
         AllXattrs = 53,
+        /// Send the contents of block devices as regular files.
+        CopyDevices = 54,
         /// With `ONE_FILE_SYSTEM`: do not send the mount points themselves.
         OmitMountPoints = 60,
     }

@@ -4,19 +4,20 @@
 //! If the file system supports it, the new file shares their blocks (a reflink). Otherwise they are written from the
 //! buffer that was hashed. A reflink takes the baseline's current blocks, not the hashed bytes, so it is used only
 //! while the baseline is known to be unmodified.
+use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::SEGMENT_BYTES;
-use dwcp_engine::{ComparedSegment, SegmentRange, SegmentTag, ZERO_CHUNK};
-use dwcp_fstree::{FileStamp, OpenedVersion};
+use dwcp_engine::{ComparedSegment, Hash, SegmentRange, SegmentTag, ZERO_CHUNK};
+use dwcp_fstree::{DigestKind, FileStamp, OpenedVersion};
 use dwcp_hde::{Baseline as _, PageHasher};
 use dwcp_sys::reflink::clone_range;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::fstat;
 
-use super::leaf;
+use super::shift::{Shift, WantedSegment};
 use crate::FileBaseline;
 
 /// The file that receives the unchanged segments.
@@ -37,6 +38,18 @@ pub struct SegmentCopier {
     baseline: Arc<FileBaseline>,
     /// The baseline's file and its version before the first read, until a reflink has failed.
     reflink_source: Option<(OwnedFd, OpenedVersion)>,
+    /// Set while unchanged segments are only recorded, because the baseline itself may become the new file.
+    postponed: Option<Postponed>,
+    shift: Shift,
+}
+
+/// The unchanged segments that have not been written.
+#[derive(Debug, Default)]
+struct Postponed {
+    /// The start and end of each run of them.
+    ranges: Vec<(u64, u64)>,
+    /// Another segment has differed.
+    has_changes: bool,
 }
 
 /// Why the segments of a request were not stored.
@@ -53,12 +66,56 @@ impl SegmentCopier {
     /// Must be called before the baseline is read.
     #[must_use]
     pub fn new(baseline: Arc<FileBaseline>) -> Self {
-        let file = baseline.only_file().and_then(|file| file.try_clone().ok()).map(OwnedFd::from);
+        let file = baseline.first_file().0.try_clone().ok().map(OwnedFd::from);
         let reflink_source = file.and_then(|file| {
             let version = OpenedVersion::new(&file, FileStamp::of_file(&file).ok()?);
             version.is_untouched(&file).then_some((file, version))
         });
-        Self { baseline, reflink_source }
+        Self { baseline, reflink_source, postponed: None, shift: Shift::new() }
+    }
+
+    /// Writes nothing until [`Self::write_postponed`].
+    #[must_use]
+    pub fn postponing(self) -> Self {
+        Self { postponed: Some(Postponed::default()), ..self }
+    }
+
+    /// Whether the baseline is the complete object of `size` bytes with this digest, and its segments were postponed. This
+    /// may read the baseline again.
+    #[must_use]
+    pub fn is_equal(&self, size: u64, kind: DigestKind, digest: Hash) -> bool {
+        let Some(postponed) = self.postponed.as_ref().filter(|postponed| !postponed.has_changes) else {
+            return false;
+        };
+        let compared: u64 = postponed.ranges.iter().map(|(start, end)| end - start).sum();
+        let is_untouched =
+            || self.reflink_source.as_ref().is_some_and(|(file, version)| version.is_untouched(file));
+        // Holes and chunks that were sent early have not been compared.
+        let has_digest = |file: File| kind.of_file(&file.into(), size) == Ok(Some(digest));
+        compared == size && is_untouched() || self.baseline.first_file().0.try_clone().is_ok_and(has_digest)
+    }
+
+    /// Writes the postponed segments, and returns whether there were any. The baseline may have changed since they were
+    /// compared, so the caller must then verify the target.
+    ///
+    /// # Errors
+    /// The target cannot be written.
+    pub fn write_postponed(&self, target: &impl SegmentTarget) -> Result<bool, Errno> {
+        let Some(Postponed { ranges, .. }) = &self.postponed else { return Ok(false) };
+        let segment = u64::from(SEGMENT_BYTES);
+        let mut buffer = vec![0; SEGMENT_BYTES as usize];
+        for &(start, end) in ranges {
+            let aligned = (end - start) / segment * segment;
+            let shared = clone_range(self.baseline.first_file().0, target.file(), start, aligned)
+                .map_or(0, |()| aligned);
+            for offset in (start + shared..end).step_by(buffer.len()) {
+                let bytes = &mut buffer[..segment.min(end - offset) as usize];
+                if self.baseline.read(offset, bytes).is_ok() {
+                    target.write(offset, bytes.len() as u32, Some(bytes))?;
+                }
+            }
+        }
+        Ok(!ranges.is_empty())
     }
 
     /// Compares the segments that have a tag, and stores the unchanged ones in `target`.
@@ -76,7 +133,10 @@ impl SegmentCopier {
         }
         loop {
             match self.try_compare(range, tags, target) {
-                Ok(segments) => return Ok(segments),
+                Ok(segments) => {
+                    self.postponed.iter_mut().for_each(|postponed| postponed.record(range, &segments));
+                    return Ok(segments);
+                }
                 Err(Failure::Write(errno)) => return Err(errno),
                 Err(Failure::Reflink { start, end }) => {
                     // Without a source, the next round cannot fail in this way.
@@ -95,7 +155,7 @@ impl SegmentCopier {
 
     /// Whether the target is written in place, so that it has the unchanged segments already.
     fn is_baseline(&self, target: &OwnedFd) -> bool {
-        let baseline = self.baseline.only_file().and_then(|file| fstat(file).ok());
+        let baseline = fstat(self.baseline.first_file().0).ok();
         let stats = baseline.zip(fstat(target).ok());
         stats.is_some_and(|(baseline, target)| {
             (baseline.st_dev, baseline.st_ino) == (target.st_dev, target.st_ino)
@@ -103,30 +163,47 @@ impl SegmentCopier {
     }
 
     fn try_compare(
-        &self,
+        &mut self,
         range: SegmentRange,
         tags: &[Option<SegmentTag>],
         target: &impl SegmentTarget,
     ) -> Result<Vec<ComparedSegment>, Failure> {
         let (hasher, mut buffer) = (PageHasher::new(range.seed), vec![0; SEGMENT_BYTES as usize]);
         let (mut segments, mut shared) = (Vec::with_capacity(tags.len()), Vec::new());
-        let is_in_place = self.is_baseline(target.file());
+        let writes = self.postponed.is_none() && !self.is_baseline(target.file());
+        let shareable_end =
+            if writes && self.reflink_source.is_some() { self.baseline.first_file().1 } else { 0 };
         for ((offset, length), tag) in range.segments().zip(tags) {
             let bytes = &mut buffer[..length as usize];
-            if tag.is_none() || self.baseline.read(offset, bytes).is_err() {
+            let Some(tag) = *tag else {
                 segments.push(ComparedSegment::Skipped);
                 continue;
-            }
-            let leaf = leaf(bytes, offset, range);
-            if *tag != Some(SegmentTag::new(&leaf, range.seed)) {
-                segments.push(ComparedSegment::Differs(hasher.sums(bytes)));
+            };
+            let wanted = WantedSegment { baseline: &self.baseline, hasher: &hasher, range, offset, tag };
+            let found = if writes {
+                self.shift.find(&wanted, bytes)
+            } else {
+                wanted.read(0, bytes).map(|leaf| (leaf, 0))
+            };
+            let Some((leaf, distance)) = found else {
+                // The sender copies unchanged pages only from equal offsets.
+                let is_read = self.baseline.read(offset, bytes).is_ok();
+                segments.push(if is_read {
+                    ComparedSegment::Differs(hasher.sums(bytes))
+                } else {
+                    ComparedSegment::Skipped
+                });
                 continue;
-            }
+            };
             // A short segment does not end at a block boundary. Zeros are written, so that the source and not the
             // baseline decides whether they are a hole.
-            if self.reflink_source.is_some() && length == SEGMENT_BYTES && !ZERO_CHUNK.starts_with(bytes) {
+            if distance == 0
+                && offset + u64::from(length) <= shareable_end
+                && length == SEGMENT_BYTES
+                && !ZERO_CHUNK.starts_with(bytes)
+            {
                 shared.push(offset);
-            } else if !is_in_place {
+            } else if writes {
                 target.write(offset, length, Some(bytes)).map_err(Failure::Write)?;
             }
             segments.push(ComparedSegment::Copied(leaf));
@@ -171,6 +248,20 @@ impl SegmentCopier {
             .iter()
             .try_for_each(|&offset| target.write(offset, SEGMENT_BYTES, None))
             .map_err(Failure::Write)
+    }
+}
+
+impl Postponed {
+    fn record(&mut self, range: SegmentRange, segments: &[ComparedSegment]) {
+        for ((offset, length), segment) in range.segments().zip(segments) {
+            let end = offset + u64::from(length);
+            match (segment, self.ranges.last_mut()) {
+                (ComparedSegment::Copied(_), Some(last)) if last.1 == offset => last.1 = end,
+                (ComparedSegment::Copied(_), _) => self.ranges.push((offset, end)),
+                (ComparedSegment::Differs(_), _) => self.has_changes = true,
+                (ComparedSegment::Skipped, _) => {}
+            }
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The values that the engine and its driver exchange while an object is compared with the receiver's baseline.
 //! `transfer::send::comparison` describes the method.
-use dwcp_abi::wire::{SEGMENT_BYTES, SEGMENT_PAGES, SEGMENT_TAG_BYTES};
+use dwcp_abi::wire::{CompareRequest, SEGMENT_BYTES, SEGMENT_PAGES, SEGMENT_TAG_BYTES};
 
 use super::{Digest, Hash};
 
@@ -35,18 +35,30 @@ pub struct SegmentHashes {
     pub leaf: Hash,
     /// The sum of each page; 0 for a page of zeros.
     pub pages: [u32; SEGMENT_PAGES],
+    /// Its first bytes.
+    pub anchor: [u8; CompareRequest::ANCHOR_BYTES],
 }
 
 /// A short keyed hash of a segment. If two different segments get the same tag, the object's digest reveals it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SegmentTag(pub(crate) [u8; SEGMENT_TAG_BYTES]);
+pub struct SegmentTag {
+    pub(crate) hash: [u8; SEGMENT_TAG_BYTES],
+    /// The segment's first bytes and the low bits of its first page's sum, if it may be looked for at other offsets.
+    pub anchor: Option<([u8; CompareRequest::ANCHOR_BYTES], u16)>,
+}
 
 impl SegmentTag {
     /// The tag of the segment that has this node in the digest tree.
     #[must_use]
     pub fn new(leaf: &Hash, seed: u64) -> Self {
         let hash = blake3::Hasher::new().update(&seed.to_le_bytes()).update(leaf).finalize();
-        Self(core::array::from_fn(|index| hash.as_bytes()[index]))
+        Self { hash: core::array::from_fn(|index| hash.as_bytes()[index]), anchor: None }
+    }
+
+    /// Whether this is the tag of the segment that has this node.
+    #[must_use]
+    pub fn matches(&self, leaf: &Hash, seed: u64) -> bool {
+        self.hash == Self::new(leaf, seed).hash
     }
 }
 

@@ -128,6 +128,9 @@ pub enum Input<'a> {
     /// The baseline is not stored locally, so its signature must be requested from the receiver. The signature arrives
     /// as `OnSignature`. `Prepared` always follows, but the object may stop waiting before that.
     RequestSignature { job: JobKey, object: u64, seed: u64 },
+    /// The receiver is asked to use a committed object as the baseline. This replaces `Prepared`, and another `Prepare`
+    /// follows when the receiver has answered.
+    ProposeOriginal { job: JobKey, object: u64, original: BaselineRef },
     /// The baseline is large and not stored locally, so the object is compared with it segment by segment. This
     /// replaces `Prepared`. Another `Prepare` follows if much of the object may have moved.
     Compare { job: JobKey, object: u64, seed: u64, baseline: BaselineRef },

@@ -135,6 +135,8 @@ pub struct FoundObject {
     pub expected_baseline: Option<BaselineRef>,
     /// So little will be sent that splitting chunks across lanes is not worthwhile.
     pub whole: bool,
+    /// The object gets a `Prepare` even if the receiver has no baseline, because another object may have its content.
+    pub may_be_copy: bool,
 }
 
 /// The target that the receiver prepared for a large file.

@@ -93,6 +93,8 @@ pub enum Output {
     Unpack { task: TaskId, job: JobKey, attempt: u32, early: bool, buffer: BufferId, length: u32 },
     /// Compute the signature of the existing file at an object's destination. Completes with `Signed`.
     Sign { job: JobKey, object: u64, seed: u64 },
+    /// Replace an object's baseline with a committed object of the job. If that fails, nothing matches the baseline.
+    OpenOriginal { job: JobKey, object: u64, original: BaselineRef },
     /// Write the segments of an object's baseline that have these tags into its target. A segment without a tag is
     /// skipped. Completes with `SegmentsCompared`, unless the object is discarded first.
     CompareSegments { job: JobKey, range: SegmentRange, tags: Vec<Option<SegmentTag>> },
@@ -157,6 +159,7 @@ impl Output {
             | Self::CopyPages { .. }
             | Self::CompareSegments { .. }
             | Self::OnOfferReply { .. }
+            | Self::OpenOriginal { .. }
             | Self::Sign { .. }
             | Self::SendPlain { .. }
             | Self::CheckSource { .. }

@@ -129,6 +129,9 @@ impl Engine {
             }
             Input::Prepared { job, object, whole } => send.object_prepared(cx, job, object, whole),
             Input::RequestSignature { job, object, seed } => send.request_signature(cx, job, object, seed),
+            Input::ProposeOriginal { job, object, original } => {
+                send.propose_original(cx, job, object, original)
+            }
             Input::Compare { job, object, seed, baseline } => {
                 send.start_comparison(job, object, seed, baseline)
             }

@@ -154,7 +154,15 @@ pub(crate) fn fill_pack(
     // If the receiver has another version, very little remains to be sent.
     let (size, whole) = (chunks * CHUNK, expected_baseline.is_some_and(|previous| previous.length > 0));
     let extents = vec![(0, size)];
-    let objects = vec![FoundObject { object: 1, file: FileId(9), size, extents, expected_baseline, whole }];
+    let objects = vec![FoundObject {
+        object: 1,
+        file: FileId(9),
+        size,
+        extents,
+        expected_baseline,
+        whole,
+        may_be_copy: false,
+    }];
     let (pack, entries, bytes, failures, end) = (PackId(1), 1, 0, 0, true);
     engine.handle(1, Input::Filled { job: JOB, pack, entries, bytes, objects, failures, end });
     outputs(engine)

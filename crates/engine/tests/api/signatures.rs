@@ -1,6 +1,6 @@
 //! Signatures of the receiver's files: how long an object waits for one, and how often one is computed.
 use dwcp_abi::wire::{
-    BaselineRef, ChunkRanges, CompareRequest, ContentId, ErrorCode, FrameKind, ObjectOpened,
+    BaselineHint, BaselineRef, ChunkRanges, CompareRequest, ContentId, ErrorCode, FrameKind, ObjectOpened,
     SEGMENT_ENTRY_BYTES, SignatureRequest,
 };
 use dwcp_engine::{Engine, FileId, Input, OpenedObject, Output, TargetState};
@@ -86,4 +86,21 @@ fn a_request_about_a_failed_object_is_answered_with_the_failure() {
     let request = CompareRequest { object, offset: 0, seed, entries: &[0; SEGMENT_ENTRY_BYTES] };
     inject(&mut engine, 0, FrameKind::CompareRequest, job, 1, &request);
     assert!(reports_failure(&mut engine), "a comparison request");
+}
+
+#[test]
+fn a_proposed_original_is_prepared_once_the_receiver_confirms_it() {
+    let mut engine = engine_of(0, 1);
+    let opened = ObjectOpened { object: 1, held: false, chunks: ChunkRanges::NONE, baseline: BASELINE };
+    sending_to(&mut engine, 1, &opened);
+    let original = BaselineHint::Original(7).with_length(CHUNK);
+    engine.handle(1, Input::ProposeOriginal { job: JOB, object: 1, original });
+    outputs(&mut engine);
+    assert!(sent_kinds(&mut engine, 0).contains(&(FrameKind::ObjectOpened, 1)));
+    let prepares = [BASELINE, original, original].map(|baseline| {
+        let emitted =
+            inject(&mut engine, 0, FrameKind::ObjectOpened, JOB, 1, &ObjectOpened { baseline, ..opened });
+        emitted.iter().any(|output| matches!(output, Output::Prepare { .. }))
+    });
+    assert_eq!(prepares, [false, true, false]);
 }

@@ -69,6 +69,7 @@ impl OwnerIds {
                 | EntryExtension::Allocated(_)
                 | EntryExtension::Sparse(_)
                 | EntryExtension::FirstName(_)
+                | EntryExtension::CopyOf(_)
                 | EntryExtension::AccessTime(_)
                 | EntryExtension::Part(_) => {}
             }

@@ -357,6 +357,7 @@ pub(crate) fn attributes_in(extra: &[u8]) -> impl Iterator<Item = Attribute<'_>>
         | EntryExtension::Allocated(_)
         | EntryExtension::Sparse(_)
         | EntryExtension::FirstName(_)
+        | EntryExtension::CopyOf(_)
         | EntryExtension::AccessTime(_)
         | EntryExtension::Part(_) => None,
     })

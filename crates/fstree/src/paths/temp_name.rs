@@ -50,11 +50,21 @@ impl TemporaryNames {
 
     /// Writes the name of the object with this key into `space`. It is the same in every attempt of the job.
     pub(crate) fn keyed<'a>(&self, key: u128, space: &'a mut NameBuffer) -> &'a [u8] {
+        self.with_key("k", key, space)
+    }
+
+    /// Writes into `space` the name of the link that holds a moved file until it gets `path`. It counts as
+    /// [waiting](TemporaryNames::is_waiting), and is the same in every attempt.
+    pub(crate) fn moved<'a>(&self, path: &[u8], space: &'a mut NameBuffer) -> &'a [u8] {
+        self.with_key("w", object_key(path, b"").0, space)
+    }
+
+    fn with_key<'a>(&self, letter: &str, key: u128, space: &'a mut NameBuffer) -> &'a [u8] {
         let mut digits = [0; 32];
         for (index, digit) in digits.iter_mut().enumerate() {
             *digit = b"0123456789abcdef"[(key >> (124 - 4 * index) & 15) as usize];
         }
-        space.join(&self.prefix, "k", &digits)
+        space.join(&self.prefix, letter, &digits)
     }
 
     /// Writes into `space` the name of a complete file, other than an object, whose rename is deferred to the end of

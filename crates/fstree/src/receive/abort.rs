@@ -50,6 +50,7 @@ impl Receiver {
 impl Drop for Receiver {
     fn drop(&mut self) {
         self.save_changes();
+        self.undo_moves();
         self.staged.discard(&self.names);
         self.objects.leave_all(&self.names);
         // The next attempt reuses complete objects. All other waiting entries are sent again.

@@ -104,6 +104,14 @@ impl FetchScope {
         request.directory_extent(path, DestinationAge::New) != Extent::Nothing
     }
 
+    /// Whether the peer may send a file with this path into an existing destination.
+    pub(crate) fn requests_file(&self, path: &[u8]) -> bool {
+        let Some(request) = &self.0 else { return true };
+        let has_siblings =
+            request.directory_extent(split(path).0, DestinationAge::Existing) == Extent::Contents;
+        (has_siblings || request.is_listed(path)) && !request.filters.exclude(path, || false)
+    }
+
     /// Decides whether the receiver may act on an entry.
     pub(crate) fn admit(&mut self, entry: &Entry<'_>, age: DestinationAge) -> Result<(), Rejection> {
         let Some(request) = &mut self.0 else { return Ok(()) };

@@ -31,6 +31,7 @@ impl Receiver {
         let mut failures = Failures::default();
         self.publish()?.into_iter().for_each(|failure| failures.push(failure));
         self.rename_delayed(&mut failures);
+        self.place_reused(&mut failures)?;
         self.make_links(&mut failures);
         let counted = failures.count;
         self.count_last_changes();
@@ -42,6 +43,7 @@ impl Receiver {
         self.count_deferred();
         let before_deletion = failures.count;
         self.delete_extraneous(&mut failures);
+        self.separate_moves(&mut failures)?;
         self.finish_directories(if is_tried { Pass::AfterTrial } else { Pass::Only }, &mut failures);
         if !is_tried {
             self.attributes.report_failures(&mut failures);

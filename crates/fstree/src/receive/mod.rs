@@ -7,5 +7,6 @@ pub(crate) mod fetch_scope;
 pub(crate) mod finalize;
 pub(crate) mod preview;
 pub(crate) mod receiver;
+pub(crate) mod reuse;
 pub(crate) mod sync;
 pub(crate) mod write;

@@ -7,7 +7,6 @@ mod publishing;
 use super::compare::name_collision::ClaimedDirectory;
 use super::compare::offer_reply::Offered;
 use super::compare::quick_check::Examined;
-use super::compare::rename_detect::RenameDetector;
 use super::compare::resent::ResentFiles;
 use super::compare::shared_inodes::SharedInodes;
 use super::deletion::backups::Backups;
@@ -18,6 +17,7 @@ use super::deletion::spellings::Spellings;
 use super::fetch_scope::FetchScope;
 use super::preview::directories_before::DirectoriesBefore;
 use super::preview::tally::Tally;
+use super::reuse::Reuse;
 use super::sync::{FakeSuper, SyncState};
 use super::write::deferred_rename::DeferredRenames;
 use super::write::hard_links::Links;
@@ -111,7 +111,7 @@ pub struct Receiver {
     pub(crate) root_entry: Option<(EntryHeader, Vec<u8>)>,
     pub(crate) claimed_directory: ClaimedDirectory,
     /// Finds missing files under other names.
-    renames: RenameDetector,
+    pub(crate) reuse: Reuse,
     /// The names that the peer may send.
     scope: FetchScope,
     /// The job's filters. Excluded names are not deleted.
@@ -149,7 +149,7 @@ impl Receiver {
         directories.volumes.is_dry_run = options.dry_run;
         directories.volumes.unannounced_tag = Some(u64::from_be_bytes(tag));
         let is_blind = options.dry_run && options.write_only;
-        let renames = RenameDetector::new(!options.write_only && matches!(root, Root::Export { .. }));
+        let reuse = Reuse::new(!options.write_only && matches!(root, Root::Export { .. }));
         let mut destination =
             Destination::find(if is_blind { root.whole() } else { root }, &mut directories)?;
         if !options.write_only {
@@ -192,7 +192,7 @@ impl Receiver {
             missing_mounts: Vec::new(),
             root_entry: None,
             claimed_directory: ClaimedDirectory::default(),
-            renames,
+            reuse,
             scope: FetchScope::default(),
             protection: Protection::default(),
             sent,
@@ -255,6 +255,7 @@ impl Receiver {
     pub fn spilling_to(mut self, state: &Path) -> Self {
         self.dir_metadata_list.records.spill_to(state);
         self.links.spill_to(state);
+        self.reuse.spill_to(state);
         self.sent.spill_to(state);
         self.waiting.spill_to(state);
         self.tally.deferred.spill_to(state);
@@ -333,6 +334,7 @@ impl Receiver {
     /// [`TreeError::Entry`] or [`TreeError::Destination`]. The object is closed and may be announced again. Its file is
     /// removed, unless the cause is a lack of space; then it stays for the next attempt.
     pub fn commit(&mut self, object: u64) -> Result<(), TreeError> {
+        self.reuse.forget(object);
         if let Some(committed) = self.commit_in_place(object) {
             return committed;
         }
@@ -435,6 +437,7 @@ impl Receiver {
     }
 
     pub(crate) fn remove_object(&mut self, object: u64) -> Option<Vec<u8>> {
+        self.reuse.forget(object);
         if let Some(open) = self.sync.in_place.0.remove(&object) {
             if let Some(appender) = &open.appender {
                 appender.roll_back();

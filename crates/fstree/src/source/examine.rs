@@ -39,6 +39,8 @@ pub(super) struct Examiner {
     pub(super) inline_bytes_max: u64,
     /// A dry run need not find out whether small files are readable.
     pub(super) defers_opening: bool,
+    /// The contents of all block devices are sent.
+    pub(super) reads_devices: bool,
     /// The receiver replies to offers.
     pub(super) may_offer: bool,
     pub(super) sparse_digests: SparseDigests,
@@ -70,6 +72,7 @@ impl Examiner {
             sizes: 0..=u64::MAX,
             inline_bytes_max,
             defers_opening: false,
+            reads_devices: false,
             may_offer: false,
             sparse_digests: SparseDigests::Off,
             sent: None,
@@ -249,13 +252,18 @@ impl Examination<'_> {
     }
 
     /// Whether the operator named a block device or a symlink to one. Its content is then sent, whatever the job does
-    /// with devices inside trees.
+    /// with devices inside trees. `--copy-devices` adds those.
     fn is_device_to_read(&self) -> bool {
         let kind = || fstatat(self.parent, self.leaf, AtFlags::empty()).ok().as_ref().and_then(kind_of);
         // rsync sends the node, unless the user asks to write in place.
         let is_node = self.examiner.flags.has(SyncFlag::Rsync) && !self.examiner.flags.has(SyncFlag::Inplace);
         let is_named = self.name.source().is_some_and(|source| matches!(source.base, Base::Local));
-        !is_node && is_named && kind() == Some(Type::BlockDevice)
+        let is_read = if self.examiner.reads_devices {
+            is_named || self.name.kind == Some(Type::BlockDevice)
+        } else {
+            !is_node && is_named
+        };
+        is_read && kind() == Some(Type::BlockDevice)
     }
 
     fn stat(&self) -> Result<FileStat, EntryError> {

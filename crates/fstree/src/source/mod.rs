@@ -1,6 +1,7 @@
 //! The sending side: walks the sources, reads small files and fills packs.
 pub(crate) mod consistency;
 mod directory;
+mod duplicates;
 mod entry;
 mod examine;
 mod offers;

@@ -24,6 +24,8 @@ pub(crate) struct OfferState {
     pub(crate) is_wanted: bool,
     /// Sending whole files is faster than computing deltas, so signatures are ignored.
     pub(crate) is_fast: bool,
+    /// The receiver has requested a file that was offered as a copy.
+    pub(crate) refuses_copies: bool,
     /// The top directory of the source that is being packed.
     root: Option<Arc<Root>>,
     /// The number of names that the walk has yielded.
@@ -68,6 +70,8 @@ pub(crate) struct Offer {
     /// Set if the file has other names, which are sent as links to this one.
     pub(crate) linked: Option<Linked>,
     is_again: bool,
+    /// It was offered as a copy of another entry.
+    is_copy: bool,
 }
 
 /// A source's top directory, from which offered files are reopened.
@@ -137,7 +141,16 @@ impl OfferState {
             old_version: None,
             linked,
             is_again: earlier.is_some(),
+            is_copy: false,
         });
+    }
+
+    /// Records that the latest offer is that of a copy. If the receiver requests the file, it is sent.
+    pub(super) fn mark_copy(&mut self) {
+        if let Some(offer) = self.filling.last_mut() {
+            offer.is_copy = true;
+            offer.is_again = true;
+        }
     }
 
     /// Whether the pack's offer is full: it has [`FILES_MAX`] files, it covers `bytes_max` bytes, or the signatures of
@@ -175,12 +188,15 @@ impl OfferState {
                 continue;
             }
             offer.old_version = old_versions.remove(&index).map(Box::new);
+            self.refuses_copies |= offer.is_copy;
             match offer.old_version.as_deref() {
+                None | Some(OldVersion::Unknown)
+                    if offer.linked.is_some() && !offer.is_again && self.late.len() < LATE_MAX =>
+                {
+                    self.late.push_back(offer);
+                }
                 Some(OldVersion::Unknown) if !offer.is_again && offer.size >= BYTES_MIN => {
                     self.again.push_back(offer)
-                }
-                None if offer.linked.is_some() && !offer.is_again && self.late.len() < LATE_MAX => {
-                    self.late.push_back(offer);
                 }
                 _ => self.wanted.push_back(offer),
             }

@@ -2,7 +2,7 @@
 //! and hard links.
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use dwcp_abi::wire::{
     ContentDigest, EntryExtension, EntryHeader, EntryKind, PackWriter, SkipReason, SyncFlag, TreeOptions,
@@ -224,6 +224,12 @@ impl Scanner {
                 self.offer(item, pack)
             }
             Content::Inline { kind, flags, length, bytes } => {
+                if *kind == EntryKind::InlineFile
+                    && *flags == 0
+                    && let Some(visited) = self.offer_copy(item, bytes, pack)
+                {
+                    return visited;
+                }
                 let mut header = item.header(*kind);
                 header.flags |= *flags;
                 if item.append(header, bytes, pack) {
@@ -251,6 +257,33 @@ impl Scanner {
         let linked = self.examiner.is_linked(item.stat).then(|| Linked::of(item.stat));
         self.offering.note(item.path, item.name, size, linked);
         Visited::Packed(0)
+    }
+
+    /// Offers a file as a copy of one that the job has sent. Returns `None` if it must be sent itself.
+    fn offer_copy(
+        &mut self,
+        item: &mut Item<'_>,
+        content: &[u8],
+        pack: &mut PackWriter<'_>,
+    ) -> Option<Visited> {
+        // A source cannot be reopened as an offer, and the receiver must be able to read the original.
+        if item.name.source().is_some()
+            || self.examiner.is_linked(item.stat)
+            || item.stat.st_mode & 0o400 == 0
+        {
+            return None;
+        }
+        let original = self.duplicates.original(item.path, content)?;
+        let length = item.list.len();
+        let digest = *blake3::hash(content).as_bytes();
+        let fits = item.list.push(&EntryExtension::Digest(ContentDigest { digest }))
+            && item.list.push(&EntryExtension::CopyOf(original));
+        let visited = fits.then(|| self.offer(item, pack));
+        item.list.truncate(length);
+        if matches!(visited, Some(Visited::Packed(_))) {
+            self.offering.mark_copy();
+        }
+        visited
     }
 
     fn visit_object(
@@ -317,8 +350,14 @@ impl Scanner {
 
     /// Gives a file the next object number. Returns false if the pack is full.
     fn announce(&mut self, item: &Item<'_>, pack: &mut PackWriter<'_>) -> bool {
-        let header =
+        let mut header =
             EntryHeader { size: item.size(), object: self.objects + 1, ..item.header(EntryKind::Object) };
+        if self.examiner.reads_devices && kind_of(item.stat) == Some(Type::BlockDevice) {
+            // As in rsync: the mtime of the node is not that of the content.
+            let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+            header.mtime_s = now.as_secs().cast_signed();
+            header.mtime_ns = now.subsec_nanos();
+        }
         let is_appended = item.append(header, &[], pack);
         self.objects += u64::from(is_appended);
         is_appended

@@ -10,12 +10,13 @@
 //!   rest spills to a file;
 //! - the paths of the files offered in the last 8 packs (16 while files are offered again), and up to 16 KiB per reply;
 //! - the paths of up to 16384 hard-linked files that are offered again after the walk.
+use super::duplicates::Duplicates;
 use super::entry::{Entry, Subject};
 use super::examine::Examiner;
 use super::offers::OfferState;
 use super::pack_entry::Visited;
 use super::read_ahead::ReadAhead;
-use super::roots::Source;
+use super::roots::{Base, Source};
 use super::seen_files::SeenFiles;
 use super::selection::Selection;
 use super::sent_files::SentFiles;
@@ -106,6 +107,7 @@ pub struct Scanner {
     /// The receiver deletes nothing in the destination if that only leads to listed paths, even if it gets its entry.
     pub(crate) sends_implied_root: bool,
     pub(super) offering: OfferState,
+    pub(super) duplicates: Duplicates,
     /// The header of the source directory whose contents are sent, once it has been packed.
     pub(crate) root_header: Option<EntryHeader>,
     /// Set if the sent files are removed at the end.
@@ -160,6 +162,7 @@ impl Scanner {
             links_nodes: false,
             sends_implied_root: false,
             offering: OfferState::default(),
+            duplicates: Duplicates::default(),
             root_header: None,
             sent_files: None,
             ctime_sum: 0,
@@ -195,6 +198,7 @@ impl Scanner {
     /// run sends no content and needs no offers.
     #[must_use]
     pub fn at_attempt(mut self, attempt: u32) -> Self {
+        self.duplicates.is_retry = attempt > 1;
         let may_have_files = attempt > 1
             || self.examiner.tree.has(TreeOptions::SKIP_UNCHANGED)
             || self.examiner.tree.has(TreeOptions::CHECKSUM);
@@ -213,6 +217,9 @@ impl Scanner {
         if sync.has(SyncFlag::RemoveSourceFiles) && !is_dry_run {
             self.sent_files = Some(SentFiles::new(sources.all.clone()));
         }
+        // A device node in an export must not give a peer access to a disk.
+        self.examiner.reads_devices = sync.has(SyncFlag::CopyDevices)
+            && sources.all.iter().all(|source| matches!(source.base, Base::Local));
         self.walk.flags = sync.flags;
         self.examiner.flags = sync.flags;
         self.examiner.sizes = sync.sizes.clone();
@@ -270,6 +277,11 @@ impl Scanner {
     /// Sets whether the receiver replies to offers. Until this is enabled, all content is sent immediately.
     pub fn may_offer(&mut self, answers: bool) {
         self.examiner.may_offer = answers;
+    }
+
+    /// Sets whether a small file is offered as a copy if the job has sent its content.
+    pub fn may_offer_copies(&mut self, is_enabled: bool) {
+        self.duplicates.is_enabled = is_enabled && !self.offering.refuses_copies;
     }
 
     /// Lets a dry run list small files without opening them, for a caller that opens them later.

@@ -2,6 +2,7 @@
 pub(crate) mod appender;
 pub(crate) mod bulk_writer;
 pub(crate) mod caches;
+pub(crate) mod changed_pages;
 pub(crate) mod cold_pages;
 pub(crate) mod copy;
 pub(crate) mod drop_behind;

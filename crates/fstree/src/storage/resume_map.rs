@@ -488,7 +488,7 @@ pub(crate) fn boot() -> [u8; 16] {
     })
 }
 
-pub(super) fn write_all(file: impl AsFd, mut bytes: &[u8], mut at: u64) -> Result<(), Errno> {
+pub(crate) fn write_all(file: impl AsFd, mut bytes: &[u8], mut at: u64) -> Result<(), Errno> {
     while !bytes.is_empty() {
         match pwrite(&file, bytes, at as i64) {
             Ok(0) => return Err(Errno::EIO),

@@ -131,6 +131,9 @@ impl Sink {
                 None => placements.push(Placement { piece, plain, via: Via::Partner }),
             }
         }
-        assembler.place(&self.shared, placements)
+        assembler.place(&self.shared, placements.clone())?;
+        placements
+            .into_iter()
+            .try_for_each(|placed| work.examiner.twins.place(&self.shared, assembler, placed))
     }
 }

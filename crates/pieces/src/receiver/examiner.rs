@@ -10,6 +10,8 @@ use dwcp_fstree::{Operation, lacks_space};
 use super::assembler::{Assembler, Placement, Shared, WholeFile};
 use super::existing::Existing;
 use super::ledger::Via;
+use super::other_names::OtherNames;
+use super::twins::Twins;
 use crate::error::Error;
 use crate::manifest::{Piece, Segment, has_pieces};
 use crate::{content, lock};
@@ -27,6 +29,8 @@ pub(super) struct Examiner {
     comparing: Option<u32>,
     /// The first piece of the last file for which the comparison has failed.
     differing: Option<u32>,
+    other_names: OtherNames,
+    pub(super) twins: Twins,
 }
 
 /// The result of looking for one piece in the existing files.
@@ -43,7 +47,15 @@ struct Found {
 
 impl Examiner {
     pub(super) fn new() -> Self {
-        Self { segment: 1, piece: 0, pieces_end: 0, comparing: None, differing: None }
+        Self {
+            segment: 1,
+            piece: 0,
+            pieces_end: 0,
+            comparing: None,
+            differing: None,
+            other_names: OtherNames::default(),
+            twins: Twins::new(),
+        }
     }
 
     /// Begins one segment or examines a few pieces. Without an assembler, the receiver has finished earlier and holds
@@ -166,6 +178,12 @@ impl Examiner {
         };
         if self.comparing.is_some() {
             return self.compare(shared, assembler, piece, found).map(|()| false);
+        }
+        if found.via.is_none() {
+            match self.other_names.find(&mut assembler.tree.receiver, &existing(shared, piece)?, piece) {
+                Some(plain) => *found = Found { via: Some(Via::OtherFiles), plain, ..Found::default() },
+                None => self.twins.note_missing(piece),
+            }
         }
         if found.has_baseline {
             lock(&shared.ledger).has_baseline.insert(piece.number);

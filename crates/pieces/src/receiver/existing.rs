@@ -101,7 +101,7 @@ impl<'a> Existing<'a> {
         self.verified(read.iter().all(Option::is_some).then_some(plain))
     }
 
-    fn verified(&self, plain: Option<Vec<u8>>) -> Option<Vec<u8>> {
+    pub(super) fn verified(&self, plain: Option<Vec<u8>>) -> Option<Vec<u8>> {
         plain.filter(|plain| self.head.matches(self.piece, plain))
     }
 

@@ -7,9 +7,11 @@ mod existing;
 mod ledger;
 mod old_files;
 mod opening;
+mod other_names;
 mod receipt;
 mod state;
 mod tree;
+mod twins;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

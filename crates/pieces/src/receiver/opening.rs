@@ -92,6 +92,10 @@ pub(super) fn open_receiver(
         receiver =
             receiver.with_scope(FetchScope::new(&sources, &parsed.sync, parsed.rules).map_err(invalid)?);
     }
+    // The source sees which pieces are requested, so it may test only the files that its own entries could replace.
+    let readable =
+        rules.source_path.map_or_else(FetchScope::default, |path| FetchScope::of(&[path.to_vec()]));
+    receiver = receiver.searching(readable, [parsed.filters(Side::Sender)?, parsed.filters(Side::Receiver)?]);
     if rules.options.has(TreeOptions::SYNC) {
         receiver = receiver.with_sync(parsed.sync, Vec::new(), None)?;
     }

@@ -16,7 +16,7 @@ use crate::error::Error;
 /// The tree that is being built.
 #[derive(Debug)]
 pub(super) struct TreeWriter {
-    receiver: Receiver,
+    pub(super) receiver: Receiver,
     /// Open partial files, most recently used last.
     open: VecDeque<PartialFile>,
     pack: Vec<u8>,

@@ -6,6 +6,7 @@ mod pools;
 mod releases;
 mod reports;
 mod resuming;
+mod reuse;
 mod samples;
 mod trees;
 mod versions;

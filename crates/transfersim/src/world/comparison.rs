@@ -21,7 +21,11 @@ impl World {
         let entry = &self.jobs[scanner.job?].entries[scanner.objects.get(&range.object)?.0];
         let hash = |(offset, length): (u64, u32)| {
             let bytes = &entry.current()[offset as usize..][..length as usize];
-            SegmentHashes { leaf: leaf(bytes, offset, range.digest), pages: page_sums(bytes) }
+            SegmentHashes {
+                leaf: leaf(bytes, offset, range.digest),
+                pages: page_sums(bytes),
+                anchor: Default::default(),
+            }
         };
         let fails = entry.read_fails && range.end == entry.size();
         let result = if fails { Err(ErrorCode::Io) } else { Ok(range.segments().map(hash).collect()) };
@@ -61,7 +65,7 @@ impl World {
                 _ if object.entry % 3 == 1 && offset > 0 => sums.fill(u32::MAX),
                 _ => {
                     let leaf = leaf(bytes, offset, range.digest);
-                    if *tag == SegmentTag::new(&leaf, range.seed) {
+                    if tag.matches(&leaf, range.seed) {
                         partial.bytes[part].copy_from_slice(bytes);
                         partial.record_write(offset, u64::from(length), false);
                         self.copied += 1;

@@ -96,7 +96,7 @@ impl World {
                 let serial = serial.expect("segments are compared while their tree is open");
                 self.start(node, worker, Op::CompareSegments { job, serial, range, tags });
             }
-            Output::CopyPages { .. } => {}
+            Output::CopyPages { .. } | Output::OpenOriginal { .. } => {}
             Output::SendPlain { file } => match self.nodes[node].files.get_mut(&file) {
                 Some(File::Source { encoding, .. }) => *encoding = Encoding::PlainOnRequest,
                 Some(File::Partial { .. }) | None => panic!("a source is sent plain that is not open"),

@@ -138,6 +138,7 @@ impl World {
                 extents,
                 expected_baseline,
                 whole: object.is_multiple_of(3),
+                may_be_copy: false,
             });
         }
         let failures = if first { self.jobs[job].scan_failures } else { 0 };

@@ -104,6 +104,7 @@ fn wire_frames() {
         JobEnd: JobEnd { packs: 1, entries: 2, objects: 3 },
         JobDone<'_>: JobDone { failures: 1, text, changes: b"c" },
         JobChanges<'_>: JobChanges {
+            savings: dwcp_abi::wire::JobSavings { copied: 1, reused: 2, matched: 3 },
             created: 1,
             replaced: 2,
             bytes: 3,

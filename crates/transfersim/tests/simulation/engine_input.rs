@@ -184,7 +184,15 @@ impl Node {
                 Some(BaselineRef { length: 7, ..BaselineRef::NOTHING }),
             ]);
             let extents = vec![(0, size.min(1 << 19))];
-            objects.push(FoundObject { object, file, size, extents, expected_baseline, whole: false });
+            objects.push(FoundObject {
+                object,
+                file,
+                size,
+                extents,
+                expected_baseline,
+                whole: false,
+                may_be_copy: false,
+            });
         }
         let (pack, end) = (PackId(self.number()), self.rng.chance(200));
         let (entries, bytes, failures) = (objects.len() as u64 + self.rng.below(3), 10, 0);

@@ -4,7 +4,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::OwnedFd;
 
-use dwcp_abi::wire::{EntryExtension, ErrorCode, extension_records};
+use dwcp_abi::wire::{BaselineHint, EntryExtension, ErrorCode, extension_records};
 use dwcp_baselines::{BaselineParts, COMPARED_BYTES_MIN, FileBaseline, SegmentCopier, SegmentTarget};
 use dwcp_engine::{ComparedSegment, FileId, PeerId, SegmentRange, SegmentTag, TargetState};
 use dwcp_fstree::DigestKind;
@@ -43,9 +43,9 @@ impl Comparisons {
         self.requests.is_empty()
     }
 
-    pub(super) fn remove(&mut self, object: u64) {
+    pub(super) fn remove(&mut self, object: u64) -> Option<SegmentCopier> {
         self.requests.retain(|(range, _)| range.object != object);
-        self.copiers.remove(&object);
+        self.copiers.remove(&object)
     }
 
     pub(super) fn clear(&mut self) {
@@ -109,17 +109,28 @@ impl Store {
         let copier = match self.comparisons.copiers.entry(range.object) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                entry.insert(SegmentCopier::new(files.previous_version(id).ok_or_else(unexpected)?))
+                // The original that the sender has proposed may be gone.
+                let Some(baseline) = files.previous_version(id) else {
+                    return Ok(vec![ComparedSegment::Skipped; tags.len()]);
+                };
+                let is_found = baseline.held().hint() == Some(BaselineHint::Aligned);
+                let may_move = is_found
+                    && self.receiver.as_ref().is_some_and(|receiver| receiver.may_move(range.object));
+                let copier = SegmentCopier::new(baseline);
+                entry.insert(if may_move { copier.postponing() } else { copier })
             }
         };
-        copier.compare(range, tags, &*target).map_err(|errno| {
-            if !matches!(errno, Errno::ENOSPC | Errno::EDQUOT) {
-                return (ErrorCode::Io, format!("writing at the receiver failed: {errno}"));
-            }
-            let text = format!("{}: {}: free up space at the receiver", files.path(id), errno.desc());
-            files.set_no_space_error(id, &text);
-            (ErrorCode::NoSpace, text)
-        })
+        copier.compare(range, tags, &*target).map_err(|errno| self.write_failure(id, errno))
+    }
+
+    pub(super) fn write_failure(&self, id: FileId, errno: Errno) -> Refusal {
+        let files = &self.node.files;
+        if !matches!(errno, Errno::ENOSPC | Errno::EDQUOT) {
+            return (ErrorCode::Io, format!("writing at the receiver failed: {errno}"));
+        }
+        let text = format!("{}: {}: free up space at the receiver", files.path(id), errno.desc());
+        files.set_no_space_error(id, &text);
+        (ErrorCode::NoSpace, text)
     }
 }
 

@@ -52,12 +52,17 @@ impl Store {
 
     pub(super) fn add_object(&mut self, object: u64, digest: Hash, verify: bool) {
         self.readings.retain(|reading| reading.object() != object);
-        self.comparisons.remove(object);
-        self.report_matched(object);
+        let copier = self.comparisons.remove(object);
+        self.count_savings(object);
+        if copier.as_ref().is_some_and(|copier| self.begin_move(object, copier, digest)) {
+            drop(copier);
+            return self.commit_move(object);
+        }
+        let written = copier.map_or(Ok(()), |copier| self.write_postponed(object, &copier, digest));
         if let Some((id, ..)) = self.files.get(&object) {
             self.node.files.close_previous_version(*id);
         }
-        let verified = self.conclude_writes(object, digest, verify);
+        let verified = written.and_then(|()| self.conclude_writes(object, digest, verify));
         self.unflushed.objects.push((object, digest, verified));
         if self.unflushed.objects.len() >= OBJECTS_MAX {
             self.start_flushes();
@@ -76,17 +81,6 @@ impl Store {
         match self.files.get(&object) {
             Some((_, file, size)) if verify => verify_file(file, *size, digest_kind, digest),
             _ => Ok(()),
-        }
-    }
-
-    /// Reports what a complete object has taken from its baseline, while that is still open.
-    fn report_matched(&mut self, object: u64) {
-        if let Some((file, _, size)) = self.files.get(&object)
-            && let Some(baseline) = self.node.files.previous_version(*file)
-            && let Some(receiver) = &mut self.receiver
-        {
-            // A chunk that arrives twice is counted twice.
-            receiver.report_matched(baseline.matched_bytes().min(*size));
         }
     }
 

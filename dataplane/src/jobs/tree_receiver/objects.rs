@@ -1,12 +1,12 @@
 //! Opens announced objects for writing. It first finds each object's baseline, and hashes it if its content ID is
 //! unknown.
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::BaselineRef;
 use dwcp_engine::{OpenedObject, TargetState};
 
 use super::Store;
+use super::reuse::Chosen;
 use crate::files::open_file::OpenFile;
 use crate::shared::TreeReply;
 use dwcp_baselines::{BaselineParts, FileBaseline, SignatureBuilder};
@@ -65,33 +65,14 @@ impl Store {
             partly.held.extend(sources.share_blocks(object, size, &partly.file));
         }
         let replaced = partly.old_version.take();
-        let mut choose_baseline = if partly.is_on_smb {
-            // The job may replace any other file, such as a rotated log, and SMB cannot do that while the file is open.
-            BaselineParts::new(
-                replaced.as_deref().and_then(|file| self.baseline_access.replaced(&self.node, file)),
-            )
-        } else {
-            self.choose_baseline(object, replaced.as_deref())
+        let mut choose_baseline = match self.choose_baseline(object, replaced.as_deref(), partly.is_on_smb) {
+            Chosen::Hinted(baseline) => return Some(self.open(object, size, partly, baseline)),
+            Chosen::Files(parts) => parts,
         };
         if let Some(baseline) = self.unhashed_baseline(object, &mut choose_baseline, replaced.as_deref()) {
             return Some(self.open(object, size, partly, Some(baseline)));
         }
         self.hash_baseline(object, size, partly, choose_baseline)
-    }
-
-    /// Chooses an object's baseline: the parts that the sender listed, else the file that it replaces, else a similar
-    /// file.
-    fn choose_baseline(&mut self, object: u64, replaced: Option<&OwnedFd>) -> BaselineParts {
-        let incoming = self.receiver.as_ref().and_then(|receiver| receiver.incoming_file(object));
-        let made_of_parts = incoming.filter(|_| self.files.len() + self.readings.len() < WITH_PARTS_MAX);
-        let parts = made_of_parts
-            .map(|incoming| self.baseline_access.parts(&self.node, incoming))
-            .unwrap_or_default();
-        if !parts.is_empty() {
-            return BaselineParts::new(parts);
-        }
-        let replaced = replaced.and_then(|file| self.baseline_access.replaced(&self.node, file));
-        BaselineParts::new(replaced.or_else(|| self.baseline_access.find_similar(&self.node, incoming?)))
     }
 
     /// Hashes the baseline files, and opens the object once they are done.
@@ -129,10 +110,12 @@ impl Store {
         let path = self.receiver.as_ref().and_then(|receiver| receiver.path(object)).unwrap_or_default();
         let has_holes = self.receiver.as_ref().is_none_or(|receiver| receiver.has_holes(object));
         let is_fresh = partial.is_some() && held.is_empty() && baseline_file.is_none() && !has_holes;
+        let compared_bytes = self.receiver.as_ref().map_or(0, |receiver| receiver.overwritten_bytes(object));
         let writer = BulkWriter::new(&file, size, if is_fresh { Content::Fresh } else { Content::Mixed });
         let appender = self.receiver.as_ref().and_then(|receiver| receiver.appender(object));
         let target = OpenFile::new(Arc::clone(&file), self.digest_kind, zeros, partial)
             .with_writer(writer)
+            .comparing_below(compared_bytes)
             .with_appender(appender);
         let id = self.node.files.insert_opened(target, path, baseline_file.map(Arc::new));
         self.files.insert(object, (id, file, size));
@@ -177,9 +160,6 @@ impl Store {
     }
 }
 
-/// With this many objects open, no further one gets a concatenated baseline, which holds several descriptors. A correct
-/// sender has fewer in flight.
-const WITH_PARTS_MAX: usize = 256;
 /// The baselines of an object may be hashed up to this many bytes, even if the object is smaller. The sender waits
 /// while baselines are hashed.
 const READ_ANYWAY_BYTES: u64 = 16 << 30;
@@ -187,6 +167,7 @@ const READ_ANYWAY_BYTES: u64 = 16 << 30;
 #[cfg(test)]
 mod tests {
     use std::collections::HashMap;
+    use std::os::fd::OwnedFd;
     use std::path::Path;
 
     use dwcp_abi::wire::ContentId;
@@ -220,6 +201,7 @@ mod tests {
             digest_kind: DigestKind::Blake3,
             files: HashMap::new(),
             readings: Vec::new(),
+            reusing: Default::default(),
             lines: Vec::new(),
             unflushed: crate::jobs::tree_receiver::Unflushed::default(),
             failures: 0,

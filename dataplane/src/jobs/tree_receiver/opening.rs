@@ -49,9 +49,11 @@ pub(super) fn open(
     };
     watch.idle(|| tree.sync.exchange_lists(node.streams.state(), tree.job))?;
     let SyncJob { spec, is_enabled, watch: watch_job, report: mailbox, .. } = tree.sync;
-    let filters =
-        Filters::for_side(Side::Receiver, &spec, &tree.rules).map_err(|text| (ErrorCode::Protocol, text))?;
+    let invalid = |text| (ErrorCode::Protocol, text);
+    let filters_of = |side| Filters::for_side(side, &spec, &tree.rules).map_err(invalid);
+    let filters = filters_of(Side::Receiver)?;
     let filters = if tree.fetched.is_some() { filters.for_fetch(&spec) } else { filters };
+
     // The peer chooses the name of the merge file, and could infer that file's lines from what is deleted.
     if !may_read && filters.has_merges() && (tree.options.delete || spec.has(SyncFlag::Force)) {
         let text =
@@ -96,8 +98,13 @@ pub(super) fn open(
         node.first_seen.forget_before(time);
     }
     let placed_since = node.first_seen.attempt(tag, tree.attempt);
-    let scope = tree.fetched.as_ref().map(|sources| FetchScope::new(sources, &spec, &tree.rules));
-    let mut scope = scope.transpose().map_err(|text| (ErrorCode::Protocol, text))?.unwrap_or_default();
+    let new_scope = || {
+        tree.fetched.as_ref().map_or_else(
+            || Ok(FetchScope::default()),
+            |sources| FetchScope::new(sources, &spec, &tree.rules).map_err(invalid),
+        )
+    };
+    let mut scope = new_scope()?;
     if tree.fetched.is_some() && placed_since.is_some_and(|since| is_link_since(&name, since)) {
         scope.note_destination_link();
     }
@@ -106,6 +113,9 @@ pub(super) fn open(
         && node.accepts_patches(tree.job.peer);
     let options = Options { placed_since, abandoned_before, write_only: !may_read, patches, ..options };
     let mut receiver = Receiver::open(root, name_tag, options).map_err(refusal)?;
+    if options.baselines {
+        receiver = receiver.searching(new_scope()?, [filters_of(Side::Sender)?, filters_of(Side::Receiver)?]);
+    }
     if let Some(pin) = &watch_pin {
         pin.confirm()?;
         receiver.keep_destination();

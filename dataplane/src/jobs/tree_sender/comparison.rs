@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
-use dwcp_abi::wire::{BaselineRef, ErrorCode};
+use dwcp_abi::wire::{BaselineHint, BaselineRef, ErrorCode};
 use dwcp_baselines::{COMPARED_BYTES_MIN, CommonRanges, PreparedBaseline, hash_segments};
 use dwcp_engine::{FileId, SegmentRange};
 use dwcp_fstree::DigestKind;
@@ -18,7 +18,15 @@ impl Scan {
         // Matching a signature would read all holes of a sparse file.
         let is_sparse = self.sparse.contains(&object) && self.node.accepts_sparse_digests(self.job.peer);
         let is_large = is_sparse || size.min(baseline.length) >= COMPARED_BYTES_MIN;
-        if is_large && self.digest_kind == DigestKind::Blake3 && self.node.compares_segments(self.job.peer) {
+        let is_aligned = match baseline.hint() {
+            Some(BaselineHint::Aligned | BaselineHint::InPlace) => true,
+            Some(BaselineHint::Guess(_) | BaselineHint::Original(_)) => size == baseline.length,
+            None => false,
+        };
+        if (is_large || is_aligned)
+            && self.digest_kind == DigestKind::Blake3
+            && self.node.compares_segments(self.job.peer)
+        {
             let against = Arc::new(PreparedBaseline::comparing(baseline.content));
             self.node.files.set_baseline(file, Arc::clone(&against));
             self.compared.insert(object, against);
@@ -26,10 +34,11 @@ impl Scan {
             self.reply(TreeReply::Compare { job: self.job, object, seed, baseline });
             return true;
         }
-        if is_sparse {
+        let is_sent_whole = is_sparse || baseline.hint() == Some(BaselineHint::InPlace);
+        if is_sent_whole {
             self.prepared(object, None);
         }
-        is_sparse
+        is_sent_whole
     }
 
     pub(super) fn hash_segments(&self, range: SegmentRange) {

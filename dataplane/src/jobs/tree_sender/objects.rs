@@ -102,7 +102,7 @@ impl Scan {
 }
 
 /// Calls `call` for each item in the window of its file system, and returns the results in order.
-fn concurrently<T: Send, R: Send>(
+pub(super) fn concurrently<T: Send, R: Send>(
     operation: Operation,
     items: Vec<T>,
     device_of: impl Fn(&T) -> u64,

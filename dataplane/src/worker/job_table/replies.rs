@@ -1,6 +1,7 @@
 //! Passes the replies of job threads to the engine.
+use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::shm::WorkerCounter as Counter;
-use dwcp_abi::wire::ErrorCode;
+use dwcp_abi::wire::{ErrorCode, JobChanges, JobSavings};
 use dwcp_engine::{Input, PartialFilePolicy};
 
 use super::JobTable;
@@ -28,6 +29,7 @@ impl JobTable {
             | TreeReply::DirMetadataFilled { job, .. }
             | TreeReply::Prepared { job, .. }
             | TreeReply::Unknown { job, .. }
+            | TreeReply::ProposeOriginal { job, .. }
             | TreeReply::Compare { job, .. }
             | TreeReply::SegmentsHashed { job, .. }
             | TreeReply::Checked { job, .. } => self.scanners.get(job).map(|tree| tree.serial),
@@ -79,6 +81,9 @@ impl JobTable {
             TreeReply::Unknown { job, object, seed } => {
                 cx.input(Input::RequestSignature { job, object, seed });
             }
+            TreeReply::ProposeOriginal { job, object, original } => {
+                cx.input(Input::ProposeOriginal { job, object, original });
+            }
             TreeReply::Signed { job, object, signature } => {
                 cx.input(Input::Signed { job, object, signature });
             }
@@ -117,7 +122,14 @@ impl JobTable {
                 cx.stats.add(Counter::ObjectsReceived, u64::from(result.is_ok()));
                 cx.input(Input::Committed { job, object, result: borrowed(&result) });
             }
-            TreeReply::Finished { job, result, failures, text, changes } => {
+            TreeReply::Finished { job, result, failures, text, mut changes } => {
+                let savings =
+                    JobChanges::decode(&changes).map_or(JobSavings::NONE, |changes| changes.savings);
+                cx.stats.add(Counter::BytesReused, savings.copied.saturating_add(savings.reused));
+                cx.stats.add(Counter::BytesMatched, savings.matched);
+                if savings != JobSavings::NONE && !cx.node.reuses_files(job.peer) {
+                    changes.truncate(changes.len() - JobSavings::BYTES);
+                }
                 self.close_receiver(cx, job, PartialFilePolicy::Keep);
                 cx.input(Input::Finished {
                     job,

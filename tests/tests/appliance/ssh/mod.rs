@@ -10,6 +10,7 @@ mod paths;
 mod privilege;
 mod resources;
 mod restrict;
+mod reuse;
 mod rig;
 mod storage;
 mod storage_concurrency;

@@ -38,15 +38,17 @@ impl ReceiveSide {
         receive.last_seen = cx.now;
         let pending = receive.objects.values().flat_map(|state| state.comparing.values());
         let window: u64 = pending.map(|pending| window_share(pending.bytes)).sum();
-        let CompareRequest { object, offset: start, seed, entries } = request;
+        let CompareRequest { object, offset, seed, entries } = request;
+        let start = offset & !CompareRequest::ANCHORED;
+        let anchor_bytes = if offset == start { 0 } else { CompareRequest::ANCHOR_BYTES };
         let Some(state) = receive.objects.get_mut(&object) else {
             return self.repeat_failure(cx, job, object);
         };
-        let (entries, rest) = entries.as_chunks::<SEGMENT_ENTRY_BYTES>();
+        let entries = entries.chunks_exact(SEGMENT_ENTRY_BYTES + anchor_bytes);
         let segments_left = state.size.saturating_sub(start).div_ceil(SEGMENT);
         let count_max = segments_left.min(COMPARED_SEGMENTS_MAX as u64);
         let fits = start.is_multiple_of(SEGMENT) && (1..=count_max).contains(&(entries.len() as u64));
-        if !fits || !rest.is_empty() || state.baseline.length == 0 {
+        if !fits || !entries.remainder().is_empty() || state.baseline.length == 0 {
             return self.abort(
                 cx,
                 job,
@@ -62,10 +64,13 @@ impl ReceiveSide {
         let digest = Digest { object_size: state.size, is_sparse: state.sparse };
         let range = SegmentRange { object, start, end, seed, digest };
         let (mut tags, mut samples) = (Vec::new(), Vec::new());
-        for (&[ref tag @ .., low, high], (offset, length)) in entries.iter().zip(range.segments()) {
+        let entries = entries.filter_map(<[u8]>::split_first_chunk::<SEGMENT_ENTRY_BYTES>);
+        for ((&[hash @ .., low, high], anchor), (offset, length)) in entries.zip(range.segments()) {
             let is_written = state.written.covers(offset, offset + u64::from(length));
-            tags.push((!is_written).then_some(SegmentTag(*tag)));
-            samples.push(u16::from_le_bytes([low, high]));
+            let sample = u16::from_le_bytes([low, high]);
+            let anchor = anchor.first_chunk().map(|bytes| (*bytes, sample));
+            tags.push((!is_written).then_some(SegmentTag { hash, anchor }));
+            samples.push(sample);
         }
         state.comparing.insert(start, PendingComparison { bytes: end - start, samples });
         cx.outputs.push(Output::CompareSegments { job, range, tags });

@@ -242,12 +242,18 @@ impl ReceiveSide {
         }
     }
 
-    /// The sender has not received an object's `ObjectOpened`.
+    /// The sender has not received an object's `ObjectOpened`, or proposes an original as its baseline.
     pub(crate) fn object_queried(&mut self, cx: &mut Context, job: JobKey, query: ObjectOpened) {
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         receive.last_seen = cx.now;
         let (attempt, object) = (receive.attempt, query.object);
-        if receive.objects.contains_key(&object) {
+        if let Some(state) = receive.objects.get_mut(&object) {
+            // Only the first proposal counts, so that a repeated one cannot disturb a comparison.
+            if query.baseline.original().is_some() && state.baseline.original().is_none() && !state.committing
+            {
+                state.baseline = query.baseline;
+                cx.outputs.push(Output::OpenOriginal { job, object, original: query.baseline });
+            }
             self.send_opened(cx, job, object);
             self.request_undecoded(cx, job, object);
         } else if receive.failed.contains(object) {
@@ -327,6 +333,10 @@ impl ReceiveSide {
         cx.error_counters.refused += u64::from(code == ErrorCode::Integrity);
         if code == ErrorCode::NoSpace {
             // The complete file keeps its temporary name, and the next attempt resumes from it.
+            return self.abort(cx, job, code, text);
+        }
+        if code == ErrorCode::Again {
+            // The file's baseline has changed since it was compared.
             return self.abort(cx, job, code, text);
         }
         let receive = self.jobs.get(&job);

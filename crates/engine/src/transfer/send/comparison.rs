@@ -11,9 +11,10 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
+use dwcp_abi::wire::hello::FEATURE_REUSE;
 use dwcp_abi::wire::{
-    BaselineRef, COMPARED_SEGMENTS_MAX, CompareReply, CompareRequest, ErrorCode, FRAME_HEADER_BYTES,
-    FrameKind, SEGMENT_BYTES, SEGMENT_ENTRY_BYTES, SEGMENT_SUMS_BYTES,
+    BaselineHint, BaselineRef, COMPARED_SEGMENTS_MAX, CompareReply, CompareRequest, ErrorCode,
+    FRAME_HEADER_BYTES, FrameKind, SEGMENT_BYTES, SEGMENT_ENTRY_BYTES, SEGMENT_SUMS_BYTES,
 };
 
 use super::SendSide;
@@ -50,6 +51,8 @@ struct Batch {
     hashes: Vec<SegmentHashes>,
     sent: Time,
     may_be_lost: bool,
+    /// The receiver may look for the segments at other offsets.
+    may_shift: bool,
 }
 
 /// What the receiver's reply says about one segment.
@@ -153,7 +156,9 @@ impl SendSide {
         unmatched.sort_unstable_by_key(|extent| extent.start);
         state.waiting.append(&mut unmatched);
         let divisor = if state.sparse { SPARSE_SEARCH_DIVISOR } else { SEARCH_DIVISOR };
-        if bytes >= SEARCHED_BYTES_MIN.max(state.size.max(baseline.length) / divisor) {
+        let cost = SEARCHED_BYTES_MIN.min(baseline.length / SIGNATURE_DIVISOR);
+        let is_worthwhile = bytes > 0 && bytes >= cost.max(state.size.max(baseline.length) / divisor);
+        if is_worthwhile && baseline.hint() != Some(BaselineHint::InPlace) {
             return cx.outputs.push(Output::Prepare { job, object, file: state.file, baseline });
         }
         self.object_prepared(cx, job, object, false);
@@ -235,7 +240,7 @@ impl Comparison {
             self.add_unmatched(extent, queue);
             return None;
         }
-        // After an insertion nothing matches any more, so only samples are compared until one of them matches.
+        // The data is new or has moved far, so only samples are compared until one of them matches.
         let spare = (common - extent.start).saturating_sub(BATCH_BYTES) / SEGMENT * SEGMENT;
         let skip = if self.misses >= MISSES_BEFORE_SKIPPING { spare.min(SKIPPED_BYTES) } else { 0 };
         let skipped = (skip > 0).then_some(Extent { end: extent.start + skip, ..extent });
@@ -251,8 +256,11 @@ impl Comparison {
             queue.extend(skipped.into_iter().chain([extent]));
             return None;
         }
-        self.batches
-            .insert(start, Batch { extent, skipped, hashes: Vec::new(), sent: 0, may_be_lost: false });
+        let may_shift = self.baseline.hint() != Some(BaselineHint::InPlace);
+        self.batches.insert(
+            start,
+            Batch { extent, skipped, hashes: Vec::new(), sent: 0, may_be_lost: false, may_shift },
+        );
         let digest = Digest { object_size: size, is_sparse: sparse };
         Some(SegmentRange { object, start, end, seed: self.seed, digest })
     }
@@ -310,11 +318,17 @@ impl Batch {
     fn send(&mut self, cx: &mut Context, id: AttemptId, seed: u64) -> u64 {
         (self.sent, self.may_be_lost) = (cx.now, false);
         let mut entries = Vec::with_capacity(self.hashes.len() * SEGMENT_ENTRY_BYTES);
-        for SegmentHashes { leaf, pages } in &self.hashes {
-            entries.extend(SegmentTag::new(leaf, seed).0);
+        let is_anchored = self.may_shift
+            && cx.peers.get(id.job.peer).is_some_and(|peer| peer.features & FEATURE_REUSE != 0);
+        for SegmentHashes { leaf, pages, anchor } in &self.hashes {
+            entries.extend(SegmentTag::new(leaf, seed).hash);
             entries.extend((pages[0] as u16).to_le_bytes());
+            if is_anchored {
+                entries.extend(anchor);
+            }
         }
-        let Extent { object, start: offset, .. } = self.extent;
+        let Extent { object, start, .. } = self.extent;
+        let offset = if is_anchored { start | CompareRequest::ANCHORED } else { start };
         cx.send_frame(
             id,
             FrameKind::CompareRequest,
@@ -364,6 +378,8 @@ const SKIPPED_BYTES: u64 = 15 * BATCH_BYTES;
 const REPEAT_AFTER: Time = 1_000_000_000;
 /// Twice the largest signature. Less unmatched data is cheaper to send than to search for.
 const SEARCHED_BYTES_MIN: u64 = 1 << 20;
+/// The same for a small baseline, whose signature has half of this fraction of its size.
+const SIGNATURE_DIVISOR: u64 = 64;
 /// A signature costs another read of both files, so at least this fraction of their size must be unmatched.
 const SEARCH_DIVISOR: u64 = 1024;
 /// The same for a sparse object, because that read includes the holes.

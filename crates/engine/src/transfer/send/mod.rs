@@ -7,6 +7,7 @@ mod fair_queue;
 mod job;
 mod lane_count;
 mod object;
+mod originals;
 mod packs;
 mod queue;
 mod rate_cap;

@@ -35,6 +35,10 @@ pub(super) struct SendObject {
     pub(super) waiting: Vec<Extent>,
     /// The baseline is being looked up.
     pub(super) preparing: bool,
+    /// See [`FoundObject::may_be_copy`].
+    may_be_copy: bool,
+    /// The original that the receiver has not confirmed yet.
+    pub(super) proposed: Option<BaselineRef>,
     /// The pending signature request, if any.
     pub(super) pending_signature: Option<PendingSignature>,
     pub(super) digests: SubtreeDigests,
@@ -50,7 +54,7 @@ pub(super) struct SendObject {
 impl SendObject {
     /// Creates the state of an object that the scanner found.
     pub(super) fn new(found: FoundObject, options: TreeOptions) -> Self {
-        let FoundObject { file, size, extents, expected_baseline, whole, .. } = found;
+        let FoundObject { file, size, extents, expected_baseline, whole, may_be_copy, .. } = found;
         Self {
             file,
             size,
@@ -64,6 +68,8 @@ impl SendObject {
             sparse: false,
             waiting: Vec::new(),
             preparing: false,
+            may_be_copy,
+            proposed: None,
             pending_signature: None,
             digests: SubtreeDigests::new(size),
             read: RangeSet::new(),
@@ -107,6 +113,9 @@ impl SendSide {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         let Some(object) = send.objects.get_mut(&opened.object) else { return };
         if object.opened {
+            if let Some(baseline) = object.proposed.take_if(|proposed| *proposed == opened.baseline) {
+                cx.outputs.push(Output::Prepare { job, object: opened.object, file: object.file, baseline });
+            }
             return;
         }
         (object.opened, object.baseline_bytes) = (true, opened.baseline.length);
@@ -124,6 +133,8 @@ impl SendSide {
             (object.whole, object.sparse, object.file, object.size, object.speculated_to);
         let (number, speculative, expected) = (opened.object, false, object.expected_baseline);
         let extents = core::mem::take(&mut object.extents);
+        let needs_preparation =
+            if opened.baseline.length > 0 { expected != Some(opened.baseline) } else { object.may_be_copy };
         let mut held = RangeSet::new();
         for (start, end) in opened.chunks.bytes(size).filter(|&(_, end)| end > speculated_to) {
             held.insert(start.max(speculated_to), end);
@@ -153,7 +164,7 @@ impl SendSide {
             // The guessed baseline was wrong.
             cx.outputs.push(Output::SendPlain { file });
         }
-        if baseline.length > 0 && expected != Some(baseline) {
+        if needs_preparation {
             self.hold_object(job, object);
             return cx.outputs.push(Output::Prepare { job, object, file, baseline });
         }

@@ -63,6 +63,7 @@ impl SendSide {
             send.objects.iter().map(|(&object, state)| (object, state.opened)).collect();
         for (object, opened) in objects {
             if opened {
+                self.send_proposal(cx, job, object);
                 self.send_signature_request(cx, job, object);
                 self.send_object_end(cx, job, object);
             } else {

@@ -4,6 +4,5 @@ pub(crate) mod identical;
 pub(crate) mod name_collision;
 pub(crate) mod offer_reply;
 pub(crate) mod quick_check;
-pub(crate) mod rename_detect;
 pub(crate) mod resent;
 pub(crate) mod shared_inodes;

@@ -9,6 +9,7 @@ use crate::options::Options;
 use crate::paths::regular::{is_regular, number, open_leaf, open_regular};
 use crate::paths::temp_name::Escaped;
 use crate::receive::preview::forecast::Existing;
+use crate::receive::write::special;
 use crate::source::source_file::{self, read_from_start};
 use crate::storage::extents::sparse_record;
 use dwcp_abi::wire::{Entry, EntryExtension, EntryHeader, EntryKind, PATCHED_BYTES_MAX, extension_records};
@@ -86,7 +87,9 @@ pub(crate) fn find_examined(
     } else {
         options.skip_unchanged || options.checksum || options.placed_since.is_some()
     };
-    if !may_keep {
+    // The size and the mtime of a device say nothing about its content.
+    let is_device = entry.header.kind == EntryKind::Object && special::node(entry.extra).is_some();
+    if !may_keep || is_device && !options.checksum {
         return None;
     }
     let stat = status(examined, parent, leaf).ok().filter(is_regular)?;
@@ -221,8 +224,6 @@ fn may_have_acl(parent: impl AsFd, leaf: &[u8]) -> bool {
 pub(crate) struct SmallFile {
     content: Arc<Content>,
     pub(crate) size: usize,
-    /// Its mtime, in seconds and nanoseconds since 1970.
-    pub(crate) modified: (i64, i64),
     changed: (i64, i64),
 }
 
@@ -243,21 +244,20 @@ impl SmallFile {
     }
 
     /// Reads the file into memory and closes it.
-    pub(super) fn load(self) -> Option<Self> {
+    pub(crate) fn load(self) -> Option<Self> {
         Some(Self { content: Arc::new(Content::Loaded(self.read()?)), ..self })
     }
 
     /// Opens `leaf` if it is a regular file and small enough.
     pub(crate) fn open(parent: impl AsFd, leaf: &[u8]) -> Option<Self> {
         let (file, stat) = open_regular(parent, leaf)?;
+        Self::of(file, &stat)
+    }
+
+    /// Wraps a regular file if it is small enough.
+    pub(crate) fn of(file: OwnedFd, stat: &FileStat) -> Option<Self> {
         let (size, changed) = (usize::try_from(stat.st_size).ok()?, (stat.st_ctime, stat.st_ctime_nsec));
-        let modified = (stat.st_mtime, stat.st_mtime_nsec);
-        (size <= PATCHED_BYTES_MAX).then(|| Self {
-            content: Arc::new(Content::Open(file)),
-            size,
-            modified,
-            changed,
-        })
+        (size <= PATCHED_BYTES_MAX).then(|| Self { content: Arc::new(Content::Open(file)), size, changed })
     }
 
     /// Whether its ctime is at or after `time`, in seconds and nanoseconds since 1970. A rename also sets the ctime.
@@ -310,6 +310,7 @@ pub(crate) fn digest(entry: &Entry<'_>) -> Option<[u8; 32]> {
         | EntryExtension::Allocated(_)
         | EntryExtension::Sparse(_)
         | EntryExtension::FirstName(_)
+        | EntryExtension::CopyOf(_)
         | EntryExtension::AccessTime(_)
         | EntryExtension::Part(_) => None,
     })

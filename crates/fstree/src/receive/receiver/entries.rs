@@ -11,6 +11,7 @@ use crate::error::{EntryError, Failure, TreeError};
 use crate::filters::MergeFiles;
 use crate::metadata::mode;
 use crate::paths::temp_name::{Escaped, has_temporary, split};
+use crate::receive::compare::quick_check::digest;
 use crate::receive::compare::resent::RESENT;
 use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::fetch_scope::{DestinationAge, Rejection};
@@ -227,7 +228,7 @@ impl Receiver {
         Ok(result.inspect(|done| self.count_entry(entry, &forecast, done)))
     }
 
-    fn apply(
+    pub(crate) fn apply(
         &mut self,
         entry: &Entry<'_>,
         sole: IsOnlyEntry,
@@ -235,6 +236,14 @@ impl Receiver {
         if entry.name.is_empty() {
             return self.handle_root_entry(entry).map(Ok);
         }
+        // At the second offer of a hard link, its other names are known, and they take precedence over any other file.
+        let is_repeated =
+            entry.header.kind == EntryKind::Offered && !self.options.checksum && digest(entry).is_some();
+        if is_repeated && self.take_other_name(entry) {
+            return Ok(Ok(EntryOutcome::Copied));
+        }
+        let searched = self.searched_tree();
+        let may_defer = self.may_defer_files() && sole == IsOnlyEntry::No;
         let target = self.destination.target(&mut self.directories, entry.name, sole)?;
         let directories = &mut self.directories;
         let (sent, backups) = (&mut self.sent, &mut self.backups);
@@ -283,7 +292,11 @@ impl Receiver {
                     }
                     let mut store = Store {
                         root: &target.root,
-                        renames: &mut self.renames,
+                        searched: searched.as_deref(),
+                        reuse: &mut self.reuse,
+                        may_defer,
+                        sent: &self.sent,
+                        savings: &mut self.totals.changes.savings,
                         names: &mut self.names,
                         options: &self.options,
                         policy: self.policy,

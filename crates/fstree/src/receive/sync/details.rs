@@ -85,7 +85,7 @@ impl Receiver {
 }
 
 /// The bytes that a patch copies from the old version.
-fn copied_bytes(patch: &[u8]) -> u64 {
+pub(crate) fn copied_bytes(patch: &[u8]) -> u64 {
     let mut reader = Reader::new(patch);
     let steps = PatchHead::read(&mut reader).map_or(0, |head| head.steps);
     (0..steps).map_while(|_| PatchStep::read(&mut reader).ok()).map(|step| u64::from(step.copied)).sum()

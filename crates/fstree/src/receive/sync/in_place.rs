@@ -1,5 +1,6 @@
 //! `--inplace`: writes into an existing file or block device. This is the one exception to atomic replacement: an
-//! interrupted job leaves a mixture of the old and the new content, and the next attempt writes all of it again.
+//! interrupted job leaves a mixture of the old and the new content, and the next attempt finds the pages that still differ.
+//! Only those are written, unless the job has `--whole-file`.
 //!
 //! Until a file is complete, it ends with [`INCOMPLETE`] after its new content. Neither its size nor its new mtime can
 //! then make a later job skip it. `--append` needs no such marker, because it extends the file [in order](Appender).
@@ -18,13 +19,12 @@ use nix::sys::time::TimeSpec;
 use nix::sys::uio::{pread, pwrite};
 use nix::unistd::{fdatasync, ftruncate};
 
-use crate::destination::files::write_all;
 use crate::destination::target::IsOnlyEntry;
 use crate::destination::unnamed::scratch_file;
 use crate::error::{EntryError, TreeError};
 use crate::metadata::{atime, change_mode, is_unchanged};
 use crate::paths::regular::{is_regular, is_same, open_leaf};
-use crate::receive::compare::quick_check::find_unchanged;
+use crate::receive::compare::quick_check::{SmallFile, find_unchanged};
 use crate::receive::deletion::backups;
 use crate::receive::preview::forecast::Existing;
 use crate::receive::receiver::{Receiver, error};
@@ -33,9 +33,11 @@ use crate::receive::write::write_entry::{EntryOutcome, patched_content};
 use crate::source::source_file::stat_file;
 use crate::storage::appender::Appender;
 use crate::storage::caches::{drop_pages, is_on_smb};
+use crate::storage::changed_pages::changed_pages;
 use crate::storage::copy::punch_zero_pages;
 use crate::storage::durable::sync_shared;
 use crate::storage::extents::Zeros;
+use crate::storage::resume_map::write_all;
 
 /// The large files that are being written in place, by object number.
 #[derive(Debug, Default)]
@@ -46,8 +48,8 @@ pub(crate) struct InPlaceFile {
     file: Arc<OwnedFd>,
     /// A device keeps its size and its metadata.
     is_device: bool,
-    /// Deltas may refer to its old content.
-    is_baseline: bool,
+    /// The length of the old content that is compared with the new one.
+    compared_bytes: u64,
     pub(super) header: EntryHeader,
     pub(crate) path: Vec<u8>,
     extra: Vec<u8>,
@@ -69,7 +71,7 @@ impl InPlaceFile {
         Self {
             file: Arc::new(file),
             is_device: stat.is_none(),
-            is_baseline: stat.is_some_and(|stat| stat.st_size > 0),
+            compared_bytes: stat.map_or(entry.header.size, |stat| stat.st_size.unsigned_abs()),
             header: entry.header,
             path: entry.name.to_vec(),
             extra: entry.extra.to_vec(),
@@ -83,7 +85,7 @@ impl InPlaceFile {
             held: Vec::new(),
             partial: None,
             is_persistent: true,
-            old_version: Some(Arc::clone(&self.file)).filter(|_| self.is_baseline),
+            old_version: Some(Arc::clone(&self.file)).filter(|_| self.compared_bytes > 0),
             zeros: Zeros::Overwritten,
             is_on_smb: is_on_smb(&self.file),
         };
@@ -118,10 +120,12 @@ impl Receiver {
         existing: Option<&Existing>,
     ) -> Option<Result<EntryOutcome, EntryError>> {
         if let Some(old) = existing.filter(|_| entry.header.kind == EntryKind::Patched) {
-            let content = match patched_content(&self.options, None, &old.parent, old.leaf(), entry) {
-                Ok(content) => content,
-                Err(entry_error) => return Some(Err(entry_error)),
-            };
+            self.totals.changes.savings.matched += super::copied_bytes(entry.content);
+            let content =
+                match patched_content(&self.options, SmallFile::open(&*old.parent, old.leaf()), entry) {
+                    Ok(content) => content,
+                    Err(entry_error) => return Some(Err(entry_error)),
+                };
             let header =
                 EntryHeader { kind: EntryKind::InlineFile, size: content.len() as u64, ..entry.header };
             let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
@@ -188,11 +192,18 @@ impl Receiver {
             self.open_existing_file(existing?, entry)
                 .map_err(|errno| EntryError::system(errno, WRITE, entry.name))
         };
-        Some(opened.and_then(|open| {
+        Some(opened.and_then(|mut open| {
+            if self.sync.spec.has(SyncFlag::WholeFile) {
+                open.compared_bytes = 0;
+            }
             if is_object {
                 return Ok(self.sync.in_place.0.entry(header.object).or_insert(open).opened());
             }
-            let written = write_all(&open.file, entry.content).and_then(|()| self.complete(&open));
+            let written =
+                changed_pages(&open.file, open.compared_bytes, entry.content, 0).try_for_each(|range| {
+                    write_all(&*open.file, &entry.content[range.clone()], range.start as u64)
+                });
+            let written = written.and_then(|()| self.complete(&open));
             written
                 .map(|()| EntryOutcome::Stored(header.size))
                 .map_err(|errno| EntryError::system(errno, WRITE, entry.name))
@@ -211,7 +222,6 @@ impl Receiver {
     fn open_existing_file(&mut self, existing: &Existing, entry: &Entry<'_>) -> Result<InPlaceFile, Errno> {
         let (file, stat) = open_file(existing)?;
         let mut open = InPlaceFile::new(file, entry, Some(&stat));
-        open.is_baseline &= self.options.baselines;
         // A file that an interrupted `--inplace` has marked is no prefix, so it stays marked until it is complete.
         if !self.sync.spec.has(SyncFlag::Append) || is_incomplete(existing) {
             mark_incomplete(&open.file, &stat, existing, &entry.header)?;
@@ -228,6 +238,19 @@ impl Receiver {
             change_mode(&*open.file, stat.st_mode & 0o1777)?;
         }
         Ok(open)
+    }
+
+    /// The length of the old content that an object overwrites, and with which its pages are compared.
+    #[must_use]
+    pub fn overwritten_bytes(&self, object: u64) -> u64 {
+        self.sync.in_place.0.get(&object).map_or(0, |open| open.compared_bytes)
+    }
+
+    /// Whether an object is compared with its old content only at equal offsets. Data does not move in a volume, and
+    /// a search for it does not pay on a fast path.
+    #[must_use]
+    pub fn compares_only_in_place(&self, object: u64) -> bool {
+        self.sync.in_place.0.get(&object).is_some_and(|open| open.is_device || !self.options.baselines)
     }
 
     /// The appender of an open object, if it has one. All writes to the object must then go through it.
@@ -265,8 +288,7 @@ impl Receiver {
             let text = format!("its {} bytes do not fit the device, which has {capacity}", entry.header.size);
             return Err(EntryError::new(ErrorCode::Io, entry.name, &text));
         }
-        nix::unistd::lseek(&device, 0, nix::unistd::Whence::SeekSet).map_err(failed)?;
-        // The last page of the image is merged with old content, which another host may have changed.
+        // Another host may have changed the content that is about to be compared.
         drop_pages(&device);
         Ok(device)
     }

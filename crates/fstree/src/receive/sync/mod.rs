@@ -37,6 +37,7 @@ use crate::paths::unsafe_link::is_unsafe;
 use crate::report::Report;
 use crate::same_file::Backings;
 use crate::sync_spec::SyncSpec;
+pub(crate) use details::copied_bytes;
 pub(crate) use fake_super::FakeSuper;
 use implied::ImpliedDirectories;
 use in_place::{InPlaceFiles, is_incomplete};

@@ -270,6 +270,12 @@ impl Objects {
         self.open.get(&object).map(|open| open.path.as_slice())
     }
 
+    /// The entry of an open object, and its directory.
+    pub(crate) fn entry(&self, object: u64) -> Option<(Entry<'_>, &Directory)> {
+        let OpenObject { header, path, extra, directory, .. } = self.open.get(&object)?;
+        Some((Entry { header: *header, name: path, extra, content: &[] }, directory))
+    }
+
     /// The metadata that an open object will get.
     pub(crate) fn header_mut(&mut self, object: u64) -> Option<&mut EntryHeader> {
         self.open.get_mut(&object).map(|open| &mut open.header)
@@ -334,6 +340,11 @@ impl Objects {
     /// Records that an object needs no more data.
     pub(crate) fn settle(&mut self, object: u64) {
         self.settled.insert(object);
+    }
+
+    /// Lets the receiver use object numbers again, once no more packs can arrive.
+    pub(crate) fn forget_settled(&mut self) {
+        self.settled = Settled::default();
     }
 
     /// Whether an object was committed or found unchanged.

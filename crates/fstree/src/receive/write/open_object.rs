@@ -183,6 +183,17 @@ impl OpenObject {
         self.remove_separate_map(names);
     }
 
+    /// Removes a temporary file that was never committed. NFS would keep an open one under a hidden name, which the deletion
+    /// would then find.
+    pub(crate) fn close_and_discard(self, names: &TemporaryNames) {
+        self.remove_separate_map(names);
+        drop(self.open_partial);
+        remove(
+            self.spool.as_ref().unwrap_or(&self.directory),
+            self.temporary.name(names, &mut NameBuffer::new()),
+        );
+    }
+
     fn remove_separate_map(&self, names: &TemporaryNames) {
         let mut space = NameBuffer::new();
         if let Some(partial) = self.open_partial.partial.as_ref().filter(|partial| partial.has_separate_map())

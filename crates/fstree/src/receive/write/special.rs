@@ -20,6 +20,7 @@ pub(crate) fn node(extra: &[u8]) -> Option<Node> {
         | EntryExtension::Allocated(_)
         | EntryExtension::Sparse(_)
         | EntryExtension::FirstName(_)
+        | EntryExtension::CopyOf(_)
         | EntryExtension::AccessTime(_)
         | EntryExtension::Part(_) => None,
     })

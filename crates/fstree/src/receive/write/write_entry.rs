@@ -14,14 +14,14 @@ use crate::metadata::{Policy, atime};
 use crate::options::Options;
 use crate::paths::temp_name::TemporaryNames;
 use crate::receive::compare::quick_check::{
-    Examined, Known, PATCHED_BYTES_MIN, SmallFile, digest, find_examined, is_recent, status,
+    Examined, Known, PATCHED_BYTES_MIN, SmallFile, find_examined, is_recent,
 };
-use crate::receive::compare::rename_detect::{Candidate, RenameDetector};
 use crate::receive::compare::shared_inodes::SharedInodes;
+use crate::receive::deletion::seen_names::SeenNames;
+use crate::receive::reuse::Reuse;
 use crate::storage::free_space::{self, CHECKED_BYTES_MIN};
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY};
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, JobSavings};
 use dwcp_hde::apply_patch;
-use nix::errno::Errno;
 use nix::sys::stat::FileStat;
 use std::sync::Arc;
 
@@ -46,7 +46,13 @@ pub(crate) enum EntryOutcome {
 pub(crate) struct Store<'a> {
     /// The directory that entry paths are relative to.
     pub(crate) root: &'a Directory,
-    pub(crate) renames: &'a mut RenameDetector,
+    /// The tree in which the content is looked for under other names.
+    pub(crate) searched: Option<&'a Directory>,
+    pub(crate) reuse: &'a mut Reuse,
+    /// The file may be written at the end of the job.
+    pub(crate) may_defer: bool,
+    pub(crate) sent: &'a SeenNames,
+    pub(crate) savings: &'a mut JobSavings,
     pub(crate) names: &'a mut TemporaryNames,
     pub(crate) options: &'a Options,
     pub(crate) policy: Policy,
@@ -92,7 +98,7 @@ impl Store<'_> {
         }
     }
 
-    fn inline(
+    pub(crate) fn inline(
         &mut self,
         parent: Arc<Directory>,
         leaf: &[u8],
@@ -122,6 +128,7 @@ impl Store<'_> {
     }
 
     fn stage(&mut self, new: NewEntry<'_>) -> Result<(), EntryError> {
+        self.reuse.check_replaceable(new.entry.name)?;
         let Self { names, options, policy, attributes, volumes, .. } = self;
         self.staged.push(new, JobSettings { names, options, policy: *policy, attributes, volumes })
     }
@@ -133,38 +140,12 @@ impl Store<'_> {
         leaf: &[u8],
         entry: &Entry<'_>,
     ) -> Result<EntryOutcome, EntryError> {
-        match self.find_renamed(&parent, leaf, entry) {
-            Some(Candidate::Content(content)) => {
-                let header = EntryHeader { kind: EntryKind::InlineFile, ..entry.header };
-                let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
-                self.inline(parent, leaf, &whole).map(|_| EntryOutcome::Copied)
-            }
-            Some(Candidate::Unconfirmed) => Ok(EntryOutcome::NeedsDigest),
-            None => {
-                self.staged.requested += 1;
-                Ok(EntryOutcome::Wanted(self.old_version(&parent, leaf, entry)))
-            }
-        }
-    }
-
-    /// Looks for a file under other names, but only if the job uses deltas. There is no search in a job with hard
-    /// links: the entry may be another name of an existing file, and that is known only at the end. A repeated offer is
-    /// checked even if the budget is used up.
-    fn find_renamed(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> Option<Candidate> {
-        let is_searched = self.options.takes_patches()
-            && !self.options.hard_links
-            && entry.header.flags & FLAG_ONLY_ENTRY == 0
-            && (self.renames.has_budget() || !self.options.checksum && digest(entry).is_some());
-        if !is_searched {
-            return None;
-        }
-        match status(self.examined, parent, leaf) {
-            // A copy of another file would replace the file that must be overwritten.
-            Ok(_) if self.options.overwrites => None,
-            Ok(_) => self.renames.find_moved(self.root, entry),
-            Err(Errno::ENOENT) => self.renames.find(self.root, entry),
-            Err(_) => None,
-        }
+        self.reuse_small(&parent, leaf, entry).unwrap_or_else(|| {
+            self.staged.requested += 1;
+            let old =
+                self.old_version(&parent, leaf, entry).or_else(|| self.find_stand_in(&parent, leaf, entry));
+            Ok(EntryOutcome::Wanted(old))
+        })
     }
 
     /// The old version to send a signature of. A file that has changed since the job began may keep changing, as a log
@@ -185,7 +166,7 @@ impl Store<'_> {
         leaf: &[u8],
         entry: &Entry<'_>,
     ) -> Result<EntryOutcome, EntryError> {
-        let content = patched_content(self.options, self.examined, &parent, leaf, entry)?;
+        let content = patched_content(self.options, self.patched_file(&parent, leaf, entry), entry)?;
         let header = EntryHeader { kind: EntryKind::InlineFile, size: content.len() as u64, ..entry.header };
         let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
         self.inline(parent, leaf, &whole)
@@ -211,6 +192,7 @@ impl Store<'_> {
                 format!("the limit of {} open large files per transfer is reached", self.options.objects_max);
             return Err(EntryError::new(ErrorCode::Busy, entry.name, &text));
         }
+        self.reuse.check_replaceable(entry.name)?;
         let volume = parent.volume;
         let spool = self.objects.spool.for_destination(&parent, self.volumes);
         let spool =
@@ -228,7 +210,10 @@ impl Store<'_> {
         };
         let created = self.objects.create(self.names, announced);
         let opening = created.map_err(|errno| EntryError::storage(errno, "create it", entry.name, volume))?;
-        if let Opening::Write(open_partial) = &opening {
+        // A file that is moved needs no space.
+        if let Opening::Write(open_partial) = &opening
+            && !self.reuse_large(&parent, leaf, entry)
+        {
             let held: u64 = open_partial.held.iter().map(|(start, end)| end - start).sum();
             let missing = free_space::needed(size, entry.extra).unwrap_or(size).saturating_sub(held);
             self.reclaim_space(&parent, missing);
@@ -240,6 +225,7 @@ impl Store<'_> {
                 self.objects.free_space.lacking(&open_partial.file, size, held, checked_min, entry.extra)
             };
             if let Some(lack) = lack {
+                self.reuse.forget(object);
                 match self.objects.take(object) {
                     // A file without a map would count as held when it is reopened, and would not be checked again.
                     Some(open) if self.options.caller_verifies && held == 0 => open.discard(self.names),
@@ -301,15 +287,13 @@ impl Store<'_> {
 /// be retried.
 pub(crate) fn patched_content(
     options: &Options,
-    examined: Option<&Examined>,
-    parent: &Directory,
-    leaf: &[u8],
+    old: Option<SmallFile>,
     entry: &Entry<'_>,
 ) -> Result<Vec<u8>, EntryError> {
     if !options.takes_patches() {
         return Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected delta entry"));
     }
-    let old = SmallFile::examined(examined, parent, leaf).and_then(|old| old.read()).unwrap_or_default();
+    let old = old.and_then(|old| old.read()).unwrap_or_default();
     let made = apply_patch(entry.content, &old);
     let made = made.map_err(|error| EntryError::new(ErrorCode::Protocol, entry.name, &error.to_string()))?;
     made.ok_or_else(|| EntryError {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_abi::wire::{
-    ContentDigest, EntryExtension, EntryKind, ErrorCode, SkipReason, SyncFlag, TreeOptions,
+    ContentDigest, EntryExtension, EntryKind, ErrorCode, Node, NodeKind, SkipReason, SyncFlag, TreeOptions,
 };
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
@@ -121,9 +121,12 @@ impl Examination<'_> {
     /// Examines a block device whose content is sent as a regular file.
     pub(super) fn device(&self) -> Result<Examined, EntryError> {
         let tree = self.examiner.tree;
-        if tree.has(TreeOptions::SKIP_UNCHANGED) && !tree.has(TreeOptions::CHECKSUM) {
+        if tree.has(TreeOptions::SKIP_UNCHANGED)
+            && !tree.has(TreeOptions::CHECKSUM)
+            && !self.examiner.reads_devices
+        {
             let text = "the modification time of a device does not show whether its content has changed: use \
-                --checksum instead of --skip-unchanged";
+                --copy-devices, or --checksum instead of --skip-unchanged";
             return Err(EntryError::new(ErrorCode::Io, self.path, text));
         }
         let file = source_file::open_device(self.parent, self.leaf).map_err(|errno| self.error(errno))?;
@@ -135,6 +138,10 @@ impl Examination<'_> {
             return Err(EntryError::new(ErrorCode::Io, self.path, "the device is empty, or has no medium"));
         }
         let mut records = Records::default();
+        if self.examiner.reads_devices {
+            // The record exempts the entry from the quick check.
+            records.list.push(&EntryExtension::Node(Node { kind: NodeKind::Block, major: 0, minor: 0 }));
+        }
         let content = self.announce(file, &stat, &mut records.list)?;
         Ok(Examined { stat, records, body: Body::Device(content) })
     }

@@ -129,7 +129,7 @@ impl Editor {
         if entries.len() > ENTRIES_MAX {
             return self.apply("remove", &directory, |_, path| remove(path));
         }
-        match self.random.below(16) {
+        match self.random.below(19) {
             0 => self.apply("write", &new_path, Self::write),
             1 => self.apply("append to", &file, Self::append),
             2 | 3 => self.apply("overwrite with equal size and time", &file, Self::overwrite_unnoticeably),
@@ -149,6 +149,16 @@ impl Editor {
             12 => self.apply("add a tree", &new_path, Self::move_release_in),
             13 => self.apply("add an unreadable tree", &new_path, Self::move_locked_release_in),
             14 => self.apply("lock", &entry, Self::lock),
+            15 | 16 => {
+                let action = format!("copy {} to", file.display());
+                self.apply(&action, &new_path, |editor, path| editor.copy(&file, path));
+            }
+            17 => {
+                let action = format!("rotate {} to", file.display());
+                self.apply(&action, &new_path, |editor, path| {
+                    fs::rename(&file, path).and_then(|()| editor.write(&file))
+                });
+            }
             _ => self.apply("chmod", &entry, Self::change_mode),
         }
     }
@@ -167,6 +177,14 @@ impl Editor {
         // The last size is too large for a pack.
         let size = *self.random.pick(&[0, 10, 10, 5000, 5000, 5000, 600_000]).unwrap();
         fs::write(path, self.random.bytes(size))
+    }
+
+    /// Copies a file with its mtime, so that the copy looks like a move.
+    fn copy(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+        let staged = self.staging_path();
+        fs::write(&staged, fs::read(from)?)?;
+        File::open(&staged)?.set_modified(from.metadata()?.modified()?)?;
+        fs::rename(staged, to)
     }
 
     fn append(&mut self, path: &Path) -> io::Result<()> {
@@ -204,9 +222,9 @@ impl Editor {
     /// Creates a tree as a reproducible build does: its names, sizes and times are always the same.
     fn build_release(&mut self, top: &Path) -> io::Result<()> {
         fs::create_dir_all(top.join("c"))?;
-        for name in ["d", "c/e"] {
+        for (name, size) in [("d", 5000), ("c/e", 140_000)] {
             let mut file = File::create(top.join(name))?;
-            file.write_all(&self.random.bytes(5000))?;
+            file.write_all(&self.random.bytes(size))?;
             file.set_modified(UNIX_EPOCH + Duration::from_secs(1_000_000_000))?;
         }
         Ok(())

@@ -1,0 +1,193 @@
+//! Looks for the content of an offered file, an announced object or a file of an order under other names.
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, FLAG_ONLY_ENTRY};
+use dwcp_sys::limits;
+use nix::errno::Errno;
+
+use super::index::{FILES_PER_KEY, Version};
+use super::search::{Candidate, Wanted};
+use crate::destination::dir_cache::Directory;
+use crate::digest::DigestKind;
+use crate::error::EntryError;
+use crate::paths::temp_name::split;
+use crate::receive::compare::quick_check::{digest, status};
+use crate::receive::receiver::Receiver;
+use crate::receive::write::write_entry::{EntryOutcome, Store};
+use crate::source::source_file::read_from_start;
+use crate::storage::file_system::is_smb;
+
+/// Files with other names that may have the content of a large file.
+#[derive(Debug)]
+pub enum OtherFiles {
+    /// The first probably has the same data at the same offsets. If it does not, one of the others may have.
+    Aligned(Vec<OwnedFd>),
+    /// Only its name or its size is similar.
+    Guess(OwnedFd),
+}
+
+impl<'a> Store<'a> {
+    /// Handles an offered file that the receiver has or will have under another name. Returns `None` if it must be sent.
+    pub(crate) fn reuse_small(
+        &mut self,
+        parent: &Arc<Directory>,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> Option<Result<EntryOutcome, EntryError>> {
+        if self.defer_copy(entry) {
+            return Some(Ok(EntryOutcome::Copied));
+        }
+        let digest = digest(entry);
+        let is_repeated = digest.is_some() && !self.options.checksum;
+        // A hard link must be restored from its other names. They are known at a second offer, which `--checksum` omits.
+        let may_be_link = self.options.hard_links && self.options.checksum;
+        let has_budget = is_repeated || self.reuse.search.has_budget();
+        if !self.options.takes_patches()
+            || may_be_link
+            || !has_budget
+            || Version::of_header(&entry.header).is_large()
+        {
+            return None;
+        }
+        let wanted = self.wanted(parent, leaf, entry)?;
+        let search = &mut self.reuse.search;
+        let Some(digest) = digest else {
+            let candidate = search.find_equal(wanted, Some)?;
+            if wanted.is_taken || self.sent.contains(&candidate.path) {
+                // Its own new version may arrive before the second offer.
+                search.retain(wanted.root, &candidate.path);
+            }
+            return Some(Ok(EntryOutcome::NeedsDigest));
+        };
+        let (content, mut candidate) =
+            search.find_equal(wanted, |found| Some((read_verified(&found.file, entry, digest)?, found)))?;
+        search.reward();
+        search.note_use(wanted, Some(&candidate.path));
+        self.savings.copied += entry.header.size;
+        let is_moved = self.is_movable(wanted, parent, &mut candidate)
+            && self.reuse.moves.link(
+                self.root,
+                self.names,
+                parent,
+                &candidate,
+                entry,
+                (DigestKind::Blake3, digest),
+            );
+        if is_moved {
+            return Some(Ok(EntryOutcome::Copied));
+        }
+        // SMB cannot replace an open file, and the write may publish earlier entries.
+        drop(candidate);
+        Some(
+            self.inline(Arc::clone(parent), leaf, &with_content(entry, &content))
+                .map(|_| EntryOutcome::Copied),
+        )
+    }
+
+    /// Opens the candidates of an object, for [`Receiver::take_other_files`]. Returns whether one of them may be moved.
+    pub(crate) fn reuse_large(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> bool {
+        let is_searched = self.options.baselines && !self.options.write_only;
+        let Some(wanted) = is_searched.then(|| self.wanted(parent, leaf, entry)).flatten() else {
+            return false;
+        };
+        // See `Reuse::check_replaceable`. A name that has arrived may be about to be replaced.
+        let is_on_smb = is_smb(wanted.root.capabilities.kind);
+        if is_on_smb && (wanted.is_taken || self.options.placed_since.is_some()) {
+            return false;
+        }
+        let is_usable = |found: &Candidate| !is_on_smb || !self.sent.contains(&found.path);
+        let search = &mut self.reuse.search;
+        let mut equal = Vec::new();
+        search.find_equal(wanted, |found| {
+            // Only the name can tell files with equal sizes and mtimes apart.
+            let is_best = split(&found.path).1 == leaf;
+            equal.extend(Some(found).filter(is_usable));
+            (is_best || is_on_smb || equal.len() >= limits::descriptors(FILES_PER_KEY)).then_some(())
+        });
+        let similar = equal.is_empty().then(|| search.find_similar(wanted)).flatten().filter(is_usable);
+        if let Some(open) = equal.first().or(similar.as_ref()).filter(|_| is_on_smb) {
+            self.reuse.open_on_smb.insert(entry.header.object, Arc::clone(&open.path));
+        }
+        search.note_use(wanted, equal.first().map(|found| &found.path));
+        let files = match similar {
+            Some(log) if wanted.is_taken => OtherFiles::Aligned(vec![log.file]),
+            Some(similar) => OtherFiles::Guess(similar.file),
+            None if equal.is_empty() => return false,
+            None => {
+                OtherFiles::Aligned(equal.iter().filter_map(|found| found.file.try_clone().ok()).collect())
+            }
+        };
+        self.reuse.found.insert(entry.header.object, files);
+        if !equal.first_mut().is_some_and(|first| self.is_movable(wanted, parent, first)) {
+            return false;
+        }
+        self.reuse.moves.candidates.insert(entry.header.object, (Arc::clone(&equal[0].path), equal[0].stat));
+        true
+    }
+
+    pub(super) fn wanted<'e>(
+        &self,
+        parent: &Directory,
+        leaf: &[u8],
+        entry: &'e Entry<'e>,
+    ) -> Option<Wanted<'e>>
+    where
+        'a: 'e,
+    {
+        let root = self.searched?;
+        let is_taken = match status(self.examined, parent, leaf) {
+            // A copy of another file would replace the file that must be overwritten.
+            Ok(_) if self.options.overwrites => return None,
+            // A single file that replaces another is no rotation.
+            Ok(_) if entry.header.flags & FLAG_ONLY_ENTRY != 0 => return None,
+            Ok(_) => true,
+            Err(Errno::ENOENT) => false,
+            Err(_) => return None,
+        };
+        Some(Wanted { root, entry, is_taken })
+    }
+}
+
+impl Receiver {
+    /// The tree in which files are looked for: the first basis if the job has one, or else an existing destination.
+    pub(crate) fn searched_tree(&self) -> Option<Arc<Directory>> {
+        let basis = self.sync.link_dest.trees.first().map(|tree| &tree.root);
+        basis.or(self.destination.opened().filter(|_| !self.destination.is_created())).cloned()
+    }
+
+    /// Takes the candidates for the baseline of an object that has just been opened.
+    pub fn take_other_files(&mut self, object: u64) -> Option<OtherFiles> {
+        self.reuse.found.remove(&object)
+    }
+
+    /// Opens the best candidate for an entry, for a caller that verifies the content itself. `is_taken` says whether
+    /// another version has the entry's name.
+    pub fn open_other_file(&mut self, entry: &Entry<'_>, is_taken: bool) -> Option<OwnedFd> {
+        let root = self.searched_tree().filter(|_| !self.options.write_only)?;
+        let wanted = Wanted { root: &root, entry, is_taken };
+        let is_large = Version::of_header(&entry.header).is_large();
+        let search = Some(&mut self.reuse.search).filter(|search| is_large || search.has_budget())?;
+        let equal = search.find_equal(wanted, Some);
+        search.note_use(wanted, equal.as_ref().map(|found| &found.path));
+        equal.or_else(|| is_large.then(|| search.find_similar(wanted))?).map(|found| found.file)
+    }
+
+    /// Records that a file of [`Receiver::open_other_file`] was useful, which extends the search.
+    pub const fn confirm_other_file(&mut self) {
+        self.reuse.search.reward();
+    }
+}
+
+/// Reads the content of a small entry from a file, if it has this digest.
+pub(super) fn read_verified(file: &OwnedFd, entry: &Entry<'_>, digest: [u8; 32]) -> Option<Vec<u8>> {
+    let size = entry.header.size as usize;
+    let mut content = vec![0; size];
+    read_from_start(file, &mut content, size).ok()?;
+    (blake3::hash(&content) == digest).then_some(content)
+}
+
+/// An offered entry as if it had arrived with its content.
+pub(super) fn with_content<'a>(entry: &Entry<'a>, content: &'a [u8]) -> Entry<'a> {
+    Entry { header: EntryHeader { kind: EntryKind::InlineFile, ..entry.header }, content, ..*entry }
+}

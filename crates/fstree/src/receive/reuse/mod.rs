@@ -1,0 +1,115 @@
+//! Builds files from those that the destination has under other names. Metadata selects candidates, and a digest decides,
+//! so no state is kept between jobs. `docs/design/reuse.md` has the design.
+mod bounds;
+mod copies;
+pub(crate) mod index;
+pub(crate) mod lookup;
+mod moves;
+mod originals;
+mod pending;
+mod retained;
+mod scan;
+mod search;
+mod similar;
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use dwcp_abi::wire::{ErrorCode, JobSavings};
+
+use super::fetch_scope::FetchScope;
+use super::receiver::{Receiver, stop};
+use crate::error::EntryError;
+use crate::filters::Filters;
+use bounds::Bounds;
+use lookup::OtherFiles;
+use moves::Moves;
+use originals::Originals;
+use pending::PendingFiles;
+use search::Search;
+use similar::SimilarFiles;
+
+/// The state of one job.
+#[derive(Debug)]
+pub(crate) struct Reuse {
+    search: Search,
+    /// The candidates of open objects, until the caller takes them.
+    found: HashMap<u64, OtherFiles>,
+    /// The path of the candidate that each open object holds open on SMB.
+    open_on_smb: HashMap<u64, Arc<[u8]>>,
+    moves: Moves,
+    /// Small files that are copied from other entries at the end.
+    copies: PendingFiles,
+    originals: Originals,
+    similar: SimilarFiles,
+}
+
+impl Reuse {
+    /// `may_read` says whether the peer may learn about all files of the destination.
+    pub(crate) fn new(may_read: bool) -> Self {
+        Self {
+            search: Search::new(Bounds::new(may_read.then(FetchScope::default))),
+            found: HashMap::new(),
+            open_on_smb: HashMap::new(),
+            moves: Moves::default(),
+            copies: PendingFiles::default(),
+            originals: Originals::default(),
+            similar: SimilarFiles::default(),
+        }
+    }
+
+    pub(crate) fn spill_to(&mut self, state: &Path) {
+        self.moves.pending.spill_to(state);
+        self.copies.spill_to(state);
+    }
+
+    /// Closes the candidates of an object that has ended.
+    pub(crate) fn forget(&mut self, object: u64) {
+        self.found.remove(&object);
+        self.open_on_smb.remove(&object);
+        self.moves.candidates.remove(&object);
+    }
+
+    /// SMB cannot replace an open file, so an entry that would replace a candidate there restarts the job without a search.
+    pub(crate) fn check_replaceable(&self, path: &[u8]) -> Result<(), EntryError> {
+        if self.open_on_smb.values().any(|open| **open == *path) {
+            return Err(stop(EntryError::new(
+                ErrorCode::Again,
+                path,
+                "another file is being copied from it: the job is retried",
+            )));
+        }
+        Ok(())
+    }
+
+    /// Ends the search, and closes its files and directories, which may be about to be deleted.
+    pub(crate) fn end_search(&mut self) {
+        self.search = Search::new(Bounds::new(None));
+        self.found.clear();
+        self.moves.candidates.clear();
+    }
+}
+
+impl Receiver {
+    /// Limits the search for moved and similar files. It ignores what any of `filters` excludes. A file outside `readable`
+    /// is used only if the peer knows its size and its mtime to the nanosecond, which shows that it has had that file.
+    #[must_use]
+    pub fn searching(mut self, readable: FetchScope, filters: [Filters; 2]) -> Self {
+        let mut bounds = Bounds::new(Some(readable));
+        for filters in filters {
+            bounds.exclude(filters, &self.destination);
+        }
+        self.reuse.search = Search::new(bounds);
+        self
+    }
+
+    /// Counts the bytes that an object has taken from its baseline.
+    pub fn count_savings(&mut self, savings: JobSavings) {
+        self.totals.changes.savings.add(savings);
+        self.report_matched(savings.reused.saturating_add(savings.matched));
+        if savings.reused > 0 {
+            self.reuse.search.reward();
+        }
+    }
+}
