@@ -10,9 +10,10 @@
 mod entry;
 
 use std::collections::{HashSet, VecDeque};
+use std::ffi::OsStr;
 use std::fs;
 use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::os::unix::ffi::OsStringExt as _;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -20,8 +21,8 @@ use dwcp_abi::wire::{ContentId, EntryExtension, extension_records};
 use dwcp_hde::PARTS_MAX;
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 
-use crate::PendingHash;
 use crate::sent_catalog::Tag;
+use crate::{FileBaseline, PendingHash};
 use dwcp_fstree::{FileStamp, IncomingFile, is_similar_size, name_pattern};
 use dwcp_sys::identity;
 use entry::{FileIdentity, ReceivedFile, read, write};
@@ -78,18 +79,34 @@ impl ReceivedCatalog {
 
     /// Records a committed file. Duplicate entries are dropped when the catalog is saved.
     pub fn note(&self, peer: identity::Fingerprint, file: &OwnedFd, content: Option<ContentId>) {
-        self.add(peer, file, FileIdentity::of(file), content);
+        self.add(peer, path_of(file), FileIdentity::of(file), content);
+    }
+
+    /// Records a baseline that will get the last component of `name`, in the directory of the file `beside`.
+    pub fn note_moved(
+        &self,
+        peer: identity::Fingerprint,
+        moved: &FileBaseline,
+        beside: &OwnedFd,
+        name: &[u8],
+        content: Option<ContentId>,
+    ) {
+        let path = path_of(beside)
+            .zip(Path::new(OsStr::from_bytes(name)).file_name())
+            .map(|(path, leaf)| path.with_file_name(leaf));
+        let found = moved.first_file().0.try_clone().ok().and_then(|file| FileIdentity::of(&file.into()));
+        self.add(peer, path, found, content);
     }
 
     fn add(
         &self,
         peer: identity::Fingerprint,
-        file: &OwnedFd,
+        path: Option<PathBuf>,
         found: Option<(FileIdentity, (i64, i64))>,
         content: Option<ContentId>,
     ) {
         let Some((mark, changed)) = found else { return };
-        let Ok(path) = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())) else { return };
+        let Some(path) = path else { return };
         let path = path.into_os_string().into_vec();
         if path.len() > PATH_BYTES_MAX {
             return;
@@ -106,7 +123,7 @@ impl ReceivedCatalog {
     /// the received size and mtime (seconds and nanoseconds).
     pub fn note_unhashed(&self, peer: identity::Fingerprint, file: &OwnedFd, received: (u64, (i64, i64))) {
         let found = FileIdentity::of(file).filter(|(mark, _)| (mark.size, mark.modified) == received);
-        self.add(peer, file, found, None);
+        self.add(peer, path_of(file), found, None);
     }
 
     /// Returns baseline candidates for an incoming file, best first. Other peers' files never displace the peer's own,
@@ -194,6 +211,10 @@ impl ReceivedCatalog {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn path_of(file: &OwnedFd) -> Option<PathBuf> {
+    fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()
 }
 
 /// Returns the content IDs that the sender listed: similar files, and files that contain parts.

@@ -56,7 +56,7 @@ impl Store {
         self.count_savings(object);
         if copier.as_ref().is_some_and(|copier| self.begin_move(object, copier, digest)) {
             drop(copier);
-            return self.commit_move(object);
+            return self.commit_move(object, digest);
         }
         let written = copier.map_or(Ok(()), |copier| self.write_postponed(object, &copier, digest));
         if let Some((id, ..)) = self.files.get(&object) {

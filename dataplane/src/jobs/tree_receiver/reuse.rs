@@ -1,10 +1,11 @@
 //! Chooses an object's baseline among the files that the receiver has, and completes an object that is a moved file.
 use std::os::fd::OwnedFd;
 
-use dwcp_abi::wire::{BaselineHint, BaselineRef, ErrorCode, JobSavings};
+use dwcp_abi::wire::{BaselineHint, BaselineRef, ErrorCode, JobSavings, ObjectEnd};
 use dwcp_baselines::{BaselineParts, FileBaseline, SegmentCopier, guessed_baseline};
 use dwcp_engine::Hash;
 use dwcp_fstree::{FileStamp, OtherFiles};
+use dwcp_hde::id_of_digest;
 
 use super::{Store, verify_file};
 use crate::runtime_config::Refusal;
@@ -99,11 +100,20 @@ impl Store {
         let (Some(receiver), Some(&(.., size))) = (&mut self.receiver, self.files.get(&object)) else {
             return false;
         };
-        copier.is_equal(size, kind, digest) && receiver.begin_move(object, kind, digest)
+        digest != ObjectEnd::CHANGED
+            && copier.is_equal(size, kind, digest)
+            && receiver.begin_move(object, kind, digest)
     }
 
-    pub(super) fn commit_move(&mut self, object: u64) {
-        if let Some((id, ..)) = self.files.remove(&object) {
+    pub(super) fn commit_move(&mut self, object: u64, digest: Hash) {
+        if let Some((id, partial, _)) = self.files.remove(&object) {
+            if let Some(peer) = self.node.identity(self.job.peer)
+                && let Some(moved) = self.node.files.previous_version(id)
+                && let Some(name) = self.receiver.as_ref().and_then(|receiver| receiver.path(object))
+            {
+                let content = (!self.is_sparse(object)).then(|| id_of_digest(&digest));
+                self.node.received_catalog.note_moved(peer, &moved, &partial, name, content);
+            }
             self.node.files.close_previous_version(id);
             self.node.files.remove(id);
         }
@@ -120,7 +130,9 @@ impl Store {
     ) -> Result<(), Refusal> {
         let Some((id, file, size)) = self.files.get(&object) else { return Ok(()) };
         let Some(target) = self.node.files.get(*id) else { return Ok(()) };
-        if !copier.write_postponed(&*target).map_err(|errno| self.write_failure(*id, errno))? {
+        let has_written = copier.write_postponed(&*target).map_err(|errno| self.write_failure(*id, errno))?;
+        // A source that has changed has no digest, and the caller decides whether the job allows that.
+        if !has_written || digest == ObjectEnd::CHANGED {
             return Ok(());
         }
         verify_file(file, *size, self.digest_kind.of_object(self.is_sparse(object)), digest).map_err(|_| {

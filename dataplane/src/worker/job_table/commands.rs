@@ -2,7 +2,7 @@
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::ipc::{Counts, FetchJob, JobFinished, Outcome, SendJob, strings};
 use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC};
-use dwcp_abi::wire::{Safeguards, SyncOptions, TreeOptions, WatchJob};
+use dwcp_abi::wire::{Safeguards, SyncFlag, SyncOptions, TreeOptions, WatchJob};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
 
 use super::JobTable;
@@ -23,6 +23,8 @@ pub(super) struct LocalJob {
     pub(super) backup_dir: Vec<u8>,
     /// The operator stopped the job, so its end is not a failure.
     pub(super) is_stopped: bool,
+    /// Its files are compared with the content that they overwrite, however fast the path is.
+    compares_in_place: bool,
     pub(super) share: LocalShare,
 }
 
@@ -52,6 +54,7 @@ impl LocalJob {
             max_delete: safeguards.max_delete,
             backup_dir: safeguards.backup_dir.to_vec(),
             is_stopped: false,
+            compares_in_place: sync.flags.has(SyncFlag::Inplace) && !sync.flags.has(SyncFlag::WholeFile),
             share: LocalShare::default(),
         })
     }
@@ -64,7 +67,7 @@ impl JobTable {
         let spec = JobSpec { id, attempt, peer, tree, sources, filters, destination, needs_safeguards };
         let Some(job) = self.accept(cx, &spec) else { return };
         cx.input(Input::Priority { job, is_urgent: options.is_urgent });
-        let tree = with_digest(cx, policy, job.peer, tree);
+        let tree = with_digest(cx, policy, job.peer, tree, &self.local[&job]);
         cx.input(Input::Send { job, attempt, destination, filters, streams: options.streams, options: tree });
         self.check_features(cx, job, peer);
     }
@@ -76,7 +79,8 @@ impl JobTable {
         let spec = JobSpec { id, attempt, peer, tree, sources, filters, destination, needs_safeguards };
         let Some(job) = self.accept(cx, &spec) else { return };
         cx.input(Input::Priority { job, is_urgent: options.is_urgent });
-        let tree = with_digest(cx, policy, job.peer, tree.without(TreeOptions::SAFEGUARDS));
+        let tree =
+            with_digest(cx, policy, job.peer, tree.without(TreeOptions::SAFEGUARDS), &self.local[&job]);
         let filters = &self.local[&job].filters;
         cx.input(Input::Fetch { job, attempt, sources, filters, streams: options.streams, options: tree });
         if let Err((code, text)) = self.attachments.send_lists(cx, job, tree, filters) {
@@ -154,12 +158,21 @@ fn refuse(cx: &mut Context, spec: &JobSpec<'_>, outcome: Outcome, text: &str) {
     });
 }
 
-/// Selects a job's digest. CRC-32C is enough on plaintext lanes, with two exceptions that need BLAKE3. The first is a
+/// Selects a job's digest. CRC-32C is enough on plaintext lanes, with three exceptions that need BLAKE3. The first is a
 /// job that may use deltas: its files need content IDs to serve as baselines later, and a path that is slow enough for
 /// deltas leaves time to compute them. The second is a stream, whose parts are verified by rereading them if they may
-/// have been written twice.
-fn with_digest(cx: &Context, policy: &CodecPolicy, peer: PeerId, tree: TreeOptions) -> TreeOptions {
+/// have been written twice. The third is a job that writes in place, whose comparison uses the nodes of the digest.
+fn with_digest(
+    cx: &Context,
+    policy: &CodecPolicy,
+    peer: PeerId,
+    tree: TreeOptions,
+    local: &LocalJob,
+) -> TreeOptions {
     let transport = &cx.node.config().transport;
     let uses_deltas = transport.deltas && policy.delta_may_be_worthwhile(peer, cx.node.worker_count());
-    tree.with(TreeOptions::CRC32C, !transport.encrypt && !tree.has(TreeOptions::STREAM) && !uses_deltas)
+    tree.with(
+        TreeOptions::CRC32C,
+        !transport.encrypt && !tree.has(TreeOptions::STREAM) && !uses_deltas && !local.compares_in_place,
+    )
 }

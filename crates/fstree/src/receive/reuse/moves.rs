@@ -103,10 +103,7 @@ impl Store<'_> {
             && !is_smb(parent.capabilities.kind)
             && self.reuse.search.bounds.is_readable(&candidate.path)
             && !self.sent.contains(&candidate.path);
-        if may_be_deleted
-            && candidate.stat.st_nlink == 2
-            && !self.reuse.moves.pending.contains(wanted.entry.name)
-        {
+        if candidate.stat.st_nlink == 2 && !self.reuse.moves.pending.contains(wanted.entry.name) {
             // A killed run may have left its link.
             remove(parent, self.names.moved(wanted.entry.name, &mut NameBuffer::new()));
             let now =

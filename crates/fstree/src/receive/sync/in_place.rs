@@ -276,9 +276,9 @@ impl Receiver {
             Errno::EBUSY => EntryError::new(
                 ErrorCode::Io,
                 entry.name,
-                "the device is mounted or in use; release it first",
+                "the destination device is mounted or in use; release it first",
             ),
-            errno => EntryError::system(errno, "open the device", entry.name),
+            errno => EntryError::system(errno, "open the destination device", entry.name),
         };
         let (parent, leaf) = self.destination.block_device().ok_or(Errno::ENOENT).map_err(failed)?;
         // With `O_EXCL`, the kernel refuses a device that is mounted.
