@@ -264,6 +264,11 @@ impl Receiver {
                 requests.push(Request { entry, holder: Arc::clone(directory), leaf, mode });
             }
         }
+        let missing = admitted.iter().filter(|(index, entry)| {
+            entry.header.kind == EntryKind::Object
+                && matches!(findings.get(*index), Some(Some(Examined { status: Err(_), .. })))
+        });
+        missing.for_each(|(_, entry)| self.expect_missing(entry.header.size));
         requests.truncate(self.options.objects_max.saturating_sub(self.objects.count()));
         self.objects.open_ahead(&self.names, requests, self.options.baselines);
     }

@@ -7,6 +7,7 @@ use dwcp_sys::limits;
 use nix::errno::Errno;
 
 use super::index::{FILES_PER_KEY, Version};
+use super::pending::PendingFile;
 use super::search::{Candidate, Wanted};
 use crate::destination::dir_cache::Directory;
 use crate::digest::DigestKind;
@@ -65,15 +66,16 @@ impl<'a> Store<'a> {
         search.reward();
         search.note_use(wanted, Some(&candidate.path));
         self.savings.copied += entry.header.size;
-        let is_moved = self.is_movable(wanted, parent, &mut candidate)
-            && self.reuse.moves.link(
-                self.root,
-                self.names,
-                parent,
-                &candidate,
-                entry,
-                (DigestKind::Blake3, digest),
-            );
+        let is_movable = self.is_movable(wanted, parent, &mut candidate);
+        let moved = PendingFile {
+            entry: *entry,
+            from: &candidate.path,
+            digest_kind: DigestKind::Blake3,
+            digest,
+            ctime_ns: 0,
+        };
+        let is_moved = is_movable
+            && self.reuse.moves.link(self.root, self.names, parent, &candidate, self.volumes, moved);
         if is_moved {
             return Some(Ok(EntryOutcome::Copied));
         }
@@ -136,6 +138,12 @@ impl<'a> Store<'a> {
         'a: 'e,
     {
         let root = self.searched?;
+        if entry.header.size < BYTES_MIN_ON_SLOW_STORAGE
+            && !root.capabilities.is_local()
+            && root.window.is_slow()
+        {
+            return None;
+        }
         let is_taken = match status(self.examined, parent, leaf) {
             // A copy of another file would replace the file that must be overwritten.
             Ok(_) if self.options.overwrites => return None,
@@ -154,6 +162,13 @@ impl Receiver {
     pub(crate) fn searched_tree(&self) -> Option<Arc<Directory>> {
         let basis = self.sync.link_dest.trees.first().map(|tree| &tree.root);
         basis.or(self.destination.opened().filter(|_| !self.destination.is_created())).cloned()
+    }
+
+    /// Notes the size of an object that is about to be looked for. In a mirror, a move is likely enough to widen the search.
+    pub(crate) fn expect_missing(&mut self, size: u64) {
+        if self.options.delete {
+            self.reuse.search.scan.raise_stake(size);
+        }
     }
 
     /// Takes the candidates for the baseline of an object that has just been opened.
@@ -191,3 +206,6 @@ pub(super) fn read_verified(file: &OwnedFd, entry: &Entry<'_>, digest: [u8; 32])
 pub(super) fn with_content<'a>(entry: &Entry<'a>, content: &'a [u8]) -> Entry<'a> {
     Entry { header: EntryHeader { kind: EntryKind::InlineFile, ..entry.header }, content, ..*entry }
 }
+
+/// Reusing a file takes a dozen calls in sequence. If each waits for a server, a smaller file is sent sooner.
+const BYTES_MIN_ON_SLOW_STORAGE: u64 = 32 << 10;

@@ -21,6 +21,7 @@ use super::pending::{PendingFile, PendingFiles};
 use super::search::{Candidate, Wanted};
 use crate::destination::dir_cache::{Directory, MkdirPolicy};
 use crate::destination::files::remove;
+use crate::destination::filesystems::Volumes;
 use crate::digest::DigestKind;
 use crate::error::{Failures, TreeError};
 use crate::metadata::default_acl;
@@ -53,28 +54,30 @@ impl Moves {
         names: &TemporaryNames,
         parent: &Directory,
         candidate: &Candidate,
-        entry: &Entry<'_>,
-        (digest_kind, digest): (DigestKind, [u8; 32]),
+        volumes: &mut Volumes,
+        moved: PendingFile<'_>,
     ) -> bool {
         let Candidate { file, stat, path } = candidate;
-        // Another entry may have linked it meanwhile, and another program may have written it without a flush.
-        let is_ready = FileStamp::of_file(file).is_ok_and(|now| now == FileStamp::of(stat))
-            && (!is_recent(stat) || fdatasync(file).is_ok());
+        // Another entry may have linked it meanwhile.
+        if FileStamp::of_file(file).ok() != Some(FileStamp::of(stat)) {
+            return false;
+        }
+        // Another program may have written it without a flush.
+        if is_recent(stat) {
+            volumes.mark(parent);
+            if !volumes.uses_syncfs(parent.volume) && fdatasync(file).is_err() {
+                return false;
+            }
+        }
         let (old_parent, old_leaf) = split(path);
         let mut space = NameBuffer::new();
-        let temporary = names.moved(entry.name, &mut space);
+        let temporary = names.moved(moved.entry.name, &mut space);
         let link = |old_parent| linkat(old_parent, old_leaf, parent, temporary, AtFlags::empty());
-        if !is_ready || open_inside(root, old_parent).and_then(link).is_err() {
+        if open_inside(root, old_parent).and_then(link).is_err() {
             return false;
         }
         let is_recorded = fresh_stat(parent, temporary).is_ok_and(|linked| {
-            let pending = PendingFile {
-                entry: *entry,
-                from: path,
-                digest_kind,
-                digest,
-                ctime_ns: identity(&linked).ctime_ns,
-            };
+            let pending = PendingFile { ctime_ns: identity(&linked).ctime_ns, ..moved };
             is_same(&linked, stat)
                 && linked.st_nlink == 2
                 && Version::of(&linked) == Version::of(stat)
@@ -140,7 +143,7 @@ impl Receiver {
     /// Links the first other file of an object, which has been found to have the object's digest. Returns false if the object
     /// must be written and committed after all. Otherwise [`Receiver::commit_move`] must follow.
     pub fn begin_move(&mut self, object: u64, digest_kind: DigestKind, digest: [u8; 32]) -> bool {
-        self.link_object(object, (digest_kind, digest)).is_some()
+        self.link_object(object, digest_kind, digest).is_some()
     }
 
     /// Completes such an object, and removes its partial file, which the caller must have closed.
@@ -154,14 +157,16 @@ impl Receiver {
         }
     }
 
-    fn link_object(&mut self, object: u64, digest: (DigestKind, [u8; 32])) -> Option<()> {
+    fn link_object(&mut self, object: u64, digest_kind: DigestKind, digest: [u8; 32]) -> Option<()> {
         let (path, stat) = self.reuse.moves.candidates.remove(&object)?;
         let root = self.destination.opened()?;
         let (entry, parent) = self.objects.entry(object)?;
         let (file, _) = self.reuse.search.bounds.open_file(root, &path)?;
+        let candidate = Candidate { file, stat, path };
+        let moved = PendingFile { entry, from: &candidate.path, digest_kind, digest, ctime_ns: 0 };
         self.reuse
             .moves
-            .link(root, &self.names, parent, &Candidate { file, stat, path }, &entry, digest)
+            .link(root, &self.names, parent, &candidate, &mut self.directories.volumes, moved)
             .then_some(())
     }
 
@@ -170,6 +175,7 @@ impl Receiver {
         if self.reuse.moves.pending.is_empty() {
             return Ok(());
         }
+        self.flush()?;
         let uncleaned = self.uncleaned_directories();
         self.sync.missing.sort_unstable();
         self.for_each_move(|receiver, file, parent| {

@@ -1,14 +1,14 @@
 //! Scans the destination outwards from a wanted file. The budget grows with the number and the size of the wanted files, so
 //! a small job scans little of a large tree.
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use nix::dir::{Dir, Type};
 use nix::fcntl::AtFlags;
 use nix::sys::stat::fstatat;
 
 use super::bounds::{Bounds, SearchedDirectory};
-use super::index::{FileIndex, Version};
+use super::index::{FileIndex, Key, Version};
 use crate::destination::dir_cache::Directory;
 use crate::metadata::kind_of;
 use crate::paths::beneath::{self, Links};
@@ -27,16 +27,26 @@ pub(super) struct Scan {
     pub(super) names_left: i64,
     /// It limits the cost on slow storage.
     time_left: Duration,
+    /// The missing bytes that have not paid for [`Scan::widen`] yet.
+    stake: u64,
+    /// The newest ctime of a scanned file that precedes `started`. The destination was last updated at about that time.
+    last_update: (i64, i64),
+    started: (i64, i64),
 }
 
 impl Scan {
     pub(super) fn new() -> Self {
+        // Timestamps lag behind the clock by up to one tick.
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_millis(10));
         Self {
             index: FileIndex::default(),
             waiting: BTreeSet::from([(0, Vec::new())]),
             waiting_bytes: 0,
             names_left: FIRST_NAMES,
             time_left: FIRST_TIME,
+            stake: 0,
+            last_update: (0, 0),
+            started: (now.as_secs().cast_signed(), now.subsec_nanos().into()),
         }
     }
 
@@ -69,6 +79,27 @@ impl Scan {
             }
         }
         self.time_left = until.saturating_duration_since(Instant::now());
+    }
+
+    pub(super) const fn raise_stake(&mut self, bytes: u64) {
+        self.stake = self.stake.saturating_add(bytes);
+    }
+
+    /// Scans further for a file that is missing although it is older than the last update, because it has probably moved.
+    /// That may take about as long as sending the missing files at 500 Mbit/s.
+    pub(super) fn widen(&mut self, root: &Directory, bounds: &mut Bounds, wanted: &[u8], version: Version) {
+        let until = Instant::now() + TIME_PER_FILE_MAX;
+        while version.modified <= self.last_update
+            && self.stake > 0
+            && !self.waiting.is_empty()
+            && !self.index.is_full()
+            && Instant::now() < until
+            && self.index.get(Key::Version(version)).next().is_none()
+        {
+            let step = self.stake.min(WIDENING_STEP_BYTES);
+            self.stake -= step;
+            self.advance(root, bounds, wanted, step * WIDENING_FACTOR);
+        }
     }
 
     /// The next directory to scan: an ancestor of the missing file, or else the directory that shares the longest
@@ -125,16 +156,22 @@ impl Scan {
             let stat = needs_status
                 .then(|| fstatat(parent, split(&path).1, AtFlags::AT_SYMLINK_NOFOLLOW).ok())
                 .flatten();
-            (path, stat.as_ref().map_or(kind, kind_of), stat.as_ref().map(Version::of))
+            (path, stat.as_ref().map_or(kind, kind_of), stat)
         });
-        for (path, kind, version) in examined {
-            match (kind, version) {
+        for (path, kind, stat) in examined {
+            match (kind, stat) {
                 _ if visit.bounds.excludes(visit.directory, &path, kind == Some(Type::Directory)) => {}
                 (Some(Type::Directory), _) if self.waiting_bytes < WAITING_BYTES_MAX => {
                     self.waiting_bytes += DIRECTORY_BYTES + path.len();
                     self.waiting.insert((visit.depth + 1, [&path[..], b"/"].concat()));
                 }
-                (Some(Type::File), Some(version)) if version.size > 0 => self.index.insert(&path, version),
+                (Some(Type::File), Some(stat)) if stat.st_size > 0 => {
+                    self.index.insert(&path, Version::of(&stat));
+                    let changed = (stat.st_ctime, stat.st_ctime_nsec);
+                    if changed < self.started {
+                        self.last_update = self.last_update.max(changed);
+                    }
+                }
                 _ => {}
             }
         }
@@ -158,6 +195,8 @@ const NAMES_PER_FILE: i64 = 64;
 /// With these two, a large file pays about 2 % of its transfer time at 1 Gbit/s.
 const BYTES_PER_NAME: u64 = 12 << 10;
 const BYTES_PER_NANOSECOND: u64 = 6;
+const WIDENING_FACTOR: u64 = 100;
+const WIDENING_STEP_BYTES: u64 = 4 << 20;
 /// The sender waits for the reply meanwhile.
 const TIME_PER_FILE_MAX: Duration = Duration::from_secs(2);
 /// The cost of opening a directory, in names.

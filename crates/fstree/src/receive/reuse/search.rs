@@ -17,7 +17,7 @@ use crate::paths::temp_name::split;
 #[derive(Debug)]
 pub(super) struct Search {
     pub(super) bounds: Bounds,
-    scan: Scan,
+    pub(super) scan: Scan,
     /// The latest directory rename: the source's path and the local path, without trailing slashes.
     renamed: Option<(Vec<u8>, Vec<u8>)>,
     retained: Retained,
@@ -87,6 +87,9 @@ impl Search {
         let mut found = tried.first().and_then(|path| accept(self.open_equal(wanted, path)?));
         if found.is_none() {
             self.scan.advance(root, &mut self.bounds, entry.name, version.size);
+            if version.is_large() && !is_taken {
+                self.scan.widen(root, &mut self.bounds, entry.name, version);
+            }
             let leaf = split(entry.name).1;
             let keys = [
                 Key::VersionAndName(version, leaf),

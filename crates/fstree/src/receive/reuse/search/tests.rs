@@ -132,3 +132,19 @@ fn rename_is_the_prefix_before_common_components() {
     assert_eq!(of("a/file.1", "a/file"), None);
     assert_eq!(of("sub/file", "file"), None);
 }
+
+#[test]
+fn only_a_file_from_before_the_last_update_widens_the_scan() {
+    for (time, expected) in [(TIME, "z/old/file"), (TIME * 4, "")] {
+        let mut space = Space::new(LARGE);
+        (0..60).for_each(|number| fs::create_dir(space.directory.path().join(number.to_string())).unwrap());
+        space.write("z/old/file", time);
+        fs::write(space.directory.path().join("other"), "x").unwrap();
+        // The files must precede the job by a tick of the clock.
+        std::thread::sleep(Duration::from_millis(20));
+        space.search.scan = Scan::new();
+        space.search.scan.names_left = 0;
+        space.search.scan.raise_stake(LARGE);
+        assert_eq!(space.find("new/file", time), expected);
+    }
+}
