@@ -223,7 +223,9 @@ mod tests {
         let bytes: Vec<u8> = (0..100).collect();
         let mut hashes = std::collections::HashSet::new();
         for end in 2..bytes.len() {
-            assert!(hashes.insert(quick_hash(&bytes[..end], 1)) && hashes.insert(quick_hash(&bytes[..end], 2)));
+            assert!(
+                hashes.insert(quick_hash(&bytes[..end], 1)) && hashes.insert(quick_hash(&bytes[..end], 2))
+            );
             assert!(hashes.insert(quick_hash(&vec![0; end], 1)), "{end} zeros");
             let mut changed = bytes.clone();
             changed[end] ^= 0x80;
