@@ -8,7 +8,7 @@ use nix::errno::Errno;
 
 use super::index::{FILES_PER_KEY, Version};
 use super::pending::PendingFile;
-use super::search::{Candidate, Wanted};
+use super::search::{Candidate, Wanted, is_on_slow_server};
 use crate::destination::dir_cache::Directory;
 use crate::digest::DigestKind;
 use crate::error::EntryError;
@@ -138,10 +138,7 @@ impl<'a> Store<'a> {
         'a: 'e,
     {
         let root = self.searched?;
-        if entry.header.size < BYTES_MIN_ON_SLOW_STORAGE
-            && !root.capabilities.is_local()
-            && root.window.is_slow()
-        {
+        if entry.header.size < BYTES_MIN_ON_SLOW_STORAGE && is_on_slow_server(root) {
             return None;
         }
         let is_taken = match status(self.examined, parent, leaf) {

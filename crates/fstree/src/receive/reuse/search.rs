@@ -91,12 +91,11 @@ impl Search {
                 self.scan.widen(root, &mut self.bounds, entry.name, version);
             }
             let leaf = split(entry.name).1;
-            let keys = [
-                Key::VersionAndName(version, leaf),
-                Key::Version(version),
-                Key::SizeAndName(version.size, leaf),
-            ];
-            let paths: Vec<_> = keys.into_iter().flat_map(|key| self.scan.index.get(key)).collect();
+            // A large file with another mtime is only a guess, so opening it here would be wasted.
+            let any_mtime = (!version.is_large()).then_some(Key::SizeAndName(version.size, leaf));
+            let keys =
+                [Key::VersionAndName(version, leaf), Key::Version(version)].into_iter().chain(any_mtime);
+            let paths: Vec<_> = keys.flat_map(|key| self.scan.index.get(key)).collect();
             found = paths.into_iter().find_map(|path| {
                 if tried.contains(&path) {
                     return None;
@@ -153,7 +152,15 @@ impl Search {
         })?;
         // A copied tree needs a guess for each open object before the first one is rewarded.
         let is_likely = Version::of(&found.stat).size == header.size && split(&found.path).1 == split(name).1;
-        self.guesses_left -= if is_likely { GUESS_COST / 8 } else { GUESS_COST };
+        let cost = if header.size < REMOTE_GUESS_BYTES_MIN && is_on_slow_server(root) {
+            // Each sample waits for the server, so the first few guesses must pay for the others.
+            GUESSES_MAX / 2 * GUESS_COST
+        } else if is_likely {
+            GUESS_COST / 8
+        } else {
+            GUESS_COST
+        };
+        self.guesses_left = self.guesses_left.saturating_sub(cost);
         Some(found)
     }
 
@@ -222,6 +229,11 @@ fn before_rotation(path: &[u8]) -> Option<&[u8]> {
     (has_suffix && path[last] != b'/').then(|| &path[..=last])
 }
 
+/// Whether each call on this tree waits for a file server.
+pub(super) fn is_on_slow_server(root: &Directory) -> bool {
+    !root.capabilities.is_local() && root.window.is_slow()
+}
+
 /// The prefixes that remain of two paths after their common trailing components are removed.
 fn renaming(new: &[u8], here: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let alike = new.iter().rev().zip(here.iter().rev()).take_while(|(one, other)| one == other).count();
@@ -243,6 +255,8 @@ const MATCH_CREDIT: usize = 10 * MISS_COST;
 const GUESSES_MAX: u64 = 64;
 /// A job earns another guess for this many wanted bytes.
 const GUESS_COST: u64 = 64 << 20;
+/// On a slow file server, a guess takes about as long as writing a file of this size.
+const REMOTE_GUESS_BYTES_MIN: u64 = 1 << 20;
 /// The signature of a much larger file would cost more than it saves.
 const SIZE_FACTOR_MAX: u64 = 4;
 const ROTATED_MAX: usize = 1 << 16;
