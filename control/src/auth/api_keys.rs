@@ -67,8 +67,8 @@ pub(crate) fn new_key(
     (ApiKey { id, name, role, digest, created_ms, expires_ms }, text)
 }
 
-/// The role that a request needs: read for queries, operate for transfers, orders, breakers and draining, and admin for
-/// everything else.
+/// The role that a request needs: read for queries, operate for transfers, orders, releases, breakers and draining, and
+/// admin for everything else.
 pub(crate) fn required(method: &axum::http::Method, path: &str) -> Role {
     use dwcp_api::paths;
     let is_reading = method == axum::http::Method::GET || method == axum::http::Method::HEAD;
@@ -85,6 +85,7 @@ pub(crate) fn required(method: &axum::http::Method, path: &str) -> Role {
     }
     let is_operational = path.starts_with(paths::TRANSFERS)
         || path.starts_with(paths::ORDERS)
+        || path.starts_with(paths::RELEASES)
         || path.starts_with(paths::WATCHES)
         || path
             .strip_prefix(paths::DATASETS)

@@ -29,6 +29,7 @@ pub(crate) fn fleet(app: &App, local: &LocalMember) -> FleetView {
         incoming,
         members: members(app, local),
         pools: placement::pools(app),
+        releases: Vec::new(),
     }
 }
 

@@ -237,8 +237,8 @@ fn reject_cross_origin(headers: &HeaderMap) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Backups can be large, joining a cluster waits for a new epoch, an order waits for the scan of its source, and a
-/// validation runs many checks.
+/// Backups can be large, joining a cluster waits for a new epoch, an order waits for the scan of its source, a retry
+/// or a repair waits for hooks, and a validation runs many checks.
 fn timeout_of(path: &str) -> Duration {
     let is_long = [
         paths::BACKUP,
@@ -251,6 +251,8 @@ fn timeout_of(path: &str) -> Duration {
         paths::CLUSTER_PURGE,
         paths::ORDERS,
         paths::ORDER_QUOTE,
+        paths::RELEASES_ROLLBACK,
+        paths::RELEASES_REPAIR,
         paths::TRANSFER_QUOTE,
         paths::VALIDATION,
         paths::VALIDATION_STORE,
@@ -258,7 +260,8 @@ fn timeout_of(path: &str) -> Duration {
         paths::POOLS_RESCAN,
     ]
     .contains(&path);
-    if is_long { LONG_TIMEOUT } else { REQUEST_TIMEOUT }
+    let is_retry = path.starts_with(paths::ORDERS) && path.ends_with("/retry");
+    if is_long || is_retry { LONG_TIMEOUT } else { REQUEST_TIMEOUT }
 }
 
 /// Whether the path needs no authentication.

@@ -122,6 +122,10 @@ pub use fleet::placement::{
     PlacementCounts, PoolChange, PoolList, PoolRescan, PoolState, PoolStatus, Rebalance, RebalanceRequest,
     RebalanceStrategy, Spread, StoreRequest,
 };
+pub use fleet::releases::{
+    Release, ReleaseDestination, ReleaseList, ReleaseOptions, ReleaseSite, ReleaseSiteState, ReleaseStep,
+    RepairAction, RepairRequest, RepairResult, RollbackRequest,
+};
 pub use fleet::view::{FleetMember, FleetMemberState, FleetView, MemberTraffic};
 pub use health::{
     BreakerState, ComponentHealth, ComponentState, Components, ConfigurationStatus, Health, HealthStatus,

@@ -195,6 +195,13 @@ pub const ORDER_REVERT_PATTERN: &str = "/api/v1/dwcp/orders/{id}/revert";
 /// Route pattern of one order's server-sent events.
 pub const ORDER_EVENTS_PATTERN: &str = "/api/v1/dwcp/orders/{id}/events";
 
+/// The release that each site should have, and the one that it has.
+pub const RELEASES: &str = "/api/v1/dwcp/releases";
+/// Return a destination to an earlier release (POST).
+pub const RELEASES_ROLLBACK: &str = "/api/v1/dwcp/releases/rollback";
+/// Let sites verify or repair their release, or run their hook again (POST).
+pub const RELEASES_REPAIR: &str = "/api/v1/dwcp/releases/repair";
+
 /// Tunnels: list (GET), add (POST), remove (DELETE).
 pub const TUNNELS: &str = "/api/v1/dwcp/tunnels";
 

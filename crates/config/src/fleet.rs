@@ -20,6 +20,7 @@ pub struct Fleet {
     pub relay: Rate,
     pub expect: Option<OwnerKey>,
     pub forward: bool,
+    pub previous_releases: u8,
     pub repair_after: Duration,
     /// Zero = never.
     pub scrub_interval: Duration,
@@ -36,6 +37,7 @@ impl Default for Fleet {
             relay: Rate { bits_per_s: 0 },
             expect: None,
             forward: true,
+            previous_releases: 1,
             repair_after: Duration::from_secs(30 * 60),
             scrub_interval: Duration::from_secs(30 * 86_400),
             scrub_rate: Rate { bits_per_s: 200_000_000 },

@@ -211,6 +211,7 @@ pub const KEYS: &[Key<Config>] = keys! { Config;
     "fleet.relay" => fleet.relay, ZeroOr(1_000_000, 10_000_000_000_000), Reload, "Relay connections between members that cannot reach each other, at this total rate in bits/s. The relay sees only ciphertext. 0: this node is not a relay.";
     "fleet.expect" => fleet.expect, Any, Reload, "Public owner key of the cluster that may admit this node with `dwcp cluster join --address`, run on one of its members. Empty: this node joins only if the command is run here.";
     "fleet.forward" => fleet.forward, Any, Reload, "Pass the verified pieces of an order on to its other receivers. If false, this node only receives them.";
+    "fleet.previous_releases" => fleet.previous_releases, Within(1, 32), Reload, "Number of earlier releases that this node keeps at each destination, for rollbacks.";
     "fleet.repair_after" => fleet.repair_after, Within(1000, 2_592_000_000), Reload, "If a member that holds a copy of a data set is unreachable for this long, this node helps to replace the copy.";
     "fleet.scrub_interval" => fleet.scrub_interval, ZeroOr(1000, 31_536_000_000), Reload, "Time after which this node reads a copy in its pool again and checks it against its manifest. 0: never.";
     "fleet.scrub_rate" => fleet.scrub_rate, Within(1_000_000, 10_000_000_000_000), Reload, "Rate at which the scrub reads the pool. It does not limit `dwcp datasets verify`, or the verification that precedes a deletion.";

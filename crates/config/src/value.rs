@@ -143,7 +143,7 @@ macro_rules! whole_number {
         }
     )*};
 }
-whole_number!(u16, u32);
+whole_number!(u8, u16, u32);
 
 impl Value for f64 {
     fn kind() -> String {

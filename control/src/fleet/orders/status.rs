@@ -93,6 +93,7 @@ impl View<'_> {
             sync: order.options.sync.clone(),
             base: order.options.base.clone(),
             atomic: order.options.atomic.is_some(),
+            release: None,
             ready_percent: order
                 .options
                 .atomic

@@ -134,7 +134,7 @@ impl Client {
         self.post_json(paths::REBALANCE, request, StatusCode::OK).await
     }
 
-    async fn post_json<T: Document>(
+    pub(super) async fn post_json<T: Document>(
         &self,
         path: &str,
         body: &impl serde::Serialize,

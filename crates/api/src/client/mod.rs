@@ -11,6 +11,7 @@ mod models;
 mod node;
 mod orders;
 mod prediction;
+mod releases;
 mod reports;
 mod rollout;
 mod roster;

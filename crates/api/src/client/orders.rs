@@ -117,7 +117,8 @@ impl Client {
         check(reply.parse_with(&[StatusCode::OK])?)
     }
 
-    /// `POST …/{id}/retry`: submits a new order for the receivers at which this one has failed, and returns it.
+    /// `POST …/{id}/retry`: submits a new order for the receivers at which this one has failed, and returns it. If the
+    /// order is in force, or only a hook has failed, the same order runs again and is returned.
     ///
     /// # Errors
     /// Any [`ClientError`].

@@ -3,4 +3,5 @@ pub(crate) mod dataset_requests;
 pub(crate) mod deadlines;
 pub(crate) mod orders;
 pub(crate) mod placement;
+pub(crate) mod releases;
 pub(crate) mod view;

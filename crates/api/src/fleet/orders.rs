@@ -8,8 +8,8 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::schema::documents;
 use crate::{
-    OrderEta, OrderOutlook, Priority, Safeguards, SchemaName, SyncOptions, Timestamp, TransferFailure,
-    TransferOptions,
+    OrderEta, OrderOutlook, Priority, Release, ReleaseOptions, Safeguards, SchemaName, SyncOptions,
+    Timestamp, TransferFailure, TransferOptions,
 };
 
 documents!(Order = "dwcp.order/1", OrderList = "dwcp.orders/1");
@@ -100,6 +100,9 @@ pub struct SafeguardedOrderRequest {
     /// As `keep`, and each change of the source replaces the order with a new one. This node must be the source.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub watch: bool,
+    /// With `atomic`: the release's name, and when the sites switch.
+    #[serde(default, skip_serializing_if = "ReleaseOptions::is_empty")]
+    pub release: ReleaseOptions,
 }
 
 pub(super) fn is_default(options: &TransferOptions) -> bool {
@@ -129,6 +132,7 @@ impl OrderRequest {
             ready_percent: None,
             keep: false,
             watch: false,
+            release: ReleaseOptions::default(),
         }
     }
 }
@@ -240,6 +244,9 @@ pub struct Order {
     /// Whether each receiver switches to the new tree in one step.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub atomic: bool,
+    /// The release that an atomic order delivers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<Release>,
     /// The percentage of the receivers that must have the whole tree before any switches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready_percent: Option<u8>,

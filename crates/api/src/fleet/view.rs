@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::schema::documents;
-use crate::{IncomingTransfer, LinkCapacity, Order, PoolStatus, SchemaName, Timestamp};
+use crate::{IncomingTransfer, LinkCapacity, Order, PoolStatus, ReleaseDestination, SchemaName, Timestamp};
 
 documents!(FleetView = "dwcp.fleet/1");
 
@@ -30,6 +30,9 @@ pub struct FleetView {
     pub members: Vec<FleetMember>,
     /// The members' pools.
     pub pools: Vec<PoolStatus>,
+    /// The destinations of releases. Those with sites that differ are first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub releases: Vec<ReleaseDestination>,
 }
 
 /// One member and the links of its site.

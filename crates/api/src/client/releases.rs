@@ -1,0 +1,32 @@
+//! Requests for releases.
+use hyper::StatusCode;
+
+use super::{Client, ClientError};
+use crate::{Order, ReleaseList, RepairRequest, RepairResult, RollbackRequest, paths};
+
+impl Client {
+    /// `GET /api/v1/dwcp/releases`.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn releases(&self) -> Result<ReleaseList, ClientError> {
+        self.document(paths::RELEASES).await
+    }
+
+    /// `POST /api/v1/dwcp/releases/rollback`: puts an earlier release in force, and returns the new order.
+    ///
+    /// # Errors
+    /// Any [`ClientError`]; after a timeout, a lost connection or [`crate::Problem::IN_DOUBT`], the order may exist.
+    pub async fn roll_back_release(&self, request: &RollbackRequest) -> Result<Order, ClientError> {
+        self.post_json(paths::RELEASES_ROLLBACK, request, StatusCode::CREATED).await
+    }
+
+    /// `POST /api/v1/dwcp/releases/repair`. The sites read their files or run their hooks before the daemon responds, so
+    /// the client's timeout must allow for that.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn repair_release(&self, request: &RepairRequest) -> Result<RepairResult, ClientError> {
+        self.post_json(paths::RELEASES_REPAIR, request, StatusCode::OK).await
+    }
+}

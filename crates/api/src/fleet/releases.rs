@@ -1,0 +1,231 @@
+//! Releases: the tree that each site should have at a destination, and the one that it has.
+use std::ops::Not;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::schema::documents;
+use crate::{SchemaName, Timestamp};
+
+documents!(ReleaseList = "dwcp.releases/1", RepairResult = "dwcp.repair/1");
+
+/// The options of a release. Each needs `atomic`, and version 0.4.0 at every participant.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ReleaseOptions {
+    /// The release's name: 1 to 64 letters, digits, `.`, `_`, `+` and `-`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The waves in which the sites switch. The percentages rise to 100.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<ReleaseStep>,
+    /// A selector of the sites that switch first, in place of the first step's percentage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub canaries: Option<String>,
+    /// No site switches before this time, which has the form of a deadline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub switch_at: Option<String>,
+    /// A failed hook rolls the release back, instead of only halting its waves.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub auto_rollback: bool,
+    /// Sites undo local edits without a command. It needs `keep`.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub auto_repair: bool,
+}
+
+impl ReleaseOptions {
+    /// Whether none is set.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// One wave of a release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReleaseStep {
+    /// The share of the sites that have switched after this wave.
+    pub percent: u8,
+    /// The time between the wave's last hook and the next wave.
+    #[serde(default)]
+    pub soak_s: u64,
+}
+
+/// The response of `GET /api/v1/dwcp/releases`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReleaseList {
+    /// `dwcp.releases/1`.
+    pub schema: SchemaName,
+    /// The destinations. Those with sites that differ are first.
+    pub destinations: Vec<ReleaseDestination>,
+    /// If this node has no quorum, the seconds for which it has had none.
+    pub stale_s: Option<u64>,
+}
+
+/// The sites that should have one release at one path.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReleaseDestination {
+    /// The path of the release at each site, such as `data/live`.
+    pub path: String,
+    /// The selector of the sites; null if the release is not in force.
+    pub selector: Option<String>,
+    /// The release that the sites should have.
+    pub desired: Release,
+    /// The state of the waves, or why the release does not advance.
+    pub notice: Option<String>,
+    /// The number of sites.
+    pub sites_total: u64,
+    /// The number of sites in the state `current`.
+    pub sites_current: u64,
+    /// All sites, sorted by state and name.
+    pub sites: Vec<ReleaseSite>,
+    /// Up to ten earlier releases at this path, the newest first.
+    pub history: Vec<Release>,
+}
+
+/// One release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Release {
+    /// The ID of its order.
+    pub order: u64,
+    /// Its name, if it has one.
+    pub name: Option<String>,
+    /// The digest of its names and contents in hexadecimal; null until a site of version 0.4.0 or later has switched.
+    pub digest: Option<String>,
+    /// Its source, as `MEMBER:PATH`.
+    pub source: String,
+    /// When it was submitted.
+    pub created_at: Timestamp,
+    /// If it is a rollback, the order that first delivered the tree.
+    pub restores: Option<u64>,
+    /// Whether a failed hook keeps further sites from switching.
+    pub halted: bool,
+    /// The order that has rolled it back, if any.
+    pub rolled_back_by: Option<u64>,
+}
+
+/// What one site has at a destination.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReleaseSite {
+    /// The member's name.
+    pub name: String,
+    /// How it relates to the desired release.
+    pub state: ReleaseSiteState,
+    /// If this is false, the state is the last one that the site has reported.
+    pub reachable: bool,
+    /// The release that it has, if that is known: a name, the start of a digest, or `order ID`.
+    pub has: Option<String>,
+    /// Why it differs, or a warning of a site that is current.
+    pub reason: Option<String>,
+    /// The error output of its failed hook.
+    pub hook_output: Option<String>,
+    /// The command that helps.
+    pub command: Option<String>,
+}
+
+/// How a site relates to the desired release. The states that need an operator are first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ReleaseSiteState {
+    /// It has switched, but its hook has failed.
+    HookFailed,
+    /// It could not get the release.
+    Failed,
+    /// Its files were changed or replaced after the switch.
+    Edited,
+    /// It lacks a right, space, a route or an upgrade.
+    Blocked,
+    /// It lacks the release, and is unreachable.
+    Absent,
+    /// It is getting the release.
+    Loading,
+    /// It has loaded the release, and waits for its turn to switch.
+    Ready,
+    /// It has the desired release.
+    Current,
+}
+
+impl ReleaseSiteState {
+    /// Every state.
+    pub const ALL: &[Self] = &[
+        Self::HookFailed,
+        Self::Failed,
+        Self::Edited,
+        Self::Blocked,
+        Self::Absent,
+        Self::Loading,
+        Self::Ready,
+        Self::Current,
+    ];
+
+    /// The name used in JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::HookFailed => "hook_failed",
+            Self::Failed => "failed",
+            Self::Edited => "edited",
+            Self::Blocked => "blocked",
+            Self::Absent => "absent",
+            Self::Loading => "loading",
+            Self::Ready => "ready",
+            Self::Current => "current",
+        }
+    }
+}
+
+/// Body of `POST /api/v1/dwcp/releases/rollback`. The response is the new order.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RollbackRequest {
+    /// The destination's path.
+    pub path: String,
+    /// The destination's selector. It is needed if the path has several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selector: Option<String>,
+    /// The release to return to: a name, an order's ID, or at least 8 digits of a digest. The default is the previous one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
+}
+
+/// Body of `POST /api/v1/dwcp/releases/repair`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RepairRequest {
+    /// The destination's path.
+    pub path: String,
+    /// A selector of the sites. The default is all of them or, for `hook`, those whose hook has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sites: Option<String>,
+    /// What the sites do.
+    #[serde(default)]
+    pub action: RepairAction,
+}
+
+/// What a site does about its release.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RepairAction {
+    /// It reads all files and reports the differences.
+    Verify,
+    /// It does that, and gets the release again if anything differs.
+    #[default]
+    Repair,
+    /// It only runs its hook again.
+    Hook,
+}
+
+/// The response of `POST /api/v1/dwcp/releases/repair`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RepairResult {
+    /// `dwcp.repair/1`.
+    pub schema: SchemaName,
+    /// The sites that were asked, in their new states. A repair continues at those that are `loading`. A site that did
+    /// not answer is `absent`, and one that refused is `blocked`.
+    pub sites: Vec<ReleaseSite>,
+}
