@@ -28,6 +28,8 @@ pub(crate) enum Code {
     InDoubt = 8,
     /// `--strict-deadline`: everything has arrived, but after the deadline.
     DeadlineMissed = 9,
+    /// The command has stopped waiting, and the order continues.
+    Unfinished = 10,
     /// `sync` under the name `rsync`: the destination cannot be written.
     FileIo = 11,
     /// The remote command has run, but has not started a temporary node.
@@ -82,7 +84,7 @@ impl Code {
             Self::General | Self::Unreachable | Self::Refused | Self::InDoubt | Self::DeadlineMissed => 12,
             Self::HungUp | Self::Interrupted | Self::Terminated => 20,
             Self::Partial => Self::SyncPartial as u8,
-            Self::Timeout => Self::SyncTimeout as u8,
+            Self::Timeout | Self::Unfinished => Self::SyncTimeout as u8,
             Self::Ok
             | Self::FileIo
             | Self::NoFarNode

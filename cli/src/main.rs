@@ -21,6 +21,7 @@ mod multicall;
 mod output;
 mod progress;
 mod read_once;
+mod release_text;
 mod remote_path;
 mod rsync_options;
 mod server;

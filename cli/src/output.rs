@@ -21,6 +21,11 @@ pub(crate) fn bytes(bytes: &[u8]) -> Result<(), CliError> {
     }
 }
 
+/// Ignores that stdout was closed, which must not hide a failure's exit code.
+pub(crate) fn ignore_closed(printed: Result<(), CliError>) -> Result<(), CliError> {
+    printed.or_else(|error| if error.code == Code::Ok { Ok(()) } else { Err(error) })
+}
+
 /// Prints a result as JSON, indented.
 pub(crate) fn json(value: &impl Serialize) -> Result<(), CliError> {
     let text = serde_json::to_string_pretty(value);

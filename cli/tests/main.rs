@@ -7,6 +7,7 @@ mod doctor;
 mod exit_codes;
 mod ml;
 mod progress;
+mod releases;
 mod rendering;
 mod streaming;
 mod supervising;

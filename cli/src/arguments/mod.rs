@@ -11,6 +11,7 @@ mod node;
 mod orders;
 mod peers;
 mod placement;
+mod releases;
 mod rollout;
 mod service;
 mod sync;
@@ -42,12 +43,14 @@ pub(crate) use node::{
     Report, Stats, StatsSubject, StatusArguments, Top, TransportMode, WaitFor,
 };
 pub(crate) use orders::{
-    ChangeOrder, CopyOrder, FollowUp, OrderOptions, Orders, OrdersCommand, OrdersList, OwnedOrder, Replicate,
+    ChangeOrder, CopyOrder, FollowUp, OrderFollowing, OrderOptions, Orders, OrdersCommand, OrdersList,
+    OwnedOrder, Replicate, Submission,
 };
 pub(crate) use peers::{Exports, NewExport, NewPeer, Peers, Ping, Tunnel};
 pub(crate) use placement::{ChangeDataset, Datasets, Evacuate, Rebalance, Store};
+pub(crate) use releases::{ReleaseSites, Releases, ReleasesCommand, ReleasesList, RollBack};
 pub(crate) use rollout::{Rollout, RolloutStart};
-pub(crate) use service::{Grant, Upgrade};
+pub(crate) use service::{Grant, ReloadService, Upgrade};
 pub(crate) use sync::{Check, Ls, Sync, Watches, WatchesCommand};
 pub(crate) use transfers::{
     AnyTransferId, ChangeTransfer, Fetch, Following, Job, Progress, Send, Transfers, TransfersCommand,
@@ -134,6 +137,8 @@ pub(crate) enum Command {
     Replicate(Replicate),
     /// List, show, follow and change the cluster's orders, which `copy` and `replicate` submit
     Orders(Orders),
+    /// Show which sites have their release and why the others do not; roll back or repair it
+    Releases(Releases),
     /// Store a file or directory as a data set, with copies in the pools of other members
     Store(Store),
     /// List, show, change, verify and remove the cluster's data sets, and list pools
@@ -246,6 +251,8 @@ pub(crate) enum Command {
     Rollback,
     /// Let the packaged service read or write a path, or preserve owners
     Grant(Grant),
+    /// In a hook: reload or restart a systemd service, if root has allowed that
+    ReloadService(ReloadService),
     /// Print the fingerprint that peers list as this node's identity
     Identity,
     /// Show measurements of the network path to a peer, and its bottleneck
@@ -376,6 +383,7 @@ Exit codes:
   sync: 23 some entries failed   24 source files vanished   25 --max-delete   30 timed out
   orders: 6 also if some receivers failed   8 in doubt: it may still run
   --strict-deadline: 9 the deadline was missed
+  --max-wait, revert, rollback: 10 stopped waiting, and the order continues
   status: 0 healthy   1 degraded   2 unhealthy   3 unreachable";
 
 #[cfg(test)]

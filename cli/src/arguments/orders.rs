@@ -1,13 +1,16 @@
 //! Arguments of `copy`, `replicate` and `orders`.
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use dwcp_api::{OnMiss, OrderQuery, OrderState, Priority, Timestamp};
 
+use super::releases::NewRelease;
 use super::transfers::{Following, priority_parser};
 use crate::rsync_options::{COPY, OrderRsyncOptions};
+use crate::units::parse_duration;
 
 /// Arguments of `copy`.
 #[derive(Debug, Args)]
@@ -70,6 +73,8 @@ pub(crate) struct OrderOptions {
     /// With --atomic: no receiver switches until this share of them has the whole tree: all, or a percentage such as 80%
     #[arg(long, value_name = "SHARE", requires = "atomic", value_parser = parse_share)]
     pub(crate) ready: Option<u8>,
+    #[command(flatten)]
+    pub(crate) release: NewRelease,
     /// Limit the rate at which each participant sends: a rate with its unit, such as 10Mbps, or a schedule such as
     /// '08:00,10Mbps 18:00,off'
     #[arg(long, value_name = "RATE|SCHEDULE", value_parser = crate::bwlimit::parse_with_units, conflicts_with = "by")]
@@ -78,13 +83,33 @@ pub(crate) struct OrderOptions {
     /// letters, digits, `-`, `_` or `.`
     #[arg(long, value_name = "KEY")]
     pub(crate) idempotency_key: Option<String>,
-    /// Print the order's ID and exit; the order continues in the cluster
-    #[arg(long, conflicts_with_all = ["progress", "cancel_on_interrupt"])]
-    pub(crate) detach: bool,
     #[command(flatten)]
-    pub(crate) following: Following,
+    pub(crate) submission: Submission,
     #[command(flatten)]
     pub(crate) rsync: OrderRsyncOptions<COPY>,
+}
+
+/// What a command does after it has submitted an order.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct Submission {
+    /// Print the order's ID and exit; the order continues in the cluster
+    #[arg(long, conflicts_with_all = ["progress", "cancel_on_interrupt", "succeed_at", "max_wait"])]
+    pub(crate) detach: bool,
+    #[command(flatten)]
+    pub(crate) following: OrderFollowing,
+}
+
+/// Options for following an order.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct OrderFollowing {
+    /// Exit with 0 once this share of the receivers is done, such as 90%; the order continues
+    #[arg(long, value_name = "SHARE", value_parser = parse_share)]
+    pub(crate) succeed_at: Option<u8>,
+    /// Stop waiting after this time, and exit with 10; the order continues
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) max_wait: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) common: Following,
 }
 
 /// Arguments of `orders`.
@@ -116,7 +141,7 @@ pub(crate) enum OrdersCommand {
         /// Order ID
         id: u64,
         #[command(flatten)]
-        following: Following,
+        following: OrderFollowing,
     },
     /// Change the priority or the deadline of an order
     Change(ChangeOrder),
@@ -126,7 +151,7 @@ pub(crate) enum OrdersCommand {
     Resume(OwnedOrder),
     /// Cancel an order, or end a standing order; completed files stay at the receivers
     Cancel(OwnedOrder),
-    /// Submit an ended order again, for the receivers at which it has failed
+    /// Run an order again at the receivers at which it has failed
     Retry(FollowUp),
     /// Return the receivers of an order with --atomic to their previous release
     Revert(FollowUp),
@@ -140,13 +165,10 @@ pub(crate) enum OrdersCommand {
 /// Arguments of `orders retry` and `orders revert`.
 #[derive(Debug, Args)]
 pub(crate) struct FollowUp {
-    /// ID of the order that has ended
+    /// Order ID
     pub(crate) id: u64,
-    /// Print the new order's ID and exit; the order continues in the cluster
-    #[arg(long, conflicts_with_all = ["progress", "cancel_on_interrupt"])]
-    pub(crate) detach: bool,
     #[command(flatten)]
-    pub(crate) following: Following,
+    pub(crate) submission: Submission,
 }
 
 /// An order to change, and the authority to do so.

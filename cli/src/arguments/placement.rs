@@ -52,6 +52,9 @@ pub(crate) struct Store {
     /// Exit once the first copies are in transfer
     #[arg(long, conflicts_with = "progress")]
     pub(crate) detach: bool,
+    /// Stop waiting after this time, and exit with 10; the copies are still made
+    #[arg(long, value_name = "DURATION", conflicts_with = "detach", value_parser = crate::units::parse_duration)]
+    pub(crate) max_wait: Option<Duration>,
     /// How to show progress
     #[arg(long, value_enum, default_value_t = Progress::Auto)]
     pub(crate) progress: Progress,

@@ -1,4 +1,4 @@
-//! Arguments of the commands that change the installed service: `upgrade` and `grant`.
+//! Arguments of the commands that concern the installed service: `upgrade`, `grant` and `reload-service`.
 use std::path::PathBuf;
 
 use clap::Args;
@@ -32,4 +32,25 @@ pub(crate) struct Grant {
     /// Print the systemd drop-in and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
+}
+
+/// Arguments of `reload-service`.
+#[derive(Debug, Args)]
+pub(crate) struct ReloadService {
+    /// The service, such as nginx; root allows it with `systemctl enable --now dwcp-reload@NAME.socket`
+    #[arg(value_parser = parse_service)]
+    pub(crate) name: String,
+    /// Answer the requests on the listening socket that is standard input
+    #[arg(long, hide = true)]
+    pub(crate) serve: bool,
+}
+
+/// Accepts the characters of systemd.unit(5), which exclude paths and patterns.
+fn parse_service(text: &str) -> Result<String, &'static str> {
+    let name = text.strip_suffix(".service").unwrap_or(text);
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || ":-_.@\\".contains(character);
+    if name.is_empty() || !name.chars().all(is_allowed) {
+        return Err("expected the name of a systemd service, such as nginx");
+    }
+    Ok(name.to_owned())
 }

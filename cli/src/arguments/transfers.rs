@@ -62,6 +62,9 @@ pub(crate) struct Fetch {
     /// write one file to standard output
     #[arg(required = true, value_name = "PEER:SRC|DEST", value_hint = clap::ValueHint::AnyPath)]
     pub(crate) places: Vec<OsString>,
+    /// For a data set: stop waiting after this time, and exit with 10; the fetch continues
+    #[arg(long, value_name = "DURATION", conflicts_with = "detach", value_parser = crate::units::parse_duration)]
+    pub(crate) max_wait: Option<std::time::Duration>,
     #[command(flatten)]
     pub(crate) job: Job,
 }

@@ -31,6 +31,7 @@ mod ping;
 mod placement;
 mod prediction;
 mod producer;
+mod reload_service;
 mod report;
 mod rollout;
 mod send_fetch;
@@ -72,6 +73,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Datasets { command } => fleet::placement::run(&context, command).await,
         Command::Rebalance(arguments) => fleet::placement::rebalance(&context, &arguments).await,
         Command::Orders(arguments) => fleet::orders::run(&context, arguments).await,
+        Command::Releases(arguments) => fleet::releases::run(&context, arguments).await,
         Command::ChangeTransfer(command) => transfers::change(&context, command).await,
         Command::Status(arguments) if arguments.fleet => fleet::view::run(&context, true).await,
         Command::Status(arguments) => status::run(&context, arguments.watch).await,
@@ -106,6 +108,8 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Rollout(command) => rollout::run(&context, command).await,
         Command::Rollback => crate::upgrade::rollback(&context).await,
         Command::Grant(arguments) => crate::grant::run(&context, &arguments),
+        Command::ReloadService(arguments) if arguments.serve => reload_service::serve(&arguments.name).await,
+        Command::ReloadService(arguments) => reload_service::request(&context, &arguments.name).await,
         Command::Identity => identity::run(&context).await,
         Command::Path { peer } => path::run(&context, &peer).await,
         Command::Baseline(command) => baseline::run(&context, command).await,

@@ -39,6 +39,9 @@ pub(super) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
     if super::fleet::placement::is_dataset(arguments) {
         return super::fleet::placement::fetch(context, arguments).await;
     }
+    if arguments.max_wait.is_some() {
+        return Err(CliError::usage("--max-wait applies only to a data set: omit it, or use --detach"));
+    }
     let request = fetch_request(arguments)?;
     context.warn_if_unitless(&arguments.job.bwlimit);
     if is_stream(&request) {

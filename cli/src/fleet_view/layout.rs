@@ -30,7 +30,7 @@ pub(super) struct Entry {
 
 /// A table, which is left out if none of its entries is shown.
 pub(super) struct Section {
-    pub(super) columns: &'static [(&'static str, Align)],
+    pub(super) columns: Vec<(&'static str, Align)>,
     pub(super) entries: Vec<Entry>,
 }
 
@@ -59,7 +59,7 @@ pub(super) fn fit(sections: &[Section], height: usize) -> Vec<Row> {
 
 fn render(section: &Section, indices: &[usize]) -> Vec<Row> {
     let entries = || indices.iter().map(|&index| &section.entries[index]);
-    let mut table = Table::new(section.columns);
+    let mut table = Table::new(&section.columns);
     entries().for_each(|entry| table.row(entry.cells.iter().cloned()));
     let tones = std::iter::once(None).chain(entries().map(|entry| entry.tone));
     let mut rows: Vec<Row> =

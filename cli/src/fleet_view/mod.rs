@@ -1,6 +1,7 @@
 //! The fleet as text, for `dwcp fleet` and `dwcp top`. [`sections`] builds the tables, and [`layout`] fits them on a
 //! screen.
 mod layout;
+mod releases;
 mod sections;
 #[cfg(test)]
 mod tests;
@@ -8,7 +9,7 @@ mod tests;
 use dwcp_api::{Dataset, DatasetState, FleetMemberState, FleetView, OrderState, Transfer};
 
 use crate::output::{Tone, plain};
-use crate::units;
+use crate::{release_text, units};
 pub(crate) use layout::Row;
 pub(crate) use sections::describe_unfinished;
 
@@ -25,6 +26,7 @@ pub(crate) fn rows(
         tone: Some(Tone::Bad),
     }));
     let sections = [
+        releases::troubled_sites(fleet),
         sections::unfinished_orders(fleet),
         sections::transfers(fleet, transfers),
         sections::members(fleet),
@@ -37,7 +39,7 @@ pub(crate) fn rows(
     rows
 }
 
-/// `fleet at paris: 2 orders running; 5 members: 1 unreachable, 4 healthy`
+/// `fleet at paris: 1 site behind; 2 orders running; 5 members: 1 unreachable, 4 healthy`
 pub(crate) fn summary(fleet: &FleetView, datasets: &[Dataset]) -> Row {
     let running = fleet.orders.iter().filter(|order| order.state == OrderState::Running).count() as u64;
     let unfinished = fleet.orders.iter().filter(|order| !order.state.is_final()).count() as u64;
@@ -48,14 +50,22 @@ pub(crate) fn summary(fleet: &FleetView, datasets: &[Dataset]) -> Row {
         (count > 0).then(|| format!("{count} {}", state.name()))
     };
     let states: Vec<String> = FleetMemberState::ALL.into_iter().filter_map(count).collect();
+    let behind = match release_text::sites_behind(&fleet.releases) {
+        0 => String::new(),
+        count => format!("{} behind; ", units::count(count, "site", "sites")),
+    };
     let mut text = format!(
-        "fleet at {}: {} running{others}; {}: {}",
+        "fleet at {}: {behind}{} running{others}; {}: {}",
         plain(&fleet.node),
         units::count(running, "order", "orders"),
         units::count(fleet.members.len() as u64, "member", "members"),
         states.join(", "),
     );
     let mut tone = fleet.members.iter().map(|member| member.state).min().and_then(sections::member_tone);
+    if tone != Some(Tone::Bad) {
+        let sites = fleet.releases.iter().flat_map(|destination| &destination.sites);
+        tone = sites.map(|site| site.state).min().and_then(release_text::tone).or(tone);
+    }
     let lacks_copies =
         |dataset: &&Dataset| matches!(dataset.state, DatasetState::Degraded | DatasetState::Unavailable);
     let lacking = datasets.iter().filter(lacks_copies).count() as u64;

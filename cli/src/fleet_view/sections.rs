@@ -7,9 +7,10 @@ use dwcp_api::{
 };
 
 use super::layout::{Entry, Rank, Section};
+use super::releases;
 use crate::output::{Tone, plain};
 use crate::table::Align::{Left, Right};
-use crate::{deadline, units};
+use crate::{deadline, release_text, units};
 
 /// Each order is followed by its receivers: those with a problem first, then the least advanced.
 pub(super) fn unfinished_orders(fleet: &FleetView) -> Section {
@@ -34,7 +35,7 @@ pub(super) fn unfinished_orders(fleet: &FleetView) -> Section {
             ],
         }));
     }
-    let columns = &[
+    let columns = vec![
         ("ORDER", Left),
         ("STATE", Left),
         ("DONE", Right),
@@ -93,7 +94,7 @@ pub(super) fn ended_orders(fleet: &FleetView) -> Section {
         }
     };
     Section {
-        columns: &[("ORDER", Left), ("STATE", Left), ("DONE", Right), ("ENDED", Right), ("WHAT", Left)],
+        columns: vec![("ORDER", Left), ("STATE", Left), ("DONE", Right), ("ENDED", Right), ("WHAT", Left)],
         entries: fleet.orders.iter().filter(|order| order.state.is_final()).map(entry).collect(),
     }
 }
@@ -126,7 +127,7 @@ pub(super) fn transfers(fleet: &FleetView, own: &[Transfer]) -> Section {
     };
     let own = own.iter().filter(|transfer| !transfer.state.is_final()).map(started);
     Section {
-        columns: &[
+        columns: vec![
             ("TRANSFER", Left),
             ("STATE", Left),
             ("PEER", Left),
@@ -138,7 +139,13 @@ pub(super) fn transfers(fleet: &FleetView, own: &[Transfer]) -> Section {
     }
 }
 
+/// The members whose release needs an operator come first. The column of releases exists only if there are any.
 pub(super) fn members(fleet: &FleetView) -> Section {
+    let releases = releases::by_member(fleet);
+    let sites = |member: &FleetMember| releases.get(member.name.as_str()).map_or(&[][..], Vec::as_slice);
+    let release_tone = |member: &FleetMember| release_text::tone(sites(member).first()?.state);
+    let mut members: Vec<&FleetMember> = fleet.members.iter().collect();
+    members.sort_by_key(|member| release_tone(member).is_none());
     let entry = |index: usize, member: &FleetMember| {
         let traffic = |rate_of: fn(MemberTraffic) -> u64| rate(member.traffic.map(rate_of));
         let state = match (member.state, member.age_s) {
@@ -154,7 +161,7 @@ pub(super) fn members(fleet: &FleetView) -> Section {
             } else {
                 Rank::Attention
             },
-            tone: member_tone(member.state),
+            tone: member_tone(member.state).or(release_tone(member)),
             cells: vec![
                 plain(&member.name),
                 state,
@@ -168,8 +175,8 @@ pub(super) fn members(fleet: &FleetView) -> Section {
             ],
         }
     };
-    Section {
-        columns: &[
+    let mut section = Section {
+        columns: vec![
             ("MEMBER", Left),
             ("STATE", Left),
             ("SENDING", Right),
@@ -180,8 +187,15 @@ pub(super) fn members(fleet: &FleetView) -> Section {
             ("SITE", Left),
             ("LABELS", Left),
         ],
-        entries: fleet.members.iter().enumerate().map(|(index, member)| entry(index, member)).collect(),
+        entries: members.iter().enumerate().map(|(index, member)| entry(index, member)).collect(),
+    };
+    if !releases.is_empty() {
+        section.columns.insert(2, ("RELEASE", Left));
+        for (entry, member) in section.entries.iter_mut().zip(members) {
+            entry.cells.insert(2, releases::cell(sites(member)));
+        }
     }
+    section
 }
 
 /// The fullest pools come first.
@@ -208,7 +222,7 @@ pub(super) fn pools(fleet: &FleetView) -> Section {
         Entry { rank: Rank::Inventory(index), tone, cells }
     };
     Section {
-        columns: &[
+        columns: vec![
             ("POOL", Left),
             ("STATE", Left),
             ("FILL", Right),
@@ -241,7 +255,7 @@ pub(super) fn datasets(datasets: &[Dataset]) -> Section {
         Entry { rank: if tone.is_some() { Rank::Attention } else { Rank::Inventory(index) }, tone, cells }
     };
     Section {
-        columns: &[
+        columns: vec![
             ("DATA SET", Left),
             ("STATE", Left),
             ("SIZE", Right),
@@ -273,7 +287,11 @@ fn what(order: &Order) -> String {
     let sources: Vec<&str> = order.sources.iter().map(|part| part.name.as_str()).collect();
     let notice = order.notice.as_ref().map(|notice| format!("; {notice}")).unwrap_or_default();
     let size = units::bytes(order.bytes_total);
-    plain(&format!("{}:{} ({size}) to {}{notice}", sources.join(","), order.path, order.into))
+    if let Some(rollback) = release_text::of_rollback(order) {
+        return rollback + &plain(&format!(" at {}{notice}", order.into));
+    }
+    let release = release_text::of_order(order).map(|release| release + ": ").unwrap_or_default();
+    release + &plain(&format!("{}:{} ({size}) to {}{notice}", sources.join(","), order.path, order.into))
 }
 
 /// The measured capacity, or the configured limit if that is lower.

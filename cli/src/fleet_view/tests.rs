@@ -89,3 +89,17 @@ fn a_lost_quorum_is_shown_with_its_age() {
     let lines = lines(&FleetView { stale_s: Some(75), ..fixture() }, 24);
     assert!(lines[1].starts_with("no quorum for 1 min 15 s"), "{lines:#?}");
 }
+
+#[test]
+fn a_failed_release_is_shown_before_the_members() {
+    let list: dwcp_api::ReleaseList =
+        serde_json::from_str(include_str!("../../tests/fixtures/releases.json")).unwrap();
+    let mut fleet = FleetView { releases: list.destinations, orders: Vec::new(), ..fixture() };
+    fleet.members.reverse();
+    let small = lines(&fleet, 4);
+    assert!(small[0].starts_with("fleet at paris: 2 sites behind; "), "{small:#?}");
+    assert_eq!(line_of(&small, "lyon"), "lyon hook failed data/live v42 v42 its hook has failed");
+    let all = lines(&fleet, usize::MAX);
+    let header = all.iter().position(|line| line.starts_with("MEMBER")).unwrap();
+    assert!(line_of(&all[header + 1..], "").starts_with("lyon healthy v42 (hook failed) "), "{all:#?}");
+}

@@ -148,12 +148,15 @@ const COMMON: &str = "sync send fetch transfers peers exports status top doctor 
 /// commands under the headings that start with `Commands`.
 const GROUPS: [(&str, &str); 5] = [
     ("Commands to move data", "sync send fetch ls check transfers watches tunnel"),
-    ("Commands to set up a node", "server identity peers exports grant config tune auth cert completion man"),
+    (
+        "Commands to set up a node",
+        "server identity peers exports grant reload-service config tune auth cert completion man",
+    ),
     (
         "Commands to observe",
         "status top ping path events logs audit stats history flows debug bench compress version help",
     ),
-    ("Commands for a fleet", "cluster fleet copy replicate orders store datasets rebalance rollout"),
+    ("Commands for a fleet", "cluster fleet copy replicate orders releases store datasets rebalance rollout"),
     (
         "Commands to maintain a node",
         "doctor validate report upgrade drain undrain shutdown wait backup restore baseline circuit-breaker ml",

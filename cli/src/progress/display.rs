@@ -74,6 +74,13 @@ impl Display {
         Ok(())
     }
 
+    /// A line counts as unchanged for as long as `key` is, even if its text has a running time.
+    pub(crate) fn compare_by(&mut self, key: String) {
+        if let Self::Lines(lines) = self {
+            lines.key = Some(key);
+        }
+    }
+
     /// Called once per second.
     pub(crate) fn tick(&mut self) {
         if let Self::Lines(lines) = self
@@ -96,7 +103,7 @@ impl Display {
     }
 
     /// Prints a note without corrupting the bar.
-    pub(super) fn note(&self, context: &Context, text: &str) {
+    pub(crate) fn note(&self, context: &Context, text: &str) {
         match self {
             Self::Bar(bar) => bar.suspend(|| context.note(text)),
             Self::Lines(_) | Self::Json | Self::Silent => context.note(text),
@@ -133,7 +140,9 @@ impl Display {
 pub(crate) struct Lines {
     /// The latest report.
     latest: Option<String>,
-    /// The last line shown, and the ticks since.
+    /// What is compared instead of the latest report, if anything.
+    key: Option<String>,
+    /// The key or text of the last line shown, and the ticks since.
     shown: Option<(String, u32)>,
 }
 
@@ -141,13 +150,14 @@ impl Lines {
     /// The line to show at this tick, if any.
     fn due(&mut self) -> Option<&str> {
         let latest = self.latest.as_deref()?;
+        let key = self.key.as_deref().unwrap_or(latest);
         if let Some((text, ticks)) = &mut self.shown {
             *ticks += 1;
-            if *text == latest && *ticks < REPEAT_TICKS {
+            if *text == key && *ticks < REPEAT_TICKS {
                 return None;
             }
         }
-        self.shown = Some((latest.to_owned(), 0));
+        self.shown = Some((key.to_owned(), 0));
         Some(latest)
     }
 }

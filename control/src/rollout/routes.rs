@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{Problem, RolloutPercentage, RolloutReport, RolloutRequest, RolloutStatus, paths};
 use dwcp_cluster::WriteError;
-use dwcp_config::{Changes, parse_duration};
+use dwcp_config::{Changes, parse_step};
 use dwcp_fleet::rollout::{Action, Phase, Profile, Step, Verdict};
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
@@ -184,9 +184,8 @@ fn describe(app: &App) -> RolloutStatus {
 fn profile(request: &RolloutRequest) -> Result<Profile, String> {
     let mut profile = Profile::named(request.profile.as_deref().unwrap_or("v3"))?;
     let step = |text: &str| {
-        let (percent, soak) = text.split_once(':')?;
-        let percent = percent.trim().trim_end_matches('%').trim_end().parse().ok()?;
-        Some(Step { percent, soak_s: parse_duration(soak).ok()?.as_secs() })
+        let (percent, soak) = parse_step(text)?;
+        Some(Step { percent, soak_s: soak?.as_secs() })
     };
     if let Some(steps) = &request.steps {
         let steps = steps.split(',').map(step).collect::<Option<_>>();

@@ -74,7 +74,7 @@ pub use postgres::{ClientCertificate, PostgresTls, PostgresUrl, RootCertificates
 pub use presets::{PRESETS, Preset};
 pub use reference::{Explained, changed, effective, explain, reference, text_of};
 pub use resources::Resources;
-pub use rollout::{Rollout, Webhook};
+pub use rollout::{Rollout, Webhook, parse_step};
 pub use schedule::{Schedule, WeekTime, portable_schedule};
 pub use secrets::mask_passwords;
 pub use suggest::{nearest, similar};

@@ -1,5 +1,8 @@
-//! `rollout.*`
+//! `rollout.*`, and the syntax of the steps of rollouts and releases.
+use std::time::Duration;
+
 use crate::tracing::HttpUrl;
+use crate::units::parse_duration;
 use crate::value::Value;
 
 /// `rollout.*`
@@ -25,6 +28,16 @@ impl Default for Rollout {
     fn default() -> Self {
         Self { v3_percentage: 100, webhook: Webhook(String::new()) }
     }
+}
+
+/// Parses a step of a rollout or a release, which is `PERCENT` or `PERCENT:DURATION`.
+#[must_use]
+pub fn parse_step(text: &str) -> Option<(u8, Option<Duration>)> {
+    let (percent, soak) = match text.split_once(':') {
+        Some((percent, soak)) => (percent, Some(parse_duration(soak).ok()?)),
+        None => (text, None),
+    };
+    Some((percent.trim().trim_end_matches('%').trim_end().parse().ok()?, soak))
 }
 
 /// Empty, a URL, or the absolute path of a file that contains one.

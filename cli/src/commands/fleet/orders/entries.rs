@@ -1,5 +1,5 @@
 //! Reports the entries that an order has left out or deleted, or would delete.
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use dwcp_api::client::Client;
@@ -12,8 +12,16 @@ use crate::units;
 
 /// The receivers' notes and the entries that were left out, in the form of `dwcp send`.
 pub(super) fn lines(order: &Order) -> Vec<String> {
-    let notes: BTreeSet<&String> = order.receivers.iter().flat_map(|part| &part.notes).collect();
-    let mut lines: Vec<String> = notes.into_iter().map(|note| format!("note: {}", plain(note))).collect();
+    let mut notes = BTreeMap::<&String, Vec<String>>::new();
+    for part in &order.receivers {
+        part.notes.iter().for_each(|note| notes.entry(note).or_default().push(plain(&part.name)));
+    }
+    let mut lines = Vec::new();
+    for (note, names) in notes {
+        let is_common = names.len() == order.receivers.len();
+        let place = if is_common { String::new() } else { format!("{}: ", super::text::first_names(&names)) };
+        lines.push(format!("note: {place}{}", plain(note)));
+    }
     // The source leaves an entry out, so all receivers report the same ones.
     let Some(part) = with_omissions(order) else { return lines };
     for failure in &part.failures {

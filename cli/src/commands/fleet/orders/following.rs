@@ -1,13 +1,15 @@
-//! Follows an order until it ends, across restarts of the daemon. The order survives this command.
-use std::time::{Duration, Instant};
+//! Follows an order until it ends or [`waiting`] has a verdict, across restarts of the daemon.
+//! The order survives this command.
+use std::time::{Duration, Instant, SystemTime};
 
 use dwcp_api::client::{Client, ClientError};
-use dwcp_api::{Order, OrderPartState, OrderState, Problem};
+use dwcp_api::{Order, OrderPartState, OrderState, Problem, Timestamp};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
+use super::waiting::{self, OnAbsence, Verdict};
 use super::{entries, text};
-use crate::arguments::Following;
+use crate::arguments::OrderFollowing;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
@@ -18,21 +20,35 @@ use crate::signals::Interrupts;
 type Report = Result<Option<Order>, ClientError>;
 
 /// Shows the progress of an order, prints its outcome and returns its exit code.
-pub(crate) async fn follow(context: &Context, id: u64, following: Following) -> Result<Code, CliError> {
+pub(crate) async fn follow(
+    context: &Context,
+    id: u64,
+    options: OrderFollowing,
+    on_absence: OnAbsence,
+) -> Result<Code, CliError> {
+    let OrderFollowing { succeed_at, max_wait, common: following } = options;
     let (client, mut interrupts) = (context.client()?, Interrupts::new()?);
     let (sender, mut reports) = mpsc::channel(1);
     tokio::spawn(read_reports(client.clone(), id, context.return_timeout(), sender));
     let (mut display, mut cancelled) = (Display::new(context, following.progress), None);
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut limit = std::pin::pin!(waiting::wait_limit(max_wait));
+    let mut latest: Option<Order> = None;
+    let mut stalled_ticks = 0_u64;
     let ended = loop {
         tokio::select! {
             report = reports.recv() => match report {
-                Some(Ok(Some(order))) if order.state.is_final() => break Ok(order),
                 Some(Ok(Some(order))) => {
+                    let verdict = waiting::verdict(&order, succeed_at, on_absence).filter(|_| cancelled.is_none());
+                    if verdict.is_some() || order.state.is_final() {
+                        break Ok((order, verdict));
+                    }
+                    display.compare_by(text::progress_key(&order));
                     let shown = display.show(&order, order.bytes_done, order.bytes_total, text::progress(&order));
                     // If stdout is closed before the outcome is known, the command must not report success.
                     shown.map_err(|error| CliError { code: Code::General, ..error })?;
+                    latest = Some(order);
                 }
                 Some(Ok(None)) => display.away(context, "lost the connection to the daemon; the order continues"),
                 Some(Err(error)) => break Err(lost(id, error)),
@@ -52,41 +68,59 @@ pub(crate) async fn follow(context: &Context, id: u64, following: Following) -> 
                     Ok(_) => {}
                 }
             }
-            _ = ticks.tick() => display.tick(),
+            () = &mut limit => break match latest {
+                Some(order) => {
+                    let verdict = waiting::stop(&order, Code::Unfinished, "--max-wait has passed");
+                    Ok((order, Some(verdict)))
+                }
+                None => Err(CliError::new(Code::Unfinished, format!("--max-wait has passed without a report on order {id}"))),
+            },
+            _ = ticks.tick() => {
+                display.tick();
+                if succeed_at.is_none() && max_wait.is_none() && latest.as_ref().is_some_and(waiting::is_stalled) {
+                    stalled_ticks += 1;
+                    if stalled_ticks == HINT_TICKS {
+                        display.note(context, STALLED_HINT);
+                    }
+                }
+            }
         }
     };
     display.clear();
-    let order = ended?;
-    let code =
-        cancelled.filter(|_| order.state == OrderState::Cancelled).unwrap_or_else(|| exit_code(&order));
+    let (order, verdict) = ended?;
+    let verdict = verdict.unwrap_or_else(|| Verdict {
+        code: cancelled.filter(|_| order.state == OrderState::Cancelled).unwrap_or_else(|| exit_code(&order)),
+        text: text::outcome(&order),
+    });
     let printed = match (display.is_json(), context.json) {
         (true, _) => output::json_line(&order),
         (false, true) => output::json(&order),
-        (false, false) => print_outcome(context, &order),
+        (false, false) => print_outcome(context, &order, &verdict),
     };
-    // A closed stdout must not change the exit code.
-    printed.or_else(|error| if error.code == Code::Ok { Ok(()) } else { Err(error) })?;
-    let is_late = order.deadline.zip(order.ended_at).is_some_and(|(deadline, end)| end > deadline);
-    if code == Code::Ok && following.strict_deadline && is_late {
+    output::ignore_closed(printed)?;
+    if verdict.code != Code::Ok {
+        let releases = if order.release.is_some() { ", and `dwcp releases` what helps" } else { "" };
+        return Err(CliError::new(verdict.code, verdict.text)
+            .with_hint(format!("`dwcp orders show {id}` shows each receiver{releases}")));
+    }
+    if following.strict_deadline && is_late(&order) {
         return Err(CliError::new(Code::DeadlineMissed, format!("order {id} has missed its deadline")));
     }
-    if code == Code::Ok {
-        return Ok(code);
-    }
-    Err(CliError::new(code, text::outcome(&order))
-        .with_hint(format!("`dwcp orders show {id}` shows each receiver")))
+    Ok(Code::Ok)
 }
 
-fn print_outcome(context: &Context, order: &Order) -> Result<(), CliError> {
+/// An order that continues after `--succeed-at` is judged by the present time.
+fn is_late(order: &Order) -> bool {
+    let end = order.ended_at.unwrap_or_else(|| Timestamp::from(SystemTime::now()));
+    order.deadline.is_some_and(|deadline| end > deadline)
+}
+
+fn print_outcome(context: &Context, order: &Order, verdict: &Verdict) -> Result<(), CliError> {
     entries::lines(order)
         .into_iter()
         .chain(text::failures(order))
         .for_each(|line| output::error(&format!("dwcp: {line}")));
-    if order.state == OrderState::Done {
-        context.result(&format!("{}\n", text::outcome(order)))
-    } else {
-        Ok(())
-    }
+    if verdict.code == Code::Ok { context.result(&format!("{}\n", verdict.text)) } else { Ok(()) }
 }
 
 /// 6 if only some receivers have the data or entries were left out, and 7 if none has because the author lacks a right.
@@ -150,4 +184,7 @@ async fn read_reports(client: Client, id: u64, return_timeout: Duration, reports
     drop(reports.send(Err(error)).await);
 }
 
+/// Receivers often wait for a moment, so the hint appears only after this many seconds.
+const HINT_TICKS: u64 = 3;
+const STALLED_HINT: &str = "  the remaining receivers are unreachable or must wait; --succeed-at 90% or --max-wait 10m would end this command earlier";
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -5,6 +5,7 @@ mod entries;
 mod following;
 mod submit;
 mod text;
+mod waiting;
 
 use dwcp_api::client::Client;
 use dwcp_api::{Order, OrderAction, OrderChange, OrderQuery};
@@ -16,7 +17,9 @@ use crate::{output, units};
 pub(crate) use doubt::submission_error;
 pub(crate) use entries::check_omissions;
 pub(crate) use following::follow;
-pub(crate) use submit::{copy, replicate, select};
+pub(crate) use submit::{copy, replicate, select, show_submitted};
+pub(crate) use text::staleness;
+pub(crate) use waiting::{OnAbsence, wait_limit};
 
 pub(crate) async fn run(context: &Context, arguments: Orders) -> Result<Code, CliError> {
     // Checked here because clap's check would also reject global options before a subcommand.
@@ -30,7 +33,7 @@ pub(crate) async fn run(context: &Context, arguments: Orders) -> Result<Code, Cl
         OrdersCommand::List(wanted) => list(context, wanted).await,
         OrdersCommand::Show { id } => show(context, id).await,
         OrdersCommand::Explain { id } => deadlines::explain(context, id).await,
-        OrdersCommand::Follow { id, following } => follow(context, id, following).await,
+        OrdersCommand::Follow { id, following } => follow(context, id, following, OnAbsence::Wait).await,
         OrdersCommand::Change(ChangeOrder { order, priority, by, no_deadline, best_effort, on_miss }) => {
             let best_effort = by.map(|_| best_effort);
             let by = by.map(|by| by.to_string()).or_else(|| no_deadline.then(|| "none".to_owned()));
@@ -90,7 +93,7 @@ async fn list(context: &Context, wanted: OrdersList) -> Result<Code, CliError> {
         ));
     }
     if let Some(stale_s) = list.stale_s {
-        context.note(&text::staleness(stale_s));
+        context.note(&staleness(stale_s));
     }
     Ok(Code::Ok)
 }

@@ -6,8 +6,9 @@ use dwcp_api::{Order, OrderRequest, SafeguardedOrderRequest, TransferOptions};
 
 use super::doubt::{random_key, refusal, submission_error};
 use super::following::follow;
+use super::waiting::OnAbsence;
 use super::{deadlines, entries, text};
-use crate::arguments::{CopyOrder, FollowUp, Following, OrderOptions, Replicate};
+use crate::arguments::{CopyOrder, FollowUp, OrderOptions, Replicate, Submission};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
@@ -32,13 +33,15 @@ pub(crate) async fn replicate(context: &Context, arguments: &Replicate) -> Resul
 pub(super) async fn retry(context: &Context, arguments: &FollowUp) -> Result<Code, CliError> {
     let created = context.client_with_timeout(SUBMIT_TIMEOUT)?.retry_order(arguments.id).await;
     let order = created.map_err(|error| submission_error(error, FOLLOW_UP_RECOVERY))?;
-    show(context, &order, (!arguments.detach).then_some(arguments.following)).await
+    // A new order has only the receivers that had failed, so the retry has not succeeded while one of them is absent.
+    let code = if order.id == arguments.id { Code::Ok } else { Code::Unfinished };
+    show_submitted(context, &order, arguments.submission, OnAbsence::Exit(code)).await
 }
 
 pub(super) async fn revert(context: &Context, arguments: &FollowUp) -> Result<Code, CliError> {
     let created = context.client_with_timeout(SUBMIT_TIMEOUT)?.revert_order(arguments.id).await;
     let order = created.map_err(|error| submission_error(error, FOLLOW_UP_RECOVERY))?;
-    show(context, &order, (!arguments.detach).then_some(arguments.following)).await
+    show_submitted(context, &order, arguments.submission, OnAbsence::Exit(Code::Unfinished)).await
 }
 
 /// A `MEMBER:PATH` argument.
@@ -87,6 +90,7 @@ fn request(
     request.base.clone_from(&options.base);
     request.atomic = options.atomic;
     request.ready_percent = options.ready;
+    request.release = options.release.options();
     Ok(request)
 }
 
@@ -120,18 +124,23 @@ async fn submit(
     );
     let created = client.create_safeguarded_order(request, Some(&key)).await;
     let order = created.map_err(|error| submission_error(error, &recovery))?;
-    show(context, &order, (!options.detach).then_some(options.following)).await
+    show_submitted(context, &order, options.submission, OnAbsence::Wait).await
 }
 
-/// Follows a new order, or prints its ID if there is no `following`.
-async fn show(context: &Context, order: &Order, following: Option<Following>) -> Result<Code, CliError> {
+/// Follows a new order, or prints its ID with `--detach`.
+pub(crate) async fn show_submitted(
+    context: &Context,
+    order: &Order,
+    submission: Submission,
+    on_absence: OnAbsence,
+) -> Result<Code, CliError> {
     context.note(&text::accepted(order));
     if let Some(standing) = text::standing(order) {
         context
             .note(&format!("  it stays in force {standing}; end it with `dwcp orders cancel {}`", order.id));
     }
-    if let Some(following) = following {
-        return follow(context, order.id, following).await;
+    if !submission.detach {
+        return follow(context, order.id, submission.following, on_absence).await;
     }
     if context.json {
         output::json(order)?;

@@ -1,16 +1,18 @@
 //! Orders as text. Names, paths and errors come from other members, so their control characters are escaped.
-use dwcp_api::{OnMiss, Order, OrderPart, OrderPartState, OrderState};
+use std::time::SystemTime;
+
+use dwcp_api::{OnMiss, Order, OrderPart, OrderPartState, OrderState, Timestamp};
 use serde_json::Value;
 
 use super::{deadlines, entries};
 use crate::output::plain;
 use crate::table::{Align, Table};
-use crate::{deadline, units};
+use crate::{deadline, release_text, units};
 
 /// `order 17: 186 GiB in 1200 files to 12 nodes`
 pub(super) fn accepted(order: &Order) -> String {
-    if let Some(reverted) = order.reverts {
-        return format!("order {}: revert order {reverted} at {}", order.id, receivers(order));
+    if let Some(rollback) = release_text::of_rollback(order) {
+        return format!("order {}: {rollback} at {}", order.id, receivers(order));
     }
     let files = units::count(order.entries_total, "file", "files");
     let (size, quote) = (units::bytes(order.bytes_total), deadlines::accepted(order));
@@ -49,30 +51,53 @@ pub(super) fn progress(order: &Order) -> String {
     text
 }
 
+/// It changes if the order makes progress. The numbers of the notice are left out, because they count seconds.
+pub(super) fn progress_key(order: &Order) -> String {
+    let states: Vec<OrderPartState> = order.receivers.iter().map(|part| part.state).collect();
+    let notice = order.notice.as_ref().map(|notice| notice.replace(char::is_numeric, ""));
+    format!("{:?}", (order.state, order.bytes_done, order.outlook.promise, notice, states))
+}
+
 /// One line about an order that has ended.
 pub(super) fn outcome(order: &Order) -> String {
-    let (id, done) = (order.id, count(order, OrderPartState::Done));
+    let id = order.id;
     let counts = entries::omissions(order).into_iter().chain(entries::deletions(order));
     let counts: String = counts.map(|count| format!("; {count}")).collect();
-    if let Some(reverted) = order.reverts.filter(|_| order.state == OrderState::Done) {
-        return format!("order {id} done: order {reverted} is reverted at {}", receivers(order));
+    if let Some(rollback) = release_text::of_rollback(order).filter(|_| order.state == OrderState::Done) {
+        return format!("order {id} done: {rollback} at {}", receivers(order));
     }
     if order.state == OrderState::Done {
-        let elapsed_ms =
-            order.ended_at.map_or(0, |at| at.unix_ms().saturating_sub(order.created_at.unix_ms()));
-        let elapsed = units::elapsed(elapsed_ms as f64 / 1000.0);
+        let elapsed = elapsed(order).map(|elapsed| format!(" in {elapsed}")).unwrap_or_default();
         return format!(
-            "order {id} done: {} to {} in {elapsed}{}{counts}",
+            "order {id} done: {} to {}{elapsed}{}{counts}",
             units::bytes(order.bytes_total),
             receivers(order),
             deadlines::outcome(&order.outlook)
         );
     }
-    format!(
-        "order {id} {}: {done} of {} done{counts}",
-        order.state.name(),
-        units::count(order.receivers.len() as u64, "receiver", "receivers")
-    )
+    format!("order {id} {}: {}{counts}", order.state.name(), receivers_done(order))
+}
+
+/// The start and the end are read from different members' clocks. An end before the start or in the future shows that a
+/// clock is wrong, and the duration is then unknown.
+fn elapsed(order: &Order) -> Option<String> {
+    let latest_ms = Timestamp::from(SystemTime::now()).unix_ms() + CLOCK_SKEW_MS_MAX;
+    let end = order.ended_at.filter(|end| end.unix_ms() <= latest_ms)?;
+    let elapsed_ms = end.unix_ms().checked_sub(order.created_at.unix_ms())?;
+    Some(units::elapsed(elapsed_ms as f64 / 1000.0))
+}
+
+/// `3 of 12 receivers done`
+pub(super) fn receivers_done(order: &Order) -> String {
+    let total = units::count(order.receivers.len() as u64, "receiver", "receivers");
+    format!("{} of {total} done", count(order, OrderPartState::Done))
+}
+
+/// `lima, oslo and 3 more`
+pub(super) fn first_names(names: &[String]) -> String {
+    let (first, others) = names.split_at(names.len().min(NAMES_MAX));
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    first.join(", ") + &more
 }
 
 /// One line for each participant that ended without success, by its own report.
@@ -85,6 +110,7 @@ pub(super) fn failures(order: &Order) -> impl Iterator<Item = String> {
 }
 
 pub(super) fn table(orders: &[Order]) -> String {
+    let has_releases = orders.iter().any(|order| release_text::of_order(order).is_some());
     let mut table = Table::new(&[
         ("ID", Align::Right),
         ("STATE", Align::Left),
@@ -94,6 +120,7 @@ pub(super) fn table(orders: &[Order]) -> String {
         ("FROM", Align::Left),
         ("TO", Align::Left),
         ("AUTHOR", Align::Left),
+        (if has_releases { "RELEASE" } else { "" }, Align::Left),
     ]);
     for order in orders {
         let in_force = if order.in_force_for.is_some() { ", in force" } else { "" };
@@ -110,6 +137,7 @@ pub(super) fn table(orders: &[Order]) -> String {
             source(order),
             format!("{}:{}", receivers(order), plain(&order.into)),
             plain(&order.author),
+            release_text::of_order(order).unwrap_or_default(),
         ]);
     }
     table.render()
@@ -124,6 +152,8 @@ pub(super) fn details(order: &Order) -> String {
         ("Order", Some(order.id.to_string())),
         ("State", Some(order.state.name().to_owned())),
         ("Reason", order.notice.as_deref().map(plain)),
+        ("Release", release_text::of_order(order)),
+        ("Digest", order.release.as_ref().and_then(|release| release.digest.as_deref()).map(plain)),
         ("In force", standing(order)),
         ("From", Some(source(order))),
         ("Into", Some(format!("{}{deletion}", plain(&order.into)))),
@@ -166,7 +196,6 @@ fn options(order: &Order) -> Option<String> {
     words.extend(order.base.as_ref().map(|base| format!("base={base}")));
     words.extend(order.atomic.then(|| "atomic".to_owned()));
     words.extend(order.ready_percent.map(|percent| format!("ready={percent}%")));
-    words.extend(order.reverts.map(|reverted| format!("reverts order {reverted}")));
     (!words.is_empty()).then(|| plain(&words.join(", ")))
 }
 
@@ -213,7 +242,7 @@ fn parts_table(order: &Order) -> String {
     table.render()
 }
 
-pub(super) fn staleness(stale_s: u64) -> String {
+pub(crate) fn staleness(stale_s: u64) -> String {
     format!(
         "this node has had no quorum for {}, so newer orders and changes may be missing",
         units::seconds(stale_s)
@@ -240,3 +269,6 @@ fn count(order: &Order, state: OrderPartState) -> usize {
 fn percent(done: u64, total: u64) -> String {
     format!("{} %", (u128::from(done) * 100 / u128::from(total.max(1))).min(100))
 }
+
+const NAMES_MAX: usize = 10;
+const CLOCK_SKEW_MS_MAX: u64 = 2000;

@@ -10,7 +10,7 @@ use dwcp_api::{
 };
 
 use super::{CHANGE_TIMEOUT, POLL_INTERVAL, SCAN_TIMEOUT, print, text};
-use crate::arguments::{Fetch, Store};
+use crate::arguments::{Fetch, OrderFollowing, Store};
 use crate::commands::fleet::orders;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -66,6 +66,7 @@ pub(crate) async fn store(context: &Context, arguments: &Store) -> Result<Code, 
     let ended = tokio::select! {
         ended = wait(&client, dataset, &mut display) => ended.map(Ok),
         code = interrupts.next() => Ok(Err(code)),
+        () = orders::wait_limit(arguments.max_wait) => Ok(Err(Code::Unfinished)),
     };
     display.clear();
     let dataset = match ended? {
@@ -167,15 +168,21 @@ pub(crate) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
     if job.detach {
         return print(context, &order, || format!("{}\n", order.id));
     }
+    let started = Instant::now();
+    let following = || OrderFollowing {
+        succeed_at: None,
+        max_wait: arguments.max_wait.map(|limit| limit.saturating_sub(started.elapsed())),
+        common: job.following,
+    };
     for _ in 0..RESUBMISSIONS_MAX {
-        let result = orders::follow(context, order.id, job.following).await;
+        let result = orders::follow(context, order.id, following(), orders::OnAbsence::Wait).await;
         if result.is_ok() || !has_new_holder(&client, name, order.id).await {
             return result;
         }
         context.note("fetching the rest from a holder that has received its copy since");
         order = client.fetch_dataset_with_options(name, &request).await.map_err(in_doubt)?;
     }
-    orders::follow(context, order.id, job.following).await
+    orders::follow(context, order.id, following(), orders::OnAbsence::Wait).await
 }
 
 /// Whether a fetch has failed although a member that is not among its sources has an intact copy now.

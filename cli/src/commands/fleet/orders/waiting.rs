@@ -1,0 +1,94 @@
+//! Decides when a command stops waiting for an order that not every receiver has finished, and with which exit code.
+use std::time::Duration;
+
+use dwcp_api::{Order, OrderPart, OrderPartState};
+
+use super::text;
+use crate::exit::Code;
+use crate::output::plain;
+
+/// What a command does once only unreachable receivers remain.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum OnAbsence {
+    Wait,
+    /// It exits with this code, or with 6 if a receiver has failed.
+    Exit(Code),
+}
+
+/// A result that replaces the one of the order's state.
+pub(super) struct Verdict {
+    pub(super) code: Code,
+    pub(super) text: String,
+}
+
+/// Completes once `--max-wait` has passed, and never without that option.
+pub(crate) async fn wait_limit(max_wait: Option<Duration>) {
+    match max_wait {
+        Some(limit) => tokio::time::sleep(limit).await,
+        None => std::future::pending().await,
+    }
+}
+
+pub(super) fn verdict(order: &Order, succeed_at: Option<u8>, on_absence: OnAbsence) -> Option<Verdict> {
+    // A release that was stopped has failed, however many sites have it.
+    if let Some(text) = stopped_release(order) {
+        return Some(Verdict { code: Code::Partial, text });
+    }
+    let total = order.receivers.len();
+    // A receiver that is done has an error if entries were left out.
+    let is_complete = |part: &&OrderPart| part.state == OrderPartState::Done && part.error.is_none();
+    let complete = order.receivers.iter().filter(is_complete).count();
+    let remaining = unfinished(order).count();
+    let needed = succeed_at.map(|percent| (total * usize::from(percent)).div_ceil(100));
+    if complete < total && needed.is_some_and(|needed| complete >= needed) {
+        return Some(stop(order, Code::Ok, "--succeed-at is reached"));
+    }
+    if order.state.is_final() || remaining == 0 {
+        return None;
+    }
+    if needed.is_some_and(|needed| complete + remaining < needed) {
+        return Some(stop(order, Code::Partial, "too many have failed for --succeed-at"));
+    }
+    let OnAbsence::Exit(code) = on_absence else { return None };
+    let code = if complete + remaining < total {
+        Code::Partial
+    } else if needed.is_some() {
+        // The share that was asked for is not reached.
+        Code::Unfinished
+    } else {
+        code
+    };
+    let are_absent = unfinished(order).all(|part| part.state == OrderPartState::Unreachable);
+    are_absent.then(|| stop(order, code, "only unreachable ones remain"))
+}
+
+/// `order 17: 9 of 10 receivers done, and REASON; it continues for lima (unreachable)`
+pub(super) fn stop(order: &Order, code: Code, reason: &str) -> Verdict {
+    let mut text = format!("order {}: {}, and {reason}", order.id, text::receivers_done(order));
+    let names = unfinished(order).map(|part| format!("{} ({})", plain(&part.name), part.state.name()));
+    let names: Vec<String> = names.collect();
+    if !names.is_empty() {
+        text += &format!("; it continues for {}", text::first_names(&names));
+    }
+    Verdict { code, text }
+}
+
+/// Whether every remaining receiver is unreachable or waits.
+pub(super) fn is_stalled(order: &Order) -> bool {
+    unfinished(order).all(|part| matches!(part.state, OrderPartState::Unreachable | OrderPartState::Waiting))
+}
+
+fn stopped_release(order: &Order) -> Option<String> {
+    let release = order.release.as_ref()?;
+    let event = match release.rolled_back_by {
+        Some(rollback) => format!("was rolled back by order {rollback}"),
+        None if release.halted => "is halted".to_owned(),
+        None => return None,
+    };
+    let notice = order.notice.as_ref().map(|notice| format!(": {}", plain(notice))).unwrap_or_default();
+    Some(format!("order {} {event}{notice}", order.id))
+}
+
+fn unfinished(order: &Order) -> impl Iterator<Item = &OrderPart> {
+    order.receivers.iter().filter(|part| !part.state.is_final())
+}

@@ -1,0 +1,155 @@
+//! `dwcp releases`: lists the sites that differ from their release, rolls a release back, and verifies or repairs it.
+mod text;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dwcp_api::client::Client;
+use dwcp_api::{
+    ReleaseDestination, ReleaseSite, ReleaseSiteState, RepairAction, RepairRequest, RepairResult,
+    RollbackRequest,
+};
+
+use super::orders::{self, OnAbsence};
+use crate::arguments::{ReleaseSites, Releases, ReleasesCommand, ReleasesList, RollBack};
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain};
+use crate::{release_text, units};
+
+pub(crate) async fn run(context: &Context, arguments: Releases) -> Result<Code, CliError> {
+    let Some(command) = arguments.command else { return list(context, &arguments.list).await };
+    if arguments.list != ReleasesList::default() {
+        return Err(CliError::usage(
+            "put the path after the subcommand; --all and --check apply only to the list",
+        ));
+    }
+    match command {
+        ReleasesCommand::Rollback(arguments) => roll_back(context, arguments).await,
+        ReleasesCommand::Verify(sites) => report(context, &ask(context, &sites, RepairAction::Verify).await?),
+        ReleasesCommand::RerunHook(sites) => {
+            report(context, &ask(context, &sites, RepairAction::Hook).await?)
+        }
+        ReleasesCommand::Repair { sites, max_wait } => repair(context, &sites, max_wait).await,
+    }
+}
+
+async fn list(context: &Context, wanted: &ReleasesList) -> Result<Code, CliError> {
+    let mut list = context.client()?.releases().await?;
+    if let Some(path) = &wanted.path {
+        list.destinations.retain(|destination| is_at(destination, path));
+        // A misspelt path must not pass `--check`.
+        if list.destinations.is_empty() {
+            return Err(CliError::general(format!("no release has the destination {}", plain(path)))
+                .with_hint("`dwcp releases` lists the destinations"));
+        }
+    }
+    let printed = if context.json {
+        output::json(&list)
+    } else {
+        let texts = list.destinations.iter().map(|destination| text::destination(destination, wanted));
+        output::result(&texts.collect::<Vec<_>>().join("\n"))
+    };
+    output::ignore_closed(printed)?;
+    if list.destinations.is_empty() {
+        context.note("no releases; `dwcp replicate --atomic --keep` makes one");
+    }
+    if let Some(stale_s) = list.stale_s {
+        context.note(&orders::staleness(stale_s));
+    }
+    if wanted.check { verdict(release_text::sites_behind(&list.destinations)) } else { Ok(Code::Ok) }
+}
+
+async fn roll_back(context: &Context, arguments: RollBack) -> Result<Code, CliError> {
+    let mut request = RollbackRequest::default();
+    request.path = arguments.path;
+    request.selector = arguments.to;
+    request.release = arguments.release;
+    let created = context.client_with_timeout(REQUEST_TIMEOUT)?.roll_back_release(&request).await;
+    let recovery = "the rollback may still take effect: see `dwcp releases` before you repeat it";
+    let order = created.map_err(|error| orders::submission_error(error, recovery))?;
+    orders::show_submitted(context, &order, arguments.submission, OnAbsence::Exit(Code::Unfinished)).await
+}
+
+async fn ask(
+    context: &Context,
+    sites: &ReleaseSites,
+    action: RepairAction,
+) -> Result<RepairResult, CliError> {
+    let mut request = RepairRequest::default();
+    request.path.clone_from(&sites.path);
+    request.sites.clone_from(&sites.sites);
+    request.action = action;
+    Ok(context.client_with_timeout(REQUEST_TIMEOUT)?.repair_release(&request).await?)
+}
+
+async fn repair(
+    context: &Context,
+    sites: &ReleaseSites,
+    max_wait: Option<Duration>,
+) -> Result<Code, CliError> {
+    let mut result = ask(context, sites, RepairAction::Repair).await?;
+    let loading = result.sites.iter().filter(|site| is_loading(site)).count() as u64;
+    if loading > 0 {
+        context.note(&format!("{} the release again", units::count(loading, "site gets", "sites get")));
+    }
+    let client = context.client()?;
+    tokio::select! {
+        loaded = wait_until_loaded(&client, &sites.path, &mut result.sites) => loaded?,
+        () = orders::wait_limit(max_wait) => {}
+    }
+    result.sites.sort_by_key(|site| site.state);
+    match report(context, &result) {
+        Err(error) if error.code == Code::Partial && result.sites.iter().any(is_loading) => {
+            Err(CliError::new(Code::Unfinished, "--max-wait has passed; the repair continues"))
+        }
+        reported => reported,
+    }
+}
+
+/// Updates the sites that are loading, until none is.
+async fn wait_until_loaded(client: &Client, path: &str, sites: &mut [ReleaseSite]) -> Result<(), CliError> {
+    while sites.iter().any(is_loading) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let list = client.releases().await?;
+        let destinations = list.destinations.into_iter().filter(|destination| is_at(destination, path));
+        let listed = destinations.flat_map(|destination| destination.sites);
+        let mut listed: BTreeMap<_, _> = listed.map(|site| (site.name.clone(), site)).collect();
+        for site in sites.iter_mut().filter(|site| is_loading(site)) {
+            *site = listed.remove(&site.name).ok_or_else(|| {
+                CliError::new(Code::Partial, format!("the release no longer selects {}", plain(&site.name)))
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn report(context: &Context, result: &RepairResult) -> Result<Code, CliError> {
+    let printed =
+        if context.json { output::json(result) } else { output::result(&text::asked(&result.sites)) };
+    output::ignore_closed(printed)?;
+    verdict(result.sites.iter().filter(|site| release_text::differs(site)).count() as u64)
+}
+
+fn verdict(differing: u64) -> Result<Code, CliError> {
+    if differing == 0 {
+        return Ok(Code::Ok);
+    }
+    Err(CliError::new(
+        Code::Partial,
+        format!("{} not current", units::count(differing, "site is", "sites are")),
+    ))
+}
+
+fn is_loading(site: &ReleaseSite) -> bool {
+    site.state == ReleaseSiteState::Loading && site.reachable
+}
+
+/// Paths are compared by their components, so a trailing slash does not matter.
+fn is_at(destination: &ReleaseDestination, path: &str) -> bool {
+    std::path::Path::new(&destination.path) == std::path::Path::new(path)
+}
+
+/// The sites read their files or run their hooks before the daemon responds.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
