@@ -74,7 +74,7 @@ fn page_loads_its_data_and_escapes_names() {
     text(">in-1<");
     text("in/&lt;u id=y&gt;");
     text("transfer");
-    text("<section hidden=\"\"><h2>sites and their links");
+    text("hidden=\"\"><h2>sites and their links");
     screenshot(&control);
     let rows = document.matches("<i style=\"width:").count();
     text("id=\"dayerrors\" class=\"\">0<");
@@ -103,12 +103,13 @@ fn a_killed_member_is_shown_as_unreachable() {
     assert_eq!(dead["traffic"], Value::Null);
     let Some(document) = opened(&nodes[0].control().address) else { return };
     let sites = table(&document, "sites");
-    assert!(sites.contains(">node-2</td><td class=\"bad\">unreachable, seen "), "{sites}");
+    assert!(sites.contains(">node-2</a></td><td class=\"bad\">unreachable, seen "), "{sites}");
     assert!(sites.contains(">node-1<") && table(&document, "orders").contains("no order is running"));
 }
 
-/// Opens the page through a relay that replaces the fleet and the rates, and stops answering after one refresh.
-fn opened_until_control_stops(control: &Control, fleet: &Value) -> Option<String> {
+/// Opens the page through a relay that replaces the fleet and the rates, and stops answering after one refresh. The
+/// relay appends `script` to the page.
+fn opened_until_control_stops(control: &Control, fleet: &Value, script: &str) -> Option<String> {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let rates = json!({"sent_bytes_per_s": vec![3 << 20; 300], "received_bytes_per_s": vec![0; 300]});
@@ -123,6 +124,7 @@ fn opened_until_control_stops(control: &Control, fleet: &Value) -> Option<String
         }
         let body = match path {
             FLEET => fleet.to_string(),
+            "/" => format!("{}<script>{script}</script>", control.get(path).text()),
             "/api/v1/dwcp/history/rates" => rates.to_string(),
             _ => control.get(path).text(),
         };
@@ -151,7 +153,7 @@ fn a_large_fleet_is_shown_as_text_and_marked_stale_if_control_stops() {
     fleet["members"].as_array_mut().unwrap().extend(vec![member; 97]);
     fleet["orders"][0]["receivers"].as_array_mut().unwrap().extend(vec![receiver; 97]);
     let site = Site::new();
-    let Some(document) = opened_until_control_stops(&site.start(), &fleet) else { return };
+    let Some(document) = opened_until_control_stops(&site.start(), &fleet, "") else { return };
     let document = rendered(&document);
     let text = |part: &str| assert!(document.contains(part), "{part} is not in {document}");
     text("builds/&lt;b id=x&gt;");
@@ -170,6 +172,59 @@ fn a_large_fleet_is_shown_as_text_and_marked_stale_if_control_stops() {
     text("<p id=\"lost\" role=\"alert\">control is not answering");
     text(" s old</p>");
     assert!(!table(document, "sites").contains("healthy") && !document.contains(">healthy"), "{document}");
+}
+
+/// Types and clicks as an operator does, and then replaces the page with the visible text of each view.
+const TOUR: &str = r##"(async () => {
+  const pause = () => new Promise(done => setTimeout(done, 50)), views = [];
+  const look = async () => { await pause(); views.push(document.body.innerText); };
+  const type = text => { at("filter").value = text; at("filter").dispatchEvent(new Event("input", { bubbles: true })); };
+  const click = text => [...document.links].find(link => link.textContent.startsWith(text)).click();
+  while (at("lost").hidden) await pause();
+  await look();
+  type("TIER=edge 777"); await look();
+  click("shop&777"); await look();
+  click("release v42"); await look();
+  click("whole fleet"); at("everyone").click(); await look();
+  document.body.textContent = ["", ...views].join("NEXT VIEW");
+})()"##;
+
+#[test]
+fn one_site_among_a_thousand_is_found_and_explained() {
+    let mut fleet: Value = serde_json::from_str(include_str!("../../cli/tests/fixtures/fleet.json")).unwrap();
+    let list: Value = serde_json::from_str(include_str!("../../cli/tests/fixtures/releases.json")).unwrap();
+    fleet["releases"] = list["destinations"].clone();
+    for (pointer, model, numbers) in [
+        ("/members", 1, 0..997),
+        ("/orders/0/receivers", 0, 0..997),
+        ("/releases/0/sites", 1, 0..30),
+        ("/releases/0/sites", 2, 30..997),
+    ] {
+        let items = fleet.pointer_mut(pointer).unwrap().as_array_mut().unwrap();
+        for number in numbers {
+            let mut item = items[model].clone();
+            item["name"] = json!(format!("shop&{number}"));
+            item["site"] = item["name"].clone();
+            items.push(item);
+        }
+    }
+    let site = Site::new();
+    let Some(document) = opened_until_control_stops(&site.start(), &fleet, TOUR) else { return };
+    let views: Vec<&str> = document.split("NEXT VIEW").skip(1).collect();
+    let [first, filtered, one_site, one_order, everything] = views[..] else { panic!("{document}") };
+    let top = first.split("\norders\n").next().unwrap();
+    for part in
+        ["DWCP paris", "1 hook failed, 31 absent", "&lt;b id=h&gt;", "rerun-hook data/live", "22 more"]
+    {
+        assert!(top.contains(part), "{part} is not in {top}");
+    }
+    // A site has a row among the releases, the orders and the members.
+    let rows = |view: &str| view.matches("\nshop&amp;").count();
+    assert!(rows(first) < 100 && first.contains("workers"), "{first}");
+    assert!(rows(filtered) == 3 && !filtered.contains("workers"), "{filtered}");
+    assert!(rows(one_site) == 3 && one_site.contains("site shop&amp;777"), "{one_site}");
+    assert!(one_order.contains("900 more") && !one_order.contains("builds/v41"), "{one_order}");
+    assert_eq!(rows(everything), 3 * 997);
 }
 
 #[test]
