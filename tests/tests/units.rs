@@ -27,7 +27,7 @@ fn installed(directory: &Path) -> Vec<PathBuf> {
     for entry in fs::read_dir(sources()).unwrap() {
         let source = entry.unwrap().path();
         let name = source.file_name().unwrap().to_str().unwrap().to_owned();
-        if !name.ends_with(".service") && !name.ends_with(".slice") {
+        if ![".service", ".slice", ".socket"].iter().any(|kind| name.ends_with(kind)) {
             continue;
         }
         let text = fs::read_to_string(&source).unwrap();
@@ -52,7 +52,7 @@ fn all_output(output: &Output) -> String {
 fn systemd_accepts_every_unit() {
     let directory = tempfile::tempdir().unwrap();
     let units = installed(directory.path());
-    assert_eq!(units.len(), 4);
+    assert_eq!(units.len(), 6);
     let Some(output) = analyze(&["verify", "--man=no"], &units) else { return };
     let text = all_output(&output);
     // systemd only warns about unknown keys, but this test treats them as errors. Lines about other units are ignored.

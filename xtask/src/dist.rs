@@ -155,6 +155,7 @@ const PRERM: &str = "\
 set -e
 if [ \"$1\" = remove ] && [ -d /run/systemd/system ]; then
     systemctl disable --now dwcp.service dwcp-manager.service dwcp-dataplane.service
+    systemctl stop 'dwcp-reload@*'
 fi
 ";
 /// Removal keeps configuration, identity and state; purging deletes them. The user is kept, as Debian policy requires,
@@ -166,6 +167,7 @@ if [ \"$1\" = purge ]; then
     rm -rf /var/lib/dwcp /var/log/dwcp /var/log/dwcp.log /var/backups/dwcp /run/dwcp /sys/fs/bpf/dwcp
     rm -f /etc/systemd/system/dwcp-dataplane.service.d/grants.conf
     rmdir /etc/systemd/system/dwcp-dataplane.service.d 2>/dev/null || true
+    rm -rf /etc/systemd/system/sockets.target.wants/dwcp-reload@*.socket /run/dwcp-reload
     rmdir --ignore-fail-on-non-empty /etc/dwcp/certs /etc/dwcp 2>/dev/null || true
     # The empty mount point for pinned objects, left by the unit's BindPaths.
     rmdir /run/dwcp-bpf 2>/dev/null || true

@@ -24,7 +24,7 @@ impl RemoteNode {
             "monitoring": {"metrics_port": 0},
             "dataplane": {"workers": 1, "buffer_memory": "16MiB"},
             "ebpf": {"enabled": false},
-            "peers": [{"name": "near", "identity": near.trim()}],
+            "peers": [{"name": "near", "address": "127.0.0.1:6000", "identity": near.trim()}],
             "exports": [{
                 "name": "incoming", "path": format!("{HOME}/incoming"),
                 "access": "read-write", "privileged": true, "peers": "near",
@@ -37,6 +37,11 @@ impl RemoteNode {
         let identity = node.fingerprint().unwrap();
         let peer = format!("peers: [{{name: far, address: \"{LISTEN}\", identity: \"{identity}\"}}]\n");
         (Self { node }, peer)
+    }
+
+    /// Sends a file to an export of the installed node.
+    pub(crate) fn send(&self, file: &str, export: &str) {
+        self.node.ok(&format!("send {file} near:{export}/"));
     }
 
     /// The content of a received file.

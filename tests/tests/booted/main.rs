@@ -3,6 +3,7 @@
 //! disposable system with systemd as PID 1, in namespaces or in a virtual machine.
 mod far;
 mod grant;
+mod hook;
 mod system;
 mod upgrade;
 mod validation;
@@ -72,6 +73,8 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     upgrade::in_mid_transfer(package);
     step("grant");
     grant::backup_and_restore();
+    step("a hook reloads a service");
+    hook::reloads_a_service(&far);
     drop(far);
     step("stop");
     let pids = DAEMONS.map(main_pid);

@@ -241,6 +241,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/guide/containers.md",
     "docs/guide/deadlines.md",
     "docs/guide/fleet.md",
+    "docs/guide/hooks.md",
     "docs/guide/install.md",
     "docs/guide/learning.md",
     "docs/guide/nat.md",
@@ -266,10 +267,12 @@ const DOCUMENTS: &[&str] = &[
     "docs/testing.md",
 ];
 
-const UNITS: [(&str, &str); 4] = [
+const UNITS: [(&str, &str); 6] = [
     ("systemd/dwcp.service", "dwcp.service"),
     ("systemd/dwcp-manager.service", "dwcp-manager.service"),
     ("systemd/dwcp-dataplane.service", "dwcp-dataplane.service"),
+    ("systemd/dwcp-reload@.service", "dwcp-reload@.service"),
+    ("systemd/dwcp-reload@.socket", "dwcp-reload@.socket"),
     ("systemd/dwcp.slice", "dwcp.slice"),
 ];
 
