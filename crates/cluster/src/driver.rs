@@ -20,6 +20,7 @@ use tokio::sync::{oneshot, watch};
 use crate::connections::ConnectionPool;
 use crate::encoding::to_vec;
 use crate::error::SubmitError;
+use crate::excerpt::history::History;
 use crate::excerpt::publication::{Audience, Publication, Publications};
 use crate::ingress_quota::Permit;
 use crate::outcome::Outcome;
@@ -41,6 +42,8 @@ pub(crate) enum Request {
     Message { from: ReplicaId, bytes: Bytes, permit: Permit },
     /// A command to be ordered.
     Submit { submission: Submission, permit: Permit },
+    /// Asks for a copy of the state and its epoch.
+    Export(oneshot::Sender<(State, Anchor)>),
     /// Stops the thread.
     Stop,
 }
@@ -160,7 +163,7 @@ impl Driver {
                 Ok(Request::Submit { submission, .. }) => {
                     drop(submission.reply.send(Err(SubmitError::Busy)));
                 }
-                Ok(Request::Message { .. }) => {}
+                Ok(Request::Message { .. } | Request::Export(_)) => {}
                 Err(RecvTimeoutError::Timeout) => return false,
             }
         }
@@ -174,6 +177,8 @@ impl Driver {
     fn run_replica(&mut self, start: Instant, sessions: &mut PendingCommands) -> Result<(), StoreError> {
         let Some((store, identity)) = Store::open(&self.file)? else { return Ok(()) };
         let records = store.records()?;
+        let history = History::new(store.signed_roots()?);
+        self.publications.send_modify(|publications| publications.history = history);
         let found = if records.is_empty() { Start::Fresh } else { Start::Resume(records) };
         let parts = EpochParts {
             me: ReplicaId(identity.replica),
@@ -237,6 +242,7 @@ impl Driver {
             self.request_next_epoch(incarnation, time(start));
             self.dispatch_outputs(incarnation, start)?;
             self.publish(incarnation);
+            self.publish_excerpts(incarnation)?;
         }
     }
 
@@ -370,7 +376,6 @@ impl Driver {
             (incarnation.is_caught_up, incarnation.views_changed) = (true, true);
         }
         incarnation.publish_views(&self.publisher);
-        self.publish_excerpts(incarnation);
         self.proposals.send_if_modified(|proposals| {
             let is_new = *proposals != incarnation.state.proposals.open();
             if is_new {
@@ -385,18 +390,44 @@ impl Driver {
         }
     }
 
-    /// Signs the excerpts of a new state, and sends the signature to the other voters.
-    fn publish_excerpts(&self, incarnation: &Incarnation) {
+    /// Publishes the excerpts of a new state.
+    fn publish_excerpts(&self, incarnation: &Incarnation) -> Result<(), StoreError> {
         let anchor = incarnation.epochs.anchor();
         let version =
             ExcerptVersion { epoch: anchor.epoch_config.epoch, revision: incarnation.state.revision() };
         let previous = self.publications.borrow().latest().cloned();
         // Until the replica runs, the state is that of an earlier epoch.
-        if !incarnation.epochs.is_running() || previous.as_ref().is_some_and(|it| it.version == version) {
-            return;
+        if !incarnation.epochs.is_running() {
+            return Ok(());
         }
-        let publication = Publication::new(&incarnation.state, anchor, self.audience, previous.as_deref());
-        let Some(publication) = publication else { return };
+        let is_only_voter = anchor.epoch_config.members.len() == 1;
+        let is_new = previous.as_ref().is_none_or(|it| it.version != version);
+        let build = || Publication::new(&incarnation.state, anchor, self.audience, previous.as_deref());
+        let publication = is_new.then(build).flatten();
+        // The history must include a publication before any non-voter can hold it.
+        if let Some(publication) = publication.as_ref().filter(|_| is_only_voter) {
+            self.record_root(&incarnation.store, publication)?;
+        }
+        let current = (is_only_voter && incarnation.is_caught_up).then_some(version);
+        self.publications
+            .send_if_modified(|it| std::mem::replace(&mut it.history.current, current) != current);
+        if let Some(publication) = publication {
+            self.attest(publication);
+        }
+        Ok(())
+    }
+
+    fn record_root(&self, store: &Store, publication: &Publication) -> Result<(), StoreError> {
+        let entry = self.publications.borrow().history.entry_for(publication.version, publication.root);
+        if let Some(entry) = entry {
+            store.add_signed_root(&entry)?;
+            self.publications.send_modify(|publications| publications.history.push(entry));
+        }
+        Ok(())
+    }
+
+    /// Signs a publication, and sends the signature to the other voters.
+    fn attest(&self, publication: Publication) {
         let mut frame = Vec::new();
         self.publications.send_modify(|publications| {
             let key = SecretKey(self.identity.signing);
@@ -418,6 +449,10 @@ fn take(incarnation: &mut Incarnation, request: Request, now: Time) -> bool {
         Request::Submit { submission, permit } => {
             incarnation.submit(submission, now);
             drop(permit);
+        }
+        // The caller may have been cancelled.
+        Request::Export(reply) => {
+            drop(reply.send((incarnation.state.clone(), incarnation.epochs.anchor().clone())))
         }
         Request::Stop => return false,
     }

@@ -13,10 +13,13 @@ mod connections;
 #[cfg(test)]
 mod connections_tests;
 mod driver;
+mod duplicates;
 mod encoding;
 mod error;
+mod escrow;
 mod excerpt;
 mod fleet_state;
+mod follow;
 mod frame;
 mod gossip_inbox;
 mod hedging;
@@ -38,6 +41,7 @@ mod probe_schedule;
 mod proposals;
 mod record_write;
 mod records;
+mod restore;
 mod restriction;
 mod role;
 mod roster;
@@ -79,6 +83,7 @@ pub use join_token::JoinToken;
 pub use kv::{SETTINGS, Value};
 pub use member::LocalMember;
 pub use member::calls::{CALL_REPLY_BYTES_MAX, CALL_REQUEST_BYTES_MAX, Call};
+pub use member::findings::Finding;
 use member::{MemberOptions, listener};
 pub use outcome::Outcome;
 pub use owner_key::{OwnerKey, owner_key_text};
@@ -87,6 +92,7 @@ pub use pending::CommandResponse;
 pub use proposals::{Approvals, Proposal};
 pub use record_write::{Condition, RecordId, RecordPut, RecordWrite, WRITE_OPERATIONS_MAX};
 pub use records::{PROTECTED_TABLES, RECORD_VALUE_BYTES_MAX, Record, Records, TABLES};
+pub use restore::{RestoreOptions, Restored};
 pub use role::Role;
 pub use roster::{Roster, RosterMember};
 pub use state_machine::{ROLLOUT_PERCENT, is_key};
@@ -207,8 +213,7 @@ impl Cluster {
     pub async fn resume(&self, listen: SocketAddr) -> Result<(), ClusterError> {
         let _one_at_a_time = self.changing.lock().await;
         let resumed = self.start_if_member(listen).await;
-        *self.start_error.lock().unwrap_or_else(PoisonError::into_inner) =
-            resumed.as_ref().err().map(ToString::to_string);
+        self.set_start_error(resumed.as_ref().err().map(ToString::to_string));
         resumed
     }
 
@@ -222,8 +227,7 @@ impl Cluster {
             }
             let Some(next) = local.next_role.borrow().clone() else { return Ok(()) };
             // Without an error, the time without a running member would look like the end of the membership.
-            *self.start_error.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some("its role is changing".into());
+            self.set_start_error(Some("its role is changing".into()));
             self.stop();
             local.until_stopped().await;
             store::Store::open_existing(&self.file())?.change_role(next.replica.0, &next.anchor)?;
@@ -236,6 +240,10 @@ impl Cluster {
     /// The error that prevents this member from starting, if any.
     fn start_error(&self) -> Option<String> {
         self.start_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set_start_error(&self, error: Option<String>) {
+        *self.start_error.lock().unwrap_or_else(PoisonError::into_inner) = error;
     }
 
     fn start_failed(&self, start_error: String) -> ClusterError {
@@ -402,7 +410,7 @@ impl Cluster {
     fn end(&self) -> Result<(), ClusterError> {
         self.stop();
         store::remove(&self.file())?;
-        *self.start_error.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.set_start_error(None);
         Ok(())
     }
 
@@ -417,6 +425,9 @@ impl Cluster {
     /// The state of consensus, or `None` if this node is not in a cluster.
     pub fn health(&self) -> Option<ClusterHealth> {
         let Some(local) = self.running() else { return self.start_error().map(ClusterHealth::Failing) };
+        if let Some(Finding { detail, fix, .. }) = local.outdated() {
+            return Some(ClusterHealth::Failing(format!("{detail}; {fix}")));
+        }
         let view = local.view();
         Some(match (view.error, view.is_deciding, view.failures) {
             (Some(error), ..) => ClusterHealth::Failing(error),

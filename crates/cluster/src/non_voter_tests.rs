@@ -3,6 +3,9 @@ use dwcp_abi::wire::{ForwardedResponse, ForwardedResult, ReplicatedCommand, Repl
 
 use super::*;
 
+#[path = "restore_tests.rs"]
+mod restore_tests;
+
 /// A cluster with an owner key and restricted membership.
 async fn founder() -> (Node, OwnerKey) {
     let paris = Node::new("paris");

@@ -27,7 +27,16 @@ impl Cluster {
     /// Returns the cluster's owner key. `passed` is the content of a key file; without it, the key is read from the
     /// state directory.
     pub fn owner_key(&self, passed: Option<&str>) -> Result<OwnerKey, ClusterError> {
-        let public = self.member()?.roster().owner_key.ok_or_else(|| {
+        self.matching_owner_key(self.member()?.roster().owner_key, passed)
+    }
+
+    /// Like [`owner_key`](Self::owner_key), for a cluster with this public key.
+    pub(crate) fn matching_owner_key(
+        &self,
+        public: Option<[u8; 32]>,
+        passed: Option<&str>,
+    ) -> Result<OwnerKey, ClusterError> {
+        let public = public.ok_or_else(|| {
             ClusterError::Impossible(
                 "the cluster has no owner key; create one with `dwcp cluster owner-key create`".into(),
             )

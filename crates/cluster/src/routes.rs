@@ -1,6 +1,6 @@
 //! The connections that non-voters have opened, and the members that are reachable through each voter. A voter has one
 //! link for each of its non-voters, and a non-voter has one link to its voter. Sending never blocks.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -100,8 +100,23 @@ impl Routes {
         beyond.flat_map(MemberSet::iter).chain(neighbours.iter().copied()).collect()
     }
 
+    /// The non-voters that more than one of this voter and `voters` serve.
+    pub(crate) fn shared(&self, voters: &[ReplicaId]) -> BTreeSet<ReplicaId> {
+        let tables = self.tables();
+        let mut served: BTreeSet<ReplicaId> = tables.links.keys().copied().collect();
+        let elsewhere = voters.iter().filter_map(|voter| tables.beyond.get(voter)).flat_map(MemberSet::iter);
+        elsewhere.filter(|member| !served.insert(*member)).collect()
+    }
+
     fn tables(&self) -> MutexGuard<'_, Tables> {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Attachment<'_> {
+    /// Adds the link again if a newer connection of the member has replaced it, and has since ended.
+    pub(crate) fn renew(&self) {
+        self.routes.tables().links.entry(self.member).or_insert_with(|| self.link.clone());
     }
 }
 
@@ -119,7 +134,23 @@ impl Drop for Attachment<'_> {
 impl MemberSet {
     /// Ignores the bits that no replica ID has.
     pub(crate) fn from_wire(bytes: &[u8]) -> Self {
-        Self(bytes[..bytes.len().min(usize::from(REPLICA_END / 8))].to_vec())
+        Self(bytes[..bytes.len().min(SET_BYTES_MAX)].to_vec())
+    }
+
+    /// Encodes this set and the duplicates. Their IDs follow the longest possible set, so release 0.3.0 ignores them.
+    pub(crate) fn with_duplicates(self, duplicates: &BTreeSet<ReplicaId>) -> Vec<u8> {
+        let mut bytes = self.0;
+        if !duplicates.is_empty() {
+            bytes.resize(SET_BYTES_MAX, 0);
+            bytes.extend(duplicates.iter().flat_map(|member| member.0.to_le_bytes()));
+        }
+        bytes
+    }
+
+    /// Reads the duplicates that [`Self::with_duplicates`] has encoded.
+    pub(crate) fn duplicates_in(bytes: &[u8]) -> impl Iterator<Item = ReplicaId> {
+        let ids = bytes.get(SET_BYTES_MAX..).unwrap_or_default().as_chunks().0.iter();
+        ids.map(|id| u16::from_le_bytes(*id)).filter(|id| *id < REPLICA_END).map(ReplicaId)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = ReplicaId> {
@@ -203,6 +234,7 @@ impl LinkWriter {
 /// A link ends after this time without input.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(1500);
+const SET_BYTES_MAX: usize = REPLICA_END as usize / 8;
 const QUEUE_MAX: usize = 256;
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 const IN_TURN_BYTES_MAX: usize = 512 << 10;

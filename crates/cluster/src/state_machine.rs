@@ -73,6 +73,9 @@ pub const ROLLOUT_PERCENT: &str = "rollout/percent";
 pub(crate) const UPGRADE_TO_JOIN: &str =
     "this cluster uses features that version 0.1.0 does not have; upgrade the joining node, and join again";
 
+const NAME_TAKEN: &str = "another member has this name. If this node replaces that member, first run `dwcp cluster \
+    remove NAME` on the member that has the owner key; otherwise choose another name (--node-id NAME)";
+
 /// Whether a command is a cluster-wide change, which needs approvals.
 pub(crate) fn needs_approval(command: &ReplicatedCommand<'_>) -> bool {
     match command {
@@ -107,7 +110,7 @@ pub(crate) fn affects_views(command: &[u8]) -> bool {
     }
 }
 
-fn is_common(key: &[u8]) -> bool {
+pub(crate) fn is_common(key: &[u8]) -> bool {
     key.starts_with(SETTINGS.as_bytes()) || key == ROLLOUT_PERCENT.as_bytes()
 }
 
@@ -333,7 +336,7 @@ impl State {
         let is_named =
             |member: &Member| MemberInfo::decode(&member.about).is_ok_and(|other| other.name == about.name);
         if self.members.values().any(|member| Some(member) != known && is_named(member)) {
-            return Err(Outcome::Rejected("another member has this name"));
+            return Err(Outcome::Rejected(NAME_TAKEN));
         }
         let role = match invited {
             _ if !self.is_restricted() => Role::Voter,

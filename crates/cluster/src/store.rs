@@ -4,9 +4,11 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use dwcp_abi::wire::{ExcerptChange, ExcerptEntry, ExcerptKey, LongBytes};
+use dwcp_abi::wire::{ExcerptChange, ExcerptEntry, ExcerptKey, ExcerptVersion, LongBytes};
 use dwcp_consensus::{Anchor, Bytes, Ed25519, Key, Reader, Wire};
 use rusqlite::{Connection, OptionalExtension};
+
+use crate::excerpt::history::{HISTORY_MAX, SignedRoot};
 
 /// Why the records cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +26,7 @@ pub enum StoreError {
     /// The records are corrupt.
     #[error(
         "the cluster's records in {file} are damaged ({what}): run `dwcp cluster leave --force`, then join again \
-         with a token from another member (`dwcp cluster token`)"
+         with a token from another member (`dwcp cluster token`), or on the only voter run `dwcp cluster restore`"
     )]
     Damaged {
         /// The file.
@@ -58,6 +60,17 @@ pub(crate) enum Change {
     Remove(Key),
 }
 
+/// A value that a member stores in addition to its records.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Note {
+    /// On a non-voter: the keys that its only voter has put in escrow.
+    SealedKeys = 0,
+    /// The name of the member that has proved this voter's state to be outdated.
+    Outdated = 1,
+    /// The state from which this voter was restored.
+    RestorePoint = 2,
+}
+
 impl Store {
     /// Opens a member's records. Returns `None` if this node is not a member.
     pub(crate) fn open(file: &Path) -> Result<Option<(Self, Identity)>, StoreError> {
@@ -83,13 +96,67 @@ impl Store {
     pub(crate) fn create(file: &Path, identity: &Identity) -> Result<(), StoreError> {
         remove(file)?;
         let store = Self { file: file.to_owned(), connection: connect(file)? };
-        let anchor = identity.anchor.encoded();
+        store.unusable(|connection| insert_identity(connection, identity))
+    }
+
+    /// Replaces everything with a restored voter's identity and records, atomically.
+    pub(crate) fn restore(
+        file: &Path,
+        identity: &Identity,
+        records: &[(Key, Bytes)],
+        restore_point: &[u8],
+    ) -> Result<(), StoreError> {
+        let store = Self { file: file.to_owned(), connection: connect(file)? };
         store.unusable(|connection| {
-            let sql = "INSERT INTO identity (replica, cluster, signing, random, anchor) VALUES (?1, ?2, ?3, ?4, ?5)";
-            let Identity { replica, cluster, signing, random, .. } = identity;
-            connection.execute(sql, (replica, cluster, signing, random, &anchor))
-        })?;
-        Ok(())
+            let transaction = connection.unchecked_transaction()?;
+            transaction.execute("DELETE FROM identity", [])?;
+            transaction.execute_batch(DELETE_STATE)?;
+            insert_identity(&transaction, identity)?;
+            for (key, value) in records {
+                transaction.execute(PUT_RECORD, (key.encoded(), checksum(value), &value[..]))?;
+            }
+            transaction.execute(PUT_NOTE, (Note::RestorePoint as u8, restore_point))?;
+            transaction.commit()
+        })
+    }
+
+    pub(crate) fn note(&self, note: Note) -> Result<Option<Vec<u8>>, StoreError> {
+        let sql = "SELECT value FROM notes WHERE kind = ?1";
+        self.unusable(|connection| connection.query_row(sql, [note as u8], |row| row.get(0)).optional())
+    }
+
+    pub(crate) fn put_note(&self, note: Note, value: &[u8]) -> Result<(), StoreError> {
+        self.unusable(|connection| connection.execute(PUT_NOTE, (note as u8, value)).map(drop))
+    }
+
+    /// The roots that this voter has signed, oldest first.
+    pub(crate) fn signed_roots(&self) -> Result<Vec<SignedRoot>, StoreError> {
+        let sql =
+            "SELECT after_epoch, after_revision, epoch, revision, root FROM signed_roots ORDER BY number";
+        self.unusable(|connection| {
+            let mut statement = connection.prepare(sql)?;
+            let rows = statement.query_map([], |row| {
+                let number = |column: usize| row.get(column).map(i64::cast_unsigned);
+                let after = ExcerptVersion { epoch: number(0)?, revision: number(1)? };
+                let version = ExcerptVersion { epoch: number(2)?, revision: number(3)? };
+                Ok(SignedRoot { after, version, root: row.get(4)? })
+            })?;
+            rows.collect()
+        })
+    }
+
+    /// Adds a root, and deletes the oldest one if there are too many.
+    pub(crate) fn add_signed_root(&self, entry: &SignedRoot) -> Result<(), StoreError> {
+        let SignedRoot { after, version, root } = entry;
+        let numbers = [after.epoch, after.revision, version.epoch, version.revision].map(u64::cast_signed);
+        self.unusable(|connection| {
+            let transaction = connection.unchecked_transaction()?;
+            let insert = "INSERT INTO signed_roots VALUES (NULL, ?1, ?2, ?3, ?4, ?5)";
+            transaction.execute(insert, (numbers[0], numbers[1], numbers[2], numbers[3], root))?;
+            let expired = transaction.last_insert_rowid() - HISTORY_MAX as i64;
+            transaction.execute("DELETE FROM signed_roots WHERE number <= ?1", [expired])?;
+            transaction.commit()
+        })
     }
 
     /// Opens the records of a node that is known to be a member.
@@ -104,7 +171,7 @@ impl Store {
             let transaction = connection.unchecked_transaction()?;
             transaction
                 .execute("UPDATE identity SET replica = ?1, anchor = ?2", (replica, anchor.encoded()))?;
-            transaction.execute_batch("DELETE FROM records; DELETE FROM excerpt")?;
+            transaction.execute_batch(DELETE_STATE)?;
             transaction.commit()
         })
     }
@@ -178,8 +245,7 @@ impl Store {
         let commit = |connection: &mut Connection| {
             let transaction = connection.transaction()?;
             {
-                let put = "INSERT OR REPLACE INTO records (key, sum, value) VALUES (?1, ?2, ?3)";
-                let mut put = transaction.prepare_cached(put)?;
+                let mut put = transaction.prepare_cached(PUT_RECORD)?;
                 let mut remove = transaction.prepare_cached("DELETE FROM records WHERE key = ?1")?;
                 for change in changes {
                     match change {
@@ -239,6 +305,12 @@ fn connect(file: &Path) -> Result<Connection, StoreError> {
         .map_err(|error| StoreError::Unusable { file: file.display().to_string(), reason: error.to_string() })
 }
 
+fn insert_identity(connection: &Connection, identity: &Identity) -> Result<(), rusqlite::Error> {
+    let sql = "INSERT INTO identity (replica, cluster, signing, random, anchor) VALUES (?1, ?2, ?3, ?4, ?5)";
+    let Identity { replica, cluster, signing, random, anchor } = identity;
+    connection.execute(sql, (replica, cluster, signing, random, anchor.encoded())).map(drop)
+}
+
 fn checksum(value: &[u8]) -> [u8; 16] {
     let mut sum = [0; 16];
     sum.copy_from_slice(&blake3::hash(value).as_bytes()[..16]);
@@ -264,7 +336,23 @@ CREATE TABLE IF NOT EXISTS excerpt (
     key BLOB NOT NULL,
     value BLOB NOT NULL,
     PRIMARY KEY (section, key)
-) STRICT, WITHOUT ROWID";
+) STRICT, WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS notes (
+    kind INTEGER PRIMARY KEY,
+    value BLOB NOT NULL
+) STRICT;
+CREATE TABLE IF NOT EXISTS signed_roots (
+    number INTEGER PRIMARY KEY,
+    after_epoch INTEGER NOT NULL,
+    after_revision INTEGER NOT NULL,
+    epoch INTEGER NOT NULL,
+    revision INTEGER NOT NULL,
+    root BLOB NOT NULL
+) STRICT";
+const DELETE_STATE: &str =
+    "DELETE FROM records; DELETE FROM excerpt; DELETE FROM notes; DELETE FROM signed_roots";
+const PUT_RECORD: &str = "INSERT OR REPLACE INTO records (key, sum, value) VALUES (?1, ?2, ?3)";
+const PUT_NOTE: &str = "INSERT OR REPLACE INTO notes (kind, value) VALUES (?1, ?2)";
 /// The row of the table `excerpt` that holds the proof has this section.
 const PROOF_SECTION: u8 = u8::MAX;
 

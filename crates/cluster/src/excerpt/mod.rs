@@ -5,13 +5,16 @@
 //! version. A section is hashed as a whole, so a voter can neither alter an entry nor leave one out.
 //!
 //! A voter builds and serves excerpts with [`publication`], and a non-voter checks them with [`receiver`].
+pub(crate) mod history;
 pub(crate) mod publication;
+pub(crate) mod receipt;
 pub(crate) mod receiver;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use dwcp_abi::wire::{ExcerptChange, ExcerptEntry, ExcerptKey, ExcerptVersion, LongBytes};
+use dwcp_abi::codec::{Encoded, Reader};
+use dwcp_abi::wire::{ExcerptChange, ExcerptEntry, ExcerptKey, ExcerptProof, ExcerptVersion, LongBytes};
 use dwcp_consensus::EpochConfig;
 
 use crate::signature::{Purpose, Statement};
@@ -81,6 +84,15 @@ impl Excerpt {
         Some(())
     }
 
+    /// Applies the body of an `Excerpt` frame. Returns `None` if it is malformed.
+    pub(crate) fn apply_frame(&mut self, body: &[u8]) -> Option<()> {
+        let mut reader = Reader::new(body);
+        while reader.remaining() > 0 {
+            self.apply(&ExcerptChange::read(&mut reader).ok()?)?;
+        }
+        Some(())
+    }
+
     fn section_mut(&mut self, name: &ExcerptKey<'_>) -> Option<&mut Section> {
         let section = Arc::make_mut(self.sections.get_mut(usize::from(name.section))?);
         section.digest.take();
@@ -89,12 +101,11 @@ impl Excerpt {
 
     /// The digest that the voters sign. `tree` is the root of the tree of own sections.
     fn root(&self, version: ExcerptVersion, tree: &Digest) -> Digest {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(&version.epoch.to_le_bytes()).update(&version.revision.to_le_bytes()).update(tree);
-        for section in &self.sections[..OWN] {
-            hasher.update(section.digest());
-        }
-        hasher.finalize().into()
+        root(version, tree, &self.common_digests())
+    }
+
+    fn common_digests(&self) -> [Digest; 3] {
+        [CLUSTER, MEMBERS, RECORDS].map(|section| *self.sections[section].digest())
     }
 }
 
@@ -140,7 +151,19 @@ impl Signers {
     }
 }
 
-fn is_older(version: ExcerptVersion, other: ExcerptVersion) -> bool {
+fn root(version: ExcerptVersion, tree: &Digest, common: &[Digest; 3]) -> Digest {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&version.epoch.to_le_bytes()).update(&version.revision.to_le_bytes());
+    hasher.update(tree).update(common.as_flattened()).finalize().into()
+}
+
+/// The pairs of public key and signature in a proof.
+fn signatures<'a>(proof: &ExcerptProof<'a>) -> impl Iterator<Item = (&'a [u8; 32], &'a [u8; 64])> + use<'a> {
+    let pairs = proof.signatures.as_chunks::<96>().0.iter();
+    pairs.filter_map(|pair| pair.first_chunk().zip(pair.last_chunk()))
+}
+
+pub(crate) fn is_older(version: ExcerptVersion, other: ExcerptVersion) -> bool {
     (version.epoch, version.revision) < (other.epoch, other.revision)
 }
 

@@ -10,6 +10,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_consensus::{Anchor, Wire};
 
+use super::history::History;
 use super::{ANCHOR_KEY, Digest, Entry, Excerpt, Section, Signers, is_older, leaf, parent, statement};
 use crate::encoding::{append, to_vec};
 use crate::fleet_state::{FleetState, snapshot};
@@ -43,7 +44,7 @@ pub(crate) struct Publication {
     own: BTreeMap<[u8; 32], (usize, Arc<Section>)>,
     /// The levels of the tree, from the leaves up to its root.
     levels: Vec<Vec<Digest>>,
-    root: Digest,
+    pub(crate) root: Digest,
     /// The entries of the records by table, serial number and version, so that the next publication can share them.
     records: BTreeMap<(&'static str, u64, u64), Entry>,
 }
@@ -55,6 +56,7 @@ pub(crate) struct Publications {
     recent: VecDeque<Arc<Publication>>,
     /// By public key, newest first. A signature may arrive before this voter has reached its version.
     attestations: BTreeMap<[u8; 32], VecDeque<ClusterAttestation>>,
+    pub(crate) history: History,
 }
 
 /// A voter's knowledge of one non-voter.
@@ -208,6 +210,15 @@ fn cluster_section(state: &State, fleet: &FleetState, anchor: &Anchor) -> Sectio
     for (index, piece) in (0_u32..).zip(settings.chunks(FRAME_BYTES)) {
         entries.insert([&b"settings/"[..], &index.to_be_bytes()].concat(), Entry::new(piece));
     }
+    // After a restore from this excerpt, a removed member must not be able to use its invitation again. Release 0.3.0
+    // omits these entries, so the signatures of several voters might not match with them.
+    if anchor.epoch_config.members.len() == 1 {
+        for (expires_at, key) in fleet.invitations.iter() {
+            let mut bytes = Vec::new();
+            snapshot::append_invitation(&mut bytes, expires_at, key);
+            entries.insert([&b"invitations/"[..], &key].concat(), Entry::new(&bytes));
+        }
+    }
     Section { entries, ..Section::default() }
 }
 
@@ -224,6 +235,11 @@ fn tree(leaves: Vec<Digest>) -> Vec<Vec<Digest>> {
 impl Publications {
     pub(crate) fn latest(&self) -> Option<&Arc<Publication>> {
         self.recent.front()
+    }
+
+    /// Whether a recent publication has this root.
+    pub(crate) fn has_recent(&self, root: &Digest) -> bool {
+        self.recent.iter().any(|publication| publication.root == *root)
     }
 
     /// Adds and signs a publication of this voter. Returns the signature for the other voters.
@@ -313,6 +329,11 @@ impl Subscriber {
 }
 
 impl Update {
+    /// The update that sends a whole excerpt.
+    pub(crate) fn complete(excerpt: Excerpt, proof: Vec<u8>) -> Self {
+        Self { base: Excerpt::default(), excerpt, is_complete: true, proof }
+    }
+
     /// Whether the update changes the members or any records that the non-voter has.
     pub(crate) fn has_content(&self) -> bool {
         self.excerpt.differs_in_content(&self.base)

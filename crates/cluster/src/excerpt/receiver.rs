@@ -2,12 +2,14 @@
 //! it already knows have signed it. Each accepted excerpt names the voters for the next one.
 use std::collections::BTreeSet;
 
-use dwcp_abi::codec::{Encoded, Reader};
-use dwcp_abi::wire::{ClusterFollow, ExcerptChange, ExcerptProof, ExcerptVersion};
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::wire::{ClusterFollow, ExcerptProof, ExcerptVersion};
 use dwcp_consensus::Anchor;
 
-use super::{ANCHOR_KEY, CLUSTER, Excerpt, OWN, Signers, is_older, leaf, parent, statement};
+use super::receipt::Receipt;
+use super::{ANCHOR_KEY, CLUSTER, Excerpt, OWN, Signers, is_older, leaf, parent, signatures, statement};
 use crate::encoding::to_vec;
+use crate::escrow::SEALED_BYTES;
 use crate::state_machine::State;
 use crate::store::read_anchor;
 
@@ -19,6 +21,8 @@ pub(crate) struct Receiver {
     pub(crate) anchor: Anchor,
     pub(crate) excerpt: Excerpt,
     version: ExcerptVersion,
+    /// The evidence of `excerpt`, without sealed keys.
+    pub(crate) receipt: Option<Receipt>,
     /// False before the first excerpt and after a refused one, because changes are then not enough.
     is_base: bool,
     /// The excerpt with the changes that have no proof yet.
@@ -46,6 +50,7 @@ impl Receiver {
             version: ExcerptVersion { epoch: anchor.epoch_config.epoch, revision: 0 },
             anchor,
             excerpt: Excerpt::default(),
+            receipt: None,
             is_base: false,
             pending: Excerpt::default(),
             pending_bytes: 0,
@@ -57,6 +62,20 @@ impl Receiver {
         let proof = ExcerptProof::decode(proof).map_err(|_| ExcerptError::Malformed)?;
         let keys = signatures(&proof).map(|(key, _)| *key).collect();
         self.accept(excerpt, &proof, &Signers { keys, needed: 1 })
+    }
+
+    /// Accepts a non-voter's excerpt if the voter with this public key has signed it. Returns its state and its anchor.
+    pub(crate) fn verify(
+        cluster: &[u8; 32],
+        holder: &[u8; 32],
+        key: [u8; 32],
+        excerpt: &Excerpt,
+        proof: &[u8],
+    ) -> Result<(State, Anchor), ExcerptError> {
+        let proof = ExcerptProof::decode(proof).map_err(|_| ExcerptError::Malformed)?;
+        let mut receiver = Self::new(*cluster, *holder, anchor_of(excerpt)?);
+        let state = receiver.accept(excerpt.clone(), &proof, &Signers { keys: [key].into(), needed: 1 })?;
+        Ok((state, receiver.anchor))
     }
 
     /// Starts a connection, and returns the body of its `Follow` frame.
@@ -75,12 +94,7 @@ impl Receiver {
         if self.pending_bytes > PENDING_BYTES_MAX {
             return Err(ExcerptError::Malformed);
         }
-        let mut reader = Reader::new(body);
-        while reader.remaining() > 0 {
-            let change = ExcerptChange::read(&mut reader).map_err(|_| ExcerptError::Malformed)?;
-            self.pending.apply(&change).ok_or(ExcerptError::Malformed)?;
-        }
-        Ok(())
+        self.pending.apply_frame(body).ok_or(ExcerptError::Malformed)
     }
 
     /// Handles a `Proof` frame, and returns the state of the new excerpt.
@@ -113,17 +127,18 @@ impl Receiver {
             entries.filter(|(key, _)| *key != ANCHOR_KEY).map(|(_, it)| &*it.value).collect();
         let state = State::from_snapshot(&records.concat()).map_err(|_| ExcerptError::Malformed)?;
         self.anchor = anchor_of(&excerpt)?;
+        self.receipt = Some(Receipt {
+            version: proof.version,
+            tree,
+            common: excerpt.common_digests(),
+            sealed_keys: [0; SEALED_BYTES],
+            proof: to_vec(proof),
+        });
         self.excerpt = excerpt;
         self.version = proof.version;
         self.is_base = true;
         Ok(state)
     }
-}
-
-/// The pairs of public key and signature in a proof.
-fn signatures<'a>(proof: &ExcerptProof<'a>) -> impl Iterator<Item = (&'a [u8; 32], &'a [u8; 64])> + use<'a> {
-    let pairs = proof.signatures.as_chunks::<96>().0.iter();
-    pairs.filter_map(|pair| pair.first_chunk().zip(pair.last_chunk()))
 }
 
 fn anchor_of(excerpt: &Excerpt) -> Result<Anchor, ExcerptError> {

@@ -38,7 +38,7 @@ pub(crate) struct FleetState {
     /// One profile for each member, by fingerprint.
     pub(crate) profiles: BTreeMap<[u8; 32], Profile>,
     /// By expiry time and key, so that the invitations that expire first are the first to count as used.
-    invitations: UsedSet<(u64, [u8; 32]), USED_INVITATIONS_MAX>,
+    pub(crate) invitations: UsedSet<(u64, [u8; 32]), USED_INVITATIONS_MAX>,
     pub(crate) store: RecordStore,
 }
 

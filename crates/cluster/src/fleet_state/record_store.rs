@@ -151,7 +151,7 @@ impl RecordStore {
     }
 
     /// Copies the table if a reader still holds its previous state.
-    pub(super) fn table_mut(&mut self, table: &'static str) -> &mut Table {
+    pub(crate) fn table_mut(&mut self, table: &'static str) -> &mut Table {
         Arc::make_mut(self.records.tables.entry(table).or_default())
     }
 

@@ -20,7 +20,7 @@ impl FleetState {
             append_profile(bytes, fingerprint, profile, &packed(&profile.sequences));
         }
         for (expires_at, key) in self.invitations.iter() {
-            write(bytes, FleetSnapshotRecord::Invitation(FleetInvitation { expires_at, key }));
+            append_invitation(bytes, expires_at, key);
         }
         for (name, table) in &self.store.records().tables {
             append_table(bytes, name, table);
@@ -108,6 +108,10 @@ pub(crate) fn append_profile(
         let time = FleetJoinTime { fingerprint: *fingerprint, requested_at: profile.requested_at };
         write(bytes, FleetSnapshotRecord::JoinTime(time));
     }
+}
+
+pub(crate) fn append_invitation(bytes: &mut Vec<u8>, expires_at: u64, key: [u8; 32]) {
+    write(bytes, FleetSnapshotRecord::Invitation(FleetInvitation { expires_at, key }));
 }
 
 /// Appends a table's counters, without its records.

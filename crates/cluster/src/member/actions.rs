@@ -8,6 +8,7 @@ use dwcp_abi::wire::{
 };
 use tokio::time::Instant;
 
+use super::continuity::OUTDATED;
 use super::{EPOCH_TIMEOUT, LocalMember};
 use crate::attributes::Attributes;
 use crate::encoding::to_vec;
@@ -219,6 +220,9 @@ impl LocalMember {
     /// so it cannot take effect later.
     pub(crate) async fn await_quorum(&self, deadline: Instant) -> Result<(), WriteError> {
         loop {
+            if self.outdated().is_some() {
+                return Err(WriteError::NoQuorum(OUTDATED.to_owned()));
+            }
             let reason = match self.timeout_error() {
                 SubmitError::Timeout if self.roster().is_caught_up => return Ok(()),
                 SubmitError::NoQuorum { needed, voters, missing, .. } => format!(

@@ -1,6 +1,7 @@
 //! A voter's side of its connections with non-voters: sends them excerpts, and reports which members are reachable.
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{ClusterAttestation, ClusterFollow, ClusterFrameKind, ClusterPresence};
@@ -13,6 +14,7 @@ use super::calls::ROUTED_BYTES_MAX;
 use crate::encoding::to_vec;
 use crate::error::SubmitError;
 use crate::excerpt::publication::Subscriber;
+use crate::follow::SEALED_KEYS;
 use crate::frame::read_frame_unless_silent;
 use crate::role::is_voter;
 use crate::routes::{LinkSender, MemberSet, SILENCE_MAX};
@@ -29,16 +31,21 @@ pub(super) async fn serve(
     let replica = replica.ok_or(std::io::ErrorKind::PermissionDenied)?;
     let subscriber = Subscriber::new(fingerprint, &request, &local.publications.borrow());
     let (link, writer) = LinkSender::new();
-    link.send(ClusterFrameKind::Presence, local.presence(&local.reached()));
+    link.send(ClusterFrameKind::Presence, local.presence(&local.reached(), &BTreeSet::new()));
     let (input, output) = tokio::io::split(stream);
     let is_replaced = local.quotas.connect(replica);
     let session = Session { local, replica, fingerprint, link, has_called: Notify::new() };
     tokio::select! {
         error = writer.run(output) => Err(error),
         result = session.read(input) => result,
-        () = session.send_excerpts(subscriber) => Ok(()),
+        _ = async { tokio::join!(session.send_sealed_keys(), session.send_excerpts(subscriber)) } => Ok(()),
+        () = local.continuity.until_outdated() => Ok(()),
         () = session.stay_attached() => Ok(()),
-        _ = is_replaced => Ok(()),
+        _ = is_replaced => {
+            // Many clones evict each other before their connections have overlapped for long.
+            local.duplicates_mut().observe(replica, Instant::now());
+            Ok(())
+        }
     }
 }
 
@@ -54,8 +61,10 @@ struct Session<'a> {
 
 impl Session<'_> {
     async fn read(&self, mut input: impl AsyncRead + Unpin) -> std::io::Result<()> {
+        let opened = Instant::now();
         loop {
             let (kind, body) = read_frame_unless_silent(&mut input, ROUTED_BYTES_MAX, SILENCE_MAX).await?;
+            self.local.duplicates_mut().handle_frame(self.replica, opened, Instant::now());
             match kind {
                 ClusterFrameKind::Message | ClusterFrameKind::Attestation => {
                     return Err(self.local.refuse_vote(&self.fingerprint));
@@ -83,11 +92,25 @@ impl Session<'_> {
         let mut attachment = self.is_current().then(|| self.local.routes.attach(self.replica, &self.link));
         // A promoted member keeps the connection, because an excerpt must tell it its first epoch.
         while self.is_current() || self.local.roster().by_fingerprint(&self.fingerprint).is_some() {
-            if roster.changed().await.is_err() {
+            if matches!(tokio::time::timeout(PRESENCE_INTERVAL, roster.changed()).await, Ok(Err(_))) {
                 return;
             }
             attachment.take_if(|_| !self.is_current());
+            if let Some(attachment) = &attachment {
+                attachment.renew();
+            }
         }
+    }
+
+    /// Puts this voter's keys in escrow once it is the only one.
+    async fn send_sealed_keys(&self) {
+        let mut anchor = self.local.anchor.clone();
+        while !self.local.is_only_voter() {
+            if anchor.changed().await.is_err() {
+                return;
+            }
+        }
+        self.link.send_in_turn(SEALED_KEYS, self.local.sealed_keys.clone().into()).await;
     }
 
     async fn send_excerpts(&self, mut subscriber: Subscriber) {
@@ -117,13 +140,20 @@ impl LocalMember {
             let attestation = self.publications.borrow().attestation_by(&key);
             // A cluster that has never had a non-voter may have members that do not know these frames.
             if let Some(attestation) = attestation {
-                let presence = self.presence(&self.routes.linked());
+                let now = Instant::now();
+                let shared = self.routes.shared(&self.connections.reached());
+                self.duplicates_mut().handle_shared(&shared, now);
+                // Voters do not repeat each other's reports, because those would then never expire.
+                let observed = self.duplicates_mut().observed(now);
+                let presence = self.presence(&self.routes.linked(), &observed);
                 for voter in self.connections.reached() {
                     self.connections.send(voter, ClusterFrameKind::Presence, presence.clone());
                     // The repetition repairs a lost signature, and informs a voter that has restarted.
                     self.connections.send(voter, ClusterFrameKind::Attestation, to_vec(&attestation).into());
                 }
-                self.routes.send_to_linked(ClusterFrameKind::Presence, &self.presence(&self.reached()));
+                let duplicates = self.duplicates_mut().all(now);
+                self.routes
+                    .send_to_linked(ClusterFrameKind::Presence, &self.presence(&self.reached(), &duplicates));
             }
             tokio::time::sleep(PRESENCE_INTERVAL_MIN).await;
             drop(
@@ -136,11 +166,11 @@ impl LocalMember {
         }
     }
 
-    fn presence(&self, reached: &[ReplicaId]) -> Bytes {
+    fn presence(&self, reached: &[ReplicaId], duplicates: &BTreeSet<ReplicaId>) -> Bytes {
         let view = self.view();
         let has_quorum = view.is_deciding && matches!(self.timeout_error(), SubmitError::Timeout);
-        let reached: MemberSet = reached.iter().copied().collect();
-        to_vec(&ClusterPresence { has_quorum, position: view.stats.position, reached: &reached.0 }).into()
+        let reached = MemberSet::from_iter(reached.iter().copied()).with_duplicates(duplicates);
+        to_vec(&ClusterPresence { has_quorum, position: view.stats.position, reached: &reached }).into()
     }
 
     /// Handles another voter's `Presence` frame.
@@ -150,6 +180,7 @@ impl LocalMember {
             let listed = MemberSet::from_wire(presence.reached);
             let non_voters: MemberSet = listed.iter().filter(|member| !is_voter(*member)).collect();
             self.routes.set_beyond(from, non_voters);
+            self.duplicates_mut().handle_report(MemberSet::duplicates_in(presence.reached), Instant::now());
         }
     }
 

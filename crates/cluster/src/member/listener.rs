@@ -2,7 +2,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ClusterFrameKind;
 use dwcp_consensus::ReplicaId;
@@ -18,6 +18,7 @@ use super::{LocalMember, downlink};
 use crate::connections::prepare;
 use crate::driver::Request;
 use crate::error::ClusterError;
+use crate::follow::OPENING_FRAME_BYTES_MAX;
 use crate::frame::{read_frame, write_last_frame};
 use crate::restriction::UPGRADE_TO_TAKE_PART;
 use crate::text::printable;
@@ -66,6 +67,7 @@ async fn serve_connection(
     };
     let fingerprint = Fingerprint::of_certificate(&presented);
     let mut is_replaced = local.quotas.connect(member);
+    let opened = Instant::now();
     loop {
         let (kind, body) = tokio::select! {
             frame = read_frame(&mut stream, usize::MAX) => frame?,
@@ -82,7 +84,10 @@ async fn serve_connection(
             // The member was downgraded, so its state may differ and its votes must not count.
             _ if local.connections.excludes(stream.get_ref().1) => break,
             ClusterFrameKind::Message => forward_to_driver(local, member, body).await,
-            ClusterFrameKind::State => local.handle_gossip(member, body),
+            ClusterFrameKind::State => {
+                local.duplicates_mut().handle_frame(member, opened, Instant::now());
+                local.handle_gossip(member, body);
+            }
             // The member has been promoted, and does not know its first epoch yet.
             ClusterFrameKind::Follow => {
                 drop(is_replaced);
@@ -141,7 +146,12 @@ async fn authenticate(
         return Ok(Authenticated { stream, presented, client: Client::Member(member) });
     }
     let fingerprint = Fingerprint::of_certificate(&presented).0;
-    let first = read_frame(&mut stream, FIRST_FRAME_BYTES_MAX).await;
+    let mut first = read_frame(&mut stream, OPENING_FRAME_BYTES_MAX).await;
+    if let Ok((ClusterFrameKind::Follow, request)) = &mut first
+        && local.is_only_voter()
+    {
+        *request = local.check_follower(&mut stream, &fingerprint, request).await?;
+    }
     let roster = local.roster();
     let listed = roster.by_fingerprint(&fingerprint);
     let reason = match first {
@@ -214,5 +224,3 @@ async fn admit(
 /// Timeout for the TLS handshake and the first frame.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const JOIN_BYTES_MAX: usize = 4096;
-/// A `Follow` frame has the keys of up to 128 voters.
-const FIRST_FRAME_BYTES_MAX: usize = 8192;

@@ -5,7 +5,9 @@ mod address;
 mod admission;
 pub(crate) mod calls;
 mod confirmation;
+pub(crate) mod continuity;
 mod downlink;
+pub(crate) mod findings;
 mod forwarding;
 pub(crate) mod listener;
 mod role_change;
@@ -29,8 +31,10 @@ use tokio::task::JoinHandle;
 
 use crate::connections::ConnectionPool;
 use crate::driver::{Driver, Request};
+use crate::duplicates::Duplicates;
 use crate::encoding::to_vec;
 use crate::error::{ClusterError, SubmitError};
+use crate::escrow::ReplicaKeys;
 use crate::excerpt::publication::{Audience, Publications};
 use crate::ingress_quota::{IngressQuotas, QUEUE_MAX};
 use crate::kv::Value;
@@ -76,6 +80,10 @@ pub struct LocalMember {
     /// Incoming gossip.
     pub(crate) gossip: gossip_inbox::GossipInbox,
     routes: Routes,
+    duplicates: Mutex<Duplicates>,
+    continuity: continuity::Continuity,
+    /// This member's keys in the form that non-voters store while it is the only voter.
+    sealed_keys: Vec<u8>,
     /// A voter's excerpts for its non-voters.
     publications: watch::Sender<Publications>,
     /// Whether the voters refuse this non-voter.
@@ -143,6 +151,9 @@ impl LocalMember {
             tokens: admission::Tokens::default(),
             gossip: gossip_inbox::GossipInbox::default(),
             routes: Routes::default(),
+            duplicates: Mutex::default(),
+            continuity: continuity::Continuity::load(file)?,
+            sealed_keys: ReplicaKeys::of(&identity).seal(node).unwrap_or_default(),
             publications: watch::Sender::default(),
             is_unknown_to_voters: watch::Sender::default(),
             next_role: watch::Sender::default(),
@@ -344,6 +355,10 @@ impl LocalMember {
     ) -> Result<CommandResponse, SubmitError> {
         if !self.is_voter() {
             return self.forward(&command, then.as_deref().unwrap_or_default()).await;
+        }
+        let is_read = matches!(ReplicatedCommand::decode(&command), Ok(ReplicatedCommand::Noop(_)));
+        if !is_read && !self.may_change_state().await {
+            return Ok(CommandResponse::Outcome(Outcome::Rejected(continuity::OUTDATED)));
         }
         let (reply, response) = oneshot::channel();
         let permit = self.quotas.try_acquire_own().ok_or(SubmitError::Busy)?;

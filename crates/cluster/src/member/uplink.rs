@@ -9,19 +9,22 @@ use dwcp_abi::wire::{ClusterFrameKind, ClusterPresence, ExcerptChange, MemberInf
 use dwcp_config::Overrides;
 use dwcp_consensus::{Anchor, ReplicaId};
 use dwcp_sys::identity::Fingerprint;
-use tokio::io::AsyncRead;
+use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::client::TlsStream;
 
 use super::LocalMember;
 use super::calls::ROUTED_BYTES_MAX;
+use crate::escrow::SEALED_BYTES;
+use crate::excerpt::publication::Update;
 use crate::excerpt::receiver::{ExcerptError, Receiver};
 use crate::excerpt::{Excerpt, Signers};
+use crate::follow::{EXCERPT_REQUEST, REFUSED_OUTDATED, REFUSED_RESTORING, SEALED_KEYS, opening};
 use crate::frame::{read_frame_unless_silent, write_frame};
 use crate::routes::{LinkSender, MemberSet, SILENCE_MAX};
 use crate::state_machine::State;
-use crate::store::{Store, StoreError};
+use crate::store::{Note, Store, StoreError};
 use crate::text::clean;
 use crate::timeouts::Timeouts;
 use crate::views::Publisher;
@@ -62,12 +65,18 @@ pub(super) enum UplinkError {
     NoExcerpt,
     #[error("the other voters do not confirm that it has sent the latest records")]
     Unconfirmed,
+    #[error("its cluster state is older than that of its members")]
+    Outdated,
+    #[error("it is restoring the cluster")]
+    Restoring,
 }
 
 /// Follows the voters for as long as the member runs.
 pub(super) struct Uplink {
     local: Arc<LocalMember>,
     receiver: Receiver,
+    /// The keys that the only voter has put in escrow, or zeros.
+    sealed_keys: [u8; SEALED_BYTES],
     disk: Arc<Mutex<StoredExcerpt>>,
     outputs: Arc<Mutex<Outputs>>,
     /// The voters that have failed since the last report, by name.
@@ -102,6 +111,7 @@ impl Uplink {
             // A voter sends the whole excerpt again.
             Err(_) => store.commit_excerpt([ExcerptChange::Clear(0)].into_iter(), &[])?,
         }
+        let sealed_keys = store.note(Note::SealedKeys)?.and_then(|bytes| bytes.try_into().ok());
         let disk = Arc::new(Mutex::new(StoredExcerpt { store, excerpt: receiver.excerpt.clone() }));
         let outputs = Arc::new(Mutex::new(outputs));
         Ok(Self {
@@ -109,6 +119,7 @@ impl Uplink {
             receiver,
             disk,
             outputs,
+            sealed_keys: sealed_keys.unwrap_or([0; SEALED_BYTES]),
             failures: Vec::new(),
             connected_at: None,
             timeouts,
@@ -157,6 +168,8 @@ impl Uplink {
         let refusals = failures.iter().filter(|(_, error)| matches!(error, UplinkError::Refused(_))).count();
         let is_removed = refusals >= Signers::of(&self.receiver.anchor.epoch_config).needed;
         self.local.is_unknown_to_voters.send_replace(is_removed);
+        let outdated = failures.iter().find(|(_, error)| matches!(error, UplinkError::Outdated));
+        self.set_outdated_voter(outdated.map(|(name, _)| name.clone()));
         let reasons: Vec<String> = failures.iter().map(|(name, error)| format!("{name}: {error}")).collect();
         let error = format!("this non-voter cannot follow any voter ({})", reasons.join("; "));
         let mut view = self.local.view_mut();
@@ -169,10 +182,50 @@ impl Uplink {
         is_removed
     }
 
+    fn set_outdated_voter(&self, name: Option<String>) {
+        self.local.continuity.evidence.send_modify(|evidence| evidence.outdated_voter = name);
+    }
+
+    /// Like [`connect`], but sends the excerpt to a voter that is being restored.
+    async fn connect(
+        &self,
+        voter: &Voter,
+        opening: &[u8],
+    ) -> Result<(TlsStream<TcpStream>, Vec<u8>), UplinkError> {
+        let (mut stream, kind, body) = open(&self.local, voter, opening).await?;
+        let Some(receipt) = self.receiver.receipt.as_ref().filter(|_| kind == EXCERPT_REQUEST) else {
+            return Ok((stream, expect_presence(kind, body)?));
+        };
+        tracing::info!(component = "acp", voter = voter.name, "sending the cluster's records for a restore");
+        for (kind, body) in Update::complete(self.receiver.excerpt.clone(), receipt.proof.clone()).frames() {
+            write_frame(&mut stream, kind, &body).await?;
+        }
+        stream.shutdown().await?;
+        Err(UplinkError::Restoring)
+    }
+
+    async fn handle_sealed_keys(&mut self, body: Vec<u8>) {
+        let Some(sealed) = <[u8; SEALED_BYTES]>::try_from(body).ok().filter(|it| *it != self.sealed_keys)
+        else {
+            return;
+        };
+        self.sealed_keys = sealed;
+        let disk = Arc::clone(&self.disk);
+        let storing =
+            tokio::task::spawn_blocking(move || lock(&disk).store.put_note(Note::SealedKeys, &sealed));
+        if let Ok(Err(error)) = storing.await {
+            tracing::warn!(component = "acp", %error, "cannot store the voter's sealed keys");
+        }
+    }
+
     async fn follow(&mut self, voter: &Voter) -> UplinkError {
         let local = Arc::clone(&self.local);
-        let request = self.receiver.begin();
-        let (stream, presence) = match connect(&local, voter, &request).await {
+        let mut receipt = self.receiver.receipt.clone();
+        if let Some(receipt) = &mut receipt {
+            receipt.sealed_keys = self.sealed_keys;
+        }
+        let request = opening(&self.receiver.begin(), receipt.as_ref());
+        let (stream, presence) = match self.connect(voter, &request).await {
             Ok(connected) => connected,
             Err(error) => return error,
         };
@@ -181,6 +234,7 @@ impl Uplink {
         // A voter that has refused this member earlier had not applied its admission yet.
         self.failures.retain(|(_, error)| !matches!(error, UplinkError::Refused(_)));
         local.is_unknown_to_voters.send_replace(false);
+        self.set_outdated_voter(None);
         let (link, writer) = LinkSender::new();
         let _attachment = local.routes.attach(voter.replica, &link);
         let (input, output) = tokio::io::split(stream);
@@ -213,6 +267,7 @@ impl Uplink {
                     self.receiver.handle_changes(&body)?;
                 }
                 ClusterFrameKind::Proof => self.handle_proof(body).await?,
+                SEALED_KEYS => self.handle_sealed_keys(body).await,
                 ClusterFrameKind::Presence => self.handle_presence(voter, &body, has_quorum),
                 ClusterFrameKind::State => self.local.handle_gossip(voter.replica, body),
                 ClusterFrameKind::Routed => self.local.handle_routed(voter.replica, body),
@@ -230,6 +285,7 @@ impl Uplink {
     fn handle_presence(&self, voter: &Voter, body: &[u8], has_quorum: &watch::Sender<bool>) {
         let Ok(presence) = ClusterPresence::decode(body) else { return };
         self.local.routes.set_beyond(voter.replica, MemberSet::from_wire(presence.reached));
+        self.local.duplicates_mut().handle_report(MemberSet::duplicates_in(presence.reached), Instant::now());
         has_quorum.send_replace(presence.has_quorum);
         let is_caught_up = self.local.roster().is_caught_up;
         let mut view = self.local.view_mut();
@@ -349,17 +405,35 @@ async fn find_quorum(
     }
 }
 
-/// Sends a `Follow` frame to a voter. Returns the connection and the body of the voter's first `Presence` frame.
+/// Sends an [`opening`] to a voter. Returns the connection and the body of the voter's first `Presence` frame.
 pub(super) async fn connect(
     local: &LocalMember,
     voter: &Voter,
     request: &[u8],
 ) -> Result<(TlsStream<TcpStream>, Vec<u8>), UplinkError> {
+    let (stream, kind, body) = open(local, voter, request).await?;
+    Ok((stream, expect_presence(kind, body)?))
+}
+
+/// Returns the connection and the voter's first frame.
+async fn open(
+    local: &LocalMember,
+    voter: &Voter,
+    opening: &[u8],
+) -> std::io::Result<(TlsStream<TcpStream>, ClusterFrameKind, Vec<u8>)> {
     let mut stream = local.connections.connect(voter.fingerprint, &voter.address).await?;
-    write_frame(&mut stream, ClusterFrameKind::Follow, request).await?;
-    match read_frame_unless_silent(&mut stream, ROUTED_BYTES_MAX, SILENCE_MAX).await? {
-        (ClusterFrameKind::Presence, body) => Ok((stream, body)),
-        (_, reason) => Err(UplinkError::Refused(clean(&reason))),
+    stream.write_all(opening).await?;
+    stream.flush().await?;
+    let (kind, body) = read_frame_unless_silent(&mut stream, ROUTED_BYTES_MAX, SILENCE_MAX).await?;
+    Ok((stream, kind, body))
+}
+
+fn expect_presence(kind: ClusterFrameKind, body: Vec<u8>) -> Result<Vec<u8>, UplinkError> {
+    match &body[..] {
+        _ if kind == ClusterFrameKind::Presence => Ok(body),
+        REFUSED_OUTDATED => Err(UplinkError::Outdated),
+        REFUSED_RESTORING => Err(UplinkError::Restoring),
+        reason => Err(UplinkError::Refused(clean(reason))),
     }
 }
 

@@ -4,10 +4,13 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::messages::EpochRecord;
+use super::messages::{Anchor, EpochRecord};
 use super::{Epochs, LINKS_MAX};
+use crate::core::executed_log::Ledger;
+use crate::epoch_config::EpochConfig;
 use crate::io::{Corrupt, Key, Output, StableCheckpoint, Start};
 use crate::shared_bytes::Bytes;
+use crate::types::{Digest, domain};
 use crate::wire::{Reader, Wire};
 
 /// The epoch layer's state, as loaded from disk.
@@ -61,6 +64,20 @@ pub(super) fn sort(start: Start) -> Result<(EpochRecords, Start), Corrupt> {
         }
     }
     Ok((stored, Start::Resume(inner)))
+}
+
+impl Anchor {
+    /// Starts a log at `position` with an application state that no earlier epoch has certified. Returns the anchor, and
+    /// the records from which a replica resumes. The caller must ensure that the earlier epochs no longer decide.
+    #[must_use]
+    pub fn with_state(epoch_config: EpochConfig, position: u64, state: &[u8]) -> (Self, Vec<(Key, Bytes)>) {
+        let mut origin = Ledger::default().head(0).encoded();
+        origin.extend_from_slice(state);
+        let origin_key = Key::Origin { epoch: epoch_config.epoch };
+        let anchor = Self { epoch_config, position, origin: Digest::of(domain::SNAPSHOT, &origin) };
+        let record = EpochRecord { anchor: anchor.clone(), lost: false };
+        (anchor, Vec::from([(origin_key, origin.into()), (Key::Epoch, record.encoded().into())]))
+    }
 }
 
 impl Epochs {

@@ -1,0 +1,42 @@
+//! The start of a non-voter's connection: its `Follow` frame with its receipt, and the voter's answers.
+//!
+//! Release 0.3.0 closes a connection on an unknown frame kind, but ignores a known one that it does not expect. The
+//! frames of this module therefore use kinds that otherwise never travel in their direction.
+use std::time::Duration;
+
+use dwcp_abi::wire::{ClusterFrameKind, cluster_frame_header};
+use tokio::io::AsyncRead;
+
+use crate::excerpt::receipt::Receipt;
+use crate::frame::read_frame;
+
+/// Encodes the first frames of a non-voter. They must be written together, so that they share a TLS record.
+pub(crate) fn opening(request: &[u8], receipt: Option<&Receipt>) -> Vec<u8> {
+    let frame = |kind, body: &[u8]| {
+        let header = cluster_frame_header(kind, body.len()).expect("both frames are far below the limit");
+        [&header, body].concat()
+    };
+    let receipt = receipt.map(Receipt::encode).unwrap_or_default();
+    [frame(ClusterFrameKind::Follow, request), frame(RECEIPT, &receipt)].concat()
+}
+
+/// Reads the receipt after a `Follow` frame. Returns `None` if the non-voter has no excerpt, or runs release 0.3.0.
+pub(crate) async fn read_receipt(stream: &mut (impl AsyncRead + Unpin)) -> Option<Receipt> {
+    let frame = tokio::time::timeout(RECEIPT_TIMEOUT, read_frame(stream, OPENING_FRAME_BYTES_MAX)).await;
+    let (_, body) = frame.ok()?.ok().filter(|(kind, _)| *kind == RECEIPT)?;
+    Receipt::decode(&body)
+}
+
+/// From a non-voter: a [`Receipt`], or nothing.
+const RECEIPT: ClusterFrameKind = ClusterFrameKind::Proof;
+/// From the only voter: its sealed keys.
+pub(crate) const SEALED_KEYS: ClusterFrameKind = ClusterFrameKind::Admitted;
+/// From a voter that is being restored: an empty request for the whole excerpt.
+pub(crate) const EXCERPT_REQUEST: ClusterFrameKind = ClusterFrameKind::Identify;
+/// The bodies of `Refused` frames that do not mean a removal. Only a non-voter that has sent a receipt gets them.
+pub(crate) const REFUSED_OUTDATED: &[u8] = b"outdated";
+pub(crate) const REFUSED_RESTORING: &[u8] = b"restoring";
+/// A `Follow` frame has the keys of up to 128 voters.
+pub(crate) const OPENING_FRAME_BYTES_MAX: usize = 8192;
+/// A receipt arrives together with its `Follow` frame, so this time does not depend on the network.
+const RECEIPT_TIMEOUT: Duration = Duration::from_millis(100);

@@ -1,0 +1,109 @@
+//! Tests of an outdated voter and its restore, between running members in one process.
+use super::*;
+
+impl Node {
+    async fn start(&self) {
+        self.cluster.resume(self.listen).await.unwrap();
+    }
+
+    async fn restore(&self, from: Option<&str>) -> Result<Restored, String> {
+        let options = RestoreOptions { owner_key: None, wait: Duration::from_secs(4), from };
+        self.cluster.restore(self.listen, &options).await.map_err(|error| error.to_string())
+    }
+
+    async fn write(&self, key: &str) {
+        self.roster(|_| true).await;
+        self.local().write_records(self.put(key)).await.unwrap();
+    }
+
+    fn keys(&self) -> Vec<String> {
+        self.local().records().table("orders").map(|record| record.key.clone()).collect()
+    }
+
+    fn finding_ids(&self) -> Vec<&'static str> {
+        self.local().findings().iter().map(|finding| finding.id).collect()
+    }
+}
+
+#[tokio::test]
+async fn an_outdated_voter_is_detected_after_its_version_has_overtaken_the_lost_one() {
+    let (paris, key) = founder().await;
+    paris.halt().await;
+    let snapshot = std::fs::read(paris.cluster.file()).unwrap();
+    paris.start().await;
+    paris.roster(|_| true).await;
+    let shop = Node::dialling_out("shop").join(&paris, &key, Role::NonVoter).await;
+    shop.write("lost").await;
+    // The answer arrives after the excerpt has been stored.
+    shop.local().synchronize().await.unwrap();
+    shop.halt().await;
+    paris.halt().await;
+    std::fs::write(paris.cluster.file(), snapshot).unwrap();
+    paris.start().await;
+    paris.roster(|_| true).await;
+    let kiosk = Node::dialling_out("kiosk").join(&paris, &key, Role::NonVoter).await;
+    for key in ["a", "b", "c"] {
+        kiosk.write(key).await;
+    }
+
+    shop.start().await;
+    until(|| shop.finding_ids() == ["outdated"]).await;
+    assert!(!shop.local().is_removed());
+    let refusal = paris.restore(None).await.unwrap_err();
+    assert!(refusal.contains("--from shop or --from paris"), "{refusal}");
+    assert_eq!(paris.finding_ids(), ["outdated"], "the mark survives a restart");
+    assert_eq!(paris.restore(Some("shop")).await.unwrap().answered, ["shop"]);
+    shop.write("next").await;
+    assert_eq!(paris.keys(), ["lost", "next"]);
+
+    // A new voter can fetch the restored state.
+    let lyon = Node::new("lyon").join(&paris, &key, Role::Voter).await;
+    assert_eq!(lyon.keys(), ["lost", "next"]);
+    assert!(paris.restore(None).await.unwrap_err().contains("another member votes"));
+}
+
+#[tokio::test]
+async fn a_member_that_returns_with_newer_records_is_reported() {
+    let (paris, key) = founder().await;
+    let shop = Node::dialling_out("shop").join(&paris, &key, Role::NonVoter).await;
+    let kiosk = Node::dialling_out("kiosk").join(&paris, &key, Role::NonVoter).await;
+    kiosk.local().synchronize().await.unwrap();
+    kiosk.halt().await;
+    let removed = paris.local().roster().by_name("kiosk").unwrap().clone();
+    paris.local().remove_as_owner(&key, &removed).await.unwrap();
+    shop.roster(|roster| roster.members.len() == 2).await;
+    shop.local().synchronize().await.unwrap();
+    shop.halt().await;
+    paris.halt().await;
+    paris.cluster.forget().await.unwrap();
+
+    kiosk.start().await;
+    let other_key = "x".repeat(32);
+    let options = RestoreOptions { owner_key: Some(&other_key), wait: Duration::from_secs(4), from: None };
+    let refusal = paris.cluster.restore(paris.listen, &options).await.unwrap_err().to_string();
+    assert!(refusal.contains("the cluster's owner key is") && !paris.cluster.has_records(), "{refusal}");
+    assert_eq!(paris.restore(None).await.unwrap().absent, ["shop"]);
+    shop.start().await;
+    shop.roster(|_| true).await;
+    assert_eq!(paris.finding_ids(), ["incomplete_restore"]);
+}
+
+#[tokio::test]
+async fn a_claim_without_a_valid_signature_only_warns() {
+    let (paris, key) = founder().await;
+    let shop = Node::dialling_out("shop").join(&paris, &key, Role::NonVoter).await;
+    let version = dwcp_abi::wire::ExcerptVersion { epoch: 9, revision: 9 };
+    let signatures = [&paris.local().roster().members[0].signing_key[..], &[7; 64]].concat();
+    let proof = to_vec(&dwcp_abi::wire::ExcerptProof { version, path: &[], signatures: &signatures });
+    let receipt =
+        excerpt::receipt::Receipt::decode(&[&[0; 128 + escrow::SEALED_BYTES][..], &proof].concat()).unwrap();
+    let request = to_vec(&dwcp_abi::wire::ClusterFollow { version, has_excerpt: true, needed: 1, keys: &[] });
+    let tls = Tls::new(&Identity::load_or_create(shop.directory.path()).unwrap());
+    let mut stream = connections::connect_to(&tls, None, &paris.info.address).await.unwrap();
+    tokio::io::AsyncWriteExt::write_all(&mut stream, &follow::opening(&request, Some(&receipt)))
+        .await
+        .unwrap();
+    assert_eq!(read_frame(&mut stream, 1024).await.unwrap().0, ClusterFrameKind::Presence);
+    assert_eq!(paris.finding_ids(), ["possibly_outdated"]);
+    paris.write("accepted").await;
+}
