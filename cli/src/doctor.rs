@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::arguments::{Doctor, StateDirectory};
 use crate::checks::host::{self, Host};
-use crate::checks::{Check, Verdict, disk_space, exports, node, ports, role};
+use crate::checks::{Check, Verdict, cluster, disk_space, exports, node, ports, role};
 use crate::configuration::{self, Node};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -63,6 +63,11 @@ async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, Cli
     checks.push(disk_space::check(state));
     checks.extend(wanted.iter().flat_map(|config| ports::checks(&host, config, daemon.is_reachable())));
     checks.extend(daemon.checks());
+    if daemon.is_reachable()
+        && let Ok(roster) = client.cluster_roster().await
+    {
+        checks.extend(cluster::checks(&roster));
+    }
     let Some(wanted) = wanted else {
         let unknown = |id: &str| Check::skipped(id, "the configuration cannot be read");
         checks.extend(["ports", "exports", "peers"].map(unknown));

@@ -50,6 +50,20 @@ pub(crate) enum Cluster {
         #[command(flatten)]
         key: OwnerKeyOption,
     },
+    /// Restore the cluster after its only voter was lost or has returned to a snapshot; needs the owner key
+    ///
+    /// Run this on that voter, or on a new machine that has its identity.pem and its address. The members supply the
+    /// cluster's records, and need no command.
+    Restore {
+        /// Longest wait for the members, up to 9m [default: 30s]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        wait: Option<Duration>,
+        /// Use this member's records, even if others may have newer ones
+        #[arg(long, value_name = "NAME")]
+        from: Option<String>,
+        #[command(flatten)]
+        key: OwnerKeyOption,
+    },
     /// Move all copies of data sets off a member, and keep new ones away from it
     Evacuate(super::Evacuate),
     /// Leave the cluster, unless this node holds the last copy of a data set
@@ -59,6 +73,8 @@ pub(crate) enum Cluster {
         force: bool,
     },
     /// Remove another member; needs the owner key, or approvals if the cluster has no owner key
+    ///
+    /// This also ends the standing orders of which that member is the author or the source.
     Remove {
         /// Member name
         node: String,

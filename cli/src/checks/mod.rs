@@ -2,6 +2,7 @@
 //! its own health, and [`node::health`] turns that into a check.
 //!
 //! Host information is read under a root directory, so that tests can supply a fake host.
+pub(crate) mod cluster;
 pub(crate) mod disk_space;
 pub(crate) mod exports;
 pub(crate) mod finding;

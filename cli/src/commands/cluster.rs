@@ -2,7 +2,8 @@
 use std::time::Duration;
 
 use dwcp_api::{
-    ClusterMembers, ClusterPurgeRequest, ClusterPut, ClusterRoleChange, ConsensusChange, ConsensusStatus,
+    ClusterMembers, ClusterPurgeRequest, ClusterPut, ClusterRestoreRequest, ClusterRoleChange,
+    ConsensusChange, ConsensusStatus,
 };
 
 use super::cluster_members::show;
@@ -38,6 +39,15 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Cli
             let request = ClusterPurgeRequest { datasets, owner_key: cluster_roster::read_owner_key(&key)? };
             cluster_roster::purge(context, &client, &request).await?;
         }
+        Cluster::Restore { wait, from, key } => {
+            let wait_seconds = wait.map(|wait| wait.as_secs());
+            let request = ClusterRestoreRequest {
+                wait_seconds,
+                from,
+                owner_key: cluster_roster::read_owner_key(&key)?,
+            };
+            cluster_roster::restore(context, &request).await?;
+        }
         Cluster::Evacuate(arguments) => return super::fleet::placement::evacuate(context, &arguments).await,
         Cluster::Leave { force } => {
             let before = if force {
@@ -48,7 +58,7 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Cli
             left(context, &before)?;
         }
         Cluster::Remove { node, key } => {
-            let members = cluster_roster::remove(&client, &node, &key).await?;
+            let members = cluster_roster::remove(context, &client, &node, &key).await?;
             let own = members.members.iter().find(|member| member.replica == members.replica);
             if own.is_some_and(|own| own.name == node) {
                 left(context, &members)?;

@@ -51,6 +51,6 @@ pub(super) fn show(context: &Context, members: &ClusterMembers) -> Result<(), Cl
 /// Names the voters, and warns if the loss of one would stop the cluster.
 pub(super) fn describe_voters<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<String> = names.map(plain).collect();
-    let advice = if names.len() < 3 { "; with three voters, one may be offline" } else { "" };
+    let advice = if names.len() < 3 { "; no voter may be offline until there are three" } else { "" };
     format!("voters: {}{advice}", names.join(", "))
 }

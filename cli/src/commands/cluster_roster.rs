@@ -1,10 +1,11 @@
-//! `dwcp cluster status`, `label`, `owner-key` and `purge`: the roster, and changes that need the owner key.
+//! `dwcp cluster status`, `label`, `owner-key`, `purge` and `restore`: the roster, and changes that need the owner key.
 use std::io::Read;
+use std::time::Duration;
 
 use dwcp_api::client::Client;
 use dwcp_api::{
     ClusterMemberChange, ClusterMembers, ClusterOwnerKeyRequest, ClusterPurgeRequest, ClusterRemovalRequest,
-    ClusterRoster, OwnerKeySecret,
+    ClusterRestoreRequest, ClusterRoster, OwnerKeySecret,
 };
 
 use super::cluster_members::describe_voters;
@@ -25,6 +26,7 @@ pub(super) fn status(context: &Context, roster: &ClusterRoster) -> Result<(), Cl
     for member in &roster.members {
         let labels: Vec<String> = member.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let state = match (member.reached, member.supports_fleet && !member.needs_upgrade) {
+            _ if member.duplicate => "duplicate",
             (None, _) => "this node",
             (Some(false), _) => "not reached",
             (Some(true), true) => "reached",
@@ -44,6 +46,9 @@ pub(super) fn status(context: &Context, roster: &ClusterRoster) -> Result<(), Cl
         table.row(cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { plain(cell) }));
     }
     output::result(&table.render())?;
+    for finding in &roster.findings {
+        context.note(&plain(&format!("warning: {}; {}", finding.detail, finding.fix)));
+    }
     let voters = roster.members.iter().filter(|member| !member.non_voter);
     context.note(&describe_voters(voters.map(|member| member.name.as_str())));
     context.note(&match (&roster.owner_key, &roster.owner_key_file) {
@@ -87,22 +92,57 @@ pub(super) async fn label(
 /// Removes another member with the owner key if that is available. Otherwise it asks for a removal by approval,
 /// which only a cluster without an owner key grants.
 pub(super) async fn remove(
+    context: &Context,
     client: &Client,
     node: &str,
     key: &OwnerKeyOption,
 ) -> Result<ClusterMembers, CliError> {
     let owner_key = read_owner_key(key)?;
-    let can_sign = |roster: ClusterRoster| {
-        let is_own =
-            roster.members.iter().any(|member| member.name == node && member.replica == roster.replica);
-        roster.owner_key_file.is_some() && !is_own
+    let roster = client.cluster_roster().await.ok();
+    let member = roster.iter().flat_map(|roster| &roster.members).find(|member| member.name == node);
+    let can_sign = |roster: &ClusterRoster| {
+        roster.owner_key_file.is_some() && member.is_none_or(|it| it.replica != roster.replica)
     };
-    if owner_key.is_some() || client.cluster_roster().await.is_ok_and(can_sign) {
-        return Ok(client
-            .remove_with_owner_key(&ClusterRemovalRequest { node: node.to_owned(), owner_key })
-            .await?);
+    let members = if owner_key.is_some() || roster.as_ref().is_some_and(can_sign) {
+        client.remove_with_owner_key(&ClusterRemovalRequest { node: node.to_owned(), owner_key }).await?
+    } else {
+        client.remove_from_cluster(node).await?
+    };
+    if let Some(member) = member.filter(|member| !member.standing_orders.is_empty()) {
+        context.note(&format!(
+            "{} was the author or the source of these standing orders, which have ended: {}. Delivered files stay; \
+             submit the orders again for members that join or return later",
+plain(node), listed(&member.standing_orders)));
     }
-    Ok(client.remove_from_cluster(node).await?)
+    Ok(members)
+}
+
+pub(super) async fn restore(context: &Context, request: &ClusterRestoreRequest) -> Result<(), CliError> {
+    context.note("waiting for the members to send their records");
+    let restore = context.client_with_timeout(RESTORE_TIMEOUT)?.restore_cluster(request).await?;
+    if context.json {
+        return output::json(&restore);
+    }
+    let lines = [
+        format!("restored the cluster from the records of {}\n", plain(&restore.source)),
+        format!("members that answered: {}\n", listed(&restore.answered)),
+        format!("members that follow when they return: {}\n", listed(&restore.absent)),
+        format!("standing orders in force: {}\n", listed(&restore.standing_orders)),
+    ];
+    output::result(&lines.concat())?;
+    if !restore.reused_orders.is_empty() {
+        let ids = listed(&restore.reused_orders);
+        context.note(&format!(
+            "warning: these order IDs were used twice: {ids}; submit the current releases again"
+        ));
+    }
+    context.note("check these members: if you had removed one of them, run `dwcp cluster remove` again");
+    Ok(())
+}
+
+fn listed(items: &[impl ToString]) -> String {
+    let texts: Vec<String> = items.iter().map(|item| plain(&item.to_string())).collect();
+    if texts.is_empty() { "none".to_owned() } else { texts.join(", ") }
 }
 
 pub(super) async fn owner_key(
@@ -187,5 +227,7 @@ pub(super) fn read_owner_key(option: &OwnerKeyOption) -> Result<Option<OwnerKeyS
 pub(super) const UNCONFIRMED_REGION: &str = "a region that a node has stated itself matches no selector; to confirm \
     it with the owner key, run `dwcp cluster label NAME --region REGION`";
 const NO_OWNER_KEY: &str = "the cluster has no owner key; create one with `dwcp cluster owner-key create`";
+/// The time limit of control for this request.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(600);
 const KEY_BYTES_MIN: usize = 32;
 const KEY_BYTES_MAX: usize = 4096;

@@ -144,7 +144,8 @@ fn render(snapshot: &Snapshot, context: &Context) -> String {
     let mut line = |name: &str, value: &str| {
         text.push_str(&format!("{:<11}{value}\n", format!("{name}:")));
     };
-    let node = format!("{} ({}, {})", status.node_id, status.environment, status.build_version);
+    let name = status.member_name.as_ref().unwrap_or(&status.node_id);
+    let node = format!("{name} ({}, {})", status.environment, status.build_version);
     line("Node", &plain(&node));
     line("Health", &health_text(status, health, colour));
     let peers = details.peers.as_ref();
@@ -162,6 +163,10 @@ fn render(snapshot: &Snapshot, context: &Context) -> String {
     );
     if let Some(roster) = &details.roster {
         line("Cluster", &cluster_text(roster, colour));
+        let health_error = health.error.as_deref().unwrap_or_default();
+        for finding in roster.findings.iter().filter(|finding| !health_error.contains(&finding.detail)) {
+            line("Warning", &plain(&format!("{}; {}", finding.detail, finding.fix)));
+        }
     }
     line("Mode", status.mode.name());
     line("Streams", &status.streams.to_string());

@@ -70,6 +70,15 @@ impl App {
         Ok(local)
     }
 
+    /// Whether this node was removed from its cluster, and knows `name` only as a member of it.
+    pub(crate) fn has_lost_peer_by_removal(&self, name: &str) -> bool {
+        let Some(local) = self.cluster.member().ok().filter(|local| local.is_removed()) else { return false };
+        let Some(fingerprint) = local.roster().by_name(name).map(|member| member.fingerprint) else {
+            return false;
+        };
+        self.settings().config.peers.iter().all(|peer| peer.name != name && peer.identity.0 != fingerprint)
+    }
+
     /// The `host:port` at which members reach the dataplane, if they reach control at `cluster_address`. It is empty if
     /// this node only dials out.
     pub(crate) fn data_address(&self, cluster_address: &str) -> String {

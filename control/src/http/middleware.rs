@@ -249,6 +249,7 @@ fn timeout_of(path: &str) -> Duration {
         paths::CLUSTER_REMOVALS,
         paths::CLUSTER_ROLES,
         paths::CLUSTER_PURGE,
+        paths::CLUSTER_RESTORE,
         paths::ORDERS,
         paths::ORDER_QUOTE,
         paths::RELEASES_ROLLBACK,

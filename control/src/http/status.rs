@@ -37,6 +37,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>) -> Response {
     let config = &settings.config;
     let uptime = app.now().uptime;
     let is_member = app.cluster.member().is_ok();
+    let member_name = app.mesh().local().map(|member| member.name.clone());
     let store = std::path::absolute(&app.files.store).unwrap_or_default();
     let state = app.lock();
     let document = Status {
@@ -46,6 +47,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>) -> Response {
         phase: if is_member { "phase3" } else { "phase1" }.into(),
         mode: mode_in_use(config),
         node_id: app.node_id.clone(),
+        member_name: member_name.filter(|name| *name != app.node_id),
         fingerprint: state.dataplane.fingerprint().map(|bytes| dwcp_config::Identity(bytes).to_string()),
         environment: config.environment.as_str().into(),
         build_version: env!("CARGO_PKG_VERSION").into(),

@@ -159,9 +159,9 @@ pub use rollout::{
 };
 pub use roster::{
     ClusterAdmission, ClusterAdmissionRequest, ClusterAttributes, ClusterContact, ClusterEntryRequest,
-    ClusterInvitationRequest, ClusterInvitations, ClusterMemberChange, ClusterOwnerKey,
-    ClusterOwnerKeyRequest, ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRoleChange,
-    ClusterRoster, ClusterRosterMember, OwnerKeySecret,
+    ClusterFinding, ClusterInvitationRequest, ClusterInvitations, ClusterMemberChange, ClusterOwnerKey,
+    ClusterOwnerKeyRequest, ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRestore,
+    ClusterRestoreRequest, ClusterRoleChange, ClusterRoster, ClusterRosterMember, OwnerKeySecret,
 };
 pub use safeguards::{SafeguardedRequest, Safeguards};
 pub use schema::{Document, SchemaName};

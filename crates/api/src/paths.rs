@@ -229,6 +229,8 @@ pub const CLUSTER_ROLES: &str = "/api/v1/dwcp/cluster/roles";
 pub const CLUSTER_OWNER_KEY: &str = "/api/v1/dwcp/cluster/owner-key";
 /// Deletes the records of former members (POST).
 pub const CLUSTER_PURGE: &str = "/api/v1/dwcp/cluster/purge";
+/// Restores the cluster from the records of its members (POST).
+pub const CLUSTER_RESTORE: &str = "/api/v1/dwcp/cluster/restore";
 /// The state that members have exchanged by gossip.
 pub const CLUSTER_STATE: &str = "/api/v1/dwcp/cluster/state";
 /// Prefix of the routes of replicated values.
@@ -299,6 +301,7 @@ const NEWER: &[&str] = &[
     CLUSTER_ROLES,
     CLUSTER_OWNER_KEY,
     CLUSTER_PURGE,
+    CLUSTER_RESTORE,
     ROLLOUT,
     ROLLOUT_START,
     ROLLOUT_PAUSE,

@@ -17,6 +17,7 @@ documents!(
     ClusterAdmission = "dwcp.cluster-admission/1",
     ClusterOwnerKey = "dwcp.cluster-owner-key/1",
     ClusterPurge = "dwcp.cluster-purge/1",
+    ClusterRestore = "dwcp.cluster-restore/1",
 );
 
 /// Response of `GET /api/v1/dwcp/cluster/roster`. It needs no quorum.
@@ -41,6 +42,20 @@ pub struct ClusterRoster {
     pub former_member_records: u64,
     /// Sorted by replica number.
     pub members: Vec<ClusterRosterMember>,
+    /// The faults that only an operator can fix, worst first.
+    #[serde(default)]
+    pub findings: Vec<ClusterFinding>,
+}
+
+/// A fault of the cluster, and its fix.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClusterFinding {
+    /// `outdated`, `possibly_outdated`, `incomplete_restore` or `duplicate`. Later releases may add others.
+    pub id: String,
+    /// What is wrong.
+    pub detail: String,
+    /// What the operator should do.
+    pub fix: String,
 }
 
 /// One member of the roster.
@@ -78,6 +93,12 @@ pub struct ClusterRosterMember {
     pub needs_upgrade: bool,
     /// Whether this node is connected to it; null for this node itself.
     pub reached: Option<bool>,
+    /// Whether several machines run with its identity.
+    #[serde(default)]
+    pub duplicate: bool,
+    /// The standing orders in force of which it is the author or the source.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standing_orders: Vec<u64>,
 }
 
 /// The site, region and labels that a node gets.
@@ -253,6 +274,35 @@ pub struct ClusterOwnerKey {
     pub owner_key_file: Option<String>,
     /// The number of other members that must still approve it; 0 once the cluster uses it.
     pub missing_approvals: u64,
+}
+
+/// Body of `POST /api/v1/dwcp/cluster/restore`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClusterRestoreRequest {
+    /// The longest wait for members, from 1 to 540; the default is 30.
+    pub wait_seconds: Option<u64>,
+    /// The member whose records are restored, even if others may have newer ones.
+    pub from: Option<String>,
+    /// The owner key.
+    pub owner_key: Option<OwnerKeySecret>,
+}
+
+/// Response of `POST /api/v1/dwcp/cluster/restore`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClusterRestore {
+    /// `dwcp.cluster-restore/1`.
+    pub schema: SchemaName,
+    /// The member whose records were restored.
+    pub source: String,
+    /// The other members that have answered.
+    pub answered: Vec<String>,
+    /// The members that have not answered. They follow when they return.
+    pub absent: Vec<String>,
+    /// The standing orders that are in force.
+    pub standing_orders: Vec<u64>,
+    /// The IDs that name different orders on different members. Such orders must be submitted again.
+    pub reused_orders: Vec<u64>,
 }
 
 /// Body of `POST /api/v1/dwcp/cluster/purge`.

@@ -23,6 +23,9 @@ pub struct Status {
     pub mode: Mode,
     /// Name of the node.
     pub node_id: String,
+    /// The node's name in its cluster, if that differs from `node_id`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member_name: Option<String>,
     /// SHA-256 of the node's certificate, which peers list as its identity; null until the dataplane reports it.
     pub fingerprint: Option<String>,
     /// production, staging or development.

@@ -24,6 +24,7 @@ impl Redaction {
         };
         let status = document("status.json");
         names.add("node", status["node_id"].as_str());
+        names.add("node", status["member_name"].as_str());
         names.add("identity", status["fingerprint"].as_str());
         for peer in items(&document("peers.json")["peers"]) {
             names.add("peer", peer["name"].as_str());

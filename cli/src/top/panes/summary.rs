@@ -9,7 +9,7 @@ use crate::units;
 
 pub(super) fn pane(snapshot: &Snapshot, stale_s: Option<u64>) -> Text<'static> {
     let Snapshot { status, health, .. } = snapshot;
-    let name = format!("{}  ", plain(&status.node_id));
+    let name = format!("{}  ", plain(status.member_name.as_ref().unwrap_or(&status.node_id)));
     if let Some(stale_s) = stale_s {
         let warning = format!("no answer; the data is {} old", units::seconds(stale_s));
         return Line::from(vec![name.into(), Span::styled(warning, Color::Red)]).into();

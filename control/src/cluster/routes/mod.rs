@@ -1,6 +1,7 @@
 //! The routes of the cluster.
 pub(crate) mod invitations;
 pub(crate) mod membership;
+mod restore;
 pub(crate) mod roster;
 
 use std::sync::Arc;
@@ -21,6 +22,7 @@ pub(crate) fn router() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(roster::change_role))
         .routes(routes!(roster::set_owner_key))
         .routes(routes!(roster::purge))
+        .routes(routes!(restore::restore_cluster))
         .routes(routes!(invitations::invite))
         .routes(routes!(invitations::contact))
         .routes(routes!(invitations::admit))

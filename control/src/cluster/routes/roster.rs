@@ -7,13 +7,13 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{
-    ClusterMemberChange, ClusterMembers, ClusterOwnerKey, ClusterOwnerKeyRequest, ClusterPurge,
-    ClusterPurgeRequest, ClusterRemovalRequest, ClusterRoleChange, ClusterRoster, ClusterRosterMember,
-    OwnerKeySecret, Problem, paths,
+    ClusterFinding, ClusterMemberChange, ClusterMembers, ClusterOwnerKey, ClusterOwnerKeyRequest,
+    ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRoleChange, ClusterRoster,
+    ClusterRosterMember, OwnerKeySecret, Problem, paths,
 };
 use dwcp_cluster::{
-    CreatedOwnerKey, LocalMember, OwnerKey, PROTECTED_TABLES, RecordId, RecordWrite, Role, RosterMember,
-    TABLES, WRITE_OPERATIONS_MAX, owner_key_text,
+    CreatedOwnerKey, Finding, LocalMember, OwnerKey, PROTECTED_TABLES, RecordId, RecordWrite, Role,
+    RosterMember, TABLES, WRITE_OPERATIONS_MAX, owner_key_text,
 };
 
 use super::membership::{failure, members, unknown_member};
@@ -239,6 +239,15 @@ fn find(local: &LocalMember, name: &str) -> Result<RosterMember, ApiError> {
 fn document(app: &App, local: &LocalMember) -> ClusterRoster {
     let (roster, reached) = (local.roster(), local.reached());
     let mesh = app.mesh();
+    let duplicates = local.duplicates();
+    let ledgers = app.orders.ledgers();
+    let in_force: Vec<_> = ledgers.values().filter(|ledger| ledger.is_in_force()).collect();
+    let standing_orders = |name: &String| {
+        let own =
+            in_force.iter().filter(|ledger| ledger.author == *name || ledger.order.sources.contains(name));
+        own.map(|ledger| ledger.id).collect()
+    };
+    let finding = |Finding { id, detail, fix }| ClusterFinding { id: id.to_owned(), detail, fix };
     let member = |member: &RosterMember| ClusterRosterMember {
         replica: member.replica.0,
         name: member.name.clone(),
@@ -253,6 +262,8 @@ fn document(app: &App, local: &LocalMember) -> ClusterRoster {
         relay: mesh.member(&member.fingerprint).is_some_and(|member| member.roles.offers_relay),
         supports_fleet: member.supports_fleet,
         needs_upgrade: !member.supports_restriction,
+        duplicate: duplicates.contains(&member.name),
+        standing_orders: standing_orders(&member.name),
         reached: (member.replica != local.me).then(|| reached.contains(&member.replica)),
     };
     let file = roster.owner_key.and_then(|public| app.cluster.owner_key_file(&public));
@@ -266,6 +277,7 @@ fn document(app: &App, local: &LocalMember) -> ClusterRoster {
         membership_restricted: roster.is_restricted,
         former_member_records: former_member_records(local).len() as u64,
         members: roster.members.iter().map(member).collect(),
+        findings: local.findings().into_iter().map(finding).collect(),
     }
 }
 

@@ -189,6 +189,16 @@ impl From<Invalid> for ApiError {
 
 /// The peer's name in the dataplane. A member that is also a configured peer can be given by either name.
 fn resolve_peer(app: &App, peer: &str) -> Result<String, ApiError> {
+    // The members refuse a removed node, and adding it as their peer would be the wrong fix.
+    if app.has_lost_peer_by_removal(peer) {
+        let detail = dwcp_cluster::SubmitError::Removed.to_string();
+        return Err(ApiError::new(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            Problem::UNKNOWN_PEER,
+            "Unknown peer",
+            detail,
+        ));
+    }
     if let Some(name) = app.mesh().resolve_peer(peer) {
         return Ok(name.to_owned());
     }

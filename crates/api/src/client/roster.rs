@@ -5,7 +5,8 @@ use super::{Client, ClientError, percent_encode, to_json};
 use crate::{
     ClusterAdmission, ClusterAdmissionRequest, ClusterContact, ClusterEntryRequest, ClusterInvitationRequest,
     ClusterInvitations, ClusterMemberChange, ClusterMembers, ClusterOwnerKey, ClusterOwnerKeyRequest,
-    ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRoleChange, ClusterRoster, paths,
+    ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRestore, ClusterRestoreRequest,
+    ClusterRoleChange, ClusterRoster, paths,
 };
 
 impl Client {
@@ -87,6 +88,17 @@ impl Client {
         request: &ClusterOwnerKeyRequest,
     ) -> Result<ClusterOwnerKey, ClientError> {
         self.change(Method::POST, paths::CLUSTER_OWNER_KEY, Some(to_json(request)?), StatusCode::OK).await
+    }
+
+    /// `POST /api/v1/dwcp/cluster/restore`.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn restore_cluster(
+        &self,
+        request: &ClusterRestoreRequest,
+    ) -> Result<ClusterRestore, ClientError> {
+        self.change(Method::POST, paths::CLUSTER_RESTORE, Some(to_json(request)?), StatusCode::OK).await
     }
 
     /// `POST /api/v1/dwcp/cluster/purge`.

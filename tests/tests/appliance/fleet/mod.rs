@@ -18,6 +18,7 @@ mod promises;
 mod relays;
 mod releases;
 mod resources;
+mod restore;
 mod rollout;
 mod router;
 mod rule_changes;
