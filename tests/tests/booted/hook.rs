@@ -16,7 +16,7 @@ pub(crate) fn reloads_a_service(far: &RemoteNode) {
     run("chmod", &["755", HOOK]);
     run("install", &["-d", "-o", "dwcp", "/srv/shop"]);
     run("systemctl", &["start", "shop"]);
-    dwcp(&["exports", "add", "shop", "/srv/shop", "--access", "write", "--peers", "far", "--hook", HOOK]);
+    dwcp(&["exports", "add", "shop", "/srv/shop", "--access", "write", "--peer", "far", "--hook", HOOK]);
 
     deliver(far, "good, but not allowed", &["has failed", "systemctl enable --now dwcp-reload@shop.socket"]);
     run("systemctl", &["enable", "--now", "dwcp-reload@shop.socket"]);
