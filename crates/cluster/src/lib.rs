@@ -23,6 +23,7 @@ mod follow;
 mod frame;
 mod gossip_inbox;
 mod hedging;
+mod history;
 mod ingress_quota;
 mod invitation;
 mod invite;

@@ -8,7 +8,7 @@ use dwcp_abi::wire::{ExcerptChange, ExcerptEntry, ExcerptKey, ExcerptVersion, Lo
 use dwcp_consensus::{Anchor, Bytes, Ed25519, Key, Reader, Wire};
 use rusqlite::{Connection, OptionalExtension};
 
-use crate::excerpt::history::{HISTORY_MAX, SignedRoot};
+use crate::history::{HISTORY_MAX, SignedRoot};
 
 /// Why the records cannot be used.
 #[derive(Debug, thiserror::Error)]

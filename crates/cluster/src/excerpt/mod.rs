@@ -5,7 +5,6 @@
 //! version. A section is hashed as a whole, so a voter can neither alter an entry nor leave one out.
 //!
 //! A voter builds and serves excerpts with [`publication`], and a non-voter checks them with [`receiver`].
-pub(crate) mod history;
 pub(crate) mod publication;
 pub(crate) mod receipt;
 pub(crate) mod receiver;
@@ -161,10 +160,6 @@ fn root(version: ExcerptVersion, tree: &Digest, common: &[Digest; 3]) -> Digest 
 fn signatures<'a>(proof: &ExcerptProof<'a>) -> impl Iterator<Item = (&'a [u8; 32], &'a [u8; 64])> + use<'a> {
     let pairs = proof.signatures.as_chunks::<96>().0.iter();
     pairs.filter_map(|pair| pair.first_chunk().zip(pair.last_chunk()))
-}
-
-pub(crate) fn is_older(version: ExcerptVersion, other: ExcerptVersion) -> bool {
-    (version.epoch, version.revision) < (other.epoch, other.revision)
 }
 
 fn leaf(fingerprint: &[u8; 32], own: &Section) -> Digest {

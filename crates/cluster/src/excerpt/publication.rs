@@ -10,10 +10,10 @@ use dwcp_abi::wire::{
 };
 use dwcp_consensus::{Anchor, Wire};
 
-use super::history::History;
-use super::{ANCHOR_KEY, Digest, Entry, Excerpt, Section, Signers, is_older, leaf, parent, statement};
+use super::{ANCHOR_KEY, Digest, Entry, Excerpt, Section, Signers, leaf, parent, statement};
 use crate::encoding::{append, to_vec};
 use crate::fleet_state::{FleetState, snapshot};
+use crate::history::{History, is_older};
 use crate::records::Records;
 use crate::signature::SecretKey;
 use crate::state_machine::{ROLLOUT_PERCENT, State};

@@ -7,9 +7,10 @@ use dwcp_abi::wire::{ClusterFollow, ExcerptProof, ExcerptVersion};
 use dwcp_consensus::Anchor;
 
 use super::receipt::Receipt;
-use super::{ANCHOR_KEY, CLUSTER, Excerpt, OWN, Signers, is_older, leaf, parent, signatures, statement};
+use super::{ANCHOR_KEY, CLUSTER, Excerpt, OWN, Signers, leaf, parent, signatures, statement};
 use crate::encoding::to_vec;
 use crate::escrow::SEALED_BYTES;
+use crate::history::is_older;
 use crate::state_machine::State;
 use crate::store::read_anchor;
 

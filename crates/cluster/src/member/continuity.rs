@@ -15,11 +15,10 @@ use tokio::time::{Instant, timeout};
 use super::LocalMember;
 use crate::driver::Request;
 use crate::encoding::to_vec;
-use crate::excerpt::history::History;
-use crate::excerpt::is_older;
 use crate::excerpt::receipt::Receipt;
 use crate::follow::{REFUSED_OUTDATED, read_receipt};
 use crate::frame::write_last_frame;
+use crate::history::{History, is_older};
 use crate::state_machine::State;
 use crate::store::{Note, Store, StoreError};
 use crate::text::clean;
@@ -148,7 +147,11 @@ impl LocalMember {
             return Err(std::io::ErrorKind::PermissionDenied.into());
         }
         // After an upgrade of this voter, the excerpt of the same version can have other entries.
-        request.has_excerpt &= receipt.is_none_or(|it| self.publications.borrow().has_recent(&it.root()));
+        let publications = self.publications.borrow();
+        request.has_excerpt &= match receipt {
+            Some(receipt) => publications.has_recent(&receipt.root()),
+            None => publications.history.has_single_root(request.version),
+        };
         Ok(to_vec(&request))
     }
 

@@ -7,9 +7,8 @@ use dwcp_sys::identity::Fingerprint;
 
 use super::Restored;
 use crate::escrow::ReplicaKeys;
-use crate::excerpt::history::History;
-use crate::excerpt::is_older;
 use crate::excerpt::receipt::Receipt;
+use crate::history::{History, is_older};
 use crate::records::Record;
 use crate::roster::{Roster, RosterMember};
 use crate::state_machine::State;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use dwcp_abi::wire::ExcerptVersion;
 
-use super::{Digest, is_older};
+type Digest = [u8; 32];
 
 /// The latest signed roots, oldest first.
 #[derive(Debug, Clone, Default)]
@@ -46,6 +46,12 @@ impl History {
         self.entries.push_back(entry);
     }
 
+    /// Whether this voter has certainly signed exactly one root of this version.
+    pub(crate) fn has_single_root(&self, version: ExcerptVersion) -> bool {
+        let last = self.entries.iter().rfind(|entry| entry.version == version);
+        last.is_some_and(|entry| is_older(entry.after, version))
+    }
+
     pub(crate) fn is_behind(&self, version: ExcerptVersion) -> bool {
         self.current.is_some_and(|current| is_older(current, version))
     }
@@ -55,6 +61,10 @@ impl History {
         let covers = |entry: &SignedRoot| is_older(entry.after, version) && !is_older(entry.version, version);
         !self.contains(root) && (self.is_behind(version) || self.entries.iter().any(covers))
     }
+}
+
+pub(crate) fn is_older(version: ExcerptVersion, other: ExcerptVersion) -> bool {
+    (version.epoch, version.revision) < (other.epoch, other.revision)
 }
 
 pub(crate) const HISTORY_MAX: usize = 16_384;
@@ -76,6 +86,7 @@ mod tests {
         }
         let lost: Vec<u8> = (1..10).filter(|it| history.has_lost(version(*it), &[0; 32])).collect();
         assert_eq!(lost, [3, 4, 8, 9]);
+        assert_eq!([3, 4, 7].map(|it| history.has_single_root(version(it))), [false, true, false]);
         assert!(!history.has_lost(version(4), &[4; 32]));
     }
 }
