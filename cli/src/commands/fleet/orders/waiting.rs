@@ -73,9 +73,13 @@ pub(super) fn stop(order: &Order, code: Code, reason: &str) -> Verdict {
     Verdict { code, text }
 }
 
-/// Whether every remaining receiver is unreachable or waits.
+/// Whether every remaining receiver is unreachable or waits, and not all of them wait only for their turn to switch.
 pub(super) fn is_stalled(order: &Order) -> bool {
-    unfinished(order).all(|part| matches!(part.state, OrderPartState::Unreachable | OrderPartState::Waiting))
+    let is_ready =
+        |part: &OrderPart| part.error.as_ref().is_some_and(|reason| reason.starts_with("it is ready"));
+    !unfinished(order).all(is_ready)
+        && unfinished(order)
+            .all(|part| matches!(part.state, OrderPartState::Unreachable | OrderPartState::Waiting))
 }
 
 fn stopped_release(order: &Order) -> Option<String> {
