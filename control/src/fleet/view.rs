@@ -7,7 +7,7 @@ use dwcp_api::{
 };
 use dwcp_cluster::{LocalMember, RosterMember};
 
-use super::{deadlines, orders, placement};
+use super::{deadlines, orders, placement, releases};
 use crate::app::App;
 use crate::cluster::gossip::facts::SILENT_AFTER;
 
@@ -29,7 +29,7 @@ pub(crate) fn fleet(app: &App, local: &LocalMember) -> FleetView {
         incoming,
         members: members(app, local),
         pools: placement::pools(app),
-        releases: Vec::new(),
+        releases: releases::list(app).destinations,
     }
 }
 

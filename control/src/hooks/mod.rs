@@ -48,6 +48,14 @@ pub(crate) enum HookError {
     Timeout(Duration),
 }
 
+/// A failed run.
+#[derive(Debug)]
+pub(crate) struct HookFailure {
+    pub(crate) error: HookError,
+    /// The start of the error output.
+    pub(crate) output: String,
+}
+
 impl Hook {
     /// The export's hook, if it has one, for an arrival at the path `below` the export. `all` has the node's exports.
     pub(crate) fn of(export: &Export, below: &[u8], all: &[Export]) -> Option<Self> {
@@ -74,7 +82,7 @@ impl Hook {
     }
 
     /// Runs the program, and logs the result with the start of its error output.
-    pub(crate) async fn run(self) -> Result<(), HookError> {
+    pub(crate) async fn run(self) -> Result<(), HookFailure> {
         let mut output = Vec::new();
         let result = self.execute(&mut output).await;
         let export = &self.export;
@@ -84,7 +92,7 @@ impl Hook {
             Ok(()) => tracing::info!(component = "hooks", export, %program, output, "the hook has run"),
             Err(error) => tracing::error!(component = "hooks", export, %program, output, "the hook {error}"),
         }
-        result
+        result.map_err(|error| HookFailure { error, output })
     }
 
     /// Runs before each start, because symbolic links can change while the configuration does not.

@@ -3,6 +3,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
+use dwcp_abi::ipc::LongBytes;
 use dwcp_abi::ipc::swarm::{self as ipc, Command, MESSAGE_BYTES_MAX};
 use dwcp_abi::wire::{ErrorCode, FailedEntry};
 use dwcp_fleet::order::{Omission, Report};
@@ -17,9 +18,8 @@ use crate::util::clean;
 pub(super) fn encode(command: &Command<'_>) -> Result<Vec<u8>, SwarmError> {
     let mut buffer = vec![0; MESSAGE_BYTES_MAX];
     let length = command.encode(&mut buffer).map_err(|_| {
-        let text = format!(
-            "a path, the filters or the list of participants exceeds the limit of {SHORT_BYTES_MAX} bytes; shorten it"
-        );
+        let text =
+            format!("a path or the list of filters exceeds the limit of {SHORT_BYTES_MAX} bytes; shorten it");
         SwarmError::new(ErrorCode::Protocol, text)
     })?;
     Ok([&(length as u32).to_le_bytes(), &buffer[..length]].concat())
@@ -40,7 +40,7 @@ pub(super) fn declare(part: &DeclaredPart) -> Result<Vec<u8>, SwarmError> {
         filters: &part.options.filters,
         source,
         trust_anchor,
-        participants: &join_names(&part.participants),
+        participants: LongBytes(&join_names(&part.participants)),
         rank: part.rank,
         is_stored: part.stored.is_some(),
         rule: part.stored.as_ref().map_or(&[], |stored| &stored.rule),
@@ -53,6 +53,9 @@ pub(super) fn declare(part: &DeclaredPart) -> Result<Vec<u8>, SwarmError> {
             base: part.versions.base,
             base_path: part.versions.base_path.as_ref().map_or(ipc::LocalPath::NONE, local_path),
             release: &part.versions.release,
+            is_archived: part.versions.is_archived,
+            restores: part.versions.restores.as_ref().map_or(&[], |digest| digest),
+            restored_order: part.versions.restored_order.unwrap_or_default(),
         },
     }))
 }

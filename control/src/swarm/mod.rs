@@ -4,6 +4,7 @@ mod connection;
 mod leases;
 mod messages;
 mod pool;
+mod releases;
 mod table;
 mod types;
 
@@ -19,6 +20,7 @@ use tokio::sync::{Notify, watch};
 use crate::util::lock;
 use messages::{local_path, milliseconds, tree_query};
 pub(crate) use pool::{VerifyResult, VerifyStep};
+pub(crate) use releases::ReleaseReport;
 use table::{Results, Table};
 pub(crate) use types::*;
 
@@ -133,27 +135,6 @@ impl Swarms {
             Command::DryRun(ipc::ListingPage { tree, listing, offset, bytes: LongBytes(page) })
         };
         self.query(TREE_TIMEOUT, command).await?.bytes.ok_or_else(no_result)
-    }
-
-    /// Switches to the release that the order `key` has built, or back to the one that the order `reverted` has
-    /// replaced. A repeated call changes nothing.
-    pub(crate) async fn switch(
-        &self,
-        release: &Release,
-        key: OrderKey,
-        reverted: Option<OrderKey>,
-    ) -> Result<(), SwarmError> {
-        let command = |token| {
-            Command::Switch(ipc::Switch {
-                token,
-                directory: local_path(&release.directory),
-                name: &release.name,
-                source_path: &release.source_path,
-                order: key,
-                reverted: reverted.unwrap_or_default(),
-            })
-        };
-        self.query(TREE_TIMEOUT, command).await.map(drop)
     }
 
     /// Measures the goodput to or from a member for 1 to 10 s.

@@ -48,6 +48,9 @@ pub(crate) struct Versions {
     pub(crate) base: [u8; 16],
     pub(crate) base_path: Option<LocalPath>,
     pub(crate) release: Vec<u8>,
+    pub(crate) is_archived: bool,
+    pub(crate) restores: Option<[u8; 32]>,
+    pub(crate) restored_order: Option<OrderKey>,
 }
 
 /// The entry that an atomic order replaces.
@@ -64,7 +67,7 @@ pub(crate) struct Release {
 pub(crate) enum Origin {
     /// One that the source has signed for this order.
     Member { name: String, fingerprint: [u8; 32] },
-    /// That of a stored data set, from any holder.
+    /// That of a stored data set or of an earlier release, from any holder.
     Stored { root: ManifestRoot },
 }
 

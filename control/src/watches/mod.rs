@@ -37,6 +37,17 @@ pub(crate) struct ActiveWatch {
 }
 
 impl Watches {
+    /// The first order of each watched source, and the reason if its watch is suspended.
+    pub(crate) async fn suspensions(&self) -> BTreeMap<u64, Option<String>> {
+        let table = self.table.lock().await;
+        let reason = |status: Watch| status.last_error.filter(|_| status.state == WatchState::Suspended);
+        table
+            .iter()
+            .flatten()
+            .filter_map(|(_, watch)| Some((watch.first_order?, reason(watch.status()))))
+            .collect()
+    }
+
     /// Locks the table, and reads it from the store if that has not succeeded yet.
     pub(crate) async fn table(&self, store: &Store) -> Result<MappedMutexGuard<'_, WatchTable>, StoreError> {
         let mut table = self.table.lock().await;

@@ -30,7 +30,7 @@ pub use holder::{Encoding, Holder, ManifestId, Status};
 pub use listing::LISTING_BYTES_MAX;
 pub use pool::{CopyInfo, Damage, Fault, Pool, RULE_BYTES_MAX, StoredCopy};
 pub use receiver::{Accepted, Base, Block, Destination, DryRun, Receipts, Sink, SinkSpec, Summary, dry_run};
-pub use release::Release;
+pub use release::{Depth, Inspection, Release, ReleaseSpec, SwitchSpec, Switched};
 pub use source::{Deltas, Estimate, Origin, OriginSpec, Tree, estimate, estimate_all, list};
 
 /// Locks a mutex. A panic ends the process, so a poisoned lock can occur only in tests.

@@ -293,16 +293,17 @@ fn replace(directory: &OwnedFd, name: &str, write: impl FnOnce(&File) -> io::Res
     Ok(fsync(directory)?)
 }
 
-/// Removes everything in a directory except the entry `spared`.
+/// Removes everything in a directory except the entry `spared`. An entry that cannot be removed does not stop the others.
 fn remove_contents(directory: &OwnedFd, spared: &str, depth: usize) -> Result<(), Errno> {
+    let mut result = Ok(());
     for entry in Dir::openat(directory, c".", DIRECTORY, Mode::empty())?.iter() {
         let entry = entry?;
         let name = entry.file_name().to_bytes();
         if !matches!(name, b"." | b"..") && name != spared.as_bytes() {
-            remove_entry(directory, name, depth)?;
+            result = result.and(remove_entry(directory, name, depth));
         }
     }
-    Ok(())
+    result
 }
 
 /// Removes a file or tree. rmdir(2) fails with `EBUSY` on a mount point, so no other file system is entered.

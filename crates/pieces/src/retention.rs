@@ -1,4 +1,4 @@
-//! Bounds a directory of records about earlier orders: a source's histories, or a receiver's receipts.
+//! Bounds a directory of records about earlier orders: a source's histories and manifests, or a receiver's receipts.
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;

@@ -20,6 +20,7 @@ mod part;
 mod pool;
 mod probe;
 mod queries;
+mod releases;
 mod storage;
 mod stream;
 mod upstream;

@@ -110,7 +110,7 @@ impl RunningPart {
         (self.is_paused, self.serving.weight) = (declared.is_paused, declared.weight);
         self.serves = declared.forwards || declared.role == Role::Source;
         self.pulling.set_kind(if declared.forwards { LinkKind::Forwarder } else { LinkKind::Leaf });
-        let participants = self.partners.set_participants(strings(declared.participants).flatten());
+        let participants = self.partners.set_participants(strings(declared.participants.0).flatten());
         self.handle(Input::Participants(participants), cx);
         // The first tick dials the partners.
         self.tick_core(cx);

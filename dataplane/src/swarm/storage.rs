@@ -9,8 +9,8 @@ use dwcp_abi::wire::TreeOptions;
 use dwcp_abi::wire::swarm::Item;
 use dwcp_fstree::Operation;
 use dwcp_pieces::{
-    Damage, Deltas, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin, OriginSpec, Release,
-    Sink, SinkSpec, Status, StoredCopy, Summary, Tree, block_bytes,
+    Damage, Deltas, Destination, Encoding, Error, Fault, Holder, ManifestId, Origin, OriginSpec, Sink,
+    SinkSpec, Status, StoredCopy, Summary, Tree, block_bytes,
 };
 use dwcp_swarm::Member;
 
@@ -20,6 +20,7 @@ use super::destination::backup_dir;
 use super::inbox::{Message, Swarms};
 use super::locations::{Location, verify_root};
 use super::pool::Pool;
+use super::releases::ReleaseLocation;
 use super::versions::Versions;
 use crate::identity::Fingerprint;
 use crate::jobs::pins::{destination_root, source_root};
@@ -139,7 +140,13 @@ impl Spec {
         verify_root(&directory, &source_root(0, &tree.source), self.options.has(TreeOptions::DELETE))
             .map_err(failed)?;
         let spec = OriginSpec { order: self.order, identity, directory, tree, deltas };
-        Ok(Opened::Origin(Box::new(Origin::open(spec)?.with_cache())))
+        let archive = self.versions.state_directory.join("release-manifests");
+        Ok(Opened::Origin(Box::new(match self.versions.restored_order {
+            Some(order) => Origin::restore(OriginSpec { order, ..spec }, &archive)?,
+            None => {
+                Origin::open(spec)?.with_cache().with_archive(self.versions.is_archived.then_some(archive))
+            }
+        })))
     }
 
     fn sink(self, directory: PathBuf) -> Result<Opened, Error> {
@@ -158,7 +165,16 @@ impl Spec {
                 rule,
             },
             None => match &self.versions.release {
-                Some(name) => Destination::Release(Release::new(root, name, &self.remote_path, self.order)?),
+                Some(name) => {
+                    let release = ReleaseLocation {
+                        directory: location.clone(),
+                        name: name.clone(),
+                        source_path: self.remote_path.clone(),
+                        order: self.order,
+                        state_directory: self.versions.state_directory.clone(),
+                    };
+                    Destination::Release(release.open(self.versions.restores).map_err(failed)?)
+                }
                 None => Destination::Path(root),
             },
         };
@@ -206,7 +222,7 @@ impl Spec {
 impl Storage {
     /// Creates the storage without touching the disk.
     pub(super) fn new(spec: &Spec, cx: &mut Context) -> Self {
-        let directory = orders_directory(&cx.state_directory).join(directory_name(&spec.order));
+        let directory = part_directory(&cx.state_directory, &spec.order);
         let (opened, damage, disposal, in_use) = Default::default();
         let shared = Shared {
             serial: cx.next_serial(),
@@ -272,6 +288,9 @@ impl Storage {
             let opened = match spec.role {
                 Role::Source => spec.origin(identity, directory, deltas),
                 Role::Receiver => spec.sink(directory),
+                Role::Holder if spec.versions.restored_order.is_some() => {
+                    spec.origin(identity, directory, None)
+                }
                 Role::Holder if spec.rule.is_none() => spec.finished_sink(directory),
                 Role::Holder => spec.copy(&shared.damage),
             };
@@ -445,6 +464,10 @@ fn remove_directory(directory: &Path) {
         }
         Ok(()) | Err(_) => {}
     }
+}
+
+pub(super) fn part_directory(state_directory: &Path, order: &[u8; 16]) -> PathBuf {
+    orders_directory(state_directory).join(directory_name(order))
 }
 
 fn orders_directory(state_directory: &Path) -> PathBuf {

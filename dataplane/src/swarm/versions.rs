@@ -1,13 +1,11 @@
-//! Resolves what a part needs to know about other versions of its tree, and switches between releases.
+//! Resolves what a part needs to know about other versions of its tree.
 use std::path::PathBuf;
 
 use dwcp_abi::ipc::swarm as ipc;
-use dwcp_pieces::{Base, Receipts, Release};
+use dwcp_pieces::{Base, Receipts};
 
 use super::context::Context;
-use super::locations::{Location, refusal_of};
-use super::queries::{Answer, Queries};
-use crate::runtime_config::Refusal;
+use super::locations::Location;
 
 /// An owned [`ipc::Versions`].
 #[derive(Debug, Clone)]
@@ -16,7 +14,10 @@ pub(super) struct Versions {
     pub(super) base: Option<[u8; 16]>,
     base_location: Option<Location>,
     pub(super) release: Option<Vec<u8>>,
-    receipts_directory: PathBuf,
+    pub(super) is_archived: bool,
+    pub(super) restores: Option<[u8; 32]>,
+    pub(super) restored_order: Option<[u8; 16]>,
+    pub(super) state_directory: PathBuf,
 }
 
 impl Versions {
@@ -27,7 +28,10 @@ impl Versions {
             base: unless_zero(versions.base),
             base_location: base_path.map(|path| Location::new(path, &cx.config)),
             release: (!versions.release.is_empty()).then(|| versions.release.to_vec()),
-            receipts_directory: cx.state_directory.join("order-receipts"),
+            is_archived: versions.is_archived,
+            restores: versions.restores.try_into().ok(),
+            restored_order: unless_zero(versions.restored_order),
+            state_directory: cx.state_directory.clone(),
         }
     }
 
@@ -38,26 +42,14 @@ impl Versions {
     }
 
     pub(super) fn receipts(&self) -> Option<Receipts> {
-        Some(Receipts { directory: self.receipts_directory.clone(), own: self.own?, base: self.base })
+        Some(Receipts {
+            directory: self.state_directory.join("order-receipts"),
+            own: self.own?,
+            base: self.base,
+        })
     }
 }
 
-/// Answers a [`ipc::Command::Switch`].
-pub(super) fn switch(queries: &Queries, command: &ipc::Switch<'_>, cx: &Context) {
-    let ipc::Switch { token, order, reverted, .. } = *command;
-    let directory = Location::new(&command.directory, &cx.config);
-    let name = command.name.to_vec();
-    let source_path = command.source_path.to_vec();
-    queries.start(token, cx, move || -> Result<Answer, Refusal> {
-        let release = Release::new(directory.root()?, &name, &source_path, order);
-        let switched = release.and_then(|release| match unless_zero(reverted) {
-            Some(reverted) => release.revert(reverted),
-            None => release.switch(),
-        });
-        switched.map(|()| Answer::Done).map_err(|error| refusal_of(&error))
-    });
-}
-
-fn unless_zero(key: [u8; 16]) -> Option<[u8; 16]> {
+pub(super) fn unless_zero(key: [u8; 16]) -> Option<[u8; 16]> {
     (key != [0; 16]).then_some(key)
 }

@@ -100,7 +100,10 @@ mod tests {
         let ends =
             order.receivers.iter().zip(ends).map(|(name, end)| (name.clone(), End::new(end.0, end.1, "")));
         let (author, key, ends) = (String::new(), String::new(), ends.collect());
-        promise_outcome(&Ledger { id: 1, author, key, order, terms, revision: 0, ends }, now_ms)
+        promise_outcome(
+            &Ledger { id: 1, author, key, order, terms, revision: 0, delivered: None, ends },
+            now_ms,
+        )
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub(crate) fn access(
         Location::Export(path) | Location::Local(path) => {
             let grant = rights::resolve(mesh, &author.fingerprint, path.as_bytes(), operation);
             let grant = grant.map_err(|refusal| refusal.0)?;
-            if role == Role::Source {
+            if role == Role::Source && !grant.within.is_empty() {
                 for receiver in order.receivers.iter().filter_map(|name| mesh.member_named(name)) {
                     grant.check_within(receiver).map_err(|refusal| refusal.0)?;
                 }

@@ -64,7 +64,7 @@ pub(crate) async fn change(
     Err(OrderError::Conflict(format!("order {id} is being changed by another request; retry")))
 }
 
-fn needs_owner_key(ledger: &Ledger) -> String {
+pub(crate) fn needs_owner_key(ledger: &Ledger) -> String {
     let Ledger { id, author, .. } = ledger;
     format!(
         "only the author of order {id} or the owner key can change it: run the command on {author}, or add \
@@ -83,6 +83,11 @@ pub(crate) async fn withdraw(app: &App, id: OrderId) -> Result<(), OrderError> {
     }
     if with_unrecorded_ends(app, &ledger).ends.contains_key(&name) {
         return Err(OrderError::Finished(format!("this node's part of order {id} has ended already")));
+    }
+    if ledger.order.options.undone().is_some() && ledger.order.sources.contains(&name) {
+        return Err(OrderError::Conflict(format!(
+            "order {id} is a rollback, which does not depend on its source; cancel it instead"
+        )));
     }
     let progress = progress(app, id).remove(&name).unwrap_or_default();
     let end = End::new(Outcome::Withdrawn, app.now().unix_ms, "its operator withdrew it");

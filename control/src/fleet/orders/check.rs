@@ -62,7 +62,7 @@ pub(super) async fn ask(app: Arc<App>, local: Arc<LocalMember>, name: String, or
 }
 
 /// Returns when the member's heartbeats stop. A scan may take minutes, but nothing should wait that long for a dead node.
-pub(super) async fn silence(app: &App, name: &str) {
+pub(crate) async fn silence(app: &App, name: &str) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         if app.gossip.ages().get(name).is_some_and(|age| *age >= SILENCE_MAX) {

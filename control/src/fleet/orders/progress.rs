@@ -8,8 +8,10 @@ use dwcp_fleet::order::{END_DOMAIN, Ledger, OrderId, Progress, Report, SignedEnd
 use crate::app::App;
 
 /// Publishes this node's progress in an order.
-pub(crate) fn publish_progress(app: &App, local: &LocalMember, id: OrderId, progress: Progress) {
-    let progress = progress.signed(id, |bytes| local.sign(END_DOMAIN, bytes));
+pub(crate) fn publish_progress(app: &App, local: &LocalMember, ledger: &Ledger, progress: Progress) {
+    let id = ledger.id;
+    let progress = Progress { created_ms: Some(ledger.order.created_ms), ..progress }
+        .signed(id, |bytes| local.sign(END_DOMAIN, bytes));
     let publish = |progress: &Progress| app.gossip.publish(&topic(id), progress);
     // If the fact is too large, the report arrives only with the record.
     let published =
@@ -25,7 +27,10 @@ pub(crate) fn retract_progress(app: &App, id: OrderId) {
 
 /// What each member reports about its part, by name. The values are untrusted.
 pub(crate) fn progress(app: &App, id: OrderId) -> BTreeMap<String, Progress> {
+    let ledger = app.orders.ledger(id);
     let facts = app.gossip.facts::<Progress>(&topic(id)).into_iter();
+    let facts =
+        facts.filter(|fact| ledger.as_ref().is_none_or(|ledger| concerns(fact.value.created_ms, ledger)));
     facts.map(|fact| (fact.member, Progress { age_ms: fact.age.as_millis() as u64, ..fact.value })).collect()
 }
 
@@ -44,7 +49,7 @@ pub(crate) fn with_unrecorded_ends(app: &App, recorded: &Ledger) -> Ledger {
     };
     let roster = local.roster();
     for fact in app.gossip.facts::<SignedEnd>(&topic(ledger.id)) {
-        if ledger.ends.contains_key(&fact.member) {
+        if ledger.ends.contains_key(&fact.member) || !concerns(fact.value.created_ms, recorded) {
             continue;
         }
         let Some(member) = roster.by_name(&fact.member) else { continue };
@@ -56,6 +61,11 @@ pub(crate) fn with_unrecorded_ends(app: &App, recorded: &Ledger) -> Ledger {
         }
     }
     ledger
+}
+
+/// Whether a fact is about this order, and not about another with the same ID.
+fn concerns(created_ms: Option<u64>, ledger: &Ledger) -> bool {
+    created_ms.is_none_or(|created_ms| created_ms == ledger.order.created_ms)
 }
 
 fn topic(id: OrderId) -> String {

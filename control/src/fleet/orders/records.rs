@@ -1,5 +1,5 @@
 //! Reads the order records into `app.orders`, and tells whether the records can be trusted to be current.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dwcp_cluster::{ClusterHealth, LocalMember, Record, Records, Roster, SubmitError, WriteError};
@@ -45,7 +45,12 @@ pub(crate) async fn refresh(app: &App, local: &LocalMember) -> bool {
 fn read(records: &Records, roster: &Roster, previous: &Ledgers) -> (Ledgers, Vec<Rejected>) {
     let names = roster.members.iter().map(|member| (member.fingerprint, member.name.as_str())).collect();
     let table = |table| records.table(table).map(|record| raw(record, &names)).collect::<Vec<_>>();
-    read_ledgers(&table(ORDERS), &table(PARTS), &Members(roster), previous)
+    read_ledgers(
+        &table(ORDERS),
+        &table(PARTS),
+        &Members { roster, names: names.values().copied().collect() },
+        previous,
+    )
 }
 
 fn raw<'a>(record: &'a Record, names: &BTreeMap<[u8; 32], &'a str>) -> RawRecord<'a> {
@@ -58,23 +63,31 @@ fn raw<'a>(record: &'a Record, names: &BTreeMap<[u8; 32], &'a str>) -> RawRecord
     }
 }
 
-struct Members<'a>(&'a Roster);
+struct Members<'a> {
+    roster: &'a Roster,
+    names: BTreeSet<&'a str>,
+}
 
 impl Membership for Members<'_> {
     fn is_member(&self, name: &str) -> bool {
-        self.0.by_name(name).is_some()
+        self.names.contains(name)
     }
 
     fn selected(&self, selector: &str) -> Vec<String> {
-        let Ok(selector) = selector.parse::<dwcp_config::MemberSelector>() else { return Vec::new() };
-        let selected =
-            self.0.members.iter().filter(|it| selector.matches(&it.name, &it.site, &it.region, &it.labels));
-        selected.map(|member| member.name.clone()).collect()
+        selected(self.roster, selector).into_iter().collect()
     }
 
     fn is_signed_by_owner(&self, bytes: &[u8], signature: &[u8; 64]) -> bool {
-        self.0.is_signed_by_owner(SIGNATURE_DOMAIN, bytes, signature)
+        self.roster.is_signed_by_owner(SIGNATURE_DOMAIN, bytes, signature)
     }
+}
+
+/// The names of the members that a selector matches; none if it is malformed.
+pub(crate) fn selected(roster: &Roster, selector: &str) -> BTreeSet<String> {
+    let Ok(selector) = selector.parse::<dwcp_config::MemberSelector>() else { return BTreeSet::new() };
+    let selected =
+        roster.members.iter().filter(|it| selector.matches(&it.name, &it.site, &it.region, &it.labels));
+    selected.map(|member| member.name.clone()).collect()
 }
 
 /// Whether the member has caught up, and the cluster can decide commands.

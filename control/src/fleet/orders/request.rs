@@ -1,29 +1,34 @@
 //! Converts an API request to an order: resolves the selector against the roster, and parses the deadline.
-use dwcp_api::SafeguardedOrderRequest;
-use dwcp_cluster::{Roster, RosterMember};
+use dwcp_api::{ReleaseOptions, SafeguardedOrderRequest};
+use dwcp_cluster::Roster;
 use dwcp_config::{LocalClock, MemberSelector};
 use dwcp_fleet::order::{
-    Atomic, Intent, Keep, Location, OnMiss, Options, Order, Priority, Purpose, Quoted, Terms, Watched,
+    Atomic, Intent, Keep, Location, OnMiss, Options, Order, Priority, Purpose, ReleasePlan, Terms, Watched,
 };
+use dwcp_fleet::rollout::Step;
 
 use super::error::OrderError;
 use super::options::{recorded_options, recorded_safeguards};
+use super::records::selected;
 use crate::app::App;
 use crate::util::clean;
 
 /// The order that a request asks for. Its size and time are filled in when it is prepared.
 pub(crate) fn resolve(app: &App, request: &SafeguardedOrderRequest) -> Result<Order, OrderError> {
-    let selector: MemberSelector =
-        request.to.parse().map_err(|error: String| OrderError::Invalid(clean(error.as_bytes())))?;
     let deadline_ms = request.by.as_deref().map(|text| parse_deadline(app, text)).transpose()?;
     let roster = app.cluster.member()?.roster();
     check_name(&roster, &request.source)?;
+    let selector = parse_selector(&roster, &request.to)?;
     if request.ready_percent.is_some() && !request.atomic {
         return Err(OrderError::Invalid("ready_percent needs atomic".into()));
     }
     let watched = request.watch.then(Watched::default);
+    let receivers = receivers(&roster, &selector, &request.source)?;
+    let release = release_plan(app, &request.release, &roster, &receivers)?;
     let options = Options {
-        keep: (request.keep || request.watch).then(|| Keep { to: selector.to_string(), watched }),
+        keep: (request.keep || request.watch || release.needs_keep())
+            .then_some(Keep { to: selector, watched }),
+        release,
         base: request.base.clone(),
         atomic: request
             .atomic
@@ -34,7 +39,7 @@ pub(crate) fn resolve(app: &App, request: &SafeguardedOrderRequest) -> Result<Or
         purpose: Purpose::Copy,
         sources: vec![request.source.clone()],
         from: Location::Export(request.path.clone()),
-        receivers: receivers(&roster, &selector, &request.source)?,
+        receivers,
         into: Location::Export(request.into.clone()),
         dataset: None,
         delete: request.delete || request.options.delete,
@@ -50,19 +55,54 @@ pub(crate) fn resolve(app: &App, request: &SafeguardedOrderRequest) -> Result<Or
             best_effort: request.best_effort,
             on_miss: on_miss(request.on_miss),
             intent: Intent::Run,
-            quote: Quoted::default(),
+            ..Terms::default()
         },
     })
 }
 
-fn receivers(roster: &Roster, selector: &MemberSelector, source: &str) -> Result<Vec<String>, OrderError> {
-    if let MemberSelector::Names(names) = selector {
+fn release_plan(
+    app: &App,
+    options: &ReleaseOptions,
+    roster: &Roster,
+    receivers: &[String],
+) -> Result<ReleasePlan, OrderError> {
+    let canaries = options.canaries.as_deref().map(|text| parse_selector(roster, text)).transpose()?;
+    if let Some(canaries) = &canaries
+        && !selected(roster, canaries).iter().any(|name| receivers.contains(name))
+    {
+        return Err(OrderError::Invalid(format!(
+            "--canaries `{canaries}` selects none of the receivers; `dwcp cluster list` lists names and labels"
+        )));
+    }
+    let mut steps: Vec<Step> =
+        options.steps.iter().map(|it| Step { percent: it.percent, soak_s: it.soak_s }).collect();
+    if steps.is_empty() && (canaries.is_some() || options.auto_rollback) {
+        steps.extend(canaries.iter().map(|_| 1).chain([100]).map(|percent| Step { percent, soak_s: 0 }));
+    }
+    let switch_at_ms =
+        options.switch_at.as_deref().map(|text| local_clock(app).parse_deadline(text)).transpose();
+    Ok(ReleasePlan {
+        name: options.name.clone(),
+        steps,
+        canaries,
+        switch_at_ms: switch_at_ms.map_err(|error| OrderError::Invalid(format!("--switch-at: {error}")))?,
+        auto_rollback: options.auto_rollback,
+        auto_repair: options.auto_repair,
+        restores: None,
+    })
+}
+
+/// Checks a selector and its names, and returns its usual spelling.
+pub(crate) fn parse_selector(roster: &Roster, text: &str) -> Result<String, OrderError> {
+    let selector = text.parse().map_err(|error: String| OrderError::Invalid(clean(error.as_bytes())))?;
+    if let MemberSelector::Names(names) = &selector {
         names.iter().try_for_each(|name| check_name(roster, name))?;
     }
-    let is_selected = |it: &&RosterMember| selector.matches(&it.name, &it.site, &it.region, &it.labels);
-    let selected = roster.members.iter().filter(is_selected).map(|member| member.name.clone());
-    let mut names: Vec<String> = selected.filter(|name| name != source).collect();
-    names.sort();
+    Ok(selector.to_string())
+}
+
+fn receivers(roster: &Roster, selector: &str, source: &str) -> Result<Vec<String>, OrderError> {
+    let names: Vec<String> = selected(roster, selector).into_iter().filter(|name| name != source).collect();
     if names.is_empty() {
         return Err(OrderError::Invalid(format!(
             "`{selector}` selects no member other than the source; `dwcp cluster list` lists names and labels"
@@ -90,8 +130,11 @@ fn check_name(roster: &Roster, name: &str) -> Result<(), OrderError> {
 
 /// Parses a deadline in this node's time zone.
 pub(crate) fn parse_deadline(app: &App, text: &str) -> Result<u64, OrderError> {
-    let clock = LocalClock { now_ms: app.now().unix_ms, utc_offset_s: dwcp_sys::clock::utc_offset_s };
-    clock.parse_deadline(text).map_err(|error| OrderError::Invalid(format!("by: {error}")))
+    local_clock(app).parse_deadline(text).map_err(|error| OrderError::Invalid(format!("by: {error}")))
+}
+
+fn local_clock(app: &App) -> LocalClock {
+    LocalClock { now_ms: app.now().unix_ms, utc_offset_s: dwcp_sys::clock::utc_offset_s }
 }
 
 pub(crate) fn priority(priority: dwcp_api::Priority) -> Priority {

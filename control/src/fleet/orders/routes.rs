@@ -12,8 +12,8 @@ use crate::fleet::deadlines;
 
 /// Refuses an order if one of its receivers could never connect to a participant that has the data.
 pub(super) async fn check_routes(app: &App, order: &Order) -> Result<(), OrderError> {
-    // A revert moves no data.
-    if order.options.reverted().is_some() {
+    // Most sites of a rollback need no data.
+    if order.options.undone().is_some() {
         return Ok(());
     }
     let deadline = Instant::now() + RELAY_DELAY_MAX;

@@ -25,8 +25,11 @@ pub(crate) fn is_in_force(app: &App, id: OrderId) -> bool {
 }
 
 /// Explains a standing order whose state alone would mislead.
-pub(super) fn standing_notice(app: &App, ledger: &Ledger) -> Option<String> {
+pub(crate) fn standing_notice(app: &App, ledger: &Ledger) -> Option<String> {
     ledger.order.options.keep.as_ref()?;
+    if let Some(reason) = suspension(app, ledger) {
+        return Some(format!("its watch is suspended: {reason}"));
+    }
     let state = ledger.state();
     // A pause changes the state only while a receiver is unfinished.
     if state.is_final() && ledger.terms.intent == Intent::Pause && is_in_force(app, ledger.id) {
@@ -40,6 +43,32 @@ pub(super) fn standing_notice(app: &App, ledger: &Ledger) -> Option<String> {
     }
     let ledgers = app.orders.ledgers();
     Some(format!("order {} has replaced it", replacement(ledger, &ledgers)?.id))
+}
+
+/// Why the author no longer follows the changes of a watched source.
+fn suspension(app: &App, ledger: &Ledger) -> Option<String> {
+    let first = ledger.first_version().filter(|_| is_in_force(app, ledger.id))?;
+    let fact = app
+        .gossip
+        .facts::<String>(&suspension_topic(first))
+        .into_iter()
+        .find(|fact| fact.member == ledger.author)?;
+    Some(crate::util::clean(fact.value.as_bytes()))
+}
+
+/// Tells all members whether the watch whose first version is the order `first` is suspended, and why.
+pub(crate) fn publish_suspension(app: &App, first: OrderId, reason: Option<&str>) {
+    let Some(reason) = reason else { return app.gossip.retract(&suspension_topic(first)) };
+    if let Err(error) = app
+        .gossip
+        .publish(&suspension_topic(first), &&reason[..reason.floor_char_boundary(SUSPENSION_BYTES_MAX)])
+    {
+        tracing::debug!(component = "fleet", %error, "cannot publish the suspension of a watch");
+    }
+}
+
+fn suspension_topic(first: OrderId) -> String {
+    format!("watch/{first}")
 }
 
 /// The version in force of the watched source that the order `id` has sent, if there is one.
@@ -61,7 +90,7 @@ pub(super) async fn cancel_replaced(
     order: &Order,
     write: &mut RecordWrite,
 ) -> Result<(), OrderError> {
-    if order.options.keep.is_none() {
+    if order.options.keep.is_none() && order.options.atomic.is_none() {
         return Ok(());
     }
     // The ledgers must be at least as new as the versions in the conditions.
@@ -177,3 +206,5 @@ fn set_version(order: &mut Order, version: Watched) {
 fn cancelled(first: OrderId) -> OrderError {
     OrderError::Finished(format!("order {first} and its next versions are no longer in force"))
 }
+
+const SUSPENSION_BYTES_MAX: usize = 400;

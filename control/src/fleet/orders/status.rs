@@ -12,6 +12,7 @@ use dwcp_fleet::order::{
 };
 
 use super::progress::{progress, with_unrecorded_ends};
+use super::release_status::{describe_release, wave_notice};
 use super::standing::{is_in_force, standing_notice};
 use super::submit::RANDOM_KEY_PREFIX;
 use super::support::announcers;
@@ -42,8 +43,12 @@ fn describe(app: &App, recorded: &Ledger, ages: &BTreeMap<String, Duration>) -> 
     let order = View { state: ledger.state(), ledger: &ledger, recorded, progress, ages, etas, announcers }
         .order(stale_s, deadlines::outlook(app, &ledger));
     let obstacle = crate::fleet::placement::fetch_obstacle(app, &ledger);
-    let notice = obstacle.map(|obstacle| obstacle.text).or_else(|| standing_notice(app, &ledger));
-    dwcp_api::Order { notice: notice.or(order.notice), ..order }
+    let notice = obstacle
+        .map(|obstacle| obstacle.text)
+        .or_else(|| wave_notice(app, &ledger))
+        .or_else(|| standing_notice(app, &ledger));
+    let release = ledger.order.options.atomic.map(|_| describe_release(app, &ledger));
+    dwcp_api::Order { notice: notice.or(order.notice), release, ..order }
 }
 
 /// Everything that is known about one order.
@@ -99,7 +104,7 @@ impl View<'_> {
                 .atomic
                 .map(|atomic| atomic.ready_percent)
                 .filter(|percent| *percent > 0),
-            reverts: order.options.reverted().map(|reverted| reverted.id),
+            reverts: order.options.undone(),
             in_force_for: self
                 .announcers
                 .as_ref()
@@ -147,7 +152,9 @@ impl View<'_> {
             (Role::Receiver, OrderPartState::Done) => bytes_total,
             (Role::Receiver, _) => end.map_or(reported.bytes_done, |end| end.bytes).min(bytes_total),
         };
-        let report = end.map(|end| end.report.clone()).unwrap_or_default();
+        let mut report = end.map(|end| end.report.clone()).unwrap_or_default();
+        report.notes.extend(report.difference.map(|difference| difference.text));
+        report.notes.extend(report.hook_output.map(|output| format!("hook: {output}")));
         OrderPart {
             name: name.to_owned(),
             state,
@@ -189,7 +196,11 @@ impl View<'_> {
             return (OrderPartState::Paused, None);
         }
         let waiting = |reason: &str| (OrderPartState::Waiting, Some(reason.to_owned()));
-        if self.announcers.as_ref().is_some_and(|announcers| !announcers.iter().any(|it| it == name)) {
+        if self
+            .announcers
+            .as_ref()
+            .is_some_and(|announcers| announcers.binary_search(&name.to_owned()).is_err())
+        {
             return waiting(
                 "it has just joined, or runs release 0.2.0 and needs an upgrade for standing orders",
             );
@@ -203,9 +214,17 @@ impl View<'_> {
         if let Some(earlier) = self.progress.get(name).and_then(|progress| progress.waits_for) {
             return waiting(&format!("order {earlier} writes to the same destination, and must end first"));
         }
-        let has_barrier = self.ledger.order.options.atomic.is_some_and(|atomic| atomic.ready_percent > 0);
-        if has_barrier && self.progress.get(name).is_some_and(|progress| progress.is_ready) {
-            return waiting("it is ready, and switches when enough receivers are");
+        if self.progress.get(name).is_some_and(|progress| progress.is_ready && !progress.is_switching) {
+            let options = &self.ledger.order.options;
+            if self.ledger.current_step().is_some() {
+                return waiting("it is ready, and switches in its wave");
+            }
+            if options.release.switch_at_ms.is_some() {
+                return waiting("it is ready, and switches at the stated time");
+            }
+            if options.ready_percent() > 0 {
+                return waiting("it is ready, and switches when enough receivers are");
+            }
         }
         match self.progress.get(name).map(|progress| progress.phase).unwrap_or_default() {
             Phase::Starting => (OrderPartState::Pending, None),
@@ -240,9 +259,16 @@ impl View<'_> {
         let is_unfinished = |part: &&OrderPart| !part.state.is_final();
         let live: Vec<&OrderPart> = receivers.iter().filter(is_live).collect();
         if live.is_empty() {
-            return (OrderState::Waiting, reason(receivers.iter().filter(is_unfinished)));
+            // A receiver that is ready only waits for the others.
+            let is_ready = |part: &&OrderPart| {
+                part.state == OrderPartState::Waiting
+                    && self.progress.get(&part.name).is_some_and(|it| it.is_ready)
+            };
+            let (ready, others): (Vec<_>, Vec<_>) =
+                receivers.iter().filter(is_unfinished).partition(is_ready);
+            return (OrderState::Waiting, reason(others.into_iter().chain(ready)));
         }
-        if sources.iter().any(|part| is_live(&part)) {
+        if self.ledger.order.options.undone().is_some() || sources.iter().any(|part| is_live(&part)) {
             return (OrderState::Running, None);
         }
         let reported = live.iter().filter_map(|part| self.progress.get(&part.name));

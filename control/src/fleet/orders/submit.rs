@@ -56,7 +56,7 @@ pub(super) async fn record(
     loop {
         let Admission { quoted, mut write } = deadlines::admit(app, order).await?;
         standing::cancel_replaced(app, local, order, &mut write).await?;
-        let quoted = Order { terms: Terms { quote: quoted, ..order.terms }, ..order.clone() };
+        let quoted = Order { terms: Terms { quote: quoted, ..order.terms }, ..order.as_recorded() };
         // Other submissions may have taken the last slots during the scan.
         check_limit(app)?;
         let was_in_doubt = mark_in_doubt(app, key).await;
@@ -173,19 +173,24 @@ pub(crate) async fn prepare_with_warnings(
     part_options(&order, Role::Receiver).map_err(OrderError::Invalid)?;
     check_deadline(&order, &order.terms)?;
     check_routes(app, &order).await?;
-    let shared = Arc::new(order);
+    let shared = Arc::new(order.as_recorded());
+    if serde_json::to_vec(&*shared).is_ok_and(|record| record.len() > RECORD_BYTES_MAX) {
+        return Err(OrderError::Invalid(format!(
+            "the names of the receivers and the options exceed {RECORD_BYTES_MAX} bytes; add --keep, which records the selector instead"
+        )));
+    }
     let mut calls = tokio::task::JoinSet::new();
     for (index, name) in shared.participants().enumerate() {
         let call = ask(Arc::clone(app), Arc::clone(&local), name.to_owned(), Arc::clone(&shared));
-        // A revert moves no data, so it works while the source is down.
-        let is_idle = shared.options.reverted().is_some() && index < shared.sources.len();
+        // A rollback or a revert works while the source is down.
+        let is_idle = shared.options.undone().is_some() && index < shared.sources.len();
         calls.spawn(async move { (index, if is_idle { Answer::Holds } else { call.await }) });
     }
     let mut answers = calls.join_all().await;
     answers.sort_by_key(|answer| answer.0);
     let answers: Vec<Answer> = answers.into_iter().map(|answer| answer.1).collect();
     check_understood(&shared, &answers, &announcers(app))?;
-    let order = evaluate(Order { created_ms: app.now().unix_ms, ..Order::clone(&shared) }, &answers)?;
+    let order = evaluate(Order { created_ms: app.now().unix_ms, ..order }, &answers)?;
     let warnings = warnings(&order, &answers[order.sources.len()..]);
     Ok((order, warnings))
 }
@@ -198,6 +203,12 @@ fn warnings(order: &Order, answers: &[Answer]) -> Vec<String> {
              files already, it would wait for space",
             order.bytes
         )),
+        Answer::Denied(reason) | Answer::Invalid(reason) => {
+            Some(format!("{reason}; the release would go ahead without {name}"))
+        }
+        Answer::Unavailable(reason) if order.options.keep.is_some() => {
+            Some(format!("{reason}; the order would wait for {name}"))
+        }
         Answer::Unavailable(reason) => Some(format!("{reason}; the order would wait for {name} for a day")),
         _ => None,
     };
@@ -217,6 +228,13 @@ fn check_support(roster: &Roster) -> Result<(), OrderError> {
 
 /// Accepts or refuses an order, given the answers of its sources and then its receivers.
 fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
+    let (sources, receivers) = answers.split_at(order.sources.len());
+    // A misconfigured site must not keep a release from the others. If no site accepts it, the command is probably wrong.
+    let is_accepted = receivers.iter().any(|answer| matches!(answer, Answer::Accepts { .. }));
+    let needs_all = order.options.atomic.is_none()
+        || order.options.ready_percent() == 100
+        || order.terms.deadline_ms.is_some();
+    let answers = if is_accepted && !needs_all { sources } else { answers };
     let denied: Vec<String> = answers
         .iter()
         .filter_map(|answer| if let Answer::Denied(reason) = answer { Some(reason.clone()) } else { None })
@@ -228,7 +246,6 @@ fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
     {
         return Err(OrderError::Invalid(reason.clone()));
     }
-    let (sources, receivers) = answers.split_at(order.sources.len());
     let is_ready = |answer: &&Answer| !matches!(answer, Answer::Unavailable(_));
     match sources.iter().find(is_ready).or(sources.first()) {
         Some(&Answer::Scanned { bytes, files, coded_thousandths }) => {
@@ -268,6 +285,8 @@ fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
 }
 
 pub(super) const RANDOM_KEY_PREFIX: char = '~';
+/// The cluster's limit, less some space for the quote.
+const RECORD_BYTES_MAX: usize = 63 << 10;
 const ATTEMPTS_MAX: u32 = 5;
 
 #[cfg(test)]

@@ -7,16 +7,30 @@ use super::error::OrderError;
 use super::options::names;
 use crate::app::App;
 
-/// Tells the other members that this node understands such orders. They still know it while this node is down.
+/// Tells the other members that this node understands such orders. Version 0.3.0 relies on it.
 pub(crate) fn announce_support(app: &App) {
     if let Err(error) = app.gossip.publish(TOPIC, &true) {
         tracing::warn!(component = "fleet", %error, "cannot announce the support for the options of orders");
     }
 }
 
-/// The members that have announced their support.
+/// The sorted names of the members that understand such orders. A restart loses the gossip of absent members, but the roster
+/// records support for a restricted membership, which the same version has added.
 pub(crate) fn announcers(app: &App) -> Vec<String> {
-    app.gossip.facts::<bool>(TOPIC).into_iter().map(|fact| fact.member).collect()
+    let mut names: Vec<String> =
+        app.gossip.facts::<bool>(TOPIC).into_iter().map(|fact| fact.member).collect();
+    if let Ok(local) = app.cluster.member() {
+        let roster = local.roster();
+        names.extend(
+            roster
+                .members
+                .iter()
+                .filter(|it| it.supports_restriction || !it.is_voter())
+                .map(|it| it.name.clone()),
+        );
+    }
+    names.sort_unstable();
+    names
 }
 
 /// Checks the answers of the order's sources and then its receivers.
@@ -49,6 +63,11 @@ pub(super) fn check_understood(
         return Ok(());
     }
     let fixes = fixes.join("; ");
+    if !order.options.release.is_empty() {
+        return Err(OrderError::Unsupported(format!(
+            "names, waves, times, repairs and rollbacks of releases need version 0.4.0 at every participant: {fixes}"
+        )));
+    }
     Err(OrderError::Unsupported(format!(
         "with {options}, every participant needs a release after 0.2.0: {fixes}"
     )))

@@ -19,6 +19,14 @@ pub(crate) fn part_versions(
     access: &Access,
 ) -> Versions {
     let source = order.sources.first().and_then(|name| mesh.member_named(name));
+    let restores = order
+        .options
+        .release
+        .restores
+        .as_ref()
+        .and_then(|target| blake3::Hash::from_hex(&target.digest).ok());
+    // The source of a rollback may have left the cluster.
+    let source = source.or(restores.map(|_| author));
     let (Some(source), Some(arrival), None) = (source, order.arrival_path(), &order.dataset) else {
         return Versions::default();
     };
@@ -38,6 +46,9 @@ pub(crate) fn part_versions(
         base: base.map(key).unwrap_or_default(),
         base_path: elsewhere.and_then(|base| resolve_base(mesh, author, order, base).ok()),
         release: access.release.as_ref().map(|release| release.name.clone()).unwrap_or_default(),
+        is_archived: role == Role::Source && order.options.atomic.is_some(),
+        restores: restores.map(Into::into),
+        restored_order: None,
     }
 }
 

@@ -2,6 +2,7 @@
 pub(crate) mod deadlines;
 pub(crate) mod orders;
 pub(crate) mod placement;
+pub(crate) mod releases;
 pub(crate) mod view;
 
 use std::sync::Arc;
@@ -20,6 +21,9 @@ pub(crate) fn router() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(orders::retry))
         .routes(routes!(orders::revert))
         .routes(routes!(orders::follow))
+        .routes(routes!(releases::list))
+        .routes(routes!(releases::rollback))
+        .routes(routes!(releases::repair))
         .routes(routes!(deadlines::quote))
         .routes(routes!(deadlines::explain))
         .routes(routes!(placement::list, placement::store))

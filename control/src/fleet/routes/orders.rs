@@ -14,11 +14,13 @@ use dwcp_api::{
     EVENT_FINISHED, EVENT_PROGRESS, Order, OrderAction, OrderChange, OrderList, OrderQuery, Problem, Role,
     SafeguardedOrderRequest, paths,
 };
+use dwcp_cluster::OwnerKey;
 use dwcp_fleet::order::{Intent, OrderId, Terms};
 use tokio::sync::mpsc;
 
 use crate::app::App;
 use crate::fleet::orders::{self, OrderError, Submission, Submitted};
+use crate::fleet::releases;
 use crate::http::audit::changed;
 use crate::http::authn::Caller;
 use crate::http::body::read_json;
@@ -67,6 +69,7 @@ async fn submit(
         let Some(key) = key else { return Ok(None) };
         let mut timeless = request.clone();
         timeless.by = None;
+        timeless.release.switch_at = None;
         orders::replayed(app, key, &orders::resolve(app, &timeless)?)
     };
     let attempt = async {
@@ -165,8 +168,7 @@ async fn apply(
                 .owner_key(Some(&text))
                 .map_err(|error| OrderError::Denied(vec![error.to_string()]))?,
         ),
-        // The key that this node stores is for its administrators.
-        None if !is_author && caller.role == Some(Role::Admin) => app.cluster.owner_key(None).ok(),
+        None if !is_author => stored_owner_key(app, caller),
         None => None,
     };
     let deadline_ms = match change.by.as_deref() {
@@ -179,14 +181,21 @@ async fn apply(
         OrderAction::Resume => Intent::Run,
         OrderAction::Cancel => Intent::Cancel,
     });
+    let ledger = app.orders.ledger(id).map(|ledger| orders::with_unrecorded_ends(app, &ledger));
+    let resumed = ledger.filter(|it| it.current_step().is_some() && intent == Some(Intent::Run));
     let edit = |terms: &mut Terms| {
+        // Resuming a paused release only ends the pause. Its operator may not have seen the failures yet.
+        if let Some(ledger) = resumed.as_ref().filter(|_| terms.intent == Intent::Run) {
+            terms.wave.accepted_failures = ledger.failed_hooks().count() as u16;
+            terms.wave.accepted_losses = orders::lost_sites(app, ledger).len() as u16;
+        }
         *terms = Terms {
             priority: change.priority.map_or(terms.priority, orders::priority),
             deadline_ms: deadline_ms.unwrap_or(terms.deadline_ms),
             best_effort: change.best_effort.unwrap_or(terms.best_effort),
             on_miss: change.on_miss.map_or(terms.on_miss, orders::on_miss),
             intent: intent.unwrap_or(terms.intent),
-            quote: terms.quote,
+            ..*terms
         };
     };
     let mut result = orders::change(app, id, owner_key.as_ref(), edit).await;
@@ -215,18 +224,25 @@ pub(crate) async fn withdraw(
 }
 
 /// Submits a new order, with this node as its author, for the receivers at which an ended order has failed. A receiver
-/// to which a later order has written the same paths is left out.
+/// to which a later order has written the same paths is left out. The sites of a release in force, and those at which only
+/// a release's hook has failed, try again within the same order, which is then the response.
 #[utoipa::path(post, path = paths::ORDER_RETRY_PATTERN, tag = "orders", operation_id = "retry_order",
     params(("id" = u64, Path, description = "Order ID")),
     responses((status = 201, body = Order), (status = 403, body = Problem), (status = 404, body = Problem),
         (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn retry(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    follow_up(&app, orders::retry(&app, id)?, &format!("retry of order {id}")).await
+    let has_retried = releases::retry(&app, id).await?;
+    let retry = match orders::retry(&app, id) {
+        _ if has_retried && orders::is_in_force(&app, id) => id,
+        Err(_) if has_retried => id,
+        order => orders::submit(&app, Submission { order: order?, key: None }).await?.id,
+    };
+    created(&app, retry, &format!("retry of order {id}"))
 }
 
-/// Submits a new order, with this node as its author, that returns the receivers of an ended atomic order to their
-/// previous release. An order in force is cancelled first.
+/// Submits a new order, with this node as its author, that rolls the receivers of an atomic order back to the previous
+/// release. It replaces that order.
 #[utoipa::path(post, path = paths::ORDER_REVERT_PATTERN, tag = "orders", operation_id = "revert_order",
     params(("id" = u64, Path, description = "Order ID")),
     responses((status = 201, body = Order), (status = 403, body = Problem), (status = 404, body = Problem),
@@ -237,21 +253,16 @@ pub(crate) async fn revert(
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    // Members that are selected later would otherwise still get the reverted release.
-    if orders::is_in_force(&app, id) {
-        orders::check_revertible(&app, id)?;
-        let change = OrderChange { action: Some(OrderAction::Cancel), ..OrderChange::default() };
-        apply(&app, &caller, id, change).await?;
-    }
-    follow_up(&app, orders::revert(&app, id)?, &format!("revert of order {id}")).await
+    let rollback = releases::revert(&app, id, stored_owner_key(&app, &caller).as_ref()).await?;
+    created(&app, rollback, &format!("revert of order {id}"))
 }
 
-async fn follow_up(
-    app: &Arc<App>,
-    order: dwcp_fleet::order::Order,
-    what: &str,
-) -> Result<Response, ApiError> {
-    let id = orders::submit(app, Submission { order, key: None }).await?.id;
+/// The owner key that this node stores is for its administrators.
+pub(super) fn stored_owner_key(app: &App, caller: &Caller) -> Option<OwnerKey> {
+    if caller.role == Some(Role::Admin) { app.cluster.owner_key(None).ok() } else { None }
+}
+
+pub(super) fn created(app: &App, id: OrderId, what: &str) -> Result<Response, ApiError> {
     Ok(changed(json(StatusCode::CREATED, &find(app, id)?), format!("order {id}: {what}")))
 }
 

@@ -93,6 +93,10 @@ pub(super) async fn await_delivery(app: &App, watch: &ActiveWatch, first: OrderI
 
 fn is_being_delivered(app: &App, id: OrderId) -> bool {
     let Some(order) = orders::status(app, id) else { return false };
+    // Only a next version can get past a halted one.
+    if order.release.is_some_and(|release| release.halted) {
+        return false;
+    }
     let progress = orders::progress(app, id);
     // A receiver that waits for the others to be ready is about to switch.
     let mut waiting = order.receivers.iter().filter(|part| part.state == OrderPartState::Waiting);

@@ -47,6 +47,49 @@ records! {
         pub signature_bytes: u32,
     }
 
+    /// What a receiver knows about one order's release.
+    #[derive(Default)]
+    pub struct ReleaseRecord {
+        /// It rises with each switch at one name; 0 = none is recorded.
+        pub sequence: u64,
+        /// The order's ID; 0 before the switch.
+        pub order_id: u64,
+        /// The tag of the order whose release this one has replaced; 0 = unknown.
+        pub previous: u64,
+        /// The digest of the names and contents; zero = the release has no inventory.
+        pub digest: [u8; 32],
+        /// A hash of the metadata.
+        pub metadata: [u8; 32],
+        /// A hash of the absolute path to which the tree was delivered.
+        pub place: [u8; 32],
+        /// 1 = the hidden tree is an entry in the hidden directory.
+        pub is_named: bool,
+        /// 1 = the order has switched, provided that its marker exists.
+        pub has_switched: bool,
+        /// 1 = the order has found its release in place.
+        pub is_repeat: bool,
+        /// 1 = the unfinished order has taken over an earlier release's tree.
+        pub is_adopted: bool,
+    }
+
+    /// An entry of a release as it was delivered. Its path follows.
+    pub struct InventoryEntry {
+        /// A hash of the inode number, size, mtime and ctime with which the entry last had `hash`.
+        pub stamp: u64,
+        /// The size; 0 for a directory.
+        pub size: u64,
+        /// The type and the permissions.
+        pub mode: u32,
+        /// The user ID.
+        pub owner: u32,
+        /// The group ID.
+        pub group: u32,
+        /// The BLAKE3 hash of a file's content or of a link's target.
+        pub hash: [u8; 32],
+        /// The length of the path.
+        pub path_bytes: u16,
+    }
+
     /// The result of a receiver that has finished.
     pub struct ReceiverResult<'a> {
         /// Deleted entries.
@@ -69,3 +112,5 @@ codes! {
         Placed = 2,
     }
 }
+/// The length of an [`InventoryEntry`].
+pub const INVENTORY_ENTRY_BYTES: usize = 62;

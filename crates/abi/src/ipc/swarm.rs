@@ -44,10 +44,13 @@ messages! {
         /// Adds a page to a listing at a receiver, and asks for a [`Report::Bytes`]. After the last page, that has the
         /// [`crate::wire::JobChanges`] of a dry run.
         DryRun(ListingPage<'a>) = 34,
-        /// Puts a complete release in the place of the current one. Repeating it changes nothing.
+        /// Puts a complete release in the place of the current one, and answers as [`Command::Inspect`] does.
+        /// Repeating it changes nothing.
         Switch(Switch<'a>) = 35,
         /// Fails if the file system of a directory cannot exchange two names, as [`Command::Switch`] needs.
         CheckSwitch(PathQuery<'a>) = 36,
+        /// Asks for a [`Report::Bytes`] with the [`ReleaseReport`] of what is on the disk.
+        Inspect(Inspect<'a>) = 37,
     }
 }
 
@@ -90,6 +93,24 @@ codes! {
         Holder = 3,
     }
 
+    /// How the tree at a release's name relates to an order's release.
+    pub enum ReleaseCondition: u8 {
+        /// It is that release.
+        Intact = 1,
+        /// It was that release before the switch too.
+        Repeated = 2,
+        /// It is that release, with local edits.
+        Edited = 3,
+        /// It is that release, but there is no inventory to compare it with.
+        Unlisted = 4,
+        /// It is another order's release.
+        Other = 5,
+        /// There is no tree, or no order has switched to it.
+        Missing = 6,
+        /// It cannot be read, or its file system is not mounted.
+        Unreadable = 7,
+    }
+
     /// The state of a part.
     pub enum PartState: u8 {
         /// Its storage is being opened.
@@ -126,10 +147,16 @@ records! {
         pub base_path: LocalPath<'a>,
         /// At the receiver of a release, the name that a [`Switch`] gives the tree in the part's `path`; otherwise empty.
         pub release: &'a [u8],
+        /// 1 = the source keeps its manifest for a rollback.
+        pub is_archived: bool,
+        /// The digest of the release that a rollback restores; empty = the order is no rollback.
+        pub restores: &'a [u8],
+        /// At the source of a rollback, which is a holder, the key of the order that sent the release; otherwise zero.
+        pub restored_order: [u8; 16],
     }
 
-    /// The switch to the release that an order has built, or back to the one that an earlier order has replaced.
-    pub struct Switch<'a> {
+    /// A query about one order's release.
+    pub struct ReleaseQuery<'a> {
         /// Echoed in the reports.
         pub token: u64,
         /// The directory that holds the release.
@@ -140,8 +167,42 @@ records! {
         pub source_path: &'a [u8],
         /// The order's key.
         pub order: [u8; 16],
+    }
+
+    /// The switch to the release that an order has built, or back to the one that an earlier order has replaced.
+    pub struct Switch<'a> {
+        /// The release.
+        pub release: ReleaseQuery<'a>,
+        /// The order's ID.
+        pub order_id: u64,
+        /// The number of earlier releases that stay.
+        pub previous_releases: u8,
         /// The key of the order whose switch is undone; zero = none.
         pub reverted: [u8; 16],
+    }
+
+    /// A comparison of the disk with an order's release.
+    pub struct Inspect<'a> {
+        /// The release.
+        pub release: ReleaseQuery<'a>,
+        /// How the tree is treated.
+        pub options: TreeOptions,
+        /// Filter rules.
+        pub filters: &'a [u8],
+        /// 1 = files whose status is unchanged are read too.
+        pub is_full: bool,
+    }
+
+    /// What has a release's name.
+    pub struct ReleaseReport<'a> {
+        /// How it relates to the order's release.
+        pub condition: ReleaseCondition,
+        /// The ID of the order that has put it there; 0 = unknown.
+        pub order_id: u64,
+        /// Its digest at that time; zero = unknown.
+        pub digest: [u8; 32],
+        /// The edits, the error, or the warning of a switch.
+        pub text: &'a [u8],
     }
 
     /// This node's part in an order. Only `participants`, `is_paused` and `weight` can change within an attempt.
@@ -165,7 +226,7 @@ records! {
         /// The source's fingerprint, or the root of a data set's manifest.
         pub trust_anchor: [u8; 32],
         /// The peer names of all other participants.
-        pub participants: &'a [u8],
+        pub participants: LongBytes<'a>,
         /// This node's index among the receivers.
         pub rank: u16,
         /// 1 = `path` names a copy in a pool.
@@ -421,11 +482,19 @@ impl LocalPath<'_> {
 
 impl Versions<'_> {
     /// The tree is unrelated to others.
-    pub const NONE: Self = Self { own: [0; 16], base: [0; 16], base_path: LocalPath::NONE, release: &[] };
+    pub const NONE: Self = Self {
+        own: [0; 16],
+        base: [0; 16],
+        base_path: LocalPath::NONE,
+        release: &[],
+        is_archived: false,
+        restores: &[],
+        restored_order: [0; 16],
+    };
 }
 
-/// Maximum length of a message.
-pub const MESSAGE_BYTES_MAX: usize = 128 * 1024;
+/// Maximum length of a message. A declaration may name every member of the largest cluster.
+pub const MESSAGE_BYTES_MAX: usize = 384 * 1024;
 /// The length of every [`ListingPage`] but the last.
 pub const LISTING_PAGE_BYTES: usize = 96 * 1024;
 /// Maximum number of parts on a node.

@@ -62,6 +62,7 @@ fn swarm_messages() {
     let (options, filters, names) = (TreeOptions::DELETE, &b"\x02\x03\0*.o"[..], &b"\x01\0a\x02\0bc"[..]);
     let tree = ipc::Scan { token, path, options, filters };
     let page = ipc::ListingPage { tree, listing: order, offset: 1, bytes: dwcp_abi::ipc::LongBytes(b"page") };
+    let release = ipc::ReleaseQuery { token, directory: path, name: b"n", source_path: b"r", order };
     let commands = [
         ipc::Command::Version(0x0102),
         ipc::Command::Declare(ipc::PartDeclaration {
@@ -74,7 +75,7 @@ fn swarm_messages() {
             filters,
             source: peer,
             trust_anchor: [0x31; 32],
-            participants: names,
+            participants: dwcp_abi::ipc::LongBytes(names),
             rank: 2,
             is_stored: true,
             rule: b"rule",
@@ -82,7 +83,15 @@ fn swarm_messages() {
             forwards: true,
             is_paused: false,
             weight: 4,
-            versions: ipc::Versions { own: [0x51; 16], base: [0x52; 16], base_path: path, release: b"n" },
+            versions: ipc::Versions {
+                own: [0x51; 16],
+                base: [0x52; 16],
+                base_path: path,
+                release: b"n",
+                is_archived: true,
+                restores: &[0x54; 32],
+                restored_order: [0x55; 16],
+            },
         }),
         ipc::Command::Retain(&ORDER),
         ipc::Command::Partners(ipc::Partners { order, names }),
@@ -114,12 +123,16 @@ fn swarm_messages() {
         }),
         ipc::Command::MarkVerified(ipc::PathQuery { token, path }),
         ipc::Command::Switch(ipc::Switch {
-            token,
-            directory: path,
-            name: b"n",
-            source_path: b"r",
-            order,
+            release,
+            order_id: 5,
+            previous_releases: 2,
             reverted: [0x53; 16],
+        }),
+        ipc::Command::Inspect(ipc::Inspect {
+            release,
+            options: TreeOptions::NONE,
+            filters: b"f",
+            is_full: true,
         }),
     ];
     let traffic =

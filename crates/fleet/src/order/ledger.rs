@@ -5,6 +5,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::change::{Change, change_key, current, is_signed_by_owner};
+use super::desired::Delivered;
+use super::participant::WAIT_MS_MAX;
 use super::record::{
     End, Intent, Invalid, OnMiss, Order, OrderId, Outcome, PartRecord, Role, Terms, part_key,
 };
@@ -29,6 +31,9 @@ pub struct Ledger {
     pub revision: u64,
     /// The participants whose parts have ended.
     pub ends: BTreeMap<String, End>,
+    /// The tree of a release, once a receiver has reported it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delivered: Option<Delivered>,
 }
 
 /// The ledgers of all orders in the records.
@@ -104,9 +109,8 @@ impl Ledger {
     /// The members that may exchange the order's pieces: the active sources, then the receivers that are active or have
     /// finished.
     pub fn swarm(&self) -> impl Iterator<Item = &str> {
-        let has_data = |end: &End| end.outcome == Outcome::Done;
         let receivers =
-            self.order.receivers.iter().filter(move |name| self.ends.get(*name).is_none_or(has_data));
+            self.order.receivers.iter().filter(move |name| self.ends.get(*name).is_none_or(End::has_arrived));
         self.active_sources().chain(receivers.map(String::as_str))
     }
 
@@ -120,15 +124,27 @@ impl Ledger {
 
     /// Applies a participant's statement about its own part. Statements of other members are ignored.
     pub fn add_end(&mut self, name: &str, end: End) {
-        if self.role(name).is_some() {
+        if self.depends_on(name) {
             self.ends.insert(name.to_owned(), end.sanitized());
         }
+    }
+
+    /// A rollback or a revert continues without its source, because the receivers keep the data.
+    fn depends_on(&self, name: &str) -> bool {
+        self.role(name).is_some_and(|role| role == Role::Receiver || self.order.options.undone().is_none())
     }
 
     fn add_expired(&mut self, expired: &BTreeMap<String, u64>) {
         for name in &self.order.receivers {
             if let Some(&at_ms) = expired.get(name) {
-                let end = || End::new(Outcome::Expired, at_ms, "it was unreachable for a day");
+                let is_early = self.order.options.atomic.is_some()
+                    && at_ms.saturating_sub(self.order.created_ms) < WAIT_MS_MAX;
+                let reason = if is_early {
+                    "it was unreachable, and gets a later release"
+                } else {
+                    "it was unreachable for a day"
+                };
+                let end = || End::new(Outcome::Expired, at_ms, reason);
                 self.ends.entry(name.clone()).or_insert_with(end);
             }
         }
@@ -231,7 +247,8 @@ fn read_ledger(
     let Change { revision, terms, .. } = current(Change::new(0, order.terms), changes);
     let ends = known.map(|known| known.ends.clone()).unwrap_or_default();
     let (key, created_ms) = (record.key.to_owned(), order.created_ms);
-    let mut ledger = Ledger { id, author: author.to_owned(), key, order, terms, revision, ends };
+    let mut ledger =
+        Ledger { id, author: author.to_owned(), key, order, terms, revision, ends, delivered: None };
     if ledger.order.options.keep.is_some() {
         let recorded = parse::<PartRecord>(parts, &part_key(id));
         let ends = recorded.filter_map(|(record, part)| Some((record.owner, part.end?))).collect();
@@ -245,10 +262,13 @@ fn read_ledger(
             ledger.add_end(owner, end);
         }
     }
-    for name in ledger.order.participants().filter(|name| !membership.is_member(name)) {
+    let departed =
+        ledger.order.participants().filter(|name| !membership.is_member(name) && ledger.depends_on(name));
+    for name in departed.map(str::to_owned).collect::<Vec<_>>() {
         let end = || End::new(Outcome::Failed, created_ms, "it is not a member of the cluster");
-        ledger.ends.entry(name.to_owned()).or_insert_with(end);
+        ledger.ends.entry(name).or_insert_with(end);
     }
+    ledger.update_delivered(known.and_then(|known| known.delivered.as_ref()));
     Ok(ledger)
 }
 

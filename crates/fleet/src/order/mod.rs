@@ -3,33 +3,41 @@
 //! The cluster authenticates the owner of each record but does not interpret its value, so every member validates the
 //! records and derives each order's state with the same rules. docs/design/orders.md describes them.
 mod change;
+mod desired;
 mod ledger;
 mod options;
 mod participant;
 mod progress;
 mod record;
 mod release;
+mod release_plan;
 mod report;
 mod retention;
+mod rollback;
 mod sequence;
 mod standing;
 mod swarm_key;
 #[cfg(test)]
 mod tests;
 mod versions;
+mod waves;
 
 pub use change::{Change, SIGNATURE_DOMAIN, change_key};
+pub use desired::{Delivered, Found, Remedy, Trigger, desired, releases_by_path, remedy};
 pub use ledger::{Ledger, Ledgers, Membership, RawRecord, Rejected, State, read_ledgers};
 pub use options::{Atomic, Options, Reverted};
-pub use participant::{Action, Observation, WAIT_MS_MAX, expired_receivers, next_action};
+pub use participant::{Action, Observation, WAIT_MS_MAX, expired_receivers, next_action, skipped_receivers};
 pub use progress::{END_DOMAIN, Phase, Progress, SignedEnd};
 pub use record::{
     Dataset, End, Intent, Invalid, Location, ORDERS, OnMiss, Order, OrderId, Outcome, PARTICIPANTS_MAX,
     PARTS, PATH_BYTES_MAX, PartRecord, Priority, Purpose, Quoted, Role, Safeguards, Terms, part_key,
 };
-pub use release::{Readiness, readiness, revertible_receivers};
-pub use report::{Omission, Report};
+pub use release::{Readiness, readiness};
+pub use release_plan::{ReleasePlan, Restored};
+pub use report::{Difference, Omission, Report};
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};
+pub use rollback::{history, previous_release, rollback_order};
 pub use sequence::{Claim, Clearance, Footprint, Stage, clearance};
 pub use standing::{Keep, Watched, replaced_by, replacement};
-pub use versions::{base_path, retryable_receivers};
+pub use versions::{base_path, normalized, retryable_receivers};
+pub use waves::{Activity, Wave, WaveAction, WaveSite, next_wave};

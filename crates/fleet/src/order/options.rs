@@ -3,6 +3,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::record::OrderId;
+use super::release_plan::ReleasePlan;
 use super::standing::Keep;
 
 /// How the participants select and store entries.
@@ -27,6 +28,9 @@ pub struct Options {
     /// Set if the order stays in force for the members that are selected later.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep: Option<Keep>,
+    /// The name, the waves and the target of a release.
+    #[serde(skip_serializing_if = "ReleasePlan::is_empty")]
+    pub release: ReleasePlan,
 }
 
 /// When and to what the receivers of a release switch.
@@ -59,6 +63,11 @@ impl Options {
     /// The order whose switch this one undoes, if any.
     pub fn reverted(&self) -> Option<Reverted> {
         self.atomic?.reverts
+    }
+
+    /// The share of the receivers that must be ready before any switches.
+    pub fn ready_percent(&self) -> u8 {
+        self.atomic.map_or(0, |atomic| atomic.ready_percent)
     }
 
     /// The options as they are recorded and hashed. The maps keep unknown fields, so all versions get the same bytes.

@@ -1,6 +1,6 @@
 //! Decides what a member does next about an order.
-use super::ledger::{Ledger, State};
-use super::record::{End, OnMiss, Outcome, Role};
+use super::ledger::{Ledger, Ledgers, State};
+use super::record::{End, OnMiss, OrderId, Outcome, Role};
 use super::sequence::Clearance;
 use super::standing;
 
@@ -24,6 +24,10 @@ pub struct Observation {
     pub is_disk_full: bool,
     /// Whether other orders to the same destination allow the part to write.
     pub clearance: Clearance,
+    /// The later release that this receiver should have instead, if there is one.
+    pub replaced_by: Option<OrderId>,
+    /// Whether the tree of a release is complete, and waits for its switch.
+    pub is_ready: bool,
 }
 
 /// A participant's next action.
@@ -39,9 +43,15 @@ pub enum Action {
     /// Keep serving pieces from the finished part.
     Forward,
     /// Record this end, then decide again.
-    End(End),
+    End(Box<End>),
     /// Do not run the part.
     Stop,
+}
+
+impl From<End> for Action {
+    fn from(end: End) -> Self {
+        Self::End(Box::new(end))
+    }
 }
 
 /// The next action of the member `name`. The ledger must include that member's own end even if it is not recorded yet.
@@ -59,21 +69,34 @@ pub fn next_action(ledger: &Ledger, name: &str, observation: &Observation) -> Ac
     }
     // A result is recorded even if the order ended at the same moment, because the files exist.
     if let Some(result) = &observation.result {
-        return Action::End(result.clone());
+        return result.clone().into();
     }
     if state.is_final() {
         // The end of a source records how much it has sent.
         let has_served =
             role == Role::Source && observation.is_running && ledger.active_receivers().next().is_none();
-        return if has_served { Action::End(End::done(observation.now_ms)) } else { Action::Stop };
+        return if has_served { End::done(observation.now_ms).into() } else { Action::Stop };
     }
-    let end = |outcome, error: &str| Action::End(End::new(outcome, observation.now_ms, error));
+    let end = |outcome, error: &str| End::new(outcome, observation.now_ms, error).into();
     if let Some(denial) = &observation.denial {
         return end(Outcome::Denied, denial);
     }
     let is_late = ledger.terms.deadline_ms.is_some_and(|deadline_ms| observation.now_ms > deadline_ms);
     if is_late && ledger.terms.on_miss == OnMiss::Cancel {
         return end(Outcome::Missed, "the deadline has passed");
+    }
+    // A single order that is under way may finish, because its author waits for that result.
+    let is_stuck = observation.is_ready || observation.is_disk_full || observation.stalled_ms >= STUCK_MS;
+    let is_under_way =
+        observation.is_running && !is_stuck && state == State::Running && !ledger.is_in_force();
+    if let Some(later) = observation.replaced_by.filter(|_| !is_under_way) {
+        let mut end = End::new(
+            Outcome::Withdrawn,
+            observation.now_ms,
+            format!("it has skipped to the release of order {later}"),
+        );
+        end.report.replaced_by = Some(later);
+        return end.into();
     }
     match observation.clearance {
         Clearance::Granted => {}
@@ -113,3 +136,25 @@ pub fn expired_receivers<'a>(
     }
     ledger.active_receivers().filter(|receiver| away_ms(receiver) >= WAIT_MS_MAX).collect()
 }
+
+/// The absent receivers that the author `name` should record as expired, because they will skip to its later release. Each
+/// release would otherwise take one of the author's slots for a day.
+pub fn skipped_receivers<'a>(
+    ledger: &'a Ledger,
+    ledgers: &Ledgers,
+    name: &str,
+    is_absent: impl Fn(&str) -> bool,
+) -> Vec<&'a str> {
+    let is_own = ledger.author == name && !ledger.is_in_force() && !ledger.state().is_final();
+    let Some(path) = ledger.release_path().filter(|_| is_own) else { return Vec::new() };
+    let later = ledgers.range(ledger.id + 1..).map(|(_, later)| later);
+    let later: Vec<_> = later
+        .filter(|it| it.author == name && it.is_open() && it.release_path().as_ref() == Some(&path))
+        .collect();
+    let will_skip = |receiver: &&str| {
+        is_absent(receiver) && later.iter().any(|it| it.role(receiver) == Some(Role::Receiver))
+    };
+    ledger.active_receivers().filter(will_skip).collect()
+}
+
+const STUCK_MS: u64 = 20_000;

@@ -36,6 +36,12 @@ pub struct Progress {
     /// The receiver has the whole tree of a release, and may switch to it.
     #[serde(rename = "y", skip_serializing_if = "std::ops::Not::not")]
     pub is_ready: bool,
+    /// The receiver's wave has come, and it is about to switch or has switched.
+    #[serde(rename = "x", skip_serializing_if = "std::ops::Not::not")]
+    pub is_switching: bool,
+    /// The order's time of submission. It tells orders apart if a restored voter has used their ID twice.
+    #[serde(rename = "c", skip_serializing_if = "Option::is_none")]
+    pub created_ms: Option<u64>,
     /// Why a receiver of a standing order does not grant its author the right so far.
     #[serde(rename = "d", skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
@@ -78,6 +84,9 @@ pub struct SignedEnd {
     signature: Vec<u8>,
     #[serde(rename = "t", default)]
     report: Report,
+    /// As in [`Progress`].
+    #[serde(rename = "c", default)]
+    pub created_ms: Option<u64>,
 }
 
 impl SignedEnd {

@@ -5,14 +5,15 @@ use serde::{Deserialize, Serialize};
 
 use super::options::{OPTIONS_BYTES_MAX, Options};
 use super::report::Report;
+use super::waves::Wave;
 use crate::quote::Eta;
 
 /// The table of orders. The owner of a record is the order's author.
 pub const ORDERS: &str = "orders";
 /// The table of each participant's [`PartRecord`], and of changes to an order's terms.
 pub const PARTS: &str = "parts";
-/// The maximum number of sources and receivers of one order together.
-pub const PARTICIPANTS_MAX: usize = 256;
+/// The maximum number of sources and receivers of one order together. No cluster has as many members.
+pub const PARTICIPANTS_MAX: usize = 4096;
 /// The maximum length of a path in an order.
 pub const PATH_BYTES_MAX: usize = 1024;
 
@@ -134,6 +135,9 @@ pub struct Terms {
     pub intent: Intent,
     /// The quote under which the order, or its latest deadline, was accepted.
     pub quote: Quoted,
+    /// The progress of a release's waves.
+    #[serde(skip_serializing_if = "Wave::is_initial")]
+    pub wave: Wave,
 }
 
 /// The part of a quote that is recorded.
@@ -221,7 +225,7 @@ pub struct End {
     /// The bytes that the participant had sent to others by then.
     #[serde(default)]
     pub bytes_sent: u64,
-    /// The digest of the manifest in hexadecimal, for a complete copy of a data set.
+    /// The digest of the manifest in hexadecimal, for a release or a complete copy of a data set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manifest: Option<String>,
     /// The cause and the fix. A part that is done has an error only if entries were left out.
@@ -302,6 +306,9 @@ pub enum Invalid {
     /// The order cannot be a standing order, for this reason.
     #[error("{0}")]
     Keep(&'static str),
+    /// An option of a release is not valid, for this reason.
+    #[error("{0}")]
+    Release(&'static str),
     /// The options are too long.
     #[error(
         "the filter rules and listed paths exceed an order's limit of {OPTIONS_BYTES_MAX} bytes; use fewer, more \
@@ -358,6 +365,7 @@ impl Order {
             return Err(Invalid::Base);
         }
         super::release::check(self, author).map_err(Invalid::Atomic)?;
+        self.options.release.check(self).map_err(Invalid::Release)?;
         super::standing::check(self, author).map_err(Invalid::Keep)?;
         let uses_pool = self.from == Location::Pool || self.into == Location::Pool;
         match &self.dataset {
@@ -374,7 +382,11 @@ impl Order {
 
     /// The role of a member, if it is a participant.
     pub fn role(&self, name: &str) -> Option<Role> {
-        let is_listed = |names: &[String]| names.iter().any(|listed| listed == name);
+        // Only a faulty author leaves the receivers unsorted, and there may be thousands.
+        let is_listed = |names: &[String]| {
+            names.binary_search_by(|listed| listed.as_str().cmp(name)).is_ok()
+                || names.iter().any(|listed| listed == name)
+        };
         let source = is_listed(&self.sources).then_some(Role::Source);
         source.or_else(|| is_listed(&self.receivers).then_some(Role::Receiver))
     }
@@ -480,7 +492,7 @@ fn is_text(text: &str, bytes_max: usize) -> bool {
     (1..=bytes_max).contains(&text.len()) && !text.contains(char::is_control)
 }
 
-fn is_digest(text: &str) -> bool {
+pub(super) fn is_digest(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 

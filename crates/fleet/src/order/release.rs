@@ -19,7 +19,7 @@ pub enum Readiness {
 /// `ready` has the members that report the whole tree, including the one that asks.
 pub fn readiness(ledger: &Ledger, ready: &BTreeSet<String>) -> Readiness {
     let receivers = &ledger.order.receivers;
-    let percent = ledger.order.options.atomic.map_or(0, |atomic| usize::from(atomic.ready_percent));
+    let percent = usize::from(ledger.order.options.ready_percent());
     let needed = (receivers.len() * percent).div_ceil(100);
     // A receiver that has switched has seen the share. The others must follow it, even if some have failed since.
     let has_switched = receivers.iter().any(|name| ledger.ends.get(name).is_some_and(End::has_arrived));
@@ -30,12 +30,6 @@ pub fn readiness(ledger: &Ledger, ready: &BTreeSet<String>) -> Readiness {
     } else {
         Readiness::Unreachable
     }
-}
-
-/// The receivers that have switched to an order's release.
-pub fn revertible_receivers(ledger: &Ledger) -> Vec<String> {
-    let has_switched = |name: &&String| ledger.ends.get(*name).is_some_and(End::has_arrived);
-    ledger.order.receivers.iter().filter(has_switched).cloned().collect()
 }
 
 /// Checks that an atomic order tells which entry its receivers replace. The error continues the option's name.
@@ -53,7 +47,7 @@ pub(super) fn check(order: &Order, author: &str) -> Result<(), &'static str> {
         );
     }
     // The order that is reverted has passed the remaining checks, perhaps with another author.
-    if order.source_name().is_none() || atomic.reverts.is_some() {
+    if order.source_name().is_none() || order.options.undone().is_some() {
         return Ok(());
     }
     if arriving_name(order, author).is_none() {
@@ -99,6 +93,7 @@ mod tests {
                 order: release(percent),
                 terms: Terms::default(),
                 revision: 0,
+                delivered: None,
                 ends: end_of_oslo.into_iter().map(|end| ("oslo".to_owned(), end)).collect(),
             };
             let ready = ready.split(' ').map(str::to_owned).collect();

@@ -1,7 +1,8 @@
-//! What a receiver has deleted and left out. Every member stores these reports, so they are small.
+//! What a receiver has deleted and left out, and the state of its release.
+//! Every member stores these reports, so they are small.
 use serde::{Deserialize, Serialize};
 
-use super::record::printable;
+use super::record::{OrderId, is_digest, printable};
 
 /// The details of a receiver's result.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +22,27 @@ pub struct Report {
     /// The part has failed only because the export's hook has, so the whole tree is in place.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_hook_failed: bool,
+    /// The start of that hook's error output, if the order is a release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hook_output: Option<String>,
+    /// The digest of the release to which the receiver has switched, in hexadecimal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub digest: Option<String>,
+    /// How the receiver's disk has come to differ from the release since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub difference: Option<Difference>,
+    /// The later release for which the receiver has skipped this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced_by: Option<OrderId>,
+}
+
+/// A difference between a site's disk and a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Difference {
+    /// What differs.
+    pub text: String,
+    /// The order whose release the site has, if that is known.
+    pub order: Option<OrderId>,
 }
 
 /// An entry that was left out without an error, such as a named pipe or a file that vanished.
@@ -63,7 +85,11 @@ impl Report {
             omissions.push(Omission { path, reason });
         }
         let notes = self.notes.iter().take(NOTES_MAX).map(|note| printable(note, TEXT_BYTES_MAX)).collect();
-        Self { omissions, notes, ..self }
+        let hook_output = self.hook_output.map(|output| printable(&output, TEXT_BYTES_MAX));
+        let digest = self.digest.filter(|digest| is_digest(digest));
+        let difference =
+            self.difference.map(|it| Difference { text: printable(&it.text, TEXT_BYTES_MAX), ..it });
+        Self { omissions, notes, hook_output, digest, difference, ..self }
     }
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ledger::{Ledger, Ledgers, Membership, State};
 use super::participant::{Action, Observation};
-use super::record::{End, Intent, Location, Order, OrderId, Outcome, PARTICIPANTS_MAX, Purpose, Role};
+use super::record::{End, Intent, Location, Order, OrderId, Outcome, Purpose, Role};
 
 /// What makes an order a standing order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +37,22 @@ impl Order {
         self.options.keep.as_ref()?.watched
     }
 
+    /// The selector, if this is a standing order.
+    pub fn selector(&self) -> Option<&str> {
+        self.options.keep.as_ref().map(|keep| keep.to.as_str())
+    }
+
+    /// The order as its record has it. Members derive the receivers of a standing order from its selector, so the record
+    /// lists only as many as version 0.3.0 accepts.
+    #[must_use]
+    pub fn as_recorded(&self) -> Self {
+        let mut order = self.clone();
+        if order.options.keep.is_some() {
+            order.receivers.truncate(LISTED_RECEIVERS_MAX);
+        }
+        order
+    }
+
     /// Whether a ledger's order was read from a record with the order `recorded`.
     pub(super) fn is_same_record(&self, recorded: &Self) -> bool {
         if self.options.keep.is_none() {
@@ -45,9 +61,10 @@ impl Order {
         *self == Self { receivers: self.receivers.clone(), ..recorded.clone() }
     }
 
-    /// The order without the fields of a standing order that its request does not determine.
+    /// The order without the fields that its request does not determine.
     pub(super) fn as_requested(&self) -> Self {
         let mut order = self.clone();
+        order.options.release.switch_at_ms = None;
         if let Some(keep) = &mut order.options.keep {
             keep.watched = keep.watched.map(|_| Watched::default());
             order.receivers.clear();
@@ -82,9 +99,9 @@ impl Ledger {
         self.keeps_parts() && self.role(name).is_none()
     }
 
-    /// The receivers that have finished.
+    /// The receivers that have the whole tree.
     pub fn done_receivers(&self) -> impl Iterator<Item = &str> {
-        let is_done = |name: &&str| self.ends.get(*name).is_some_and(|end| end.outcome == Outcome::Done);
+        let is_done = |name: &&str| self.ends.get(*name).is_some_and(End::has_arrived);
         self.order.receivers.iter().map(String::as_str).filter(is_done)
     }
 
@@ -115,6 +132,16 @@ pub fn replacement<'a>(ended: &Ledger, ledgers: &'a Ledgers) -> Option<&'a Ledge
 }
 
 fn replaces(later: &Order, earlier: &Order) -> bool {
+    // The rollback of a release without `--keep` is in force for the names of its receivers, which no command repeats.
+    if earlier.options.release.restores.is_some()
+        && later.options.atomic.is_some()
+        && earlier.arrival_path() == later.arrival_path()
+        && earlier
+            .selector()
+            .is_some_and(|names| names.split(',').all(|name| later.role(name) == Some(Role::Receiver)))
+    {
+        return true;
+    }
     let (Some(later_keep), Some(earlier_keep)) = (&later.options.keep, &earlier.options.keep) else {
         return false;
     };
@@ -154,7 +181,7 @@ pub(super) fn select_receivers(
     if let Some(end) = recorded.get(source.as_str()) {
         ledger.add_end(&source, end.clone());
     }
-    if ledger.keeps_parts() && membership.is_member(&source) {
+    if ledger.keeps_parts() && (membership.is_member(&source) || ledger.order.options.undone().is_some()) {
         // A re-installed node has the name of its predecessor but not its data, so only current records count.
         ledger.ends.clear();
     } else {
@@ -164,7 +191,6 @@ pub(super) fn select_receivers(
     }
     receivers.sort();
     receivers.dedup();
-    receivers.truncate(PARTICIPANTS_MAX - 1);
     ledger.order.receivers = receivers;
 }
 
@@ -180,14 +206,17 @@ pub(super) fn next_action(
     }
     let serve = if ledger.state() == State::Paused { Action::Pause } else { Action::Run };
     match (role, &observation.denial) {
+        (Role::Source, Some(_)) if ledger.order.options.undone().is_some() => Some(Action::Stop),
         (Role::Source, Some(denial)) => {
-            Some(Action::End(End::new(Outcome::Denied, observation.now_ms, denial)))
+            Some(Action::from(End::new(Outcome::Denied, observation.now_ms, denial)))
         }
         // Once a receiver has the data, the order no longer depends on the source's files.
-        (Role::Source, None) if ledger.done_receivers().next().is_some() => Some(serve),
-        (Role::Source, None) => Some(observation.result.clone().map_or(serve, Action::End)),
+        (Role::Source, None) if ledger.delivered.is_some() || ledger.done_receivers().next().is_some() => {
+            Some(serve)
+        }
+        (Role::Source, None) => Some(observation.result.clone().map_or(serve, Action::from)),
         (Role::Receiver, denial) if ledger.ends.contains_key(name) => {
-            let has_data = observation.is_running && ledger.done_receivers().any(|done| done == name);
+            let has_data = observation.is_running && ledger.has_arrived_at(name);
             Some(if has_data && denial.is_none() { Action::Forward } else { Action::Stop })
         }
         // A new member usually gets its exports only after it has joined.
@@ -195,3 +224,5 @@ pub(super) fn next_action(
         (Role::Receiver, _) => None,
     }
 }
+
+const LISTED_RECEIVERS_MAX: usize = 255;

@@ -45,6 +45,7 @@ fn ledger(ends: &[(&str, Outcome)]) -> Ledger {
         order: order(),
         terms: Terms::default(),
         revision: 0,
+        delivered: None,
         ends,
     }
 }
@@ -317,7 +318,7 @@ fn a_missed_deadline_cancels_only_on_request() {
     ledger.terms.on_miss = OnMiss::Cancel;
     assert_eq!(next_action(&ledger, "paris", &at(100)), Action::Run);
     let Action::End(end) = next_action(&ledger, "paris", &at(101)) else { panic!("the part continues") };
-    ledger.add_end("paris", end);
+    ledger.add_end("paris", *end);
     assert_eq!(ledger.state(), State::Cancelled);
 }
 
@@ -407,7 +408,7 @@ impl Member {
         assert!(!(self.is_denied && matches!(self.action, Action::Run | Action::Forward)));
         match &self.action {
             Action::Run => self.pieces += u32::from(ledger.role(&self.name) == Some(Role::Receiver)),
-            Action::End(end) => assert!(self.end.replace(end.clone()).is_none(), "a part ends once"),
+            Action::End(end) => assert!(self.end.replace(End::clone(end)).is_none(), "a part ends once"),
             Action::Wait | Action::Pause | Action::Forward | Action::Stop => {}
         }
     }

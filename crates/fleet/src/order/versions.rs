@@ -87,7 +87,7 @@ pub fn retryable_receivers(ledger: &Ledger, known: &Ledgers) -> Vec<String> {
             let has_failed = later.ends.get(*name).is_some_and(|end| end.outcome != Outcome::Done);
             has_or_gets(later, name) && !(has_failed && later.order.from == ledger.order.from)
         };
-        // A second switch to the same release would remove the previous one.
+        // Such a receiver only needs to run its hook again.
         let has_switched =
             ledger.order.options.atomic.is_some() && ledger.ends.get(*name).is_some_and(End::has_arrived);
         !has_switched
@@ -113,7 +113,7 @@ fn has_or_gets(ledger: &Ledger, name: &str) -> bool {
 }
 
 /// The path without empty components, `.` and a trailing slash.
-fn normalized(path: &str) -> String {
+pub fn normalized(path: &str) -> String {
     let components: Vec<&str> = path.split('/').filter(|component| !matches!(*component, "" | ".")).collect();
     format!("{}{}", if path.starts_with('/') { "/" } else { "" }, components.join("/"))
 }
@@ -152,6 +152,7 @@ mod tests {
                     order,
                     terms: Terms::default(),
                     revision: 0,
+                    delivered: None,
                     ends,
                 }),
             )

@@ -11,13 +11,15 @@ mod roll_call;
 mod simulation;
 mod stalls;
 mod state;
+pub(crate) mod steps;
 mod tally;
 
 pub use analysis::{Comparison, Verdict};
 pub use baseline::{Baseline, GoodputSample, GoodputStrata};
 pub use controller::Controller;
-pub use profile::{Profile, Step};
+pub use profile::Profile;
 pub use roll_call::MemberReport;
 pub use stalls::{StallDetector, WatchedTransfer};
 pub use state::{Action, Event, Phase, Rollout, RolloutPlan};
+pub use steps::Step;
 pub use tally::{Proportion, Tally};

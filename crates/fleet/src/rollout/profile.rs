@@ -1,14 +1,7 @@
 //! The steps and thresholds of a rollout.
 use serde::{Deserialize, Serialize};
 
-/// One step of a rollout.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
-    /// The canary's share of the transfers or of the members.
-    pub percent: u8,
-    /// The least time that the step lasts.
-    pub soak_s: u64,
-}
+use super::steps::{SOAK_S_MAX, Step, rise_to_all};
 
 /// How a rollout proceeds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,13 +47,7 @@ impl Profile {
     /// # Errors
     /// The rule that it breaks.
     pub fn validate(&self) -> Result<(), &'static str> {
-        let percents = Vec::from_iter(self.steps.iter().map(|step| step.percent));
-        let is_rising = percents.is_sorted_by(|a, b| a < b);
-        if !(2..=STEPS_MAX).contains(&percents.len())
-            || !is_rising
-            || percents[0] == 0
-            || percents.last() != Some(&100)
-        {
+        if self.steps.len() < 2 || !rise_to_all(&self.steps) {
             return Err(
                 "there must be 2 to 10 steps whose percentages rise from at least 1 to 100, such as 10:1h,100:1h",
             );
@@ -85,9 +72,7 @@ impl Profile {
 pub(super) const BREACHES_MAX: u32 = 3;
 /// Fewer samples than this support no verdict at all.
 pub(super) const TRANSFERS_MIN: u64 = 5;
-const STEPS_MAX: usize = 10;
 const INTERVAL_S_MAX: u64 = 30;
-const SOAK_S_MAX: u64 = 90 * 86_400;
 
 #[cfg(test)]
 mod tests {

@@ -146,13 +146,8 @@ impl Rollout {
     #[must_use]
     pub fn canaries(&self) -> Vec<&str> {
         let mut members = Vec::from_iter(self.plan.members.iter().map(String::as_str));
-        members.sort_by_cached_key(|name| {
-            *blake3::hash(format!("{}/{name}", self.plan.id).as_bytes()).as_bytes()
-        });
-        if self.percent() < 100 {
-            let share = (members.len() * usize::from(self.percent())).div_ceil(100);
-            members.truncate(share.min(members.len().saturating_sub(1)));
-        }
+        members.sort_by_cached_key(|name| super::steps::rank(self.plan.id, name));
+        members.truncate(self.plan.profile.steps[self.step].group_size(members.len()));
         members
     }
 

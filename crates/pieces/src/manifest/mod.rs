@@ -131,6 +131,12 @@ impl Manifest {
         Ok(())
     }
 
+    /// Appends the segments of another copy of this manifest.
+    pub(crate) fn extend_from(&self, other: &Self) -> Result<(), Error> {
+        (0..other.tail().segments)
+            .try_for_each(|number| self.append(&other.segment_bytes(number)?, |_| Ok(())))
+    }
+
     /// Makes the stored segments durable.
     pub(crate) fn sync(&self) -> Result<(), Error> {
         self.file.sync_data().map_err(Error::state)

@@ -134,6 +134,15 @@ impl Segment {
         Pack::new(&self.entries).map_while(Result::ok)
     }
 
+    /// The encoded entries, without one that continues from the preceding segment.
+    pub(crate) fn new_entries(&self) -> &[u8] {
+        let mut reader = Reader::new(&self.entries);
+        if self.start.offset != 0 && Entry::read(&mut reader).is_err() {
+            return &[];
+        }
+        reader.rest()
+    }
+
     /// The entry of the file that continues in the next segment.
     pub(crate) fn unfinished(&self) -> Option<Entry<'_>> {
         if self.end.offset == 0 { None } else { self.entries().last() }

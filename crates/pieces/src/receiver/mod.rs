@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use dwcp_abi::wire::{EntryKind, ErrorCode, SyncFlag, TreeOptions};
-use dwcp_fstree::{BackupDir, Escaped, FetchScope, Operation, Root, Window};
+use dwcp_fstree::{BackupDir, Escaped, FetchScope, Filters, Operation, Root, Side, Window};
 
 pub use accept::{Accepted, Block};
 pub use dry_run::{DryRun, dry_run};
@@ -100,6 +100,7 @@ pub struct Sink {
     directory: PathBuf,
     copy: Option<IncomingCopy>,
     release: Option<Release>,
+    filters: Filters,
     /// Set if the order must leave a receipt, because its author may not read the destination.
     receipts: Option<Receipts>,
     scope: FetchScope,
@@ -124,14 +125,22 @@ impl Sink {
     /// # Errors
     /// The destination or the part's directory cannot be used, or an option is not supported.
     pub fn open(spec: SinkSpec) -> Result<Self, Error> {
-        let SinkSpec { directory, options, may_read, privileged, bytes_max, .. } = spec;
+        let SinkSpec { directory, mut options, may_read, privileged, bytes_max, .. } = spec;
         let manifest = Manifest::open_in(&directory, spec.manifest)?;
         let state = State::open(&directory)?;
         let summary = state.result().filter(|_| manifest.tail().is_complete);
         let mut release = None;
+        let mut may_compare = may_read;
         let (root, copy) = match spec.destination {
             Destination::Path(root) => (root, None),
-            Destination::Release(new) if summary.is_none() => (release.insert(new).begin()?, None),
+            Destination::Release(new) if summary.is_none() => {
+                let start = release.insert(new).begin(&manifest, spec.manifest)?;
+                may_compare |= start.is_known;
+                if start.is_adopted {
+                    options = options.with(TreeOptions::DELETE, false);
+                }
+                (start.root, None)
+            }
             Destination::Release(new) => (release.insert(new).destination()?, None),
             Destination::Pool { pool, name, rule } => {
                 let copy = pool.begin(&name, &rule)?;
@@ -140,7 +149,8 @@ impl Sink {
         };
         let mut reader =
             root.reader(state.tag).map_err(|errno| Error::system(errno, "open it", b"the destination"))?;
-        if ParsedOptions::parse(options, &spec.filters)?.sync.has(SyncFlag::KeepDirlinks) {
+        let parsed = ParsedOptions::parse(options, &spec.filters)?;
+        if parsed.sync.has(SyncFlag::KeepDirlinks) {
             reader = reader.keeping_dirlinks();
         }
         let rules = Rules {
@@ -154,14 +164,14 @@ impl Sink {
         let receiver = summary.is_none().then(|| open_receiver(root, rules, Mode::Write(&state), &directory));
         let tree = receiver.transpose()?.map(TreeWriter::new);
         let is_named = spec.source_path.as_deref().is_some_and(has_name);
-        let old = OldFiles::new(may_read, spec.base, is_named, spec.receipts.as_ref())?;
+        let old = OldFiles::new(may_compare, spec.base, is_named, spec.receipts.as_ref())?;
         let top = spec
             .source_path
             .as_deref()
             .filter(|_| is_named)
             .and_then(|path| path.rsplit(|byte| *byte == b'/').next());
         let window = runs::window_of(&reader, top.unwrap_or_default());
-        Ok(Self {
+        let sink = Self {
             shared: Shared { manifest, state, reader, window, ledger: Mutex::default(), old },
             spool: DeltaSpool::open(&directory)?,
             work: Mutex::new(Work {
@@ -173,11 +183,19 @@ impl Sink {
             directory,
             copy,
             release,
+            filters: parsed.filters(Side::Receiver)?,
             receipts: spec.receipts.filter(|_| !may_read),
             scope: spec.source_path.map_or_else(FetchScope::default, |path| FetchScope::of(&[path])),
             bytes_max,
             deletes: options.has(TreeOptions::DELETE),
-        })
+        };
+        // The manifest of a rollback was admitted for another order.
+        if sink.release.is_some() {
+            for number in 1..sink.status().segments {
+                sink.admit(&*sink.shared.manifest.segment(number)?)?;
+            }
+        }
+        Ok(sink)
     }
 
     /// Whether `directory` has the state of a finished receiver, for which [`Sink::open`] writes nothing.
@@ -286,9 +304,12 @@ impl Sink {
                     copy.complete(&self.shared.manifest)?;
                 }
                 if let Some(receipts) = self.receipts.as_ref().filter(|_| summary.failed == 0) {
-                    receipts.store(&self.shared.manifest, self.shared.reader.clone());
+                    receipts.store(&self.shared.manifest, self.shared.reader.clone(), self.release.is_some());
                 }
                 self.shared.manifest.sync()?;
+                if let Some(release) = self.release.as_ref().filter(|_| summary.failed == 0) {
+                    release.finish(&self.shared.manifest, &self.directory, &self.filters)?;
+                }
                 self.shared.state.store_result(&summary)?;
                 work.summary = Some(summary);
                 // A partner that verifies this copy must get the pieces from its files.
@@ -371,7 +392,7 @@ impl Sink {
     fn read(&self, piece: &Piece<'_>, withdrawn: Option<&Withdrawn>, plain: &mut [u8]) -> Option<()> {
         let mut reader = self.shared.reader.clone();
         // After the switch, the tree is the current release, and the hidden directory has the previous one.
-        let is_switched = self.is_complete() && self.release.as_ref().is_some_and(Release::is_current);
+        let is_switched = self.is_complete() && self.release.as_ref().is_some_and(Release::has_switched);
         let mut current = self.shared.old.base_reader().filter(|_| is_switched);
         for (index, extent) in piece.extents.iter().enumerate() {
             if withdrawn.is_some_and(|withdrawn| withdrawn.contains(index)) {

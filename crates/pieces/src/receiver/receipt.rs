@@ -44,8 +44,9 @@ impl Receipts {
         Delivered(hashes)
     }
 
-    /// Records the files of a tree that has arrived without a failure.
-    pub(super) fn store(&self, manifest: &Manifest, mut reader: TreeReader) {
+    /// Records the files of a tree that has arrived without a failure. The receipt of a release also keeps the
+    /// latest earlier files, because the release may never replace them.
+    pub(super) fn store(&self, manifest: &Manifest, mut reader: TreeReader, is_release: bool) {
         let mut hashes = Vec::new();
         for segment in (1..manifest.tail().segments).filter_map(|number| manifest.segment(number).ok()) {
             let files = segment.entries().filter(|entry| entry.header.kind == EntryKind::Object);
@@ -55,6 +56,11 @@ impl Receipts {
                 let file = file.filter(|file| has_size_and_time(file, &entry.header));
                 hashes.extend(file.as_ref().and_then(hash).map(u64::to_le_bytes));
             }
+        }
+        if is_release {
+            let earlier = fs::read(self.path(self.own)).unwrap_or_default();
+            let count = (hashes.len() * EARLIER_RELEASES_MAX).min(FILES_MAX - hashes.len());
+            hashes.extend(earlier.as_chunks::<8>().0.iter().take(count));
         }
         if let Err(error) = self.write(hashes.as_flattened()) {
             tracing::warn!(%error, "cannot record an order's files; its next version may send more data");
@@ -97,5 +103,6 @@ fn hash(file: &OwnedFd) -> Option<u64> {
     digest.as_bytes().first_chunk().copied().map(u64::from_le_bytes)
 }
 
+const EARLIER_RELEASES_MAX: usize = 8;
 /// A receipt takes at most 8 MiB. Further files are sent again.
 const FILES_MAX: usize = 1 << 20;

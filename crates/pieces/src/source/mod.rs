@@ -17,10 +17,10 @@ mod scan;
 mod signature;
 mod stage;
 
-use std::fs::File;
+use std::fs::{self, DirBuilder, File};
 use std::io::Write as _;
-use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -52,7 +52,7 @@ use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};
 use crate::manifest::{Extent, Manifest, open_state_file, remove_state, sign};
 use crate::options::ParsedOptions;
-use crate::{content, lock, runs};
+use crate::{content, lock, retention, runs};
 
 /// The parameters of an [`Origin`].
 pub struct OriginSpec {
@@ -82,6 +82,10 @@ pub struct Origin {
     pending_baselines: Arc<PendingBaselines>,
     pack_cache: Option<PackCache>,
     phase: Mutex<Phase>,
+    /// The directory that keeps the complete manifest for a rollback.
+    archive: Option<PathBuf>,
+    /// It serves a rollback, whose receivers may still have the files that have changed here.
+    is_restored: bool,
 }
 
 enum Phase {
@@ -117,8 +121,32 @@ impl Origin {
             pending_baselines: Arc::default(),
             pack_cache: None,
             phase: Mutex::new(Phase::Idle),
+            archive: None,
+            is_restored: false,
             spec,
         })
+    }
+
+    /// Opens the source of the earlier order in `spec`, with its manifest from `archive`.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if the archive lacks that manifest.
+    pub fn restore(spec: OriginSpec, archive: &Path) -> Result<Self, Error> {
+        let file = File::open(archived_manifest(archive, spec.order)).map_err(|_| Error::Unavailable)?;
+        let manifest = Manifest::load(
+            file,
+            ManifestId::Signed { order: spec.order, source: spec.identity.fingerprint() },
+        );
+        if !manifest.tail().is_complete {
+            return Err(Error::Unavailable);
+        }
+        Ok(Self { manifest, is_restored: true, ..Self::open(spec)? })
+    }
+
+    /// Keeps the manifest in `archive`, for [`Origin::restore`].
+    #[must_use]
+    pub fn with_archive(self, archive: Option<PathBuf>) -> Self {
+        Self { archive, ..self }
     }
 
     /// Serves the pieces of small files from memory if they are requested soon after they were hashed. The caller must
@@ -256,7 +284,20 @@ impl Origin {
             lineage.commit();
         }
         self.manifest.publish(&builder.finish(&self.spec.identity, end)?)?;
-        Ok(if end == End::Last { Phase::Idle } else { Phase::Hashing(hasher) })
+        if end != End::Last {
+            return Ok(Phase::Hashing(hasher));
+        }
+        if let Err(error) = self.archive_manifest() {
+            tracing::warn!(%error, "cannot keep a release's manifest; only its receivers can serve a rollback");
+        }
+        Ok(Phase::Idle)
+    }
+
+    fn archive_manifest(&self) -> std::io::Result<()> {
+        let Some(archive) = &self.archive else { return Ok(()) };
+        DirBuilder::new().recursive(true).mode(0o700).create(archive)?;
+        fs::copy(self.spec.directory.join("manifest"), archived_manifest(archive, self.spec.order))?;
+        retention::evict(archive)
     }
 
     fn file_reader(&self) -> Result<FileReader, Error> {
@@ -331,6 +372,9 @@ impl Holder for Origin {
         if is_untouched || head.matches(&piece, plain) {
             return Ok(());
         }
+        if self.is_restored {
+            return Err(Error::Unavailable);
+        }
         let has_changed = |extent: &Extent<'_>| !self.is_unchanged(extent, &plain[extent.range.clone()]);
         let changed: Vec<bool> = piece.extents.iter().map(has_changed).collect();
         for (extent, _) in piece.extents.iter().zip(&changed).filter(|(_, changed)| **changed) {
@@ -339,6 +383,10 @@ impl Holder for Origin {
         *out = Withdrawn::sign(&self.spec.identity, head, piece.number, plain, &changed)?.block(plain);
         Ok(())
     }
+}
+
+fn archived_manifest(archive: &Path, order: [u8; 16]) -> PathBuf {
+    archive.join(format!("{:032x}", u128::from_be_bytes(order)))
 }
 
 /// Reads an extent, and returns whether its file still has the entry's size and mtime. If the file is gone or too short,

@@ -1,6 +1,8 @@
 //! Versions at other paths than the destination, receipts for write-only destinations, and atomic switches.
+mod kept;
+
 use super::*;
-use crate::{Base, Deltas, Receipts, Release};
+use crate::{Base, Deltas, Receipts, Release, ReleaseSpec, SwitchSpec};
 
 /// A source for the next order, whose version is named after that order. Its base is the order before it.
 fn next_origin(world: &World, path: &str) -> Origin {
@@ -72,7 +74,25 @@ fn a_write_only_destination_reuses_only_what_the_author_has_delivered() {
 
 /// The release `live` of the current order.
 fn release(world: &World, source: &str) -> Release {
-    Release::new(root(world, "a", ""), b"live", source.as_bytes(), world.key()).unwrap()
+    Release::new(release_spec(world, source)).unwrap()
+}
+
+fn release_spec<'a>(world: &World, source: &'a str) -> ReleaseSpec<'a> {
+    ReleaseSpec {
+        directory: root(world, "a", ""),
+        path: b"/a",
+        name: b"live",
+        source_path: source.as_bytes(),
+        order: world.key(),
+        records: world.path("records"),
+        restores: None,
+    }
+}
+
+const SWITCH: SwitchSpec = SwitchSpec { order_id: 1, previous_releases: 1, reverted: None };
+
+fn reverting(order: [u8; 16]) -> SwitchSpec {
+    SwitchSpec { reverted: Some(order), ..SWITCH }
 }
 
 /// Builds the next release from a source with one file, and does not switch to it.
@@ -104,14 +124,18 @@ fn a_release_switches_in_one_step_and_can_be_reverted() {
         let world = World::new();
         build(&world, source, b"one");
         assert!(!world.path("a/live").exists());
-        release(&world, source).switch().unwrap();
+        release(&world, source).switch(SWITCH).unwrap();
         let first = world.key();
         world.next_order();
-        assert_fails(release(&world, source).revert(first), ErrorCode::Changed, "no previous release");
+        assert_fails(
+            release(&world, source).switch(reverting(first)),
+            ErrorCode::Changed,
+            "no previous release",
+        );
 
         let sink = build(&world, source, b"two");
         assert_eq!(world.read("a/live/file"), b"one");
-        release(&world, source).switch().unwrap();
+        release(&world, source).switch(SWITCH).unwrap();
         deliver_all(&sink, &world.sink("b", ""));
         sink.remove();
         assert_eq!((world.read("a/live/file"), hidden(&world).len()), (b"two".to_vec(), 2));
@@ -120,11 +144,19 @@ fn a_release_switches_in_one_step_and_can_be_reverted() {
         build(&world, source, b"cancelled").remove();
         assert_eq!(hidden(&world).len(), 2);
         world.next_order();
-        assert_fails(release(&world, source).revert(first), ErrorCode::Changed, "no longer the current");
-        release(&world, source).revert(second).unwrap();
+        assert_fails(
+            release(&world, source).switch(reverting(first)),
+            ErrorCode::Changed,
+            "no longer the current",
+        );
+        release(&world, source).switch(reverting(second)).unwrap();
         assert_eq!(world.read("a/live/file"), b"one");
         world.next_order();
-        assert_fails(release(&world, source).revert(second), ErrorCode::Changed, "no longer the current");
+        assert_fails(
+            release(&world, source).switch(reverting(second)),
+            ErrorCode::Changed,
+            "no longer the current",
+        );
     }
 }
 
@@ -133,7 +165,7 @@ fn an_order_that_runs_again_after_its_switch_never_writes_to_the_previous_releas
     for (source, is_removed) in [("e/live/", false), ("e/live", false), ("e/live/", true)] {
         let world = World::new();
         build(&world, source, b"one");
-        release(&world, source).switch().unwrap();
+        release(&world, source).switch(SWITCH).unwrap();
         world.write("source/e/live/file", b"two");
         let origin = next_origin(&world, source);
         for is_repeated in [false, true] {
@@ -141,13 +173,13 @@ fn an_order_that_runs_again_after_its_switch_never_writes_to_the_previous_releas
                 fs::rename(world.path("a/live"), world.path("a/removed")).unwrap();
             }
             let sink = receive(&world, source, &origin);
-            release(&world, source).switch().unwrap();
+            release(&world, source).switch(SWITCH).unwrap();
             sink.remove();
             assert_eq!(world.read("a/live/file"), b"two");
         }
         let second = world.key();
         world.next_order();
-        let reverted = release(&world, source).revert(second);
+        let reverted = release(&world, source).switch(reverting(second));
         if is_removed {
             assert_fails(reverted, ErrorCode::Changed, "no previous release");
         } else {
@@ -162,7 +194,7 @@ fn a_switch_that_was_interrupted_at_any_step_completes_once() {
     for steps_done in 0..=3 {
         let world = World::new();
         build(&world, "e/live/", b"old");
-        release(&world, "e/live/").switch().unwrap();
+        release(&world, "e/live/").switch(SWITCH).unwrap();
         let before = hidden(&world);
         drop(build(&world, "e/live/", b"new"));
         let new = hidden(&world).into_iter().find(|name| !before.contains(name)).unwrap();
@@ -176,9 +208,9 @@ fn a_switch_that_was_interrupted_at_any_step_completes_once() {
             nix::fcntl::renameat2(here, &tree, here, &world.path("a/live"), flags).unwrap();
         }
         if steps_done >= 3 {
-            release(&world, "e/live/").switch().unwrap();
+            release(&world, "e/live/").switch(SWITCH).unwrap();
         }
-        release(&world, "e/live/").switch().unwrap();
+        release(&world, "e/live/").switch(SWITCH).unwrap();
         assert_eq!(
             (world.read("a/live/file"), fs::read(tree.join("file")).unwrap()),
             (b"new".into(), b"old".into())
@@ -193,7 +225,7 @@ fn a_switch_that_was_interrupted_at_any_step_completes_once() {
             fs::rename(&tree, world.path(&own)).unwrap();
         }
         for _ in 0..2 {
-            release(&world, "e/live/").revert(switched).unwrap();
+            release(&world, "e/live/").switch(reverting(switched)).unwrap();
             assert_eq!(world.read("a/live/file"), b"old");
         }
     }
@@ -204,8 +236,8 @@ fn a_release_does_not_replace_a_link_or_publish_a_missing_tree() {
     let world = World::new();
     build(&world, "e/live/", b"new");
     std::os::unix::fs::symlink("elsewhere", world.path("a/live")).unwrap();
-    assert_fails(release(&world, "e/live/").switch(), ErrorCode::Changed, "symbolic link");
+    assert_fails(release(&world, "e/live/").switch(SWITCH), ErrorCode::Changed, "symbolic link");
     world.next_order();
-    assert_fails(release(&world, "e/live/").switch(), ErrorCode::Changed, "was removed");
+    assert_fails(release(&world, "e/live/").switch(SWITCH), ErrorCode::Changed, "was removed");
     assert!(world.path("a/live").is_symlink());
 }

@@ -55,8 +55,9 @@ impl Partners {
 
     pub(super) fn set_participants<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>) -> Vec<Member> {
         let participants: Vec<Member> = names.filter_map(|name| self.add(name)).collect();
-        for (member, partner) in (0..).zip(&mut self.members) {
-            partner.is_participant = participants.contains(&member);
+        self.members.iter_mut().for_each(|partner| partner.is_participant = false);
+        for &member in &participants {
+            self.get_mut(member).is_participant = true;
         }
         participants
     }

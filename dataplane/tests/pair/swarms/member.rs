@@ -158,7 +158,9 @@ impl Member {
             filters: b"",
             source: if root.is_some() { b"" } else { b"a" },
             trust_anchor: root.unwrap_or(source),
-            participants: &participants.iter().flat_map(prefixed).collect::<Vec<u8>>(),
+            participants: dwcp_abi::ipc::LongBytes(
+                &participants.iter().flat_map(prefixed).collect::<Vec<u8>>(),
+            ),
             rank: 0,
             is_stored,
             rule: b"rule",

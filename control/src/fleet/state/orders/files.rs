@@ -55,7 +55,7 @@ impl Files {
         let Some(Journal { name, ledgers, own, .. }) = self.journal.clone() else { return Book::default() };
         let ledgers = Arc::new(ledgers.into_iter().map(|ledger| (ledger.id, Arc::new(ledger))).collect());
         let (archive, stale_since) = (self.archive.clone(), Some(Instant::now()));
-        Book { name, ledgers, rejected: Vec::new(), archive, own, stale_since }
+        Book { name, ledgers, archive, own, stale_since, ..Book::default() }
     }
 
     pub(super) fn changes(&self, book: &Book) -> Changes {

@@ -38,6 +38,14 @@ pub(crate) struct Book {
     /// Ended orders, including those whose records were deleted.
     pub(crate) archive: Ledgers,
     pub(crate) own: Own,
+    /// Whether `ledgers` are from the records, and no longer those of the journal.
+    pub(crate) is_caught_up: bool,
+    /// The releases in which this node deletes its end to run its part again, and when it decided that.
+    pub(crate) reopened: BTreeMap<OrderId, Instant>,
+    /// The releases whose hooks an operator is running again.
+    pub(crate) rerun_hooks: BTreeSet<OrderId>,
+    /// Why the automatic rollback of one of this node's releases has failed.
+    pub(crate) rollback_errors: BTreeMap<OrderId, String>,
     /// Set while this node has no quorum, or has not caught up with the cluster.
     pub(crate) stale_since: Option<Instant>,
 }
@@ -152,15 +160,33 @@ impl Book {
                 self.archive.insert(*id, Arc::clone(ledger));
             }
         }
-        while self.archive.len() > ARCHIVE_MAX {
-            self.archive.pop_first();
-        }
+        self.bound_archive(&ledgers);
+        self.rollback_errors.retain(|id, _| ledgers.contains_key(id));
         let name = &self.name;
         let own_ledger = |id: &OrderId| ledgers.get(id).filter(|ledger| !ledger.excludes(name));
         self.own.ends.retain(|id, end| own_ledger(id).is_some_and(|it| it.ends.get(name) != Some(end)));
         self.own.started.retain(|id| own_ledger(id).is_some_and(|ledger| ledger.is_open()));
         self.own.in_doubt.retain(|key, _| !ledgers.values().any(|it| it.author == *name && it.key == *key));
         self.ledgers = Arc::new(ledgers);
+        self.is_caught_up = true;
+    }
+
+    /// Removes the oldest orders, except the targets of rollbacks, which decide whom a site serves.
+    fn bound_archive(&mut self, ledgers: &Ledgers) {
+        let targets: BTreeSet<OrderId> = ledgers
+            .values()
+            .filter_map(|it| Some(it.order.options.release.restores.as_ref()?.order))
+            .collect();
+        let mut count = self.archive.len();
+        let mut ends: usize = self.archive.values().map(|ledger| ledger.ends.len()).sum();
+        self.archive.retain(|id, ledger| {
+            let is_kept = targets.contains(id) || (count <= ARCHIVE_MAX && ends <= ARCHIVED_ENDS_MAX);
+            if !is_kept {
+                count -= 1;
+                ends -= ledger.ends.len();
+            }
+            is_kept
+        });
     }
 
     /// The seconds for which the ledgers may have missed changes.
@@ -170,6 +196,7 @@ impl Book {
 }
 
 const ARCHIVE_MAX: usize = 1000;
+const ARCHIVED_ENDS_MAX: usize = 100_000;
 const IN_DOUBT_MAX: usize = 256;
 const IN_DOUBT_MS_MAX: u64 = 24 * 3600 * 1000;
 

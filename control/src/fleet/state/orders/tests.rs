@@ -23,7 +23,19 @@ fn ledger(id: OrderId, receiver: &str) -> (OrderId, Arc<Ledger>) {
         terms: Terms::default(),
     };
     let (author, key, terms) = ("paris".to_owned(), id.to_string(), order.terms);
-    (id, Arc::new(Ledger { id, author, key, order, terms, revision: 0, ends: BTreeMap::new() }))
+    (
+        id,
+        Arc::new(Ledger {
+            id,
+            author,
+            key,
+            order,
+            terms,
+            revision: 0,
+            delivered: None,
+            ends: BTreeMap::new(),
+        }),
+    )
 }
 
 async fn opened(directory: &Path, cluster: Option<[u8; 32]>) -> Orders {

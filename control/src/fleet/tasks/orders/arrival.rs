@@ -12,9 +12,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::app::App;
 use crate::fleet::orders::{self, Access};
-use crate::fleet::rights;
-use crate::hooks::Hook;
-use crate::swarm::{OrderKey, Release, SwarmError};
+use crate::swarm::{Release, ReleaseReport, SwarmError};
 
 /// The state of the steps.
 #[derive(Debug, Default)]
@@ -24,6 +22,8 @@ pub(super) enum Arrival {
     Incomplete,
     /// The tree of a release is complete, but the switch must wait.
     Ready,
+    /// The site's wave came at this time. It gossips that before it switches, in case the release cuts it off.
+    Announced(Instant),
     /// The steps are running. Their result is `None` if they must be repeated.
     Running(oneshot::Receiver<Option<End>>),
     /// The dataplane was unavailable, and is asked again at this time.
@@ -55,22 +55,27 @@ impl Arrival {
                 };
             }
             Self::Postponed(until) if Instant::now() < *until => return None,
-            Self::Incomplete | Self::Ready | Self::Postponed(_) => {}
+            Self::Incomplete | Self::Ready | Self::Announced(_) | Self::Postponed(_) => {}
         }
         let options = &ledger.order.options;
         let is_complete = observation.result.as_ref().is_some_and(|end| end.outcome == Outcome::Done);
         // A revert has no data to wait for.
         if !is_complete && options.reverted().is_none() {
+            *self = Self::Incomplete;
             return observation.result.clone();
         }
-        let hook = access.and_then(|_| hook(app, ledger));
         if options.atomic.is_none() {
-            return if hook.is_none() { observation.result.clone() } else { self.start(app, None, hook) };
+            let has_hook = access.is_some() && orders::hook(app, ledger).is_some();
+            return if has_hook { self.start(app, ledger, None) } else { observation.result.clone() };
         }
-        *self = Self::Ready;
+        let announced_at = match std::mem::replace(self, Self::Ready) {
+            Self::Announced(at) => at,
+            _ => Instant::now(),
+        };
         // A cancelled, paused or denied order leaves the current release in place.
         let may_switch = ledger.state() == State::Running && observation.clearance == Clearance::Granted;
-        let release = access?.release.clone().filter(|_| may_switch)?;
+        let release =
+            access?.release.clone().filter(|_| may_switch && is_due(app, ledger, name, observation))?;
         let reports = orders::progress(app, ledger.id).into_iter().filter(|(_, progress)| progress.is_ready);
         let ready: BTreeSet<String> = reports.map(|(member, _)| member).chain([name.to_owned()]).collect();
         match readiness(ledger, &ready) {
@@ -80,10 +85,14 @@ impl Arrival {
                 observation.now_ms,
                 "not switched, because too many receivers have failed",
             )),
-            Readiness::Reached => {
-                let reverted = options.reverted().map(|reverted| reverted.key);
-                self.start(app, Some(Switch { release, key: ledger.swarm_key(), reverted }), hook)
+            Readiness::Reached
+                if ledger.current_step().is_some_and(|step| step.percent < 100)
+                    && announced_at.elapsed() < ANNOUNCEMENT_TIME =>
+            {
+                *self = Self::Announced(announced_at);
+                None
             }
+            Readiness::Reached => self.start(app, ledger, Some(release)),
         }
     }
 
@@ -92,16 +101,22 @@ impl Arrival {
         !matches!(self, Self::Incomplete)
     }
 
+    /// Whether nothing holds the switch back any more.
+    pub(super) fn is_switching(&self) -> bool {
+        !matches!(self, Self::Incomplete | Self::Ready)
+    }
+
     /// Whether the steps are running. The part must then stay, whatever happens to the order, until their result is known.
     pub(super) fn is_running(&self) -> bool {
         matches!(self, Self::Running(_))
     }
 
-    fn start(&mut self, app: &Arc<App>, switch: Option<Switch>, hook: Option<Hook>) -> Option<End> {
+    fn start(&mut self, app: &Arc<App>, ledger: &Ledger, release: Option<Release>) -> Option<End> {
+        let ledger = ledger.clone();
         let (sender, receiver) = oneshot::channel();
         let app = Arc::clone(app);
         tokio::spawn(async move {
-            if sender.send(run_steps(&app, switch, hook).await).is_ok() {
+            if sender.send(run_steps(&app, &ledger, release).await).is_ok() {
                 app.orders.wake.notify_one();
             }
         });
@@ -110,45 +125,59 @@ impl Arrival {
     }
 }
 
-struct Switch {
-    release: Release,
-    key: OrderKey,
-    reverted: Option<OrderKey>,
+/// Whether the order's waves and time let this site switch.
+fn is_due(app: &App, ledger: &Ledger, name: &str, observation: &Observation) -> bool {
+    let options = &ledger.order.options;
+    // After a restart, the journal may have a release that has been halted or replaced since.
+    let is_caught_up = app.orders.lock().is_caught_up;
+    if options.keep.is_some() && (!is_caught_up || observation.replaced_by.is_some()) {
+        return false;
+    }
+    // The same holds for a site that was cut off while it waited for its wave.
+    if ledger.current_step().is_some() && app.orders.lock().stale_since.is_some() {
+        return false;
+    }
+    let canaries = options.release.canaries.as_ref().and_then(|selector| selector.parse().ok());
+    let is_canary =
+        canaries.is_some_and(|selector| app.mesh().local().is_some_and(|local| local.matches(&selector)));
+    ledger.lets_switch(name, is_canary, observation.now_ms)
 }
 
-async fn run_steps(app: &App, switch: Option<Switch>, hook: Option<Hook>) -> Option<End> {
-    if let Some(Switch { release, key, reverted }) = switch {
-        match app.swarms.switch(&release, key, reverted).await {
-            Ok(()) => {}
+async fn run_steps(app: &App, ledger: &Ledger, release: Option<Release>) -> Option<End> {
+    let mut end = End::done(app.now().unix_ms);
+    let Some(release) = release else { return Some(orders::run_hook(app, ledger, end).await) };
+    let previous_releases = app.mesh().config.fleet.previous_releases;
+    let ReleaseReport { digest, is_repeat, warning } =
+        match app.swarms.switch(&release, ledger, previous_releases).await {
+            Ok(report) => report,
             Err(SwarmError {
                 code: ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout | ErrorCode::NoSpace,
                 ..
-            }) => {
-                return None;
-            }
+            }) => return None,
             Err(error) => return Some(End::new(Outcome::Failed, app.now().unix_ms, error.text)),
-        }
-    }
-    if let Some(hook) = hook
-        && let Err(error) = hook.run().await
-    {
-        let text = format!("the files are in place, but the export's hook {error}; see `dwcp logs` there");
-        let mut end = End::new(Outcome::Failed, app.now().unix_ms, text);
-        end.report.has_hook_failed = true;
+        };
+    end.report.digest = digest;
+    end.report.notes.extend(warning);
+    if is_repeat && has_run_hook(app, ledger, &end) {
         return Some(end);
     }
-    Some(End::done(app.now().unix_ms))
+    Some(orders::run_hook(app, ledger, end).await)
 }
 
-/// The hook of the export that holds the order's destination.
-fn hook(app: &App, ledger: &Ledger) -> Option<Hook> {
-    let mesh = app.mesh();
-    let order = &ledger.order;
-    let (export, below) = rights::covering(&mesh, order.into.path()?.as_bytes())?;
-    let event = if order.options.reverted().is_some() { "revert" } else { "order" };
-    let hook = Hook::of(export, below, &mesh.config.exports)?;
-    let hook = hook.with("EVENT", event).with("ID", ledger.id.to_string());
-    Some(hook.with("PEER", &ledger.author).with("NAME", order.source_name().unwrap_or_default()))
+/// Whether this site's last release at the order's path had the same digest, and its hook has succeeded.
+fn has_run_hook(app: &App, ledger: &Ledger, end: &End) -> bool {
+    let known = app.orders.all();
+    let book = app.orders.lock();
+    let earlier = known
+        .range(..ledger.id)
+        .rev()
+        .map(|(_, earlier)| earlier)
+        .filter(|it| it.release_path() == ledger.release_path());
+    let mut ends = earlier.filter_map(|it| book.own.ends.get(&it.id).or_else(|| it.ends.get(&book.name)));
+    ends.find(|last| last.has_arrived())
+        .is_some_and(|last| last.outcome == Outcome::Done && last.report.digest == end.report.digest)
 }
 
+/// One round of gossip, and its delay.
+const ANNOUNCEMENT_TIME: Duration = Duration::from_millis(1500);
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -32,8 +32,15 @@ enum LookupState {
 }
 
 impl Claims {
-    /// The claims of this node's unfinished parts, and of the finished ones that could supersede them.
-    pub(super) fn update(&mut self, app: &Arc<App>, mesh: &Mesh, ledgers: &Ledgers) -> Vec<Claim> {
+    /// The claims of this node's unfinished parts, and of the finished ones that could supersede them. The parts
+    /// in `arriving` are switching or running their hooks, even if their orders have ended.
+    pub(super) fn update(
+        &mut self,
+        app: &Arc<App>,
+        mesh: &Mesh,
+        ledgers: &Ledgers,
+        arriving: &BTreeSet<OrderId>,
+    ) -> Vec<Claim> {
         let (name, started) = {
             let book = app.orders.lock();
             (book.name.clone(), book.own.started.clone())
@@ -42,6 +49,9 @@ impl Claims {
         let is_written_here =
             |it: &&Arc<Ledger>| it.role(&name) == Some(Role::Receiver) && it.order.into != Location::Pool;
         let staged = ledgers.values().filter(is_written_here).filter_map(|ledger| {
+            if arriving.contains(&ledger.id) {
+                return Some((ledger, Stage::Started));
+            }
             Some((ledger, stage(&orders::with_unrecorded_ends(app, ledger), &name, &started)?))
         });
         let staged: Vec<_> = staged.skip_while(|entry| entry.1 == Stage::Done).collect();

@@ -1,11 +1,14 @@
-//! Runs this node's parts of the cluster's orders for as long as it is a member. Three loops share the work, so that
+//! Runs this node's parts of the cluster's orders for as long as it is a member. Several loops share the work, so that
 //! waiting for the quorum or for a scan never delays a revoked right or a withdrawal.
 mod arrival;
+mod checks;
 mod claims;
+mod declaration;
 mod parts;
 mod recorder;
 mod run;
 mod standby;
+mod waves;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,6 +19,7 @@ use tokio::task::JoinSet;
 
 use crate::app::App;
 use crate::fleet::orders::{self, CHECK_SERVICE, DRY_RUN_SERVICE};
+use crate::fleet::releases::{self, REPAIR_SERVICE};
 use crate::util::ticks;
 use parts::Parts;
 
@@ -29,7 +33,7 @@ pub(crate) async fn run(app: Arc<App>) {
                 app.orders.open(Some(local.roster().cluster)).await;
                 tokio::select! {
                     _ = membership.changed() => continue,
-                    _ = async { tokio::join!(drive(&app, &local), recorder::run(&app, &local), serve(&app, &local, CHECK_SERVICE), serve(&app, &local, DRY_RUN_SERVICE)) } => {}
+                    () = run_member(&app, &local) => {}
                 }
             }
             Err(_) if !app.cluster.has_records() => {
@@ -42,6 +46,32 @@ pub(crate) async fn run(app: Arc<App>) {
         if membership.changed().await.is_err() {
             return;
         }
+    }
+}
+
+async fn run_member(app: &Arc<App>, local: &Arc<LocalMember>) {
+    tokio::join!(
+        drive(app, local),
+        recorder::run(app, local),
+        checks::run(app),
+        waves::run(app, local),
+        publish_suspensions(app),
+        serve(app, local, CHECK_SERVICE),
+        serve(app, local, DRY_RUN_SERVICE),
+        serve(app, local, REPAIR_SERVICE)
+    );
+}
+
+/// Lets every member show a watched order whose watch is suspended.
+async fn publish_suspensions(app: &App) {
+    let mut published = Vec::new();
+    loop {
+        let suspensions = app.watches.suspensions().await;
+        for first in published.iter().chain(suspensions.keys()) {
+            orders::publish_suspension(app, *first, suspensions.get(first).and_then(Option::as_deref));
+        }
+        published = suspensions.into_keys().collect();
+        ticks::until_next(TICK).await;
     }
 }
 
@@ -78,7 +108,7 @@ async fn drive(app: &Arc<App>, local: &LocalMember) {
     }
 }
 
-/// Answers the checks or the dry runs of authors. The cluster limits the number of unanswered calls of each member.
+/// Answers the calls of authors to one service. The cluster limits the number of unanswered calls of each member.
 async fn serve(app: &Arc<App>, local: &Arc<LocalMember>, service: &'static str) {
     let (mut calls, mut answers) = (local.serve(service), JoinSet::new());
     while let Some(mut call) = calls.recv().await {
@@ -86,10 +116,10 @@ async fn serve(app: &Arc<App>, local: &Arc<LocalMember>, service: &'static str) 
         let (app, local) = (Arc::clone(app), Arc::clone(local));
         answers.spawn(async move {
             let answering = async {
-                if service == CHECK_SERVICE {
-                    orders::answer_check(&app, &local, call.from, &call.request).await
-                } else {
-                    orders::answer_dry_run(&app, &local, call.from, &call.request).await
+                match service {
+                    CHECK_SERVICE => orders::answer_check(&app, &local, call.from, &call.request).await,
+                    DRY_RUN_SERVICE => orders::answer_dry_run(&app, &local, call.from, &call.request).await,
+                    _ => releases::answer_repair(&app, &local, call.from, &call.request).await,
                 }
             };
             let answer = tokio::select! {

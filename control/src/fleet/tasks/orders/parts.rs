@@ -1,21 +1,22 @@
 //! Applies the order rules to this node's parts, declares the result to the dataplane, and publishes the progress.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::order::{
     Action, Claim, Clearance, Intent, Ledger, Location, Observation, OrderId, Outcome, Phase, Progress, Role,
-    State, base_path, clearance, next_action,
+    Stage, State, base_path, clearance, next_action,
 };
 
 use super::claims::Claims;
+use super::declaration::Declaration;
 use super::run::Run;
 use super::standby::KEPT_PARTS_MAX;
 use crate::app::App;
 use crate::cluster::mesh::Mesh;
-use crate::fleet::orders::{self, Access};
-use crate::swarm::{self, DeclaredPart, Origin, PARTS_MAX};
+use crate::fleet::{orders, releases};
+use crate::swarm::{DeclaredPart, PARTS_MAX};
 
 /// This node's parts.
 pub(super) struct Parts<'a> {
@@ -40,6 +41,8 @@ struct Round<'a> {
     mesh: &'a Mesh,
     name: &'a str,
     claims: Vec<Claim>,
+    /// The order of the release that this node should have at each path.
+    desired: BTreeMap<String, OrderId>,
     now: Instant,
     now_ms: u64,
     /// Whether the node is draining or disabled. It then starts no part and forwards nothing.
@@ -71,10 +74,14 @@ impl<'a> Parts<'a> {
             let book = app.orders.lock();
             (book.name.clone(), Arc::clone(&book.ledgers), book.own.clone())
         };
+        let mut arriving = app.orders.lock().rerun_hooks.clone();
+        arriving.extend(self.runs.iter().filter(|(_, run)| run.arrival.is_running()).map(|(id, _)| id));
+        let reopened = still_reopened(app);
         let round = Round {
             mesh: &mesh,
             name: &name,
-            claims: self.claims.update(app, &mesh, &ledgers),
+            claims: self.claims.update(app, &mesh, &ledgers, &arriving),
+            desired: releases::desired_here(app, &ledgers),
             now,
             now_ms: app.now().unix_ms,
             is_held,
@@ -90,8 +97,8 @@ impl<'a> Parts<'a> {
         self.has_waiting_part = false;
         self.kept_parts = 0;
         for ledger in open {
-            let Some(role) = ledger.role(&name) else {
-                // If a standing order selected this node again, the end in a lingering fact would count.
+            let Some(role) = ledger.role(&name).filter(|_| !reopened.contains(&ledger.id)) else {
+                // If this node ran the standing order again, the end in a lingering fact would count.
                 if self.published.remove(&ledger.id).is_some() {
                     orders::retract_progress(app, ledger.id);
                 }
@@ -105,7 +112,7 @@ impl<'a> Parts<'a> {
             if ledger.keeps_parts() && ledger.ends.contains_key(&name) && ledger.state().is_final() {
                 continue;
             }
-            orders::publish_progress(app, local, ledger.id, progress);
+            orders::publish_progress(app, local, ledger, progress);
             self.published.insert(ledger.id, now);
         }
         declared.extend(app.pools.read_back_parts());
@@ -166,11 +173,14 @@ impl<'a> Parts<'a> {
             observation = run.observe(round.now, round.now_ms);
         }
         observation.denial = access.as_ref().err().cloned();
-        observation.clearance = clearance(&round.claims, id);
+        observation.clearance = round.clearance(&ledger);
+        let desired = ledger.release_path().and_then(|path| round.desired.get(&path).copied());
+        observation.replaced_by = desired.filter(|desired| *desired > id && role == Role::Receiver);
         let is_receiving = role == Role::Receiver && !ledger.ends.contains_key(round.name);
         if let Some(run) = run.as_mut().filter(|_| is_receiving) {
             observation.result =
                 run.arrival.advance(app, &ledger, round.name, access.as_ref().ok(), &observation);
+            observation.is_ready = run.arrival.is_ready();
         }
         let mut action = next_action(&ledger, round.name, &observation);
         if is_receiving && run.as_ref().is_some_and(|run| run.arrival.is_running()) {
@@ -182,7 +192,10 @@ impl<'a> Parts<'a> {
             action = Action::Run;
         }
         if let Action::End(end) = action {
-            let end = run.as_ref().map_or(end.clone(), |run| run.complete(&ledger, end));
+            let end = match &run {
+                Some(run) => run.complete(&ledger, *end),
+                None => *end,
+            };
             orders::audit_end(app, &ledger, &end);
             ledger.add_end(round.name, end.clone());
             app.orders.lock().own.ends.insert(id, end);
@@ -193,7 +206,10 @@ impl<'a> Parts<'a> {
         progress.end = ledger.ends.get(round.name).cloned();
         if is_receiving && action == Action::Run && run.is_some() && observation.result.is_none() {
             let stalled = Duration::from_millis(observation.stalled_ms);
-            progress.route_error = orders::route_error(app, &ledger, stalled).filter(|_| !progress.is_ready);
+            // Before the first arrival, a stall may only mean that the source is still hashing.
+            let obstacle = || run.as_ref().filter(|_| ledger.delivered.is_some())?.obstacle(stalled);
+            progress.route_error =
+                orders::route_error(app, &ledger, stalled).or_else(obstacle).filter(|_| !progress.is_ready);
         }
         if action == Action::Wait {
             // A part that has started is left out too. It must examine the files that the earlier order leaves.
@@ -232,8 +248,16 @@ impl<'a> Parts<'a> {
             let base = run.base.get_or_init(|| base_path(&ledger, &app.orders.all()));
             let versions =
                 orders::part_versions(round.mesh, author, &ledger.order, role, base.as_deref(), &access);
-            let part = part(round, &ledger, role, access);
-            let part = part.map(|part| DeclaredPart { attempt: run.attempt, versions, ..part });
+            let part = Declaration {
+                app,
+                mesh: round.mesh,
+                name: round.name,
+                ledger: &ledger,
+                role,
+                is_held: round.is_held,
+            }
+            .part(access, versions);
+            let part = part.map(|part| DeclaredPart { attempt: run.attempt, ..part });
             declared.extend(part.map(|part| run.standby.adapt(app, &ledger, round.name, &observation, part)));
         }
         progress.bytes_sent = run.standby.total_sent(progress.bytes_sent);
@@ -242,48 +266,36 @@ impl<'a> Parts<'a> {
     }
 }
 
+impl Round<'_> {
+    fn clearance(&self, ledger: &Ledger) -> Clearance {
+        if ledger.order.options.atomic.is_none() || !ledger.is_in_force() {
+            return clearance(&self.claims, ledger.id);
+        }
+        // A desired release applies whatever later orders have written. A later release replaces it by another rule.
+        let unfinished: Vec<Claim> =
+            self.claims.iter().filter(|claim| claim.stage != Stage::Done).cloned().collect();
+        clearance(&unfinished, ledger.id)
+    }
+}
+
+/// The reopened orders whose parts cannot start yet. The end must be gone from the records, and the dataplane must have
+/// deleted the finished part.
+fn still_reopened(app: &App) -> BTreeSet<OrderId> {
+    let book = &mut *app.orders.lock();
+    book.reopened.retain(|id, since| {
+        let is_pending = |ledger: &Arc<Ledger>| {
+            ledger.keeps_parts() && (ledger.ends.contains_key(&book.name) || since.elapsed() < super::TICK)
+        };
+        book.ledgers.get(id).is_some_and(is_pending)
+    });
+    book.reopened.keys().copied().collect()
+}
+
 impl Drop for Parts<'_> {
     /// The facts would otherwise reach the next cluster that this node joins.
     fn drop(&mut self) {
         self.published.keys().for_each(|id| orders::retract_progress(self.app, *id));
     }
-}
-
-/// The part as the dataplane runs it. Returns `None` while the source has no data address.
-fn part(round: &Round<'_>, ledger: &Ledger, role: Role, access: Access) -> Option<DeclaredPart> {
-    let (mesh, order) = (round.mesh, &ledger.order);
-    let peer_name = |name: &str| Some(mesh.peer_name(&mesh.member_named(name)?.fingerprint)?.to_owned());
-    let remote = if role == Role::Source { &order.into } else { &order.from };
-    let (role, origin) = if order.from == Location::Pool {
-        let root = blake3::Hash::from_hex(order.dataset.as_ref()?.manifest.as_ref()?).ok()?;
-        let role = if role == Role::Source { swarm::Role::Holder } else { swarm::Role::Receiver };
-        (role, Origin::Stored { root: root.into() })
-    } else {
-        let source = mesh.member_named(order.sources.first()?)?;
-        let (role, name) = match role {
-            Role::Source => (swarm::Role::Source, source.name.clone()),
-            Role::Receiver => (swarm::Role::Receiver, peer_name(&source.name)?),
-        };
-        (role, Origin::Member { name, fingerprint: source.fingerprint })
-    };
-    let rank = order.receivers.iter().position(|name| name == round.name);
-    Some(DeclaredPart {
-        key: ledger.swarm_key(),
-        attempt: 0,
-        role,
-        path: access.release.map_or(access.data, |release| release.directory),
-        remote_path: remote.path().filter(|_| order.dataset.is_none()).unwrap_or_default().into(),
-        options: access.options,
-        origin,
-        participants: ledger.swarm().filter(|name| *name != round.name).filter_map(peer_name).collect(),
-        rank: rank.unwrap_or(0) as u16,
-        stored: access.stored,
-        forwards: rank.is_none() || (mesh.config.fleet.forward && !round.is_held),
-        rate_limit: orders::rate_limit(order, round.now_ms),
-        paused: ledger.state() == State::Paused,
-        weight: ledger.terms.priority.weight(),
-        versions: swarm::Versions::default(),
-    })
 }
 
 fn describe_part(ledger: &Ledger, role: Role) -> String {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use dwcp_cluster::{LocalMember, Record, RecordId, RecordPut, RecordWrite, Records};
 use dwcp_fleet::order::{
     Ledger, Ledgers, ORDERS, OrderId, PARTS, PartRecord, archivable, expired_receivers, part_key,
+    skipped_receivers,
 };
 
 use crate::app::App;
@@ -61,8 +62,11 @@ fn puts(app: &App, local: &LocalMember, records: &Records, is_settled: bool) -> 
             .map_or(0, |since| now_ms.saturating_sub(*since))
     };
     let put = |ledger: &Ledger| {
-        let (end, expired) =
-            (book.own.ends.get(&ledger.id), expired_receivers(ledger, &book.name, now_ms, away_ms));
+        let end = book.own.ends.get(&ledger.id);
+        let mut expired = expired_receivers(ledger, &book.name, now_ms, away_ms);
+        expired.extend(skipped_receivers(ledger, &ledgers, &book.name, |name| {
+            ages.get(name).is_some_and(|age| *age >= SILENT_AFTER)
+        }));
         if end.is_none() && expired.is_empty() {
             return None;
         }
@@ -98,7 +102,8 @@ fn archivable_ids(
     archivable(ledgers, &book.name, ended_for_ms).iter().map(|ledger| ledger.id).chain(invalid).collect()
 }
 
-/// This node's archived orders, and its records about orders that no longer exist or no longer select it. Any member may
+/// This node's archived orders, and its records about orders that no longer exist, no longer select it or that it
+/// has reopened. Any member may
 /// delete the records of a member that has left; the first member in the roster does so.
 fn deletes(app: &App, local: &LocalMember, records: &Records, archived: &BTreeSet<OrderId>) -> Vec<RecordId> {
     let (roster, me) = (local.roster(), local.fingerprint());
@@ -118,7 +123,10 @@ fn deletes(app: &App, local: &LocalMember, records: &Records, archived: &BTreeSe
     let parts = parts.map(|record| RecordId::new(PARTS, record.owner, record.key.clone()));
     let name = app.orders.lock().name.clone();
     let ledgers = app.orders.ledgers();
-    let excluding = ledgers.values().filter(|ledger| ids.contains(&ledger.id) && ledger.excludes(&name));
+    let reopened = app.orders.lock().reopened.clone();
+    let excluding = ledgers
+        .values()
+        .filter(|it| ids.contains(&it.id) && (it.excludes(&name) || reopened.contains_key(&it.id)));
     let ends = excluding.map(|ledger| RecordId::new(PARTS, me, part_key(ledger.id)));
     let ends = ends.filter(|id| records.get(PARTS, &id.owner, &id.key).is_some());
     orders.chain(parts).chain(ends).take(DELETES_MAX).collect()

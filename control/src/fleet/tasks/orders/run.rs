@@ -5,9 +5,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fleet::order::{
-    Clearance, End, Ledger, Location, Observation, Outcome, Phase, Progress, Report, Role, Terms,
-};
+use dwcp_fleet::order::{End, Ledger, Location, Observation, Outcome, Phase, Progress, Report, Role, Terms};
 
 use super::arrival::Arrival;
 use super::standby::Standby;
@@ -91,12 +89,12 @@ impl Run {
     pub(super) fn observe(&self, now: Instant, now_ms: u64) -> Observation {
         Observation {
             now_ms,
-            denial: None,
+
             result: self.result(now_ms),
             is_running: true,
             stalled_ms: now.duration_since(self.progress_at).as_millis() as u64,
             is_disk_full: self.failure() == Some(ErrorCode::NoSpace),
-            clearance: Clearance::default(),
+            ..Observation::default()
         }
     }
 
@@ -125,9 +123,12 @@ impl Run {
     pub(super) fn complete(&self, ledger: &Ledger, end: End) -> End {
         let Some(status) = &self.status else { return end };
         let bytes = if self.role == Role::Source { status.total_bytes } else { status.verified_bytes };
-        let root = status.root.filter(|_| end.outcome == Outcome::Done && ledger.order.dataset.is_some());
+        let is_copy = end.outcome == Outcome::Done && ledger.order.dataset.is_some();
+        let root = status.root.filter(|_| is_copy || end.report.digest.is_some());
         let manifest = root.map(|root| blake3::Hash::from_bytes(root).to_hex().to_string());
-        let report = Report { has_hook_failed: end.report.has_hook_failed, ..self.report(ledger, status) };
+        let Report { deleted, omitted, omissions, notes, .. } = self.report(ledger, status);
+        let report =
+            Report { deleted, omitted, omissions, notes: [end.report.notes, notes].concat(), ..end.report };
         let error = end.error.or_else(|| report.describe_omissions());
         End { bytes, bytes_sent: status.sent_bytes, manifest, error, report, ..end }.sanitized()
     }
@@ -140,8 +141,8 @@ impl Run {
             deleted: status.report.deleted.filter(|_| ledger.order.delete),
             ..status.report.clone()
         };
-        // A data set is what was stored. The order that stored it has reported its omissions.
-        if ledger.order.from == Location::Pool {
+        // The order that first sent a data set or a restored release has reported its omissions.
+        if ledger.order.from == Location::Pool || ledger.order.options.undone().is_some() {
             Report { omitted: 0, omissions: Vec::new(), ..report }
         } else {
             report
@@ -175,8 +176,20 @@ impl Run {
             bytes_sent: status.sent_bytes,
             available_permille: available_permille(status, ledger.order.bytes),
             is_ready: ledger.order.options.atomic.is_some() && self.arrival.is_ready(),
+            is_switching: ledger.order.options.atomic.is_some() && self.arrival.is_switching(),
             ..Progress::default()
         }
+    }
+
+    /// Why a receiver of a release makes no progress, if its phase does not tell.
+    pub(super) fn obstacle(&self, stalled: Duration) -> Option<String> {
+        let status = self.status.as_ref().filter(|status| status.age < STATUS_AGE_MAX)?;
+        if let Some(failure) = &status.failure {
+            return (failure.code != ErrorCode::NoSpace)
+                .then(|| failure.text[..failure.text.floor_char_boundary(OBSTACLE_BYTES_MAX)].to_owned());
+        }
+        let lacks_pieces = status.root.is_none() || status.pieces_available < status.pieces;
+        (stalled >= STARVED_AFTER && lacks_pieces).then(|| "no reachable member offers the missing files; start one that has them, or send the release again".to_owned())
     }
 
     fn failure(&self) -> Option<ErrorCode> {
@@ -200,6 +213,9 @@ fn available_permille(status: &PartStatus, order_bytes: u64) -> u16 {
     (listed.min(1.0) * known * 1000.0) as u16
 }
 
+const OBSTACLE_BYTES_MAX: usize = 400;
+/// A late receiver has asked the source too by then.
+const STARVED_AFTER: Duration = Duration::from_secs(30);
 const STATUS_AGE_MAX: Duration = Duration::from_secs(5);
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(5);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);

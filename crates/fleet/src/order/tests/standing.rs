@@ -57,7 +57,7 @@ fn participants_keep_their_parts_and_a_new_one_waits_for_the_right() {
         ("oslo", &denied, Action::Wait),
         ("oslo", &running, Action::Run),
         ("paris", &failed, Action::Run),
-        ("paris", &denied, Action::End(end(Outcome::Denied))),
+        ("paris", &denied, Action::from(end(Outcome::Denied))),
     ] {
         assert_eq!(next_action(&ledger, name, observation), action, "{name} {observation:?}");
     }

@@ -1,9 +1,6 @@
-//! Derives a new order from one that has ended: a retry for its failed receivers, or the revert of its release. The new
-//! order is this node's, and runs with this node's rights.
-use dwcp_fleet::order::{
-    Atomic, Ledger, Options, Order, OrderId, Purpose, Reverted, Terms, retryable_receivers,
-    revertible_receivers,
-};
+//! Derives the order that retries an ended one for its failed receivers. The new order is this node's, and runs with this
+//! node's rights.
+use dwcp_fleet::order::{Ledger, Options, Order, OrderId, Purpose, Terms, retryable_receivers};
 
 use super::error::OrderError;
 use super::progress::with_unrecorded_ends;
@@ -40,34 +37,6 @@ pub(crate) fn retry(app: &App, id: OrderId) -> Result<Order, OrderError> {
         terms: Terms { priority: ledger.terms.priority, ..Terms::default() },
         ..ledger.order
     })
-}
-
-/// The order that returns the receivers of the order `id` to the release that it has replaced.
-pub(crate) fn revert(app: &App, id: OrderId) -> Result<Order, OrderError> {
-    let ledger = ended(app, id)?;
-    let receivers = switched_receivers(app, &ledger)?;
-    let atomic = Atomic { ready_percent: 0, reverts: Some(Reverted { id, key: ledger.swarm_key() }) };
-    let options = Options { atomic: Some(atomic), ..Options::default() };
-    Ok(Order { receivers, options, bytes: 0, entries: 0, terms: Terms::default(), ..ledger.order })
-}
-
-/// Checks that the order `id` can be reverted once it has ended.
-pub(crate) fn check_revertible(app: &App, id: OrderId) -> Result<(), OrderError> {
-    switched_receivers(app, &known(app, id)?).map(drop)
-}
-
-fn switched_receivers(app: &App, ledger: &Ledger) -> Result<Vec<String>, OrderError> {
-    let id = ledger.id;
-    if ledger.order.options.atomic.is_none() {
-        return Err(OrderError::Invalid(format!(
-            "order {id} has kept no previous release, because it had no --atomic"
-        )));
-    }
-    let receivers = members(app, revertible_receivers(ledger))?;
-    if receivers.is_empty() {
-        return Err(OrderError::Finished(format!("no receiver has switched to the release of order {id}")));
-    }
-    Ok(receivers)
 }
 
 fn known(app: &App, id: OrderId) -> Result<Ledger, OrderError> {

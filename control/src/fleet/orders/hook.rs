@@ -1,0 +1,35 @@
+//! Runs the hook of the export that holds an order's destination.
+use dwcp_fleet::order::{End, Ledger, Outcome, Report};
+
+use crate::app::App;
+use crate::fleet::rights;
+use crate::hooks::Hook;
+
+pub(crate) fn hook(app: &App, ledger: &Ledger) -> Option<Hook> {
+    let mesh = app.mesh();
+    let order = &ledger.order;
+    let (export, below) = rights::covering(&mesh, order.into.path()?.as_bytes())?;
+    let event = if order.options.undone().is_some() { "revert" } else { "order" };
+    let hook = Hook::of(export, below, &mesh.config.exports)?;
+    let hook = hook.with("EVENT", event).with("ID", ledger.id.to_string());
+    Some(hook.with("PEER", &ledger.author).with("NAME", order.source_name().unwrap_or_default()))
+}
+
+/// Runs the hook if there is one, and returns the end of a part whose tree is in place, with the hook's result.
+pub(crate) async fn run_hook(app: &App, ledger: &Ledger, arrived: End) -> End {
+    let failure = match hook(app, ledger) {
+        Some(hook) => hook.run().await.err(),
+        None => None,
+    };
+    let at_ms = app.now().unix_ms;
+    let mut report = Report { has_hook_failed: failure.is_some(), hook_output: None, ..arrived.report };
+    let Some(failure) = failure else {
+        return End { outcome: Outcome::Done, at_ms, error: report.describe_omissions(), report, ..arrived }
+            .sanitized();
+    };
+    let is_release = ledger.order.options.atomic.is_some();
+    report.hook_output = Some(failure.output).filter(|output| is_release && !output.is_empty());
+    let hint = if is_release { "" } else { "; see `dwcp logs` there" };
+    let error = Some(format!("the files are in place, but the export's hook {}{hint}", failure.error));
+    End { outcome: Outcome::Failed, at_ms, error, report, ..arrived }.sanitized()
+}

@@ -1,0 +1,232 @@
+//! The call by which an operator has sites verify their release, repair it, or run their hooks again.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dwcp_api::{ReleaseSite, ReleaseSiteState, RepairAction, RepairRequest};
+use dwcp_cluster::{CallError, LocalMember};
+use dwcp_consensus::ReplicaId;
+use dwcp_fleet::order::{Ledger, OrderId, Role, Trigger};
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+use super::site::{Checked, SiteRelease};
+use super::view::{at_path, list};
+use crate::app::App;
+use crate::fleet::orders::{self, OrderError};
+use crate::util::clean;
+
+/// The name of the service. The answer is a `Result<Checked, String>` in JSON.
+pub(crate) const REPAIR_SERVICE: &str = "release repair";
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct Request {
+    order: OrderId,
+    action: RepairAction,
+}
+
+/// Why a site has not done what it was asked to.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("it did not answer: {0}")]
+    Unanswered(CallError),
+    #[error("it needs version 0.4.0 for this, or is still starting")]
+    Unsupported,
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Asks the sites of a destination, and returns their new states.
+pub(crate) async fn repair(app: &Arc<App>, request: &RepairRequest) -> Result<Vec<ReleaseSite>, OrderError> {
+    let local = orders::writable_member(app).await?;
+    let selector =
+        request.sites.as_deref().map(|text| orders::parse_selector(&local.roster(), text)).transpose()?;
+    let selected = selector.map(|selector| orders::selected(&local.roster(), &selector));
+    let is_meant = |site: &&ReleaseSite| match &selected {
+        Some(selected) => selected.contains(&site.name),
+        None => request.action != RepairAction::Hook || site.state == ReleaseSiteState::HookFailed,
+    };
+    let mut requests = BTreeMap::new();
+    for destination in at_path(app, &request.path)? {
+        let call = Request { order: destination.desired.order, action: request.action };
+        requests.extend(destination.sites.iter().filter(is_meant).map(|site| (site.name.clone(), call)));
+    }
+    if requests.is_empty() && selected.is_some() {
+        return Err(OrderError::Invalid(
+            "--sites selects no site of this destination; `dwcp releases --all` lists them".into(),
+        ));
+    }
+    let failures = ask_all(app, &local, &requests).await;
+    let sites = at_path(app, &request.path)?.into_iter().flat_map(|destination| destination.sites);
+    let with_failure = |site: ReleaseSite| match failures.get(&site.name) {
+        None => site,
+        Some(failure) => {
+            let state = if matches!(failure, Failure::Unanswered(_)) {
+                ReleaseSiteState::Absent
+            } else {
+                ReleaseSiteState::Blocked
+            };
+            ReleaseSite { state, reason: Some(failure.to_string()), command: None, ..site }
+        }
+    };
+    Ok(sites.filter(|site| requests.contains_key(&site.name)).map(with_failure).collect())
+}
+
+/// Has the failed sites of a release try again within the same order. Returns whether any has. Only a new order can retry the
+/// others: sites of version 0.3.0, and those that lack the data of an order that is not in force.
+pub(crate) async fn retry(app: &Arc<App>, id: OrderId) -> Result<bool, OrderError> {
+    let Some(destination) = list(app).destinations.into_iter().find(|it| it.desired.order == id) else {
+        return Ok(false);
+    };
+    let request = |site: ReleaseSite| {
+        let action = match site.state {
+            ReleaseSiteState::HookFailed => RepairAction::Hook,
+            ReleaseSiteState::Failed if destination.selector.is_some() => RepairAction::Repair,
+            _ => return None,
+        };
+        Some((site.name, Request { order: id, action }))
+    };
+    let requests: BTreeMap<_, _> = destination.sites.into_iter().filter_map(request).collect();
+    let failures = ask_all(app, &orders::writable_member(app).await?, &requests).await;
+    if failures.len() < requests.len() {
+        return Ok(true);
+    }
+    match failures.into_iter().next() {
+        None | Some((_, Failure::Unsupported)) => Ok(false),
+        Some((name, failure)) => {
+            Err(OrderError::Conflict(format!("{name} cannot retry order {id}: {failure}")))
+        }
+    }
+}
+
+/// Returns when this node knows the sites' new states.
+async fn ask_all(
+    app: &Arc<App>,
+    local: &Arc<LocalMember>,
+    requests: &BTreeMap<String, Request>,
+) -> BTreeMap<String, Failure> {
+    let ledgers = current_ledgers(app, requests);
+    let mut calls = JoinSet::new();
+    for (name, request) in requests {
+        // A site whose part has not ended is on its way already.
+        if ledgers.get(&request.order).is_some_and(|ledger| ledger.ends.contains_key(name)) {
+            let call = ask(Arc::clone(app), Arc::clone(local), name.clone(), *request);
+            let name = name.clone();
+            calls.spawn(async move { (name, call.await) });
+        }
+    }
+    let answers = calls.join_all().await;
+    let deadline = Instant::now() + RECORD_DELAY_MAX;
+    while Instant::now() < deadline {
+        let now = current_ledgers(app, requests);
+        let is_known = answers.iter().all(|(name, answer)| {
+            let [before, after] =
+                [&ledgers, &now].map(|ledgers| ledgers.get(&requests[name].order)?.ends.get(name));
+            match answer {
+                Ok(Checked::Ended(end)) => after == Some(end),
+                Ok(Checked::Reopened) => after.map(|end| end.at_ms) != before.map(|end| end.at_ms),
+                Err(_) => true,
+            }
+        });
+        if is_known {
+            break;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    answers.into_iter().filter_map(|(name, answer)| Some((name, answer.err()?))).collect()
+}
+
+fn current_ledgers(app: &App, requests: &BTreeMap<String, Request>) -> BTreeMap<OrderId, Ledger> {
+    let ledgers = app.orders.ledgers();
+    let asked = ledgers.values().filter(|ledger| requests.values().any(|request| request.order == ledger.id));
+    asked.map(|ledger| (ledger.id, orders::with_unrecorded_ends(app, ledger))).collect()
+}
+
+async fn ask(
+    app: Arc<App>,
+    local: Arc<LocalMember>,
+    name: String,
+    request: Request,
+) -> Result<Checked, Failure> {
+    let replica = local.roster().by_name(&name).ok_or(Failure::Unanswered(CallError::UnknownMember))?.replica;
+    let reply = tokio::select! {
+        biased;
+        reply = local.call(replica, REPAIR_SERVICE, serde_json::to_vec(&request).unwrap_or_default(), CALL_TIMEOUT) => reply,
+        () = orders::silence(&app, &name) => Err(CallError::Unreachable),
+    };
+    match reply.map(|reply| serde_json::from_slice::<Result<Checked, String>>(&reply)) {
+        Ok(Ok(answer)) => answer.map_err(|refusal| Failure::Refused(clean(refusal.as_bytes()))),
+        Ok(Err(_)) | Err(CallError::NoService | CallError::Unsupported) => Err(Failure::Unsupported),
+        Err(error) => Err(Failure::Unanswered(error)),
+    }
+}
+
+/// Answers the request of the member `from`.
+pub(crate) async fn answer_repair(
+    app: &Arc<App>,
+    local: &LocalMember,
+    from: ReplicaId,
+    request: &[u8],
+) -> Vec<u8> {
+    let answer = match admit(app, local, from, request) {
+        // A hook must run to its end even if the caller goes away.
+        Ok(request) => tokio::spawn(perform(Arc::clone(app), request))
+            .await
+            .unwrap_or_else(|error| Err(error.to_string())),
+        Err(refusal) => Err(refusal),
+    };
+    serde_json::to_vec(&answer).unwrap_or_default()
+}
+
+/// The caller needs the right with which it could send the release itself.
+fn admit(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Result<Request, String> {
+    let request: Request =
+        serde_json::from_slice(request).map_err(|_| "it does not understand the request; upgrade it")?;
+    let mesh = app.mesh();
+    let caller = local.roster().by_replica(from).and_then(|member| mesh.member(&member.fingerprint));
+    let (Some(caller), Some(ledger)) = (caller, app.orders.ledger(request.order)) else {
+        return Err("it is still catching up with the cluster; retry".into());
+    };
+    orders::access(app, caller, Some(ledger.id), &ledger.order, Role::Receiver)?;
+    orders::audit(
+        app,
+        Some(ledger.id),
+        &caller.name,
+        202,
+        &format!("requested: {:?}", request.action).to_lowercase(),
+    );
+    Ok(request)
+}
+
+async fn perform(app: Arc<App>, request: Request) -> Result<Checked, String> {
+    let id = request.order;
+    let trigger = match request.action {
+        RepairAction::Hook => return await_settled(&app, id).await?.rerun_hook(&app).await,
+        RepairAction::Verify => Trigger::Check,
+        RepairAction::Repair => Trigger::Repair,
+    };
+    let release = await_settled(&app, id).await?;
+    let needs_hook = trigger == Trigger::Repair && release.has_hook_failed();
+    match release.check(&app, trigger, true).await {
+        Ok(Checked::Ended(_)) if needs_hook => await_settled(&app, id).await?.rerun_hook(&app).await,
+        // A periodic check has found the same difference.
+        Err(_) if app.orders.lock().reopened.contains_key(&id) => Ok(Checked::Reopened),
+        result => result,
+    }
+}
+
+/// The caller may have learned of this node's end by gossip, before it was recorded.
+async fn await_settled(app: &App, id: OrderId) -> Result<SiteRelease, String> {
+    let deadline = Instant::now() + RECORD_DELAY_MAX;
+    loop {
+        match SiteRelease::settled(app, id) {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
+            result => return result,
+        }
+    }
+}
+
+/// Shorter than the HTTP timeout of the request.
+const CALL_TIMEOUT: Duration = Duration::from_secs(9 * 60);
+const RECORD_DELAY_MAX: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,0 +1,202 @@
+//! Submits the rollback of a release. It is this node's order, and runs with this node's rights.
+use std::sync::Arc;
+
+use dwcp_api::RollbackRequest;
+use dwcp_cluster::OwnerKey;
+use dwcp_config::MemberSelector;
+use dwcp_fleet::order::{
+    Atomic, Intent, Ledger, Ledgers, Options, Order, OrderId, Reverted, Terms, history, previous_release,
+    rollback_order,
+};
+
+use super::view::{at_path, list};
+use crate::app::App;
+use crate::fleet::orders::{self, OrderError, Submission};
+use crate::util::clean;
+
+/// Rolls a destination back, and returns the new order.
+pub(crate) async fn roll_back(
+    app: &Arc<App>,
+    request: &RollbackRequest,
+    owner_key: Option<&OwnerKey>,
+) -> Result<OrderId, OrderError> {
+    orders::writable_member(app).await?;
+    let current = known_release(app, desired_order(app, request)?)?;
+    let path = orders::shell_word(&current.release_path().unwrap_or_default());
+    let Some(wanted) = &request.release else {
+        // A repeated command must go neither further back nor forward again.
+        if current.order.options.undone().is_some() {
+            return Err(OrderError::Conflict(format!(
+                "order {} has rolled {path} back already; name a release from `dwcp releases {path}`",
+                current.id
+            )));
+        }
+        return revert(app, current.id, owner_key).await;
+    };
+    let known = app.orders.all();
+    let shown = clean(wanted.as_bytes());
+    let target = find(&current, &known, wanted.trim()).ok_or_else(|| {
+        OrderError::Invalid(format!(
+            "no site has had a release '{shown}' there; `dwcp releases {path}` lists them"
+        ))
+    })?;
+    if target.id == current.id && current.is_in_force() {
+        return Ok(current.id);
+    }
+    let order = rollback_order(&current, target, &known).filter(has_valid_selector).ok_or_else(|| {
+        OrderError::Unsupported(format!("'{shown}' has reached only sites of version 0.3.0, or more than 128 sites got the current release without --keep; send it again with --keep"))
+    })?;
+    replace(app, &current, order, owner_key).await
+}
+
+/// Rolls the order `id` back to the release before it, and returns the new order.
+pub(crate) async fn revert(
+    app: &Arc<App>,
+    id: OrderId,
+    owner_key: Option<&OwnerKey>,
+) -> Result<OrderId, OrderError> {
+    orders::writable_member(app).await?;
+    let current = latest_repeat(app, known_release(app, id)?);
+    let known = app.orders.all();
+    let previous = previous_release(&current, &known).filter(|_| !is_outdated(&current, &known));
+    if let Some(order) =
+        previous.and_then(|target| rollback_order(&current, target, &known)).filter(has_valid_selector)
+    {
+        match replace(app, &current, order, owner_key).await {
+            // A site of version 0.3.0 understands only the exchange.
+            Err(OrderError::Unsupported(_)) => {}
+            result => return result,
+        }
+    }
+    replace(app, &current, exchange_order(app, &current)?, owner_key).await
+}
+
+/// The order that has each site exchange the release for the tree that it has replaced there. It needs no manifest, so it
+/// also returns to a tree that version 0.3.0 or no release has delivered.
+fn exchange_order(app: &App, current: &Ledger) -> Result<Order, OrderError> {
+    let id = current.id;
+    let progress = orders::progress(app, id);
+    // A site whose hook is still running has no end yet. Version 0.3.0 reports only that it is ready.
+    let has_gate = current.order.options.ready_percent() > 0 || !current.order.options.release.is_empty();
+    let is_switching =
+        |name: &String| progress.get(name).is_some_and(|it| it.is_switching || it.is_ready && !has_gate);
+    let switched =
+        current.order.receivers.iter().filter(|name| current.has_arrived_at(name) || is_switching(name));
+    let receivers: Vec<String> = switched.cloned().collect();
+    if receivers.is_empty() {
+        return Err(OrderError::Finished(format!("no receiver has switched to the release of order {id}")));
+    }
+    let atomic = Atomic { ready_percent: 0, reverts: Some(Reverted { id, key: current.swarm_key() }) };
+    let options = Options { atomic: Some(atomic), ..Options::default() };
+    Ok(Order { receivers, options, bytes: 0, entries: 0, terms: Terms::default(), ..current.order.clone() })
+}
+
+/// Records `order` before it cancels `current`, so that a refusal changes nothing.
+async fn replace(
+    app: &Arc<App>,
+    current: &Ledger,
+    mut order: Order,
+    owner_key: Option<&OwnerKey>,
+) -> Result<OrderId, OrderError> {
+    let is_open = || {
+        app.orders
+            .ledgers()
+            .get(&current.id)
+            .is_some_and(|it| orders::with_unrecorded_ends(app, it).is_open())
+    };
+    let is_author = current.author == app.orders.lock().name;
+    if is_open() && !is_author && owner_key.is_none() {
+        return Err(OrderError::Denied(vec![orders::needs_owner_key(current)]));
+    }
+    let roster = app.cluster.member()?.roster();
+    order.receivers.retain(|name| roster.by_name(name).is_some());
+    let id = orders::submit(app, Submission { order, key: None }).await?.id;
+    if !is_open() {
+        return Ok(id);
+    }
+    match orders::change(app, current.id, owner_key.filter(|_| !is_author), |terms| {
+        terms.intent = Intent::Cancel
+    })
+    .await
+    {
+        Ok(()) | Err(OrderError::Finished(_)) => Ok(id),
+        Err(error) => Err(OrderError::InDoubt(format!(
+            "order {id} rolls the release back, but order {} must still be cancelled: {error}",
+            current.id
+        ))),
+    }
+}
+
+fn desired_order(app: &App, request: &RollbackRequest) -> Result<OrderId, OrderError> {
+    let destinations = at_path(app, &request.path)?;
+    let selector =
+        request.selector.as_ref().map(|text| text.parse::<MemberSelector>().map(|it| it.to_string()));
+    let selector = selector.transpose().map_err(|error| OrderError::Invalid(clean(error.as_bytes())))?;
+    let meant: Vec<_> =
+        destinations.iter().filter(|it| selector.is_none() || it.selector == selector).collect();
+    if let [only] = meant[..] {
+        return Ok(only.desired.order);
+    }
+    let choices = destinations.iter().map(|it| match &it.selector {
+        Some(selector) => format!("`--to {selector}`"),
+        None => format!("`dwcp orders revert {}`", it.desired.order),
+    });
+    Err(OrderError::Invalid(format!(
+        "choose the sites to roll back with {}",
+        choices.collect::<Vec<_>>().join(" or ")
+    )))
+}
+
+fn known_release(app: &App, id: OrderId) -> Result<Ledger, OrderError> {
+    let recorded = app.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
+    if recorded.order.options.atomic.is_none() {
+        return Err(OrderError::Invalid(format!(
+            "order {id} has kept no previous release, because it had no --atomic"
+        )));
+    }
+    let mut ledger = orders::with_unrecorded_ends(app, &recorded);
+    ledger.update_delivered(recorded.delivered.as_ref());
+    Ok(ledger)
+}
+
+/// The order that has repeated a release for the same sites stands for it.
+fn latest_repeat(app: &App, ledger: Ledger) -> Ledger {
+    let is_repeat = |later: &Ledger| {
+        later.id > ledger.id
+            && later.order.options.undone().is_none()
+            && later.release_path() == ledger.release_path()
+            && later.digest().is_some()
+            && later.digest() == ledger.digest()
+            && later.order.receivers == ledger.order.receivers
+    };
+    let mut desired =
+        list(app).destinations.into_iter().filter_map(|it| known_release(app, it.desired.order).ok());
+    desired.find(is_repeat).unwrap_or(ledger)
+}
+
+/// Whether other releases have since replaced that of `ledger`. A rollback would replace them too.
+fn is_outdated(ledger: &Ledger, known: &Ledgers) -> bool {
+    let mut later = history(ledger, known).filter(|it| it.id > ledger.id && it.digest() != ledger.digest());
+    !ledger.is_in_force()
+        && later.any(|later| ledger.order.receivers.iter().any(|name| later.order.receivers.contains(name)))
+}
+
+/// A name takes precedence, because it may consist of digits.
+fn find<'a>(current: &'a Ledger, known: &'a Ledgers, wanted: &str) -> Option<&'a Ledger> {
+    let releases = || [current].into_iter().chain(history(current, known));
+    let has_digest = |it: &&Ledger| {
+        wanted.len() >= DIGEST_DIGITS_MIN
+            && it.digest().is_some_and(|digest| digest.starts_with(&wanted.to_lowercase()))
+    };
+    let named = releases().find(|it| it.order.options.release.name.as_deref() == Some(wanted));
+    named
+        .or_else(|| releases().find(|it| wanted.parse() == Ok(it.id)))
+        .or_else(|| releases().find(has_digest))
+}
+
+/// A selector can list only a limited number of names.
+fn has_valid_selector(order: &Order) -> bool {
+    order.selector().is_some_and(|selector| selector.parse::<MemberSelector>().is_ok())
+}
+
+const DIGEST_DIGITS_MIN: usize = 8;

@@ -1,0 +1,62 @@
+//! Routes to list releases, roll one back, and repair sites.
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use dwcp_api::{Order, Problem, ReleaseList, RepairRequest, RepairResult, RollbackRequest, paths};
+
+use super::orders::{created, stored_owner_key};
+use crate::app::App;
+use crate::fleet::releases;
+use crate::http::audit::changed;
+use crate::http::authn::Caller;
+use crate::http::body::read_json;
+use crate::http::problem::ApiError;
+use crate::http::status::json;
+
+/// Lists each destination with its desired release, and what each site has there.
+#[utoipa::path(get, path = paths::RELEASES, tag = "orders", operation_id = "list_releases",
+    responses((status = 200, body = ReleaseList), (status = 503, body = Problem)))]
+pub(crate) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
+    let list = tokio::task::spawn_blocking(move || releases::list(&app)).await;
+    Ok(json(StatusCode::OK, &list.map_err(|error| ApiError::refused(error.to_string()))?))
+}
+
+/// Puts an earlier release in force for the sites of a destination, with this node as the author. If that release is in
+/// force already, the response is its order.
+#[utoipa::path(post, path = paths::RELEASES_ROLLBACK, tag = "orders", operation_id = "roll_back_release",
+    request_body = RollbackRequest,
+    responses((status = 201, body = Order), (status = 400, body = Problem), (status = 403, body = Problem),
+        (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
+        (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn rollback(
+    State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let request: RollbackRequest = read_json(&headers, body, "a rollback").await?;
+    let id = releases::roll_back(&app, &request, stored_owner_key(&app, &caller).as_ref()).await?;
+    created(&app, id, &format!("rollback of {}", request.path))
+}
+
+/// Has the sites of a destination verify their release, repair it, or run their hooks again. The response follows their
+/// answers.
+#[utoipa::path(post, path = paths::RELEASES_REPAIR, tag = "orders", operation_id = "repair_release",
+    request_body = RepairRequest,
+    responses((status = 200, body = RepairResult), (status = 400, body = Problem), (status = 409, body = Problem),
+        (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem),
+        (status = 503, body = Problem)))]
+pub(crate) async fn repair(
+    State(app): State<Arc<App>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let request: RepairRequest = read_json(&headers, body, "a repair").await?;
+    let sites = releases::repair(&app, &request).await?;
+    let response = json(StatusCode::OK, &RepairResult { schema: RepairResult::SCHEMA, sites });
+    Ok(changed(response, serde_json::to_string(&request).unwrap_or_default()))
+}

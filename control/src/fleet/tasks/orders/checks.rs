@@ -1,0 +1,63 @@
+//! Compares this node's disk with its desired releases: at its start, when one of them changes, and periodically.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dwcp_fleet::order::{OrderId, Trigger};
+use tokio::task::{AbortHandle, JoinSet};
+
+use crate::app::App;
+use crate::fleet::releases::{self, Checked, SiteRelease};
+use crate::util::ticks;
+
+/// Each release has its own task, so that one stalled file system delays no other check.
+pub(super) async fn run(app: &Arc<App>) {
+    let mut tasks = JoinSet::new();
+    let mut monitors = BTreeMap::<OrderId, AbortHandle>::new();
+    loop {
+        let desired: Vec<OrderId> =
+            releases::desired_here(app, &app.orders.ledgers()).into_values().collect();
+        monitors.extract_if(.., |id, _| !desired.contains(id)).for_each(|(_, monitor)| monitor.abort());
+        for id in desired {
+            monitors.entry(id).or_insert_with(|| tasks.spawn(monitor(Arc::clone(app), id)));
+        }
+        while tasks.try_join_next().is_some() {}
+        ticks::until_next(super::TICK).await;
+    }
+}
+
+async fn monitor(app: Arc<App>, id: OrderId) {
+    let mut retry_delay = INTERVAL_MIN;
+    let mut retry_at = None;
+    loop {
+        ticks::until_next(super::TICK).await;
+        // The part is still running, or the records are not current.
+        let Ok(release) = SiteRelease::settled(&app, id) else { continue };
+        let started = Instant::now();
+        let trigger = if started >= *retry_at.get_or_insert(started + retry_delay) {
+            Trigger::Retry
+        } else {
+            Trigger::Check
+        };
+        match release.check(&app, trigger, false).await {
+            Ok(Checked::Reopened) => {
+                retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
+                retry_at = None;
+            }
+            // The release has lasted for a whole delay, so the next fault is a new one.
+            Ok(Checked::Ended(_)) if trigger == Trigger::Retry => retry_delay = INTERVAL_MIN,
+            Ok(Checked::Ended(_)) => {}
+            Err(error) => {
+                tracing::debug!(component = "fleet", order = id, error, "cannot check a release; retrying");
+                continue;
+            }
+        }
+        tokio::time::sleep((started.elapsed() * IDLE_FACTOR).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
+    }
+}
+
+const INTERVAL_MIN: Duration = Duration::from_secs(20);
+const INTERVAL_MAX: Duration = Duration::from_secs(3600);
+/// The checks of a large tree take 1 % of the time.
+const IDLE_FACTOR: u32 = 100;
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(6 * 3600);

@@ -1,0 +1,240 @@
+//! Chooses the tree in which a receiver builds a release, and records that tree when it is complete.
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+use dwcp_abi::disk::ReleaseRecord;
+use dwcp_fstree::{Escaped, Filters, Root, open_inside};
+use nix::errno::Errno;
+use nix::fcntl::RenameFlags;
+use nix::sys::stat::{Mode, SFlag, mkdirat};
+
+use super::Release;
+use super::inventory::{self, Inventory};
+use super::layout::{Position, file_type};
+use super::records::copy_file;
+use super::slots::{Slot, Slots};
+use super::walk::{Visited, open_file};
+use crate::error::Error;
+use crate::holder::ManifestId;
+use crate::manifest::Manifest;
+use crate::pool::remove_entry;
+
+/// How a receiver starts.
+pub(crate) struct Start {
+    pub(crate) root: Root,
+    /// The tree is an earlier release. What applications have added to it stays.
+    pub(crate) is_adopted: bool,
+    /// This very manifest has delivered the tree, so comparing them reveals no other file.
+    pub(crate) is_known: bool,
+}
+
+impl Release {
+    /// The hidden directory, as a destination.
+    pub(crate) fn destination(&self) -> Result<Root, Error> {
+        self.layout.below(&self.layout.hidden(self.tag))
+    }
+
+    /// Prepares a receiver that has not finished. If this node has the manifest from earlier, `manifest` gets its segments.
+    pub(crate) fn begin(&self, manifest: &Manifest, id: ManifestId) -> Result<Start, Error> {
+        // A receiver that was down at the submission has not been asked.
+        Self::probe(&self.layout.directory)?;
+        let is_in_place = match self.layout.open() {
+            Ok(parent) => self.prepare(&parent)?,
+            Err(Errno::ENOENT) => self.forget_switch().map(|()| false)?,
+            Err(errno) => return Err(self.layout.failure(errno)),
+        };
+        let record = self.records.read(self.tag)?.unwrap_or_default();
+        let stored = File::open(self.records.manifest(self.tag)).ok().map(|file| Manifest::load(file, id));
+        let stored = stored.filter(|stored| stored.tail().is_complete);
+        if let Some(stored) = &stored {
+            manifest.extend_from(stored)?;
+        }
+        let in_place: &[u8] = if self.is_named { b"." } else { &self.layout.name };
+        Ok(Start {
+            root: if is_in_place { self.layout.below(in_place)? } else { self.destination()? },
+            is_adopted: record.is_adopted,
+            is_known: stored.is_some() && record.place == self.place,
+        })
+    }
+
+    /// Returns whether the current tree is the order's release, and so is verified in place.
+    fn prepare(&self, parent: &OwnedFd) -> Result<bool, Error> {
+        let slots = self.slots(parent)?;
+        let own = slots.own;
+        if slots.is_own_current() {
+            // A repair changes files, so it is no repeat. A rollback that only resumes may still be one.
+            let is_repeat = own.record.is_repeat && own.record.is_adopted;
+            self.records.write(self.tag, &ReleaseRecord { has_switched: true, is_repeat, ..own.record })?;
+            return Ok(true);
+        }
+        match own.marked {
+            // The release was removed or replaced, so the order starts again. The marker goes last, so a crash repeats this.
+            Some(marked) if own.has_switched => {
+                self.remove_own_tree(parent);
+                remove_entry(parent, &self.layout.marker(self.tag, marked), 0)
+                    .map_err(|errno| self.layout.failure(errno))?;
+            }
+            // An interrupted receiver resumes.
+            _ if own.tree.is_some() && !own.record.has_switched => return Ok(false),
+            _ => {}
+        }
+        self.forget_switch()?;
+        self.restores.map_or(Ok(false), |digest| self.find_restored(parent, digest))
+    }
+
+    /// Takes over the tree that has the release of a rollback, if there is one. Returns whether it is the current one.
+    fn find_restored(&self, parent: &OwnedFd, digest: [u8; 32]) -> Result<bool, Error> {
+        let slots = self.slots(parent)?;
+        if slots.own.tree.is_some() {
+            return Ok(false);
+        }
+        if let Some(current) = slots.current().filter(|current| current.digest() == Some(digest)) {
+            let is_repeat = self.is_whole(parent, current.tag);
+            let inherited = self.records.inherit(current.tag, self.tag)?;
+            self.relabel(parent, &slots, ReleaseRecord { is_adopted: true, is_repeat, ..inherited })?;
+            return Ok(true);
+        }
+        if let Some(kept) = slots.kept().find(|kept| kept.content_digest == Some(digest)) {
+            self.adopt(parent, kept)?;
+        }
+        Ok(false)
+    }
+
+    /// Makes a kept release the order's hidden tree. It remains a kept release if the order is cancelled.
+    pub(super) fn adopt(&self, parent: &OwnedFd, kept: &Slot) -> Result<(), Error> {
+        let inherited = self.records.inherit(kept.content, self.tag)?;
+        let record = ReleaseRecord {
+            sequence: kept.record.sequence,
+            is_named: self.is_named,
+            is_adopted: true,
+            ..inherited
+        };
+        self.records.write(self.tag, &record)?;
+        let rename = || {
+            if self.is_named {
+                match mkdirat(parent, &self.layout.hidden(self.tag)[..], Mode::from_bits_truncate(0o755)) {
+                    Err(Errno::EEXIST) => {}
+                    result => result?,
+                }
+            }
+            let own = self.layout.tree(parent, self.tag, self.is_named)?;
+            self.layout
+                .tree(parent, kept.tag, kept.record.is_named)?
+                .rename(&own, RenameFlags::RENAME_NOREPLACE)
+        };
+        rename().map_err(|errno| self.layout.failure(errno))
+    }
+
+    /// Makes the current tree the order's release without an exchange.
+    pub(super) fn relabel(
+        &self,
+        parent: &OwnedFd,
+        slots: &Slots,
+        record: ReleaseRecord,
+    ) -> Result<(), Error> {
+        let sequence = slots.next_sequence();
+        self.records.write(
+            self.tag,
+            &ReleaseRecord { sequence, is_named: self.is_named, has_switched: true, ..record },
+        )?;
+        self.layout.mark(parent, self.tag, slots.inode.unwrap_or_default())
+    }
+
+    /// The record may be newer than a destination that was restored from a backup.
+    fn forget_switch(&self) -> Result<(), Error> {
+        let Some(ReleaseRecord { digest, metadata, place, is_named, .. }) = self.records.read(self.tag)?
+        else {
+            return Ok(());
+        };
+        self.records
+            .write(self.tag, &ReleaseRecord { digest, metadata, place, is_named, ..ReleaseRecord::default() })
+    }
+
+    /// Stores the inventory of the complete tree, and the manifest from the part's `directory`.
+    pub(crate) fn finish(
+        &self,
+        manifest: &Manifest,
+        directory: &Path,
+        filters: &Filters,
+    ) -> Result<(), Error> {
+        let parent = self.open()?;
+        let slots = self.slots(&parent)?;
+        let record = slots.own.record;
+        let tree = if slots.is_own_current() {
+            self.layout.current(&parent)?
+        } else {
+            self.layout.tree(&parent, self.tag, self.is_named).map_err(|errno| self.layout.failure(errno))?
+        };
+        self.records.create(self.tag)?;
+        let path = self.records.inventory(self.tag);
+        let mut delivered = Inventory::open(&path).ok().filter(|_| record.is_adopted);
+        let mut can_share = !slots.is_own_current() && !record.is_adopted;
+        let written = inventory::write(&tree, &path, |entry| {
+            can_share = can_share && self.share_blocks(&parent, entry).is_none_or(|result| result.is_ok());
+            delivered.as_mut().map_or_else(
+                || Ok(!self.is_excluded(filters, entry)),
+                |delivered| delivered.contains(entry.path),
+            )
+        });
+        let mut digests =
+            written.map_err(|error| Error::system(error, "store its inventory", &self.layout.name))?;
+        // The manifest's entries add the mtimes and the extended attributes.
+        for number in 1..manifest.tail().segments {
+            digests.metadata.update(manifest.segment(number)?.new_entries());
+        }
+        copy_file(&directory.join("manifest"), &self.records.manifest(self.tag)).map_err(Error::state)?;
+        let metadata = digests.metadata.finalize().into();
+        self.records.write(
+            self.tag,
+            &ReleaseRecord { digest: digests.content, metadata, place: self.place, ..record },
+        )
+    }
+
+    /// Lets a file share the equal blocks of its current version, if it has one. Unlike with a hard link, a later write to
+    /// one of them leaves the other unchanged.
+    fn share_blocks(&self, parent: &OwnedFd, entry: &Visited<'_>) -> Option<Result<(), Errno>> {
+        let new = entry.open().ok()??;
+        let path = [&self.layout.name, entry.path].concat();
+        let current = match path.iter().rposition(|byte| *byte == b'/') {
+            Some(slash) => Position {
+                parent: open_inside(parent, &path[..slash]).ok()?,
+                name: path[slash + 1..].to_vec(),
+            },
+            None => self.layout.current(parent).ok()?,
+        };
+        current
+            .stat()
+            .ok()
+            .filter(|stat| file_type(stat.st_mode) == SFlag::S_IFREG && stat.st_size == entry.stat.st_size)?;
+        let current = open_file(&current.parent, &current.name).ok()??;
+        Some(dwcp_sys::reflink::deduplicate(current, new, entry.stat.st_size.unsigned_abs()))
+    }
+
+    /// Removes the order's tree, unless it is or was a current release.
+    pub(crate) fn discard(&self) {
+        let Ok(parent) = self.layout.open() else { return };
+        let Ok(slots) = self.slots(&parent) else { return };
+        if slots.own.has_switched || slots.own.is_kept() {
+            return;
+        }
+        // A marker without its tree would mean that the order has switched.
+        if slots
+            .own
+            .marked
+            .is_some_and(|inode| remove_entry(&parent, &self.layout.marker(self.tag, inode), 0).is_err())
+        {
+            return;
+        }
+        self.remove_own_tree(&parent);
+        if !slots.kept().any(|kept| kept.content == self.tag) {
+            self.records.remove(self.tag);
+        }
+    }
+
+    fn remove_own_tree(&self, parent: &OwnedFd) {
+        if let Err(errno) = self.layout.remove_hidden(parent, self.tag) {
+            tracing::warn!(name = %Escaped(&self.layout.hidden(self.tag)), %errno, "cannot remove an unused release");
+        }
+    }
+}
