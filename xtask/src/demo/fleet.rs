@@ -1,6 +1,7 @@
 //! `demo --fleet`: four sites form a cluster and are promised a deadline for replicating a tree. One receiver is killed
 //! during the transfer and started again, and the promise is kept. Then all sites switch to a release, and a fifth site
-//! joins and catches up. Two of the sites are behind NAT.
+//! joins and catches up. Last, a canary stops a bad release. Two of the sites are behind NAT.
+mod canary;
 mod standing;
 
 use std::ffi::OsStr;
@@ -67,7 +68,7 @@ fn perform(nodes: &[Node], janitor: &mut Janitor) -> Result<()> {
     let (latecomer, members) = nodes.split_last().context("the demo needs nodes")?;
     let (paris, others) = (&members[0], &members[1..]);
     run(paris, "cluster init")?;
-    export(paris, "read")?;
+    export(paris, "read", &[])?;
     join(paris, others)?;
     run(&others[0], "config set fleet.relay=100Mbps")?;
     others[0].wait_until("to become a relay", || {
@@ -76,7 +77,8 @@ fn perform(nodes: &[Node], janitor: &mut Janitor) -> Result<()> {
     })?;
     run(paris, "cluster status")?;
     replicate(members, janitor)?;
-    standing::show(members, latecomer)
+    standing::show(members, latecomer)?;
+    canary::show(nodes)
 }
 
 /// Joins nodes to the cluster of paris, and opens one directory at each of them to its orders.
@@ -91,15 +93,15 @@ fn join(paris: &Node, nodes: &[Node]) -> Result<()> {
             &["cluster", "join", "--token", invitation].map(OsStr::new),
         )?;
     }
-    nodes.iter().try_for_each(|node| export(node, "write"))
+    nodes.iter().try_for_each(|node| export(node, "write", &[]))
 }
 
-fn export(node: &Node, access: &str) -> Result<()> {
+fn export(node: &Node, access: &str, options: &[&OsStr]) -> Result<()> {
     let data = node.incoming();
-    let flags = format!("--access {access} --members paris");
     let mut words = vec![OsStr::new("exports"), OsStr::new("add"), OsStr::new("data"), data.as_os_str()];
-    words.extend(flags.split(' ').map(OsStr::new));
-    node.show(&format!("exports add data {} {flags}", data.display()), &words)
+    words.extend(["--access", access, "--members", "paris"].map(OsStr::new));
+    words.extend(options);
+    node.show(&words.join(OsStr::new(" ")).to_string_lossy(), &words)
 }
 
 fn replicate(nodes: &[Node], janitor: &mut Janitor) -> Result<()> {

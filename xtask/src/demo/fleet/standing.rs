@@ -1,4 +1,4 @@
-//! The second half of `demo --fleet`: all sites switch to a release, and a site that joins later gets it from them.
+//! The second part of `demo --fleet`: all sites switch to a release, and a site that joins later gets it from them.
 use std::fs;
 use std::path::Path;
 
@@ -21,7 +21,7 @@ pub(super) fn show(members: &[Node], latecomer: &Node) -> Result<()> {
         let source = paris.incoming().join(version);
         write_tree(&source, LARGE_FILE_BYTES, SMALL_FILES).with_context(|| source.display().to_string())?;
         let flags = "--to tier=edge --into data/app --atomic --ready all --keep";
-        run(paris, &format!("replicate paris:data/{version}/ {flags}"))?;
+        run(paris, &format!("replicate paris:data/{version}/ {flags} --name {version}"))?;
         receivers.iter().try_for_each(|node| compare(&source, node))?;
     }
     let id = paris.try_json(&["orders"])?.list("orders").first().context("no order is listed")?.text("id");
@@ -48,7 +48,7 @@ pub(super) fn show(members: &[Node], latecomer: &Node) -> Result<()> {
     Ok(())
 }
 
-fn compare(source: &Path, node: &Node) -> Result<()> {
+pub(super) fn compare(source: &Path, node: &Node) -> Result<()> {
     for name in ["image", "modules"] {
         let equal = verify::compare(&source.join(name), &node.incoming().join("app").join(name))?;
         ensure!(equal.files > 0, "{} has no files in {name}", node.name);
