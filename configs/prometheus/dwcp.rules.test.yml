@@ -294,6 +294,23 @@ tests:
         exp_samples:
           - {labels: '{alertname="DWCPCopiesMissing", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPDataSetUnavailable", instance="b"}', value: 1}
+  - name: a failed hook alerts once for all members, and an absent site only after a day
+    interval: 4m
+    input_series:
+      - {series: 'dwcp_release_sites{job="dwcp-manager",instance="a",destination="app",state="hook_failed"}', values: '1x5 0x360'}
+      - {series: 'dwcp_release_sites{job="dwcp-manager",instance="b",destination="app",state="hook_failed"}', values: '1x5 0x360'}
+      - {series: 'dwcp_release_sites{job="dwcp-manager",instance="a",destination="app",state="current"}', values: '9x365'}
+      - {series: 'dwcp_release_sites{job="dwcp-manager",instance="a",destination="app",state="ready"}', values: '5x365'}
+      - {series: 'dwcp_release_sites{job="dwcp-manager",instance="a",destination="menu",state="absent"}', values: '2x365'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, destination) (ALERTS{alertstate="firing",destination!=""})'
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="DWCPReleaseFailed", destination="app"}', value: 1}
+      - expr: 'sum by (alertname, destination) (ALERTS{alertstate="firing",destination!=""})'
+        eval_time: 24h5m
+        exp_samples:
+          - {labels: '{alertname="DWCPSitesBehind", destination="menu"}', value: 1}
   - name: one transfer a night, which fails
     interval: 30s
     input_series:

@@ -300,6 +300,22 @@ groups:
         annotations:
           summary: "Orders that may miss their promised deadline: {{ $value }}"
           runbook_url: docs/runbook.md#dwcppromiseatrisk
+      - alert: DWCPReleaseFailed
+        # Every member reports on all sites, so one alert stands for all of them.
+        expr: max by (job, destination) (sum without (state) (dwcp_release_sites{state=~"hook_failed|failed|edited|blocked"})) > 0
+        for: 5m
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "Sites whose release at {{ $labels.destination }} needs an operator: {{ $value }}"
+          runbook_url: docs/runbook.md#dwcpreleasefailed
+      - alert: DWCPSitesBehind
+        # A site may be switched off for a night. A site that is ready waits for its turn, as it was told to.
+        expr: max by (job, destination) (sum without (state) (dwcp_release_sites{state=~"absent|loading"})) > 0
+        for: 1d
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "Sites that still lack their release at {{ $labels.destination }}: {{ $value }}"
+          runbook_url: docs/runbook.md#dwcpsitesbehind
       - alert: DWCPCopiesMissing
         # A repair starts after fleet.repair_after, which is 30 minutes by default.
         expr: dwcp_itp_missing_copies > 0

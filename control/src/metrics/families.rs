@@ -194,6 +194,7 @@ families! {
     "dwcp_order_promises_at_risk" Gauge "Unfinished orders of the cluster whose promised deadline is at risk or has passed.";
     "dwcp_order_promises_total" Counter "Promised deadlines of the cluster's orders, by result: kept or broken. Every member counts all orders.";
     "dwcp_order_etas_total" Counter "Finished orders of the cluster, by whether the 95 % interval of their first ETA covered or missed their end.";
+    "dwcp_release_sites" Gauge "Sites of the cluster by destination, and by their state relative to its release.";
     "dwcp_orders" Gauge "Orders that this node knows, by state. Ended orders count for as long as they are in its archive.";
     "dwcp_orders_unrecorded_ends" Gauge "Parts of orders that have ended on this node but are not in the cluster's records, usually for lack of a quorum.";
     "dwcp_ass_sync_latency_seconds" Summary "Time from a gossip request to its complete response, over the last 512 exchanges.";
@@ -289,6 +290,7 @@ pub(super) const MAY_BE_EMPTY: &[&str] = &[
     "dwcp_order_promises_at_risk",
     "dwcp_order_promises_total",
     "dwcp_order_etas_total",
+    "dwcp_release_sites",
     "dwcp_orders",
     "dwcp_orders_unrecorded_ends",
     "dwcp_backup_last_success_timestamp_seconds",

@@ -1,5 +1,7 @@
-//! Metrics of the cluster's orders. A node that is not a member exports no samples.
-use dwcp_api::OrderState;
+//! Metrics of the cluster's orders and releases. A node that is not a member exports no samples.
+use std::collections::BTreeMap;
+
+use dwcp_api::{OrderState, ReleaseSiteState};
 
 use super::page::Page;
 use crate::app::App;
@@ -17,4 +19,20 @@ pub(super) fn orders(page: &mut Page, app: &App) {
         );
     }
     page.one("dwcp_orders_unrecorded_ends", app.orders.lock().own.ends.len() as u64);
+    releases(page, app);
+}
+
+fn releases(page: &mut Page, app: &App) {
+    // Releases with different selectors can share a path, and a series must not appear twice.
+    let mut paths = BTreeMap::<String, Vec<ReleaseSiteState>>::new();
+    for destination in crate::fleet::releases::list(app).destinations {
+        paths.entry(destination.path).or_default().extend(destination.sites.iter().map(|site| site.state));
+    }
+    page.family("dwcp_release_sites");
+    for (path, states) in &paths {
+        for state in ReleaseSiteState::ALL {
+            let count = states.iter().filter(|other| *other == state).count();
+            page.sample(&[("destination", path), ("state", state.name())], count as u64);
+        }
+    }
 }

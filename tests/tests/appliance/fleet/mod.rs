@@ -16,6 +16,7 @@ mod placement;
 mod pool_safety;
 mod promises;
 mod relays;
+mod release_status;
 mod releases;
 mod resources;
 mod restore;
