@@ -243,8 +243,10 @@ fn document(app: &App, local: &LocalMember) -> ClusterRoster {
     let ledgers = app.orders.ledgers();
     let in_force: Vec<_> = ledgers.values().filter(|ledger| ledger.is_in_force()).collect();
     let standing_orders = |name: &String| {
-        let own =
-            in_force.iter().filter(|ledger| ledger.author == *name || ledger.order.sources.contains(name));
+        let own = in_force.iter().filter(|ledger| {
+            ledger.author == *name
+                || (ledger.order.sources.contains(name) && ledger.order.options.undone().is_none())
+        });
         own.map(|ledger| ledger.id).collect()
     };
     let finding = |Finding { id, detail, fix }| ClusterFinding { id: id.to_owned(), detail, fix };

@@ -113,6 +113,9 @@ pub(crate) async fn writable_member(app: &App) -> Result<Arc<LocalMember>, Order
     let mut records = local.watch_records();
     let caught_up = async { records.wait_for(|records| records.is_caught_up()).await.is_ok() };
     let is_caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await == Ok(true);
+    if let Some(finding) = local.outdated() {
+        return Err(OrderError::Unavailable(format!("{}; {}", finding.detail, finding.fix)));
+    }
     if let Some(reason) = missing_quorum(&local) {
         return Err(OrderError::Unavailable(WriteError::NoQuorum(reason).to_string()));
     }

@@ -103,6 +103,9 @@ pub(crate) fn parse_selector(roster: &Roster, text: &str) -> Result<String, Orde
 
 fn receivers(roster: &Roster, selector: &str, source: &str) -> Result<Vec<String>, OrderError> {
     let names: Vec<String> = selected(roster, selector).into_iter().filter(|name| name != source).collect();
+    if names.is_empty() && !roster.is_caught_up {
+        return Err(catching_up());
+    }
     if names.is_empty() {
         return Err(OrderError::Invalid(format!(
             "`{selector}` selects no member other than the source; `dwcp cluster list` lists names and labels"
@@ -116,9 +119,7 @@ fn check_name(roster: &Roster, name: &str) -> Result<(), OrderError> {
         return Ok(());
     }
     if !roster.is_caught_up {
-        return Err(OrderError::Unavailable(
-            "this member is still catching up with the cluster; retry".into(),
-        ));
+        return Err(catching_up());
     }
     let nearest = dwcp_config::nearest(name, roster.members.iter().map(|member| member.name.as_str()));
     let hint = nearest.map_or_else(
@@ -126,6 +127,10 @@ fn check_name(roster: &Roster, name: &str) -> Result<(), OrderError> {
         |name| format!("did you mean '{name}'?"),
     );
     Err(OrderError::Invalid(clean(format!("no member is called '{name}' ({hint})").as_bytes())))
+}
+
+fn catching_up() -> OrderError {
+    OrderError::Unavailable("this member is still catching up with the cluster; retry".into())
 }
 
 /// Parses a deadline in this node's time zone.

@@ -58,12 +58,14 @@ fn describe(app: &App, recorded: &Ledger, names: &[&str], known: &Ledgers) -> Op
         history: history(&ledger, known).collect(),
         progress: orders::progress(app, ledger.id),
         ages: app.gossip.ages(),
+        duplicates: app.cluster.member().map(|local| local.duplicates()).unwrap_or_default(),
     };
     let parts: BTreeMap<&str, &OrderPart> =
         order.receivers.iter().map(|part| (part.name.as_str(), part)).collect();
     let mut sites: Vec<ReleaseSite> =
         names.iter().filter_map(|name| Some(view.site(parts.get(name)?))).collect();
     sites.sort_by(|a, b| (a.state, &a.name).cmp(&(b.state, &b.name)));
+    let outdated = app.cluster.member().ok().and_then(|local| local.outdated()).map(|finding| finding.detail);
     let has_lapsed = ledger.order.selector().is_some() && !ledger.is_in_force();
     let lapse = has_lapsed.then(|| {
         "the order is no longer in force, because its source has failed or left; send the release again"
@@ -73,7 +75,8 @@ fn describe(app: &App, recorded: &Ledger, names: &[&str], known: &Ledgers) -> Op
         path,
         selector: order.in_force_for.as_ref().map(|selector| clean(selector.as_bytes())),
         desired: orders::describe_release(app, &ledger),
-        notice: lapse
+        notice: outdated
+            .or(lapse)
             .or_else(|| orders::standing_notice(app, &ledger))
             .or_else(|| orders::wave_notice(app, &ledger)),
         sites_total: sites.len() as u64,
@@ -96,6 +99,8 @@ struct View<'a> {
     history: Vec<&'a Ledger>,
     progress: BTreeMap<String, Progress>,
     ages: BTreeMap<String, Duration>,
+    /// The members that run on several machines.
+    duplicates: Vec<String>,
 }
 
 impl View<'_> {
@@ -111,6 +116,15 @@ impl View<'_> {
             hook_output: None,
             command: None,
         };
+        if self.duplicates.contains(name) {
+            let reason = Some("several machines have this identity, and only one of them reports".into());
+            return ReleaseSite {
+                state: SiteState::Blocked,
+                reason,
+                command: Some("dwcp doctor".into()),
+                ..site
+            };
+        }
         match end {
             Some(end) => self.ended(site, end),
             None => self.unfinished(site, part.state),

@@ -73,6 +73,10 @@ async fn submit(
         orders::replayed(app, key, &orders::resolve(app, &timeless)?)
     };
     let attempt = async {
+        // A member that has just started may not know the labels yet. Only a new order needs the quorum, which is checked later.
+        if app.cluster.member().is_ok_and(|local| !local.roster().is_caught_up) {
+            drop(orders::writable_member(app).await);
+        }
         if let Some(submitted) = replay()? {
             return Ok(submitted);
         }

@@ -1,4 +1,5 @@
 //! Tests of the order rules: examples, mutated records, and seeded runs of several members.
+mod releases;
 mod standing;
 
 use std::collections::BTreeMap;
@@ -97,7 +98,7 @@ impl Tables {
         self.put(owner, part_key(1), &PartRecord { end: Some(end), ..PartRecord::default() });
     }
 
-    fn read_with(&self, membership: &Without, previous: &Ledgers) -> (Ledgers, Vec<Rejected>) {
+    fn read_with(&self, membership: &impl Membership, previous: &Ledgers) -> (Ledgers, Vec<Rejected>) {
         let raw = |owner, key, serial, value| RawRecord { owner, key, serial, is_by_owner_key: false, value };
         let orders: Vec<_> = self.orders.iter().zip(1..).map(|(it, id)| raw(&it.0, "k", id, &it.1)).collect();
         let parts: Vec<_> = self.parts.iter().map(|(key, value)| raw(&key.0, &key.1, 0, value)).collect();

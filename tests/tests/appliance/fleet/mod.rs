@@ -1,7 +1,8 @@
 //! Tests of a fleet: several real nodes on loopback that form a cluster. Only [`campaign`] and [`nat`] need root.
 //!
-//! [`data`] and [`router`] are the support code, and each other module tests one feature.
+//! [`data`], [`shops`] and [`router`] are the support code, and each other module tests one feature.
 mod campaign;
+mod convergence;
 mod data;
 mod joining;
 mod manual;
@@ -24,6 +25,7 @@ mod rollout;
 mod router;
 mod rule_changes;
 mod setup;
+mod shops;
 mod standing;
 mod traffic;
 mod validation;

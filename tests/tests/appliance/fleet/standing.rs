@@ -55,11 +55,12 @@ fn a_later_member_gets_the_release_in_force_from_a_neighbour() {
     paris.ok("orders pause 2");
     assert!(paris.ok("orders show 2").contains("dwcp orders resume 2"));
 
-    // A revert ends the order. tokyo has no previous release, and so fails.
+    // A revert replaces the order. tokyo has never had the previous release, and gets it now.
     assert_fails(lyon, "orders revert 2", 7, "run the command on paris");
-    assert_fails(paris, "orders revert 2", 6, "no previous release");
+    paris.ok("orders revert 2");
     assert_same(&builds.join("one"), &at_lyon.join("live"));
-    assert!(in_force(paris).is_empty());
+    assert_same(&builds.join("one"), &at_tokyo.join("live"));
+    assert_eq!(in_force(paris), [4]);
 }
 
 #[test]

@@ -82,7 +82,15 @@ impl Standby {
     ) -> DeclaredPart {
         let uses_source = self.uses_source.get_or_insert_with(|| {
             let ages = app.gossip.ages();
-            !ledger.done_receivers().any(|name| ages.get(name).is_some_and(|age| *age < SILENT_AFTER))
+            let mesh = app.mesh();
+            // Two members that only dial out need a relay.
+            let reaches_all =
+                mesh.membership().has_relay() || mesh.local().is_some_and(|local| !local.roles.dials_out);
+            let has_route =
+                |name| reaches_all || mesh.member_named(name).is_some_and(|member| !member.roles.dials_out);
+            !ledger
+                .done_receivers()
+                .any(|name| ages.get(name).is_some_and(|age| *age < SILENT_AFTER) && has_route(name))
         });
         *uses_source |= observation.stalled_ms >= NEIGHBOURS_STALL_MS_MAX;
         if let Origin::Member { name: source, .. } = &part.origin

@@ -2,6 +2,7 @@
 //! damage to pool copies. The simulators inject only the faults that they model, so this test runs the daemons themselves.
 //!
 //! [`plan`] derives each round from its seed, [`round`] performs it, and [`oracle`] judges the result by the disks alone.
+//! [`convergence`] has a fleet of its own, because only a cluster with one voter can be restored.
 //! A seed fixes the actions but not their timing, so a replay may need several attempts.
 //!
 //! | Variable | Meaning | Default |
@@ -9,6 +10,7 @@
 //! | `DWCP_CAMPAIGN_SEED` | The seed of the first round. Each further round takes the next one. | 1 |
 //! | `DWCP_CAMPAIGN_ROUNDS` | The number of rounds | 2 |
 //! | `DWCP_CAMPAIGN_BINARIES` | The absolute path of a directory with other programs to test | This build |
+mod convergence;
 mod oracle;
 mod plan;
 mod release_oracle;
@@ -40,6 +42,16 @@ fn data_sets_and_orders_survive_random_faults() {
         let start = Instant::now();
         round::run(&plan, &sites, &mut oracle);
         println!("round {} passed in {:.1} s", index + 1, start.elapsed().as_secs_f64());
+    }
+}
+
+#[test]
+fn releases_converge_after_random_faults() {
+    let first_seed = number_in("DWCP_CAMPAIGN_SEED").unwrap_or(1);
+    let mut campaign = convergence::Campaign::start();
+    for index in 0..number_in("DWCP_CAMPAIGN_ROUNDS").unwrap_or(2) {
+        let _replay = Replay { first_seed, rounds: index + 1, binaries: None };
+        campaign.run_round(first_seed.wrapping_add(index));
     }
 }
 

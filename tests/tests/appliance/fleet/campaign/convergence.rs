@@ -1,0 +1,191 @@
+//! Releases and rollbacks under absences, failing hooks, local edits, and restored snapshots of sites and of the hub. Once the
+//! faults stop, the disk of every site must have the desired release, unless the site was edited and is listed as differing.
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+
+use dwcp_testkit::{Fleet, Node};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+
+use crate::fleet::shops::{
+    self, assert_code, build, destination, listed, live, release, replace, wait_until_current,
+};
+
+pub(super) struct Campaign {
+    fleet: Fleet,
+    desired: String,
+    /// The releases that the hub knows to have arrived.
+    delivered: Vec<String>,
+    releases: u32,
+    absent: BTreeSet<usize>,
+    /// The sites whose current or kept releases may have edits.
+    edited: BTreeSet<usize>,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Event {
+    Release,
+    BadRelease,
+    Rollback,
+    PowerOff,
+    FailHook,
+    Edit,
+    Snapshot,
+    RestoreDisk,
+    RestoreData,
+}
+
+impl Campaign {
+    pub(super) fn start() -> Self {
+        let mut campaign = Self {
+            fleet: shops::start(SHOPS),
+            desired: String::new(),
+            delivered: Vec::new(),
+            releases: 0,
+            absent: BTreeSet::new(),
+            edited: BTreeSet::new(),
+        };
+        campaign.release();
+        campaign.check();
+        campaign.fleet.iter().for_each(snapshot);
+        campaign
+    }
+
+    pub(super) fn run_round(&mut self, seed: u64) {
+        use Event::*;
+        let mut random = StdRng::seed_from_u64(seed);
+        for _ in 0..EVENTS_PER_ROUND {
+            let events = [
+                Release,
+                Release,
+                BadRelease,
+                Rollback,
+                PowerOff,
+                FailHook,
+                Edit,
+                Snapshot,
+                RestoreDisk,
+                RestoreData,
+            ];
+            let event = *events.choose(&mut random).unwrap();
+            let site = random.random_range(1..=SHOPS);
+            println!("seed {seed}: {event:?} ({})", self.fleet[site].name);
+            self.apply(event, site, &mut random);
+        }
+        self.check();
+        if seed % HUB_RESTORE_PERIOD == 2 {
+            println!("seed {seed}: the hub returns to its snapshot");
+            restore(&self.fleet[0], &["state"]);
+            self.fleet[0].ok("cluster restore");
+            self.check();
+            self.release();
+            self.delivered.clear();
+            self.check();
+            snapshot(&self.fleet[0]);
+        }
+    }
+
+    fn apply(&mut self, event: Event, site: usize, random: &mut StdRng) {
+        let hub = &self.fleet[0];
+        let shop = &self.fleet[site];
+        match event {
+            Event::Release => self.release(),
+            Event::BadRelease => {
+                // A rollback returns to the last release that has reached a site.
+                hub.until("the release has arrived somewhere", || {
+                    destination(hub)["desired"]["digest"].as_str().map(drop)
+                });
+                assert_code(&release(hub, "bad", "--steps 1,100 --auto-rollback"), 6);
+                hub.until("it has rolled back", || {
+                    (destination(hub)["desired"]["name"] == self.desired).then_some(())
+                });
+            }
+            Event::Rollback => {
+                self.desired = self
+                    .delivered
+                    .iter()
+                    .rev()
+                    .nth(random.random_range(0..3))
+                    .unwrap_or(&self.delivered[0])
+                    .clone();
+                hub.until("it has caught up", || destination(hub)["selector"].as_str().map(drop));
+                hub.ok(&format!("releases rollback data/live {} --detach", self.desired));
+            }
+            // A bad release needs one site as its canary.
+            Event::PowerOff if self.absent.len() + 1 == SHOPS => {}
+            Event::PowerOff => {
+                shop.kill();
+                self.absent.insert(site);
+            }
+            Event::FailHook => fs::write(shop.home.join("fail"), "").unwrap(),
+            Event::Edit => {
+                fs::write(live(shop).join(["bin/app", "added"].choose(random).unwrap()), "edited").unwrap();
+                self.edited.insert(site);
+            }
+            Event::Snapshot => snapshot(shop),
+            Event::RestoreDisk => restore(shop, &["state", "data"]),
+            Event::RestoreData => restore(shop, &["data"]),
+        }
+    }
+
+    fn release(&mut self) {
+        self.releases += 1;
+        self.desired = format!("v{}", self.releases);
+        assert_code(&release(&self.fleet[0], &self.desired, "--detach"), 0);
+    }
+
+    /// Stops the faults, judges the sites by their disks, and has the remaining ones repaired.
+    fn check(&mut self) {
+        let (hub, all) = self.fleet.split_first().unwrap();
+        all.iter()
+            .map(|shop| shop.home.join("fail"))
+            .filter(|path| path.exists())
+            .for_each(|path| fs::remove_file(path).unwrap());
+        std::mem::take(&mut self.absent).into_iter().for_each(|site| self.fleet[site].restart());
+        let has_release = |shop| {
+            Command::new("diff")
+                .arg("-rq")
+                .args([build(hub, &self.desired), live(shop)])
+                .output()
+                .unwrap()
+                .status
+                .success()
+        };
+        for (site, shop) in (1..).zip(all) {
+            let is_settled = || {
+                let found = listed(hub, shop).filter(|found| found["reachable"] == true)?;
+                let is_listed = found["reason"].as_str().is_some_and(|reason| reason.contains("local edits"));
+                let has_ended = ["current", "hook_failed", "edited"].contains(&found["state"].as_str()?);
+                (has_ended && (has_release(shop) || is_listed && self.edited.contains(&site))).then_some(())
+            };
+            shop.try_until("it has the release, or is listed as edited", is_settled)
+                .unwrap_or_else(|error| panic!("{error:#}\n{}", destination(hub)));
+        }
+        hub.ok("releases repair data/live");
+        wait_until_current(hub, all, &self.desired);
+        assert!(all.iter().all(has_release));
+        self.delivered.push(self.desired.clone());
+    }
+}
+
+fn snapshot(node: &Node) {
+    node.kill();
+    for directory in ["state", "data"].map(|name| node.home.join(name)).iter().filter(|path| path.exists()) {
+        replace(directory, &directory.with_extension("snapshot"));
+    }
+    node.restart();
+}
+
+fn restore(node: &Node, directories: &[&str]) {
+    node.kill();
+    for directory in directories.iter().map(|name| node.home.join(name)) {
+        replace(&directory.with_extension("snapshot"), &directory);
+    }
+    node.restart();
+}
+
+const SHOPS: usize = 3;
+const EVENTS_PER_ROUND: usize = 5;
+const HUB_RESTORE_PERIOD: u64 = 6;

@@ -1,0 +1,86 @@
+//! A hub that is the only voter, and shops with write-only exports whose hooks reject any release called `bad…`.
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use dwcp_testkit::{Finished, Fleet, Node};
+use serde_json::{Value, json};
+
+use super::data::write_random;
+use super::releases::write_hook;
+
+/// Starts the hub and `count` shops.
+pub(super) fn start(count: usize) -> Fleet {
+    enrol(Fleet::start(count + 1, |_| json!({})))
+}
+
+pub(super) fn enrol(fleet: Fleet) -> Fleet {
+    let fleet = fleet.into_cluster("--non-voter --label tier=edge").unwrap();
+    fleet[0].export("builds", "--members all");
+    for shop in &fleet[1..] {
+        let hook = write_hook(
+            shop,
+            "if [ -e fail ] || grep -q bad data/live/VERSION; then echo till is locked >&2; exit 3; fi",
+        );
+        shop.export("data", &format!("--access write --members paris --hook {}", hook.display()));
+    }
+    fleet
+}
+
+/// Sends a release, which is built first unless it exists.
+pub(super) fn release(hub: &Node, version: &str, flags: &str) -> Finished {
+    let build = build(hub, version);
+    if !build.exists() {
+        write_random(&build.join("bin/app"), 300_000, version.bytes().map(u64::from).sum());
+        fs::write(build.join("VERSION"), version).unwrap();
+    }
+    let command = format!(
+        "replicate paris:builds/{version}/ --to tier=edge --into data/live --atomic --keep --name {version} {flags}"
+    );
+    hub.run(command.trim())
+}
+
+#[track_caller]
+pub(super) fn assert_code(finished: &Finished, code: i32) {
+    assert_eq!(finished.code, code, "{finished:?}");
+}
+
+pub(super) fn build(hub: &Node, version: &str) -> PathBuf {
+    hub.home.join("builds").join(version)
+}
+
+pub(super) fn live(shop: &Node) -> PathBuf {
+    shop.home.join("data/live")
+}
+
+pub(super) fn version(shop: &Node) -> String {
+    fs::read_to_string(live(shop).join("VERSION")).unwrap_or_default()
+}
+
+pub(super) fn destination(member: &Node) -> Value {
+    member.get("/api/v1/dwcp/releases").unwrap_or_default()["destinations"][0].clone()
+}
+
+/// What the hub lists for a shop.
+pub(super) fn listed(hub: &Node, shop: &Node) -> Option<Value> {
+    destination(hub)["sites"].as_array()?.iter().find(|site| site["name"] == shop.name).cloned()
+}
+
+pub(super) fn wait_until_current(hub: &Node, shops: &[Node], wanted: &str) {
+    for shop in shops {
+        let is_current = || {
+            version(shop) == wanted
+                && listed(hub, shop).is_some_and(|it| it["state"] == "current" && it["has"] == wanted)
+        };
+        let result = shop.try_until(&format!("it has {wanted}"), || is_current().then_some(()));
+        result.unwrap_or_else(|error| panic!("{error:#}\n{}", destination(hub)));
+    }
+}
+
+/// Replaces a directory with a copy of another, which has new inode numbers.
+pub(super) fn replace(from: &Path, to: &Path) {
+    if to.exists() {
+        fs::remove_dir_all(to).unwrap();
+    }
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
