@@ -64,7 +64,7 @@ pub(crate) async fn change(
     Err(OrderError::Conflict(format!("order {id} is being changed by another request; retry")))
 }
 
-pub(crate) fn needs_owner_key(ledger: &Ledger) -> String {
+fn needs_owner_key(ledger: &Ledger) -> String {
     let Ledger { id, author, .. } = ledger;
     format!(
         "only the author of order {id} or the owner key can change it: run the command on {author}, or add \

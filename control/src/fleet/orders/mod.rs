@@ -22,7 +22,7 @@ mod versions;
 
 pub(crate) use access::{Access, access};
 pub(crate) use audit::{audit, audit_end};
-pub(crate) use change::{change, needs_owner_key, withdraw};
+pub(crate) use change::{change, withdraw};
 pub(crate) use check::{CHECK_SERVICE, answer_check, silence};
 pub(crate) use dry_run::{DRY_RUN_SERVICE, answer_dry_run, deletions};
 pub(crate) use error::OrderError;

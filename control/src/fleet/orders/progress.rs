@@ -56,7 +56,9 @@ pub(crate) fn with_unrecorded_ends(app: &App, recorded: &Ledger) -> Ledger {
         let is_signed = |bytes: &[u8], signature: &[u8; 64]| {
             roster.is_signed_by(&member.fingerprint, END_DOMAIN, bytes, signature)
         };
-        if let Some(end) = fact.value.verify(ledger.id, is_signed) {
+        let deleted_ms = app.orders.lock().deleted_ends.get(&(ledger.id, fact.member.clone())).copied();
+        if let Some(end) = fact.value.verify(ledger.id, is_signed).filter(|end| Some(end.at_ms) > deleted_ms)
+        {
             ledger.add_end(&fact.member, end);
         }
     }

@@ -48,7 +48,7 @@ pub(crate) fn wave_notice(app: &App, ledger: &Ledger) -> Option<String> {
                 shell_word(&path)
             ),
         };
-        return Some(format!("the release is halted, because the hook has failed at {failed}. {next}"));
+        return Some(format!("the hook has failed at {failed}, so no further site switches. {next}"));
     }
     if let Some(at_ms) = plan.switch_at_ms.filter(|at_ms| *at_ms > app.now().unix_ms) {
         return Some(format!("the sites switch at {}", Timestamp::from_unix_ms(at_ms)));

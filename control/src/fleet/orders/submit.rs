@@ -248,6 +248,17 @@ fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
     }
     let is_ready = |answer: &&Answer| !matches!(answer, Answer::Unavailable(_));
     match sources.iter().find(is_ready).or(sources.first()) {
+        // The receivers would refuse it too, but by then it would have replaced the release in force.
+        Some(Answer::Scanned { files: 0, .. })
+            if order.options.atomic.is_some()
+                && order.options.keep.is_some()
+                && order.watched().is_none() =>
+        {
+            return Err(OrderError::Invalid(
+                "the source has no files; check that it is mounted, and that the filters select a file"
+                    .into(),
+            ));
+        }
         Some(&Answer::Scanned { bytes, files, coded_thousandths }) => {
             (order.bytes, order.entries, order.coded_thousandths) = (bytes, files, coded_thousandths);
         }

@@ -1,12 +1,13 @@
 //! Submits the rollback of a release. It is this node's order, and runs with this node's rights.
 use std::sync::Arc;
+use std::time::Duration;
 
 use dwcp_api::RollbackRequest;
 use dwcp_cluster::OwnerKey;
 use dwcp_config::MemberSelector;
 use dwcp_fleet::order::{
-    Atomic, Intent, Ledger, Ledgers, Options, Order, OrderId, Reverted, Terms, history, previous_release,
-    rollback_order,
+    Atomic, Intent, Ledger, Ledgers, Options, Order, OrderId, Reverted, State, Terms, history,
+    previous_release, rollback_order,
 };
 
 use super::view::{at_path, list};
@@ -37,7 +38,7 @@ pub(crate) async fn roll_back(
     let shown = clean(wanted.as_bytes());
     let target = find(&current, &known, wanted.trim()).ok_or_else(|| {
         OrderError::Invalid(format!(
-            "no site has had a release '{shown}' there; `dwcp releases {path}` lists them"
+            "no site has had a release '{shown}' there; `dwcp releases {path}` lists them, and a digest needs {DIGEST_DIGITS_MIN} digits"
         ))
     })?;
     if target.id == current.id && current.is_in_force() {
@@ -106,12 +107,15 @@ async fn replace(
     };
     let is_author = current.author == app.orders.lock().name;
     if is_open() && !is_author && owner_key.is_none() {
-        return Err(OrderError::Denied(vec![orders::needs_owner_key(current)]));
+        return Err(OrderError::Denied(vec![format!(
+            "only the author of order {} can roll it back: run the command on {}, or as an administrator of a member that stores the owner key",
+            current.id, current.author
+        )]));
     }
     let roster = app.cluster.member()?.roster();
     order.receivers.retain(|name| roster.by_name(name).is_some());
     let id = orders::submit(app, Submission { order, key: None }).await?.id;
-    if !is_open() {
+    if !is_open() || has_failed_everywhere(app, id).await {
         return Ok(id);
     }
     match orders::change(app, current.id, owner_key.filter(|_| !is_author), |terms| {
@@ -125,6 +129,27 @@ async fn replace(
             current.id
         ))),
     }
+}
+
+/// Whether an exchange has changed no site, as after a first release. That release then stays in force.
+async fn has_failed_everywhere(app: &App, id: OrderId) -> bool {
+    let mut changed = app.orders.watch();
+    let result = async {
+        while let Some(exchange) = app
+            .orders
+            .ledger(id)
+            .filter(|it| it.order.options.reverted().is_some() && it.done_receivers().next().is_none())
+        {
+            if exchange.state() == State::Failed {
+                return true;
+            }
+            if changed.changed().await.is_err() {
+                break;
+            }
+        }
+        false
+    };
+    tokio::time::timeout(EXCHANGE_WAIT_MAX, result).await.unwrap_or(false)
 }
 
 fn desired_order(app: &App, request: &RollbackRequest) -> Result<OrderId, OrderError> {
@@ -199,4 +224,5 @@ fn has_valid_selector(order: &Order) -> bool {
     order.selector().is_some_and(|selector| selector.parse::<MemberSelector>().is_ok())
 }
 
+const EXCHANGE_WAIT_MAX: Duration = Duration::from_secs(5);
 const DIGEST_DIGITS_MIN: usize = 8;

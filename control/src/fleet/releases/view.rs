@@ -198,10 +198,8 @@ impl View<'_> {
             OrderPartState::Pending
                 if progress.is_none() && !self.ledger.order.options.release.is_empty() =>
             {
-                let reason = Some(
-                    "it has not started yet; a site older than 0.4.0 needs an upgrade for this release"
-                        .into(),
-                );
+                let reason =
+                    Some("it has not reported yet; if that lasts, check that it runs 0.4.0 or later".into());
                 return ReleaseSite { state: SiteState::Loading, reason, ..site };
             }
             OrderPartState::Waiting if progress.is_some_and(|it| it.is_ready) => SiteState::Ready,

@@ -123,7 +123,10 @@ fn malformed_orders_are_rejected() {
         (Order { safeguards: backing_up("~/old"), ..order() }, Invalid::BackupDir),
         (Order { safeguards: backing_up(""), ..order() }, Invalid::BackupDir),
         (Order { receivers: Vec::new(), ..order() }, Invalid::Participants),
-        (Order { receivers: (0..256).map(|n| n.to_string()).collect(), ..order() }, Invalid::Participants),
+        (
+            Order { receivers: (0..PARTICIPANTS_MAX).map(|n| n.to_string()).collect(), ..order() },
+            Invalid::Participants,
+        ),
         (Order { receivers: names("lima paris"), ..order() }, Invalid::Names),
         (Order { receivers: names("li\x1bma"), ..order() }, Invalid::Names),
         (Order { sources: names("paris bern"), ..order() }, Invalid::Sources),

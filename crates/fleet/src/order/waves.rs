@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ledger::Ledger;
 use super::record::End;
-use crate::rollout::steps::{Step, rank};
+use crate::rollout::steps::{self, Step};
 
 /// How far the waves have come. It is a part of the order's terms.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +86,7 @@ impl Ledger {
     fn admits(&self, name: &str, is_canary: bool) -> bool {
         is_canary
             || self.current_step().is_none_or(|step| step.percent == 100)
-            || rank(self.id, name) <= self.terms.wave.rank_max
+            || rank(name) <= self.terms.wave.rank_max
     }
 }
 
@@ -107,7 +107,7 @@ pub fn next_wave(ledger: &Ledger, sites: &[WaveSite<'_>], soaked: Duration) -> W
         sites.iter().filter(counts).partition(|site| ledger.admits(site.name, site.is_canary));
     let has_named_canaries = wave.step == 0 && ledger.order.options.release.canaries.is_some();
     let wanted = if has_named_canaries { 0 } else { step.group_size(admitted.len() + others.len()).max(1) };
-    let mut ranks: Vec<u64> = others.iter().map(|site| rank(ledger.id, site.name)).collect();
+    let mut ranks: Vec<u64> = others.iter().map(|site| rank(site.name)).collect();
     ranks.sort_unstable();
     ranks.truncate(wanted.saturating_sub(admitted.len()));
     if let Some(&rank_max) = ranks.last() {
@@ -122,4 +122,9 @@ pub fn next_wave(ledger: &Ledger, sites: &[WaveSite<'_>], soaked: Duration) -> W
     } else {
         WaveAction::Record(Wave { step: wave.step + 1, ..wave })
     }
+}
+
+/// The ranks are the same for every order. Each repeat of a halted release would otherwise reach other sites.
+fn rank(site: &str) -> u64 {
+    steps::rank(0, site)
 }

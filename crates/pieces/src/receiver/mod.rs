@@ -137,7 +137,7 @@ impl Sink {
                 let start = release.insert(new).begin(&manifest, spec.manifest)?;
                 may_compare |= start.is_known;
                 if start.is_adopted {
-                    options = options.with(TreeOptions::DELETE, false);
+                    options = options.without(TreeOptions::DELETE);
                 }
                 (start.root, None)
             }

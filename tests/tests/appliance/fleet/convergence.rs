@@ -1,8 +1,9 @@
 //! Sites get to the desired release after absences, rollbacks, edits and failed hooks.
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use dwcp_testkit::{Fleet, Node, Setup};
+use dwcp_testkit::{Fleet, Node, Setup, address};
+use serde_json::json;
 
 use super::data::assert_same;
 use super::placement::assert_fails;
@@ -56,12 +57,16 @@ fn edits_are_reported_and_repaired_and_a_restored_site_catches_up() {
     let fleet = shops::start(1);
     let [paris, lyon] = &fleet[..] else { unreachable!() };
     assert_code(&release(paris, "v1", ""), 0);
+    fs::create_dir(build(paris, "empty")).unwrap();
+    assert_code(&release(paris, "empty", ""), 2);
+    assert_fails(paris, "releases rollback data/live", 1, "no previous release");
+    assert_eq!(destination(paris)["desired"]["order"], 1);
     replace(&lyon.home.join("data"), &lyon.home.join("snapshot"));
     fs::write(lyon.home.join("fail"), "").unwrap();
     assert_code(&release(paris, "v2", "--exclude /cache"), 1);
     assert_eq!(listed(paris, lyon).unwrap()["hook_output"], "till is locked");
     fs::remove_file(lyon.home.join("fail")).unwrap();
-    paris.ok("orders retry 2");
+    paris.ok("orders retry 3");
 
     for name in ["VERSION", "cache", "secret"] {
         fs::write(live(lyon).join(name), "v9").unwrap();
@@ -110,9 +115,13 @@ fn thirty_two_sites_converge_after_eight_missed_three_releases_and_a_rollback() 
     let names = ["paris"].into_iter().chain((1..=32).map(|number| &*format!("shop{number}").leak()));
     let fleet = shops::enrol(
         Fleet::launch(names.map(|name| {
-            let mut setup = Setup::new(name, &directory.path().join(name));
-            setup.timeout = Duration::from_secs(300);
-            setup
+            Setup::new(name, &directory.path().join(name)).listening_at(&address()).with(&json!({
+                "consensus": {"listen": address()},
+                "api": {"listen": "127.0.0.1:0"},
+                "monitoring": {"metrics_port": 0},
+                "dataplane": {"workers": 1},
+                "ebpf": {"enabled": false},
+            }))
         }))
         .unwrap(),
     );

@@ -38,6 +38,8 @@ pub(crate) struct Book {
     /// Ended orders, including those whose records were deleted.
     pub(crate) archive: Ledgers,
     pub(crate) own: Own,
+    /// The time of each end that its site has deleted to run a part again. Gossip may still carry that end, or an older one.
+    pub(crate) deleted_ends: BTreeMap<(OrderId, String), u64>,
     /// Whether `ledgers` are from the records, and no longer those of the journal.
     pub(crate) is_caught_up: bool,
     /// The releases in which this node deletes its end to run its part again, and when it decided that.
@@ -161,6 +163,7 @@ impl Book {
             }
         }
         self.bound_archive(&ledgers);
+        self.note_deleted_ends(&ledgers);
         self.rollback_errors.retain(|id, _| ledgers.contains_key(id));
         let name = &self.name;
         let own_ledger = |id: &OrderId| ledgers.get(id).filter(|ledger| !ledger.excludes(name));
@@ -169,6 +172,16 @@ impl Book {
         self.own.in_doubt.retain(|key, _| !ledgers.values().any(|it| it.author == *name && it.key == *key));
         self.ledgers = Arc::new(ledgers);
         self.is_caught_up = true;
+    }
+
+    fn note_deleted_ends(&mut self, ledgers: &Ledgers) {
+        let is_deleted =
+            |id: &OrderId, name: &String| ledgers.get(id).is_some_and(|now| !now.ends.contains_key(name));
+        self.deleted_ends.retain(|(id, name), _| is_deleted(id, name));
+        for (id, before) in self.ledgers.iter() {
+            let deleted = before.ends.iter().filter(|(name, _)| is_deleted(id, name));
+            self.deleted_ends.extend(deleted.map(|(name, end)| ((*id, name.clone()), end.at_ms)));
+        }
     }
 
     /// Removes the oldest orders, except the targets of rollbacks, which decide whom a site serves.

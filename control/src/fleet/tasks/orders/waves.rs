@@ -52,6 +52,16 @@ impl Timers {
         if Instant::now() < self.rollback_at {
             return;
         }
+        // The release is still in force, so that attempt has failed at every site, and another would too.
+        if let Some(failed) = app.orders.ledgers().values().find(|it| {
+            it.author == ledger.author && it.order.options.reverted().is_some_and(|it| it.id == ledger.id)
+        }) {
+            app.orders
+                .lock()
+                .rollback_errors
+                .insert(ledger.id, format!("see `dwcp orders show {}`", failed.id));
+            return;
+        }
         match releases::revert(app, ledger.id, None).await {
             Ok(rollback) => orders::audit(
                 app,

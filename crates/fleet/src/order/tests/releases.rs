@@ -148,8 +148,10 @@ fn three_thousand_sites_converge_after_a_quarter_missed_three_releases_and_a_rol
     world.release(2, &[]);
     world.release(3, &[10, 100]);
     assert_eq!(world.count(3), 2250);
-    world.release(BAD, &[2, 100]);
-    assert_eq!(world.count(BAD), 45);
+    for _repeat in 0..2 {
+        world.release(BAD, &[2, 100]);
+        assert_eq!(world.count(BAD), 45);
+    }
 
     let bad = world.current();
     let mut resumed = Ledger::clone(&bad);

@@ -5,10 +5,8 @@ use std::fs;
 use std::process::Command;
 
 use dwcp_testkit::{Fleet, Node};
-use rand::rngs::StdRng;
-use rand::seq::IndexedRandom as _;
-use rand::{RngExt as _, SeedableRng as _};
 
+use super::plan::Random;
 use crate::fleet::shops::{
     self, assert_code, build, destination, listed, live, release, replace, wait_until_current,
 };
@@ -55,7 +53,7 @@ impl Campaign {
 
     pub(super) fn run_round(&mut self, seed: u64) {
         use Event::*;
-        let mut random = StdRng::seed_from_u64(seed);
+        let mut random = Random::new(seed);
         for _ in 0..EVENTS_PER_ROUND {
             let events = [
                 Release,
@@ -69,8 +67,8 @@ impl Campaign {
                 RestoreDisk,
                 RestoreData,
             ];
-            let event = *events.choose(&mut random).unwrap();
-            let site = random.random_range(1..=SHOPS);
+            let event = random.choose(&events);
+            let site = 1 + random.below(SHOPS);
             println!("seed {seed}: {event:?} ({})", self.fleet[site].name);
             self.apply(event, site, &mut random);
         }
@@ -87,7 +85,7 @@ impl Campaign {
         }
     }
 
-    fn apply(&mut self, event: Event, site: usize, random: &mut StdRng) {
+    fn apply(&mut self, event: Event, site: usize, random: &mut Random) {
         let hub = &self.fleet[0];
         let shop = &self.fleet[site];
         match event {
@@ -103,13 +101,8 @@ impl Campaign {
                 });
             }
             Event::Rollback => {
-                self.desired = self
-                    .delivered
-                    .iter()
-                    .rev()
-                    .nth(random.random_range(0..3))
-                    .unwrap_or(&self.delivered[0])
-                    .clone();
+                self.desired =
+                    self.delivered.iter().rev().nth(random.below(3)).unwrap_or(&self.delivered[0]).clone();
                 hub.until("it has caught up", || destination(hub)["selector"].as_str().map(drop));
                 hub.ok(&format!("releases rollback data/live {} --detach", self.desired));
             }
@@ -121,7 +114,7 @@ impl Campaign {
             }
             Event::FailHook => fs::write(shop.home.join("fail"), "").unwrap(),
             Event::Edit => {
-                fs::write(live(shop).join(["bin/app", "added"].choose(random).unwrap()), "edited").unwrap();
+                fs::write(live(shop).join(random.choose(&["bin/app", "added"])), "edited").unwrap();
                 self.edited.insert(site);
             }
             Event::Snapshot => snapshot(shop),

@@ -113,7 +113,7 @@ pub(super) struct Order {
 
 impl RoundPlan {
     pub(super) fn draw(seed: u64) -> Self {
-        let mut random = Random(blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof());
+        let mut random = Random::new(seed);
         let store = Store::draw(format!("set-{seed}"), &mut random);
         let outage = match random.below(8) {
             0..=2 => Outage::Crash,
@@ -239,10 +239,14 @@ impl Release {
 /// The file that every version of every release has, each with another content.
 pub(super) const CHANGING_FILE: &str = "version";
 
-struct Random(blake3::OutputReader);
+pub(super) struct Random(blake3::OutputReader);
 
 impl Random {
-    fn below(&mut self, end: usize) -> usize {
+    pub(super) fn new(seed: u64) -> Self {
+        Self(blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof())
+    }
+
+    pub(super) fn below(&mut self, end: usize) -> usize {
         let mut bytes = [0; 4];
         self.0.fill(&mut bytes);
         u32::from_le_bytes(bytes) as usize % end
@@ -252,7 +256,7 @@ impl Random {
         self.below(100) < chance
     }
 
-    fn choose<T: Copy>(&mut self, choices: &[T]) -> T {
+    pub(super) fn choose<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len())]
     }
 }
