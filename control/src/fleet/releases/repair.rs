@@ -10,7 +10,7 @@ use dwcp_fleet::order::{Ledger, OrderId, Role, Trigger};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use super::site::{Checked, SiteRelease};
+use super::site::{Checked, SiteRelease, restart_if_stuck};
 use super::view::{at_path, list};
 use crate::app::App;
 use crate::fleet::orders::{self, OrderError};
@@ -106,10 +106,17 @@ async fn ask_all(
     requests: &BTreeMap<String, Request>,
 ) -> BTreeMap<String, Failure> {
     let ledgers = current_ledgers(app, requests);
+    let progress: BTreeMap<_, _> = ledgers.keys().map(|id| (*id, orders::progress(app, *id))).collect();
     let mut calls = JoinSet::new();
     for (name, request) in requests {
-        // A site whose part has not ended is on its way already.
-        if ledgers.get(&request.order).is_some_and(|ledger| ledger.ends.contains_key(name)) {
+        // A site whose part has not ended is on its way already, unless it reports an obstacle.
+        let has_obstacle = progress
+            .get(&request.order)
+            .and_then(|all| all.get(name))
+            .is_some_and(|it| it.route_error.is_some());
+        if (has_obstacle && request.action == RepairAction::Repair)
+            || ledgers.get(&request.order).is_some_and(|ledger| ledger.ends.contains_key(name))
+        {
             let call = ask(Arc::clone(app), Arc::clone(local), name.clone(), *request);
             let name = name.clone();
             calls.spawn(async move { (name, call.await) });
@@ -125,7 +132,7 @@ async fn ask_all(
             match answer {
                 Ok(Checked::Ended(end)) => after == Some(end),
                 Ok(Checked::Reopened) => after.map(|end| end.at_ms) != before.map(|end| end.at_ms),
-                Err(_) => true,
+                Ok(Checked::Unfinished) | Err(_) => true,
             }
         });
         if is_known {
@@ -205,6 +212,11 @@ async fn perform(app: Arc<App>, request: Request) -> Result<Checked, String> {
         RepairAction::Verify => Trigger::Check,
         RepairAction::Repair => Trigger::Repair,
     };
+    if trigger == Trigger::Repair
+        && let Some(checked) = restart_if_stuck(&app, id)
+    {
+        return Ok(checked);
+    }
     let release = await_settled(&app, id).await?;
     let needs_hook = trigger == Trigger::Repair && release.has_hook_failed();
     match release.check(&app, trigger, true).await {

@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use dwcp_abi::wire::ErrorCode;
 use dwcp_fleet::order::{
     End, Found, Ledger, Ledgers, OrderId, Remedy, Role, Trigger, desired, releases_by_path, remedy,
 };
@@ -37,6 +38,7 @@ pub(crate) struct SiteRelease {
 pub(crate) enum Checked {
     Ended(Box<End>),
     Reopened,
+    Unfinished,
 }
 
 impl SiteRelease {
@@ -65,21 +67,9 @@ impl SiteRelease {
     /// Compares the disk with the release, and reports or repairs a difference. With `is_full`, it reads every file.
     pub(crate) async fn check(self, app: &App, trigger: Trigger, is_full: bool) -> Result<Checked, String> {
         let found = self.inspect(app, is_full).await?;
-        let Ledger { id, author, .. } = &*self.ledger;
+
         let Remedy::Report(end) = remedy(&self.ledger, &self.end, &found, trigger) else {
-            orders::audit(
-                app,
-                Some(*id),
-                author,
-                202,
-                "part reopened: the disk differs from the desired release",
-            );
-            let mut book = app.orders.lock();
-            book.reopened.insert(*id, Instant::now());
-            book.own.started.remove(id);
-            book.own.ends.remove(id);
-            app.orders.notify();
-            return Ok(Checked::Reopened);
+            return Ok(reopen(app, &self.ledger));
         };
         // An application that keeps writing to the release must not cause a write to the records at each check.
         let kind = |end: &End| end.report.difference.as_ref().map(|difference| difference.order);
@@ -137,6 +127,39 @@ impl SiteRelease {
         }
         Checked::Ended(Box::new(end))
     }
+}
+
+/// Starts an unfinished part from the beginning if its destination is no longer the one that it has pinned. Only an operator
+/// can tell a replaced disk from an unmounted one.
+pub(super) fn restart_if_stuck(app: &App, id: OrderId) -> Option<Checked> {
+    let ledger = orders::with_unrecorded_ends(app, app.orders.ledgers().get(&id)?);
+    let is_unfinished = ledger.keeps_parts() && !ledger.ends.contains_key(&app.orders.lock().name);
+    let is_desired = desired_here(app, &app.orders.ledgers()).values().any(|desired| *desired == id);
+    if !is_unfinished || !is_desired {
+        return None;
+    }
+    // A part has no status between two attempts.
+    let is_stuck = app
+        .swarms
+        .status(ledger.swarm_key())
+        .is_none_or(|status| status.failure.is_some_and(|it| it.code == ErrorCode::Again));
+    Some(if is_stuck { reopen(app, &ledger) } else { Checked::Unfinished })
+}
+
+fn reopen(app: &App, ledger: &Ledger) -> Checked {
+    orders::audit(
+        app,
+        Some(ledger.id),
+        &ledger.author,
+        202,
+        "part reopened: the disk differs from the desired release",
+    );
+    let mut book = app.orders.lock();
+    book.reopened.insert(ledger.id, Instant::now());
+    book.own.started.remove(&ledger.id);
+    book.own.ends.remove(&ledger.id);
+    app.orders.notify();
+    Checked::Reopened
 }
 
 fn access(app: &App, ledger: &Ledger) -> Result<Access, String> {

@@ -46,7 +46,7 @@ async fn monitor(app: Arc<App>, id: OrderId) {
             }
             // The release has lasted for a whole delay, so the next fault is a new one.
             Ok(Checked::Ended(_)) if trigger == Trigger::Retry => retry_delay = INTERVAL_MIN,
-            Ok(Checked::Ended(_)) => {}
+            Ok(Checked::Ended(_) | Checked::Unfinished) => {}
             Err(error) => {
                 tracing::debug!(component = "fleet", order = id, error, "cannot check a release; retrying");
                 continue;

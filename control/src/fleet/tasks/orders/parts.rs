@@ -207,7 +207,9 @@ impl<'a> Parts<'a> {
         if is_receiving && action == Action::Run && run.is_some() && observation.result.is_none() {
             let stalled = Duration::from_millis(observation.stalled_ms);
             // Before the first arrival, a stall may only mean that the source is still hashing.
-            let obstacle = || run.as_ref().filter(|_| ledger.delivered.is_some())?.obstacle(stalled);
+            let starved = if ledger.delivered.is_some() { stalled } else { Duration::ZERO };
+            let obstacle =
+                || run.as_ref().filter(|_| ledger.order.options.atomic.is_some())?.obstacle(starved);
             progress.route_error =
                 orders::route_error(app, &ledger, stalled).or_else(obstacle).filter(|_| !progress.is_ready);
         }

@@ -1,5 +1,5 @@
 //! Releases and rollbacks under absences, failing hooks, local edits, and restored snapshots of sites and of the hub. Once the
-//! faults stop, the disk of every site must have the desired release, unless the site was edited and is listed as differing.
+//! faults stop, the disk of every site must have the desired release, unless the site is listed as edited or replaced.
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
@@ -149,6 +149,10 @@ impl Campaign {
         for (site, shop) in (1..).zip(all) {
             let is_settled = || {
                 let found = listed(hub, shop).filter(|found| found["reachable"] == true)?;
+                // A part does not trust an export that was replaced while it ran, because that may be a mount point.
+                if found["state"] == "blocked" && found["reason"].as_str()?.contains("another directory") {
+                    return Some(());
+                }
                 let is_listed = found["reason"].as_str().is_some_and(|reason| reason.contains("local edits"));
                 let has_ended = ["current", "hook_failed", "edited"].contains(&found["state"].as_str()?);
                 (has_ended && (has_release(shop) || is_listed && self.edited.contains(&site))).then_some(())
