@@ -123,7 +123,12 @@ impl Release {
                 .tree(parent, kept.tag, kept.record.is_named)?
                 .rename(&own, RenameFlags::RENAME_NOREPLACE)
         };
-        rename().map_err(|errno| self.layout.failure(errno))
+        rename().map_err(|errno| self.layout.failure(errno))?;
+        // A cancelled rollback has no marker by which a later switch would find its record.
+        if kept.marked.is_none() {
+            self.records.remove(kept.tag);
+        }
+        Ok(())
     }
 
     /// Makes the current tree the order's release without an exchange.
