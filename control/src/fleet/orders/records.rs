@@ -111,7 +111,12 @@ fn missing_quorum(local: &LocalMember) -> Option<String> {
 pub(crate) async fn writable_member(app: &App) -> Result<Arc<LocalMember>, OrderError> {
     let local = app.cluster.member()?;
     let mut records = local.watch_records();
-    let caught_up = async { records.wait_for(|records| records.is_caught_up()).await.is_ok() };
+    let mut roster = local.watch_roster();
+    // The member publishes its roster after its records.
+    let caught_up = async {
+        let has_records = records.wait_for(|records| records.is_caught_up()).await.is_ok();
+        has_records && roster.wait_for(|roster| roster.is_caught_up).await.is_ok()
+    };
     let is_caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await == Ok(true);
     if let Some(finding) = local.outdated() {
         return Err(OrderError::Unavailable(format!("{}; {}", finding.detail, finding.fix)));
