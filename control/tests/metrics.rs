@@ -24,6 +24,7 @@ const EXTERNAL_SERIES: &[&str] = &[
     "dwcp_ass_",
     "dwcp_itp_",
     "dwcp_order_",
+    "dwcp_release_",
     "dwcp_tls_",
     "dwcp_tunnel_",
     "dwcp_link_capacity_",
