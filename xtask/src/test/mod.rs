@@ -242,17 +242,7 @@ fn campaigns(session: &mut Session, variables: &[(&str, String)]) {
     };
     session.step("the watch campaign", || run("watch::campaign", "100"));
     session.step("the fleet campaign", || run("fleet::campaign", "30"));
-    session.step("releases to 32 sites", || {
-        checked(&mut shell::cargo([
-            "test",
-            "--workspace",
-            "--test",
-            "appliance",
-            "fleet::convergence",
-            "--",
-            "--ignored",
-        ]))
-    });
+    session.step("releases to 32 sites", || run("fleet::convergence::thirty_two", "1"));
 }
 
 fn callers(session: &mut Session) {

@@ -4,6 +4,8 @@ use super::tally::Tally;
 
 /// Reasons that apply on a correctly prepared CI machine.
 const EXPECTED: &[&str] = &[
+    // It would take two minutes of both cores.
+    "it runs 33 nodes",
     // These tests run in the virtual machine instead.
     "this kernel has no fq",
     "this machine has no RDMA ports",

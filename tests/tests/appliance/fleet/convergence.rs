@@ -109,8 +109,10 @@ fn a_failed_canary_keeps_a_release_from_the_other_sites() {
 }
 
 #[test]
-#[ignore = "it runs 33 nodes; `cargo xtask test --campaigns` includes it"]
 fn thirty_two_sites_converge_after_eight_missed_three_releases_and_a_rollback() {
+    if std::env::var_os("DWCP_CAMPAIGN_ROUNDS").is_none() {
+        return println!("skipped: it runs 33 nodes; run `cargo xtask test --campaigns`");
+    }
     let directory = tempfile::tempdir().unwrap();
     let names = ["paris"].into_iter().chain((1..=32).map(|number| &*format!("shop{number}").leak()));
     let fleet = shops::enrol(
