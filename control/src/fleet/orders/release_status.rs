@@ -99,10 +99,8 @@ fn listed(names: &[&str]) -> String {
 
 /// Quotes a path for a command that an operator may paste into a shell.
 pub(crate) fn shell_word(text: &str) -> String {
-    if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-+=,".contains(&byte)) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
+    // Only a null byte cannot be quoted, and an order's path has none.
+    shlex::try_quote(text).unwrap_or_default().into_owned()
 }
 
 const NAMES_MAX: usize = 3;
