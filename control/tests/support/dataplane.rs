@@ -370,6 +370,8 @@ fn serve(
             | Setup::ModelEnd(_)
             | Setup::Roles(_)
             | Setup::Relay(_)
+            | Setup::Address(_)
+            | Setup::Uplink(_)
             | Setup::Rdma(_) => {}
             Setup::Admission(admission) if admission.open => {}
             Setup::Admission(_) => peers.push("admission closed".into()),

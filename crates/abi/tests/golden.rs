@@ -217,6 +217,7 @@ fn events() {
         Event::CurrentFile(ipc::CurrentFile { job, attempt, name: b"a/b" }),
         Event::Urgency(ipc::IncomingUrgency { serial: 9, urgency: URGENCY }),
         Event::Grant(ipc::LocalGrant { job, grant: RateGrant { bytes_per_s: 7, consent: Consent::Refused } }),
+        Event::PathReport(path_report()),
     ];
     let mut rendered = format!("version {IPC_VERSION}\n");
     for event in all {
@@ -240,6 +241,7 @@ fn events() {
             Event::CurrentFile(_) => "CurrentFile",
             Event::Urgency(_) => "Urgency",
             Event::Grant(_) => "Grant",
+            Event::PathReport(_) => "PathReport",
         };
         writeln!(rendered, "{name} {}", hex(&event)).unwrap();
     }
@@ -257,6 +259,31 @@ fn events() {
     TunnelState::ALL.iter().for_each(|state| writeln!(rendered, "{state:?} {}", hex(state)).unwrap());
     Outcome::ALL.iter().for_each(|outcome| writeln!(rendered, "{outcome:?} {}", hex(outcome)).unwrap());
     assert_golden("events.txt", &rendered);
+}
+
+fn path_report() -> ipc::PathReport<'static> {
+    ipc::PathReport {
+        peer: b"peer",
+        index: 1,
+        count: 2,
+        route: ipc::PathRoute::Relayed,
+        uplink: b"lte",
+        remote: b"hub",
+        state: ipc::PathState::Down,
+        fault: ipc::PathFault::Silent,
+        text: b"why",
+        failures: 6,
+        lanes: 7,
+        rtt_us: 8,
+        sent_bytes: 9,
+        received_bytes: 10,
+        send_bytes_per_s: 11,
+        receive_bytes_per_s: 12,
+        capacity_bytes_per_s: 13,
+        limit: PathLimit::Queue,
+        resent_millionths: 14,
+        shares_bottleneck: true,
+    }
 }
 
 fn incoming_job() -> ipc::IncomingJob<'static> {
@@ -391,6 +418,14 @@ fn setup() {
             is_relay: false,
         }),
         Setup::Relay(ipc::RelayRate { bytes_per_s: 0x0102_0304 }),
+        Setup::Address(ipc::PeerAddress { address: b"other:9000" }),
+        Setup::Uplink(ipc::Uplink {
+            name: b"lte",
+            interface: b"wwan0",
+            source: b"192.0.2.1",
+            bytes_per_s: 0x0102_0304,
+            is_standby: true,
+        }),
     ];
     let mut text = format!("version {IPC_VERSION}\nenvelope at most {ENVELOPE_MAX}\n");
     for message in all {
@@ -413,6 +448,8 @@ fn setup() {
             Setup::Member(_) => "Member",
             Setup::Roles(_) => "Roles",
             Setup::Relay(_) => "Relay",
+            Setup::Address(_) => "Address",
+            Setup::Uplink(_) => "Uplink",
         };
         writeln!(text, "{name} {}", hex(&message)).unwrap();
     }

@@ -197,6 +197,10 @@ pub struct TcpStats {
     pub received_bytes: u64,
     /// Segments acknowledged selectively (RFC 2018).
     pub sacked_segments: u32,
+    /// Segments that were sent and not acknowledged cumulatively.
+    pub unacked_segments: u32,
+    /// Window probes and keepalives without an answer. The kernel also probes if it has no route for new data.
+    pub unanswered_probes: u8,
     /// Bytes retransmitted.
     pub resent_bytes: u64,
     /// Payload bytes sent, including retransmissions.
@@ -240,6 +244,8 @@ fn parse_tcp_info(bytes: &[u8; TCP_INFO_BYTES]) -> TcpStats {
     TcpStats {
         segment_bytes: small(16),
         sacked_segments: small(28),
+        unacked_segments: small(24),
+        unanswered_probes: bytes[3],
         rtt_us: small(68),
         rtt_variance_us: small(72),
         window_segments: small(80),

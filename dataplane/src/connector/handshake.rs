@@ -278,6 +278,7 @@ impl Handshake {
             token,
             plaintext: self.params.payload == Payload::PlaintextIfBoth,
             chunk_length_max: self.params.chunk_length_max,
+            path: None,
         };
         self.send(&HandshakeMessage::Hello(hello))?;
         self.state = State::AwaitingWelcome { token, purpose };
@@ -422,6 +423,7 @@ impl Handshake {
             instance: self.params.instance,
             plaintext,
             chunk_length_max: self.params.chunk_length_max,
+            path: None,
         };
         self.send(&HandshakeMessage::Welcome(welcome))?;
         let agreement = Negotiated {

@@ -135,11 +135,19 @@ impl Client {
 }
 
 fn hello() -> Hello {
-    Hello { versions: VERSIONS, features: 0, instance: 2, token: 3, plaintext: false, chunk_length_max: 4096 }
+    Hello {
+        versions: VERSIONS,
+        features: 0,
+        instance: 2,
+        token: 3,
+        plaintext: false,
+        chunk_length_max: 4096,
+        path: None,
+    }
 }
 
 fn welcome() -> Welcome {
-    Welcome { version: 1, features: 0, instance: 2, plaintext: false, chunk_length_max: 4096 }
+    Welcome { version: 1, features: 0, instance: 2, plaintext: false, chunk_length_max: 4096, path: None }
 }
 
 fn framed(greeting: &HandshakeMessage<'_>) -> Vec<u8> {

@@ -47,6 +47,7 @@ impl Builder {
                 check("members", self.config.routing.members.len())?;
                 self.config.routing.members.push(*roles);
             }
+            Setup::Address(_) | Setup::Uplink(_) => {}
             Setup::Relay(relay) => self.config.routing.relay_bytes_per_s = relay.bytes_per_s,
             Setup::Export(export) => {
                 check("exports", self.config.exports.len())?;

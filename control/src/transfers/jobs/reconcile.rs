@@ -156,6 +156,7 @@ impl Jobs {
             | Event::Decision(_)
             | Event::Urgency(_)
             | Event::Grant(_)
+            | Event::PathReport(_)
             | Event::Incoming(_)
             | Event::IncomingEnded(_) => Ok(()),
         }

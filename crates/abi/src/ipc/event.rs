@@ -1,5 +1,7 @@
 //! Events: one worker to control, through that worker's event ring.
-use super::{CodecTrial, IncomingEnded, IncomingJob, IncomingUrgency, LocalGrant, SelectorCounts};
+use super::{
+    CodecTrial, IncomingEnded, IncomingJob, IncomingUrgency, LocalGrant, PathReport, SelectorCounts,
+};
 use crate::codec::{codes, messages, records};
 
 messages! {
@@ -15,7 +17,7 @@ messages! {
         SnapshotEnd(SnapshotEnd) = 4,
         /// The command ring was corrupt and has been emptied. Control must take a snapshot and repeat its commands.
         RingReset(RingReset) = 5,
-        /// Statistics of the path to a peer, about once a second while there is traffic. May be dropped.
+        /// Statistics of the paths to a peer, about once a second while there is traffic. May be dropped.
         Path(PathStats<'a>) = 6,
         /// Statistics of a tunnel's listener, about once a second while they change. May be dropped.
         Tunnel(TunnelStats<'a>) = 7,
@@ -42,6 +44,8 @@ messages! {
         Urgency(IncomingUrgency) = 40,
         /// A peer has answered the urgency of a local job. May be dropped.
         Grant(LocalGrant) = 41,
+        /// One path to a peer. Worker 0 sends it if the path has changed, and after each snapshot and configuration.
+        PathReport(PathReport<'a>) = 42,
     }
 }
 
@@ -214,7 +218,7 @@ records! {
         pub path: &'a [u8],
     }
 
-    /// Statistics of a network path.
+    /// Statistics of the network paths to a peer. The rates and the lanes are sums; the rest describes the fastest path.
     pub struct PathStats<'a> {
         /// The peer's configured name.
         pub peer: &'a [u8],

@@ -8,6 +8,7 @@ mod command;
 mod compression;
 mod event;
 mod incoming;
+mod network;
 mod paths;
 pub mod pool;
 mod schedule;
@@ -29,6 +30,10 @@ pub use event::{
     TunnelStats,
 };
 pub use incoming::{ForgetIncoming, IncomingEnded, IncomingJob};
+pub use network::{
+    PEER_ADDRESSES_MAX, PEER_PATHS_MAX, PathFault, PathReport, PathRoute, PathState, PeerAddress,
+    UPLINKS_MAX, Uplink,
+};
 pub use paths::{
     PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, SamplePaths,
     SampledPaths, StatPath,
@@ -47,7 +52,7 @@ pub use watch::{
 };
 
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.
-pub const IPC_VERSION: u32 = 27;
+pub const IPC_VERSION: u32 = 28;
 
 /// The DSCP that marks the connections that the dataplane makes to its own host on behalf of peers. It is from the
 /// local-use pool (RFC 2474 §6). These connections belong to the dataplane's fully privileged user, so control needs

@@ -5,12 +5,12 @@
 //! control ◄─ Attached + SCM_RIGHTS ─────────────── dataplane   memfd per worker and one for the node, then per
 //!                                                              worker: command doorbell, event doorbell (eventfds)
 //!         ◄─ or AttachError ──────────────────────             the dataplane cannot start, and exits
-//! control ── Transport, Peer…, Member…, Roles…, Relay, Export…, Tunnel…, TunnelAllow…,
+//! control ── Transport, Uplink…, Peer…, Member…, Roles…, Relay, Export…, Tunnel…, TunnelAllow…,
 //!            Ebpf, Class…, Selector…, Rdma, Admission,
 //!            ModelPart…, ModelEnd,                            only at first, and if the model or its role changed
 //!            ConfigEnd ────────────────────────► dataplane   the full configuration; applied at ConfigEnd
 //! ```
-use super::{ModelEnd, ModelPart};
+use super::{ModelEnd, ModelPart, PeerAddress, Uplink};
 use crate::codec::{CodecError, Encoded, Reader, codes, messages, records};
 
 messages! {
@@ -50,6 +50,10 @@ messages! {
         Roles(MemberRoles) = 16,
         /// The limit on the traffic that this node relays. Without it, the node relays nothing.
         Relay(RelayRate) = 17,
+        /// A further address of the latest `Peer` or `Member`.
+        Address(PeerAddress<'a>) = 18,
+        /// One uplink.
+        Uplink(Uplink<'a>) = 19,
     }
 }
 

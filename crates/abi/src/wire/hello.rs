@@ -6,6 +6,7 @@
 //! ```
 //! The dataplane's connector runs it inside TLS, before any frame. A later version may append fields to a message.
 //! Unknown trailing fields are skipped, so that any two versions can agree, or refuse with a clear reason.
+use super::PathLabel;
 use super::rdma::{QueuePairInfo, RdmaDeclined};
 use crate::codec::{CodecError, Encoded, Reader, Writer, messages, records};
 
@@ -48,6 +49,8 @@ records! {
         pub plaintext: bool,
         /// The maximum chunk payload that the dialler accepts.
         pub chunk_length_max: u32,
+        /// The lane's path; `None` if the dialler uses only one path at a time.
+        pub path: Option<PathLabel>,
     }
 
     /// The acceptor's reply.
@@ -62,6 +65,8 @@ records! {
         pub plaintext: bool,
         /// The maximum chunk payload that the acceptor accepts.
         pub chunk_length_max: u32,
+        /// The lane's path; `None` if either side uses only one path at a time.
+        pub path: Option<PathLabel>,
     }
 
     /// The acceptor's refusal.
@@ -279,9 +284,16 @@ mod tests {
         token: 9,
         plaintext: true,
         chunk_length_max: 1 << 20,
+        path: None,
     };
-    const WELCOME: Welcome =
-        Welcome { version: 2, features: 1, instance: 7, plaintext: false, chunk_length_max: 1 << 19 };
+    const WELCOME: Welcome = Welcome {
+        version: 2,
+        features: 1,
+        instance: 7,
+        plaintext: false,
+        chunk_length_max: 1 << 19,
+        path: None,
+    };
 
     const PAIR: QueuePairInfo = QueuePairInfo {
         queue_pair: 5,
@@ -355,13 +367,13 @@ mod tests {
 
     #[test]
     fn fields_of_a_later_version_are_skipped() {
-        let mut bytes = framed(&HandshakeMessage::Hello(HELLO));
+        let path = Some(PathLabel { number: 0x0102_0304, is_standby: true });
+        let hello = HandshakeMessage::Hello(Hello { path, ..HELLO });
+        let mut bytes = framed(&hello);
+        assert_eq!(bytes[framed(&HandshakeMessage::Hello(HELLO)).len()..], [4, 3, 2, 1, 1]);
         bytes.extend_from_slice(b"later");
         bytes[4] += 5;
-        assert_eq!(
-            HandshakeMessage::decode_framed(&bytes),
-            Ok(Some((HandshakeMessage::Hello(HELLO), bytes.len())))
-        );
+        assert_eq!(HandshakeMessage::decode_framed(&bytes), Ok(Some((hello, bytes.len()))));
     }
 
     #[test]

@@ -37,6 +37,7 @@ mod options;
 mod owner_map;
 mod pack;
 mod patch;
+mod path;
 mod pattern;
 mod ranges;
 pub mod rdma;
@@ -128,6 +129,7 @@ pub use patch::{
     BLOCK_SUM_BYTES, OLD_VERSION_SIGNATURE_BYTES, OLD_VERSIONS_HEAD_BYTES, OldVersionSignature,
     OldVersionsHead, PATCH_HEAD_BYTES, PATCH_STEP_BYTES, PATCHED_BYTES_MAX, PatchHead, PatchStep,
 };
+pub use path::PathLabel;
 pub use pattern::{ByteClass, PatternError, PatternText, PatternToken};
 pub use ranges::{CHUNK_RANGES_MAX, ChunkRanges};
 pub use report::{

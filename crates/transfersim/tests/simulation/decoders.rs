@@ -334,6 +334,7 @@ fn handshake_messages() {
     let chunk_length_max = 3;
     let samples = [
         HandshakeMessage::Hello(Hello {
+            path: Some(dwcp_abi::wire::PathLabel { number: 2, is_standby: true }),
             versions,
             features,
             instance,
@@ -342,6 +343,7 @@ fn handshake_messages() {
             chunk_length_max,
         }),
         HandshakeMessage::Welcome(Welcome {
+            path: None,
             version: 1,
             features,
             instance,
