@@ -215,7 +215,7 @@ mod tests {
         else {
             panic!("not peers add")
         };
-        assert_eq!((peer.address.as_deref(), peer.identity.0), (Some("b.example:9000"), [15; 32]));
+        assert_eq!((peer.address, peer.identity.0), (vec!["b.example:9000".into()], [15; 32]));
         for line in ["history --since 1w", "history --since 2020-02-29", "baseline prune --keep 1G"] {
             assert!(parsed(line).is_ok(), "{line}");
         }

@@ -433,9 +433,20 @@ mod tests {
             let words = ["dwcp", "peers", "add", "rome"].into_iter().chain(address);
             let cli = Cli::try_parse_from(words.chain([identity.as_str(), "--json"])).unwrap();
             let Command::Peers { command: Some(Peers::Add(peer)) } = cli.command else { panic!("no peer") };
-            assert_eq!((peer.address.as_deref(), peer.identity.to_string()), (address, identity.clone()));
+            assert_eq!(
+                (peer.address.first().map(String::as_str), peer.identity.to_string()),
+                (address, identity.clone())
+            );
         }
         assert!(Cli::try_parse_from(["dwcp", "peers", "add", "rome", "rome:9000"]).is_err());
+    }
+
+    #[test]
+    fn a_peer_may_have_several_addresses() {
+        let cli = Cli::try_parse_from(["dwcp", "peers", "add", "rome", "a:7, 2001:db8::1", &"ab".repeat(32)])
+            .unwrap();
+        let Command::Peers { command: Some(Peers::Add(peer)) } = cli.command else { panic!("no peer") };
+        assert_eq!(peer.address, ["a:7", "[2001:db8::1]:9000"]);
     }
 
     #[test]

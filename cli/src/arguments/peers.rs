@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
-use clap::{Args, Subcommand, ValueHint};
+use clap::{ArgAction, Args, Subcommand, ValueHint};
 use dwcp_config::{ByteSize, Identity, MemberSelector, PEER_PORT};
 
 use super::address_parser;
@@ -26,9 +26,9 @@ pub(crate) enum Peers {
 pub(crate) struct NewPeer {
     /// Local name of the peer, as used in NAME:PATH
     pub(crate) name: String,
-    /// Address of the peer, such as paris.example.net or 192.0.2.1:9000; if omitted, the peer must dial this node
-    #[arg(value_parser = address_parser(PEER_PORT))]
-    pub(crate) address: Option<String>,
+    /// Address of the peer, such as paris.example.net or 192.0.2.1:9000, or up to 4 separated by commas; if omitted, the peer must dial this node
+    #[arg(value_parser = address_parser(PEER_PORT), value_delimiter = ',', num_args = 1, action = ArgAction::Set)]
+    pub(crate) address: Vec<String>,
     /// Fingerprint that `dwcp identity` prints on the peer
     pub(crate) identity: Identity,
     /// Keep lanes open to a peer that cannot dial this node, for example because of NAT

@@ -24,7 +24,12 @@ pub(super) async fn run(context: &Context, command: Option<Peers>) -> Result<Cod
 async fn add(context: &Context, peer: &NewPeer) -> Result<Code, CliError> {
     let NewPeer { name, address, identity, stay_connected } = peer;
     let identity = identity.to_string();
-    let entry = json!({"address": address, "identity": identity, "stay_connected": stay_connected});
+    let mut entry =
+        json!({"address": address.first(), "identity": identity, "stay_connected": stay_connected});
+    // Releases up to 0.3.0 refuse this key, so a peer with one address is stored without it.
+    if address.len() > 1 {
+        entry["addresses"] = json!(address[1..]);
+    }
     let code = config::set_entry(context, paths::PEER_PATTERN, name, Some(entry)).await?;
     // The peer has been added, even if this node's own details are unavailable.
     if !context.json
@@ -47,7 +52,7 @@ async fn at_the_peer(context: &Context, peer: &NewPeer) -> Option<(String, Strin
     let listen: SocketAddr = client.config().await.ok()?.config["peer.listen"].as_str()?.parse().ok()?;
     let known = Some(listen.ip()).filter(|ip| !ip.is_unspecified());
     // With --addr, this command may run on a different host than the node.
-    let remote = peer.address.as_deref().filter(|_| known.is_none() && !context.has_address());
+    let remote = peer.address.first().filter(|_| known.is_none() && !context.has_address());
     let ip = match remote {
         Some(remote) => own_address(remote).await,
         None => known,
@@ -65,7 +70,7 @@ async fn at_the_peer(context: &Context, peer: &NewPeer) -> Option<(String, Strin
         None => format!("HOST:{} ", listen.port()),
     };
     // A peer that this node cannot dial must stay connected, or this node could never start a transfer.
-    let stays = if peer.address.is_none() { " --stay-connected" } else { "" };
+    let stays = if peer.address.is_empty() { " --stay-connected" } else { "" };
     let own = output::quoted(&own);
     Some((own.clone(), format!("dwcp peers add {own} {address}{}{stays}", plain(&fingerprint))))
 }

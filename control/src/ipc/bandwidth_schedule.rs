@@ -13,6 +13,8 @@ pub(super) struct Limits {
     pub(super) total: u64,
     /// The limit for each peer, in configuration order.
     pub(super) peers: Vec<u64>,
+    /// The limit for each uplink, in configuration order.
+    pub(super) uplinks: Vec<u64>,
 }
 
 /// The limits last sent to the dataplane.
@@ -53,15 +55,18 @@ impl Limits {
     /// The limits at the given Unix time.
     pub(super) fn at(config: &Config, unix_seconds: u64) -> Self {
         let ceiling = config.resources.bandwidth.bytes_per_s();
-        if !config.transport.enable_pacing {
-            return Self { total: ceiling, peers: vec![0; config.peers.len()] };
-        }
         let now = week_time(unix_seconds);
+        let uplinks =
+            config.transport.uplinks.iter().map(|uplink| config.transport.uplink_limit(uplink, now));
+        let uplinks = uplinks.map(|limit| limit.map_or(0, dwcp_config::Rate::bytes_per_s)).collect();
+        if !config.transport.enable_pacing {
+            return Self { total: ceiling, peers: vec![0; config.peers.len()], uplinks };
+        }
         let limit = |timetable: &Schedule| timetable.limit_at(now).map_or(0, dwcp_config::Rate::bytes_per_s);
         let (fixed, timed) =
             (config.transport.pacing_rate.bytes_per_s(), limit(&config.transport.bandwidth_limit));
         let total = [fixed, timed, ceiling].into_iter().filter(|&rate| rate > 0).min().unwrap_or(0);
-        Self { total, peers: config.peers.iter().map(|peer| limit(&peer.bandwidth_limit)).collect() }
+        Self { total, peers: config.peers.iter().map(|peer| limit(&peer.bandwidth_limit)).collect(), uplinks }
     }
 }
 
@@ -101,7 +106,7 @@ mod tests {
     fn lower_limit_applies_and_disabling_pacing_removes_all() {
         let peer = "peers: [{name: a, identity: 'sha256:00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff', bandwidth_limit: 8Mbps}]";
         let of = |transport: &str| limits(&format!("transport: {{{transport}}}\n{peer}\n"));
-        let expect = |total, peer| Limits { total, peers: vec![peer] };
+        let expect = |total, peer| Limits { total, peers: vec![peer], uplinks: Vec::new() };
         assert_eq!(of("pacing_rate: 80Mbps"), expect(10_000_000, 1_000_000));
         assert_eq!(of("pacing_rate: 80Mbps, bandwidth_limit: 16Mbps"), expect(2_000_000, 1_000_000));
         assert_eq!(of("pacing_rate: 80Mbps, bandwidth_limit: 160Mbps"), expect(10_000_000, 1_000_000));

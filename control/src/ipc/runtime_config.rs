@@ -4,7 +4,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 
 use dwcp_abi::ipc::{
-    ALL_PEERS, Access, Admission, ConfigEnd, Export, Peer, Rdma, RelayRate, Setup, Tunnel, TunnelAllow,
+    ALL_PEERS, Access, Admission, ConfigEnd, Export, Peer, PeerAddress, Rdma, RelayRate, Setup, Tunnel,
+    TunnelAllow, Uplink,
 };
 use dwcp_config::ExportPeers;
 use dwcp_job::transport::transport;
@@ -25,13 +26,8 @@ pub(super) fn send(
 ) -> Result<(), LinkError> {
     let config = &mesh.config;
     send_message(socket, &Setup::Transport(transport(config, limits.total)))?;
-    for (number, (peer, &pacing_bytes_per_s)) in config.peers.iter().zip(&limits.peers).enumerate() {
-        let (name, address) = (peer.name.as_bytes(), peer.address.as_bytes());
-        let (fingerprint, stay_connected) = (peer.identity.0, peer.stay_connected);
-        let peer = Peer { name, fingerprint, address, pacing_bytes_per_s, stay_connected };
-        let is_configured = number < mesh.configured_peers().len();
-        send_message(socket, &if is_configured { Setup::Peer(peer) } else { Setup::Member(peer) })?;
-    }
+    send_uplinks(socket, &config.transport.uplinks, &limits.uplinks)?;
+    send_peers(socket, mesh, &limits.peers)?;
     for roles in mesh.membership().roles() {
         send_message(socket, &Setup::Roles(roles))?;
     }
@@ -86,6 +82,45 @@ pub(super) fn send(
     )?;
     send_message(socket, &Setup::Admission(admission))?;
     send_message(socket, &Setup::ConfigEnd(ConfigEnd { generation }))
+}
+
+fn send_uplinks(
+    socket: &UnixStream,
+    uplinks: &[dwcp_config::Uplink],
+    limits: &[u64],
+) -> Result<(), LinkError> {
+    const { assert!(dwcp_config::UPLINKS_MAX == dwcp_abi::ipc::UPLINKS_MAX) };
+    for (uplink, &bytes_per_s) in uplinks.iter().zip(limits) {
+        let source = uplink.source.map(|ip| ip.to_string()).unwrap_or_default();
+        let message = Uplink {
+            name: uplink.name.as_bytes(),
+            interface: uplink.interface.as_bytes(),
+            source: source.as_bytes(),
+            bytes_per_s,
+            is_standby: uplink.standby,
+        };
+        send_message(socket, &Setup::Uplink(message))?;
+    }
+    Ok(())
+}
+
+fn send_peers(socket: &UnixStream, mesh: &Mesh, limits: &[u64]) -> Result<(), LinkError> {
+    const { assert!(dwcp_config::ADDRESSES_MAX == dwcp_abi::ipc::PEER_ADDRESSES_MAX) };
+    for (number, (peer, &pacing_bytes_per_s)) in mesh.config.peers.iter().zip(limits).enumerate() {
+        let message = Peer {
+            name: peer.name.as_bytes(),
+            fingerprint: peer.identity.0,
+            address: peer.address.as_bytes(),
+            pacing_bytes_per_s,
+            stay_connected: peer.stay_connected,
+        };
+        let is_configured = number < mesh.configured_peers().len();
+        send_message(socket, &if is_configured { Setup::Peer(message) } else { Setup::Member(message) })?;
+        for address in &peer.addresses.0 {
+            send_message(socket, &Setup::Address(PeerAddress { address: address.as_bytes() }))?;
+        }
+    }
+    Ok(())
 }
 
 /// Encodes the names of the peers and members that may use the export. Returns `None` for an export that is simply

@@ -370,9 +370,17 @@ fn serve(
             | Setup::ModelEnd(_)
             | Setup::Roles(_)
             | Setup::Relay(_)
-            | Setup::Address(_)
-            | Setup::Uplink(_)
             | Setup::Rdma(_) => {}
+            Setup::Address(further) => peers.push(format!("also at {}", further.address.escape_ascii())),
+            Setup::Uplink(uplink) => {
+                let texts = [uplink.name, uplink.interface, uplink.source].map(String::from_utf8_lossy);
+                peers.push(format!(
+                    "uplink {},{},{}",
+                    texts.join(","),
+                    uplink.bytes_per_s,
+                    uplink.is_standby
+                ));
+            }
             Setup::Admission(admission) if admission.open => {}
             Setup::Admission(_) => peers.push("admission closed".into()),
             Setup::Peer(peer) | Setup::Member(peer) => {

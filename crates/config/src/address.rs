@@ -1,6 +1,48 @@
-//! Completes network addresses that lack a part: a peer without a port, or a listener with only a port or a host.
+//! Validates network addresses, and completes those that lack a part: a peer without a port, or a listener with only a
+//! port or a host.
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use crate::list::List;
+use crate::value::{Value, read_joined};
+use crate::yaml::{Content, Node, ParseError};
+
+/// The further addresses of a node, each as `host:port`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Addresses(pub Vec<String>);
+
+impl Value for Addresses {
+    const MAY_BE_EMPTY: bool = true;
+
+    fn kind() -> String {
+        "list of host:port".into()
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let List(addresses) = List::<String>::parse(text)?;
+        if !addresses.iter().all(|address| is_host_and_port(&with_default_port(address, PEER_PORT))) {
+            return Err("expected addresses such as paris.example.net:9000 or [2001:db8::1]:9000".into());
+        }
+        Ok(Self(addresses))
+    }
+
+    fn read(node: &Node) -> Result<Self, ParseError> {
+        if matches!(&node.value, Content::List(items) if items.is_empty()) {
+            return Ok(Self::default());
+        }
+        read_joined(node)
+    }
+
+    fn show(&self) -> String {
+        self.0.join(",")
+    }
+
+    fn json(&self) -> serde_json::Value {
+        self.0.clone().into()
+    }
+}
+
+/// The most addresses of one node, including the first.
+pub const ADDRESSES_MAX: usize = 4;
 /// The default port of `peer.listen`.
 pub const PEER_PORT: u16 = 9000;
 /// The default port of `consensus.listen`.
@@ -15,6 +57,13 @@ pub fn with_default_port(address: &str, port: u16) -> String {
         None if is_host(address) && address.parse::<u64>().is_err() => format!("{address}:{port}"),
         None => address.to_owned(),
     }
+}
+
+/// Whether `address` has a valid host and a port that can be dialled.
+#[must_use]
+pub fn is_host_and_port(address: &str) -> bool {
+    let is_port = |text: &str| text.parse::<u16>().is_ok_and(|port| port != 0);
+    address.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && is_port(port))
 }
 
 /// Whether `host` is a name, an IPv4 address, or an IPv6 address in brackets.
@@ -66,6 +115,6 @@ fn parse_ip(text: &str) -> Option<IpAddr> {
     text.parse().ok().filter(|_| !may_have_port)
 }
 
-fn unbracketed(text: &str) -> Option<&str> {
+pub(crate) fn unbracketed(text: &str) -> Option<&str> {
     text.strip_prefix('[')?.strip_suffix(']')
 }

@@ -154,6 +154,7 @@ impl Default for Transport {
             // A fixed limit would throttle faster links. Long paths are paced at their measured capacity.
             pacing_rate: Rate { bits_per_s: 0 },
             bandwidth_limit: Schedule::default(),
+            uplinks: Vec::new(),
             enable_rdma: false,
             rdma_device: String::new(),
             rdma_port: 0,

@@ -3,6 +3,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use crate::address::Addresses;
 use crate::schedule::Schedule;
 use crate::units::Rate;
 use crate::value::{Value, parse_hex};
@@ -15,6 +16,7 @@ pub struct Fleet {
     pub downlink: Schedule,
     /// Empty = derived from the cluster address and the peer port.
     pub data_address: String,
+    pub data_addresses: Addresses,
     pub dial_out: bool,
     /// Zero = this node is not a relay.
     pub relay: Rate,
@@ -33,6 +35,7 @@ impl Default for Fleet {
             uplink: Schedule::default(),
             downlink: Schedule::default(),
             data_address: String::new(),
+            data_addresses: Addresses::default(),
             dial_out: false,
             relay: Rate { bits_per_s: 0 },
             expect: None,

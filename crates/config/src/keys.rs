@@ -3,6 +3,7 @@
 use crate::choice::is_unlimited;
 use crate::model::{Config, Export, Peer};
 use crate::secrets::shorten;
+use crate::uplinks::Uplink;
 use crate::value::Value;
 use crate::yaml::{self, Content, Node, ParseError, START};
 
@@ -117,6 +118,7 @@ pub const KEYS: &[Key<Config>] = keys! { Config;
     "transport.enable_pacing" => transport.enable_pacing, Any, Reload, "If false, `transport.pacing_rate` and all `bandwidth_limit` keys are ignored.";
     "transport.pacing_rate" => transport.pacing_rate, ZeroOr(64_000, 10_000_000_000_000), Reload, "Rate limit for all lanes together, in bits/s. 0: no fixed limit; the lanes of a long path are still paced just below its measured capacity.";
     "transport.bandwidth_limit" => transport.bandwidth_limit, Any, Reload, "Rate limit for all lanes together, by the node's local time: a rate, `off`, or a schedule such as `08:00,10Mbps 18:00,off` or `mon-fri@08:00,10Mbps sat@00:00,off`. Each entry applies until the next one starts. The lower of this limit and `transport.pacing_rate` applies.";
+    "transport.uplinks" => transport.uplinks, Any, Reload, "The interfaces or source addresses through which this node reaches its peers, at most 4. Each entry has `interface`, `source` or both, and may have `name`, `bandwidth_limit` and `standby`. Empty: the routing table decides.";
     "transport.enable_rdma" => transport.enable_rdma, Any, Reload, "Run lanes over RDMA queue pairs if both nodes enable it and have an active port. Otherwise, or if a queue pair fails, lanes use TCP. Queue pairs obey `transport.pacing_rate`, the `bandwidth_limit` keys and `classes.bulk.flow_rate`; the other `classes` keys apply only to packets that pass through the kernel.";
     "transport.rdma_device" => transport.rdma_device, Any, Reload, "Name of the RDMA device, as `rdma link` shows it. With `mode: datacenter` it turns on `transport.enable_rdma` if that key is absent. Empty: for each peer, the active port that has the local address of the TCP connection, or else one on the workers' NUMA node.";
     "transport.rdma_port" => transport.rdma_port, Within(0, 255), Reload, "Port of the RDMA device. 0: any active port.";
@@ -207,6 +209,7 @@ pub const KEYS: &[Key<Config>] = keys! { Config;
     "fleet.uplink" => fleet.uplink, Any, Reload, "Capacity of this site's uplink that orders may plan with, in the format of `transport.bandwidth_limit`. It caps the measured capacity. Empty: only measurements are used. Like all `fleet` keys, it cannot be set for the whole cluster.";
     "fleet.downlink" => fleet.downlink, Any, Reload, "Like `fleet.uplink`, for the downlink.";
     "fleet.data_address" => fleet.data_address, Any, Reload, "`host:port` that other members dial for transfers. Empty: the host of this node's cluster address, with the port of `peer.listen`.";
+    "fleet.data_addresses" => fleet.data_addresses, Any, Reload, "Up to 3 further addresses that other members dial for transfers; the default port is that of `peer.listen`. Members of release 0.3.0 use only `fleet.data_address`.";
     "fleet.dial_out" => fleet.dial_out, Any, Reload, "Publish no data address, because this node accepts no connections, for example behind NAT. Other members then ask it to dial them, or use a relay.";
     "fleet.relay" => fleet.relay, ZeroOr(1_000_000, 10_000_000_000_000), Reload, "Relay connections between members that cannot reach each other, at this total rate in bits/s. The relay sees only ciphertext. 0: this node is not a relay.";
     "fleet.expect" => fleet.expect, Any, Reload, "Public owner key of the cluster that may admit this node with `dwcp cluster join --address`, run on one of its members. Empty: this node joins only if the command is run here.";
@@ -252,10 +255,20 @@ pub const KEYS: &[Key<Config>] = keys! { Config;
     "guard.total_rate" => guard.total_rate, Within(1, 100_000_000), Reload, "Packets per second allowed from all unknown addresses together.";
 };
 
+/// Keys of an entry in `transport.uplinks`.
+pub(crate) const UPLINK_KEYS: &[Key<Uplink>] = keys! { Uplink;
+    "name" => name, Any, Reload, "Unique name in `dwcp path` and the metrics: letters, digits, `.`, `_`, `-`. Empty: the interface, or else the source address.";
+    "interface" => interface, Any, Reload, "Network interface to which the uplink's connections are bound.";
+    "source" => source, Any, Reload, "Address of this host to which the uplink's connections are bound.";
+    "bandwidth_limit" => bandwidth_limit, Any, Reload, "Rate limit for sending through this uplink to all peers together, in the format of `transport.bandwidth_limit`.";
+    "standby" => standby, Any, Reload, "Carry data to a peer only while no other path to that peer works, for example because the link is metered.";
+};
+
 /// Keys of an entry in `peers:`.
 pub const PEER_KEYS: &[Key<Peer>] = keys! { Peer;
     "name" => name, Any, Reload, "Unique name: letters, digits, `.`, `_`, `-`. Used as `NAME:PATH`.";
     "address" => address, Any, Reload, "`host:port` to dial; the default port is 9000. If absent, only the peer can connect, and transfers that start here wait until it does (see `stay_connected`).";
+    "addresses" => addresses, Any, Reload, "Further addresses of the same peer, for up to 4 in all. Transfers use all that work. If `address` is absent, the first of these takes its place.";
     "identity" => identity, Any, Reload, "SHA-256 of the peer's certificate.";
     "bandwidth_limit" => bandwidth_limit, Any, Reload, "Rate limit for all lanes to this peer, in the format of `transport.bandwidth_limit`.";
     "stay_connected" => stay_connected, Any, Reload, "Keep lanes to the peer open at all times, so that it can start transfers and tunnels without an address for this node, for example if this node is behind NAT. Requires `address`.";

@@ -36,6 +36,7 @@ mod tracing;
 mod traffic_match;
 mod tunnels;
 mod units;
+mod uplinks;
 mod validate;
 mod value;
 mod variables;
@@ -45,7 +46,7 @@ pub use access::{
     CipherSuite, CipherSuites, Mechanism, Mechanisms, SubjectField, SubjectRole, SubjectRule, Subjects,
     TlsVersion, subject_role,
 };
-pub use address::{CLUSTER_PORT, PEER_PORT, with_default_port};
+pub use address::{ADDRESSES_MAX, Addresses, CLUSTER_PORT, PEER_PORT, is_host_and_port, with_default_port};
 pub use aliases::canonical;
 pub use choice::choose;
 pub use deadline::LocalClock;
@@ -82,4 +83,5 @@ pub use tracing::{Fraction, HttpUrl, Tracing};
 pub use traffic_match::{Protocol, Selector, Selectors};
 pub use tunnels::{Tunnel, TunnelAllow, Tunnels};
 pub use units::{ByteSize, Rate, is_bare_rate, parse_duration, parse_rate, parse_size, show_duration};
+pub use uplinks::{UPLINKS_MAX, Uplink};
 pub use yaml::Position;

@@ -450,7 +450,7 @@ fn is_below(key: &str, section: &str) -> bool {
     key.strip_prefix(section).is_some_and(|rest| rest.starts_with('.'))
 }
 
-fn unknown_among<'a>(word: &str, names: impl Iterator<Item = &'a str> + Clone) -> String {
+pub(crate) fn unknown_among<'a>(word: &str, names: impl Iterator<Item = &'a str> + Clone) -> String {
     match similar(word, names.clone()).first() {
         Some(near) => format!("unknown key, did you mean `{near}`?"),
         None => format!("unknown key, expected one of {}", names.collect::<Vec<_>>().join(", ")),

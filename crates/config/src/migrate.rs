@@ -107,7 +107,7 @@ fn items<T: Default>(name: &str, keys: &[Key<T>], items: &[T], text: &mut String
 }
 
 /// Quotes a scalar unless every YAML parser reads its plain form the same way.
-fn scalar(text: &str) -> String {
+pub(crate) fn scalar(text: &str) -> String {
     let is_number = text.parse::<u64>().is_ok() && !text.starts_with('0');
     let is_word = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::access::{CipherSuites, Mechanisms, SubjectRole, Subjects, TlsVersion};
+use crate::address::Addresses;
 use crate::fleet::Fleet;
 use crate::learning::{Ml, Prediction, SelectorService};
 use crate::member_selector::MemberSelector;
@@ -17,6 +18,7 @@ use crate::tracing::Tracing;
 use crate::traffic_match::Selectors;
 use crate::tunnels::Tunnels;
 use crate::units::{ByteSize, Rate};
+use crate::uplinks::Uplink;
 use crate::value::choices;
 
 /// The complete configuration of a node.
@@ -103,6 +105,7 @@ pub struct Transport {
     pub enable_pacing: bool,
     pub pacing_rate: Rate,
     pub bandwidth_limit: Schedule,
+    pub uplinks: Vec<Uplink>,
     pub enable_rdma: bool,
     pub rdma_device: String,
     pub rdma_port: u16,
@@ -305,6 +308,8 @@ pub struct Peer {
     pub name: String,
     /// `host:port` to dial; empty if only the peer can connect.
     pub address: String,
+    /// Further addresses to dial; empty if `address` is.
+    pub addresses: Addresses,
     /// SHA-256 of its certificate.
     pub identity: Identity,
     /// The rate limit for sending to this peer.

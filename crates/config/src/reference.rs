@@ -2,8 +2,9 @@
 //! test that checks docs/configuration.md.
 use std::fmt::Write;
 
-use crate::keys::{EXPORT_KEYS, KEYS, Key, PEER_KEYS, Range};
+use crate::keys::{EXPORT_KEYS, KEYS, Key, PEER_KEYS, Range, UPLINK_KEYS};
 use crate::model::{Config, Export, Peer};
+use crate::uplinks::Uplink;
 use crate::yaml::{Content, Node, START};
 
 /// The text of docs/configuration.md.
@@ -15,6 +16,8 @@ pub fn reference() -> String {
     for keys in crate::key_names::SHAREABLE_KEYS.chunk_by(|a, b| a.split('.').next() == b.split('.').next()) {
         writeln!(page, "- `{}`", keys.join("`, `")).expect("writing to a String cannot fail");
     }
+    page.push_str(UPLINKS);
+    table(&mut page, UPLINK_KEYS, &Uplink::default());
     page.push_str(PEERS);
     table(&mut page, PEER_KEYS, &Peer::default());
     page.push_str(EXPORTS);
@@ -95,7 +98,7 @@ impl std::fmt::Display for Explained {
     }
 }
 
-fn record<T>(keys: &[Key<T>], value: &T) -> serde_json::Value {
+pub(crate) fn record<T>(keys: &[Key<T>], value: &T) -> serde_json::Value {
     keys.iter().map(|key| (key.name.to_owned(), (key.json)(value))).collect::<serde_json::Map<_, _>>().into()
 }
 
@@ -182,6 +185,20 @@ const SHAREABLE: &str = "
 ## Shareable keys
 
 `dwcp config set --cluster` and rollouts can set only these keys. A node ignores the cluster's value of any other key.
+
+";
+const UPLINKS: &str = "
+## Uplinks
+
+An entry of `transport.uplinks` needs `interface`, `source` or both. `uplinks: [wan0, 192.0.2.1]` is short for entries
+with only one of these keys. An uplink that does not exist is not an error here; `dwcp doctor` reports it.
+
+```yaml
+transport:
+  uplinks:
+    - {name: fibre, interface: wan0}
+    - {name: lte, source: 192.0.2.1, bandwidth_limit: 20Mbps, standby: true}
+```
 
 ";
 const PEERS: &str = "

@@ -1,10 +1,10 @@
 //! Validates rules that involve several keys. The loader calls it after reading all layers and adds the file positions.
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::path::Component;
 use std::time::Duration;
 
-use crate::address::is_host;
+use crate::address::{ADDRESSES_MAX, Addresses, is_host_and_port};
 use crate::model::{
     Access, Config, Cores, Export, ExportPeers, Identity, Peer, State, StateBackend, Workers,
 };
@@ -32,6 +32,13 @@ pub(crate) fn check(config: &Config) -> Vec<(String, String)> {
     if !config.fleet.data_address.is_empty() {
         address("fleet.data_address".into(), &config.fleet.data_address, &mut violations);
     }
+    let fleet = &config.fleet;
+    further_addresses(
+        "fleet.data_addresses".into(),
+        &fleet.data_address,
+        &fleet.data_addresses,
+        &mut violations,
+    );
     if config.fleet.dial_out && config.fleet.relay.bits_per_s > 0 {
         let message =
             "a relay must accept connections: unset fleet.dial_out, or set fleet.relay on another member";
@@ -129,17 +136,20 @@ fn duplicates<'a>(list: &str, names: impl Iterator<Item = &'a str>, violations: 
             violations.push((key, format!("`{name}` is also the name of {list}[{first}]")));
             continue;
         }
-        let usable = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         // An absent name is reported by the loader.
-        if !name.is_empty()
-            && (name.len() > NAME_MAX || !name.chars().all(usable) || name.starts_with(['.', '-']))
-        {
-            let what = format!(
-                "letters, digits, `.`, `_`, `-`, no leading dot or dash, at most {NAME_MAX} characters"
-            );
-            violations.push((key, format!("`{}` is not a valid name: use {what}", shorten(name))));
-        }
+        violations.extend(check_name(name).err().map(|message| (key, message)));
     }
+}
+
+/// Checks the name of a peer, an export or an uplink.
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
+    let usable = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    if name.len() <= NAME_MAX && name.chars().all(usable) && !name.starts_with(['.', '-']) {
+        return Ok(());
+    }
+    let what =
+        format!("letters, digits, `.`, `_`, `-`, no leading dot or dash, at most {NAME_MAX} characters");
+    Err(format!("`{}` is not a valid name: use {what}", shorten(name)))
 }
 
 fn identities(peers: &[Peer], violations: &mut Violations) {
@@ -179,12 +189,22 @@ fn one_peer(number: usize, peer: &Peer, violations: &mut Violations) {
         return;
     }
     address(format!("peers[{number}].address"), &peer.address, violations);
+    further_addresses(format!("peers[{number}].addresses"), &peer.address, &peer.addresses, violations);
+}
+
+fn further_addresses(key: String, first: &str, further: &Addresses, violations: &mut Violations) {
+    let mut seen = HashSet::from([first.to_ascii_lowercase()]);
+    let count = 1 + further.0.len();
+    if let Some(repeated) = further.0.iter().find(|address| !seen.insert(address.to_ascii_lowercase())) {
+        violations.push((key, format!("`{}` is listed twice; remove one", shorten(repeated))));
+    } else if count > ADDRESSES_MAX {
+        let message = format!("gives the node {count} addresses in all, but the limit is {ADDRESSES_MAX}");
+        violations.push((key, message));
+    }
 }
 
 fn address(key: String, address: &str, violations: &mut Violations) {
-    let port = |text: &str| text.parse::<u16>().is_ok_and(|port| port != 0);
-    let whole = address.rsplit_once(':').is_some_and(|(host, tail)| is_host(host) && port(tail));
-    if !whole {
+    if !is_host_and_port(address) {
         let found = shorten(address);
         let message = format!(
             "expected host:port such as paris.example.net:9000 or [2001:db8::1]:9000, found `{found}`"

@@ -3,5 +3,6 @@ mod dialects;
 mod findings;
 mod forms;
 mod learning;
+mod paths;
 mod postgres_url;
 mod warnings;

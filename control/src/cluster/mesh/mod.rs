@@ -6,10 +6,12 @@
 mod cache;
 mod routes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use dwcp_config::{Access, Config, Export, ExportPeers, Identity, MemberSelector, Peer};
+use dwcp_config::{
+    ADDRESSES_MAX, Access, Addresses, Config, Export, ExportPeers, Identity, MemberSelector, Peer,
+};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use cache::ActiveMesh;
@@ -44,6 +46,9 @@ pub(crate) struct Member {
     pub(crate) labels: BTreeMap<String, String>,
     /// `None` if the member has not published one, because it only dials out or runs release 0.1.0.
     pub(crate) data_address: Option<String>,
+    /// The member's `fleet.data_addresses`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) further_addresses: Vec<String>,
     #[serde(default)]
     pub(crate) roles: Roles,
 }
@@ -51,6 +56,17 @@ pub(crate) struct Member {
 impl Member {
     pub(crate) fn matches(&self, selector: &MemberSelector) -> bool {
         selector.matches(&self.name, &self.site, &self.region, &self.labels)
+    }
+
+    /// The further addresses that this node dials. A member can publish anything, so they are validated here.
+    fn usable_addresses(&self) -> Addresses {
+        let Some(first) = &self.data_address else { return Addresses::default() };
+        let mut seen = BTreeSet::from([first]);
+        let is_usable = |address: &&String| {
+            dwcp_config::is_host_and_port(address) && address.chars().all(|c| c.is_ascii_graphic())
+        };
+        let usable = self.further_addresses.iter().filter(is_usable).filter(|address| seen.insert(address));
+        Addresses(usable.take(ADDRESSES_MAX - 1).cloned().collect())
     }
 }
 
@@ -64,14 +80,16 @@ impl Mesh {
                 continue;
             }
             let address = member.data_address.clone().unwrap_or_default();
+            let addresses = member.usable_addresses();
             // The dataplane identifies a peer by its fingerprint, so a configured peer keeps its name and settings.
             if let Some(peer) = config.peers.iter_mut().find(|peer| peer.identity.0 == member.fingerprint) {
                 if peer.address.is_empty() {
                     peer.address = address;
+                    peer.addresses = addresses;
                 }
             } else if let Some(name) = free_name(&config.peers, member) {
                 let identity = Identity(member.fingerprint);
-                config.peers.push(Peer { name, address, identity, ..Peer::default() });
+                config.peers.push(Peer { name, address, addresses, identity, ..Peer::default() });
             }
         }
         Self { config, configured, membership }
@@ -175,6 +193,7 @@ impl Mesh {
             region: member.1.to_owned(),
             labels: BTreeMap::new(),
             data_address: Some(format!("192.0.2.{number}:9000")),
+            further_addresses: Vec::new(),
             roles: Roles::default(),
         });
         let config = dwcp_config::parse(&yaml, "test.yaml").unwrap();
@@ -213,6 +232,15 @@ mod tests {
         assert_eq!(names(&mesh), ["p", "l"]);
         assert_eq!([&mesh.config.peers[0].address, &mesh.config.peers[1].address], ["192.0.2.1:9000", "l:1"]);
         assert_eq!(["paris", "p", "here"].map(|name| mesh.resolve_peer(name)), [Some("p"), Some("p"), None]);
+    }
+
+    #[test]
+    fn a_members_further_addresses_are_validated_and_bounded() {
+        let mut membership = Mesh::for_test("", &MEMBERS[..2]).membership().clone();
+        let published = ["192.0.2.1:9000", "no port", "[::1%\n]:1", "a:1", "a:1", "b:1", "c:1", "d:1"];
+        membership.members[1].further_addresses = published.map(String::from).into();
+        let mesh = Mesh::new(&Config::default(), membership);
+        assert_eq!(mesh.config.peers[0].addresses.0, ["a:1", "b:1", "c:1"]);
     }
 
     #[test]

@@ -1,12 +1,20 @@
 //! Follows the roster, so that members become data peers and a leaver's lanes close.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_cluster::{ClusterError, LocalMember, Roster};
 
 use crate::app::App;
+use crate::cluster::gossip::facts::SILENT_AFTER;
 use crate::cluster::mesh::{Member, Membership, Roles};
+
+/// What the members publish by gossip, which older releases ignore. Members are identified by name.
+#[derive(PartialEq)]
+struct Published {
+    relays: BTreeSet<String>,
+    further_addresses: BTreeMap<String, Vec<String>>,
+}
 
 /// Tracks the roster until the process exits.
 pub(crate) async fn run(app: Arc<App>) {
@@ -31,18 +39,20 @@ async fn follow(app: &Arc<App>, local: Arc<LocalMember>) {
     let (mut rosters, fingerprint) = (local.watch_roster(), local.fingerprint());
     drop(local);
     let started = Instant::now();
-    let mut applied: Option<(Arc<Roster>, BTreeSet<String>)> = None;
+    let mut applied: Option<(Arc<Roster>, Published)> = None;
     loop {
         let roster = Arc::clone(&rosters.borrow_and_update());
         publish_relay(app);
-        let relays = relays(app, started);
+        publish_addresses(app);
+        let published =
+            Published { relays: relays(app, started), further_addresses: further_addresses(app, started) };
         let is_applied =
-            applied.as_ref().is_some_and(|last| Arc::ptr_eq(&last.0, &roster) && last.1 == relays);
+            applied.as_ref().is_some_and(|last| Arc::ptr_eq(&last.0, &roster) && last.1 == published);
         // After a restart, the roster may be older than the stored membership until the member has caught up.
         if roster.is_caught_up && !is_applied {
-            apply(app, membership(&roster, fingerprint, &relays)).await;
-            warn_of_unusable_relay(app, &relays);
-            applied = Some((roster, relays));
+            apply(app, membership(&roster, fingerprint, &published)).await;
+            warn_of_unusable_relay(app, &published.relays);
+            applied = Some((roster, published));
         }
         // Facts change without notice, so they are polled.
         if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, rosters.changed()).await {
@@ -80,6 +90,33 @@ fn relays(app: &App, started: Instant) -> BTreeSet<String> {
     relays
 }
 
+fn publish_addresses(app: &App) {
+    let addresses = &app.settings().config.fleet.data_addresses.0;
+    // Once there is a fact, an empty list replaces it, so that the other members do not keep the stored addresses.
+    if (!addresses.is_empty() || app.gossip.publishes(ADDRESSES_TOPIC))
+        && let Err(error) = app.gossip.publish(ADDRESSES_TOPIC, addresses)
+    {
+        tracing::debug!(component = "fleet", %error, "cannot publish fleet.data_addresses");
+    }
+}
+
+/// The further data addresses of each member. Gossip is not stored, and it stops if the link to a member's first
+/// address fails. The stored addresses therefore stay in use until the member is known to publish none.
+fn further_addresses(app: &App, started: Instant) -> BTreeMap<String, Vec<String>> {
+    let ages = app.gossip.ages();
+    // A member that was never seen also has a low age at first.
+    let has_settled = started.elapsed() >= GOSSIP_DELAY + SILENT_AFTER;
+    let is_current =
+        |member: &Member| has_settled && ages.get(&member.name).is_some_and(|age| *age < SILENT_AFTER);
+    let mesh = app.mesh();
+    let stored = mesh.membership().members.iter().filter(|member| !is_current(member));
+    let mut addresses: BTreeMap<_, _> =
+        stored.map(|member| (member.name.clone(), member.further_addresses.clone())).collect();
+    addresses.extend(app.gossip.facts(ADDRESSES_TOPIC).into_iter().map(|fact| (fact.member, fact.value)));
+    addresses.retain(|_, addresses| !addresses.is_empty());
+    addresses
+}
+
 async fn apply(app: &Arc<App>, membership: Membership) {
     if membership != *app.mesh().membership() {
         let app = Arc::clone(app);
@@ -88,7 +125,7 @@ async fn apply(app: &Arc<App>, membership: Membership) {
     }
 }
 
-fn membership(roster: &Roster, local: [u8; 32], relays: &BTreeSet<String>) -> Membership {
+fn membership(roster: &Roster, local: [u8; 32], published: &Published) -> Membership {
     // A node that has been removed shares no lanes with its former cluster.
     if roster.by_fingerprint(&local).is_none() {
         return Membership::default();
@@ -100,12 +137,14 @@ fn membership(roster: &Roster, local: [u8; 32], relays: &BTreeSet<String>) -> Me
         region: member.region.clone(),
         labels: member.labels.clone(),
         data_address: member.data_address.clone(),
-        roles: Roles::of(member, relays.contains(&member.name)),
+        further_addresses: published.further_addresses.get(&member.name).cloned().unwrap_or_default(),
+        roles: Roles::of(member, published.relays.contains(&member.name)),
     });
     Membership { local, members: members.collect() }
 }
 
 /// The topic of the fact with which a member offers to relay.
 const RELAY_TOPIC: &str = "relay";
+const ADDRESSES_TOPIC: &str = "addresses";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const GOSSIP_DELAY: Duration = Duration::from_secs(5);

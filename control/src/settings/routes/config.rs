@@ -167,8 +167,10 @@ fn text(value: Value) -> Result<Option<String>, ApiError> {
         Value::String(value) => value,
         Value::Array(items) => {
             let items = items.into_iter().map(|item| match item {
-                Value::Array(_) | Value::Object(_) | Value::Null => {
-                    Err(ApiError::invalid("a list may contain only scalar values"))
+                // An entry of `transport.uplinks` is an object, and JSON is valid YAML.
+                Value::Object(_) => Ok(item.to_string()),
+                Value::Array(_) | Value::Null => {
+                    Err(ApiError::invalid("a list may contain only scalar values and objects"))
                 }
                 item => text(item).map(Option::unwrap_or_default),
             });

@@ -21,10 +21,20 @@ impl Loader {
             self.config.selector.enabled = true;
             self.inherit_origin("selector.enabled", "selector.listen");
         }
+        self.imply_first_addresses();
         self.imply_ports();
         self.imply_mutual_tls();
         self.imply_rdma();
         self.drop_unused_postgres_url();
+    }
+
+    /// If a peer has only `addresses`, the first of them is its `address`.
+    fn imply_first_addresses(&mut self) {
+        for peer in &mut self.config.peers {
+            if peer.address.is_empty() && !peer.addresses.0.is_empty() {
+                peer.address = peer.addresses.0.remove(0);
+            }
+        }
     }
 
     /// An address that this node advertises gets the port of its listener, and a peer's address the usual one.
@@ -34,7 +44,11 @@ impl Loader {
             (&mut config.fleet.data_address, config.peer_listen.port()),
             (&mut config.consensus.address, config.consensus.listen.port()),
         ];
-        for (address, port) in config.peers.iter_mut().map(|peer| (&mut peer.address, PEER_PORT)).chain(own) {
+        let further =
+            config.fleet.data_addresses.0.iter_mut().map(|address| (address, config.peer_listen.port()));
+        let peers =
+            config.peers.iter_mut().flat_map(|peer| peer.addresses.0.iter_mut().chain([&mut peer.address]));
+        for (address, port) in peers.map(|address| (address, PEER_PORT)).chain(own).chain(further) {
             *address = with_default_port(address, port);
         }
     }

@@ -29,6 +29,14 @@ impl Loader {
                 self.warn_about(&key, format!("has no effect because {PACING_OFF}"));
             }
         }
+        let has_limit =
+            config.transport.uplinks.iter().any(|uplink| uplink.bandwidth_limit != Schedule::default());
+        if has_limit && !config.transport.enable_pacing {
+            self.warn_about(
+                "transport.uplinks",
+                format!("`bandwidth_limit` has no effect because {PACING_OFF}"),
+            );
+        }
         if !config.transport.enable_rdma && !config.transport.rdma_device.is_empty() {
             self.warn_unless_switched_off_beside(RDMA_DEVICE, ENABLE_RDMA);
         }
@@ -130,6 +138,7 @@ fn disabled_by(key: &str, config: &Config) -> Option<&'static str> {
         SUBJECTS if !security.mechanisms.0.contains(&Mechanism::MutualTls) => {
             "`security.authentication.mechanism` does not list mutual_tls"
         }
+        "fleet.data_addresses" if config.fleet.dial_out => "`fleet.dial_out` is true",
         "ml.compression.mode" if !config.compression.ml_enabled => "`compression.ml_enabled` is false",
         "ml.predictor.mode" if !config.prediction.enabled => "`prediction.enabled` is false",
         "security.loopback_role" if !security.trust_loopback => "`security.trust_loopback` is false",
