@@ -27,6 +27,7 @@ transport:
   enable_pacing: true
   pacing_rate: 0 # limit for all lanes together in bits/s, such as 10Gbps or 125MB/s; 0: no limit
   bandwidth_limit: "" # limit by local time, such as mon-fri@08:00,10Mbps mon-fri@18:00,off; also a key of each peer
+  uplinks: [] # such as [{interface: wan0}, {source: 192.0.2.1, bandwidth_limit: 20Mbps, standby: true}]
   enable_rdma: false # true: use RDMA if both nodes support it, otherwise TCP
   rdma_device: "" # as shown by `rdma link`; empty: selected for each peer
   rdma_port: 0 # 0: any active port
@@ -146,6 +147,7 @@ fleet: # orders and placement; these keys cannot be set for the whole cluster
   uplink: "" # capacity that orders may plan with, such as 1Gbps or 08:00,100Mbps 18:00,1Gbps; empty: as measured
   downlink: ""
   data_address: "" # host:port that members dial for transfers; empty: the cluster address with the peer port
+  data_addresses: [] # further addresses that members dial for transfers
   dial_out: false # accept no connections from other members, as behind NAT
   relay: 0 # rate at which this node relays for members that cannot reach each other; 0: never
   expect: "" # public owner key of a cluster that may admit this node remotely
