@@ -17,7 +17,7 @@ pub struct Counters {
     pub lost: u64,
     /// Segments dropped because the buffer was full.
     pub dropped: u64,
-    /// Segments that arrived during an outage.
+    /// Segments that arrived during an outage, or that a black hole dropped.
     pub outage: u64,
     /// Segments that were duplicated.
     pub duplicated: u64,

@@ -37,6 +37,8 @@ pub struct Direction {
     buffer_bytes: Option<u64>,
     /// When the bottleneck will have drained its queue.
     busy_until_ns: u64,
+    /// Larger segments are dropped as in an outage.
+    segment_bytes_max: u64,
     losses: Losses,
     duplicates: Rng,
     reorders: Rng,
@@ -57,6 +59,7 @@ impl Direction {
             scaled_trace: spec.scaled_trace(),
             buffer_bytes: spec.buffer_bytes(round_trip_ns),
             busy_until_ns: 0,
+            segment_bytes_max: u64::MAX,
             losses: Losses::new(spec.loss, Rng::new(seed, 1)),
             duplicates: Rng::new(seed, 2),
             reorders: Rng::new(seed, 3),
@@ -86,7 +89,8 @@ impl Direction {
             .reorder
             .filter(|reorder| self.reorders.happens(reorder.probability))
             .map(|r| r.delay_ns);
-        if self.spec.outages.iter().any(|outage| outage.covers(now_ns)) {
+        let is_down = self.spec.outages.iter().any(|outage| outage.covers(now_ns));
+        if is_down || size_bytes > self.segment_bytes_max {
             self.counters.outage += 1;
             return 0;
         }
@@ -120,6 +124,11 @@ impl Direction {
         self.spec.rate_bits_per_s = Some(rate_bits_per_s.get());
         self.scaled_trace = self.spec.scaled_trace();
         self.buffer_bytes = self.buffer_bytes.or_else(|| self.spec.buffer_bytes(self.round_trip_ns));
+    }
+
+    /// Drops all further segments that have more than `bytes`, including their IP header.
+    pub fn set_segment_bytes_max(&mut self, bytes: u64) {
+        self.segment_bytes_max = bytes;
     }
 
     /// Returns the next segments that are due. Call it until it returns `None` whenever time advances.

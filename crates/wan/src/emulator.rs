@@ -1,6 +1,8 @@
 //! Sets up and tears down a link: two network namespaces, a TUN device and addresses in each, and the relay thread.
+//! Further links can join the same two namespaces.
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -68,16 +70,28 @@ pub fn unavailable() -> Option<String> {
     probe.ok()?.err().map(|error| error.to_string())
 }
 
+/// The packets that a link drops in both directions, without an ICMP error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BlackHole {
+    /// The link works.
+    Off,
+    /// Every packet.
+    All,
+    /// IP packets of more than this many bytes, as in a path MTU black hole (RFC 2923).
+    LargerThan(u16),
+}
+
 /// A running link. Dropping it stops the relay and releases both namespaces.
 #[derive(Debug)]
 pub struct Emulator {
     ends: [Namespace; 2],
+    number: u8,
     shared: Arc<Shared>,
     thread: Option<JoinHandle<io::Result<Snapshot>>>,
 }
 
 impl Emulator {
-    /// Addresses of the first end and of the second.
+    /// Addresses of the first end and of the second, on link 0.
     pub const ADDRESSES: [IpAddr; 2] =
         [IpAddr::V4(Ipv4Addr::new(10, 78, 0, 1)), IpAddr::V4(Ipv4Addr::new(10, 78, 0, 2))];
     /// The IPv6 addresses of both ends.
@@ -95,10 +109,25 @@ impl Emulator {
             Namespace::new().map_err(StartError::Namespace)?,
             Namespace::new().map_err(StartError::Namespace)?,
         ];
-        let open = |end: &Namespace| end.run(|| Tun::open(DEVICE, link.offload)).map_err(StartError::Device);
+        Self::between(ends, 0, link)
+    }
+
+    /// Creates another link between the same ends. Link `N` has the device `wanN` and the addresses `10.78.N.1` and
+    /// `10.78.N.2`; the link of [`Self::start`] is link 0.
+    ///
+    /// # Errors
+    /// Fails if the number is in use, or if a device cannot be created or configured.
+    pub fn add_link(&self, number: NonZeroU8, link: &LinkSpec) -> Result<Self, StartError> {
+        let share = |end: &Namespace| end.try_clone().map_err(StartError::Namespace);
+        Self::between([share(self.first())?, share(self.second())?], number.get(), link)
+    }
+
+    fn between(ends: [Namespace; 2], number: u8, link: &LinkSpec) -> Result<Self, StartError> {
+        let device = device_name(number);
+        let open = |end: &Namespace| end.run(|| Tun::open(&device, link.offload)).map_err(StartError::Device);
         let tuns = [open(&ends[0])?, open(&ends[1])?];
-        for (number, end) in ends.iter().enumerate() {
-            configure(end, number, link.mtu_bytes).map_err(StartError::Configuration)?;
+        for (side, end) in ends.iter().enumerate() {
+            configure(end, side, number, link.mtu_bytes).map_err(StartError::Configuration)?;
         }
         let channel = |spec: &Spec, seed: u64| {
             let direction = Direction::new(spec.clone(), link.round_trip_ns(), seed);
@@ -109,7 +138,29 @@ impl Emulator {
         let shared = Arc::new(Shared::default());
         let relay = Relay::new(tuns, channels, Arc::clone(&shared));
         let thread = std::thread::Builder::new().name("wan".to_owned()).spawn(move || relay.run());
-        Ok(Self { ends, shared, thread: Some(thread.map_err(StartError::Configuration)?) })
+        Ok(Self { ends, number, shared, thread: Some(thread.map_err(StartError::Configuration)?) })
+    }
+
+    /// The name of this link's device at both ends.
+    #[must_use]
+    pub fn device(&self) -> String {
+        device_name(self.number)
+    }
+
+    /// This link's IPv4 addresses at the first end and at the second.
+    #[must_use]
+    pub fn addresses(&self) -> [IpAddr; 2] {
+        [1, 2].map(|host| Ipv4Addr::new(10, 78, self.number, host).into())
+    }
+
+    /// Selects the packets that are dropped from now on. Packets in flight are still delivered.
+    pub fn set_black_hole(&self, black_hole: BlackHole) {
+        let bytes_max = match black_hole {
+            BlackHole::Off => u64::MAX,
+            BlackHole::All => 0,
+            BlackHole::LargerThan(bytes) => bytes.into(),
+        };
+        self.shared.segment_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
     /// The first end.
@@ -143,7 +194,7 @@ impl Emulator {
     pub fn stop(mut self) -> io::Result<Snapshot> {
         let mut drops = 0;
         for end in &self.ends {
-            drops += end.device_drops(DEVICE)?;
+            drops += end.device_drops(&self.device())?;
         }
         self.shared.stop.store(true, Ordering::Relaxed);
         let Some(thread) = self.thread.take() else { return Err(io::ErrorKind::NotFound.into()) };
@@ -164,13 +215,21 @@ impl Drop for Emulator {
     }
 }
 
-fn configure(end: &Namespace, number: usize, mtu_bytes: u16) -> io::Result<()> {
-    let (own, peer) = (number + 1, 2 - number);
-    end.ip(&format!("link set dev {DEVICE} mtu {mtu_bytes} txqueuelen {DEVICE_PACKETS} up"))?;
-    end.ip(&format!("address add 10.78.0.{own} peer 10.78.0.{peer}/32 dev {DEVICE}"))?;
+fn device_name(number: u8) -> String {
+    format!("wan{number}")
+}
+
+fn configure(end: &Namespace, side: usize, number: u8, mtu_bytes: u16) -> io::Result<()> {
+    let device = device_name(number);
+    let own = side + 1;
+    let peer = 2 - side;
+    end.ip(&format!("link set dev {device} mtu {mtu_bytes} txqueuelen {DEVICE_PACKETS} up"))?;
+    end.ip(&format!("address add 10.78.{number}.{own} peer 10.78.{number}.{peer}/32 dev {device}"))?;
     // IPv6 is optional.
     if std::path::Path::new("/proc/sys/net/ipv6").exists() && mtu_bytes >= IPV6_MTU_BYTES_MIN {
-        end.ip(&format!("address add fd78::{own} peer fd78::{peer}/128 dev {DEVICE} nodad"))?;
+        end.ip(&format!(
+            "address add fd78:{number}::{own} peer fd78:{number}::{peer}/128 dev {device} nodad"
+        ))?;
     }
     Ok(())
 }

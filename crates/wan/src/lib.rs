@@ -24,7 +24,7 @@ pub mod trace;
 mod units;
 
 pub use counters::{Counters, Snapshot};
-pub use emulator::{Emulator, LinkSpec, StartError, unavailable};
+pub use emulator::{BlackHole, Emulator, LinkSpec, StartError, unavailable};
 pub use namespace::Namespace;
 pub use spec::{Spec, SpecError};
 pub use trace::{Trace, TraceError};

@@ -2,7 +2,7 @@
 //! writes those that are due to the other device. Payload is read once and written without further copies.
 use std::io::{self, IoSlice};
 use std::os::fd::AsFd as _;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -18,12 +18,20 @@ use crate::direction::Direction;
 use crate::packet::{Headers, Parsed, parse};
 
 /// State shared between the thread and its owner.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Shared {
     /// Set by the owner to stop the thread.
     pub(crate) stop: AtomicBool,
+    /// Set by the owner. Both directions drop larger segments.
+    pub(crate) segment_bytes_max: AtomicU64,
     /// Updated every few milliseconds. The thread never blocks on this lock.
     pub(crate) latest: Mutex<Snapshot>,
+}
+
+impl Default for Shared {
+    fn default() -> Self {
+        Self { stop: false.into(), segment_bytes_max: u64::MAX.into(), latest: Mutex::default() }
+    }
 }
 
 /// One direction and its packets in flight.
@@ -132,6 +140,10 @@ impl Relay {
     fn run_once(&mut self) -> Activity {
         let [first, second] = &self.tuns;
         let [there, back] = &mut self.channels;
+        // Pairs with the owner's store. The value publishes no other data.
+        let segment_bytes_max = self.shared.segment_bytes_max.load(Ordering::Relaxed);
+        there.direction.set_segment_bytes_max(segment_bytes_max);
+        back.direction.set_segment_bytes_max(segment_bytes_max);
         let turns = [
             there.receive(first, &mut self.scratch, self.start),
             back.receive(second, &mut self.scratch, self.start),

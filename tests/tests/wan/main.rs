@@ -1,6 +1,7 @@
 //! Tests the link emulator with real sockets: delay, rate, loss and integrity. Each test needs root and `/dev/net/tun`,
 //! and is skipped without them. The emulator's decisions have unit tests in `crates/wan`.
 mod accuracy;
+mod black_hole;
 mod directions;
 mod losses;
 mod star;
