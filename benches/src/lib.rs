@@ -4,7 +4,7 @@
 //! - [`node`] is a dataplane for which the benchmark acts as control. [`loopback_pair`] runs two dataplanes on
 //!   loopback. [`wan_pair`] runs two at the ends of an [`emulated_link`], optionally with a [`competing_flow`].
 //! - [`full_node`] runs both daemons with `dwcp-testkit`, and [`http`] times requests to them.
-//! - [`reference_tools`] runs the tools that DWCP is compared with, and [`ssh_server`] an sshd.
+//! - [`reference_tools`] runs the tools that DWCP is compared with. [`iperf3`] and [`ssh_server`] run on a link.
 //!
 //! Each binary of this crate is one benchmark; `cargo xtask bench NAME` builds and runs it. Variants are interleaved
 //! over several rounds and compared by their ratio within a round, so machine load affects them all equally.
@@ -18,6 +18,7 @@ mod disk;
 pub mod emulated_link;
 pub mod full_node;
 pub mod http;
+pub mod iperf3;
 pub mod loopback_pair;
 pub mod measure;
 pub mod node;

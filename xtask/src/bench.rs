@@ -31,7 +31,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     setup::prepare(&[Group::Bench]);
     // These benchmarks take all programs from this directory if it is given.
     let has_programs = std::env::var_os("DWCP_BENCH_PROGRAMS").is_some()
-        && chosen.iter().all(|(name, _)| ["fleet", "nas", "sync"].contains(name));
+        && chosen.iter().all(|(name, _)| ["fleet", "nas", "paths", "sync"].contains(name));
     let release = if has_programs { shell::target().join("release") } else { build::release()? };
     let mut cargo = shell::cargo(["build", "--release", "--package", "dwcp-benches"]);
     shell::run(cargo.args(chosen.iter().flat_map(|(name, _)| ["--bin", name])))?;

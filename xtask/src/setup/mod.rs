@@ -123,6 +123,7 @@ impl Group {
             ],
             Self::Bench => &[
                 "iperf3",
+                "mptcpize",
                 "openssh-client",
                 SSH_SERVER,
                 "rsync",

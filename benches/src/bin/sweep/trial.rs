@@ -3,15 +3,13 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, ensure};
-use dwcp_benches::emulated_link::{SECOND, allow_large_buffers, await_listener, start};
+use anyhow::Result;
+use dwcp_benches::iperf3::Iperf3;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::wan_pair::WanPair;
 use dwcp_wan::Emulator;
-use serde_json::Value;
 
 use crate::links::Case;
 
@@ -33,7 +31,7 @@ pub(crate) struct Run {
 
 impl Trial {
     pub(crate) fn measure(case: &Case, scratch: &Scratch) -> Result<Self> {
-        let iperf3 = Run::measure(case, |wan| iperf3(wan, case.seconds()))?;
+        let iperf3 = Run::measure(case, |wan| Iperf3::Tuned.run(wan, case.seconds()))?;
         let dwcp =
             Run::measure(case, |wan| dwcp(wan, &scratch.child(&case.number.to_string())?, iperf3.bytes))?;
         Ok(Self { case: case.clone(), iperf3, dwcp })
@@ -66,28 +64,6 @@ impl Run {
     }
 }
 
-/// Returns the bytes that iperf3's server received in its first `seconds`, and that time. Its clock starts after the
-/// connections are open.
-fn iperf3(wan: &Emulator, seconds: u64) -> Result<(u64, f64)> {
-    allow_large_buffers(wan)?;
-    let mut server =
-        start(wan.second(), Command::new("iperf3").args(["-s", "-1", "-J"]).stdout(Stdio::piped()))?;
-    let output = server.stdout.take().context("piped")?;
-    await_listener(wan.second(), IPERF3_PORT)?;
-    let mut client = Command::new("iperf3");
-    client.args(["-c", SECOND, "-C", "bbr", "-P", "8", "-t", &seconds.to_string()]).stdout(Stdio::null());
-    let mut client = start(wan.first(), &mut client)?;
-    let reading = std::thread::spawn(move || std::io::read_to_string(output));
-    let status = client.wait()?;
-    ensure!(status.success(), "iperf3: {status}");
-    let report: Value = serde_json::from_str(&reading.join().ok().context("iperf3's report")??)?;
-    let intervals = report["intervals"].as_array().context("iperf3's intervals")?;
-    let sums = intervals.iter().take(seconds as usize).map(|interval| &interval["sum"]);
-    let bytes = sums.clone().filter_map(|sum| sum["bytes"].as_u64()).sum();
-    ensure!(bytes > 0, "iperf3 delivered nothing");
-    Ok((bytes, sums.filter_map(|sum| sum["end"].as_f64()).fold(0.0, f64::max)))
-}
-
 /// Times a transfer between nodes that have never connected, from the request until the file is verified and stored.
 fn dwcp(wan: &Emulator, scratch: &Scratch, bytes: u64) -> Result<(u64, f64)> {
     let source = scratch.path().join("source");
@@ -109,5 +85,3 @@ fn write_incompressible(path: &Path, bytes: u64) -> Result<()> {
     }
     Ok(())
 }
-
-const IPERF3_PORT: u16 = 5_201;
