@@ -4,8 +4,11 @@ use std::ops::Deref;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use dwcp_testkit::process::{family, threads};
 use dwcp_testkit::{Host, Node, Setup, address, free_port};
 use dwcp_wan::Namespace;
+use nix::sched::{sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 /// A running node, which has the methods of a [`Node`] too.
@@ -24,6 +27,19 @@ pub fn host() -> Host {
         }
         None => Host::default(),
     }
+}
+
+/// Lets every thread run on all CPUs. Nodes that share a machine would all pin their workers to the same one.
+///
+/// # Errors
+/// Fails if the affinity of this process cannot be read.
+pub fn unpin(pid: u32) -> Result<()> {
+    let all = sched_getaffinity(Pid::from_raw(0))?;
+    for thread in family(pid).into_iter().flat_map(threads) {
+        // A thread may have exited in the meantime.
+        sched_setaffinity(Pid::from_raw(thread.cast_signed()), &all).unwrap_or_default();
+    }
+    Ok(())
 }
 
 impl FullNode {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use dwcp_benches::emulated_link::{FIRST, SECOND};
-use dwcp_benches::full_node::host;
+use dwcp_benches::full_node::{host, unpin};
 use dwcp_testkit::{Fleet, Node, Setup, Wait};
 use dwcp_wan::Namespace;
 use serde_json::{Value, json};
@@ -97,7 +97,7 @@ impl<'a> Nodes<'a> {
         let directory = trial.scratch.fresh("nodes")?;
         let setup = |name, end: usize, namespace: &Namespace| {
             let common = json!({
-                "dataplane": {"workers": 1, "cores": [end]},
+                "dataplane": {"workers": 1},
                 // The nodes share one cgroup, so each node's eBPF programs would also run for the other's packets.
                 "ebpf": {"enabled": false},
                 "monitoring": {"log_level": trial.options.log_level.as_deref().unwrap_or("info")},
@@ -106,6 +106,8 @@ impl<'a> Nodes<'a> {
             setup.with(&common).with(&settings(&network, end)).with(&trial.options.settings)
         };
         let fleet = Fleet::launch([setup("a", 0, network.sender()), setup("b", 1, network.receiver())])?;
+        // The emulator has real-time priority, and would starve a worker that cannot leave its core.
+        fleet.iter().try_for_each(|node| unpin(node.supervisor()))?;
         Ok(Self { trial, fleet, network })
     }
 

@@ -82,14 +82,10 @@ pub(crate) fn shared_bottleneck(trial: &Trial<'_>) -> Result<Outcome> {
         let link = &nodes.network.links[0];
         let job = nodes.send(&source)?;
         std::thread::sleep(HEAD_START);
-        let before = link.snapshot();
         let (competing_bytes, competing_seconds) = Iperf3::Cubic.run(link, seconds)?;
-        let after = link.snapshot();
         ensure!(!nodes.is_done(&job)?, "the transfer ended before the competing flow");
-        let all = after.there.since(&before.there);
-        let payload_bytes = all.delivered_bytes - all.delivered * HEADER_BYTES;
-        let total_rate = payload_bytes as f64 * 1e9 / (after.at_ns - before.at_ns) as f64;
-        Ok(1.0 - competing_bytes as f64 / competing_seconds / total_rate)
+        let capacity = trial.bytes_in(0, 1) as f64 * PAYLOAD_SHARE;
+        Ok(1.0 - competing_bytes as f64 / competing_seconds / capacity)
     };
     let one = share(Paths::Single)?;
     let two = share(Paths::SharedLink)?;
@@ -138,5 +134,5 @@ impl fmt::Display for Run {
 }
 
 const SMALL_FILE_BYTES_MEAN: u64 = 8_192;
-/// IPv4 and TCP with timestamps.
-const HEADER_BYTES: u64 = 52;
+/// The rest of a packet is the headers of IPv4 and of TCP with timestamps.
+const PAYLOAD_SHARE: f64 = 1448.0 / 1500.0;
