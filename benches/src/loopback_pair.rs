@@ -2,12 +2,12 @@
 use std::path::Path;
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use dwcp_abi::ipc::Transport;
 
 use crate::measure::Cost;
 use crate::node::{Node, NodeConfig};
-use crate::scratch::Scratch;
+use crate::scratch::{Scratch, same};
 
 /// A sender and a receiver.
 pub struct Pair {
@@ -53,6 +53,21 @@ impl Pair {
         let wall_s = start.elapsed().as_secs_f64();
         let cpu_s = (self.sender.cpu()? + self.receiver.cpu()? - before).as_secs_f64();
         Ok(Cost { wall_s, cpu_s, bytes })
+    }
+
+    /// Measures one file on a new pair that has sent another file before, and verifies the copy.
+    ///
+    /// # Errors
+    /// Fails if a job fails or the copy differs.
+    pub fn measure_file(scratch: &Scratch, config: NodeConfig, source: &Path) -> Result<Cost> {
+        const WARM_UP_BYTES: u64 = 64 << 20;
+        let bytes = source.metadata()?.len();
+        let mut pair = Self::start(scratch, config)?;
+        pair.send(&scratch.file("warm", WARM_UP_BYTES)?, WARM_UP_BYTES)?;
+        scratch.warm_free(bytes)?;
+        let cost = pair.send(source, bytes)?;
+        same(source, &pair.export_dir().join(source.file_name().context("the source has no name")?))?;
+        Ok(cost)
     }
 
     /// Stops both gracefully.

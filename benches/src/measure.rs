@@ -5,6 +5,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use dwcp_testkit::process::family;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::time::{ClockId, clock_getcpuclockid, clock_gettime};
 use nix::unistd::Pid;
@@ -56,6 +57,12 @@ pub fn children_cpu() -> Result<Duration> {
 pub fn process_cpu(pid: u32) -> Result<Duration> {
     let clock = clock_getcpuclockid(Pid::from_raw(pid as i32)).context("the process has exited")?;
     Ok(Duration::from(clock_gettime(clock)?))
+}
+
+/// CPU time of a process and its living descendants in seconds.
+#[must_use]
+pub fn family_cpu_s(pid: u32) -> f64 {
+    family(pid).into_iter().filter_map(|pid| process_cpu(pid).ok()).map(|time| time.as_secs_f64()).sum()
 }
 
 /// CPU time of the calling thread in seconds.

@@ -7,7 +7,7 @@ use anyhow::Result;
 use dwcp_benches::loopback_pair::Pair;
 use dwcp_benches::node::{Cipher, NodeConfig};
 use dwcp_benches::report::{Report, Variant};
-use dwcp_benches::scratch::{Scratch, same};
+use dwcp_benches::scratch::Scratch;
 use dwcp_benches::{blocking_copy, reference_tools, setting};
 
 const CONFIGS: &[(&str, NodeConfig)] = &[
@@ -24,7 +24,6 @@ const CONFIGS: &[(&str, NodeConfig)] = &[
 fn main() -> Result<()> {
     let bytes = setting("DWCP_BENCH_MIB", 2048) << 20;
     let scratch = Scratch::new()?;
-    let warm = scratch.file("warm", 64 << 20)?;
     let source = scratch.file("source", bytes)?;
     // Our output and the latest output of another tool exist at the same time.
     scratch.keep_free(2 * bytes + (512 << 20))?;
@@ -38,18 +37,10 @@ fn main() -> Result<()> {
     ];
     let only = std::env::args().nth(1).unwrap_or_default();
     for &(label, config) in CONFIGS.iter().filter(|(label, _)| label.contains(&only)) {
-        let (scratch, warm, source) = (&scratch, &warm, &source);
-        let mut checked = false;
+        let (scratch, source) = (&scratch, &source);
         let send = move || {
             scratch.fresh("to")?;
-            let mut pair = Pair::start(scratch, config)?;
-            pair.send(warm, 64 << 20)?;
-            scratch.warm_free(bytes)?;
-            let cost = pair.send(source, bytes)?;
-            if !std::mem::replace(&mut checked, true) {
-                same(source, &pair.export_dir().join("source"))?;
-            }
-            Ok(Some(cost))
+            Pair::measure_file(scratch, config, source).map(Some)
         };
         variants.push((label.to_owned(), Box::new(send)));
     }

@@ -2,12 +2,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
+use dwcp_benches::measure::family_cpu_s;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
 
 use crate::dwcp::{Fleet, Mode, Routes};
 use crate::lab::{Distributor, Lab, Network, Site};
-use crate::process::cpu_s;
 
 /// The results for one size of the cluster.
 #[derive(Debug, Clone, Copy)]
@@ -50,7 +50,7 @@ fn measure(lab: &Lab) -> Result<Idle> {
     let fleet = Fleet::start(lab, Mode::Order, Routes::default())?;
     println!("idle: {members} members started and joined in {:.0} s", started.elapsed().as_secs_f64());
     std::thread::sleep(SETTLING_TIME);
-    let cpu_before_s: Vec<f64> = fleet.pids().into_iter().map(cpu_s).collect();
+    let cpu_before_s: Vec<f64> = fleet.pids().into_iter().map(family_cpu_s).collect();
     let before = lab.star.snapshot()?;
     std::thread::sleep(PERIOD);
     let counters = lab.star.snapshot()?.since(&before);
@@ -59,7 +59,7 @@ fn measure(lab: &Lab) -> Result<Idle> {
     for (site, pid) in fleet.pids().into_iter().enumerate() {
         let highest = if site < VOTERS { &mut idle.voter } else { &mut idle.non_voter };
         let sent_bytes_per_s = counters.sites[site].uplink.delivered_bytes as f64 / seconds;
-        let cpu_share = (cpu_s(pid) - cpu_before_s[site]) / seconds;
+        let cpu_share = (family_cpu_s(pid) - cpu_before_s[site]) / seconds;
         highest.sent_bytes_per_s = highest.sent_bytes_per_s.max(sent_bytes_per_s);
         highest.cpu_share = highest.cpu_share.max(cpu_share);
     }

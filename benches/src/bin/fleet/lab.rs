@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
+use dwcp_benches::measure::family_cpu_s;
 use dwcp_benches::setting;
 use dwcp_testkit::Process;
 use dwcp_wan::Counters;
@@ -29,7 +30,7 @@ pub(crate) trait Distributor {
     }
 
     fn cpu_s(&mut self) -> f64 {
-        self.pids().into_iter().map(process::cpu_s).sum()
+        self.pids().into_iter().map(family_cpu_s).sum()
     }
 
     fn peak_bytes(&mut self) -> u64 {

@@ -2,7 +2,7 @@
 use std::fs;
 
 use anyhow::{Context as _, Result};
-use dwcp_benches::measure::{peak_resident_bytes, process_cpu};
+use dwcp_benches::measure::peak_resident_bytes;
 use dwcp_testkit::process::{family, threads};
 use nix::sched::{sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
@@ -10,11 +10,6 @@ use nix::unistd::Pid;
 /// The sum of the peak memory of a process and its living descendants.
 pub(crate) fn peak_bytes(pid: u32) -> u64 {
     family(pid).into_iter().filter_map(|pid| peak_resident_bytes(pid).ok()).sum()
-}
-
-/// The CPU time of a process and its living descendants.
-pub(crate) fn cpu_s(pid: u32) -> f64 {
-    family(pid).into_iter().filter_map(|pid| process_cpu(pid).ok()).map(|time| time.as_secs_f64()).sum()
 }
 
 /// Lets every thread run on all CPUs. Nodes that share a machine would all pin their workers to the same one.
