@@ -8,20 +8,21 @@ use super::{HEADER_LENGTH, RecordError, Suite, TAG_LENGTH};
 /// The AEAD implementation. On a CPU with VAES, the right choice seals 16 KiB records about twice as fast.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Library {
-    /// Uses AES on 256-bit vectors, but no wider.
+    /// Uses AES on 256-bit vectors, but no wider. It works only in place, which costs one copy per record.
     Ring,
-    /// Uses AES on 512-bit vectors, or else no vector AES at all.
+    /// Uses AES on 512-bit vectors, or else no vector AES at all. It writes directly to another buffer.
     #[cfg_attr(not(any(test, target_arch = "x86_64")), expect(dead_code, reason = "only chosen on x86-64"))]
     AwsLc,
 }
 
 impl Library {
-    /// Mirrors the check in AWS-LC's `crypto_gcm_avx512_enabled`.
+    /// On x86-64, ring is faster only with VAES but without AVX-512, which AWS-LC's `crypto_gcm_avx512_enabled` requires.
+    /// Without VAES, both libraries run the same assembly code, and AWS-LC saves the copy.
     pub(super) fn fastest() -> Self {
         #[cfg(target_arch = "x86_64")]
         if is_x86_feature_detected!("avx512vl")
-            && is_x86_feature_detected!("vaes")
-            && is_x86_feature_detected!("vpclmulqdq")
+            || !is_x86_feature_detected!("vaes")
+            || !is_x86_feature_detected!("vpclmulqdq")
         {
             return Self::AwsLc;
         }

@@ -2,9 +2,9 @@
 //! receiving.
 //!
 //! The connector performs the handshake with rustls and extracts the traffic secrets. Workers then seal and open
-//! records in their own buffers, without extra copies or per-record allocation. This module does no I/O and supports
-//! only application data and alerts. There is no key update: [`Sealer::needs_retirement`] indicates when a lane must be
-//! replaced instead.
+//! records in their own buffers, without per-record allocation and, with AWS-LC, without a copy. This module does no I/O
+//! and supports only application data and alerts. There is no key update: [`Sealer::needs_retirement`] indicates when a
+//! lane must be replaced instead.
 mod cipher;
 mod open;
 mod seal;
