@@ -1,11 +1,12 @@
 //! Turns the TLS records in a lane's inbound buffer into plaintext. A record is decrypted directly into its destination
 //! if it fits; only records that hold small frames or straddle frames are copied.
+use dwcp_abi::shm::WorkerStats;
 use dwcp_abi::wire::{CONTROL_PAYLOAD_MAX, FRAME_HEADER_BYTES};
 use dwcp_sys::proactor::{BufferId, Proactor, Span};
 
 use super::lane::CloseReason;
 use super::receive::{closed_by_peer, integrity_error};
-use crate::tls_record::{HEADER_LENGTH, Opened, Opener, RecordError};
+use crate::tls_record::{HEADER_LENGTH, Opened, Opener, PLAIN_MAX, RecordError, sealed_length};
 use crate::worker::buffer_layout::SMALL_BYTES;
 use crate::worker::context::Context;
 
@@ -31,7 +32,7 @@ impl Decryption {
 
     /// Where more ciphertext is received.
     pub(super) const fn free_space(&self, inbound: BufferId) -> Span {
-        Span { buffer: inbound, start: self.end, length: SMALL_BYTES - self.end }
+        Span { buffer: inbound, start: self.end, length: CIPHERTEXT_END - self.end }
     }
 
     pub(super) const fn on_received(&mut self, count: u32) {
@@ -63,24 +64,26 @@ impl Decryption {
         } else {
             self.open_into_spill(cx.proactor.bytes_mut(record))
         };
-        plain_length(cx, opened).map(Some)
+        plain_length(&mut cx.stats, opened).map(Some)
     }
 
-    /// Decrypts the next record and returns its plaintext, or `None` if more ciphertext is needed. A lane uses either
-    /// this or [`Self::read`].
-    pub(super) fn next_record(
+    /// Decrypts a record from [`Self::take_record`] into `out`, and returns the length of its plaintext. A lane uses either
+    /// these two methods or [`Self::read`].
+    pub(super) fn open(
         &mut self,
-        cx: &mut Context,
-        inbound: BufferId,
-    ) -> Result<Option<&[u8]>, CloseReason> {
-        let Some(record) = self.take_record(&cx.proactor, inbound)? else { return Ok(None) };
-        let opened = self.open_into_spill(cx.proactor.bytes_mut(record));
-        plain_length(cx, opened)?;
-        Ok(Some(&self.spill))
+        stats: &mut WorkerStats,
+        record: &mut [u8],
+        out: &mut [u8],
+    ) -> Result<usize, CloseReason> {
+        plain_length(stats, self.opener.open(record, out)).map(|length| length as usize)
     }
 
     /// Removes the next record from the buffered ciphertext, if it is complete.
-    fn take_record(&mut self, proactor: &Proactor, inbound: BufferId) -> Result<Option<Span>, RecordError> {
+    pub(super) fn take_record(
+        &mut self,
+        proactor: &Proactor,
+        inbound: BufferId,
+    ) -> Result<Option<Span>, RecordError> {
         let buffered = Span { buffer: inbound, start: self.start, length: self.end - self.start };
         let Some(header) = proactor.bytes(buffered).first_chunk::<HEADER_LENGTH>() else { return Ok(None) };
         let length = Opener::record_length(header)? as u32;
@@ -115,13 +118,15 @@ impl Decryption {
     }
 }
 
-fn plain_length(cx: &mut Context, opened: Result<Opened, RecordError>) -> Result<u32, CloseReason> {
+fn plain_length(stats: &mut WorkerStats, opened: Result<Opened, RecordError>) -> Result<u32, CloseReason> {
     match opened {
         Ok(Opened::Data(count)) => Ok(count as u32),
         Ok(Opened::CloseNotify) => Err(closed_by_peer()),
-        Err(error) => Err(integrity_error(cx, error)),
+        Err(error) => Err(integrity_error(stats, error)),
     }
 }
 
 /// Offset of ciphertext in the inbound buffer. The space before it holds decrypted small frames.
 const CIPHERTEXT_START: u32 = FRAME_HEADER_BYTES as u32 + CONTROL_PAYLOAD_MAX as u32;
+/// The space holds a whole number of full records, so a receive that fills it usually leaves no partial record to move.
+const CIPHERTEXT_END: u32 = SMALL_BYTES - (SMALL_BYTES - CIPHERTEXT_START) % sealed_length(PLAIN_MAX) as u32;

@@ -5,7 +5,7 @@
 use std::time::Instant;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::shm::WorkerCounter as Counter;
+use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_abi::wire::{
     CHUNK_BYTES, ChunkHead, Codec as ChunkCodec, ErrorCode, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
     PACK_HEAD_BYTES, PackHead, checksum, combine_checksums,
@@ -223,7 +223,7 @@ impl Lane {
             (self.info.id, Span { buffer: self.inbound, start: HEADER, length: header.length });
         let payload = cx.proactor.bytes(span);
         if checksum(payload) != header.payload_crc {
-            return Err(integrity_error(cx, "a frame's checksum does not match"));
+            return Err(integrity_error(&mut cx.stats, "a frame's checksum does not match"));
         }
         if header.kind == FrameKind::Ack {
             cx.tracer.acknowledged(lane, payload);
@@ -261,7 +261,7 @@ impl Lane {
             let of_data = cx.checksums.of(buffer_layout::data(buffer, data.len() as u32), data);
             if combine_checksums(checksum(head), of_data, data.len() as u64) != header.payload_crc {
                 return Err(integrity_error(
-                    cx,
+                    &mut cx.stats,
                     "a chunk's checksum does not match; it will be retransmitted",
                 ));
             }
@@ -325,8 +325,8 @@ pub(super) fn protocol_error(cx: &mut Context, error: impl ToString) -> CloseRea
 }
 
 /// Counts corrupted data.
-pub(super) fn integrity_error(cx: &mut Context, error: impl ToString) -> CloseReason {
-    cx.stats.add(Counter::CrcFailures, 1);
+pub(super) fn integrity_error(stats: &mut WorkerStats, error: impl ToString) -> CloseReason {
+    stats.add(Counter::CrcFailures, 1);
     CloseReason::new(ErrorCode::Integrity, error.to_string())
 }
 

@@ -13,7 +13,7 @@ use dwcp_sys::proactor::{BufferId, Errno, Span};
 
 use super::lane::{CloseReason, Lane, LaneResult, Sending};
 use crate::files::pack_table::Pack;
-use crate::tls_record::{RecordError, sealed_length};
+use crate::tls_record::{RecordError, Sealer, sealed_length};
 use crate::tree::DigestKind;
 use crate::worker::buffer_layout::{self, DATA, LARGE_BYTES, SMALL_BYTES};
 use crate::worker::codec::Codec;
@@ -42,7 +42,7 @@ impl Lane {
     pub(super) fn send_hole(&mut self, cx: &mut Context, chunk: &OutgoingChunk) -> LaneResult {
         let (mut frame, span) = ([0; CHUNK_START], self.outbound_span());
         chunk.meta.write(&mut frame, &chunk.head, checksum);
-        let length = self.seal_or_copy(&frame, cx.proactor.bytes_mut(span))?;
+        let length = seal_or_copy(self.sealer(), &frame, cx.proactor.bytes_mut(span))?;
         self.start_send(cx, Span { length: length as u32, ..span });
         Ok(())
     }
@@ -159,17 +159,11 @@ impl Lane {
         let out = whole(*staging);
         let frame = &mut cx.scratch[..length];
         meta.write(frame, head, |payload| if self.is_encrypted() { 0 } else { crc32c(payload) });
-        let length = self.seal_or_copy(frame, cx.proactor.bytes_mut(out))?;
+        let length = seal_or_copy(self.sealer(), frame, cx.proactor.bytes_mut(out))?;
         self.send_staged(cx, staging, length)
     }
-
-    /// Writes a frame to `out` as it goes on the wire, and returns that length.
-    fn seal_or_copy(&mut self, frame: &[u8], out: &mut [u8]) -> Result<usize, RecordError> {
-        let Some(keys) = &mut self.keys else {
-            out[..frame.len()].copy_from_slice(frame);
-            return Ok(frame.len());
-        };
-        keys.sealer.seal(frame, out)
+    fn sealer(&mut self) -> Option<&mut Sealer> {
+        self.keys.as_mut().map(|keys| &mut keys.sealer)
     }
 
     /// Sends the first `length` bytes of the staging buffer. That buffer now belongs to the task, and the task's own
@@ -194,6 +188,19 @@ impl Lane {
     pub(super) const fn outbound_span(&self) -> Span {
         Span { buffer: self.outbound, start: 0, length: SMALL_BYTES }
     }
+}
+
+/// Writes frames to `out` as they go on the wire, and returns that length.
+pub(super) fn seal_or_copy(
+    sealer: Option<&mut Sealer>,
+    frames: &[u8],
+    out: &mut [u8],
+) -> Result<usize, RecordError> {
+    let Some(sealer) = sealer else {
+        out[..frames.len()].copy_from_slice(frames);
+        return Ok(frames.len());
+    };
+    sealer.seal(frames, out)
 }
 
 const fn whole(buffer: BufferId) -> Span {

@@ -1,6 +1,7 @@
 //! Swarm lanes, which carry the pieces of orders. They have the sockets, keys, pacing and codecs of all lanes. Their
 //! frames differ ([`dwcp_abi::wire::swarm`]), and they take their work from the swarm thread instead of the engine.
 mod allowance;
+mod batch;
 mod reader;
 mod writer;
 
@@ -23,12 +24,13 @@ use super::receive::protocol_error;
 use super::socket::UNSENT_BYTES;
 use crate::connector::Direction;
 use crate::shared::{PartShare, PieceBuffers, PieceCommand, PieceEvent, PieceLaneCounters, PieceLaneUp};
-use crate::tls_record::sealed_length;
+use crate::tls_record::{Opener, sealed_length};
 use crate::worker::buffer_layout::SMALL_BYTES;
 use crate::worker::codec::Codec;
 use crate::worker::context::Context;
 use allowance::Allowance;
-use reader::FrameReader;
+use batch::Batch;
+use reader::{FrameReader, Plaintext};
 use writer::FrameWriter;
 
 /// The state that only a swarm lane has.
@@ -120,10 +122,10 @@ impl PieceLane {
         &mut self,
         buffers: &PieceBuffers,
         stats: &mut WorkerStats,
-        bytes: &[u8],
+        plaintext: Plaintext<'_>,
     ) -> Result<bool, String> {
         let mut is_urgent = false;
-        let data_bytes = self.reader.feed(bytes, buffers, |event| {
+        let data_bytes = self.reader.feed(plaintext, buffers, |event| {
             // The other items are segments of the manifest, which hold no file content.
             if let PieceEvent::Item(item, block) = &event
                 && item.piece().is_some()
@@ -163,14 +165,18 @@ impl Lane {
         let mut is_urgent = false;
         if let Some(keys) = &mut self.keys {
             keys.decryption.on_received(count);
-            while let Some(plain) = keys.decryption.next_record(cx, self.inbound)? {
+            while let Some(record) = keys.decryption.take_record(&cx.proactor, self.inbound)? {
+                let record = cx.proactor.bytes_mut(record);
+                let spill = &mut cx.scratch[..Opener::output_length(record.len())];
+                let plain =
+                    pieces.reader.decrypt(spill, |out| keys.decryption.open(&mut cx.stats, record, out))?;
                 let read = pieces.read(&cx.node.piece_buffers, &mut cx.stats, plain);
                 is_urgent |= read.map_err(|error| protocol_error(cx, error))?;
             }
             keys.decryption.compact(&mut cx.proactor, self.inbound);
         } else {
             let plain = cx.proactor.bytes(Span { buffer: self.inbound, start: 0, length: count });
-            let read = pieces.read(&cx.node.piece_buffers, &mut cx.stats, plain);
+            let read = pieces.read(&cx.node.piece_buffers, &mut cx.stats, Plaintext::Frames(plain));
             is_urgent = read.map_err(|error| protocol_error(cx, error))?;
         }
         // This is backpressure: a peer must not fill memory faster than the swarm thread reads.
@@ -200,14 +206,10 @@ impl Lane {
         pieces.writer.encode(data_bytes_max, |piece, block| {
             codec.compress_piece(cx, self.info.peer, part, piece, block);
         });
-        let out = cx.proactor.bytes_mut(span);
-        let length = match &mut self.keys {
-            None => pieces.writer.write(&mut out[..BATCH_BYTES_MAX], data_bytes_max),
-            Some(keys) => match pieces.writer.write(&mut cx.scratch[..BATCH_BYTES_MAX], data_bytes_max) {
-                0 => 0,
-                length => keys.sealer.seal(&cx.scratch[..length], out)?,
-            },
-        };
+        let sealer = self.keys.as_mut().map(|keys| &mut keys.sealer);
+        let mut batch = Batch::new(cx.proactor.bytes_mut(span), sealer);
+        pieces.writer.write(&mut batch, data_bytes_max)?;
+        let length = batch.length();
         // The swarm thread can now give the lane another item, or load one into the memory that is free.
         if !wanted_item && pieces.counters.wants_item() || pieces.writer.item_count() < items {
             cx.swarms.wake();
@@ -349,7 +351,7 @@ impl SendQueue {
     }
 }
 
-/// The plaintext of one send: four TLS records.
+/// The data of one send: four TLS records.
 const BATCH_BYTES_MAX: usize = 64 << 10;
 /// Holds the announcement of the largest order, which is 18 bytes for every 64 pieces.
 const BACKLOG_BYTES_MAX: usize = 6 << 20;

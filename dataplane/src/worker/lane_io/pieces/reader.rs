@@ -1,10 +1,11 @@
-//! Splits the plaintext of a swarm lane into frames, and reassembles one item at a time. Data is copied once, into the
-//! buffer from which it is verified and written.
+//! Splits the plaintext of a swarm lane into frames, and reassembles one item at a time. A TLS record that holds
+//! exactly one data frame is decrypted into the buffer from which the item is verified and written. Other data is copied
+//! there, such as that of release 0.3.0, whose frames straddle records.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::swarm::{Begin, DATA_BYTES_MAX, Frame, Item};
 use dwcp_pieces::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX};
 
-use super::writer::DATA_HEADER_BYTES;
+use super::writer::{DATA_HEADER_BYTES, DATA_TAG, data_header};
 use crate::connector::Direction;
 use crate::shared::{PieceBuffer, PieceBuffers, PieceEvent};
 use crate::swarm::{FIELDS_BYTES_MAX, PREFIX_BYTES};
@@ -23,8 +24,19 @@ pub(super) struct FrameReader {
 
 struct Incoming {
     item: Item,
+    /// Only the first `received` bytes belong to the item.
     bytes: PieceBuffer,
+    received: usize,
     length: usize,
+}
+
+/// The next bytes of a lane's stream.
+#[derive(Clone, Copy)]
+pub(super) enum Plaintext<'a> {
+    /// Any frames or parts of frames.
+    Frames(&'a [u8]),
+    /// This much data is already in the buffer of its item.
+    Placed(usize),
 }
 
 impl FrameReader {
@@ -39,9 +51,58 @@ impl FrameReader {
         }
     }
 
+    /// Lets `open` decrypt a record and return the length of its plaintext. `spill` has the length that `open` needs, and
+    /// takes the plaintext unless that continues the item. The caller must pass the result to [`Self::feed`].
+    pub(super) fn decrypt<'a, E>(
+        &mut self,
+        spill: &'a mut [u8],
+        open: impl FnOnce(&mut [u8]) -> Result<usize, E>,
+    ) -> Result<Plaintext<'a>, E> {
+        let is_between_frames = self.head_bytes == 0 && self.data_remaining == 0;
+        let may_continue = |incoming: &&mut Incoming| {
+            let record_max = DATA_HEADER_BYTES + incoming.length - incoming.received + CONTENT_TYPE_BYTES;
+            is_between_frames
+                && incoming.received >= DATA_HEADER_BYTES
+                && (DATA_HEADER_BYTES..=record_max).contains(&spill.len())
+        };
+        let Some(incoming) = self.item.as_mut().filter(may_continue) else {
+            let length = open(spill)?;
+            return Ok(Plaintext::Frames(&spill[..length]));
+        };
+        // The frame's header lands on the last bytes that were received, which are restored afterwards.
+        let out = incoming.range_mut(incoming.received - DATA_HEADER_BYTES, spill.len());
+        let saved: [u8; DATA_HEADER_BYTES] = std::array::from_fn(|index| out[index]);
+        let length = open(out)?;
+        let plaintext = match out[..length].split_first_chunk() {
+            Some((header, data)) if *header == data_header(data.len()) => Plaintext::Placed(data.len()),
+            Some(_) | None => {
+                spill[..length].copy_from_slice(&out[..length]);
+                Plaintext::Frames(&spill[..length])
+            }
+        };
+        out[..DATA_HEADER_BYTES].copy_from_slice(&saved);
+        Ok(plaintext)
+    }
+
     /// Consumes the next bytes of the stream, and returns how many of them were data. An error describes the peer's
     /// protocol violation.
     pub(super) fn feed(
+        &mut self,
+        plaintext: Plaintext<'_>,
+        buffers: &PieceBuffers,
+        mut emit: impl FnMut(PieceEvent),
+    ) -> Result<usize, String> {
+        match plaintext {
+            Plaintext::Frames(bytes) => self.parse(bytes, buffers, emit),
+            Plaintext::Placed(length) => {
+                self.item.iter_mut().for_each(|incoming| incoming.received += length);
+                self.emit_complete_item(&mut emit);
+                Ok(length)
+            }
+        }
+    }
+
+    fn parse(
         &mut self,
         mut bytes: &[u8],
         buffers: &PieceBuffers,
@@ -55,7 +116,10 @@ impl FrameReader {
             if self.data_remaining > 0 {
                 self.data_remaining -= taken.len();
                 data_bytes += taken.len();
-                self.item.iter_mut().for_each(|incoming| incoming.bytes.extend_from_slice(taken));
+                if let Some(incoming) = &mut self.item {
+                    incoming.range_mut(incoming.received, taken.len()).copy_from_slice(taken);
+                    incoming.received += taken.len();
+                }
             } else {
                 self.head[self.head_bytes..][..taken.len()].copy_from_slice(taken);
                 self.head_bytes += taken.len();
@@ -63,11 +127,16 @@ impl FrameReader {
                     self.finish_head(buffers, &mut emit)?;
                 }
             }
-            if let Some(done) = self.item.take_if(|incoming| incoming.bytes.len() == incoming.length) {
-                emit(PieceEvent::Item(done.item, done.bytes));
-            }
+            self.emit_complete_item(&mut emit);
         }
         Ok(data_bytes)
+    }
+
+    fn emit_complete_item(&mut self, emit: &mut impl FnMut(PieceEvent)) {
+        if let Some(mut done) = self.item.take_if(|incoming| incoming.received == incoming.length) {
+            done.bytes.truncate(done.length);
+            emit(PieceEvent::Item(done.item, done.bytes));
+        }
     }
 
     /// The number of bytes that `head` lacks, as far as it shows the kind of its frame.
@@ -126,9 +195,8 @@ impl FrameReader {
         if !self.takes_items || length > length_max {
             return Err(format!("the peer may not send an item of {length} bytes on this lane"));
         }
-        let mut bytes = buffers.take(length);
-        bytes.clear();
-        self.item = Some(Incoming { item: begin.item, bytes, length });
+        let bytes = buffers.take(length + CONTENT_TYPE_BYTES);
+        self.item = Some(Incoming { item: begin.item, bytes, received: 0, length });
         Ok(())
     }
 
@@ -138,7 +206,7 @@ impl FrameReader {
             return Err("the two lengths of a data frame differ".to_owned());
         }
         match &self.item {
-            Some(incoming) if incoming.bytes.len() + length > incoming.length => {
+            Some(incoming) if incoming.received + length > incoming.length => {
                 return Err("the peer sent more data than its item has".to_owned());
             }
             None if !self.has_filler => {
@@ -152,15 +220,18 @@ impl FrameReader {
     }
 }
 
-/// The bytes that precede `length` bytes of data.
-fn data_header(length: usize) -> [u8; DATA_HEADER_BYTES] {
-    let [a, b, c, d] = ((DATA_HEADER_BYTES - PREFIX_BYTES + length) as u32).to_le_bytes();
-    let [low, high] = (length as u16).to_le_bytes();
-    [a, b, c, d, DATA_TAG, low, high]
+impl Incoming {
+    /// Returns a range of the buffer. A reused buffer is usually long enough, and then needs no zeroing.
+    fn range_mut(&mut self, start: usize, length: usize) -> &mut [u8] {
+        if self.bytes.len() < start + length {
+            self.bytes.resize(start + length, 0);
+        }
+        &mut self.bytes[start..start + length]
+    }
 }
 
-/// The tag of [`Frame::Data`].
-const DATA_TAG: u8 = 6;
+/// Decryption writes a record's content type after its plaintext.
+const CONTENT_TYPE_BYTES: usize = 1;
 
 #[cfg(test)]
 mod tests {
@@ -169,6 +240,7 @@ mod tests {
 
     use dwcp_abi::wire::swarm::Notice;
 
+    use super::super::batch::Batch;
     use super::super::writer::FrameWriter;
     use super::*;
     use crate::shared::{PieceLaneCounters, random_bytes};
@@ -203,7 +275,9 @@ mod tests {
             for batch in 0.. {
                 writer
                     .encode(batch_bytes, |piece, bytes| bytes.truncate(if piece == 3 { 10 } else { 70_000 }));
-                let length = writer.write(&mut out, batch_bytes);
+                let mut send = Batch::new(&mut out, None);
+                writer.write(&mut send, batch_bytes).unwrap();
+                let length = send.length();
                 stream.extend_from_slice(&out[..length]);
                 if batch == 0 {
                     writer.push_frames(&framed(&notice).repeat(20));
@@ -222,8 +296,10 @@ mod tests {
                 PieceEvent::Frame(frame) => notices += usize::from(frame == notice),
                 PieceEvent::Filler | PieceEvent::Closed(_) => panic!("an unexpected event"),
             };
-            let data_bytes: usize =
-                stream.chunks(step).map(|bytes| reader.feed(bytes, &buffers, &mut take).unwrap()).sum();
+            let data_bytes: usize = stream
+                .chunks(step)
+                .map(|bytes| reader.feed(Plaintext::Frames(bytes), &buffers, &mut take).unwrap())
+                .sum();
             let expected = [(Item::Segment(4), 70_000), (Item::Fresh(2), 70_000), (Item::Piece(3), 10)];
             assert!(
                 items == expected.map(|(item, length)| (item, content[..length].to_vec())),
@@ -231,6 +307,59 @@ mod tests {
             );
             assert_eq!((notices, data_bytes as u64), (20, counters.data_sent_bytes.load(Relaxed)));
         }
+    }
+
+    /// Feeds records to a reader. Returns the items, and the amount of data that needed no copy.
+    fn read_records<'a>(records: impl Iterator<Item = &'a [u8]>) -> Result<(Vec<Vec<u8>>, usize), String> {
+        let buffers = PieceBuffers::default();
+        // The reader reuses this buffer, and must not deliver its old content.
+        buffers.take(60_000).resize(60_000, 0xee);
+        let mut reader = FrameReader::new(Direction::Dialled);
+        let mut items = Vec::new();
+        let mut placed_bytes = 0;
+        for record in records {
+            let inner = [record, &[23]].concat();
+            let mut spill = vec![0; inner.len()];
+            let plaintext = reader.decrypt(&mut spill, |out| {
+                out.copy_from_slice(&inner);
+                Ok::<_, String>(record.len())
+            })?;
+            if let Plaintext::Placed(length) = plaintext {
+                placed_bytes += length;
+            }
+            reader.feed(plaintext, &buffers, |event| {
+                if let PieceEvent::Item(_, bytes) = event {
+                    items.push(bytes.to_vec());
+                }
+            })?;
+        }
+        Ok((items, placed_bytes))
+    }
+
+    #[test]
+    fn records_of_one_data_frame_need_no_copy_and_any_other_split_is_accepted() {
+        let content = random_bytes(30_000, 2);
+        let data = |start: usize, end: usize| framed(&Frame::Data(&content[start..end]));
+        let begin = |length| framed(&Frame::Begin(Begin { item: Item::Piece(0), length }));
+        let notice = framed(&Frame::Notice(Notice::Have { word: 3, bits: 5 }));
+        let records = [
+            begin(30_000),
+            data(0, 3),
+            data(3, 100),
+            data(100, 16_000),
+            notice,
+            Vec::new(),
+            data(16_000, 30_000),
+        ];
+        let (items, placed_bytes) = read_records(records.iter().map(Vec::as_slice)).unwrap();
+        assert!(items == [content.clone()]);
+        assert_eq!(placed_bytes, 29_900);
+        for record_bytes in (1..200).chain([16_384]) {
+            let (items, _) = read_records(records.concat().chunks(record_bytes)).unwrap();
+            assert!(items == [content.clone()], "{record_bytes}");
+        }
+        let too_long = [begin(199), data(0, 100), data(100, 200)];
+        assert!(read_records(too_long.iter().map(Vec::as_slice)).is_err());
     }
 
     #[test]
@@ -249,7 +378,9 @@ mod tests {
         ];
         for (direction, bytes) in cases {
             assert!(
-                FrameReader::new(direction).feed(&bytes, &PieceBuffers::default(), drop).is_err(),
+                FrameReader::new(direction)
+                    .feed(Plaintext::Frames(&bytes), &PieceBuffers::default(), drop)
+                    .is_err(),
                 "{bytes:?}"
             );
         }

@@ -1,12 +1,15 @@
-//! Turns the frames and items that are queued on a swarm lane into batches of plaintext.
+//! Turns the frames and items that are queued on a swarm lane into batches. Each data frame is one TLS record,
+//! so that both ends can run the cipher directly on the item's buffer.
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use dwcp_abi::wire::swarm::{Begin, DATA_BYTES_MAX, Frame, Item};
 
+use super::batch::Batch;
 use crate::shared::{PieceBuffer, PieceLaneCounters};
 use crate::swarm::{FIELDS_BYTES_MAX, PREFIX_BYTES, write_message};
+use crate::tls_record::{PLAIN_MAX, RecordError};
 
 pub(super) struct FrameWriter {
     /// Encoded frames, which go ahead of data.
@@ -77,42 +80,38 @@ impl FrameWriter {
         }
     }
 
-    /// Fills `out` with frames and with at most `data_bytes_max` of data. Returns the length.
-    pub(super) fn write(&mut self, out: &mut [u8], data_bytes_max: usize) -> usize {
-        // If the frames do not fit, no room is left for data, which therefore never interrupts a frame.
-        let mut length = self.frames.len().min(out.len());
-        out.iter_mut().zip(self.frames.drain(..length)).for_each(|(slot, byte)| *slot = byte);
+    /// Fills `batch` with frames and with at most `data_bytes_max` of data.
+    pub(super) fn write(&mut self, batch: &mut Batch<'_>, data_bytes_max: usize) -> Result<(), RecordError> {
+        // If the frames do not fit, no capacity is left for data, which therefore never interrupts a frame.
+        while !self.frames.is_empty() && batch.capacity() > 0 {
+            let (front, _) = self.frames.as_slices();
+            let length = front.len().min(batch.capacity());
+            batch.push(&front[..length])?;
+            self.frames.drain(..length);
+        }
         if self.frames.is_empty() {
             // A burst of announcements must not keep its memory.
-            self.frames.shrink_to(out.len());
+            self.frames.shrink_to(PLAIN_MAX);
         }
-        let mut data_bytes = 0;
-        while data_bytes < data_bytes_max && out.len() - length > HEADERS_BYTES_MAX {
-            let data_max = (data_bytes_max - data_bytes).min(DATA_BYTES_MAX);
-            let Some(written) = self.write_data(&mut out[length..], data_max) else { break };
-            length += written;
-            data_bytes += written;
+        let end = batch.length() + data_bytes_max;
+        while batch.length() < end && batch.capacity() > HEADERS_BYTES_MAX {
+            let data_max = (end - batch.length()).min(batch.capacity() - DATA_HEADER_BYTES);
+            match self.items.front_mut().filter(|outgoing| outgoing.is_encoded) {
+                Some(outgoing) => {
+                    let data_bytes = outgoing.write(batch, data_max)?;
+                    self.counters.data_sent_bytes.fetch_add(data_bytes as u64, Relaxed);
+                    self.counters.unsent_bytes.fetch_sub(data_bytes, Relaxed);
+                    if outgoing.remaining().is_empty() {
+                        self.remove(0);
+                    }
+                }
+                None if self.sends_filler => {
+                    push_data(batch, &mut [0; PLAIN_MAX][..DATA_HEADER_BYTES + data_max])?
+                }
+                None => break,
+            }
         }
-        length
-    }
-
-    /// Writes one data frame, after the start of its item if that is due. Returns `None` if there is no data.
-    fn write_data(&mut self, out: &mut [u8], data_max: usize) -> Option<usize> {
-        let Some(outgoing) = self.items.front_mut().filter(|outgoing| outgoing.is_encoded) else {
-            return self.sends_filler.then(|| write_frame(out, &[0; DATA_BYTES_MAX][..data_max]).1);
-        };
-        let begin = Frame::Begin(Begin { item: outgoing.item, length: outgoing.bytes.len() as u32 });
-        let start = if outgoing.sent.is_none() { write_message(out, &begin) } else { 0 };
-        let remaining = outgoing.remaining();
-        let (data_bytes, length) =
-            write_frame(&mut out[start..], &remaining[..remaining.len().min(data_max)]);
-        *outgoing.sent.get_or_insert(0) += data_bytes;
-        self.counters.data_sent_bytes.fetch_add(data_bytes as u64, Relaxed);
-        self.counters.unsent_bytes.fetch_sub(data_bytes, Relaxed);
-        if outgoing.remaining().is_empty() {
-            self.remove(0);
-        }
-        Some(start + length)
+        Ok(())
     }
 
     fn remove(&mut self, position: usize) {
@@ -124,18 +123,53 @@ impl FrameWriter {
 }
 
 impl Outgoing {
+    /// Writes one data frame, after the start of the item if that is due. Returns the length of the data.
+    fn write(&mut self, batch: &mut Batch<'_>, data_max: usize) -> Result<usize, RecordError> {
+        let sent = self.sent.unwrap_or(0);
+        let mut length = self.remaining().len().min(data_max);
+        if let Some(start) = sent.checked_sub(DATA_HEADER_BYTES) {
+            // The header overwrites bytes that have been sent, so the data needs no copy.
+            push_data(batch, &mut self.bytes[start..sent + length])?;
+        } else {
+            // The first bytes have no space for a header in front of them.
+            length = length.min(COPIED_BYTES_MAX).min(batch.capacity() - HEADERS_BYTES_MAX);
+            let mut frames = [0; HEADERS_BYTES_MAX + COPIED_BYTES_MAX];
+            let begin = Frame::Begin(Begin { item: self.item, length: self.bytes.len() as u32 });
+            let start = if self.sent.is_none() { write_message(&mut frames, &begin) } else { 0 };
+            let end = start + write_message(&mut frames[start..], &Frame::Data(&self.remaining()[..length]));
+            batch.push(&frames[..end])?;
+        }
+        self.sent = Some(sent + length);
+        Ok(length)
+    }
+
     fn remaining(&self) -> &[u8] {
         &self.bytes[self.sent.unwrap_or(0)..]
     }
 }
 
-/// Writes as much of `data` as fits. Returns that amount, and the length of the frame.
-fn write_frame(out: &mut [u8], data: &[u8]) -> (usize, usize) {
-    let data = &data[..data.len().min(out.len() - DATA_HEADER_BYTES)];
-    (data.len(), write_message(out, &Frame::Data(data)))
+/// Pushes a data frame, whose header it writes to the start of `frame`.
+fn push_data(batch: &mut Batch<'_>, frame: &mut [u8]) -> Result<(), RecordError> {
+    let (header, data) = frame.split_at_mut(DATA_HEADER_BYTES);
+    header.copy_from_slice(&data_header(data.len()));
+    batch.push(frame)
 }
+
+/// The bytes that precede `length` bytes of data.
+pub(super) fn data_header(length: usize) -> [u8; DATA_HEADER_BYTES] {
+    let [a, b, c, d] = ((DATA_HEADER_BYTES - PREFIX_BYTES + length) as u32).to_le_bytes();
+    let [low, high] = (length as u16).to_le_bytes();
+    [a, b, c, d, DATA_TAG, low, high]
+}
+
+/// The tag of [`Frame::Data`].
+pub(super) const DATA_TAG: u8 = 6;
 
 /// The length prefix, the tag and the length of the data.
 pub(super) const DATA_HEADER_BYTES: usize = PREFIX_BYTES + 3;
 /// The start of an item and the header of its data.
 const HEADERS_BYTES_MAX: usize = PREFIX_BYTES + FIELDS_BYTES_MAX + DATA_HEADER_BYTES;
+/// The data in an item's first record. A small delta thus needs no second record.
+const COPIED_BYTES_MAX: usize = 1024;
+
+const _: () = assert!(PLAIN_MAX - DATA_HEADER_BYTES <= DATA_BYTES_MAX);
