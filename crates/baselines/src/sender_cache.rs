@@ -72,6 +72,12 @@ impl SenderCache {
         self.submit(WriterCommand::Evict);
     }
 
+    /// Whether [`Self::keep`] stores files of this size.
+    #[must_use]
+    pub fn accepts(&self, size: u64) -> bool {
+        self.store.as_ref().is_some_and(|store| crate::writer::accepts(store, size))
+    }
+
     /// Queues a delivered file to be stored, provided that it still has the content that was sent.
     pub fn keep(&self, peer: identity::Fingerprint, file: Arc<OwnedFd>, seen: FileStamp, content: ContentId) {
         let (peer, path) = (Tag::of(&peer.0), path_of(&file));

@@ -111,13 +111,18 @@ fn run(store: &Store, sent: &SentCatalog, commands: &Receiver<WriterCommand>) {
     }
 }
 
+/// Whether a file of this size may be stored.
+pub(crate) fn accepts(store: &Store, size: u64) -> bool {
+    (STORED_BYTES_MIN..=store.lock().rules().bytes_max / SHARE_MAX).contains(&size)
+}
+
 fn keep(
     store: &Store,
     sent: &SentCatalog,
     DeliveredFile { peer, file, path, seen, content, .. }: &DeliveredFile,
 ) {
-    let (size, bytes_max) = (seen.size.unsigned_abs(), store.lock().rules().bytes_max);
-    if size < STORED_BYTES_MIN || size > bytes_max / SHARE_MAX {
+    let size = seen.size.unsigned_abs();
+    if !accepts(store, size) {
         return;
     }
     // Both of the following steps read the file.

@@ -1,5 +1,5 @@
 //! Encoded pieces: building them for partners, and verifying those from partners against the manifest.
-use std::borrow::Cow;
+use std::ops::Deref;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::manifest::{PIECE_BYTES_MAX, PieceEncoding, WITHDRAWAL_DOMAIN, Withdrawal};
@@ -8,6 +8,7 @@ use dwcp_hde::Choice;
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::identity::Identity;
 
+use crate::buffers::{Buffer, Buffers};
 use crate::codec::{self, append_block, append_record};
 use crate::error::Error;
 use crate::manifest::{Head, Manifest, Piece, sign};
@@ -15,11 +16,18 @@ use crate::manifest::{Head, Manifest, Piece, sign};
 /// A block that is proven to come from the source.
 pub(crate) enum Verified<'a> {
     /// The piece's content.
-    Plain(Cow<'a, [u8]>),
+    Plain(Content<'a>),
     /// The `hde` block that the manifest lists as the piece's delta.
     Delta(&'a [u8]),
     /// The content of the files that remain, and the source's statement about the others.
-    Withdrawn(Vec<u8>, Withdrawn),
+    Withdrawn(Content<'a>, Withdrawn),
+}
+
+/// The bytes of a piece.
+pub(crate) enum Content<'a> {
+    /// They are part of an uncompressed block.
+    Borrowed(&'a [u8]),
+    Decoded(Buffer),
 }
 
 /// An owned [`Withdrawal`].
@@ -90,17 +98,25 @@ pub(crate) fn plain(content: &[u8], compression: Choice) -> Vec<u8> {
 
 /// Verifies a partner's block. A delta is checked against its digest in the manifest before anything decodes it, so a
 /// forwarder cannot use deltas of its own to probe the receiver's files.
-pub(crate) fn verify<'a>(head: &Head, piece: &Piece<'_>, block: &'a [u8]) -> Result<Verified<'a>, Error> {
+pub(crate) fn verify<'a>(
+    head: &Head,
+    piece: &Piece<'_>,
+    block: &'a [u8],
+    buffers: &Buffers,
+) -> Result<Verified<'a>, Error> {
     let mut reader = Reader::new(block);
     let malformed = || Error::Corrupt("a piece is malformed");
-    let decode = |block| codec::decode(block, piece.length).ok_or_else(malformed);
+    let decode = |block| {
+        let mut plain = buffers.take(piece.length as usize);
+        codec::decode_into(block, &mut plain.bytes).map(|()| Content::Decoded(plain)).ok_or_else(malformed)
+    };
     match PieceEncoding::read(&mut reader).map_err(|_| malformed())? {
         PieceEncoding::Plain => {
             // The digest covers the content, so an uncompressed piece needs neither a copy nor its checksum.
             let content =
                 match uncompressed_content(block).filter(|content| content.len() == piece.length as usize) {
-                    Some(content) => Cow::Borrowed(content),
-                    None => Cow::Owned(decode(reader.rest())?),
+                    Some(content) => Content::Borrowed(content),
+                    None => decode(reader.rest())?,
                 };
             head.matches(piece, &content).then_some(Verified::Plain(content))
         }
@@ -126,10 +142,21 @@ pub(crate) fn verify<'a>(head: &Head, piece: &Piece<'_>, block: &'a [u8]) -> Res
 /// Implements [`crate::Holder::check`].
 pub(crate) fn check(manifest: &Manifest, piece: u32, block: &[u8]) -> Result<(), Error> {
     let segment = manifest.segment_of(piece)?;
-    match verify(manifest.head()?, &segment.piece(piece), block)? {
+    match verify(manifest.head()?, &segment.piece(piece), block, &Buffers::default())? {
         Verified::Plain(_) => Ok(()),
         Verified::Delta(_) | Verified::Withdrawn(..) => {
             Err(Error::Corrupt("a block lacks content of its piece"))
+        }
+    }
+}
+
+impl Deref for Content<'_> {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Borrowed(bytes) => bytes,
+            Self::Decoded(buffer) => &buffer.bytes,
         }
     }
 }

@@ -45,6 +45,14 @@ pub(crate) fn decode(block: &[u8], length: u32) -> Option<Vec<u8>> {
     decode_with(block, length, &EmptyResolver)
 }
 
+/// As [`decode`], into a buffer that has the decoded length.
+pub(crate) fn decode_into(block: &[u8], plain: &mut [u8]) -> Option<()> {
+    DECODER
+        .with_borrow_mut(|decoder| decoder.decode_with(block, plain.len() as u32, &EmptyResolver, plain))
+        .ok()
+        .map(drop)
+}
+
 /// As [`decode`], for a delta. The baseline's content ID is ignored, so the caller must verify the result.
 pub(crate) fn decode_delta(block: &[u8], length: u32, baseline: &dyn Baseline) -> Option<Vec<u8>> {
     decode_with(block, length, &AnyId(baseline))

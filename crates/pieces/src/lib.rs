@@ -4,6 +4,7 @@
 //! pieces from any partner, and builds the tree through `dwcp_fstree`. A [`Pool`] holds stored copies. All three serve
 //! segments and pieces through [`Holder`], as opaque bytes. See `docs/design/orders.md`.
 mod block;
+mod buffers;
 mod codec;
 mod content;
 mod delta_spool;

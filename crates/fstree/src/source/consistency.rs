@@ -60,9 +60,15 @@ impl OpenedVersion {
     /// Checks a file that was read to its end and had this digest. May read all of it again.
     #[must_use]
     pub fn check(&self, file: &OwnedFd, digest_kind: DigestKind, digest: Hash) -> FinalCheck {
+        self.check_by(file, || digest_kind.of_file(file, self.size()) == Ok(Some(digest)))
+    }
+
+    /// As [`OpenedVersion::check`], for a caller that makes and compares the second read itself.
+    #[must_use]
+    pub fn check_by(&self, file: &OwnedFd, second_read_matches: impl FnOnce() -> bool) -> FinalCheck {
         self.check_with(file, || {
             prepare_second_read(file);
-            digest_kind.of_file(file, self.size()) == Ok(Some(digest))
+            second_read_matches()
         })
     }
 

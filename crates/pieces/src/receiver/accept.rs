@@ -1,14 +1,12 @@
 //! Verifies the blocks that partners have sent, and passes them to the assembler. Blocks that are accepted together are
 //! verified and written concurrently.
-use std::borrow::Cow;
-
 use dwcp_fstree::Operation;
 
 use super::assembler::Placement;
 use super::existing::Existing;
 use super::ledger::Via;
 use super::{Sink, Work};
-use crate::block::{self, Verified, Withdrawn};
+use crate::block::{self, Content, Verified, Withdrawn};
 use crate::error::Error;
 use crate::lock;
 use crate::manifest::{Piece, Segment};
@@ -37,7 +35,7 @@ pub struct Accepted {
 struct Genuine<'a> {
     piece: Piece<'a>,
     /// It may be empty if the piece is held.
-    plain: Cow<'a, [u8]>,
+    plain: Content<'a>,
     withdrawn: Option<Withdrawn>,
 }
 
@@ -82,7 +80,7 @@ impl Sink {
 
     fn verify<'a>(&self, segment: &'a Segment, block: Block<'a>) -> Result<Genuine<'a>, Error> {
         let piece = segment.piece(block.piece);
-        let plain = match block::verify(self.shared.manifest.head()?, &piece, block.bytes)? {
+        let plain = match block::verify(self.shared.manifest.head()?, &piece, block.bytes, &self.buffers)? {
             Verified::Plain(plain) => {
                 if block.bytes.len() < plain.len() && !self.is_held(piece.number) {
                     let compressed = block.bytes.into();
@@ -91,11 +89,11 @@ impl Sink {
                 plain
             }
             Verified::Withdrawn(plain, withdrawn) => {
-                return Ok(Genuine { piece, plain: plain.into(), withdrawn: Some(withdrawn) });
+                return Ok(Genuine { piece, plain, withdrawn: Some(withdrawn) });
             }
             // The baseline of a held piece may have been replaced.
-            Verified::Delta(_) if self.is_held(piece.number) => Cow::default(),
-            Verified::Delta(delta) => self.apply(&piece, delta)?.into(),
+            Verified::Delta(_) if self.is_held(piece.number) => Content::Borrowed(&[]),
+            Verified::Delta(delta) => Content::Decoded(self.apply(&piece, delta)?.into()),
         };
         Ok(Genuine { piece, plain, withdrawn: None })
     }

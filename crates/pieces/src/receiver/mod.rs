@@ -33,6 +33,7 @@ use self::opening::{Mode, Rules, open_receiver};
 use self::state::State;
 use self::tree::TreeWriter;
 use crate::block::{self, Withdrawn};
+use crate::buffers::Buffers;
 use crate::content;
 use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
@@ -96,6 +97,8 @@ pub struct SinkSpec {
 pub struct Sink {
     shared: Shared,
     spool: DeltaSpool,
+    /// For decompressed pieces. Each flush frees them, so an idle receiver holds none.
+    buffers: Buffers,
     work: Mutex<Work>,
     directory: PathBuf,
     copy: Option<IncomingCopy>,
@@ -174,6 +177,7 @@ impl Sink {
         let sink = Self {
             shared: Shared { manifest, state, reader, window, ledger: Mutex::default(), old },
             spool: DeltaSpool::open(&directory)?,
+            buffers: Buffers::default(),
             work: Mutex::new(Work {
                 examiner: Examiner::new(),
                 assembler: tree.map(Assembler::new),
@@ -253,6 +257,7 @@ impl Sink {
     /// # Errors
     /// The destination is full or has failed.
     pub fn flush(&self) -> Result<(), Error> {
+        self.buffers.release();
         let published = self.work(|work| {
             work.assembler.as_mut().map_or(Ok(None), |assembler| assembler.begin_publish(&self.shared))
         })?;
@@ -291,6 +296,7 @@ impl Sink {
     /// # Errors
     /// Pieces are missing, or the destination is full or has failed.
     pub fn finish(&self) -> Result<Summary, Error> {
+        self.buffers.release();
         self.work(|work| {
             if !self.is_complete() {
                 return Err(Error::Unavailable);

@@ -2,15 +2,17 @@
 use std::sync::Arc;
 
 use dwcp_abi::wire::Entry;
-use dwcp_abi::wire::manifest::{ManifestHead, PieceContent, PieceRecord, SEGMENT_DOMAIN, SegmentHeader};
+use dwcp_abi::wire::manifest::{
+    ManifestHead, PieceContent, PieceDigest, PieceRecord, SEGMENT_DOMAIN, SegmentHeader,
+};
 use dwcp_fstree::{Operation, Window};
 use dwcp_hde::{BlockCodec, Choice, Copied};
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::identity::Identity;
 
-use super::buffers::Buffer;
 use super::delta::{Delta, encode_copies};
 use super::pack_cache::PackCache;
+use crate::buffers::Buffer;
 use crate::codec::{append_block, append_record, is_zero};
 use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
@@ -54,6 +56,8 @@ pub(super) struct NewPiece {
     pub(super) offset: u64,
     /// `None` withdraws the piece. The content of a hole may be empty.
     pub(super) content: Option<Arc<Buffer>>,
+    /// The builder computes the digest if it is missing.
+    pub(super) digest: Option<PieceDigest>,
     /// The piece's delta, or else the ranges from which the builder encodes one.
     pub(super) delta: Option<Delta>,
     pub(super) copied: Vec<Copied>,
@@ -97,6 +101,11 @@ impl<'a> Builder<'a> {
             || self.pieces >= self.tail.position.pieces.clamp(FIRST_PIECES, PIECES)
     }
 
+    /// The number that the next piece gets.
+    pub(super) const fn next_number(&self) -> u32 {
+        self.tail.position.pieces + self.pieces
+    }
+
     pub(super) fn push_entry(&mut self, entry: &Entry<'_>, content_id: [u8; 16]) {
         append_record(&mut self.entries, entry, entry.name.len() + entry.extra.len() + entry.content.len());
         self.content_ids.push(content_id);
@@ -114,7 +123,7 @@ impl<'a> Builder<'a> {
 
     /// Hashes the waiting pieces concurrently, and records them in order.
     pub(super) fn hash_waiting(&mut self) {
-        let first = self.tail.position.pieces + self.pieces - self.waiting.len() as u32;
+        let first = self.next_number() - self.waiting.len() as u32;
         let numbered = (first..).zip(self.waiting.drain(..)).collect();
         self.waiting_bytes = 0;
         let head = self.head;
@@ -193,7 +202,7 @@ fn hash(head: &Head, number: u32, mut piece: NewPiece) -> Hashed {
         Some(content) if is_zero(content) => PieceContent::Zeros,
         Some(content) => {
             piece.delta = piece.delta.take().or_else(|| encode_copies(0, content, &piece.copied));
-            PieceContent::Plain(head.digest(number, content))
+            PieceContent::Plain(piece.digest.unwrap_or_else(|| head.digest(number, content)))
         }
     };
     Hashed { piece, record, checksum }

@@ -6,12 +6,12 @@ use dwcp_fstree::{Escaped, FileStamp, SmallRead, TreeReader, Window, read_small_
 use dwcp_hde::{ContentId, content_id};
 use nix::errno::Errno;
 
-use super::buffers::Buffers;
 use super::delta::{Shared, Version, Versions};
 use super::history::Record;
 use super::large_file::LargeFile;
 use super::scan::Listed;
 use super::signature::Signer;
+use crate::buffers::Buffers;
 
 /// The settings and resources with which an order's files are read.
 pub(super) struct FileReader {

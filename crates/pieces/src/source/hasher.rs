@@ -110,7 +110,7 @@ impl Hasher {
     }
 
     fn add_piece(&mut self, mut large: Box<LargeFile>, builder: &mut Builder<'_>) {
-        builder.push_piece(large.next_piece(&self.reader));
+        builder.push_piece(large.next_piece(&self.reader, builder.head, builder.next_number()));
         if large.has_pieces() {
             self.large = Some(large);
         } else {

@@ -9,16 +9,18 @@ use dwcp_fstree::{DigestKind, DropBehind, FileStamp, OpenedVersion, Operation, m
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
-use super::buffers::Buffer;
 use super::builder::{BATCH_BYTES, NewPiece};
 use super::delta::{Matcher, Version, Versions, nanoseconds};
+use super::file_hash::{FileHash, Numbering};
 use super::file_reader::FileReader;
 use super::history::Record;
 use super::scan::{Listed, data_bytes};
 use super::signature::Signer;
 use super::stage::Stage;
+use crate::buffers::Buffer;
 use crate::codec::is_zero;
 use crate::content::{fill, has_size_and_time};
+use crate::manifest::Head;
 
 /// A file in the middle of hashing.
 pub(super) struct LargeFile {
@@ -39,11 +41,12 @@ struct Reading {
     file: Arc<File>,
     pages: DropBehind<Arc<File>>,
     version: OpenedVersion,
-    is_sparse: bool,
+    /// The file has no hash, so its holes need not be read.
+    skips_holes: bool,
     /// No process had the file open for writing, so a later change also changes its mtime.
     is_quiet: bool,
     /// The hash of all bytes so far. It is missing after a restart, and for a file that is mostly holes.
-    whole: Option<Stage<blake3::Hasher>>,
+    whole: Option<FileHash>,
     signer: Option<Stage<Signer>>,
     matcher: Option<Matcher>,
 }
@@ -54,7 +57,16 @@ impl LargeFile {
         let (size, data) = (listed.header.size, data_bytes(&listed.entry()));
         let mut reading = Reading::new(&listed, file, stamp);
         if size <= HOLES_HASHED_MAX || data >= size / 16 {
-            reading.whole = Some(Stage::Idle(blake3::Hasher::new()));
+            // A file of one batch may be read ahead, before its pieces have the numbers that their digests need.
+            let needs_content_id = size <= BATCH_BYTES as u64
+                || versions.is_some_and(|versions| versions.baselines.accepts(size));
+            let hasher = blake3::Hasher::new();
+            reading.whole = Some(if needs_content_id {
+                FileHash::OfContent(Stage::Idle(hasher))
+            } else {
+                FileHash::OfDigests(hasher)
+            });
+            reading.skips_holes = false;
             reading.signer = versions.map(|_| Stage::Idle(Signer::new(size)));
             reading.matcher = versions.and_then(|versions| versions.matcher(&listed.name, &stamp));
         }
@@ -81,26 +93,33 @@ impl LargeFile {
         !self.pieces.is_empty() || self.offset < self.listed.header.size
     }
 
-    pub(super) fn next_piece(&mut self, reader: &FileReader) -> NewPiece {
+    /// Returns the piece that gets this `number`.
+    pub(super) fn next_piece(&mut self, reader: &FileReader, head: &Head, number: u32) -> NewPiece {
         if self.pieces.is_empty() {
-            self.read_batch(reader);
+            let first = number - (self.offset / u64::from(head.piece_bytes)) as u32;
+            self.read_batch(reader, Some(Numbering { head, first }));
         }
         self.pieces.pop_front().expect("the file has another piece")
     }
 
-    /// Reads the next [`BATCH_BYTES`], and closes the file at its end.
-    pub(super) fn read_batch(&mut self, reader: &FileReader) {
-        let end = self.listed.header.size.min(self.offset + BATCH_BYTES as u64);
-        let offsets: Vec<u64> = (self.offset..end).step_by(reader.piece_bytes as usize).collect();
-        self.offset = end;
-        self.pieces = self.read_pieces(&offsets, reader).unwrap_or_else(|| {
+    /// Reads the next [`BATCH_BYTES`], and closes the file at its end. A file of several batches needs `numbering`.
+    pub(super) fn read_batch(&mut self, reader: &FileReader, numbering: Option<Numbering<'_>>) {
+        let size = self.listed.header.size;
+        let offsets = batch_offsets(self.offset, size, reader);
+        self.offset = size.min(self.offset + BATCH_BYTES as u64);
+        self.pieces = self.read_pieces(&offsets, reader, numbering).unwrap_or_else(|| {
             self.changed_ns = 0;
             offsets.iter().map(|&offset| NewPiece { files: 1, offset, ..NewPiece::default() }).collect()
         });
     }
 
     /// Returns `None` if the file has changed or cannot be read.
-    fn read_pieces(&mut self, offsets: &[u64], reader: &FileReader) -> Option<VecDeque<NewPiece>> {
+    fn read_pieces(
+        &mut self,
+        offsets: &[u64],
+        reader: &FileReader,
+        numbering: Option<Numbering<'_>>,
+    ) -> Option<VecDeque<NewPiece>> {
         let size = self.listed.header.size;
         let mut reading = self.reading.take()?;
         let contents = reading.read(offsets, reader)?;
@@ -109,12 +128,20 @@ impl LargeFile {
         if !is_last {
             reading.start_hashing(&contents, reader);
         }
+        let mut digests = Vec::new();
+        if let Some(FileHash::OfDigests(hasher)) = &mut reading.whole {
+            digests =
+                numbering.expect("the file has several batches").digests(&reader.window, offsets, &contents);
+            hasher.update(digests.as_flattened());
+        }
+        let mut digests = digests.into_iter();
         let piece = |(&offset, content): (&u64, &Arc<Buffer>)| {
             let matcher = reading.matcher.as_mut().filter(|_| !is_zero(&content.bytes));
             NewPiece {
                 files: 1,
                 offset,
                 content: Some(Arc::clone(content)),
+                digest: digests.next(),
                 delta: matcher.and_then(|matcher| matcher.encode(&reading.file, offset, &content.bytes)),
                 copied: Vec::new(),
                 is_quiet: reading.is_quiet,
@@ -124,30 +151,53 @@ impl LargeFile {
         let pieces = offsets.iter().zip(&contents).map(piece).collect();
         if is_last {
             // No receiver completes the file without its last piece, so the check precedes that piece.
-            return self.finish(reading, &contents, reader).then_some(pieces);
+            return self.finish(reading, &contents, reader, numbering).then_some(pieces);
         }
         self.reading = Some(reading);
         Some(pieces)
     }
 
     /// Hashes the last batch, and applies the same check as a transfer. Returns whether the file is unchanged.
-    fn finish(&mut self, reading: Reading, contents: &[Arc<Buffer>], reader: &FileReader) -> bool {
-        let Reading { file, version, whole, signer, .. } = reading;
-        let Some(mut whole) = whole.map(Stage::finish) else {
+    fn finish(
+        &mut self,
+        mut reading: Reading,
+        contents: &[Arc<Buffer>],
+        reader: &FileReader,
+        numbering: Option<Numbering<'_>>,
+    ) -> bool {
+        let version = reading.version;
+        let Some(whole) = reading.whole.take() else {
             // Without a hash for a second read, any new timestamp counts as a change.
-            return FileStamp::of_file(&file).is_ok_and(|stamp| stamp == version.fingerprint);
+            return FileStamp::of_file(&reading.file).is_ok_and(|stamp| stamp == version.fingerprint);
         };
-        hash(&mut whole, contents);
-        let digest = *whole.finalize().as_bytes();
-        let check = file.try_clone().map(|file| version.check(&file.into(), DigestKind::Blake3, digest));
-        if !matches!(check, Ok(FinalCheck::Unchanged)) {
+        let Ok(file) = reading.file.try_clone().map(OwnedFd::from) else { return false };
+        let has_content_id = matches!(whole, FileHash::OfContent(_));
+        let (digest, check) = match whole {
+            FileHash::OfContent(stage) => {
+                let mut hasher = stage.finish();
+                hash(&mut hasher, contents);
+                let digest = *hasher.finalize().as_bytes();
+                (digest, version.check(&file, DigestKind::Blake3, digest))
+            }
+            FileHash::OfDigests(hasher) => {
+                let digest = hasher.finalize();
+                let matches =
+                    || numbering.and_then(|numbering| reading.hash_again(reader, numbering)) == Some(digest);
+                (*digest.as_bytes(), version.check_by(&file, matches))
+            }
+        };
+        if check != FinalCheck::Unchanged {
             return false;
         }
-        if let Some((versions, mut signer)) = reader.versions.as_ref().zip(signer.map(Stage::finish)) {
+        if let Some((versions, mut signer)) = reader.versions.as_ref().zip(reading.signer.map(Stage::finish))
+        {
             sign(&mut signer, contents);
             let content = dwcp_hde::id_of_digest(&digest);
             let version = Version { name: &self.listed.name, stamp: version.fingerprint, content };
-            versions.pending.push(&version);
+            // A hash of digests matches no stored baseline, so the next version is encoded against the signature.
+            if has_content_id {
+                versions.pending.push(&version);
+            }
             self.record = Some(version.record(signer));
         }
         true
@@ -165,7 +215,7 @@ impl Reading {
             pages: DropBehind::new(Arc::clone(&file)),
             file,
             version,
-            is_sparse,
+            skips_holes: is_sparse,
             whole: None,
             signer: None,
             matcher: None,
@@ -174,12 +224,11 @@ impl Reading {
 
     /// Reads the pieces at these offsets. A hole that need not be hashed is empty. Returns `None` if a read fails.
     fn read(&self, offsets: &[u64], reader: &FileReader) -> Option<Vec<Arc<Buffer>>> {
-        let Self { file, pages, .. } = self;
+        let Self { file, pages, skips_holes, .. } = self;
         let size = self.version.size();
-        let skips_holes = self.is_sparse && self.whole.is_none();
         let read_piece = |&offset: &u64| {
             let length = (size - offset).min(reader.piece_bytes.into()) as usize;
-            if skips_holes && is_hole(file, offset, length) {
+            if *skips_holes && is_hole(file, offset, length) {
                 return Some(Arc::default());
             }
             let is_full = length == reader.piece_bytes as usize;
@@ -203,10 +252,32 @@ impl Reading {
         let signed = contents.to_vec();
         self.signer =
             self.signer.take().map(|stage| stage.update(&reader.window, move |signer| sign(signer, &signed)));
-        let hashed = contents.to_vec();
-        self.whole =
-            self.whole.take().map(|stage| stage.update(&reader.window, move |whole| hash(whole, &hashed)));
+        self.whole = self.whole.take().map(|whole| match whole {
+            FileHash::OfContent(stage) => {
+                let hashed = contents.to_vec();
+                FileHash::OfContent(stage.update(&reader.window, move |hasher| hash(hasher, &hashed)))
+            }
+            FileHash::OfDigests(_) => whole,
+        });
     }
+
+    /// Reads the whole file again, and returns the hash of its pieces' digests.
+    fn hash_again(&mut self, reader: &FileReader, numbering: Numbering<'_>) -> Option<blake3::Hash> {
+        self.pages = DropBehind::new(Arc::clone(&self.file));
+        let size = self.version.size();
+        let mut hasher = blake3::Hasher::new();
+        for start in (0..size).step_by(BATCH_BYTES) {
+            let offsets = batch_offsets(start, size, reader);
+            let contents = self.read(&offsets, reader)?;
+            hasher.update(numbering.digests(&reader.window, &offsets, &contents).as_flattened());
+        }
+        Some(hasher.finalize())
+    }
+}
+
+/// The offsets of the pieces in the batch at `start` of a file.
+fn batch_offsets(start: u64, size: u64, reader: &FileReader) -> Vec<u64> {
+    (start..size.min(start + BATCH_BYTES as u64)).step_by(reader.piece_bytes as usize).collect()
 }
 
 fn hash(whole: &mut blake3::Hasher, contents: &[Arc<Buffer>]) {

@@ -1,11 +1,12 @@
 //! The source of an order. It lists the tree, then hashes it and publishes the manifest segment by segment, and serves
 //! pieces from the source files. Its state in the part's directory survives a restart.
 mod baselines;
-mod buffers;
+mod block_signature;
 mod builder;
 mod checksums;
 mod delta;
 mod estimate;
+mod file_hash;
 mod file_reader;
 mod hasher;
 mod history;
@@ -37,7 +38,6 @@ pub use list::list;
 pub use scan::Tree;
 
 use self::baselines::PendingBaselines;
-use self::buffers::Buffers;
 use self::builder::{Builder, End, head_segment};
 use self::checksums::Checksums;
 use self::delta::Versions;
@@ -47,6 +47,7 @@ use self::history::Lineage;
 use self::pack_cache::PackCache;
 use self::scan::{Listing, Scan, Totals};
 use crate::block::{self, Withdrawn};
+use crate::buffers::Buffers;
 use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};

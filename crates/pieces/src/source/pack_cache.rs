@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use super::buffers::Buffer;
+use crate::buffers::Buffer;
 use crate::lock;
 
 /// The pieces of one order, in ascending order.

@@ -1,20 +1,22 @@
-//! Signatures of files for the history, and the search for a signed version's data in a new version. As in a transfer,
-//! a small file has rsync's block checksums, and a large file has the hashes of its content-defined chunks.
+//! Signatures of files for the history, and the search for a signed version's data in a new version. A small file has
+//! the block checksums of a transfer, and a large file those of a [`BlockSigner`]. The histories of release 0.3.0 and
+//! earlier have the hashes of content-defined chunks instead, which are still searched.
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{PATCHED_BYTES_MAX, PatchHead, PatchStep};
-use dwcp_hde::{Chunker, Copied, Copies, SIGNATURE_BYTES_MAX, SignedChunk, block_sums, make_patch};
+use dwcp_hde::{Chunker, Copied, Copies, block_sums, make_patch};
+
+use super::block_signature::{BlockSearch, BlockSigner};
 
 /// Computes a file's signature.
 pub(super) enum Signer {
     Tiny,
     /// The content so far.
     Small(Vec<u8>),
-    /// The chunker and the signature so far.
-    Large(Chunker, Vec<u8>),
+    Large(BlockSigner),
 }
 
 impl Signer {
@@ -22,7 +24,7 @@ impl Signer {
         match length {
             ..SIGNED_BYTES_MIN => Self::Tiny,
             SIGNED_BYTES_MIN..=SMALL_BYTES_MAX => Self::Small(Vec::new()),
-            _ => Self::Large(Chunker::new(length, SEED), Vec::new()),
+            _ => Self::Large(BlockSigner::new(length)),
         }
     }
 
@@ -30,7 +32,7 @@ impl Signer {
         match self {
             Self::Tiny => {}
             Self::Small(content) => content.extend_from_slice(bytes),
-            Self::Large(chunker, signature) => chunker.push(bytes, |chunk| add_chunk(signature, chunk)),
+            Self::Large(signer) => signer.push(bytes),
         }
     }
 
@@ -38,17 +40,8 @@ impl Signer {
         match self {
             Self::Tiny => Vec::new(),
             Self::Small(content) => block_sums(&content, SEED),
-            Self::Large(chunker, mut signature) => {
-                chunker.finish(|chunk| add_chunk(&mut signature, chunk));
-                signature
-            }
+            Self::Large(signer) => signer.finish(),
         }
-    }
-}
-
-fn add_chunk(signature: &mut Vec<u8>, chunk: SignedChunk) {
-    if signature.len() < SIGNATURE_BYTES_MAX {
-        signature.extend_from_slice(&chunk.entry.to_le_bytes());
     }
 }
 
@@ -57,6 +50,9 @@ pub(super) fn find_copies(bytes: &[u8], signature: &[u8], old_length: u64) -> Ve
     if old_length <= SMALL_BYTES_MAX {
         let patch = make_patch(bytes, SEED, old_length as u32, signature);
         return patch.and_then(|patch| copies_of_patch(&patch)).unwrap_or_default();
+    }
+    if let Some(mut search) = BlockSearch::new(signature, old_length) {
+        return search.push(bytes);
     }
     let (mut copies, mut chunker) = (Copies::new(signature), Chunker::new(old_length, SEED));
     chunker.push(bytes, |chunk| copies.look_up(chunk));
@@ -87,6 +83,7 @@ pub(super) struct Search {
 
 enum Method {
     BlockSums(Vec<u8>),
+    Blocks(BlockSearch),
     Chunks(Copies, Chunker),
 }
 
@@ -95,7 +92,10 @@ impl Search {
     pub(super) fn new(signature: Vec<u8>, old_length: u64, size: u64) -> Self {
         let method = match old_length {
             ..=SMALL_BYTES_MAX => Method::BlockSums(signature),
-            _ => Method::Chunks(Copies::new(&signature), Chunker::new(old_length, SEED)),
+            _ => match BlockSearch::new(&signature, old_length) {
+                Some(search) => Method::Blocks(search),
+                None => Method::Chunks(Copies::new(&signature), Chunker::new(old_length, SEED)),
+            },
         };
         Self { method: Some(method), old_length, size, read: 0, copied: Vec::new() }
     }
@@ -107,6 +107,14 @@ impl Search {
             Some(Method::BlockSums(signature)) => {
                 let start = self.read_next(file, self.size)?;
                 self.copied = find_copies(&start, &signature, self.old_length);
+            }
+            Some(Method::Blocks(mut search)) => {
+                let end = (range.end + search.lookahead_bytes()).min(self.size);
+                while self.read < end {
+                    let copies = search.push(&self.read_next(file, end)?);
+                    self.extend(copies);
+                }
+                self.method = Some(Method::Blocks(search));
             }
             Some(Method::Chunks(mut copies, mut chunker)) => {
                 // A chunk that starts in the range is reported once the longest chunk, of eight times the mean, follows.
@@ -156,3 +164,62 @@ const SEED: u64 = 0x9e37_79b9_7f4a_7c15;
 const SIGNED_BYTES_MIN: u64 = 2048;
 const SMALL_BYTES_MAX: u64 = PATCHED_BYTES_MAX as u64;
 const READ_BYTES_MAX: u64 = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn old_version() -> Vec<u8> {
+        let mut bytes = vec![0; 2 << 20];
+        blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+        bytes[900_000..950_000].fill(0);
+        bytes
+    }
+
+    /// Searches `new` in pieces, checks every copy, and returns the number of bytes that no copy covers.
+    fn literal_bytes(old: &[u8], signature: &[u8], new: &[u8]) -> usize {
+        let file = tempfile::tempfile().unwrap();
+        file.write_all_at(new, 0).unwrap();
+        let size = new.len() as u64;
+        let mut search = Search::new(signature.to_vec(), old.len() as u64, size);
+        let mut literal = size;
+        for start in (0..size).step_by(50_000) {
+            let end = size.min(start + 50_000);
+            for &Copied { target, base, length } in search.copies(&file, start..end).unwrap() {
+                assert!(new[target as usize..][..length as usize] == old[base as usize..][..length as usize]);
+                literal -= end.min(target + length).saturating_sub(start.max(target));
+            }
+        }
+        let at_once: u64 = find_copies(new, signature, old.len() as u64).iter().map(|copy| copy.length).sum();
+        assert_eq!(at_once, size - literal);
+        literal as usize
+    }
+
+    #[test]
+    fn an_insertion_of_any_length_costs_one_block() {
+        let old = old_version();
+        let mut signer = Signer::new(old.len() as u64);
+        old.chunks(3_001).for_each(|bytes| signer.push(bytes));
+        let signature = signer.finish();
+        assert_eq!(literal_bytes(&old, &signature, &old), 0);
+        for inserted in (1..=9).chain([123_456]) {
+            let new = [&old[..49_500], &vec![7; inserted], &old[49_500..]].concat();
+            assert_eq!(literal_bytes(&old, &signature, &new), inserted + 1024);
+        }
+        // Changes in the top bits of two words must not cancel.
+        let mut new = old.clone();
+        new[7] ^= 0x80;
+        new[15] ^= 0x80;
+        assert_eq!(literal_bytes(&old, &signature, &new), 1024);
+    }
+
+    #[test]
+    fn the_chunk_signatures_of_earlier_releases_are_searched() {
+        let old = old_version();
+        let mut signature = Vec::new();
+        let mut chunker = Chunker::new(old.len() as u64, SEED);
+        chunker.push(&old, |chunk| signature.extend(chunk.entry.to_le_bytes()));
+        chunker.finish(|chunk| signature.extend(chunk.entry.to_le_bytes()));
+        assert!(literal_bytes(&old, &signature, &old[5..]) < 10_000);
+    }
+}

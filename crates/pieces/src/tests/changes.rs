@@ -75,6 +75,30 @@ fn file_that_changes_while_it_is_hashed_is_never_mixed() {
     }
 }
 
+/// The file has two batches and no content ID, so the second read compares the digests of its pieces.
+#[test]
+fn second_read_of_a_file_without_content_id_tells_growth_from_change() {
+    for is_changed in [false, true] {
+        let world = World::new();
+        let content = random(300 * PIECE + 5, 1);
+        world.write("source/earlier/file", &random(2 * PIECE, 2));
+        world.write("source/later/large", &content);
+        let origin = Origin::open(world.origin_spec("")).unwrap();
+        while origin.step().unwrap().pieces == 0 {}
+        let sink = world.sink("a", "");
+        let mut traffic = Traffic::default();
+        carry(&origin, &sink, &missing(&origin, &sink, &mut traffic), &mut traffic);
+        let file = File::options().write(true).open(world.path("source/later/large")).unwrap();
+        file.write_all_at(b"more", content.len() as u64).unwrap();
+        if is_changed {
+            change_secretly(&world, "source/later/large", 0);
+        }
+        while !origin.step().unwrap().is_final {}
+        assert_eq!(deliver(&origin, &sink).0.failed, u64::from(is_changed));
+        assert!(fs::read(world.path("a/later/large")).ok() == (!is_changed).then_some(content));
+    }
+}
+
 #[test]
 fn changes_between_scan_and_hashing_are_taken_as_they_are() {
     let world = World::new();
