@@ -39,7 +39,7 @@ pub(super) struct Interval {
     pub(super) is_lane_limited: bool,
     /// The path is full, and its rate is far too low for this many lanes.
     pub(super) is_crowded: bool,
-    /// The sender was app-limited, so the congestion windows are lost anyway.
+    /// The sender has paused, so the congestion windows are lost anyway.
     pub(super) is_idle: bool,
 }
 
@@ -66,7 +66,7 @@ impl Scaling {
         self.lane_limited_intervals =
             if interval.is_lane_limited { self.lane_limited_intervals + 1 } else { 0 };
         let more = (self.lanes * interval.scaling_thousandths).div_ceil(1000).min(interval.most);
-        let is_short = 2 * interval.wanted >= 3 * self.lanes;
+        let is_short = 3 * interval.wanted >= 4 * self.lanes;
         if let Some(trial) = &mut self.trial {
             trial.intervals += 1;
             // New lanes need time to grow their windows. If the sender is idle, waiting would show nothing more.
@@ -121,7 +121,8 @@ impl RateController {
         let ((least, wanted), most) = (self.target_lanes(useful), self.config.lanes_max.into());
         let is_crowded =
             self.phase == Phase::Steady && self.draining && 3 * useful <= 2 * self.scaling.lanes();
-        let is_idle = self.backlogged_intervals == 0;
+        // Lanes that still deliver most of the recent rate have their windows, even if the sender lags.
+        let is_idle = self.backlogged_intervals == 0 && self.latest <= self.delivered.value() / 2.0;
         let scaling_thousandths = self.config.scaling_thousandths.into();
         self.scaling.step(&Interval {
             wanted,
@@ -148,7 +149,9 @@ impl RateController {
             && self.queue_delay_ns < self.rtt_min_ns / 16;
         let bdp_bytes = rate * self.rtt_min_ns as f64 / 1e9 * if is_doubling { STARTUP_LEAD } else { 1.0 };
         let window_bytes = if self.loss > LOSSY { LOSSY_LANE_WINDOW_BYTES } else { LANE_WINDOW_BYTES };
-        let lanes = (bdp_bytes / window_bytes) as u64 + 1;
+        let expected_rate = if is_doubling { (rate * EARLY_LEAD).min(EARLY_BYTES_PER_S_MAX) } else { 0.0 };
+        let early_lanes = expected_rate * self.rtt_min_ns as f64 / 1e9 / LANE_WINDOW_BYTES;
+        let lanes = (bdp_bytes / window_bytes).max(early_lanes) as u64 + 1;
         let least = u64::from(self.config.lanes_min).min(useful);
         (least, lanes.clamp(least, useful))
     }
@@ -183,6 +186,10 @@ const LANE_WINDOW_BYTES: f64 = 1_835_008.0;
 const LOSSY_LANE_WINDOW_BYTES: f64 = 655_360.0;
 /// During startup, lanes are planned for this multiple of the delivery rate.
 const STARTUP_LEAD: f64 = 1.5;
+/// Up to [`EARLY_BYTES_PER_S_MAX`], lanes are planned four doublings ahead, because their handshakes take that long.
+const EARLY_LEAD: f64 = 16.0;
+/// About 2 Gbit/s. Few paths are faster, and surplus lanes cost CPU time because each sends smaller bursts.
+const EARLY_BYTES_PER_S_MAX: f64 = 240e6;
 /// The minimum rate of a lane: eight segments per 40 ms. Linux may delay an ACK for that long (`TCP_DELACK_MIN`).
 const LANE_RATE_BYTES_PER_S: f64 = 290_000.0;
 /// The minimum lane count if the rate is known to be low, so that a piece does not take a minute.

@@ -19,6 +19,8 @@ pub(super) struct Startup {
     previous: Option<f64>,
     /// The longest run of backlogged intervals.
     backlogged_intervals: u32,
+    /// The last interval was part of such a run, and measured the path.
+    was_backlogged: bool,
     /// Consecutive intervals in which the path looked full.
     full: u32,
     /// The number of further intervals whose delivery rate reflects the in-flight limit.
@@ -52,6 +54,7 @@ impl Default for Startup {
             is_growing: true,
             previous: None,
             backlogged_intervals: 0,
+            was_backlogged: false,
             full: 0,
             inflight_limited_intervals: 0,
             allowed: [0.0; 2],
@@ -100,7 +103,12 @@ impl Startup {
         self.is_growing = arrived > self.peak * GROWING;
         // The sender has paused before the path was full. The lanes keep their windows, so without a remembered rate
         // the next job would start with a burst that builds a queue.
-        if backlogged_intervals == 0 && self.backlogged_intervals >= BACKLOGGED_INTERVALS {
+        // A sender that only falls behind for a moment, as it does while it starts new lanes, has not paused.
+        let is_brief_lag =
+            backlogged_intervals == 0 && self.was_backlogged && self.is_growing && self.previous.is_none();
+        self.was_backlogged = backlogged_intervals >= BACKLOGGED_INTERVALS;
+        let has_paused = backlogged_intervals == 0 && !is_brief_lag;
+        if has_paused && self.backlogged_intervals >= BACKLOGGED_INTERVALS {
             self.previous = Some(self.peak);
         } else if self.previous.is_some_and(|previous| arrived > previous * SURPASSED) {
             self.previous = None;
@@ -118,7 +126,7 @@ impl Startup {
         {
             return Some(self.peak);
         }
-        let next = if backlogged_intervals == 0 { self.previous.unwrap_or(0.0) } else { self.next(interval) };
+        let next = if has_paused { self.previous.unwrap_or(0.0) } else { self.next(interval) };
         self.allowed = [self.allowed[1], next];
         self.latest = arrived;
         None
@@ -143,13 +151,23 @@ impl Startup {
         let [before, latest] = self.allowed;
         let is_doubling = self.latest > 0.0 && interval.arrived > self.latest * DOUBLES;
         let is_used = is_doubling || before > 0.0 && interval.arrived > before * USED;
-        let ahead = if is_used && !is_near && self.previous.is_none() {
+        let ahead = if self.is_clear_long_fat_path(interval) {
+            // Each RTT of startup is expensive here, so the limit never slows the doubling while there is no queue.
+            self.peak * DOUBLING_LEAD
+        } else if is_used && !is_near && self.previous.is_none() {
             (latest * 2.0).min(interval.arrived * LEAD_MAX)
         } else {
             0.0
         };
         let windows = FREE_WINDOWS * f64::from(interval.lanes) * INITIAL_WINDOW_BYTES;
         (self.peak * growth).max(ahead).max(windows * 1e9 / interval.rtt_min_ns.max(1) as f64)
+    }
+
+    /// Whether this is the first startup of a long fat network (RFC 7323) that shows neither a queue nor much loss.
+    fn is_clear_long_fat_path(&self, interval: &Interval) -> bool {
+        let is_long_and_fat = interval.rtt_min_ns >= VERY_LONG_RTT_NS && self.peak >= FAT_BYTES_PER_S;
+        let is_clear = interval.queue_delay_ns < interval.rtt_min_ns / 32 && interval.loss < CLEAR_LOSS_MAX;
+        is_long_and_fat && is_clear && self.previous.is_none()
     }
 }
 
@@ -166,6 +184,13 @@ const DOUBLING: f64 = 2.2;
 /// How far the limit may lead the delivery rate, whose feedback lags by two RTTs. A larger lead reaches capacity
 /// sooner, but loses more once the path is full. Measured at 1 Gbit/s and 100 ms.
 const LEAD_MAX: f64 = 3.0;
+/// The lead that allows two doublings during the two RTTs of feedback.
+const DOUBLING_LEAD: f64 = 4.0;
+/// From this RTT on, the startup of a fast path takes two seconds or more.
+const VERY_LONG_RTT_NS: Time = 180_000_000;
+/// A slower path is full after a few RTTs, so a larger lead would only add loss.
+const FAT_BYTES_PER_S: f64 = 3.5e6;
+const CLEAR_LOSS_MAX: f64 = 0.003;
 /// Fraction of the limit that counts as fully used, since an interval is not exactly one RTT.
 const USED: f64 = 0.8;
 /// Growth per interval that shows lanes in unrestricted slow start.

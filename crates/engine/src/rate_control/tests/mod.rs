@@ -2,6 +2,7 @@
 //! are paced.
 mod cross_traffic;
 mod jitter;
+mod very_long_path;
 
 use alloc::format;
 
