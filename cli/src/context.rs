@@ -128,9 +128,13 @@ impl Context {
 
     /// Prints a note on stderr. With --json, notes need -v, because scripts treat stderr as errors.
     pub(crate) fn note(&self, line: &str) {
-        if !self.quiet && (!self.json || self.verbose) {
+        if self.prints_notes() {
             output::error(line);
         }
+    }
+
+    pub(crate) fn prints_notes(&self) -> bool {
+        !self.quiet && (!self.json || self.verbose)
     }
 
     /// Warns if a rate or schedule has a rate without a unit.

@@ -128,6 +128,8 @@ set -e
 if [ \"$1\" = configure ]; then
     systemd-sysusers dwcp.conf
     systemd-tmpfiles --create dwcp.conf
+    # A container cannot load modules. dwcp doctor reports if BBR is missing.
+    modprobe -b tcp_bbr 2>/dev/null || true
     if [ -e /var/lib/dwcp/identity.pem ] && [ ! -e /var/lib/dwcp/state ]; then
         ln -s . /var/lib/dwcp/state
     fi

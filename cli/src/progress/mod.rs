@@ -2,6 +2,7 @@
 //! survives Ctrl-C, SIGTERM and a lost connection.
 pub(crate) mod changes;
 mod display;
+mod loss_check;
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::output::{self, plain};
 use crate::signals::Interrupts;
 use crate::units;
 pub(crate) use display::{Display, share, time_left, waits_for};
+pub(crate) use loss_check::LossCheck;
 
 /// The process that a transfer's lifetime depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,10 +118,14 @@ impl<'a> Follower<'a> {
     async fn run(mut self, mut reports: mpsc::Receiver<Report>) -> Result<Code, CliError> {
         let mut ticks = tokio::time::interval(LINE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut loss_check = LossCheck::default();
         loop {
             tokio::select! {
                 report = reports.recv() => match report {
-                    Some(Ok(Some(TransferEvent::Progress(transfer)))) => self.display.progress(&transfer).map_err(unread)?,
+                    Some(Ok(Some(TransferEvent::Progress(transfer)))) => {
+                        self.display.progress(&transfer).map_err(unread)?;
+                        loss_check.handle_progress(self.context, &self.display, &transfer).await;
+                    }
                     Some(Ok(Some(TransferEvent::Finished(mut transfer)))) => {
                         self.add_verdict(&mut transfer).await?;
                         return self.finish(&transfer);

@@ -12,7 +12,7 @@ use super::route::{REQUEST_TIMEOUT, Route};
 use crate::arguments::Progress;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::progress::{AWAY, Display};
+use crate::progress::{AWAY, Display, LossCheck};
 use crate::signals::Interrupts;
 
 /// How a transfer is followed.
@@ -78,6 +78,7 @@ pub(super) async fn run(
         (tokio::time::interval(TICK), Some(Instant::now()), None);
     let mut tail = Tail::default();
     let mut latest = None;
+    let mut loss_check = LossCheck::default();
     let started = Instant::now();
     let failure = loop {
         tokio::select! {
@@ -95,6 +96,10 @@ pub(super) async fn run(
                         context.note(&format!("dwcp: {reason}; transfer {id} will be retried"));
                     }
                     display.progress(&transfer)?;
+                    // A temporary node prints this note itself.
+                    if !matches!(route, Route::Temporary(_)) {
+                        loss_check.handle_progress(context, &display, &transfer).await;
+                    }
                     latest = Some(transfer);
                 }
                 Some(Ok(None)) => display.away(context, AWAY),

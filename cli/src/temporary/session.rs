@@ -63,6 +63,7 @@ impl SessionSetup {
             heartbeat_ms: silence::heartbeat_ms(context),
             storage_concurrency: storage_concurrency::from_environment()?,
             always_compresses: access.always_compresses,
+            prints_notes: context.prints_notes(),
         };
         let shell = login.map(RemoteShell::new).transpose()?;
         Ok(Self { context: context.clone(), shell, far, has_lane_count: access.has_lane_count })
@@ -148,6 +149,9 @@ async fn serve_remote(
         omits_directory: shell.login.changes_user,
         ..plan.node_setup()
     })?;
+    if plan.far.prints_notes {
+        rings.enable_notes();
+    }
     let open_files = Some(dwcp_sys::limits::open_files());
     far.link
         .send(Message::Prepare(Prepare { attached: Some(near.offer()), open_files, ..plan.far.clone() }))

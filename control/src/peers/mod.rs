@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use dwcp_abi::ipc::{LaneChange, PathDecision, PathStats, TunnelPeerStats};
 use dwcp_api::{BreakerState, PathLimit, PathMode, PeerPath, PeerState, PeerStats, Timestamp};
 use dwcp_config::Config;
+use dwcp_job::LossAdvice;
 
 use crate::monitoring::history::{Allocation, Scope};
 use crate::peers::path_status::LastDecision;
@@ -38,6 +39,7 @@ struct PeerStatus {
     is_failing: bool,
     path: Option<PeerPath>,
     last_decision: LastDecision,
+    loss_advice: LossAdvice,
 }
 
 impl Peers {
@@ -97,6 +99,15 @@ impl Peers {
             status
                 .last_error
                 .take_if(|(_, unix_ms)| now.unix_ms.saturating_sub(*unix_ms) >= ERROR_AGE_MS_MAX);
+        }
+        if status.loss_advice.handle_stats(path) {
+            tracing::warn!(
+                component = "path",
+                peer = name,
+                "{}, and {}",
+                LossAdvice::TEXT,
+                LossAdvice::SETTING
+            );
         }
         let (limit, sender_limit) = crate::peers::path_status::limits(path);
         status.path = Some(PeerPath {
@@ -225,6 +236,7 @@ impl PeerStatus {
             is_failing: false,
             path: None,
             last_decision: LastDecision::default(),
+            loss_advice: LossAdvice::default(),
         }
     }
 

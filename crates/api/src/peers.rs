@@ -158,8 +158,8 @@ impl PathLimit {
                  `net.ipv4.tcp_wmem`"
             }
             Self::Losses => {
-                "packet loss: the lanes' congestion control slows down at each loss, while \
-                 `transport.congestion_algorithm: auto` or `bbr` does not"
+                "packet loss: the lanes' congestion control slows down at each loss, while BBR does not: run \
+                 `modprobe tcp_bbr`, and set `transport.congestion_algorithm` to `auto` or `bbr`"
             }
         }
     }

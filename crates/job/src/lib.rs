@@ -7,6 +7,7 @@
 pub mod check;
 pub mod document;
 pub mod encode;
+mod loss_advice;
 pub mod outcome;
 pub mod progress;
 mod rate;
@@ -19,6 +20,7 @@ pub mod transport;
 
 use dwcp_api::{Direction, PathText, Safeguards, TransferOptions};
 
+pub use loss_advice::LossAdvice;
 pub use rate::RateMeter;
 pub use sync_options::SyncRecord;
 

@@ -146,7 +146,10 @@ async fn prepare(
         storage_concurrency,
         always_compresses: request.always_compresses,
     };
-    let (node, rings) = Node::start(setup)?;
+    let (node, mut rings) = Node::start(setup)?;
+    if request.prints_notes {
+        rings.enable_notes();
+    }
     node.set_peer_open_files(request.open_files);
     let (new_lanes, lanes) = mpsc::channel(WAITING_LANES_MAX);
     if offer.is_some() {

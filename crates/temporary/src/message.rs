@@ -63,6 +63,9 @@ pub struct Prepare {
     /// The user has asked for compression, whatever the speed of the path.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub always_compresses: bool,
+    /// The node may print notes for the user on its standard error.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prints_notes: bool,
 }
 
 /// A node's parameters for attached lanes, which replace the handshake of each lane.

@@ -1,12 +1,13 @@
 //! The owner's ends of the rings of a node's workers: commands in, events out.
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
 use std::task::{Context, Poll};
 
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::{Command, Event, ForgetIncoming};
 use dwcp_abi::shm::{Consumer, Producer, RECORD_BYTES_MAX};
+use dwcp_job::LossAdvice;
 use dwcp_job::encode::encode;
 use dwcp_sys::doorbell::Doorbell;
 use dwcp_sys::ipc::WorkerLink;
@@ -19,6 +20,8 @@ use crate::Failure;
 pub struct Rings {
     workers: Vec<Worker>,
     record: Vec<u8>,
+    /// It is `None` unless the user wants notes.
+    loss_advice: Option<LossAdvice>,
 }
 
 struct Worker {
@@ -32,7 +35,12 @@ struct Worker {
 impl Rings {
     pub(crate) fn open(links: &[WorkerLink]) -> io::Result<Self> {
         let workers = links.iter().map(Worker::open).collect::<io::Result<_>>()?;
-        Ok(Self { workers, record: vec![0; RECORD_BYTES_MAX] })
+        Ok(Self { workers, record: vec![0; RECORD_BYTES_MAX], loss_advice: None })
+    }
+
+    /// Prints a note on standard error if this node sends slowly for lack of BBR. ssh forwards the far node's note.
+    pub fn enable_notes(&mut self) {
+        self.loss_advice = Some(LossAdvice::default());
     }
 
     /// Sends encoded commands to a job's home worker. That worker is woken only after the last one, so that it has a
@@ -63,6 +71,13 @@ impl Rings {
                     Event::IncomingEnded(ended) => {
                         let forget = Command::ForgetIncoming(ForgetIncoming { serial: ended.job.serial });
                         worker.send(&[encode(&forget).map_err(broken)?])?;
+                    }
+                    Event::Path(path) => {
+                        if self.loss_advice.as_mut().is_some_and(|advice| advice.handle_stats(&path)) {
+                            // A closed standard error must not end the transfer.
+                            drop(writeln!(io::stderr(), "dwcp: note: {}", LossAdvice::TEXT));
+                        }
+                        handle(Event::Path(path));
                     }
                     event => handle(event),
                 }

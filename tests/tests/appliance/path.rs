@@ -33,12 +33,21 @@ fn a_link_rate_limit_is_reported() {
 }
 
 #[test]
-fn packet_loss_is_reported_if_it_limits_the_lanes() {
-    assert_limit_reported(&Case {
-        link: "rate=100mbit,delay=50ms,loss=5%",
-        sender: json!({"transport": {"congestion_algorithm": "cubic"}}),
-        limits: &["losses"],
-    });
+fn packet_loss_is_reported_with_its_fix_if_it_limits_the_lanes() {
+    let settings = json!({"transport": {"congestion_algorithm": "cubic"}});
+    let Some(Sites { sender, source, .. }) =
+        &Sites::start("rate=100mbit,delay=50ms,loss=5%", &settings, 64 << 20)
+    else {
+        return;
+    };
+    let command = sender.spawn(&["send", source, "far:incoming/"]);
+    let wait = Wait::up_to(TIMEOUT).every(POLL_INTERVAL);
+    let fix = "modprobe tcp_bbr";
+    wait.until("the limit is reported", || path_of(sender)["limit"] == "losses");
+    wait.until("`dwcp path` has the fix", || sender.ok("path far").contains(fix));
+    wait.until("the command prints the fix", || command.output().contains(fix));
+    wait.until("the log has the fix", || sender.log().contains(fix));
+    assert_eq!(sender.log().matches(fix).count(), 1);
 }
 
 #[test]
@@ -58,6 +67,7 @@ fn a_full_link_is_still_reported_after_the_transfer() {
         return;
     };
     sender.ok(&["send", source, "far:incoming/"]);
+    assert!(!sender.log().contains("modprobe"));
     for _ in 0..10 {
         std::thread::park_timeout(POLL_INTERVAL);
         let path = path_of(sender);

@@ -111,6 +111,7 @@ fn assert_installed() {
         "/usr/share/zsh/vendor-completions/_dwcp",
         "/usr/share/fish/vendor_completions.d/dwcp.fish",
         "/usr/share/man/man1/dwcp.1",
+        "/usr/lib/modules-load.d/dwcp.conf",
         "/usr/lib/sysusers.d/dwcp.conf",
         "/usr/lib/tmpfiles.d/dwcp.conf",
     ] {

@@ -118,6 +118,11 @@ pub(super) fn pieces(layout: &Layout) -> Vec<Piece> {
             layout.system("sysctl.d").join("60-dwcp.conf"),
             0o644,
         ),
+        piece(
+            Content::Template("systemd/dwcp.modules"),
+            layout.system("modules-load.d").join("dwcp.conf"),
+            0o644,
+        ),
     ];
     // Only `dist` builds these.
     for (_, name) in remote::PROGRAMS {
@@ -155,6 +160,7 @@ pub(super) fn tarball_pieces(layout: &Layout) -> Vec<Piece> {
         (PathBuf::from("/etc/sysusers.d"), "sysusers.d"),
         (PathBuf::from("/etc/tmpfiles.d"), "tmpfiles.d"),
         (PathBuf::from("/etc/sysctl.d"), "sysctl.d"),
+        (PathBuf::from("/etc/modules-load.d"), "modules-load.d"),
     ];
     let moved = |piece: Piece| {
         let below = |entry: &(PathBuf, &str)| {
@@ -200,6 +206,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/benchmarks/fleet.md",
     "docs/benchmarks/learning.md",
     "docs/benchmarks/local.md",
+    "docs/benchmarks/paths.md",
     "docs/benchmarks/peers.svg",
     "docs/benchmarks/rdma.md",
     "docs/benchmarks/rollout.md",

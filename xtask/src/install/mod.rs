@@ -115,6 +115,7 @@ fn install(layout: &Layout, built: &Path) -> Result<()> {
     println!("install: {}", pages.join("dwcp*.1").display());
     if layout.is_this_system() {
         notify_systemd();
+        load_bbr();
     }
     println!("install: next: systemctl enable --now dwcp; dwcp identity; then `dwcp peers add` at both ends");
     Ok(())
@@ -247,6 +248,18 @@ fn notify_systemd() {
     }
 }
 
+/// Loads the module now, because `modules-load.d` applies only at the next boot.
+fn load_bbr() {
+    let available =
+        fs::read_to_string("/proc/sys/net/ipv4/tcp_available_congestion_control").unwrap_or_default();
+    if available.split_whitespace().any(|name| name == "bbr") {
+        return;
+    }
+    if let Err(error) = shell::run_quietly(Command::new("modprobe").arg("tcp_bbr")) {
+        println!("install: without TCP BBR, lossy paths are slow: {error:#}");
+    }
+}
+
 const FLAGS: [&str; 3] = ["--prefix", "--root", "--uninstall"];
 
 #[cfg(test)]
@@ -317,6 +330,7 @@ mod tests {
         assert_eq!(read("configs/production.yaml"), read("configs/dwcp.production.yaml"));
         assert!(read("dashboards/dwcp-v3-overview.json").contains("\"dashboard\": {"));
         assert!(read("systemd/system/dwcp-manager.service").contains("=/usr/local/bin/dwcp-control "));
+        assert!(read("modules-load.d/dwcp.conf").lines().any(|line| line == "tcp_bbr"));
         assert!(read("doc/README.md").contains("DWCP") && read("sysusers.d/dwcp.conf").contains("dwcp"));
         fs::remove_dir_all(&directory).unwrap();
     }

@@ -6,6 +6,7 @@ mod local;
 mod named_paths;
 mod options;
 mod output;
+mod packet_loss;
 mod paths;
 mod privilege;
 mod resources;
