@@ -58,7 +58,7 @@ impl<'a> Fleet<'a> {
                 try_until("the sites reach each other", || fleet.nodes[from].try_ok(&ping).is_ok())?;
             }
         }
-        fleet.pids().into_iter().try_for_each(crate::process::unpin)?;
+        fleet.pids().into_iter().try_for_each(dwcp_benches::full_node::unpin)?;
         Ok(fleet)
     }
 

@@ -3,23 +3,11 @@ use std::fs;
 
 use anyhow::{Context as _, Result};
 use dwcp_benches::measure::peak_resident_bytes;
-use dwcp_testkit::process::{family, threads};
-use nix::sched::{sched_getaffinity, sched_setaffinity};
-use nix::unistd::Pid;
+use dwcp_testkit::process::family;
 
 /// The sum of the peak memory of a process and its living descendants.
 pub(crate) fn peak_bytes(pid: u32) -> u64 {
     family(pid).into_iter().filter_map(|pid| peak_resident_bytes(pid).ok()).sum()
-}
-
-/// Lets every thread run on all CPUs. Nodes that share a machine would all pin their workers to the same one.
-pub(crate) fn unpin(pid: u32) -> Result<()> {
-    let all = sched_getaffinity(Pid::from_raw(0))?;
-    for thread in family(pid).into_iter().flat_map(threads) {
-        // A thread may have exited in the meantime.
-        sched_setaffinity(Pid::from_raw(thread.cast_signed()), &all).unwrap_or_default();
-    }
-    Ok(())
 }
 
 /// The time of all CPUs since boot, from `/proc/stat`.
