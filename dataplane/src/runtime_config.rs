@@ -6,6 +6,7 @@ use std::sync::Arc;
 use dwcp_abi::bpf::Class;
 use dwcp_abi::ipc::{ALL_PEERS, Access, Fairness, LogLevel, PathClassification, Transport, strings};
 use dwcp_abi::wire::ErrorCode;
+use dwcp_engine::paths::Uplink;
 use dwcp_engine::{PathConfig, PathMode};
 use dwcp_hde::selector::{Forest, ModelRole};
 use nix::fcntl::{OFlag, open};
@@ -32,6 +33,8 @@ pub struct RuntimeConfig {
     pub peers: Vec<Peer>,
     /// The routes to members.
     pub routing: Routing,
+    /// This node's uplinks, each with its limit in bytes per second; 0 means unlimited.
+    pub uplinks: Vec<(Uplink, u64)>,
     /// Directories that peers may use.
     pub exports: Vec<Export>,
     /// Tunnel listeners.
@@ -94,6 +97,8 @@ pub struct Peer {
     pub fingerprint: Fingerprint,
     /// `host:port`; empty if only the peer dials.
     pub address: String,
+    /// Its other addresses.
+    pub further_addresses: Vec<String>,
     /// Rate limit for all lanes to the peer together; 0 means unlimited.
     pub pacing_bytes_per_s: u64,
     /// Keep a lane open at all times, because the peer may have no address for this node.
@@ -153,6 +158,7 @@ impl Default for RuntimeConfig {
             transport,
             peers: Vec::new(),
             routing: Routing::default(),
+            uplinks: Vec::new(),
             exports: Vec::new(),
             tunnels: Vec::new(),
             tunnel_allow: Vec::new(),
@@ -162,6 +168,13 @@ impl Default for RuntimeConfig {
             selector: SelectorModel::default(),
             temporary: None,
         }
+    }
+}
+
+impl Peer {
+    /// All its addresses.
+    pub fn addresses(&self) -> impl Iterator<Item = &str> {
+        [&self.address].into_iter().chain(&self.further_addresses).map(String::as_str)
     }
 }
 
@@ -243,7 +256,7 @@ impl RuntimeConfig {
         self.peer(name).is_some_and(|peer| peer.stay_connected)
     }
 
-    /// The lane and rate limits for a peer.
+    /// The lane and rate limits for a peer, without that of a path's uplink.
     #[must_use]
     pub fn path_limits(&self, name: &PeerName) -> PathLimits {
         let some = |rate: u64| Some(rate).filter(|&rate| rate > 0);
@@ -265,6 +278,7 @@ impl RuntimeConfig {
             },
             total: some(transport.pacing_bytes_per_s),
             peer: self.peer(name).and_then(|peer| some(peer.pacing_bytes_per_s)),
+            uplink: None,
             lane: some(self.kernel.classes[Class::Bulk as usize].flow_bytes_per_s),
         }
     }
@@ -446,6 +460,7 @@ mod tests {
             fingerprint: Fingerprint([0; 32]),
             address: String::new(),
             pacing_bytes_per_s: 0,
+            further_addresses: Vec::new(),
             stay_connected: false,
             is_configured: name != "member",
         });

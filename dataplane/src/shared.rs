@@ -12,7 +12,7 @@ mod tunnel_report;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
@@ -20,7 +20,7 @@ use dwcp_abi::wire::hello::{
     FEATURE_COMPARE, FEATURE_EARLY_REPORT, FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_SPARSE,
     FEATURE_SPECULATION, FEATURE_STREAM_RESUME,
 };
-use dwcp_engine::{JobKey, LaneId, Owner, PeerId, WorkerMessage};
+use dwcp_engine::{JobKey, LaneId, Owner, PathId, PeerId, WorkerMessage};
 use dwcp_hde::VersionRules;
 use dwcp_sys::proactor::Waker;
 
@@ -31,13 +31,13 @@ use crate::files::file_table::FileTable;
 use crate::files::pack_table::PackTable;
 use crate::files::stalls::Stalls;
 use crate::identity::Fingerprint;
-use crate::network::lane_pool::LanePool;
 use crate::network::listeners::Listeners;
+use crate::network::paths::{PathLease, SharedPaths};
 use crate::network::peer::PeerName;
 use crate::network::rdma::Rdma;
-use crate::pacing::Paths;
+use crate::pacing::{PathLimits, Paths, UplinkLimit};
 use crate::pipes::Streams;
-use crate::runtime_config::RuntimeConfig;
+use crate::runtime_config::{Peer, RuntimeConfig};
 use dwcp_baselines::dictionaries::Dictionaries;
 use dwcp_baselines::{HashCache, PruneResult, ReceivedCatalog, SenderCache};
 use dwcp_fstree::Flusher;
@@ -89,18 +89,18 @@ pub struct SharedState {
     pub current_files: CurrentFiles,
     /// Threads of receiving jobs.
     pub receive_trees: ReceiveTrees,
-    /// The wanted and established lanes of each peer.
-    pub lane_pool: Mutex<LanePool>,
+    /// The paths to all peers, with their lanes and dials.
+    pub paths: Arc<SharedPaths>,
     /// The handle of the tunnel thread, once it has started.
     pub tunnels: OnceLock<Tunnels>,
-    /// The pacing state of each peer.
-    pub paths: Mutex<Paths>,
+    /// The rate controller of each path.
+    pacing: Mutex<Paths>,
     /// Whether lanes go over RDMA.
     pub rdma: Arc<Rdma>,
     /// Addresses at which peers were dialled or from which they connected.
     known: Mutex<BTreeSet<IpAddr>>,
     /// This node's identity.
-    own: Fingerprint,
+    pub own: Fingerprint,
     serials: AtomicU64,
     config: RwLock<Arc<RuntimeConfig>>,
     /// Generation of the current configuration. Relaxed ordering is enough, because a thread that depends on a
@@ -137,11 +137,11 @@ pub enum Inbox {
     /// A reply from a job's tree thread, identified by its serial number.
     Tree { serial: u64, reply: TreeReply },
     /// A new lane for this worker.
-    Lane(Box<LaneReady>),
+    Lane(Box<LaneReady>, PathLease),
     /// The swarm thread's command for the lane that has this ID and these counters.
     Pieces { lane: LaneId, counters: Arc<PieceLaneCounters>, command: PieceCommand },
-    /// A direct lane is up, so the attached lanes are no longer needed.
-    RetireAttached,
+    /// A path has failed or was removed.
+    PathsChanged,
     /// A peer cannot be reached.
     DialFailed { peer: PeerName, text: Arc<str> },
     /// A peer has not responded yet. Forwarded to control.
@@ -191,9 +191,9 @@ impl SharedState {
             stalls: Stalls::default(),
             current_files: CurrentFiles::default(),
             receive_trees: ReceiveTrees::default(),
-            lane_pool: Mutex::new(LanePool::default()),
+            paths: Arc::default(),
             tunnels: OnceLock::new(),
-            paths: Mutex::new(Paths::default()),
+            pacing: Mutex::new(Paths::default()),
             rdma: Arc::default(),
             known: Mutex::new(BTreeSet::new()),
             serials: AtomicU64::new(0),
@@ -240,6 +240,22 @@ impl SharedState {
         (0..self.worker_count()).for_each(|worker| self.post(worker, Inbox::Configured));
     }
 
+    /// Locks the rate controllers.
+    pub fn pacing(&self) -> MutexGuard<'_, Paths> {
+        self.pacing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The configured limits of a path.
+    #[must_use]
+    pub fn path_limits(&self, path: PathId) -> PathLimits {
+        let config = self.config();
+        let mut limited = config.uplinks.iter().enumerate().filter(|(_, (_, rate))| *rate > 0);
+        let own =
+            limited.find(|(_, (uplink, _))| self.paths.with(|table, _| table.uplink(path) == Some(uplink)));
+        let uplink = own.map(|(index, &(_, bytes_per_s))| UplinkLimit { index, bytes_per_s });
+        PathLimits { uplink, ..config.path_limits(&self.peer_name(path.peer)) }
+    }
+
     /// Records a peer address. Returns whether it is new.
     pub fn add_peer_address(&self, address: IpAddr) -> bool {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
@@ -251,7 +267,11 @@ impl SharedState {
     pub fn known_addresses(&self) -> BTreeSet<IpAddr> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let config = self.config();
-        let literals = config.peers.iter().filter_map(|peer| peer.address.parse::<SocketAddr>().ok());
+        let literals = config
+            .peers
+            .iter()
+            .flat_map(Peer::addresses)
+            .filter_map(|address| address.parse::<SocketAddr>().ok());
         known.extend(literals.map(|address| address.ip().to_canonical()));
         known
     }
@@ -439,16 +459,21 @@ fn post_to(workers: &[(Sender<Inbox>, Waker)], worker: u16, message: Inbox) {
     }
 }
 
-/// Assigns each peer's new lanes to the workers in round-robin order.
+/// Assigns each path's new lanes to the workers in round-robin order.
 #[derive(Debug, Default)]
 pub struct RoundRobin {
-    next: HashMap<PeerName, u16>,
+    next: HashMap<PathId, u16>,
 }
 
 impl RoundRobin {
-    /// The worker of a peer's next lane.
-    pub fn take(&mut self, peer: &PeerName, workers: u16) -> u16 {
-        let next = self.next.entry(peer.clone()).or_default();
+    /// Drops the state of a path.
+    pub fn forget(&mut self, path: PathId) {
+        self.next.remove(&path);
+    }
+
+    /// The worker of a path's next lane.
+    pub fn take(&mut self, path: PathId, workers: u16) -> u16 {
+        let next = self.next.entry(path).or_default();
         let worker = *next % workers.max(1);
         *next = next.wrapping_add(1);
         worker

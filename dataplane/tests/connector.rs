@@ -198,7 +198,7 @@ fn without_a_common_version_both_ranges_are_named() {
 
 #[test]
 fn queued_dials_fail_with_an_unreachable_peer() {
-    let near = Node::open_with(|config| config.limits.dialling_per_peer_max = 1);
+    let near = Node::open_with(|config| config.limits.dialling_per_path_max = 1);
     let peer = Identity::generate().expect("identity").fingerprint();
     let (vacant, _bound) = deaf_address();
     near.set_config(peer_config(&[("far", peer, &vacant.to_string()), ("silent", peer, "")]));
@@ -225,15 +225,15 @@ fn a_name_without_address_is_reported() {
 
 #[test]
 fn running_and_queued_dials_move_to_a_new_address_without_a_failure() {
-    let near = Node::open_with(|config| config.limits.dialling_per_peer_max = 1);
+    let near = Node::open_with(|config| config.limits.dialling_per_path_max = 1);
     let far = Node::open();
     far.knows("near", &near, Payload::Encrypted);
     let _old_dial = dial_silent_address(&near, &far);
     near.knows("far", &far, Payload::Encrypted);
     for _ in 0..3 {
         let lane = near.lane();
-        assert_eq!((lane.token, lane.dialled), (7, Some(far.address().to_string())));
-        assert_eq!(far.lane().dialled, None);
+        assert_eq!((lane.token, lane.remote), (7, far.address()));
+        assert_eq!(far.lane().token, 7);
     }
     let stats = near.connector.counters().stats();
     assert_eq!((stats.failed, stats.timed_out), (0, 0));
@@ -241,7 +241,7 @@ fn running_and_queued_dials_move_to_a_new_address_without_a_failure() {
 
 #[test]
 fn removing_a_peer_ends_its_running_and_queued_dials() {
-    let near = Node::open_with(|config| config.limits.dialling_per_peer_max = 1);
+    let near = Node::open_with(|config| config.limits.dialling_per_path_max = 1);
     let mut old_dial = dial_silent_address(&near, &Node::open());
     near.set_config(peer_config(&[]));
     for lanes in [1, 2] {

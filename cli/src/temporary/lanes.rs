@@ -1,7 +1,7 @@
 //! Gives the near node its lanes to a far node on another host.
 //!
 //! ```text
-//! attached lane inside ssh ─┬─ the far port is open ──► direct lanes replace it
+//! attached lane inside ssh ─┬─ the far port is open ──► direct lanes take over, and it stays as their standby
 //!                           └─ it is not ─────────────► a long transfer adds ssh connections
 //! ```
 //!
@@ -89,7 +89,7 @@ impl Lanes<'_> {
         Ok(())
     }
 
-    /// Returns to ssh if all lanes are lost, for example because a firewall has cut the direct ones.
+    /// Returns to ssh if all lanes are lost. A far end of release 0.3.0 closes the attached lane once it has direct ones.
     async fn keep_a_lane(&self, offer: LaneOffer) -> Result<Infallible, CliError> {
         loop {
             sleep(CHECK_INTERVAL).await;

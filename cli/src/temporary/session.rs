@@ -144,11 +144,8 @@ async fn serve_remote(
     // The lookup and the start of the near node run during the login.
     let login_started = Instant::now();
     let named = (plan.far.listen != Listen::Loopback).then(|| tokio::spawn(route::look_up(shell.clone())));
-    let (near, mut rings) = Node::start(Setup {
-        is_sender: !plan.far.write.is_empty(),
-        omits_directory: shell.login.changes_user,
-        ..plan.node_setup()
-    })?;
+    let (near, mut rings) =
+        Node::start(Setup { omits_directory: shell.login.changes_user, ..plan.node_setup() })?;
     if plan.far.prints_notes {
         rings.enable_notes();
     }

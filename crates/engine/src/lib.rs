@@ -11,6 +11,7 @@ extern crate alloc;
 mod counters;
 mod digest;
 mod io;
+pub mod paths;
 mod range;
 mod rate_control;
 mod slab;
@@ -22,8 +23,8 @@ pub use digest::{SubtreeDigests, ZERO_CHUNK, ZEROS, is_long_hole, is_piece};
 pub use io::{
     BufferId, ComparedSegment, Digest, FetchSpec, FileId, Files, FinalCheck, FoundObject, Hash, Input,
     JobKey, LaneEnd, LaneId, MissingInput, Offers, OpenedObject, Output, Owner, PackId, PartialFilePolicy,
-    PeerId, SegmentHashes, SegmentRange, SegmentTag, SendSpec, Source, TargetState, TaskId, Time,
-    UnchangedPages, WorkerMessage,
+    PathId, PathRole, PathUse, PeerId, SegmentHashes, SegmentRange, SegmentTag, SendSpec, Source,
+    TargetState, TaskId, Time, UnchangedPages, WorkerMessage,
 };
 pub use range::RangeSet;
 pub use rate_control::{

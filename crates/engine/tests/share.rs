@@ -9,7 +9,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_engine::{
     BufferId, Config, Engine, FileId, FoundObject, Input, JobKey, LaneEnd, LaneId, Output, Owner, PackId,
-    PeerId,
+    PathId, PeerId,
 };
 
 const PEER: PeerId = PeerId(1);
@@ -76,7 +76,8 @@ impl World {
         };
         for worker in 0..usize::from(workers) {
             for lane in (0..lanes).map(LaneId) {
-                let up = Input::LaneUp { lane, peer: PEER, instance: 7, end: LaneEnd::Dialled };
+                let up =
+                    Input::LaneUp { lane, path: PathId::first(PEER), instance: 7, end: LaneEnd::Dialled };
                 world.engines[worker].handle(MS, up);
             }
         }
@@ -139,7 +140,7 @@ impl World {
         self.link = Some(bytes_per_s / 1000);
         for engine in &mut self.engines {
             let (bytes_per_s, rtt_ns) = (Some(bytes_per_s), 50 * MS);
-            engine.handle(self.now, Input::PathRate { peer: PEER, bytes_per_s, rtt_ns });
+            engine.handle(self.now, Input::PathRate { path: PathId::first(PEER), bytes_per_s, rtt_ns });
         }
         self.settle();
     }

@@ -139,7 +139,6 @@ async fn prepare(
     let setup = Setup {
         paths,
         listener,
-        is_sender: write.is_empty(),
         local_sources: None,
         answers_pings: offer.is_none(),
         omits_directory: false,

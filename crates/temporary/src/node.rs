@@ -41,8 +41,6 @@ pub struct Setup {
     pub paths: NamedPaths,
     /// Without a listener, its peer cannot dial it.
     pub listener: Option<TcpListener>,
-    /// It sends the files.
-    pub is_sender: bool,
     /// Set for both nodes of a local copy, to the same value.
     pub local_sources: Option<Arc<LocalSources>>,
     /// A near end of release 0.2.0 verifies its route with a ping.
@@ -64,7 +62,6 @@ impl Node {
         let Setup {
             paths,
             listener,
-            is_sender,
             local_sources,
             answers_pings,
             omits_directory,
@@ -86,7 +83,7 @@ impl Node {
         let state =
             directory.as_ref().map_or_else(|| format!("/dev/null/{fingerprint}").into(), Directory::state);
         let state_files = InMemory::new(&state);
-        let temporary = Temporary { is_sender, local_sources, ..access(&paths) };
+        let temporary = Temporary { local_sources, ..access(&paths) };
         let settings = EmbeddedSettings { temporary, listener, answers_pings, scale };
         let dataplane = Embedded::start(settings, &identity, &state).map_err(cannot_start_dataplane)?;
         let node = Self {
@@ -134,6 +131,7 @@ impl Node {
             name: PeerName::from(peer.name.as_str()),
             fingerprint: peer.fingerprint.parse().map_err(cannot_start)?,
             address: peer.address.map(|address| address.to_string()).unwrap_or_default(),
+            further_addresses: Vec::new(),
             pacing_bytes_per_s: 0,
             // The peer cannot dial this node, and a watch may be idle for a long time.
             stay_connected: peer.address.is_some(),

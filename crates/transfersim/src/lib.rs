@@ -32,6 +32,8 @@ pub struct Summary {
     pub speculative: u64,
     /// Tasks that the receiver returned with `TaskReturn`.
     pub returned: u64,
+    /// The bytes that were sent on each link.
+    pub link_bytes: [u64; 2],
     /// Events that were handled.
     pub steps: u64,
     /// When the last job ended, in nanoseconds of virtual time.
@@ -40,6 +42,17 @@ pub struct Summary {
     pub ended: u64,
     /// A digest of the whole run: equal for equal seeds.
     pub trace: u64,
+}
+
+/// The conditions of [`run_with_two_links`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TwoLinks {
+    /// The second link is this many times slower.
+    pub slowdown: u64,
+    /// The second link is on standby.
+    pub has_standby: bool,
+    /// From this time on, the first link drops everything.
+    pub cut_at_ns: Option<u64>,
 }
 
 /// Runs the scenario of a seed to its end.
@@ -67,6 +80,15 @@ pub fn run_with_stalled_lane(seed: u64) -> Summary {
 #[must_use]
 pub fn run_with_outage(seed: u64) -> Summary {
     world::World::with_scenario(seed, Scenario::with_outage).run()
+}
+
+/// Sends one large file, which takes two seconds on the first link alone.
+///
+/// # Panics
+/// As [`run`].
+#[must_use]
+pub fn run_with_two_links(seed: u64, links: TwoLinks) -> Summary {
+    world::World::with_scenario(seed, |rng| Scenario::with_two_links(rng, links)).run()
 }
 
 /// Runs a random scenario in which one node's storage also freezes for several seconds.

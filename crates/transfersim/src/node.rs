@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use dwcp_abi::wire::{FrameHeader, TASK_PAYLOAD_MAX, TreeOptions};
+use dwcp_engine::paths::{Ending, LaneWatch, PathTable, Ticket, Usage};
 use dwcp_engine::{
     BufferId, Config, Engine, FileId, JobKey, LaneId, Offers, PackId, PartialFilePolicy, PeerId, Time,
     WorkerMessage,
@@ -11,6 +12,7 @@ use dwcp_engine::{
 use crate::op::Completion;
 use crate::partial::Partial;
 use crate::scenario::{SECOND, Scenario};
+use crate::world::Dial;
 
 /// One node of a run.
 pub(super) struct Node {
@@ -25,9 +27,8 @@ pub(super) struct Node {
     pub(super) trees: BTreeMap<JobKey, Tree>,
     /// Jobs whose trees are closed. Speculative packs do not wait for them.
     pub(super) closed_trees: BTreeSet<JobKey>,
-    /// The number of lanes requested, by peer and worker.
-    pub(super) wants: BTreeMap<(PeerId, u16), u16>,
-    pub(super) dialling: BTreeMap<PeerId, u16>,
+    pub(super) paths: PathTable,
+    pub(super) dials: BTreeMap<u64, (Dial, Usage)>,
     /// Files that have their final name, by job and entry.
     pub(super) visible: BTreeMap<(usize, usize), Rc<Vec<u8>>>,
     /// Partial files that are kept for the next attempt, by job and entry.
@@ -53,6 +54,8 @@ pub(super) struct Lane {
     pub(super) connection: usize,
     pub(super) side: usize,
     pub(super) peer: PeerId,
+    pub(super) ticket: Ticket,
+    pub(super) watch: LaneWatch,
     /// The handshake is complete and `LaneUp` is queued.
     pub(super) announced: bool,
     /// The engine has received `LaneUp`.
@@ -150,8 +153,8 @@ impl Node {
             scanners: BTreeMap::new(),
             trees: BTreeMap::new(),
             closed_trees: BTreeSet::new(),
-            wants: BTreeMap::new(),
-            dialling: BTreeMap::new(),
+            paths: PathTable::default(),
+            dials: BTreeMap::new(),
             visible: BTreeMap::new(),
             partial_files: BTreeMap::new(),
             next_number: 0,
@@ -178,15 +181,9 @@ impl Node {
         self.next_number
     }
 
-    /// The largest number of lanes to `peer` that any worker has requested.
-    pub(super) fn wanted(&self, peer: PeerId) -> u16 {
-        let wants = self.wants.iter().filter(|((other, _), _)| *other == peer);
-        wants.map(|(_, &lanes)| lanes).max().unwrap_or(0)
-    }
-
-    pub(super) fn lanes_with(&self, peer: PeerId) -> u16 {
-        let lanes = self.workers.iter().flat_map(|worker| worker.lanes.iter().flatten());
-        lanes.filter(|lane| lane.peer == peer && !lane.closing).count() as u16
+    /// Tells the path table that a lane has ended.
+    pub(super) fn release(&mut self, now: Time, ticket: Ticket) {
+        self.paths.handle_lane_down(now, ticket, Ending::Closed);
     }
 }
 

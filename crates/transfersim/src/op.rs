@@ -2,7 +2,7 @@
 use dwcp_abi::wire::{BaselineRef, ErrorCode, JobShare, TreeOptions};
 use dwcp_engine::{
     BufferId, ComparedSegment, Digest, FileId, Files, FinalCheck, FoundObject, Hash, JobKey, LaneEnd, LaneId,
-    Offers, OpenedObject, PackId, PeerId, SegmentHashes, SegmentRange, SegmentTag, Source, TaskId,
+    Offers, OpenedObject, PackId, PathId, PeerId, SegmentHashes, SegmentRange, SegmentTag, Source, TaskId,
 };
 
 /// A chunk's location on disk and in memory.
@@ -68,7 +68,7 @@ pub(super) enum Completion {
     },
     LaneUp {
         lane: LaneId,
-        peer: PeerId,
+        path: PathId,
         instance: u64,
         end: LaneEnd,
     },

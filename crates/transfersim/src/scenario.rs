@@ -3,6 +3,7 @@ use std::ops::Range;
 
 use dwcp_engine::Time;
 
+use crate::TwoLinks;
 use crate::rng::Rng;
 
 /// One millisecond of virtual time.
@@ -22,6 +23,16 @@ pub(super) struct Scenario {
     /// Maximum number of lanes between two nodes.
     pub(super) lanes_max: u16,
     pub(super) bytes_per_s: u64,
+    /// The number of links between two nodes: 1 or 2.
+    pub(super) links: usize,
+    /// The second link is this many times slower.
+    pub(super) slowdown: u64,
+    /// The second link is on standby.
+    pub(super) has_standby: bool,
+    /// The engines are told the rates of the links.
+    pub(super) has_known_rates: bool,
+    /// The link that drops everything, and the period.
+    pub(super) cut: Option<(usize, Range<Time>)>,
     pub(super) delay: Time,
     pub(super) window: u64,
     pub(super) disk_delay: Time,
@@ -77,6 +88,8 @@ impl Scenario {
         let hostile = rng.chance(200);
         let nodes = if hostile { 3 } else { rng.between(2, 3) as usize };
         let fault = |rng: &mut Rng, per_mille: u64| if fault_free || rng.chance(600) { 0 } else { per_mille };
+        let links = if rng.chance(300) { 2 } else { 1 };
+        let cut_at = rng.below(3 * SECOND);
         let object_faults = ObjectFaults {
             read_fails: fault(rng, 60),
             write_fails: fault(rng, 60),
@@ -95,6 +108,12 @@ impl Scenario {
             streams: rng.between(1, 10) as u16,
             lanes_max: rng.between(1, 12) as u16,
             bytes_per_s: rng.pick(&[2_000_000, 20_000_000, 200_000_000, 2_000_000_000]),
+            links,
+            slowdown: rng.pick(&[1, 2, 10]),
+            has_standby: rng.chance(300),
+            has_known_rates: rng.chance(500),
+            cut: (links == 2 && !fault_free && rng.chance(500))
+                .then(|| (rng.below(2) as usize, cut_at..cut_at + rng.between(1, 20) * SECOND)),
             delay: rng.pick(&[20_000, MS, 20 * MS, 100 * MS]),
             window: rng.pick(&[64 << 10, 1 << 20, 4 << 20]),
             disk_delay: rng.pick(&[50_000, MS, 30 * MS, 200 * MS]),
@@ -119,6 +138,25 @@ impl Scenario {
             disk_freeze: None,
             crash_at: None,
             sizes: None,
+        }
+    }
+
+    pub(super) fn lane_bytes_per_s(&self, link: usize) -> u64 {
+        self.bytes_per_s / if link == 0 { 1 } else { self.slowdown }
+    }
+
+    /// Two links, of which the first may be cut for good.
+    pub(super) fn with_two_links(rng: &mut Rng, links: TwoLinks) -> Self {
+        let TwoLinks { slowdown, has_standby, cut_at_ns } = links;
+        Self {
+            links: 2,
+            slowdown,
+            has_standby,
+            has_known_rates: rng.chance(500),
+            cut: cut_at_ns.map(|at| (0, at..Time::MAX)),
+            lanes_max: 8,
+            buffers: 24,
+            ..Self::fault_free()
         }
     }
 
@@ -157,6 +195,11 @@ impl Scenario {
             streams: 4,
             lanes_max: 4,
             bytes_per_s: 5_000_000,
+            links: 1,
+            slowdown: 1,
+            has_standby: false,
+            has_known_rates: false,
+            cut: None,
             delay: 20 * MS,
             window: 1 << 20,
             disk_delay: MS,

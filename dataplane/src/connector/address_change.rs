@@ -1,8 +1,8 @@
-//! Follows a change of a peer's address. Called by [`super::event_loop`] for each new configuration.
-//!
-//! Dials to a silent address would hold the peer's dial slots until they time out. They are therefore cancelled and
-//! queued again for the new address. The requester sees no failure, and its count of pending dials stays correct.
+//! Cancels outdated dials, which would otherwise hold their slots until they time out. The path table cancels those of a
+//! path that is gone. Any other dial is queued again if its peer has a new address, and its requester sees no failure.
 use std::time::Instant;
+
+use dwcp_engine::PathId;
 
 use super::config::{PeerConfig, PeerEntry};
 use super::dial::{Dial, Goal};
@@ -25,8 +25,13 @@ impl EventLoop {
         for peer in self.peer_config.peers.iter().filter(|peer| !has_address(previous, peer)) {
             // The signalling connection is dialled again when it is needed.
             self.signalling.connections.remove(&(peer.name.clone(), Direction::Dialled));
-            self.parts.sink.address_changed(&peer.name);
         }
+    }
+
+    pub(super) fn cancel_dials(&mut self, path: PathId) {
+        self.attempts.retain(|_, attempt| attempt.dial().and_then(Dial::path_id) != Some(path));
+        self.calls.retain(|_, call| call.dial.path_id() != Some(path));
+        self.queue.take_if(|queued| queued.path_id() == Some(path));
     }
 
     /// Removes the dials whose peer has another address or was removed, and closes their sockets.
@@ -34,20 +39,27 @@ impl EventLoop {
         let config = &self.peer_config;
         let mut cancelled = Vec::new();
         let mut keep = |dial: &Dial| {
-            let is_current = has_address(config, &dial.peer);
+            let is_current = dial.path.is_some() || has_address(config, &dial.peer);
             if !is_current {
                 let peer = dial.peer.name.clone();
-                let request = DialRequest { peer, lanes: 1, token: dial.token, purpose: dial.purpose };
+                let request =
+                    DialRequest { peer, lanes: 1, token: dial.token, purpose: dial.purpose, path: None };
                 cancelled.push(Cancelled { goal: dial.goal, request });
             }
             is_current
         };
         self.attempts.retain(|_, attempt| attempt.dial().is_none_or(&mut keep));
         self.calls.retain(|_, call| keep(&call.dial));
-        for queued in self.queue.take_if(|queued| !has_address(config, &queued.peer)) {
+        for queued in self.queue.take_if(|queued| queued.path.is_none() && !has_address(config, &queued.peer))
+        {
             let peer = queued.peer.name.clone();
-            let request =
-                DialRequest { peer, lanes: queued.lanes, token: queued.token, purpose: queued.purpose };
+            let request = DialRequest {
+                peer,
+                lanes: queued.lanes,
+                token: queued.token,
+                purpose: queued.purpose,
+                path: None,
+            };
             cancelled.push(Cancelled { goal: queued.goal, request });
         }
         cancelled
@@ -59,13 +71,15 @@ impl EventLoop {
             // Like a new request, this one fails if the peer can no longer be dialled.
             return self.queue_dial(request);
         }
-        let DialRequest { peer, lanes, token, purpose } = request;
+        let DialRequest { peer, lanes, token, purpose, .. } = request;
         let Some(entry) = self.peer_config.by_name(&peer) else {
             // A call or a relay's caller may be waiting for the result of this dial.
             let reason = dial_error::no_peer(&peer);
             let failure = DialFailure::NoPeer;
-            return self
-                .report_failed_dial(goal, DialFailed { peer, token, purpose, lanes, failure, reason });
+            return self.report_failed_dial(
+                goal,
+                DialFailed { peer, token, purpose, lanes, path: None, failure, reason },
+            );
         };
         self.queue.push_auxiliary(entry.clone(), goal, Instant::now() + self.peer_config.connect_timeout);
     }

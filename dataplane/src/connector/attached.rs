@@ -87,9 +87,11 @@ impl EventLoop {
             secrets: None,
             pair: None,
             remote,
-            dialled: None,
+            local: remote.ip(),
+            uplink: None,
+            path: None,
+            label: None,
             is_attached: true,
-            detour: None,
         });
     }
 }

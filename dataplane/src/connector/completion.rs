@@ -13,7 +13,7 @@ use super::event_loop::EventLoop;
 use super::handshake::Established;
 use super::incarnation::{Process, StaleIncarnation};
 use super::linger::{LINGER_TIMEOUT, Linger};
-use super::routes::Route;
+use super::routes::describe_route;
 use super::signalling::SignallingConnection;
 use super::{DialFailed, DialFailure, LaneReady, Purpose};
 use crate::network::peer::PeerName;
@@ -39,9 +39,6 @@ impl EventLoop {
 
     fn finish_signalling(&mut self, origin: &Origin, connection: SignallingConnection) {
         if let Origin::Dialled(dial) = origin {
-            if dial.goal == Goal::Probe {
-                return drop(self.history.record_success(&dial.peer.name, &dial.route, Instant::now()));
-            }
             self.handle_signalling_dialled(&dial.peer.name);
         }
         self.add_signalling(origin.direction(), connection);
@@ -55,7 +52,7 @@ impl EventLoop {
         origin: &Origin,
         established: Established,
     ) {
-        let Established { fingerprint, agreement, secrets, pair } = established;
+        let Established { local, fingerprint, agreement, secrets, pair } = established;
         let peer = self.peer_config.by_fingerprint(&fingerprint).map(|peer| peer.name.clone());
         let expected = match origin {
             Origin::Dialled(dial) => Some(&dial.peer.name),
@@ -72,14 +69,13 @@ impl EventLoop {
             // A newer incarnation connected during the handshake.
             return self.report_failure(origin, remote, &stale.into());
         }
-        let mut detour = None;
-        let mut dialled = None;
+        let mut path = None;
+        let mut uplink = None;
         if let Origin::Dialled(dial) = origin {
-            dialled = Some(dial.peer.address.clone());
-            detour = self.history.record_success(peer, &dial.route, now);
-            if dial.route == Route::Direct {
-                self.queue.prefer(peer, remote);
-            }
+            path.clone_from(&dial.path);
+            self.queue.prefer(&dial.peer.address, remote);
+        } else {
+            uplink = self.peer_config.uplink_of(local).cloned();
         }
         self.parts.counters.count_success();
         self.parts.sink.lane_ready(LaneReady {
@@ -97,9 +93,11 @@ impl EventLoop {
             secrets,
             pair,
             remote,
-            dialled,
+            local,
+            uplink,
+            path,
+            label: agreement.label,
             is_attached: false,
-            detour,
         });
     }
 
@@ -107,10 +105,6 @@ impl EventLoop {
         let Attempt { stream, remote, started, deadline, origin, .. } = attempt;
         let over = Origin::Failed(origin.direction());
         match (origin, error) {
-            // Only the authenticated peer can say that, so the route works. Release 0.2.0 answers a probe like this.
-            (Origin::Dialled(dial), HandshakeError::Unsupported(_)) if dial.goal == Goal::Probe => {
-                self.history.record_success(&dial.peer.name, &dial.route, Instant::now());
-            }
             (Origin::Dialled(mut dial), error) if should_try_elsewhere(&dial, error) => {
                 self.parts.counters.count(dial_error::failure_kind(error));
                 dial.note_failure(remote, error);
@@ -169,18 +163,21 @@ impl EventLoop {
                 self.fail_queued(waiting, failure, reason.clone());
             }
         }
-        // The swarm thread only dials again. Control must learn the reason, because gossip does not show a faulty relay.
-        if dial.purpose == Purpose::Swarm && dial.has_tried_relay {
-            self.parts.sink.dial_unanswered(&dial.peer.name, &reason);
-        }
+
         let (peer, token, purpose) = (dial.peer.name.clone(), dial.token, dial.purpose);
-        self.report_failed_dial(dial.goal, DialFailed { peer, token, purpose, lanes: 1, failure, reason });
+        self.report_failed_dial(
+            dial.goal,
+            DialFailed { peer, token, purpose, lanes: 1, path: dial.path_id(), failure, reason },
+        );
     }
 
     pub(super) fn fail_queued(&mut self, waiting: QueuedDial, failure: DialFailure, reason: String) {
         let QueuedDial { token, purpose, lanes, .. } = waiting;
         let peer = waiting.peer.name.clone();
-        self.report_failed_dial(waiting.goal, DialFailed { peer, token, purpose, lanes, failure, reason });
+        self.report_failed_dial(
+            waiting.goal,
+            DialFailed { peer, token, purpose, lanes, path: waiting.path_id(), failure, reason },
+        );
     }
 
     pub(super) fn report_failed_dial(&mut self, goal: Goal, failed: DialFailed) {
@@ -188,8 +185,8 @@ impl EventLoop {
             Goal::Lane => self.parts.sink.dial_failed(failed),
             Goal::Signalling => self.handle_signalling_failed(&failed.peer, &failed.reason),
             Goal::RelayLeg(ticket) => self.handle_relay_leg_failed(ticket, &failed.reason),
-            // The probe is repeated, and the caller's route times out.
-            Goal::Probe | Goal::Answer(_) => {
+            // The caller's route times out.
+            Goal::Answer(_) => {
                 tracing::debug!(peer = %failed.peer, reason = failed.reason, "an auxiliary dial has failed");
             }
         }
@@ -208,10 +205,6 @@ impl EventLoop {
         for id in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
             let Some(attempt) = self.attempts.remove(&id) else { continue };
             match (&attempt.origin, &attempt.phase) {
-                (Origin::Dialled(dial), _) if now < attempt.deadline && dial.is_route_overdue(now) => {
-                    let Origin::Dialled(dial) = attempt.origin else { continue };
-                    self.postpone_route(*dial, attempt.started, attempt.deadline);
-                }
                 (Origin::Dialled(_), Phase::Connecting { .. }) if now < attempt.deadline => {
                     self.try_next(attempt);
                 }
@@ -221,8 +214,9 @@ impl EventLoop {
                 (Origin::Dialled(dial), _) => {
                     self.parts.counters.count(FailureKind::TimedOut);
                     let seconds = attempt.deadline.duration_since(attempt.started).as_secs_f32();
-                    let pending =
-                        if dial.is_relayed() { vec![dial.route.to_string()] } else { attempt.remotes() };
+                    let pending = dial
+                        .indirect_route()
+                        .map_or_else(|| attempt.remotes(), |route| vec![describe_route(route)]);
                     let tried = [&dial.failures[..], &pending[..]].concat().join("; ");
                     let reason = dial_error::timed_out(&dial.peer.name, &tried, seconds);
                     self.fail_dial(dial, DialFailure::TimedOut, reason);
@@ -255,11 +249,11 @@ impl EventLoop {
         if let (Origin::Dialled(dial), Phase::Handshake { handshake, silent, .. }) = (origin, phase)
             && silent.take().is_some()
             && !handshake.is_answered()
+            && let Some(path) = dial.path_id()
         {
-            let peer = &dial.peer.name;
-            // Report once for all concurrent dials to the peer.
-            self.attempts.values_mut().for_each(|other| other.cancel_silence_report(peer));
-            self.parts.sink.dial_unanswered(peer, &dial_error::unanswered(*remote));
+            // Report once for all concurrent dials on the path.
+            self.attempts.values_mut().for_each(|other| other.cancel_silence_report(path));
+            self.parts.sink.dial_unanswered(path, &dial_error::unanswered(*remote));
         }
         self.attempts.insert(id, attempt);
     }
@@ -283,15 +277,14 @@ impl EventLoop {
     }
 }
 
-/// Whether a dial whose handshake has failed continues with its next address or route.
+/// Whether a dial whose handshake has failed continues with its next address.
 fn should_try_elsewhere(dial: &Dial, error: &HandshakeError) -> bool {
     // The relay may have caused any error, and the message must name it.
     if dial.is_relayed() {
         return true;
     }
     // A private address may belong to another node at this site.
-    let has_alternative = !dial.addresses.is_empty() || !dial.routes.is_empty();
-    has_alternative && dial_error::may_be_elsewhere(error)
+    !dial.addresses.is_empty() && dial_error::may_be_elsewhere(error)
 }
 
 /// Whether this is an incoming handshake that takes unusually long.

@@ -1,10 +1,13 @@
 //! The connector's part of the runtime configuration: peers and connection options. It is immutable and replaced as a
 //! whole.
+use std::net::IpAddr;
 use std::time::Duration;
 
 use dwcp_abi::ipc::MemberRoles;
+use dwcp_engine::paths::Uplink;
 
 use crate::identity::Fingerprint;
+use crate::network::interfaces::Interfaces;
 use crate::network::peer::PeerName;
 
 /// The settings that can change while the connector runs.
@@ -20,6 +23,8 @@ pub struct PeerConfig {
     pub socket: SocketOptions,
     /// The routes to members.
     pub routing: Routing,
+    /// This node's uplinks.
+    pub uplinks: Vec<Uplink>,
 }
 
 /// The roles of a cluster's members in the routes between them. It is empty outside a cluster.
@@ -91,6 +96,11 @@ impl PeerConfig {
         self.peers.iter().find(|peer| peer.fingerprint == *fingerprint)
     }
 
+    /// The uplink that has a local address.
+    pub(super) fn uplink_of(&self, local: IpAddr) -> Option<&Uplink> {
+        if self.uplinks.is_empty() { None } else { Interfaces::read().uplink_of(local, &self.uplinks) }
+    }
+
     /// The peer with that certificate, if it is a member.
     pub(super) fn member(&self, fingerprint: &Fingerprint) -> Option<&PeerEntry> {
         self.routing.roles(fingerprint).and_then(|_| self.by_fingerprint(fingerprint))
@@ -106,6 +116,7 @@ impl Default for PeerConfig {
             connect_timeout: Duration::from_secs(30),
             socket: SocketOptions::default(),
             routing: Routing::default(),
+            uplinks: Vec::new(),
         }
     }
 }

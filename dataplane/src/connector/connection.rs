@@ -3,13 +3,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Instant;
 
 use dwcp_abi::wire::signalling::BIND_BYTES;
+use dwcp_engine::PathId;
 use nix::poll::PollFlags;
 
 use super::Direction;
 use super::dial::Dial;
 use super::handshake::{Handshake, Progress};
 use super::linger::Linger;
-use crate::network::peer::PeerName;
 
 /// A connecting socket and its remote address.
 pub(super) type Connecting = (SocketAddr, TcpStream);
@@ -63,8 +63,7 @@ impl Attempt {
             Phase::Handshake { silent, .. } => silent,
             Phase::Binding { .. } | Phase::Linger(_) => None,
         };
-        let of_route = self.dial().and_then(|dial| dial.route_until);
-        of_phase.into_iter().chain(of_route).fold(self.deadline, Instant::min)
+        of_phase.map_or(self.deadline, |due| due.min(self.deadline))
     }
 
     pub(super) fn dial(&self) -> Option<&Dial> {
@@ -74,10 +73,10 @@ impl Attempt {
         }
     }
 
-    /// Suppresses the no-response report, because another connection to this peer has made it.
-    pub(super) fn cancel_silence_report(&mut self, of: &PeerName) {
+    /// Suppresses the no-response report, because another connection on this path has made it.
+    pub(super) fn cancel_silence_report(&mut self, of: PathId) {
         if let (Origin::Dialled(dial), Phase::Handshake { silent, .. }) = (&self.origin, &mut self.phase)
-            && dial.peer.name == *of
+            && dial.path_id() == Some(of)
         {
             *silent = None;
         }

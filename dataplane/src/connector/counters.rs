@@ -15,7 +15,6 @@ pub struct Counters {
     pauses: AtomicU64,
     paused_ns: AtomicU64,
     half_open: AtomicU64,
-    relayed_peers: AtomicU64,
     iterations: AtomicU64,
 }
 
@@ -38,8 +37,6 @@ pub struct ConnectorStats {
     pub paused_ns: u64,
     /// Connections whose handshake is in progress.
     pub half_open: u64,
-    /// Peers to which this node has dialled open lanes through a relay.
-    pub relayed_peers: u64,
 }
 
 /// The counter that a failed connection is added to.
@@ -63,7 +60,6 @@ impl Counters {
             pauses: self.pauses.load(Relaxed),
             paused_ns: self.paused_ns.load(Relaxed),
             half_open: self.half_open.load(Relaxed),
-            relayed_peers: self.relayed_peers.load(Relaxed),
         }
     }
 
@@ -97,10 +93,6 @@ impl Counters {
     pub(super) fn count_pause(&self) {
         self.pauses.fetch_add(1, Relaxed);
         self.paused_ns.store(monotonic_ns(), Relaxed);
-    }
-
-    pub(super) fn set_relayed_peers(&self, count: usize) {
-        self.relayed_peers.store(count as u64, Relaxed);
     }
 
     pub(super) fn set_half_open(&self, count: usize) {

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_abi::wire::signalling::Ticket;
+use dwcp_engine::PathId;
+use dwcp_engine::paths::{Route, Uplink};
 
-use super::Purpose;
 use super::config::PeerEntry;
 use super::resolve::{Resolved, Resolver};
-use super::routes::Route;
+use super::routes::describe_route;
+use super::{DialPath, DialRequest, Purpose};
 use crate::network::peer::PeerName;
 
 /// A request with lanes that have not been started.
@@ -24,6 +26,7 @@ pub(super) struct QueuedDial {
     pub(super) purpose: Purpose,
     pub(super) goal: Goal,
     pub(super) lanes: u16,
+    pub(super) path: Option<DialPath>,
     resolution: Resolution,
     resolve_by: Instant,
 }
@@ -40,8 +43,7 @@ enum Resolution {
 pub(super) enum Goal {
     /// A lane that the sink has requested.
     Lane,
-    /// To learn whether a peer with relayed lanes can be reached without the relay.
-    Probe,
+
     Signalling,
     /// A member has asked for this connection, and will act as its dialler.
     Answer(Ticket),
@@ -56,31 +58,23 @@ pub(super) struct Dial {
     pub(super) token: u64,
     pub(super) purpose: Purpose,
     pub(super) goal: Goal,
-    /// The route that is being tried, and the time at which the next one takes over.
-    pub(super) route: Route,
-    pub(super) route_until: Option<Instant>,
-    /// The routes that remain.
-    pub(super) routes: VecDeque<Route>,
-    /// One entry for each time that a route has timed out.
-    pub(super) timed_out: Vec<Route>,
-    pub(super) has_tried_relay: bool,
+    pub(super) path: Option<DialPath>,
     /// The ticket to send as soon as the socket is connected.
     pub(super) bind: Option<Ticket>,
-    /// The peer's addresses.
-    resolved: VecDeque<SocketAddr>,
-    /// The addresses of this route that have not been tried.
+
+    /// The addresses that have not been tried.
     pub(super) addresses: VecDeque<SocketAddr>,
     /// The error of each address and route that failed.
     pub(super) failures: Vec<String>,
 }
 
-/// A FIFO queue of requests, subject to the per-peer limit.
+/// A FIFO queue of requests, subject to the per-path limit.
 #[derive(Debug, Default)]
 pub(super) struct DialQueue {
     waiting: VecDeque<QueuedDial>,
     next_id: u64,
-    /// The address of the latest successful dial to each peer.
-    preferred: BTreeMap<PeerName, SocketAddr>,
+    /// The address of the latest successful dial to each host name.
+    preferred: BTreeMap<String, SocketAddr>,
 }
 
 impl DialQueue {
@@ -88,10 +82,14 @@ impl DialQueue {
         self.waiting.len()
     }
 
-    pub(super) fn push(&mut self, peer: PeerEntry, lanes: u16, request: (u64, Purpose), resolve_by: Instant) {
-        let (token, purpose) = request;
+    pub(super) fn push(&mut self, mut peer: PeerEntry, request: DialRequest, resolve_by: Instant) {
+        let DialRequest { token, purpose, lanes, path, .. } = request;
+        if let Some(path) = &path {
+            peer.address =
+                if let Route::Direct { address, .. } = &path.route { address.clone() } else { String::new() };
+        }
         let dial = self.new_request(peer, resolve_by);
-        self.waiting.push_back(QueuedDial { token, purpose, lanes, ..dial });
+        self.waiting.push_back(QueuedDial { token, purpose, lanes, path, ..dial });
     }
 
     pub(super) fn push_auxiliary(&mut self, peer: PeerEntry, goal: Goal, resolve_by: Instant) {
@@ -116,6 +114,7 @@ impl DialQueue {
             purpose: Purpose::Jobs,
             goal: Goal::Lane,
             lanes: 1,
+            path: None,
             resolution,
             resolve_by,
         }
@@ -155,7 +154,7 @@ impl DialQueue {
         let waiting = &mut self.waiting[at];
         let Resolution::Known(addresses) = &waiting.resolution else { return None };
         let mut addresses = addresses.to_vec();
-        let preferred = self.preferred.get(&waiting.peer.name);
+        let preferred = self.preferred.get(&waiting.peer.address);
         if let Some(at) = addresses.iter().position(|address| Some(address) == preferred) {
             addresses[..=at].rotate_right(1);
         }
@@ -163,7 +162,11 @@ impl DialQueue {
             token: waiting.token,
             purpose: waiting.purpose,
             goal: waiting.goal,
-            ..Dial::new(Arc::clone(&waiting.peer), addresses.into())
+            peer: Arc::clone(&waiting.peer),
+            path: waiting.path.clone(),
+            bind: if let Goal::Answer(ticket) = waiting.goal { Some(ticket) } else { None },
+            addresses: addresses.into(),
+            failures: Vec::new(),
         };
         waiting.lanes -= 1;
         if waiting.lanes == 0 {
@@ -173,9 +176,9 @@ impl DialQueue {
     }
 
     /// Records the address of a successful dial, so that the next dial tries it first.
-    pub(super) fn prefer(&mut self, peer: &PeerName, address: SocketAddr) {
-        if self.preferred.get(peer) != Some(&address) {
-            self.preferred.insert(peer.clone(), address);
+    pub(super) fn prefer(&mut self, name: &str, address: SocketAddr) {
+        if self.preferred.get(name) != Some(&address) {
+            self.preferred.insert(name.to_owned(), address);
         }
     }
 
@@ -184,11 +187,13 @@ impl DialQueue {
         self.take_if(|waiting| !waiting.is_resolved() && waiting.resolve_by <= now)
     }
 
-    /// Removes the requests that would fail as this dial has. Those for lanes have more routes than the others.
+    /// Removes the requests that would fail as this dial has.
     pub(super) fn take_similar(&mut self, dial: &Dial) -> Vec<QueuedDial> {
         let goal = std::mem::discriminant(&dial.goal);
         self.take_if(|waiting| {
-            waiting.peer.name == dial.peer.name && std::mem::discriminant(&waiting.goal) == goal
+            waiting.peer.name == dial.peer.name
+                && waiting.path_id() == dial.path_id()
+                && std::mem::discriminant(&waiting.goal) == goal
         })
     }
 
@@ -212,59 +217,43 @@ impl DialQueue {
 }
 
 impl QueuedDial {
+    pub(super) fn path_id(&self) -> Option<PathId> {
+        self.path.as_ref().map(|path| path.id)
+    }
+
     fn is_resolved(&self) -> bool {
         matches!(self.resolution, Resolution::Known(_))
     }
 }
 
 impl Dial {
-    /// A direct dial for a lane of jobs.
-    pub(super) fn new(peer: Arc<PeerEntry>, addresses: VecDeque<SocketAddr>) -> Self {
-        Self {
-            peer,
-            token: 0,
-            purpose: Purpose::Jobs,
-            goal: Goal::Lane,
-            route: Route::Direct,
-            route_until: None,
-            routes: VecDeque::new(),
-            timed_out: Vec::new(),
-            has_tried_relay: false,
-            bind: None,
-            resolved: addresses.clone(),
-            addresses,
-            failures: Vec::new(),
-        }
+    pub(super) fn path_id(&self) -> Option<PathId> {
+        self.path.as_ref().map(|path| path.id)
     }
 
-    pub(super) fn begin_route(&mut self, route: Route, now: Instant) {
-        // The timeout doubles, so that a route with a very long RTT succeeds eventually. The last route has none.
-        let timeouts = self.timed_out.iter().filter(|earlier| **earlier == route).count() as u32;
-        let timeout = route.timeout() * 2_u32.saturating_pow(timeouts);
-        self.route_until = self.routes.front().map(|_| now + timeout);
-        self.addresses = if route == Route::Direct { self.resolved.clone() } else { VecDeque::new() };
-        self.bind = if let Goal::Answer(ticket) = self.goal { Some(ticket) } else { None };
-        self.route = route;
-        self.has_tried_relay |= self.is_relayed();
+    /// The route, if it involves other members.
+    pub(super) fn indirect_route(&self) -> Option<&Route> {
+        self.path
+            .as_ref()
+            .map(|path| &path.route)
+            .filter(|route| matches!(route, Route::Reversed | Route::Relay(_)))
     }
 
-    pub(super) fn is_route_overdue(&self, now: Instant) -> bool {
-        self.route_until.is_some_and(|until| until <= now)
+    pub(super) fn is_relayed(&self) -> bool {
+        matches!(self.indirect_route(), Some(Route::Relay(_)))
     }
 
-    pub(super) const fn is_relayed(&self) -> bool {
-        matches!(self.route, Route::Relay(_))
+    pub(super) fn uplink(&self) -> Option<&Uplink> {
+        if let Route::Direct { uplink, .. } = &self.path.as_ref()?.route { uplink.as_ref() } else { None }
     }
 
     pub(super) fn note_failure(&mut self, address: SocketAddr, error: &impl Display) {
-        match self.route {
-            Route::Direct => self.failures.push(format!("{address}: {error}")),
-            Route::Reversed | Route::Relay(_) => self.note_route_failure(&error.to_string()),
-        }
+        let place = self.indirect_route().map_or_else(|| address.to_string(), describe_route);
+        self.failures.push(format!("{place}: {error}"));
     }
 
     pub(super) fn note_route_failure(&mut self, reason: &str) {
-        let failure = format!("{}: {reason}", self.route);
+        let failure = format!("{}: {reason}", self.indirect_route().map(describe_route).unwrap_or_default());
         if !self.failures.contains(&failure) {
             self.failures.push(failure);
         }
@@ -282,8 +271,8 @@ mod tests {
         let (name, fingerprint) = (PeerName::from("peer"), Fingerprint([0; 32]));
         let peer = PeerEntry { name, fingerprint, address: "a.name:1".to_owned() };
         let mut queue = DialQueue::default();
-        queue.prefer(&peer.name, addresses[1]);
-        queue.push(peer, 1, (0, Purpose::Jobs), Instant::now());
+        queue.prefer(&peer.address, addresses[1]);
+        queue.push_auxiliary(peer, Goal::Signalling, Instant::now());
         queue.waiting[0].resolution = Resolution::Known(Arc::new(addresses));
         let dial = queue.next(|_| true).expect("a dial");
         assert_eq!(dial.addresses, [addresses[1], addresses[0], addresses[2]]);

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use dwcp_abi::wire::hello::{REFUSE_CLONE, REFUSE_VERSION};
+use dwcp_engine::paths::Uplink;
 use rustls::{AlertDescription, Error as TlsError};
 
 use super::DialFailure;
@@ -31,6 +32,7 @@ pub(super) fn failure_kind(error: &HandshakeError) -> FailureKind {
         DialFailure::TimedOut => FailureKind::TimedOut,
         DialFailure::NoPeer
         | DialFailure::Unresolved
+        | DialFailure::NoUplink
         | DialFailure::Unreachable
         | DialFailure::Broken
         | DialFailure::Busy => FailureKind::Failed,
@@ -59,6 +61,7 @@ pub(super) fn handshake_failed(dialled: Dialled<'_>, error: &HandshakeError) -> 
         },
         DialFailure::NoPeer
         | DialFailure::Unresolved
+        | DialFailure::NoUplink
         | DialFailure::Unreachable
         | DialFailure::TimedOut
         | DialFailure::Broken
@@ -109,8 +112,30 @@ pub(super) fn without_hint(reason: &str) -> &str {
     reason.split_once(". Check ").map_or(reason, |(cause, _)| cause)
 }
 
+/// Joins the messages of all paths to a peer. Only the last one keeps its hint.
+pub(crate) fn on_all_paths(name: &PeerName, reasons: &[String]) -> String {
+    let prefix = format!("the peer `{name}` cannot be reached: ");
+    let parts = reasons.iter().enumerate().map(|(index, reason)| {
+        let reason = if index + 1 < reasons.len() { without_hint(reason) } else { reason };
+        reason.strip_prefix(&prefix).filter(|_| index > 0).unwrap_or(reason)
+    });
+    parts.collect::<Vec<_>>().join("; ")
+}
+
+/// Message for an uplink that this host does not have.
+pub(super) fn no_uplink(uplink: &Uplink) -> String {
+    let cause = match (&uplink.interface, uplink.source) {
+        (None, Some(source)) => format!("no interface that is up has the address {source}"),
+        (interface, _) => format!(
+            "the interface `{}` does not exist, is down or has no address",
+            interface.as_deref().unwrap_or_default()
+        ),
+    };
+    format!("the uplink `{}` cannot be used: {cause}. Check `ip address` and transport.uplinks", uplink.name)
+}
+
 /// Message for a dial between two members without an address.
-pub(super) fn no_route(name: &PeerName) -> String {
+pub(crate) fn no_route(name: &PeerName) -> String {
     format!(
         "the peer `{name}` and this node both only dial out, and the cluster has no relay: run `dwcp config set \
          fleet.relay=RATE` on a member that both can reach"

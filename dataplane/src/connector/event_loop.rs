@@ -27,12 +27,11 @@ use super::rdma_setup::RdmaSetup;
 use super::relay_setup::RelaySetups;
 use super::rendezvous::Signalling;
 use super::resolve::Resolver;
-use super::routes::{Route, RouteHistory};
 use super::signalling::is_transient;
 use super::tls::Tls;
 use super::{
-    Command, ConnectorConfig, DialFailed, DialFailure, DialRequest, Direction, LaneSink, Purpose, dial_error,
-    socket,
+    Command, ConnectorConfig, DialFailed, DialFailure, DialOrder, DialRequest, Direction, LaneSink, Purpose,
+    dial_error, socket,
 };
 use crate::identity::{Fingerprint, Identity};
 use crate::network::peer::PeerName;
@@ -59,7 +58,7 @@ pub(super) struct EventLoop {
     pub(super) queue: DialQueue,
     resolver: Resolver,
     pub(super) attempts: BTreeMap<u64, Attempt>,
-    pub(super) history: RouteHistory,
+
     pub(super) signalling: Signalling,
     pub(super) calls: Calls,
     pub(super) relay_setups: RelaySetups,
@@ -93,7 +92,7 @@ impl EventLoop {
             queue: DialQueue::default(),
             resolver,
             attempts: BTreeMap::new(),
-            history: RouteHistory::default(),
+
             signalling: Signalling::default(),
             calls: Calls::new(),
             relay_setups: RelaySetups::new(),
@@ -111,8 +110,19 @@ impl EventLoop {
             self.start_dials();
             self.parts.counters.set_half_open(self.attempts.len());
             let ready = self.wait();
+            // Clear the eventfd before looking for work, so that no wake-up is lost. An error means that it was not
+            // signalled.
+            let _ = self.parts.wake.read();
+            // An order may depend on a configuration that was sent before it.
+            let orders = self.parts.sink.take_orders();
             if matches!(self.handle_commands(), Flow::Stop) {
                 return self.close();
+            }
+            for order in orders {
+                match order {
+                    DialOrder::Start(request) => self.queue_dial(request),
+                    DialOrder::Cancel(path) => self.cancel_dials(path),
+                }
             }
             for ready in ready {
                 match ready {
@@ -131,9 +141,6 @@ impl EventLoop {
     }
 
     fn handle_commands(&mut self) -> Flow {
-        // Clear the eventfd before draining the channel, so that no wake-up is lost. An error means that it was not
-        // signalled.
-        let _ = self.parts.wake.read();
         for _ in 0..COMMANDS_PER_ITERATION {
             match self.parts.commands.try_recv() {
                 Ok(Command::SetConfig(peer_config)) => self.set_config(peer_config),
@@ -166,20 +173,20 @@ impl EventLoop {
         }
         let previous = std::mem::replace(&mut self.peer_config, peer_config);
         self.is_configured = true;
-        self.history.forget_removed_peers(&self.peer_config);
+
         self.configure_signalling();
         self.follow_address_changes(&previous);
     }
 
     pub(super) fn queue_dial(&mut self, request: DialRequest) {
-        let DialRequest { peer, lanes, token, purpose } = request;
+        let DialRequest { lanes, token, purpose, .. } = request;
+        let peer = request.peer.clone();
+        let path = request.path.as_ref().map(|path| path.id);
         let refuse =
-            |failure, reason| DialFailed { peer: peer.clone(), token, purpose, lanes, failure, reason };
+            |failure, reason| DialFailed { peer: peer.clone(), token, purpose, lanes, path, failure, reason };
         let failed = match self.peer_config.by_name(&peer) {
             None => refuse(DialFailure::NoPeer, dial_error::no_peer(&peer)),
-            Some(known)
-                if known.address.is_empty() && !self.peer_config.routing.dials_out(&known.fingerprint) =>
-            {
+            Some(known) if known.address.is_empty() && path.is_none() => {
                 refuse(DialFailure::NoPeer, dial_error::no_address(&peer))
             }
             Some(_) if self.queue.len() >= self.config.limits.queued_dials_max => {
@@ -188,7 +195,7 @@ impl EventLoop {
             Some(_) if lanes == 0 => return,
             Some(known) => {
                 let resolve_by = Instant::now() + self.peer_config.connect_timeout;
-                return self.queue.push(known.clone(), lanes, (token, purpose), resolve_by);
+                return self.queue.push(known.clone(), request, resolve_by);
             }
         };
         self.parts.sink.dial_failed(failed);
@@ -205,10 +212,10 @@ impl EventLoop {
         let limits = self.config.limits;
         loop {
             // Lanes and auxiliary dials have separate slots, because a lane may be waiting for an auxiliary dial.
-            let mut of_peer = BTreeMap::<(&PeerName, bool), usize>::new();
+            let mut of_path = BTreeMap::<_, usize>::new();
             let dials = self.attempts.values().filter_map(Attempt::dial);
             for dial in dials.clone().chain(self.calls.values().map(|call| &call.dial)) {
-                *of_peer.entry((&dial.peer.name, dial.goal == Goal::Lane)).or_default() += 1;
+                *of_path.entry((&dial.peer.name, dial.path_id(), dial.goal == Goal::Lane)).or_default() += 1;
             }
             let auxiliary = dials.filter(|dial| dial.goal != Goal::Lane).count();
             let lanes = self.count(Direction::Dialled) - auxiliary;
@@ -216,8 +223,8 @@ impl EventLoop {
                 let is_lane = queued.goal == Goal::Lane;
                 let has_room =
                     if is_lane { lanes < limits.dialling_max } else { auxiliary < AUXILIARY_DIALS_MAX };
-                let busy = of_peer.get(&(&queued.peer.name, is_lane)).copied().unwrap_or(0);
-                has_room && busy < limits.dialling_per_peer_max
+                let busy = of_path.get(&(&queued.peer.name, queued.path_id(), is_lane)).copied().unwrap_or(0);
+                has_room && busy < limits.dialling_per_path_max
             };
             let Some(dial) = self.queue.next(has_slot) else { return };
             self.start_dial(dial);
@@ -236,7 +243,7 @@ impl EventLoop {
         while let Some(remote) = dial.addresses.pop_front() {
             self.parts.sink.dialling(remote);
             let options = SocketOptions { dscp: dial.purpose.dscp(), ..self.peer_config.socket };
-            match socket::start_connect(remote, &options) {
+            match socket::start_connect_over(dial.uplink(), remote, &options) {
                 Ok(stream) => {
                     others.push((remote, stream));
                     break;
@@ -245,7 +252,7 @@ impl EventLoop {
             }
         }
         let Some((remote, stream)) = others.pop() else {
-            return self.try_next_route(dial, started, deadline);
+            return self.fail_unreachable(&dial);
         };
         let until =
             if dial.addresses.is_empty() { deadline } else { Instant::now() + CONNECTION_ATTEMPT_DELAY };
@@ -405,7 +412,7 @@ impl EventLoop {
             return self.connect(dial, Vec::new(), started, deadline);
         }
         match dial.goal {
-            Goal::Lane | Goal::Probe | Goal::Signalling => {
+            Goal::Lane | Goal::Signalling => {
                 self.start_handshake(id, dial, remote, stream, started, deadline);
             }
             Goal::Answer(_) => self.accept_handshake(stream, remote, Instant::now()),
@@ -417,7 +424,7 @@ impl EventLoop {
     pub(super) fn start_handshake(
         &mut self,
         id: u64,
-        mut dial: Dial,
+        dial: Dial,
         remote: SocketAddr,
         stream: TcpStream,
         started: Instant,
@@ -426,8 +433,9 @@ impl EventLoop {
         let (expected, token, purpose) = (dial.peer.fingerprint, dial.token, dial.purpose);
         let rdma = &self.config.rdma;
         let mut params = self.params(purpose.features());
+        params.label = dial.path.as_ref().map(|path| path.label);
         if purpose.is_for_workers()
-            && dial.route == Route::Direct
+            && dial.indirect_route().is_none()
             && rdma.offers(&dial.peer.name, Instant::now())
         {
             params.features |= FEATURE_RDMA;
@@ -437,8 +445,6 @@ impl EventLoop {
             // The dialler's choice binds the acceptor, so a relay never sees plaintext.
             params.payload = Payload::Encrypted;
         } else {
-            // The network works, so another route would only lead to the same slow dataplane.
-            dial.route_until = None;
             silent = (dial.goal == Goal::Lane).then(|| Instant::now() + SILENCE_TIMEOUT);
         }
         let handshake =
@@ -539,6 +545,7 @@ impl EventLoop {
             instance: self.config.instance,
             chunk_length_max: self.config.chunk_length_max,
             payload: self.peer_config.payload,
+            label: None,
         }
     }
 

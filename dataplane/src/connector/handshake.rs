@@ -23,6 +23,7 @@ use std::net::{IpAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Instant;
 
+use dwcp_abi::wire::PathLabel;
 use dwcp_abi::wire::hello::{
     FEATURE_RDMA, HANDSHAKE_MESSAGE_MAX, HandshakeMessage, Hello, REFUSE_CLONE, REFUSE_STALE_INCARNATION,
     REFUSE_VERSION, Refuse, VersionRange, Welcome,
@@ -58,6 +59,8 @@ pub(super) struct LocalParams {
     pub(super) instance: u64,
     pub(super) chunk_length_max: u32,
     pub(super) payload: Payload,
+    /// The dialler's label of the lane's path.
+    pub(super) label: Option<PathLabel>,
 }
 
 /// The negotiated parameters.
@@ -68,6 +71,8 @@ pub(super) struct Negotiated {
     pub(super) instance: u64,
     pub(super) token: u64,
     pub(super) payload: LanePayload,
+    /// The label that the peer has sent.
+    pub(super) label: Option<PathLabel>,
     pub(super) chunk_length_max: u32,
 }
 
@@ -80,6 +85,7 @@ pub(super) enum LanePayload {
 /// The result of a successful handshake.
 #[derive(Debug)]
 pub(super) struct Established {
+    pub(super) local: IpAddr,
     pub(super) fingerprint: Fingerprint,
     pub(super) agreement: Negotiated,
     /// `None` if the lane continues in plaintext.
@@ -261,7 +267,7 @@ impl Handshake {
                 Some(LaneSecrets::from_extracted(self.connection.dangerous_extract_secrets()?)?)
             }
         };
-        Ok(Established { fingerprint, agreement, secrets, pair: self.pair })
+        Ok(Established { local: self.local, fingerprint, agreement, secrets, pair: self.pair })
     }
 
     /// Sends the dialler's `Hello` once the TLS handshake is complete.
@@ -278,7 +284,7 @@ impl Handshake {
             token,
             plaintext: self.params.payload == Payload::PlaintextIfBoth,
             chunk_length_max: self.params.chunk_length_max,
-            path: None,
+            path: self.params.label,
         };
         self.send(&HandshakeMessage::Hello(hello))?;
         self.state = State::AwaitingWelcome { token, purpose };
@@ -417,13 +423,14 @@ impl Handshake {
             return self.refuse(code, &text, stale.into());
         }
         let plaintext = hello.plaintext && known.peer_config.payload == Payload::PlaintextIfBoth;
+        let is_standby = known.peer_config.uplink_of(self.local).is_some_and(|uplink| uplink.is_standby);
         let welcome = Welcome {
             version,
             features: self.params.features & hello.features,
             instance: self.params.instance,
             plaintext,
             chunk_length_max: self.params.chunk_length_max,
-            path: None,
+            path: hello.path.map(|label| PathLabel { is_standby, ..label }),
         };
         self.send(&HandshakeMessage::Welcome(welcome))?;
         let agreement = Negotiated {
@@ -431,6 +438,7 @@ impl Handshake {
             features: welcome.features,
             instance: hello.instance,
             token: hello.token,
+            label: hello.path,
             payload: if plaintext { LanePayload::Plaintext } else { LanePayload::Encrypted },
             chunk_length_max: hello.chunk_length_max.min(self.params.chunk_length_max),
         };
@@ -493,6 +501,7 @@ impl Handshake {
             version: welcome.version,
             features: welcome.features & self.params.features,
             instance: welcome.instance,
+            label: welcome.path,
             token,
             payload,
             chunk_length_max: welcome.chunk_length_max.min(self.params.chunk_length_max),

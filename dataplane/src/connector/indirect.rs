@@ -1,17 +1,18 @@
-//! Leads a dial through its [routes](super::routes). On a reversed or relayed route, the dial is a *call*: it has no
+//! Starts a dial on its [route](super::routes). On a reversed or relayed route, the dial is a *call*: it has no
 //! socket yet, and repeats its request to other members until one of them provides a connection.
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::signalling::{Request, Signal, Ticket};
+use dwcp_engine::paths::Route;
 use ring::rand::{SystemRandom, generate};
 
 use super::counters::FailureKind;
 use super::dial::{Dial, Goal};
 use super::event_loop::EventLoop;
-use super::routes::Route;
 use super::{DialFailure, Direction, dial_error};
+use crate::network::interfaces::Interfaces;
 use crate::network::peer::PeerName;
 
 /// The calls in progress.
@@ -31,43 +32,25 @@ pub(super) struct Call {
 impl Call {
     /// The time of the next timeout.
     pub(super) fn due(&self) -> Instant {
-        self.repeat_at.min(self.deadline).min(self.dial.route_until.unwrap_or(self.deadline))
+        self.repeat_at.min(self.deadline)
     }
 }
 
 impl EventLoop {
-    /// Chooses the routes of a dial that has left the queue, and tries the first.
+    /// Starts a dial that has left the queue.
     pub(super) fn start_dial(&mut self, mut dial: Dial) {
-        let config = &self.peer_config;
-        let timeout = config.connect_timeout;
-        dial.routes = match dial.goal {
-            Goal::Lane => self.history.routes(config, &self.own, &dial.peer),
-            Goal::Probe => self.history.routes_without_relay(config, &self.own, &dial.peer),
-            // These are legs of other routes, which have at most one relay.
-            Goal::Signalling | Goal::Answer(_) | Goal::RelayLeg(_) => [Route::Direct].into(),
-        };
-        if dial.routes.is_empty() {
-            let reason = dial_error::no_route(&dial.peer.name);
-            return self.fail_dial(&dial, DialFailure::NoPeer, reason);
+        let timeout = self.peer_config.connect_timeout;
+        let started = Instant::now();
+        let deadline =
+            started + if dial.goal == Goal::Lane { timeout } else { timeout.min(AUXILIARY_TIMEOUT) };
+        if let Some(uplink) = dial.uplink().filter(|uplink| Interfaces::read().lacks(uplink)) {
+            return self.fail_dial(&dial, DialFailure::NoUplink, dial_error::no_uplink(uplink));
         }
-        let now = Instant::now();
-        let timeout = if dial.goal == Goal::Lane { timeout } else { timeout.min(AUXILIARY_TIMEOUT) };
-        self.try_next_route(dial, now, now + timeout);
-    }
-
-    /// Starts the dial's next route, or reports that all have failed.
-    pub(super) fn try_next_route(&mut self, mut dial: Dial, started: Instant, deadline: Instant) {
-        let Some(route) = dial.routes.pop_front() else {
-            let reason = dial_error::unreachable(&dial.peer.name, &dial.failures.join("; "));
-            self.parts.counters.count(FailureKind::Failed);
-            return self.fail_dial(&dial, DialFailure::Unreachable, reason);
-        };
-        let now = Instant::now();
-        dial.begin_route(route, now);
-        let intermediaries = match &dial.route {
-            Route::Direct => return self.connect(dial, Vec::new(), started, deadline),
+        let intermediaries = match dial.indirect_route() {
+            None => return self.connect(dial, Vec::new(), started, deadline),
+            Some(Route::Relay(relay)) => vec![relay.as_str().into()],
             // All are asked at once, so that a dead one costs no time.
-            Route::Reversed => {
+            Some(_) => {
                 let mut intermediaries =
                     self.peer_config.intermediaries(&self.own, &dial.peer, |roles| roles.is_rendezvous);
                 // If no third member can help, only the peer's own connection can, and its absence is the reason.
@@ -76,23 +59,21 @@ impl EventLoop {
                 }
                 intermediaries
             }
-            Route::Relay(relay) => vec![relay.clone()],
         };
         let Ok(ticket) = generate::<Ticket>(&SystemRandom::new()) else {
             dial.note_route_failure("the system has no randomness");
-            return self.try_next_route(dial, started, deadline);
+            return self.fail_unreachable(&dial);
         };
         let ticket = ticket.expose();
-        self.calls.insert(ticket, Call { dial, started, deadline, intermediaries, repeat_at: now });
-        self.send_requests(ticket, now);
+        self.calls.insert(ticket, Call { dial, started, deadline, intermediaries, repeat_at: started });
+        self.send_requests(ticket, started);
     }
 
-    /// Leaves a route that has not succeeded in time. It is tried again after the others, because it may only be slow.
-    pub(super) fn postpone_route(&mut self, mut dial: Dial, started: Instant, deadline: Instant) {
-        dial.note_route_failure("no answer");
-        dial.routes.push_back(dial.route.clone());
-        dial.timed_out.push(dial.route.clone());
-        self.try_next_route(dial, started, deadline);
+    /// Reports a dial that has nothing left to try.
+    pub(super) fn fail_unreachable(&mut self, dial: &Dial) {
+        let reason = dial_error::unreachable(&dial.peer.name, &dial.failures.join("; "));
+        self.parts.counters.count(FailureKind::Failed);
+        self.fail_dial(dial, DialFailure::Unreachable, reason);
     }
 
     fn send_requests(&mut self, ticket: Ticket, now: Instant) {
@@ -100,7 +81,7 @@ impl EventLoop {
         call.repeat_at = now + REPEAT_INTERVAL;
         // This node may be a rendezvous member itself, and the peer may have connected since the last request.
         let peer = &call.dial.peer.name;
-        if call.dial.route == Route::Reversed
+        if !call.dial.is_relayed()
             && self.signalling.connection(peer, Direction::Accepted).is_some()
             && !call.intermediaries.contains(peer)
         {
@@ -120,8 +101,7 @@ impl EventLoop {
             return;
         }
         let request = Request { member: dial.peer.fingerprint.0, ticket };
-        let signal =
-            if dial.route == Route::Reversed { Signal::Reverse(request) } else { Signal::Relay(request) };
+        let signal = if dial.is_relayed() { Signal::Relay(request) } else { Signal::Reverse(request) };
         match self.signalling.connection(intermediary, Direction::Dialled) {
             Some(connection) => {
                 connection.used_at = Instant::now();
@@ -156,10 +136,10 @@ impl EventLoop {
         let Some(call) = self.calls.get_mut(&ticket) else { return };
         call.intermediaries.retain(|other| other != intermediary);
         if call.intermediaries.is_empty()
-            && let Some(Call { mut dial, started, deadline, .. }) = self.calls.remove(&ticket)
+            && let Some(Call { mut dial, .. }) = self.calls.remove(&ticket)
         {
             dial.note_route_failure(reason);
-            self.try_next_route(dial, started, deadline);
+            self.fail_unreachable(&dial);
         }
     }
 
@@ -168,7 +148,7 @@ impl EventLoop {
         let Some(connection) = self.signalling.connection(relay, Direction::Dialled) else { return };
         let address = connection.remote;
         if let Some(Call { mut dial, started, deadline, .. }) =
-            self.take_call(ticket, &Route::Relay(relay.clone()))
+            self.take_call(ticket, &Route::Relay(relay.to_string()))
         {
             dial.addresses = [address].into();
             dial.bind = Some(ticket);
@@ -185,36 +165,27 @@ impl EventLoop {
     }
 
     fn take_call(&mut self, ticket: Ticket, route: &Route) -> Option<Call> {
-        self.calls.get(&ticket).filter(|call| call.dial.route == *route)?;
+        self.calls.get(&ticket).filter(|call| call.dial.indirect_route() == Some(route))?;
         self.calls.remove(&ticket)
     }
 
-    /// Repeats requests, ends the calls that have timed out, and probes the peers that are reached through a relay.
+    /// Repeats requests, and ends the calls that have timed out.
     pub(super) fn maintain_calls(&mut self, now: Instant) {
         let due = self.calls.iter().filter(|(_, call)| call.due() <= now);
         for ticket in due.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
             let Some(mut call) = self.calls.remove(&ticket) else { continue };
             if now >= call.deadline {
                 call.dial.note_route_failure("no answer");
-                call.dial.routes.clear();
-                self.try_next_route(call.dial, call.started, call.deadline);
-            } else if call.dial.is_route_overdue(now) {
-                self.postpone_route(call.dial, call.started, call.deadline);
+                self.fail_unreachable(&call.dial);
             } else {
                 // The request may have been sent on a connection whose NAT mapping has expired.
                 self.calls.insert(ticket, call);
                 self.send_requests(ticket, now);
             }
         }
-        for peer in self.history.poll_probes(now) {
-            if let Some(entry) = self.peer_config.by_name(&peer).cloned() {
-                self.queue_auxiliary(entry, Goal::Probe);
-            }
-        }
-        self.parts.counters.set_relayed_peers(self.history.relayed_peers());
     }
 }
 
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest time for a dial that serves another one, and for a probe.
+/// The longest time for a dial that serves another one.
 pub(super) const AUXILIARY_TIMEOUT: Duration = Duration::from_secs(10);

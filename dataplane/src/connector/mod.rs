@@ -6,7 +6,7 @@
 //! frames, choose workers or retry: it reports each established lane and failed dial to the [`LaneSink`]. The number
 //! and duration of incomplete handshakes are bounded.
 //!
-//! If a member cannot be dialled, the connection comes from another [route](routes). The handshake is the same.
+//! The path table decides what is dialled, and on which [route](routes). The handshake is the same on all of them.
 mod accept;
 mod address_change;
 mod attached;
@@ -34,7 +34,7 @@ mod task;
 pub(crate) mod tls;
 mod verify;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -42,6 +42,7 @@ use std::{fmt, io};
 
 use crossbeam_channel::{Sender, TrySendError, bounded};
 use dwcp_abi::bpf::TUNNEL_DSCP;
+use dwcp_abi::wire::PathLabel;
 use dwcp_abi::wire::hello::{
     FEATURE_ARCHIVES, FEATURE_COMPARE, FEATURE_DEFERRAL, FEATURE_DICTIONARIES, FEATURE_EARLY_REPORT,
     FEATURE_HISTORY, FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_REUSE, FEATURE_SAFEGUARDS,
@@ -49,6 +50,8 @@ use dwcp_abi::wire::hello::{
     FEATURE_STRIPE_LANE, FEATURE_STRIPING, FEATURE_SWARM, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3,
     FEATURE_TUNNEL, FEATURE_URGENT, FEATURE_WATCH, VERSIONS, VersionRange,
 };
+use dwcp_engine::PathId;
+use dwcp_engine::paths::{Route, Uplink};
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
@@ -57,10 +60,10 @@ pub(crate) use accept::is_resource_exhaustion;
 pub use attached::{AttachedLane, LaneParameters};
 pub use config::{Payload, PeerConfig, PeerEntry, Routing, SocketOptions};
 pub use counters::{ConnectorStats, Counters};
-pub(crate) use dial_error::{no_address, no_peer};
+pub(crate) use dial_error::{no_address, no_peer, no_route, on_all_paths};
 pub use incarnation::Incarnation;
 pub use relay_setup::RelayLegs;
-pub use routes::Detour;
+pub(crate) use routes::describe_route;
 
 use crate::identity::{Fingerprint, Identity};
 use crate::network::listeners::{Listeners, explain};
@@ -99,9 +102,9 @@ pub struct ConnectorLimits {
     pub accepting_per_source_max: usize,
     /// Incomplete outgoing handshakes of lanes. Further dials are queued.
     pub dialling_max: usize,
-    /// Incomplete outgoing handshakes per peer. If this exceeded the peer's `accepting_per_source_max`, the peer would
+    /// Incomplete outgoing handshakes per path. If this exceeded the peer's `accepting_per_source_max`, the peer would
     /// reject some of them.
-    pub dialling_per_peer_max: usize,
+    pub dialling_per_path_max: usize,
     /// Queued dial requests. Further requests fail.
     pub queued_dials_max: usize,
     /// Concurrent DNS lookups.
@@ -140,12 +143,16 @@ pub struct LaneReady {
     pub pair: Option<QueuePair>,
     /// The socket's remote address. It is unspecified for an attached lane.
     pub remote: SocketAddr,
-    /// The peer's configured address when the dial started; `None` if the lane was accepted or attached.
-    pub dialled: Option<String>,
+    /// The socket's local address.
+    pub local: IpAddr,
+    /// The uplink that has this address, if the lane was accepted.
+    pub uplink: Option<Uplink>,
+    /// The path of the [`DialRequest`]; `None` if the lane was accepted or attached.
+    pub path: Option<DialPath>,
+    /// The label that the peer has sent.
+    pub label: Option<PathLabel>,
     /// Whether the lane is an [`AttachedLane`].
     pub is_attached: bool,
-    /// Set if this node has dialled the lane through a relay. Hold it while the lane is open.
-    pub detour: Option<Arc<Detour>>,
 }
 
 /// Which side opened a lane.
@@ -228,6 +235,8 @@ pub struct DialFailed {
     pub purpose: Purpose,
     /// The number of lanes that failed.
     pub lanes: u16,
+    /// The path of the request.
+    pub path: Option<PathId>,
     /// The kind of failure.
     pub failure: DialFailure,
     /// A message for the operator, with the peer, its address and the fix.
@@ -241,6 +250,8 @@ pub enum DialFailure {
     NoPeer,
     /// The DNS lookup failed or timed out.
     Unresolved,
+    /// The uplink's interface or source address cannot be used.
+    NoUplink,
     /// No address accepted the connection.
     Unreachable,
     /// Connecting or the handshake timed out.
@@ -260,12 +271,13 @@ pub enum DialFailure {
 }
 
 impl DialFailure {
-    /// Whether other dials to the same peer would fail in the same way.
+    /// Whether other dials on the same path would fail in the same way.
     #[must_use]
     pub fn concerns_peer(self) -> bool {
         match self {
             Self::NoPeer
             | Self::Unresolved
+            | Self::NoUplink
             | Self::Unreachable
             | Self::TimedOut
             | Self::WrongIdentity
@@ -288,6 +300,28 @@ pub struct DialRequest {
     pub token: u64,
     /// What the lanes will carry.
     pub purpose: Purpose,
+    /// `None` dials the peer's first address, as a node without a path table does.
+    pub path: Option<DialPath>,
+}
+
+/// The path of a dial.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DialPath {
+    /// Returned with each result.
+    pub id: PathId,
+    /// How to get the connections.
+    pub route: Route,
+    /// Sent to the peer.
+    pub label: PathLabel,
+}
+
+/// Work that the [`LaneSink`] has for the connector.
+#[derive(Debug)]
+pub enum DialOrder {
+    /// Dial lanes.
+    Start(DialRequest),
+    /// Abandon the dials of a path, without reporting them.
+    Cancel(PathId),
 }
 
 /// Receives the connector's results. Methods run on the connector's thread and must not block.
@@ -296,13 +330,14 @@ pub trait LaneSink: Send {
     fn lane_ready(&mut self, lane: LaneReady);
     /// Requested lanes could not be established.
     fn dial_failed(&mut self, failed: DialFailed);
-    /// A peer was added, or its address has changed. All earlier results of dials concern the previous address, and all
-    /// later ones the new address.
-    fn address_changed(&mut self, _peer: &PeerName) {}
+    /// Called at least once a second, and after [`ConnectorHandle::waker`] was signalled.
+    fn take_orders(&mut self) -> Vec<DialOrder> {
+        Vec::new()
+    }
     /// Two processes use a peer's identity. `text` gives their addresses and the fix.
     fn peer_cloned(&mut self, _peer: &PeerName, _text: &str) {}
-    /// A peer has not responded, as `text` explains, either at an address that accepts connections or through a relay.
-    fn dial_unanswered(&mut self, _peer: &PeerName, _text: &str) {}
+    /// A peer has not responded, as `text` explains, at an address that accepts connections.
+    fn dial_unanswered(&mut self, _path: PathId, _text: &str) {}
     /// A peer is about to be dialled at this address.
     fn dialling(&mut self, _remote: SocketAddr) {}
     /// Two members are connected to this node, and want it to relay their bytes.
@@ -396,9 +431,9 @@ impl Default for ConnectorLimits {
     fn default() -> Self {
         Self {
             accepting_max: 256,
-            accepting_per_source_max: 16,
-            dialling_max: 32,
-            dialling_per_peer_max: 16,
+            accepting_per_source_max: 32,
+            dialling_max: 64,
+            dialling_per_path_max: 16,
             queued_dials_max: 1024,
             resolvers_max: 4,
         }
@@ -477,7 +512,7 @@ impl Drop for Connector {
 
 impl ConnectorHandle {
     /// Replaces the configuration. It also applies to handshakes in progress, which fail if their peer was removed.
-    /// Pending dials start again if the address of their peer has changed.
+    /// Pending dials without a path start again if the address of their peer has changed.
     pub fn set_config(&self, config: Arc<PeerConfig>) {
         // Sending fails only if the connector has stopped.
         if self.commands.send(Command::SetConfig(config)).is_ok() {
@@ -508,6 +543,12 @@ impl ConnectorHandle {
             self.wake_loop();
             while wait.recv().is_ok() {}
         }
+    }
+
+    /// The eventfd that makes the connector call [`LaneSink::take_orders`].
+    #[must_use]
+    pub fn waker(&self) -> Arc<EventFd> {
+        Arc::clone(&self.wake)
     }
 
     fn stop(&self) {

@@ -1,174 +1,43 @@
-//! Chooses the routes that a dial tries, and remembers which ones work. docs/design/routes.md explains them. This module
-//! opens no sockets; [`super::indirect`] follows its choice.
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+//! Lists the routes to a peer, from the configuration and this host's interfaces. The path table chooses among them.
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dwcp_abi::ipc::MemberRoles;
+use dwcp_engine::paths::{Route, Uplink};
 
 use super::config::{PeerConfig, PeerEntry};
 use crate::identity::Fingerprint;
+use crate::network::interfaces::{Interfaces, routed_source};
 use crate::network::peer::PeerName;
 
-/// A way to get a TCP connection to a peer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Route {
-    /// This node dials the peer's address.
-    Direct,
-    /// The peer dials this node on request: the connection reversal of RFC 5128, section 2.3.
-    Reversed,
-    /// This member joins a connection from this node to one with the peer.
-    Relay(PeerName),
-}
-
-/// The use of one relay for the lanes to one peer. Each such lane holds a reference. The flags guard no other data, so
-/// relaxed ordering is enough.
-#[derive(Debug)]
-pub struct Detour {
-    /// The relay.
-    pub relay: PeerName,
-    has_failed: AtomicBool,
-    is_obsolete: AtomicBool,
-}
-
-/// The results of earlier dials.
-#[derive(Debug, Default)]
-pub(super) struct RouteHistory {
-    /// The peers whose last lane without a relay was reversed.
-    reversed: BTreeSet<PeerName>,
-    relayed: BTreeMap<PeerName, Relayed>,
-}
-
-#[derive(Debug)]
-struct Relayed {
-    /// The last one is that of the latest lane.
-    detours: Vec<Arc<Detour>>,
-    probe_at: Instant,
-}
-
-impl Detour {
-    /// Makes the next dial prefer another relay, because a lane through this one was lost.
-    pub fn record_failure(&self) {
-        self.has_failed.store(true, Relaxed);
-    }
-
-    /// Whether the peer can be reached without a relay again. The lane should then be closed.
-    #[must_use]
-    pub fn is_obsolete(&self) -> bool {
-        self.is_obsolete.load(Relaxed)
-    }
-}
-
-impl RouteHistory {
-    /// The routes for a lane, in the order in which they are tried. `own` is this node's fingerprint.
-    pub(super) fn routes(&self, config: &PeerConfig, own: &Fingerprint, peer: &PeerEntry) -> VecDeque<Route> {
-        let without_relay = self.routes_without_relay(config, own, peer);
-        let mut relays: Vec<PeerName> = config.intermediaries(own, peer, |roles| roles.is_relay);
-        let relayed = self.relayed.get(&peer.name);
-        if let Some(latest) = relayed.and_then(|relayed| relayed.detours.last())
-            && let Some(position) = relays.iter().position(|relay| *relay == latest.relay)
-        {
-            // A relay that drops or alters data still completes handshakes, so only rotation gets past it.
-            let is_working = is_held(latest) && !latest.has_failed.load(Relaxed);
-            relays.rotate_left(position + usize::from(!is_working));
-        }
-        let relays = relays.into_iter().map(Route::Relay);
-        if relayed.is_some_and(Relayed::has_lanes) {
-            // The lanes to a peer share one rate controller, so they should also share one route.
-            relays.chain(without_relay).collect()
-        } else {
-            without_relay.into_iter().chain(relays).collect()
-        }
-    }
-
-    pub(super) fn routes_without_relay(
+impl PeerConfig {
+    /// The routes in the order of preference. `own` is this node's fingerprint.
+    pub(crate) fn routes(
         &self,
-        config: &PeerConfig,
         own: &Fingerprint,
         peer: &PeerEntry,
-    ) -> VecDeque<Route> {
-        let mut routes = VecDeque::new();
-        if !peer.address.is_empty() {
-            routes.push_back(Route::Direct);
+        further_addresses: &[String],
+        interfaces: &Interfaces,
+    ) -> Vec<Route> {
+        let mut routes = Vec::new();
+        for address in
+            [&peer.address].into_iter().chain(further_addresses).filter(|address| !address.is_empty())
+        {
+            let uplinks = uplinks_to(address, &self.uplinks, interfaces, routed_source);
+            routes
+                .extend(uplinks.into_iter().map(|uplink| Route::Direct { address: address.clone(), uplink }));
         }
-        let has_address = config.routing.roles(own).is_some_and(|roles| !roles.dials_out);
-        if has_address && config.routing.dials_out(&peer.fingerprint) {
-            let position = if self.reversed.contains(&peer.name) { 0 } else { routes.len() };
-            routes.insert(position, Route::Reversed);
+        let has_address = self.routing.roles(own).is_some_and(|roles| !roles.dials_out);
+        let dials_out = self.routing.dials_out(&peer.fingerprint);
+        if has_address && dials_out {
+            routes.push(Route::Reversed);
+        }
+        if dials_out || !routes.is_empty() {
+            let relays = self.intermediaries(own, peer, |roles| roles.is_relay);
+            routes.extend(relays.iter().map(|relay| Route::Relay(relay.to_string())));
         }
         routes
     }
 
-    /// Records that a route works. For a relay, it returns the value that the lane must hold.
-    pub(super) fn record_success(
-        &mut self,
-        peer: &PeerName,
-        route: &Route,
-        now: Instant,
-    ) -> Option<Arc<Detour>> {
-        match route {
-            Route::Relay(relay) => return Some(self.detour(peer, relay, now)),
-            Route::Direct => self.reversed.remove(peer),
-            Route::Reversed => self.reversed.insert(peer.clone()),
-        };
-        if let Some(relayed) = self.relayed.remove(peer) {
-            tracing::info!(%peer, "the peer is reached without a relay again");
-            relayed.detours.iter().for_each(|detour| detour.is_obsolete.store(true, Relaxed));
-        }
-        None
-    }
-
-    fn detour(&mut self, peer: &PeerName, relay: &PeerName, now: Instant) -> Arc<Detour> {
-        let new = || Relayed { detours: Vec::new(), probe_at: now + PROBE_INTERVAL };
-        let detours = &mut self.relayed.entry(peer.clone()).or_insert_with(new).detours;
-        match detours.last().filter(|latest| latest.relay == *relay) {
-            Some(latest) if !latest.has_failed.load(Relaxed) => return Arc::clone(latest),
-            Some(_) => {}
-            None => tracing::info!(%peer, %relay, "the peer is reached through a relay"),
-        }
-        detours.retain(is_held);
-        let detour =
-            Arc::new(Detour { relay: relay.clone(), has_failed: false.into(), is_obsolete: false.into() });
-        detours.push(Arc::clone(&detour));
-        detour
-    }
-
-    /// The peers with relayed lanes whose other routes should be tried again now.
-    pub(super) fn poll_probes(&mut self, now: Instant) -> Vec<PeerName> {
-        let mut due = Vec::new();
-        for (peer, relayed) in &mut self.relayed {
-            if relayed.has_lanes() && now >= relayed.probe_at {
-                relayed.probe_at = now + PROBE_INTERVAL;
-                due.push(peer.clone());
-            }
-        }
-        due
-    }
-
-    /// The number of peers to which this node has dialled lanes through a relay that are still open.
-    pub(super) fn relayed_peers(&self) -> usize {
-        self.relayed.values().filter(|relayed| relayed.has_lanes()).count()
-    }
-
-    pub(super) fn forget_removed_peers(&mut self, config: &PeerConfig) {
-        self.reversed.retain(|peer| config.by_name(peer).is_some());
-        self.relayed.retain(|peer, _| config.by_name(peer).is_some());
-    }
-}
-
-impl Relayed {
-    fn has_lanes(&self) -> bool {
-        self.detours.iter().any(is_held)
-    }
-}
-
-fn is_held(detour: &Arc<Detour>) -> bool {
-    Arc::strong_count(detour) > 1
-}
-
-impl PeerConfig {
     /// The third members with a role that can help this node to reach `peer`. Only members get such help.
     pub(super) fn intermediaries(
         &self,
@@ -186,28 +55,80 @@ impl PeerConfig {
     }
 }
 
-impl Route {
-    /// The time after which the next route is tried.
-    pub(super) const fn timeout(&self) -> Duration {
-        match self {
-            // It covers one retransmission of the SYN (RFC 6298, section 2.1).
-            Self::Direct => Duration::from_secs(2),
-            // These take up to six and twelve RTTs. The sum of the first two leaves a swarm link time for a relay.
-            Self::Reversed => Duration::from_secs(3),
-            Self::Relay(_) => Duration::from_secs(4),
+/// The uplinks that may lead to an address. `None` stands for the routing table.
+fn uplinks_to(
+    address: &str,
+    uplinks: &[Uplink],
+    interfaces: &Interfaces,
+    routed_source: impl Fn(IpAddr) -> Option<IpAddr>,
+) -> Vec<Option<Uplink>> {
+    if uplinks.is_empty() {
+        return vec![None];
+    }
+    let remote = address.parse().ok().map(|address: SocketAddr| address.ip());
+    let leads_there = |uplink: &&Uplink| {
+        remote.is_none_or(|remote| {
+            uplink.source.is_none_or(|source| source.is_ipv4() == remote.is_ipv4())
+                && !interfaces.is_elsewhere(remote, uplink)
+        })
+    };
+    let mut chosen: Vec<_> = uplinks.iter().filter(leads_there).cloned().map(Some).collect();
+    // Naming uplinks must not cut off a peer on the LAN or in a VPN.
+    let routed = routed_source(remote.unwrap_or(BEYOND_DEFAULT_ROUTE));
+    if chosen.is_empty() || routed.is_some_and(|local| !interfaces.has_uplink_at(local, uplinks)) {
+        chosen.insert(0, None);
+    }
+    chosen
+}
+
+/// Describes a route, to complete a sentence such as "the peer is reached".
+pub(crate) fn describe_route(route: &Route) -> String {
+    match route {
+        Route::Direct { address, uplink: None } => format!("at {address}"),
+        Route::Direct { address, uplink: Some(uplink) } => {
+            format!("at {address} over the uplink `{}`", uplink.name)
         }
+        Route::Reversed => "by asking it to dial this node".to_owned(),
+        Route::Relay(relay) => format!("through the relay `{relay}`"),
+        Route::Inbound => "on the lanes that it dials".to_owned(),
+        Route::Attached => "inside ssh".to_owned(),
     }
 }
 
-impl fmt::Display for Route {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Direct => f.write_str("at its address"),
-            Self::Reversed => f.write_str("by asking it to dial this node"),
-            Self::Relay(relay) => write!(f, "through the relay `{relay}`"),
-        }
+/// Stands for a host name, which is resolved only when it is dialled. No network uses it (RFC 5737).
+const BEYOND_DEFAULT_ROUTE: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_gets_the_uplinks_that_can_lead_to_it() {
+        let interfaces =
+            Interfaces::of(&[("wan0", [10, 0, 1, 1]), ("wan1", [10, 0, 2, 1]), ("lan", [10, 0, 3, 1])]);
+        let fibre =
+            Uplink { name: "fibre".into(), interface: Some("wan0".into()), source: None, is_standby: false };
+        let lte = Uplink {
+            name: "lte".into(),
+            interface: None,
+            source: Some([10, 0, 2, 1].into()),
+            is_standby: true,
+        };
+        let absent = Uplink { name: "absent".into(), interface: Some("ppp0".into()), ..fibre.clone() };
+        let names = |address: &str, uplinks: &[Uplink], subnet: u8| {
+            let chosen = uplinks_to(address, uplinks, &interfaces, |_| Some([10, 0, subnet, 1].into()));
+            chosen
+                .into_iter()
+                .map(|uplink| uplink.map_or("table".into(), |uplink| uplink.name))
+                .collect::<Vec<_>>()
+        };
+        let both = [fibre.clone(), lte.clone()];
+        assert_eq!(names("192.0.2.7:9000", &both, 1), ["fibre", "lte"]);
+        assert_eq!(names("far.example:9000", &both, 1), ["fibre", "lte"]);
+        assert_eq!(names("[2001:db8::1]:9000", &both, 1), ["fibre"]);
+        assert_eq!(names("10.0.2.7:9000", &both, 2), ["lte"]);
+        assert_eq!(names("10.0.3.7:9000", &both, 3), ["table"]);
+        assert_eq!(names("192.0.2.7:9000", &[lte], 1), ["table", "lte"]);
+        assert_eq!(names("10.0.1.7:9000", &[fibre, absent], 1), ["fibre", "absent"]);
     }
 }
-
-/// How often a node with relayed lanes checks whether it still needs the relay.
-const PROBE_INTERVAL: Duration = Duration::from_secs(10);

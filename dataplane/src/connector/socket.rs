@@ -3,28 +3,58 @@ use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsFd, AsRawFd as _};
 
+use dwcp_engine::paths::Uplink;
 use dwcp_sys::socket::{
     set_congestion_control, set_no_delay, set_receive_buffer, set_send_buffer, unlock_buffers,
 };
 use nix::errno::Errno;
 use nix::sys::socket::{
-    AddressFamily, SockFlag, SockType, SockaddrStorage, connect, getsockopt, setsockopt, socket, sockopt,
+    AddressFamily, SockFlag, SockType, SockaddrStorage, bind, connect, getsockopt, setsockopt, socket,
+    sockopt,
 };
 
 use super::config::SocketOptions;
+use crate::network::interfaces::Interfaces;
 
 /// Starts a non-blocking connect. The socket becomes writable once it has connected or failed.
 pub(crate) fn start_connect(address: SocketAddr, options: &SocketOptions) -> io::Result<TcpStream> {
+    start_connect_over(None, address, options)
+}
+
+/// As [`start_connect`], over an uplink.
+pub(super) fn start_connect_over(
+    uplink: Option<&Uplink>,
+    address: SocketAddr,
+    options: &SocketOptions,
+) -> io::Result<TcpStream> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
     let socket = socket(family, SockType::Stream, flags, None)?;
     // Set the buffers before connecting, because they determine the SYN's window scale (RFC 7323 §2).
     set_buffers(&socket, options);
     set_lane_options(&socket, options);
+    // A host name may have turned out to belong to a neighbour on another interface.
+    if let Some(uplink) = uplink.filter(|uplink| !Interfaces::read().is_elsewhere(address.ip(), uplink)) {
+        bind_to(&socket, uplink)?;
+    }
     match connect(socket.as_raw_fd(), &SockaddrStorage::from(address)) {
         Ok(()) | Err(Errno::EINPROGRESS) => Ok(socket.into()),
         Err(error) => Err(error.into()),
     }
+}
+
+fn bind_to(socket: &impl AsFd, uplink: &Uplink) -> io::Result<()> {
+    let failed = |error: Errno| {
+        io::Error::other(format!("cannot bind to the uplink `{}`: {}", uplink.name, error.desc()))
+    };
+    if let Some(interface) = &uplink.interface {
+        setsockopt(socket, sockopt::BindToDevice, &interface.into()).map_err(failed)?;
+    }
+    if let Some(source) = uplink.source {
+        bind(socket.as_fd().as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(source, 0)))
+            .map_err(failed)?;
+    }
+    Ok(())
 }
 
 /// Returns the result of [`start_connect`], once the socket is writable.

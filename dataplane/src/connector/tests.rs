@@ -350,7 +350,7 @@ fn dial_answered_with(answer: Vec<u8>, tls: impl FnOnce(&Identity) -> Tls) -> Di
     node.connector.handle().set_config(Arc::new(PeerConfig { peers, ..PeerConfig::default() }));
     node.connector
         .handle()
-        .dial(DialRequest { peer: name, lanes: 1, token: 0, purpose: Purpose::Jobs })
+        .dial(DialRequest { peer: name, lanes: 1, token: 0, purpose: Purpose::Jobs, path: None })
         .expect("queue capacity");
     let failed = node.failure();
     assert!(failed.reason.contains(&address), "{}", failed.reason);
@@ -439,7 +439,8 @@ fn an_unresponsive_peer_is_reported_once_and_the_dial_continues() {
     let peer = Connector::open(config, &identity, Box::new(Forward(sender))).expect("open");
     let address = peer.addresses()[0].to_string();
     let node = Node::with_peer(&identity, &address);
-    let request = DialRequest { peer: PeerName::from("peer"), lanes: 3, token: 0, purpose: Purpose::Jobs };
+    let request =
+        DialRequest { peer: PeerName::from("peer"), lanes: 3, token: 0, purpose: Purpose::Jobs, path: None };
     node.connector.handle().dial(request).expect("queue capacity");
     let event = node.events.recv_timeout(TIMEOUT);
     assert!(matches!(&event, Ok(Event::Unanswered(text)) if text.starts_with(&address)), "{event:?}");

@@ -3,7 +3,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_abi::codec::CodecError;
-use dwcp_abi::ipc::{self, CONGESTION_AUTO, ModelEnd, Setup};
+use dwcp_abi::ipc::{self, CONGESTION_AUTO, ModelEnd, PEER_ADDRESSES_MAX, Setup, UPLINKS_MAX};
+use dwcp_engine::paths::Uplink;
 use dwcp_hde::selector::{FOREST_BYTES_MAX, Forest, ModelRole};
 
 use crate::connector::{Payload, PeerEntry, SocketOptions};
@@ -38,6 +39,7 @@ impl Builder {
                     name: PeerName(Arc::from(peer.name)),
                     fingerprint: Fingerprint(peer.fingerprint),
                     address: String::from_utf8_lossy(peer.address).into_owned(),
+                    further_addresses: Vec::new(),
                     pacing_bytes_per_s: peer.pacing_bytes_per_s,
                     stay_connected: peer.stay_connected,
                     is_configured: matches!(message, Setup::Peer(_)),
@@ -47,7 +49,19 @@ impl Builder {
                 check("members", self.config.routing.members.len())?;
                 self.config.routing.members.push(*roles);
             }
-            Setup::Address(_) | Setup::Uplink(_) => {}
+            Setup::Address(further) => {
+                let peer = self
+                    .config
+                    .peers
+                    .last_mut()
+                    .ok_or(CodecError::Unknown { field: "address without a peer", value: 0 })?;
+                check_limit("addresses", 1 + peer.further_addresses.len(), PEER_ADDRESSES_MAX)?;
+                peer.further_addresses.push(String::from_utf8_lossy(further.address).into_owned());
+            }
+            Setup::Uplink(message) => {
+                check_limit("uplinks", self.config.uplinks.len(), UPLINKS_MAX)?;
+                self.config.uplinks.push((uplink(message)?, message.bytes_per_s));
+            }
             Setup::Relay(relay) => self.config.routing.relay_bytes_per_s = relay.bytes_per_s,
             Setup::Export(export) => {
                 check("exports", self.config.exports.len())?;
@@ -89,7 +103,8 @@ impl Builder {
                 let mut config = std::mem::take(&mut self.config);
                 config.generation = end.generation;
                 self.config.selector = config.selector.clone();
-                config.kernel.peer_ports = config.peers.iter().filter_map(port).collect();
+                config.kernel.peer_ports =
+                    config.peers.iter().flat_map(Peer::addresses).filter_map(port).collect();
                 return Ok(Some(config));
             }
         }
@@ -112,16 +127,30 @@ fn checked_model(end: &ModelEnd, bytes: &[u8]) -> SelectorModel {
     SelectorModel { id: end.model, role, percent: end.percent, forest: forest.ok().map(Arc::new) }
 }
 
-/// The peer's listening port.
-fn port(peer: &Peer) -> Option<u16> {
-    peer.address.rsplit_once(':')?.1.parse().ok()
+fn uplink(message: &ipc::Uplink<'_>) -> Result<Uplink, CodecError> {
+    let text = |bytes: &[u8]| (!bytes.is_empty()).then(|| String::from_utf8_lossy(bytes).into_owned());
+    let source = text(message.source).map(|source| source.parse()).transpose();
+    Ok(Uplink {
+        name: text(message.name).unwrap_or_default(),
+        interface: text(message.interface),
+        source: source.or(Err(CodecError::Unknown { field: "source address", value: 0 }))?,
+        is_standby: message.is_standby,
+    })
+}
+
+fn port(address: &str) -> Option<u16> {
+    address.rsplit_once(':')?.1.parse().ok()
 }
 
 fn check(field: &'static str, count: usize) -> Result<(), CodecError> {
-    if count < PEERS_MAX {
+    check_limit(field, count, PEERS_MAX)
+}
+
+fn check_limit(field: &'static str, count: usize, max: usize) -> Result<(), CodecError> {
+    if count < max {
         return Ok(());
     }
-    Err(CodecError::TooLarge { field, value: count as u64, max: PEERS_MAX as u64 })
+    Err(CodecError::TooLarge { field, value: count as u64, max: max as u64 })
 }
 
 /// Extracts the connector's part of a configuration.
@@ -135,6 +164,7 @@ pub(super) fn for_connector(config: &RuntimeConfig) -> crate::connector::PeerCon
     crate::connector::PeerConfig {
         peers: peers.collect(),
         routing: config.routing.clone(),
+        uplinks: config.uplinks.iter().map(|(uplink, _)| uplink.clone()).collect(),
         payload: if transport.encrypt { Payload::Encrypted } else { Payload::PlaintextIfBoth },
         connect_timeout: Duration::from_millis(u64::from(transport.connect_timeout_ms.clamp(100, 600_000))),
         socket: SocketOptions {

@@ -4,19 +4,19 @@ use std::net::TcpListener;
 use std::num::NonZero;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use dwcp_abi::ipc::Transport;
 use dwcp_abi::wire::CHUNK_BYTES;
+use dwcp_engine::paths::Usage;
 use dwcp_sys::ipc::WorkerLink;
 use dwcp_sys::proactor::{BackendChoice, Options, Preference};
 use dwcp_sys::worker_layout::{LANES_MAX, WorkerLayout, default_workers};
 
 use super::server::{ServeError, instance};
 use super::startup::{Running, Settings};
-use crate::connector::{AttachedLane, ConnectorConfig, DialRequest, Direction, LaneParameters, Purpose};
+use crate::connector::{AttachedLane, ConnectorConfig, Direction, LaneParameters};
 use crate::identity::Identity;
-use crate::network::lane_pool::LanePool;
 use crate::network::peer::PeerName;
 use crate::network::recv_mode::RecvMode;
 use crate::pipes::Streams;
@@ -96,18 +96,11 @@ impl Embedded {
 
     /// Sets the only peer, and the transport settings. If the peer has an address, its lanes are dialled immediately.
     pub fn set_peer(&self, peer: Peer, transport: Transport) {
-        let name = peer.name.clone();
-        // The workers must see the pending dials when they see the address, or they would dial the same lanes.
-        let lanes = if peer.address.is_empty() { 0 } else { self.lane_pool().dial_requested(&name) };
         let generation = self.running.node.config_generation() + 1;
         let mut config =
             RuntimeConfig { generation, transport, peers: vec![peer], ..RuntimeConfig::default() };
         config.make_temporary(&self.temporary);
         self.running.configure(&Arc::new(config));
-        let request = DialRequest { peer: name, lanes, token: 0, purpose: Purpose::Jobs };
-        if lanes > 0 && self.running.connector.handle().dial(request).is_err() {
-            tracing::warn!("the connector is busy, so no lane is dialled");
-        }
     }
 
     /// Makes a socket a lane to the peer. `agreed` is the result of [`LaneParameters::agree`].
@@ -119,7 +112,9 @@ impl Embedded {
     /// The number of established lanes to the peer.
     #[must_use]
     pub fn lanes(&self) -> u16 {
-        self.peer().map_or(0, |peer| self.lane_pool().lanes(&peer).0)
+        let node = &self.running.node;
+        let peer = self.peer().map(|name| node.peer_id(&name));
+        peer.map_or(0, |peer| node.paths.with(|table, _| table.lanes(peer, Usage::Jobs)))
     }
 
     /// Whether a thread has exited, after which the dataplane is unusable.
@@ -138,10 +133,6 @@ impl Embedded {
 
     fn peer(&self) -> Option<PeerName> {
         self.running.node.config().peers.first().map(|peer| peer.name.clone())
-    }
-
-    fn lane_pool(&self) -> MutexGuard<'_, LanePool> {
-        self.running.node.lane_pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,6 +3,7 @@
 //! again. A temporary node has no control, and runs an [`Embedded`] dataplane instead.
 mod config_builder;
 mod embedded;
+mod path_driver;
 mod server;
 mod startup;
 mod watchdog;

@@ -362,7 +362,7 @@ impl Server {
             (NodeCounter::TunnelMemoryBytes, running.tunnels.context_bytes()),
             (NodeCounter::RelayBytes, running.tunnels.relay_bytes()),
             (NodeCounter::RelayConnections, running.tunnels.relay_connections()),
-            (NodeCounter::RelayedPeers, connector.relayed_peers),
+            (NodeCounter::RelayedPeers, running.node.paths.with(|table, _| table.relayed_peers()) as u64),
         ];
         for (counter, value) in counted {
             stats.set(counter, value);

@@ -5,7 +5,6 @@ use std::num::NonZero;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Instant;
 
 use dwcp_abi::ipc::Attach;
 use dwcp_abi::wire::CHUNK_BYTES;
@@ -18,17 +17,15 @@ use dwcp_sys::worker_layout::WorkerLayout;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use super::config_builder::for_connector;
+use super::path_driver::{PathDriver, plans};
 use super::server::{Paths, ServeError, ServiceManager};
-use crate::connector::{
-    Connector, ConnectorConfig, DialFailed, Direction, LaneReady, LaneSink, Purpose, RelayLegs,
-};
+use crate::connector::{Connector, ConnectorConfig};
 use crate::identity::Identity;
-use crate::network::peer::PeerName;
 use crate::network::recv_mode::RecvMode;
 use crate::pipes::Streams;
 use crate::process::kernel_features::WorkerUp;
 use crate::runtime_config::RuntimeConfig;
-use crate::shared::{FirstSeen, Inbox, RoundRobin, SharedState, Stores, TunnelInbox, TunnelMessage, Tunnels};
+use crate::shared::{FirstSeen, Inbox, SharedState, Stores, TunnelInbox, TunnelMessage, Tunnels};
 use crate::swarm::{self, SwarmInbox, Swarms};
 use crate::tunnel;
 use crate::worker::{WorkerConfig, start};
@@ -98,9 +95,9 @@ impl Running {
         };
         let (mut running, inboxes) = Self::start_workers(settings, identity, state, streams)?;
         running.start_tunnels(inboxes.tunnels)?;
-        let connector = running.connector.handle();
+
         let node = Arc::clone(&running.node);
-        let resources = swarm::Resources { connector, node, identity, state, runtime: &paths.runtime };
+        let resources = swarm::Resources { node, identity, state, runtime: &paths.runtime };
         running.threads.push(swarm::start(inboxes.swarms, resources)?);
         Ok(running)
     }
@@ -130,16 +127,11 @@ impl Running {
         let (swarms, swarm_inbox) = Swarms::channel()?;
         let new_address = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
         let new_address = Arc::new(new_address.map_err(io::Error::from)?);
-        let (round_robin, bell) = (RoundRobin::default(), Arc::clone(&new_address));
-        let sink = Sink {
-            node: Arc::clone(&node),
-            round_robin,
-            tunnels: tunnels.clone(),
-            swarms: swarms.clone(),
-            new_address: bell,
-        };
+        let sink =
+            PathDriver::new(Arc::clone(&node), tunnels.clone(), swarms.clone(), Arc::clone(&new_address));
         connector.rdma = Arc::clone(&node.rdma);
         let connector = Connector::open(connector, identity, Box::new(sink))?;
+        node.paths.set_driver(connector.handle().waker());
         let (workers, threads) = (Vec::new(), Vec::new());
         let mut running =
             Self { node, link, connector, workers, tunnels, swarms, recv_mode, new_address, threads };
@@ -152,12 +144,7 @@ impl Running {
                 layout: layout.clone(),
                 swarms: running.swarms.clone(),
             };
-            let (up, thread) = start(
-                config,
-                &running.node,
-                running.connector.handle(),
-                &running.link.workers[usize::from(worker)],
-            )?;
+            let (up, thread) = start(config, &running.node, &running.link.workers[usize::from(worker)])?;
             running.workers.push(up);
             running.threads.push(thread);
         }
@@ -168,7 +155,7 @@ impl Running {
     pub(super) fn start_tunnels(&mut self, inbox: TunnelInbox) -> io::Result<()> {
         // This is the only place that sets it.
         drop(self.node.tunnels.set(self.tunnels.clone()));
-        self.threads.push(tunnel::start(inbox, self.connector.handle(), Arc::clone(&self.node))?);
+        self.threads.push(tunnel::start(inbox, Arc::clone(&self.node))?);
         Ok(())
     }
 
@@ -177,9 +164,14 @@ impl Running {
         let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
         Window::configure(config.transport.storage_concurrency.into(), cpus.max(self.workers.len()));
         self.node.rdma.configure(config.rdma.clone());
+        let plans = plans(&self.node, config);
         self.connector.handle().set_config(Arc::new(for_connector(config)));
-        self.node.set_config(Arc::clone(config));
-        self.tunnels.post(TunnelMessage::Config(Arc::clone(config)));
+        // Under the table's lock, no thread can see a peer without its paths, or a lane to a peer that it does not know.
+        self.node.paths.with(|table, now| {
+            self.node.set_config(Arc::clone(config));
+            self.tunnels.post(TunnelMessage::Config(Arc::clone(config)));
+            table.configure(now, plans);
+        });
     }
 
     /// Whether a worker, the tunnel thread or the swarm thread has exited, which is fatal for the process.
@@ -229,110 +221,4 @@ fn listen(attach: &Attach<'_>) -> Result<Vec<SocketAddr>, ServeError> {
     let addresses =
         text.to_socket_addrs().map_err(|source| ServeError::Listen { text: text.clone(), source })?;
     Ok(addresses.collect())
-}
-
-/// Passes lanes from the connector to the workers.
-struct Sink {
-    node: Arc<SharedState>,
-    round_robin: RoundRobin,
-    tunnels: Tunnels,
-    swarms: Swarms,
-    new_address: Arc<EventFd>,
-}
-
-impl Sink {
-    fn count_job_lane(&self, lane: &LaneReady) {
-        let mut pool = self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let was_failing = pool.is_failing(&lane.peer);
-        match lane.direction {
-            Direction::Dialled => pool.dialled(&lane.peer),
-            Direction::Accepted => pool.accepted(&lane.peer),
-        }
-        let is_back = was_failing && !pool.is_failing(&lane.peer);
-        drop(pool);
-        if is_back {
-            tracing::info!(peer = %lane.peer, "the peer is reachable again");
-        }
-    }
-}
-
-impl LaneSink for Sink {
-    fn dialling(&mut self, remote: SocketAddr) {
-        if self.node.add_peer_address(remote.ip()) {
-            // This fails only if the counter is full, and then the reader wakes up anyway.
-            let _ = self.new_address.write(1);
-        }
-    }
-
-    fn lane_ready(&mut self, lane: LaneReady) {
-        self.dialling(lane.remote);
-        match lane.purpose {
-            Purpose::Jobs => self.count_job_lane(&lane),
-            // The swarm thread counts and dials the lanes of its links.
-            Purpose::Swarm => {}
-            Purpose::Signalling => return,
-            Purpose::Tunnels | Purpose::Stripes => {
-                return self.tunnels.post(TunnelMessage::Lane(Box::new(lane)));
-            }
-        }
-        let worker = self.round_robin.take(&lane.peer, self.node.worker_count());
-        // The sender retires a lane, because a receiver would discard the tasks that are on their way.
-        let is_sender = self.node.config().temporary.as_ref().is_some_and(|temporary| temporary.is_sender);
-        let replaces_attached = is_sender && !lane.is_attached;
-        self.node.post(worker, Inbox::Lane(Box::new(lane)));
-        if replaces_attached {
-            (0..self.node.worker_count()).for_each(|worker| self.node.post(worker, Inbox::RetireAttached));
-        }
-    }
-
-    fn address_changed(&mut self, peer: &PeerName) {
-        self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner).reset_backoff(peer);
-        self.tunnels.post(TunnelMessage::AddressChanged(peer.clone()));
-    }
-
-    fn relay_ready(&mut self, legs: RelayLegs) {
-        self.tunnels.post(TunnelMessage::Relay(legs));
-    }
-
-    fn peer_cloned(&mut self, peer: &PeerName, text: &str) {
-        // One worker is enough to notify control.
-        self.node.post(0, Inbox::DialFailed { peer: peer.clone(), text: text.into() });
-    }
-
-    fn dial_unanswered(&mut self, peer: &PeerName, text: &str) {
-        let pool = self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let (lanes, _) = pool.lanes(peer);
-        drop(pool);
-        tracing::debug!(%peer, lanes, text, "a dial is not answered yet");
-        if lanes == 0 {
-            self.node.post(0, Inbox::Unanswered { peer: peer.clone(), text: text.to_owned() });
-        }
-    }
-
-    fn dial_failed(&mut self, failed: DialFailed) {
-        match failed.purpose {
-            Purpose::Jobs => {}
-            Purpose::Tunnels | Purpose::Stripes => {
-                return self.tunnels.post(TunnelMessage::DialFailed(failed));
-            }
-            Purpose::Swarm => return self.swarms.dial_failed(failed),
-            Purpose::Signalling => return,
-        }
-        let mut pool = self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let is_known = pool.is_failing(&failed.peer);
-        for _ in 0..failed.lanes {
-            pool.failed(&failed.peer, Instant::now());
-        }
-        drop(pool);
-        // Dials are retried indefinitely, so warn only once until the peer is back.
-        if is_known {
-            tracing::debug!(peer = %failed.peer, reason = failed.reason, "dial failed again");
-        } else {
-            tracing::warn!(peer = %failed.peer, reason = failed.reason, "dial failed");
-        }
-        let text: Arc<str> = failed.reason.into();
-        for worker in 0..self.node.worker_count() {
-            self.node.post(worker, Inbox::DialFailed { peer: failed.peer.clone(), text: Arc::clone(&text) });
-        }
-    }
 }

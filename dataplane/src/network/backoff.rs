@@ -1,4 +1,4 @@
-//! Exponential backoff for dials, `accept` and RDMA. The caller supplies the time.
+//! Exponential backoff for signalling connections, `accept` and RDMA. The caller supplies the time.
 use std::time::{Duration, Instant};
 
 /// A sequence of delays that doubles from `min` up to `max`.
@@ -12,11 +12,6 @@ impl Delays {
     /// The delay that follows `previous`, or the first one.
     pub(crate) fn after(self, previous: Option<Duration>) -> Duration {
         previous.map_or(self.min, |previous| (previous * 2).min(self.max))
-    }
-
-    /// The delay that follows this many earlier ones.
-    pub(crate) fn nth(self, earlier: u32) -> Duration {
-        self.min.saturating_mul(2_u32.saturating_pow(earlier)).min(self.max)
     }
 }
 
@@ -38,19 +33,13 @@ impl Backoff {
         self.until = Some(now + self.length);
     }
 
-    /// Ends the delay early. If the failure recurs soon, the next delay still doubles.
-    pub(crate) fn end(&mut self, now: Instant) {
-        self.until = self.until.map(|until| until.min(now));
-    }
-
     pub(crate) fn is_active(&self, now: Instant) -> bool {
         self.until.is_some_and(|until| now < until)
     }
 }
 
-/// The delays after a failed dial or a short-lived lane.
-pub(crate) const DIAL_DELAYS: Delays =
-    Delays { min: Duration::from_millis(250), max: Duration::from_secs(8) };
+/// The delays after a failed request.
+const DIAL_DELAYS: Delays = Delays { min: Duration::from_millis(250), max: Duration::from_secs(8) };
 
 #[cfg(test)]
 mod tests {
@@ -59,11 +48,10 @@ mod tests {
     #[test]
     fn delays_double_up_to_the_maximum() {
         let mut previous = None;
-        for (earlier, millis) in (0..).zip([250, 500, 1000, 2000, 4000, 8000, 8000]) {
+        for millis in [250, 500, 1000, 2000, 4000, 8000, 8000] {
             let delay = DIAL_DELAYS.after(previous);
-            assert_eq!([delay, DIAL_DELAYS.nth(earlier)], [Duration::from_millis(millis); 2]);
+            assert_eq!(delay, Duration::from_millis(millis));
             previous = Some(delay);
         }
-        assert_eq!(DIAL_DELAYS.nth(u32::MAX), DIAL_DELAYS.max);
     }
 }

@@ -1,7 +1,8 @@
-//! What all lanes need: peer names, listening sockets, the number of lanes, and the choice and control of a transport.
+//! What all lanes need: peer names, listening sockets, their paths, and the choice and control of a transport.
 pub(crate) mod backoff;
-pub mod lane_pool;
+pub mod interfaces;
 pub mod listeners;
+pub mod paths;
 pub mod peer;
 pub mod rdma;
 pub mod recv_mode;

@@ -4,7 +4,10 @@ use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use dwcp_engine::Congestion;
-use dwcp_sys::socket::{TcpStats, set_congestion_control};
+use dwcp_engine::paths::LaneCounters;
+use dwcp_sys::socket::{TcpStats, set_congestion_control, tcp_stats};
+use nix::libc::linger;
+use nix::sys::socket::{setsockopt, sockopt};
 
 /// The congestion control that was last selected for a lane, and when.
 #[derive(Debug)]
@@ -43,6 +46,27 @@ impl CongestionState {
         if let Err(error) = names.iter().try_for_each(|name| set_congestion_control(socket, name)) {
             tracing::debug!(?names, %error, "cannot change a lane's congestion control");
         }
+    }
+}
+
+/// The counters that show whether a lane's path works; `None` if the socket is not a TCP socket.
+pub(crate) fn lane_counters(socket: &impl AsFd) -> Option<LaneCounters> {
+    let stats = tcp_stats(socket).ok()?;
+    let is_waiting = stats.unacked_segments > 0 || stats.unanswered_probes > 0;
+    let in_flight = stats.sent_bytes.saturating_sub(stats.resent_bytes + stats.acked_bytes);
+    Some(LaneCounters {
+        acked_bytes: stats.acked_bytes,
+        arrived_bytes: stats.arrived_bytes(),
+        received_bytes: stats.received_bytes,
+        unacked_bytes: if is_waiting { in_flight.max(1) } else { 0 },
+        rtt_ns: u64::from(stats.rtt_us) * 1000,
+    })
+}
+
+/// Makes the socket discard its data when it is closed. Otherwise the kernel would deliver the data if the path came back.
+pub(crate) fn discard_on_close(socket: &impl AsFd) {
+    if let Err(error) = setsockopt(socket, sockopt::Linger, &linger { l_onoff: 1, l_linger: 0 }) {
+        tracing::debug!(%error, "cannot set SO_LINGER on a lane");
     }
 }
 

@@ -146,6 +146,26 @@ pub struct PathStatus {
     pub(super) rtt_min_us: u32,
     pub(super) busy: u16,
     pub(super) transitions: u32,
+    pub(super) others: OtherPaths,
+}
+
+/// The sums over a peer's other paths. A path without a pacing rate or a limit counts with its delivery rate.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) struct OtherPaths {
+    delivered: u64,
+    pacing_rate: u64,
+    configured: u64,
+    busy: u16,
+}
+
+impl OtherPaths {
+    pub(super) fn add(&mut self, status: &PathStatus) {
+        let Evidence { delivered, pacing_rate, configured, .. } = status.evidence;
+        self.delivered += delivered;
+        self.pacing_rate += pacing_rate.unwrap_or(delivered);
+        self.configured += configured.unwrap_or(delivered).min(pacing_rate.unwrap_or(u64::MAX));
+        self.busy += status.busy;
+    }
 }
 
 impl PathStatus {
@@ -159,11 +179,11 @@ impl PathStatus {
             rtt_us: self.rtt_us,
             rtt_min_us: self.rtt_min_us,
             resent_millionths: self.evidence.resent_millionths,
-            delivered_bytes_per_s: self.evidence.delivered,
-            pacing_bytes_per_s: self.evidence.pacing_rate.unwrap_or(0),
-            busy: self.busy,
+            delivered_bytes_per_s: self.evidence.delivered + self.others.delivered,
+            pacing_bytes_per_s: self.evidence.pacing_rate.map_or(0, |rate| rate + self.others.pacing_rate),
+            busy: self.busy + self.others.busy,
             transitions: self.transitions,
-            configured_bytes_per_s: self.evidence.configured.unwrap_or(0),
+            configured_bytes_per_s: self.evidence.configured.map_or(0, |rate| rate + self.others.configured),
             congestion,
         }
     }

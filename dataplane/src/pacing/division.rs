@@ -1,19 +1,19 @@
 //! Divides rates among flows, in proportion to their weights: a part's cap among the part's links, the node's limit
-//! among all flows, and a peer's limit and the rate of its path among the flows to that peer. This is the only place
+//! among all flows, and the limit of an uplink or a peer and the rate of a path among their flows. This is the only place
 //! that decides between jobs and orders.
 //!
 //! Each flow is paced at the rate that it would get if it were backlogged, so it can speed up at once. While it uses
 //! less, the other flows get the rest.
 use std::time::Instant;
 
-use dwcp_engine::{LONG_RTT_NS, PeerId};
+use dwcp_engine::{LONG_RTT_NS, PathId};
 
 use super::decision::{FlowRates, Rates};
 use super::fair_share::{Claim, first_rate, level, share};
 use super::flow::{FlowId, FlowMeasurement, FlowSummary};
-use super::{Path, Paths, bulk_share, lanes_in_use};
+use super::{Path, Paths, UplinkLimit, bulk_share, lanes_in_use};
 
-/// The rates of the flows to one peer.
+/// The rates of the flows of one path.
 #[derive(Debug, Default)]
 pub(super) struct Division {
     pub(super) flows: Vec<FlowRates>,
@@ -24,45 +24,66 @@ pub(super) struct Division {
 /// A flow during a division. Rates are in bytes per second, and infinite if there is no limit.
 #[derive(Debug, Clone, Copy)]
 struct Entry {
-    peer: PeerId,
+    path: PathId,
+    uplink: Option<UplinkLimit>,
     lanes: FlowMeasurement,
     used: f64,
     weight: f64,
-    /// The number of peers over which its sender's weight is spread, for the node's limit.
-    peers: f64,
-    /// The lower of its peer's limit and its path's rate.
+    /// The number of paths over which its sender's weight is spread, for the node's limit.
+    paths: f64,
+    /// The lowest of its peer's limit, its uplink's limit and its path's rate.
     ceiling: f64,
     /// The most that it will use, according to the steps so far.
     most: f64,
-    /// Its shares of its part's cap and of the node's limit.
+    /// Its shares of its part's cap and of the limits that span several paths.
     of_cap: f64,
-    of_node: f64,
+    of_limits: f64,
 }
 
 impl Paths {
-    pub(super) fn divide(&self, peer: PeerId, now: Instant) -> Division {
-        let Some(path) = self.paths.get(&peer) else { return Division::default() };
-        let mut entries = self.entries(peer, now);
-        entries.sort_unstable_by_key(|entry| entry.lanes.id);
+    pub(super) fn divide(&self, id: PathId, now: Instant) -> Division {
+        let Some(path) = self.paths.get(&id) else { return Division::default() };
+        let mut entries = self.entries(id, now);
+        entries.sort_unstable_by_key(|entry| (entry.lanes.id, entry.path));
         // The jobs to different peers are different senders.
-        let is_same_part = |a: &Entry, b: &Entry| a.lanes.id == b.lanes.id && a.lanes.id != FlowId::Jobs;
-        entries.chunk_by_mut(is_same_part).for_each(divide_cap);
-        if let Some(total) = path.limits.total {
-            let tunnels = self.paths.values().map(|path| path.tunnels_use(now)).sum();
-            divide_node_limit(&mut entries, peer, bulk_share(total, tunnels) as f64);
-        }
-        entries.retain(|entry| entry.peer == peer);
+        let is_same_sender = |a: &Entry, b: &Entry| {
+            a.lanes.id == b.lanes.id && (a.lanes.id != FlowId::Jobs || a.path.peer == b.path.peer)
+        };
+        entries.chunk_by_mut(is_same_sender).for_each(divide_cap);
+        entries.sort_unstable_by_key(|entry| entry.path);
+        let mut divide = |rate: Option<u64>, applies: &dyn Fn(PathId, Option<UplinkLimit>) -> bool| {
+            let Some(rate) = rate else { return };
+            let members = self.paths.iter().filter(|(id, path)| applies(**id, path.limits.uplink));
+            let tunnels = members.map(|(_, path)| path.tunnels_use(now)).sum();
+            let mut flows: Vec<&mut Entry> =
+                entries.iter_mut().filter(|entry| applies(entry.path, entry.uplink)).collect();
+            divide_limit(&mut flows, id, bulk_share(rate, tunnels) as f64);
+        };
+        divide(path.limits.uplink_bytes_per_s(), &|_, uplink| uplink == path.limits.uplink);
+        // The limit of a peer with one path is divided together with the path's rate.
+        divide(path.limits.peer.filter(|_| self.siblings(id).next().is_some()), &|other, _| {
+            other.peer == id.peer
+        });
+        divide(path.limits.total, &|_, _| true);
+        entries.retain(|entry| entry.path == id);
         path.divide(&entries, now)
     }
 
-    /// The flows to `peer`, and those to other peers that may share a limit or a cap with them.
-    fn entries(&self, peer: PeerId, now: Instant) -> Vec<Entry> {
+    /// The flows of a path, and those of other paths that may share a limit or a cap with them.
+    fn entries(&self, own: PathId, now: Instant) -> Vec<Entry> {
         let mut entries = Vec::new();
         for (&id, path) in &self.paths {
-            let is_coupled = |entry: &Entry| path.limits.total.is_some() || entry.lanes.cap.is_some();
-            let ceiling = || path.peer_limit(now).min(path.controlled_rate(now));
-            let all = path.flows.summaries(now).map(|flow| Entry::new(id, &flow, ceiling()));
-            entries.extend(all.filter(|entry| id == peer || entry.most >= 1.0 && is_coupled(entry)));
+            let shares_limit =
+                path.limits.total.is_some() || path.limits.uplink.is_some() || id.peer == own.peer;
+            let is_coupled = |entry: &Entry| shares_limit || entry.lanes.cap.is_some();
+            let ceiling = || {
+                path.peer_limit(now)
+                    .min(path.controlled_rate(now))
+                    .min(limit(path.limits.uplink_bytes_per_s()))
+            };
+            let all =
+                path.flows.summaries(now).map(|flow| Entry::new(id, path.limits.uplink, &flow, ceiling()));
+            entries.extend(all.filter(|entry| id == own || entry.most >= 1.0 && is_coupled(entry)));
         }
         let sending = entries.iter().filter(|entry| entry.lanes.is_backlogged());
         let heaviest = sending.map(|entry| entry.weight).fold(0.0, f64::max);
@@ -83,26 +104,26 @@ fn divide_cap(links: &mut [Entry]) {
         let of_cap = share(cap, 1.0, claims);
         let link = &mut links[index];
         link.of_cap = of_cap;
-        link.peers = (backlogged + usize::from(!link.lanes.is_backlogged())) as f64;
+        link.paths = (backlogged + usize::from(!link.lanes.is_backlogged())) as f64;
     }
     links.iter_mut().for_each(|link| link.most = link.most.min(link.of_cap));
 }
 
-/// Gives the flows to `peer` their shares of the node's limit.
-fn divide_node_limit(entries: &mut [Entry], peer: PeerId, total: f64) {
-    entries.sort_unstable_by_key(|entry| entry.peer);
+/// Gives the flows of `path` their shares of a limit. `entries` are all flows under that limit, sorted by path.
+fn divide_limit(entries: &mut [&mut Entry], path: PathId, total: f64) {
     // A flow cannot use more of the limit than its path gives it.
     let mut claims = Vec::with_capacity(entries.len());
-    for flows in entries.chunk_by(|a, b| a.peer == b.peer) {
-        let of_path = level(flows[0].ceiling, flows.iter().map(Entry::claim));
+    for flows in entries.chunk_by(|a, b| a.path == b.path) {
+        let of_path = level(flows[0].ceiling, flows.iter().map(|flow| flow.claim()));
         claims.extend(flows.iter().map(|flow| Claim {
-            weight: flow.weight / flow.peers,
+            weight: flow.weight / flow.paths,
             most: flow.most.min(of_path * flow.weight),
         }));
     }
-    for (index, entry) in entries.iter_mut().enumerate().filter(|(_, entry)| entry.peer == peer) {
-        entry.of_node = share(total, claims[index].weight, others(&claims, index).copied());
-        entry.most = entry.most.min(entry.of_node);
+    for (index, entry) in entries.iter_mut().enumerate().filter(|(_, entry)| entry.path == path) {
+        entry.of_limits =
+            share(total, claims[index].weight, others(&claims, index).copied()).min(entry.of_limits);
+        entry.most = entry.most.min(entry.of_limits);
     }
 }
 
@@ -116,7 +137,7 @@ impl Path {
         let mut rates = Vec::with_capacity(flows.len());
         for (index, flow) in flows.iter().enumerate() {
             let competitors = others(flows, index).map(Entry::claim);
-            let configured = flow.of_node.min(share(peer_limit, flow.weight, competitors.clone()));
+            let configured = flow.of_limits.min(share(peer_limit, flow.weight, competitors.clone()));
             let of_path = share(controlled, flow.weight, competitors);
             // Without a controlled rate, only the flows' own rates show what the path carries.
             let relative = if controlled.is_finite() { f64::INFINITY } else { relative_share(flows, index) };
@@ -137,7 +158,10 @@ impl Path {
             });
         }
         // Flows that are not backlogged have overlapping shares.
-        let configured = configured_sum.min(peer_limit).min(limit(self.limits.total));
+        let configured = configured_sum
+            .min(peer_limit)
+            .min(limit(self.limits.total))
+            .min(limit(self.limits.uplink_bytes_per_s()));
         Division { flows: rates, configured_bytes_per_s: finite(configured).filter(|_| configured > 0.0) }
     }
 
@@ -188,17 +212,18 @@ fn relative_share(flows: &[Entry], index: usize) -> f64 {
 }
 
 impl Entry {
-    fn new(peer: PeerId, flow: &FlowSummary, ceiling: f64) -> Self {
+    fn new(path: PathId, uplink: Option<UplinkLimit>, flow: &FlowSummary, ceiling: f64) -> Self {
         Self {
-            peer,
+            path,
+            uplink,
             lanes: flow.lanes,
             used: flow.bytes_per_s,
             weight: f64::from(flow.lanes.weight.max(1)),
-            peers: 1.0,
+            paths: 1.0,
             ceiling,
             most: if flow.lanes.is_backlogged() { f64::INFINITY } else { flow.bytes_per_s },
             of_cap: f64::INFINITY,
-            of_node: f64::INFINITY,
+            of_limits: f64::INFINITY,
         }
     }
 

@@ -7,36 +7,40 @@ mod decision;
 mod division;
 mod fair_share;
 mod flow;
+mod shared_bottleneck;
+mod siblings;
 mod starvation;
 mod stripes;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::{Fairness, PathLimit};
 use dwcp_abi::wire::PIECE_BYTES;
 use dwcp_engine::{
-    Congestion, Demand, LONG_RTT_NS, PathConfig, PathMode, PathSample, PeerId, RateController, RateDecision,
-    Reason,
+    Congestion, Demand, LONG_RTT_NS, PathConfig, PathId, PathMode, PathSample, PeerId, RateController,
+    RateDecision, Reason,
 };
 
 pub use aggregate::Measurement;
 use aggregate::{PeakRate, ReportTotals, SampleTotals};
 use bottleneck::Evidence;
-use decision::ReportedRate;
 pub use decision::{FlowRates, PacingDecision, PathChange, PathStatus, Rates};
+use decision::{OtherPaths, ReportedRate};
 use division::Division;
 use flow::Flows;
 pub use flow::{FlowId, FlowMeasurement};
+use shared_bottleneck::DelayHistory;
+pub use siblings::{PathOutlook, Standing};
 pub use starvation::Starvation;
 
-/// Paths by peer.
+/// The rate controller of each path.
 #[derive(Debug, Default)]
 pub struct Paths {
-    paths: HashMap<PeerId, Path>,
+    paths: BTreeMap<PathId, Path>,
 }
 
-/// The configured limits for the lanes to a peer. Rates are in bytes per second; `None` means unlimited.
+/// The configured limits for the lanes of a path. Rates are in bytes per second; `None` means unlimited.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct PathLimits {
     /// The path mode and the minimum and maximum number of lanes.
@@ -45,15 +49,32 @@ pub struct PathLimits {
     pub total: Option<u64>,
     /// Limit for all lanes to this peer.
     pub peer: Option<u64>,
+    /// Limit for all lanes on the path's uplink.
+    pub uplink: Option<UplinkLimit>,
     /// Limit for each lane.
     pub lane: Option<u64>,
 }
 
+/// The limit of an uplink.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UplinkLimit {
+    /// The uplink's position in the configuration.
+    pub index: usize,
+    /// The rate.
+    pub bytes_per_s: u64,
+}
+
 impl PathLimits {
+    /// The rate of [`Self::uplink`].
+    #[must_use]
+    pub fn uplink_bytes_per_s(&self) -> Option<u64> {
+        self.uplink.map(|uplink| uplink.bytes_per_s)
+    }
+
     /// Whether any rate limit is set.
     #[must_use]
     pub fn has_rate_limit(&self) -> bool {
-        self.total.or(self.peer).or(self.lane).is_some()
+        self.total.or(self.peer).or(self.lane).or(self.uplink_bytes_per_s()).is_some()
     }
 }
 
@@ -83,9 +104,14 @@ struct Path {
     /// The limit of the last period in which jobs were not just starting or finishing.
     last_limit: Option<PathLimit>,
     change: Option<PathChange>,
+    /// The latest status, and its time.
+    last_status: Option<(PathStatus, Instant)>,
+    /// The path table keeps jobs off this path.
+    is_held: bool,
+    delays: DelayHistory,
 }
 
-/// One worker's lanes to a peer.
+/// One worker's lanes on a path.
 #[derive(Debug, Clone, Copy)]
 struct Lanes {
     busy: u16,
@@ -96,24 +122,36 @@ struct Lanes {
 }
 
 impl Paths {
-    /// Sets how a path competes with cross traffic.
-    pub fn set_fairness(&mut self, peer: PeerId, fairness: Fairness) {
-        if let Some(path) = self.paths.get_mut(&peer) {
+    /// Whether a path has been measured.
+    #[must_use]
+    pub fn contains(&self, id: PathId) -> bool {
+        self.paths.contains_key(&id)
+    }
+
+    /// Drops a path's rate controller.
+    pub fn forget(&mut self, id: PathId) {
+        self.paths.remove(&id);
+    }
+
+    /// Sets how a path competes with cross traffic. Of the paths behind one bottleneck, only one competes.
+    pub fn set_fairness(&mut self, id: PathId, fairness: Fairness, now: Instant) {
+        let fairness = if self.yields(id, now) { Fairness::Background } else { fairness };
+        if let Some(path) = self.paths.get_mut(&id) {
             path.control.set_fairness(fairness);
         }
     }
 
-    /// Records a worker's measurement of all its lanes to a peer, and of each flow. Returns the resulting decision.
+    /// Records a worker's measurement of all its lanes on a path, and of each flow. Returns the resulting decision.
     pub fn report(
         &mut self,
-        peer: PeerId,
+        id: PathId,
         worker: u16,
         measured: &Measurement,
         flows: &[FlowMeasurement],
         limits: &PathLimits,
         now: Instant,
     ) -> PacingDecision {
-        let path = self.paths.entry(peer).or_insert_with(|| Path::new(now));
+        let path = self.paths.entry(id).or_insert_with(|| Path::new(now));
         let Measurement { busy, spare_thousandths, sharing, established, .. } = *measured;
         path.lanes.insert(worker, Lanes { busy, spare_thousandths, sharing, established, seen: now });
         path.limits = *limits;
@@ -133,38 +171,47 @@ impl Paths {
         let span = now.saturating_duration_since(path.since).as_nanos() as u64;
         // The workers' timers are not aligned, so accept an interval that is slightly too short.
         if span + span / 8 >= path.control.interval_ns() {
-            path.step(peer, span, now);
+            path.step(id, span, now);
         }
-        let Division { flows, configured_bytes_per_s } = self.divide(peer, now);
-        let path = self.paths.entry(peer).or_insert_with(|| Path::new(now));
-        PacingDecision {
-            flows,
-            status: path.status(configured_bytes_per_s, now),
-            change: path.change.take(),
-            ..path.decision()
-        }
+        self.detect_shared_bottleneck(id, measured, now);
+        let Division { flows, configured_bytes_per_s } = self.divide(id, now);
+        let path = self.paths.entry(id).or_insert_with(|| Path::new(now));
+        let status = path.status(configured_bytes_per_s, now);
+        let decision = PacingDecision { flows, change: path.change.take(), ..path.decision() };
+        PacingDecision { status: status.and_then(|status| self.status_of_peer(id, status, now)), ..decision }
     }
 
     /// Records the rate of a peer's tunnels, in bytes per second, and the number of their busy lanes. Returns the
     /// pacing rate of each lane; `None` means unpaced. Tunnels take priority, and bulk gets the remainder.
     pub fn report_tunnels(
         &mut self,
-        peer: PeerId,
+        id: PathId,
         bytes_per_s: u64,
         lanes: u16,
         limits: &PathLimits,
         now: Instant,
     ) -> Option<u64> {
-        let path = self.paths.entry(peer).or_insert_with(|| Path::new(now));
+        let path = self.paths.entry(id).or_insert_with(|| Path::new(now));
         path.tunnels = Some((bytes_per_s, now));
+        path.limits = *limits;
         let lanes = u64::from(lanes.max(1));
         let users = self.paths.values().filter(|path| path.tunnels_use(now) > 0).count().max(1) as u64;
         let each = |rate: u64| (rate - rate / BULK_MIN_DIVISOR) / lanes;
-        [limits.total.map(|rate| each(rate) / users), limits.peer.map(each)]
-            .into_iter()
-            .flatten()
-            .map(|rate| rate.max(1))
-            .min()
+        let on_uplink = self
+            .paths
+            .values()
+            .filter(|path| path.limits.uplink == limits.uplink && path.tunnels_use(now) > 0)
+            .count()
+            .max(1) as u64;
+        [
+            limits.total.map(|rate| each(rate) / users),
+            limits.peer.map(each),
+            limits.uplink_bytes_per_s().map(|rate| each(rate) / on_uplink),
+        ]
+        .into_iter()
+        .flatten()
+        .map(|rate| rate.max(1))
+        .min()
     }
 }
 
@@ -205,6 +252,9 @@ impl Path {
             reported_rate: ReportedRate::new(now),
             has_reported: false,
             last_limit: None,
+            last_status: None,
+            is_held: false,
+            delays: DelayHistory::default(),
             change: None,
         }
     }
@@ -240,7 +290,8 @@ impl Path {
             .map_or(0, |(rate, _)| rate)
     }
 
-    fn step(&mut self, peer: PeerId, interval_ns: u64, now: Instant) {
+    fn step(&mut self, id: PathId, interval_ns: u64, now: Instant) {
+        let peer = id.peer;
         let sample = std::mem::take(&mut self.sample);
         let began = std::mem::replace(&mut self.since, now);
         if self.totals.delivered_bytes == 0 && (sample.samples_busy == 0 || self.totals.busy_us == 0) {
@@ -281,6 +332,7 @@ impl Path {
         let RateDecision { rate_bytes_per_s, lanes, mode, congestion } = self.control.decision();
         tracing::trace!(
             peer = peer.0,
+            path = id.number,
             delivered_bytes_per_s = sample.delivered_bytes * 1000 / (interval_ns / 1_000_000).max(1),
             resent_bytes = sample.resent_bytes,
             rtt_us = rtt_ns / 1000,
@@ -374,6 +426,7 @@ impl Path {
             rtt_min_us: clamped(totals.rtt_min_ns / 1000),
             busy: self.busy(now),
             transitions: clamped(self.control.transitions()),
+            others: OtherPaths::default(),
         })
     }
 

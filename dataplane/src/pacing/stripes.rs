@@ -3,7 +3,7 @@
 //! lane to the peer, the tunnel thread's reports advance the controller.
 use std::time::Instant;
 
-use dwcp_engine::PeerId;
+use dwcp_engine::PathId;
 
 use super::{Lanes, Measurement, PacingDecision, Path, PathLimits, Paths, ReportTotals, STALE};
 
@@ -20,12 +20,12 @@ impl Paths {
     /// configured limits, which [`Self::report_tunnels`] applies to all tunnel lanes.
     pub fn report_stripes(
         &mut self,
-        peer: PeerId,
+        id: PathId,
         measured: &Measurement,
         limits: &PathLimits,
         now: Instant,
     ) -> PacingDecision {
-        let path = self.paths.entry(peer).or_insert_with(|| Path::new(now));
+        let path = self.paths.entry(id).or_insert_with(|| Path::new(now));
         let Measurement { busy, spare_thousandths, .. } = *measured;
         // The lanes get a share of the controller's rate, but none of the configured limit for bulk.
         path.lanes.insert(REPORTER, Lanes { busy, spare_thousandths, sharing: 0, established: 0, seen: now });
@@ -38,7 +38,7 @@ impl Paths {
                 path.rtt_min_ns = measured.rtt_min_ns;
             }
             path.sample.add(&path.stripes.add_to(&Measurement::default(), now));
-            path.step(peer, span, now);
+            path.step(id, span, now);
             // Only workers report the status, and their next report must not cover this time.
             path.totals = ReportTotals::new(now);
         }
@@ -101,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    const PEER: PeerId = PeerId(0);
+    const PATH: PathId = PathId::first(dwcp_engine::PeerId(0));
     const RTT_NS: u64 = 100_000_000;
     const LINK_BYTES_PER_S: u64 = 25_000_000;
 
@@ -122,12 +122,12 @@ mod tests {
     fn find_bottleneck(stripes: u16, job_lanes: Option<u16>) -> (u64, u64) {
         let (mut paths, start, limits) = (Paths::default(), Instant::now(), PathLimits::default());
         let all = u64::from(stripes + job_lanes.unwrap_or(0));
-        paths.report_stripes(PEER, &measured(stripes, all, 0), &limits, start);
+        paths.report_stripes(PATH, &measured(stripes, all, 0), &limits, start);
         for tick in 1..100 {
             let now = start + Duration::from_millis(20 * tick);
-            let decision = paths.report_stripes(PEER, &measured(stripes, all, 20), &limits, now);
+            let decision = paths.report_stripes(PATH, &measured(stripes, all, 20), &limits, now);
             if let Some(busy) = job_lanes {
-                paths.report_jobs(PEER, 0, &measured(busy, all, 20), &limits, now);
+                paths.report_jobs(PATH, 0, &measured(busy, all, 20), &limits, now);
             }
             if let Some(found) = decision.bottleneck_bytes_per_s {
                 return (found, decision.stripe_bytes_per_s.unwrap() * all);

@@ -41,7 +41,7 @@ impl Paths {
             backlogged: busy,
             ..FlowMeasurement::default()
         };
-        self.report(peer, worker, measured, &[jobs], limits, now)
+        self.report(PathId::first(peer), worker, measured, &[jobs], limits, now)
     }
 }
 
@@ -129,17 +129,17 @@ fn a_rate_limit_is_divided_among_busy_lanes() {
 fn tunnels_go_first_and_leave_the_rest_to_bulk() {
     let (mut paths, now) = (Paths::default(), Instant::now());
     let limits = PathLimits { total: Some(10_000_000), ..PathLimits::default() };
-    assert_eq!(paths.report_tunnels(PeerId(1), 6_000_000, 2, &limits, now), Some(4_500_000));
+    assert_eq!(paths.report_tunnels(PathId::first(PeerId(1)), 6_000_000, 2, &limits, now), Some(4_500_000));
     assert_eq!(
         paths.report_jobs(PeerId(2), 0, &busy(2), &limits, now).flow(FlowId::Jobs).tcp.of(true),
         Some(with_margin(2_000_000))
     );
-    paths.report_tunnels(PeerId(1), 20_000_000, 2, &limits, now);
+    paths.report_tunnels(PathId::first(PeerId(1)), 20_000_000, 2, &limits, now);
     assert_eq!(
         paths.report_jobs(PeerId(2), 0, &busy(2), &limits, now).flow(FlowId::Jobs).tcp.of(true),
         Some(with_margin(500_000))
     );
-    assert_eq!(paths.report_tunnels(PeerId(1), 1, 2, &PathLimits::default(), now), None);
+    assert_eq!(paths.report_tunnels(PathId::first(PeerId(1)), 1, 2, &PathLimits::default(), now), None);
 }
 
 #[test]

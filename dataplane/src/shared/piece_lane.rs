@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU32, AtomicU64, A
 
 use crossbeam_channel::Receiver;
 use dwcp_abi::wire::swarm::{Frame, Item};
-use dwcp_engine::{LaneId, LaneWait};
+use dwcp_engine::{LaneId, LaneWait, PathId};
 
 use super::piece_buffers::PieceBuffer;
 use crate::connector::Direction;
@@ -15,6 +15,8 @@ use crate::network::peer::PeerName;
 pub struct PieceLaneUp {
     /// The peer.
     pub peer: PeerName,
+    /// The lane's path.
+    pub path: PathId,
     /// Which side dialled.
     pub direction: Direction,
     /// The token of the dial.
@@ -37,6 +39,8 @@ pub enum PieceCommand {
     Item(Item, PieceBuffer),
     /// Stop sending an item.
     Abort(Item),
+    /// Stop sending pieces, and report each one that is incomplete with [`PieceEvent::Recalled`].
+    Recall,
     /// Send filler continuously, for a probe.
     StartFiller,
     /// Stop sending filler.
@@ -70,6 +74,8 @@ pub enum PieceEvent {
     Item(Item, PieceBuffer),
     /// The first data that belongs to no item. Only a probe may send it.
     Filler,
+    /// This piece was not sent completely, so another lane must send it.
+    Recalled(Item),
     /// The lane has closed, for this reason.
     Closed(String),
 }
@@ -95,8 +101,10 @@ pub struct PieceLaneCounters {
     pub is_blocked: AtomicBool,
     /// The minimum RTT; 0 if it is unknown.
     pub rtt_min_us: AtomicU32,
-    /// The number of lanes that the link's rate can keep busy; 0 if it is not known yet.
+    /// The number of lanes that the link's rate on this path can keep busy; 0 if it is not known yet.
     pub useful_lanes: AtomicU16,
+    /// Another path to the peer is much faster than the lane's.
+    pub is_minor: AtomicBool,
     wait: AtomicU8,
 }
 
@@ -106,7 +114,7 @@ impl PieceEvent {
     pub fn memory_bytes(&self) -> usize {
         match self {
             Self::Item(_, bytes) => size_of::<Self>() + bytes.len(),
-            Self::Frame(_) | Self::Filler | Self::Closed(_) => size_of::<Self>(),
+            Self::Frame(_) | Self::Filler | Self::Recalled(_) | Self::Closed(_) => size_of::<Self>(),
         }
     }
 }

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use crate::connector::{DialFailed, LaneReady, RelayLegs};
+use crate::connector::{LaneReady, RelayLegs};
+use crate::network::paths::PathLease;
 use crate::network::peer::PeerName;
 use crate::runtime_config::RuntimeConfig;
 
@@ -33,12 +34,18 @@ pub enum TunnelMessage {
     /// A new runtime configuration.
     Config(Arc<RuntimeConfig>),
     /// A tunnel lane was established.
-    Lane(Box<LaneReady>),
-    /// A dial for tunnel lanes failed.
-    DialFailed(DialFailed),
-    /// A peer has a new address. The connector sends this after the last lane to the previous address, and before the
-    /// first lane to the new one.
-    AddressChanged(PeerName),
+    Lane(Box<LaneReady>, PathLease),
+    /// No path provides a home lane.
+    NoLane {
+        /// The peer.
+        peer: PeerName,
+        /// The cause and the fix.
+        reason: String,
+        /// The peer has answered, but does not support tunnels.
+        is_reachable: bool,
+    },
+    /// A path has failed or was removed.
+    PathsChanged,
     /// Relay the bytes between two members.
     Relay(RelayLegs),
     /// Measure the RTT.

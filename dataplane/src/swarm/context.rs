@@ -5,7 +5,6 @@ use std::time::Instant;
 
 use dwcp_abi::ipc::swarm::Totals;
 
-use super::dialler::Dialler;
 use super::inbox::Swarms;
 use crate::identity::Identity;
 use crate::runtime_config::RuntimeConfig;
@@ -18,7 +17,7 @@ pub(super) struct Context {
     pub(super) identity: Identity,
     pub(super) state_directory: PathBuf,
     pub(super) inbox: Swarms,
-    pub(super) dialler: Dialler,
+
     pub(super) totals: Totals,
     /// Each open lane holds a clone.
     pub(super) lanes: Arc<()>,

@@ -2,6 +2,7 @@
 //! lane.
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
 use dwcp_abi::wire::swarm::{Frame, Item, PIPELINE_MAX, RequestFrame};
 use dwcp_engine::LaneWait;
@@ -10,6 +11,7 @@ use dwcp_swarm::Member;
 
 use super::lane::Traffic;
 use super::link::{LinkError, LinkReader, PeerLink};
+use super::recall::{recall_overdue, update_timers};
 use crate::shared::{PieceBuffer, PieceEvent};
 
 pub(super) struct Downstream {
@@ -44,6 +46,7 @@ enum State {
 struct Reader<'a> {
     requests: &'a mut Vec<RequestFrame>,
     sent_bytes: &'a mut usize,
+    queue: &'a mut VecDeque<Upload>,
 }
 
 impl Downstream {
@@ -62,8 +65,9 @@ impl Downstream {
     }
 
     /// Appends the requests that have arrived. Returns whether more may be waiting.
-    pub(super) fn receive(&mut self, now: std::time::Instant, requests: &mut Vec<RequestFrame>) -> bool {
-        self.link.receive(now, &mut Reader { requests, sent_bytes: &mut self.sent_bytes })
+    pub(super) fn receive(&mut self, now: Instant, requests: &mut Vec<RequestFrame>) -> bool {
+        self.link
+            .receive(now, &mut Reader { requests, sent_bytes: &mut self.sent_bytes, queue: &mut self.queue })
     }
 
     /// Queues an item. Segments overtake pieces, because no later piece can be requested without them.
@@ -119,20 +123,26 @@ impl Downstream {
     }
 
     /// Gives loaded items to the lanes that are about to run dry. Returns whether there was any.
-    pub(super) fn send(&mut self) -> bool {
+    pub(super) fn send(&mut self, now: Instant) -> bool {
+        update_timers(&mut self.link, now);
         let mut has_sent = false;
         while let Some(position) = self.next_loaded()
-            && let Some(lane) = self.lane_for(self.queue[position].item)
+            && let Some(lane) = self.lane_for(self.queue[position].item, now)
             && let Some(Upload { item, state: State::Loaded(bytes) }) = self.queue.remove(position)
         {
             self.link.lanes[lane].send_item(item, bytes);
+            if item.piece().is_some() {
+                self.link.lanes[lane].timer.start(now);
+            }
             has_sent = true;
         }
+        if self.queue.is_empty() && self.link.has_several_paths() {
+            recall_overdue(&mut self.link, now);
+        }
         // The rate controller must know whether a lane without data is starved or is not needed.
-        let useful = self.link.useful_lanes();
         let wait = if self.queue.is_empty() { LaneWait::Work } else { LaneWait::Storage };
         for (index, lane) in self.link.lanes.iter().enumerate() {
-            lane.counters().set_wait(if index < useful { wait } else { LaneWait::Nothing });
+            lane.counters().set_wait(if self.link.is_useful(index) { wait } else { LaneWait::Nothing });
         }
         has_sent
     }
@@ -145,12 +155,14 @@ impl Downstream {
     }
 
     /// For the same reason, segments use only the first lane. Pieces take turns, so that all windows grow.
-    fn lane_for(&mut self, item: Item) -> Option<usize> {
+    fn lane_for(&mut self, item: Item, now: Instant) -> Option<usize> {
         if item.piece().is_none() {
             return Some(0);
         }
-        let useful = self.link.useful_lanes();
-        let mut in_turn = (1..=useful).map(|step| (self.last_lane + step) % useful);
+        let count = self.link.lanes.len();
+        let mut in_turn = (1..=count)
+            .map(|step| (self.last_lane + step) % count)
+            .filter(|&lane| self.link.is_useful(lane) && !self.link.lanes[lane].timer.is_resting(now));
         self.last_lane = in_turn.find(|&lane| self.link.lanes[lane].counters().wants_item())?;
         Some(self.last_lane)
     }
@@ -161,6 +173,10 @@ impl LinkReader for Reader<'_> {
         match event {
             PieceEvent::Frame(Frame::Keepalive(_)) => {}
             PieceEvent::Frame(Frame::Request(request)) => self.requests.push(request),
+            // Every request accepts a plain piece.
+            PieceEvent::Recalled(item) => {
+                self.queue.push_back(Upload { item, state: State::Waiting(Encoding::Plain) })
+            }
             PieceEvent::Frame(_) | PieceEvent::Item(..) | PieceEvent::Filler | PieceEvent::Closed(_) => {
                 return Err(LinkError::Violation("the pulling side sent something other than requests"));
             }

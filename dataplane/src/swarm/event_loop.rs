@@ -17,7 +17,6 @@ use super::Resources;
 use super::audit::Audit;
 use super::context::{Context, LANES_MAX};
 use super::control::Control;
-use super::dialler::Dialler;
 use super::inbox::{Message, SwarmInbox};
 use super::lane::Lane;
 use super::link::PeerLink;
@@ -61,7 +60,7 @@ impl EventLoop {
             identity: resources.identity.clone(),
             state_directory: resources.state.to_owned(),
             inbox: inbox.handle,
-            dialler: Dialler::new(resources.connector),
+
             totals: Totals::default(),
             lanes: Arc::default(),
             start: now,
@@ -187,11 +186,9 @@ impl EventLoop {
         while let Ok(message) = self.messages.try_recv() {
             match message {
                 Message::Lane(up) => self.add_lane(up),
-                Message::DialFailed(failed) => {
-                    self.cx.dialler.handle_ended(&failed.peer, failed.lanes, Some(self.cx.now));
-                    if let Some(link) = self.links().find(|link| link.is_dialled() && link.id == failed.token)
-                    {
-                        link.handle_dial_failed(failed);
+                Message::DialFailed { link: id, reason } => {
+                    if let Some(link) = self.links().find(|link| link.is_dialled() && link.id == id) {
+                        link.handle_dial_failed(reason);
                     }
                 }
                 Message::Stored { serial, completion } => {
@@ -216,9 +213,7 @@ impl EventLoop {
         let PieceLaneUp { direction, token, .. } = up;
         let lane = Lane::new(up, &self.cx);
         let peer = lane.peer();
-        if direction == Direction::Dialled {
-            self.cx.dialler.handle_ended(peer, 1, None);
-        }
+
         // As with the lanes of jobs, a peer may take no more than it leaves to the others.
         let waiting = self.unassigned.iter().filter(|waiting| waiting.lane.peer() == peer).count();
         let linked: usize = self.links().filter(|link| link.peer == *peer).map(|link| link.lanes.len()).sum();

@@ -8,7 +8,6 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use super::queries::Answer;
 use super::storage::Completion;
-use crate::connector::DialFailed;
 use crate::runtime_config::Refusal;
 use crate::shared::PieceLaneUp;
 
@@ -31,7 +30,10 @@ pub struct SwarmInbox {
 /// The connector bounds its handshakes, and every other message answers work that the swarm thread has started.
 pub(super) enum Message {
     Lane(PieceLaneUp),
-    DialFailed(DialFailed),
+    DialFailed {
+        link: u64,
+        reason: String,
+    },
     /// A storage job of the part with this serial number has finished.
     Stored {
         serial: u64,
@@ -74,8 +76,8 @@ impl Swarms {
     }
 
     /// Reports swarm lanes that could not be established.
-    pub fn dial_failed(&self, failed: DialFailed) {
-        self.post(Message::DialFailed(failed));
+    pub fn dial_failed(&self, link: u64, reason: String) {
+        self.post(Message::DialFailed { link, reason });
     }
 
     /// Makes the thread exit. Its parts keep their state on disk.

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use dwcp_abi::wire::swarm::{Frame, Item};
+use dwcp_engine::PathId;
 
 use super::context::Context;
+use super::recall::PieceTimer;
 use super::stream::append_message;
 use crate::network::peer::PeerName;
 use crate::shared::{
@@ -19,6 +21,7 @@ pub(super) struct Lane {
     pub(super) number: usize,
     /// Whether the other side has sent a frame on it.
     pub(super) is_used: bool,
+    pub(super) timer: PieceTimer,
     /// The frames since the last flush.
     frames: Vec<u8>,
     /// The latest items that the lane was given. The worker has sent all earlier ones.
@@ -43,6 +46,7 @@ impl Lane {
             node: Arc::clone(&cx.node),
             number: 0,
             is_used: false,
+            timer: PieceTimer::default(),
             frames: Vec::new(),
             recent_items: VecDeque::new(),
             counted: Traffic::default(),
@@ -52,6 +56,10 @@ impl Lane {
 
     pub(super) fn peer(&self) -> &PeerName {
         &self.up.peer
+    }
+
+    pub(super) fn path(&self) -> PathId {
+        self.up.path
     }
 
     pub(super) fn counters(&self) -> &PieceLaneCounters {

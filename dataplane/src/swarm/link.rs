@@ -1,13 +1,14 @@
-//! The lanes that connect this node to one peer for one purpose, with their dialling and keepalives. If a lane in use
+//! The lanes that connect this node to one peer for one purpose, on all active paths, and their keepalives. If a lane in use
 //! fails, the whole link is closed.
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::swarm::{Frame, Join, Keepalive, LINK_LANES_MAX, LinkKind};
+use dwcp_engine::paths::Usage;
 
 use super::context::Context;
 use super::lane::{Lane, Traffic};
-use crate::connector::DialFailed;
+use crate::network::paths::LaneRequest;
 use crate::network::peer::PeerName;
 use crate::shared::{PartShare, PieceCommand, PieceEvent};
 
@@ -32,7 +33,9 @@ pub(super) struct PeerLink {
 struct Dial {
     join: Join,
     wanted: usize,
-    requested: usize,
+    /// The lanes that have joined, including closed ones.
+    joined: usize,
+    request: LaneRequest,
 }
 
 /// Why a link is closed.
@@ -67,7 +70,8 @@ impl PeerLink {
         cx: &mut Context,
     ) -> Self {
         let id = cx.next_serial();
-        let dial = Dial { join: Join { order, link: id, kind, duration_ms }, wanted: 1, requested: 0 };
+        let request = cx.node.paths.request(cx.node.peer_id(&peer), Usage::Link(id));
+        let dial = Dial { join: Join { order, link: id, kind, duration_ms }, wanted: 1, joined: 0, request };
         Self { dial: Some(dial), is_established: false, ..Self::new(id, peer, cx.now) }
     }
 
@@ -107,13 +111,19 @@ impl PeerLink {
     }
 
     pub(super) fn add_lane(&mut self, mut lane: Lane) {
+        if let Some(dial) = &mut self.dial {
+            // A path that was slow to answer may add its lanes to those of the path that stood in for it.
+            if dial.joined == LINK_LANES_MAX {
+                return;
+            }
+            dial.joined += 1;
+            lane.send(&Frame::Join(dial.join));
+        }
         lane.number = self.lanes.last().map_or(0, |last| last.number + 1);
         if lane.number == LINK_LANES_MAX {
             return self.fail(LinkError::Violation("a link has too many lanes"));
         }
-        if let Some(dial) = &self.dial {
-            lane.send(&Frame::Join(dial.join));
-        }
+
         if let Some(share) = self.share {
             lane.command(PieceCommand::Share(share));
         }
@@ -128,9 +138,9 @@ impl PeerLink {
     }
 
     /// A link that has a lane continues without the ones that failed.
-    pub(super) fn handle_dial_failed(&mut self, failed: DialFailed) {
+    pub(super) fn handle_dial_failed(&mut self, reason: String) {
         if self.lanes.is_empty() {
-            self.fail(LinkError::Lane(failed.reason));
+            self.fail(LinkError::Lane(reason));
         }
     }
 
@@ -187,17 +197,35 @@ impl PeerLink {
         if let Some(dial) = &mut self.dial {
             // All lanes are dialled at once, so that they are ready when the first pieces are requested.
             let lanes_max = if cx.has_spare_lanes() { cx.config.transport.max_streams.max(1) } else { 1 };
-            let wanted = dial.wanted.min(lanes_max.into());
-            if dial.requested < wanted {
-                dial.requested += cx.dialler.dial(&self.peer, self.id, wanted - dial.requested, cx.now);
-            }
+            dial.request.set(lanes_max.min(dial.wanted as u16));
         }
-        if cx.now.saturating_duration_since(self.keepalive_at) >= KEEPALIVE_INTERVAL {
-            self.keepalive_at = cx.now;
-            self.send(&Frame::Keepalive(Keepalive));
-        }
+        self.send_keepalives(cx.now);
         self.flush();
         self.error.take().map_or(Ok(()), Err)
+    }
+
+    /// Uses the first lane of each path. The path table needs the traffic to notice that a path has failed.
+    fn send_keepalives(&mut self, now: Instant) {
+        let interval =
+            if self.has_several_paths() { MULTIPATH_KEEPALIVE_INTERVAL } else { KEEPALIVE_INTERVAL };
+        if now.saturating_duration_since(self.keepalive_at) < interval {
+            return;
+        }
+        self.keepalive_at = now;
+        for index in 0..self.lanes.len() {
+            if self.rank_on_path(index) == 0 {
+                self.lanes[index].send(&Frame::Keepalive(Keepalive));
+            }
+        }
+    }
+
+    pub(super) fn has_several_paths(&self) -> bool {
+        self.lanes.iter().any(|lane| lane.path() != self.lanes[0].path())
+    }
+
+    /// The number of earlier lanes on the same path.
+    fn rank_on_path(&self, index: usize) -> usize {
+        self.lanes[..index].iter().filter(|lane| lane.path() == self.lanes[index].path()).count()
     }
 
     /// Additional lanes join only after the first, because an acceptor that is short of lanes keeps only its first.
@@ -206,10 +234,18 @@ impl PeerLink {
         self.lanes.iter_mut().take(joined).for_each(Lane::flush);
     }
 
-    /// The lanes that should carry data. The others are on standby, because the link's rate cannot keep them busy.
+    /// Whether a lane should carry data. The others are on standby, because their path's rate cannot keep them busy.
+    pub(super) fn is_useful(&self, index: usize) -> bool {
+        let counters = self.lanes[index].counters();
+        // On a slow path, a piece would hold up the notices that the fast paths' requests depend on.
+        if index == 0 && counters.is_minor.load(Relaxed) && self.has_several_paths() {
+            return false;
+        }
+        self.rank_on_path(index) < usize::from(counters.useful_lanes.load(Relaxed).max(1))
+    }
+
     pub(super) fn useful_lanes(&self) -> usize {
-        let useful = self.lanes.first().map_or(0, |lane| lane.counters().useful_lanes.load(Relaxed));
-        usize::from(useful.max(1)).min(self.lanes.len())
+        (0..self.lanes.len()).filter(|&index| self.is_useful(index)).count()
     }
 
     /// The minimum RTT of the first lane; 0 if it is unknown.
@@ -221,4 +257,5 @@ impl PeerLink {
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const EVENTS_PER_ITERATION: usize = 64;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const MULTIPATH_KEEPALIVE_INTERVAL: Duration = Duration::from_millis(200);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);

@@ -8,7 +8,6 @@ mod audit;
 mod context;
 mod control;
 mod destination;
-mod dialler;
 mod downstream;
 mod dry_run;
 mod event_loop;
@@ -20,6 +19,7 @@ mod part;
 mod pool;
 mod probe;
 mod queries;
+mod recall;
 mod releases;
 mod storage;
 mod stream;
@@ -32,7 +32,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use crate::connector::ConnectorHandle;
 use crate::identity::Identity;
 use crate::shared::SharedState;
 pub use inbox::{SwarmInbox, Swarms};
@@ -41,8 +40,6 @@ pub(crate) use stream::{PREFIX_BYTES, write_message};
 
 /// What the thread needs from the rest of the dataplane.
 pub struct Resources<'a> {
-    /// Dials lanes.
-    pub connector: ConnectorHandle,
     /// The configuration, the workers and the baselines.
     pub node: Arc<SharedState>,
     /// Signs manifests.

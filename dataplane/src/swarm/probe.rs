@@ -94,7 +94,7 @@ impl GoodputProbe {
         let before = std::mem::replace(&mut self.filling_lanes, wanted);
         if wanted != before {
             for (index, lane) in self.link.lanes.iter().enumerate() {
-                lane.command(if index < wanted {
+                lane.command(if !is_over && self.link.is_useful(index) {
                     PieceCommand::StartFiller
                 } else {
                     PieceCommand::StopFiller
@@ -139,7 +139,11 @@ impl LinkReader for Reader {
             PieceEvent::Frame(Frame::Keepalive(_)) => {}
             PieceEvent::Filler if !self.sends => {}
             PieceEvent::Frame(Frame::Probed(probed)) if self.sends => self.result = Some(probed.bytes_per_s),
-            PieceEvent::Frame(_) | PieceEvent::Item(..) | PieceEvent::Filler | PieceEvent::Closed(_) => {
+            PieceEvent::Frame(_)
+            | PieceEvent::Item(..)
+            | PieceEvent::Filler
+            | PieceEvent::Recalled(_)
+            | PieceEvent::Closed(_) => {
                 return Err(LinkError::Violation("a frame does not belong to a probe"));
             }
         }

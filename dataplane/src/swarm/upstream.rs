@@ -58,7 +58,7 @@ impl<P: Puller> LinkReader for Reader<'_, P> {
                     self.puller.handle_item(item, bytes);
                 }
             }
-            PieceEvent::Frame(_) | PieceEvent::Filler | PieceEvent::Closed(_) => {
+            PieceEvent::Frame(_) | PieceEvent::Filler | PieceEvent::Recalled(_) | PieceEvent::Closed(_) => {
                 return Err(LinkError::Violation(
                     "the serving side sent something other than notices and items",
                 ));

@@ -26,8 +26,6 @@ pub struct Temporary {
     pub write: Vec<Vec<u8>>,
     /// If it is set, it replaces `read` and `write`.
     pub confinement: Option<Confinement>,
-    /// This node sends the files, and its peer receives them.
-    pub is_sender: bool,
     /// Both nodes of a local copy have the same value here.
     pub local_sources: Option<Arc<LocalSources>>,
     /// The peer's limit on open files, once it has reported one.

@@ -21,7 +21,7 @@ use super::relay::Relay;
 use super::stats::Reporter;
 use super::target::Target;
 use crate::connector::resolve::Resolver;
-use crate::connector::{ConnectorHandle, DialFailure, DialRequest, Purpose, no_address, no_peer};
+use crate::connector::{no_address, no_peer};
 use crate::network::peer::PeerName;
 use crate::runtime_config::RuntimeConfig;
 use crate::shared::{Inbox, SharedState, TunnelInbox, TunnelMessage};
@@ -29,7 +29,6 @@ use crate::shared::{Inbox, SharedState, TunnelInbox, TunnelMessage};
 /// The thread's state.
 pub(super) struct EventLoop {
     inbox: TunnelInbox,
-    connector: ConnectorHandle,
     node: Arc<SharedState>,
     config: Arc<RuntimeConfig>,
     poller: Poller,
@@ -61,6 +60,7 @@ pub(super) struct LoopContext<'a> {
     pub(super) listeners: &'a mut BTreeMap<u64, Listener>,
     pub(super) compressor: &'a mut Compressor,
     pub(super) config: &'a RuntimeConfig,
+    pub(super) node: &'a SharedState,
     pub(super) scratch: &'a mut [u8],
     /// Newly requested targets.
     pub(super) requested: &'a mut Vec<(PeerName, ConnectionKey, Vec<u8>)>,
@@ -74,18 +74,13 @@ pub(super) struct LoopContext<'a> {
 }
 
 impl EventLoop {
-    pub(super) fn new(
-        inbox: TunnelInbox,
-        connector: ConnectorHandle,
-        node: Arc<SharedState>,
-    ) -> io::Result<Self> {
+    pub(super) fn new(inbox: TunnelInbox, node: Arc<SharedState>) -> io::Result<Self> {
         let mut poller = Poller::new()?;
         poller.add(&*inbox.wake, Source::Wake)?;
         let resolver = Resolver::new(RESOLVERS_MAX, Arc::clone(&inbox.wake));
         let start = Instant::now();
         Ok(Self {
             inbox,
-            connector,
             node,
             config: Arc::default(),
             poller,
@@ -189,50 +184,34 @@ impl EventLoop {
         while let Ok(message) = self.inbox.messages.try_recv() {
             match message {
                 TunnelMessage::Config(config) => self.apply_config(config),
-                TunnelMessage::Lane(ready) => {
+                TunnelMessage::Lane(ready, lease) => {
                     let (name, fingerprint) = (ready.peer.clone(), ready.fingerprint);
                     let free_slots = self.free_stripe_slots();
-                    self.with_peer(&name, |peer, cx| peer.lane_up(*ready, free_slots, cx));
+                    self.with_peer(&name, |peer, cx| peer.lane_up(*ready, lease, free_slots, cx));
                     // The connector may have established the lane under an older configuration.
                     if self.config.peer(&name).is_none_or(|peer| peer.fingerprint != fingerprint) {
                         self.end_peer(&name);
                     }
                 }
-                TunnelMessage::DialFailed(failed) if failed.purpose == Purpose::Stripes => {
-                    if let Some(peer) = self.peers.get_mut(&failed.peer) {
-                        peer.stripe_dial_failed(failed.lanes, &failed.reason, Instant::now());
+                TunnelMessage::NoLane { peer, reason, is_reachable } => {
+                    // A peer without tunnel support may still accept transfers. With `stay_connected`, the dial for job
+                    // lanes reports the failure.
+                    if !is_reachable && !self.config.stays_connected(&peer) {
+                        self.report_lanes(&peer);
+                        self.node.post(
+                            REPORTING_WORKER,
+                            Inbox::DialFailed { peer: peer.clone(), text: reason.as_str().into() },
+                        );
+                    }
+                    if self.peers.contains_key(&peer) {
+                        self.with_peer(&peer, |peer, cx| peer.dial_failed(reason, cx));
                     }
                 }
-                TunnelMessage::DialFailed(failed) => {
-                    // With `stay_connected`, the dial for job lanes has already logged the failure.
-                    if self.config.stays_connected(&failed.peer) {
-                        tracing::debug!(peer = %failed.peer, reason = failed.reason, "dial for tunnels failed");
-                    } else {
-                        tracing::warn!(peer = %failed.peer, reason = failed.reason, "dial for tunnels failed");
-                        // A peer without tunnel support may still accept transfers.
-                        if failed.failure != DialFailure::Version {
-                            self.report_lanes(&failed.peer);
-                            let (peer, text) = (failed.peer.clone(), failed.reason.as_str().into());
-                            self.node.post(REPORTING_WORKER, Inbox::DialFailed { peer, text });
-                        }
-                    }
-                    self.with_peer(&failed.peer, |peer, cx| {
-                        peer.dial_failed(failed.lanes, failed.reason.clone(), cx);
-                    });
-                }
-                TunnelMessage::AddressChanged(name) => self.follow_address_change(&name),
+                TunnelMessage::PathsChanged => self.each_peer(Peer::follow_verdicts),
                 TunnelMessage::Relay(legs) => self.relay.add(legs, &self.config, &mut self.poller),
                 TunnelMessage::Ping { peer, token } => self.ping(&peer, token),
                 TunnelMessage::Stop => self.is_stopping = true,
             }
-        }
-    }
-
-    fn follow_address_change(&mut self, name: &PeerName) {
-        if self.peers.contains_key(name) {
-            self.with_peer(name, Peer::handle_address_change);
-            // Housekeeping dials the replacements.
-            self.next_housekeeping = Instant::now();
         }
     }
 
@@ -255,8 +234,10 @@ impl EventLoop {
             return self.node.post(REPORTING_WORKER, Inbox::Pong { token, rtt_ns: 0, text });
         }
         self.with_peer(name, |peer, cx| peer.ping(token, cx));
-        // Dial immediately if there is no lane.
-        self.next_housekeeping = Instant::now();
+        // Dial at once, because the operator may just have removed the cause of the last failure.
+        self.maintain_lanes(Instant::now());
+        let peer = self.node.peer_id(name);
+        self.node.paths.with(|table, now| table.check(now, peer));
     }
 
     /// Applies a new configuration, adding and removing listeners and peers. Connections of a removed listener stay
@@ -371,53 +352,37 @@ impl EventLoop {
         counters.context_bytes.store(context_bytes as u64, Ordering::Relaxed);
         counters.relay_bytes.store(self.relay.copied_bytes, Ordering::Relaxed);
         counters.relay_connections.store(self.relay.connections() as u64, Ordering::Relaxed);
-        self.pacer.update(&self.node, &self.config, &mut self.peers, now);
+        self.pacer.update(&self.node, &mut self.peers, now);
         let peers = self.peers.iter().map(|(name, peer)| (name.clone(), peer.report()));
         if let Some(report) = self.reporter.poll(now, self.listeners.values(), peers) {
             self.node.post(REPORTING_WORKER, Inbox::Tunnels(Box::new(report)));
         }
     }
 
-    /// Runs the peers' timers and dials missing lanes.
+    /// Runs the peers' timers and requests their lanes.
     fn maintain_lanes(&mut self, now: Instant) {
         let config = Arc::clone(&self.config);
         let wanted = |name: &PeerName| {
             config.stays_connected(name) || config.tunnels.iter().any(|tunnel| tunnel.peer == *name)
         };
-        let known: Vec<PeerName> = self.peers.keys().cloned().collect();
+
         for peer in config.peers.iter().filter(|peer| config.can_dial(peer)) {
             if wanted(&peer.name) && !self.peers.contains_key(&peer.name) {
-                let new = Peer::new(peer.name.clone(), self.poller.number(), now);
+                let new = Peer::new(peer.name.clone(), &self.node, self.poller.number(), now);
                 self.peers.insert(peer.name.clone(), new);
             }
-            let Some(state) = self.peers.get_mut(&peer.name) else { continue };
-            let lanes = state.lanes_to_dial(wanted(&peer.name), now);
-            let request = DialRequest { peer: peer.name.clone(), lanes, token: 0, purpose: Purpose::Tunnels };
-            if lanes > 0 && self.connector.dial(request).is_err() {
-                let reason = "the connector is busy".to_owned();
-                self.with_peer(&peer.name, |peer, cx| peer.dial_failed(lanes, reason, cx));
-            }
         }
-        for name in known {
+        for name in self.peers.keys().cloned().collect::<Vec<_>>() {
             let is_wanted = wanted(&name);
             self.with_peer(&name, |peer, cx| peer.handle_time(is_wanted, cx));
         }
     }
 
-    /// Paces the stripe lanes of all peers, and dials missing ones.
+    /// Paces the stripe lanes of all peers, and requests missing ones.
     fn update_stripes(&mut self) {
         self.next_stripe_update = Instant::now() + Duration::from_millis(u64::from(STRIPE_UPDATE_MS));
-        let (node, connector) = (Arc::clone(&self.node), self.connector.clone());
         let mut free_slots = self.free_stripe_slots();
-        let (peers, mut cx) = self.split();
-        for (name, peer) in peers {
-            let lanes = peer.update_stripes(&node, free_slots, &mut cx);
-            free_slots -= lanes;
-            let request = DialRequest { peer: name.clone(), lanes, token: 0, purpose: Purpose::Stripes };
-            if lanes > 0 && connector.dial(request).is_err() {
-                peer.stripe_dial_failed(lanes, "the connector is busy", cx.now);
-            }
-        }
+        self.each_peer(|peer, cx| free_slots -= peer.update_stripes(free_slots, cx));
     }
 
     fn free_stripe_slots(&self) -> u16 {
@@ -427,7 +392,7 @@ impl EventLoop {
     /// Calls `act` with a peer, which is created if necessary, and the shared state.
     fn with_peer<R>(&mut self, name: &PeerName, act: impl FnOnce(&mut Peer, &mut LoopContext<'_>) -> R) -> R {
         let (peers, mut cx) = self.split();
-        let new = || Peer::new(name.clone(), cx.poller.number(), cx.now);
+        let new = || Peer::new(name.clone(), cx.node, cx.poller.number(), cx.now);
         let peer = peers.entry(name.clone()).or_insert_with(new);
         act(peer, &mut cx)
     }
@@ -446,6 +411,7 @@ impl EventLoop {
             listeners: &mut self.listeners,
             compressor: &mut self.compressor,
             config: &self.config,
+            node: &self.node,
             scratch: &mut self.scratch,
             requested: &mut self.requested,
             withdrawn: &mut self.withdrawn,

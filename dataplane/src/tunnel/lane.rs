@@ -2,7 +2,6 @@
 //! [`super::peer`].
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::bpf::TUNNEL_DSCP;
@@ -14,7 +13,8 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 use super::compression::DecompressError;
 use super::pacing::PacingState;
-use crate::connector::{Detour, Incarnation, LaneReady, Purpose, socket::set_dscp};
+use crate::connector::{Incarnation, LaneReady, Purpose, socket::set_dscp};
+use crate::network::paths::PathLease;
 use crate::pacing::PacingDecision;
 use crate::tls_record::{BODY_MAX, HEADER_LENGTH, Opened, Opener, RecordError, Sealer, sealed_length};
 
@@ -42,8 +42,11 @@ pub(super) struct Lane {
     retired: Option<Instant>,
     /// Shows the connector that this incarnation of the peer still has a lane.
     _incarnation: Incarnation,
-    /// Set if this node has dialled the lane through a relay.
-    detour: Option<Arc<Detour>>,
+    pub(super) lease: PathLease,
+    /// A better path works again.
+    pub(super) is_replaced: bool,
+    /// When it last received something other than a ping or a pong.
+    pub(super) data_received_at: Option<Instant>,
 }
 
 struct Keys {
@@ -79,7 +82,7 @@ pub(super) enum Progress {
 
 impl Lane {
     /// Takes over an established lane from the connector.
-    pub(super) fn new(ready: LaneReady) -> Result<Self, LaneError> {
+    pub(super) fn new(ready: LaneReady, lease: PathLease) -> Result<Self, LaneError> {
         let stream = TcpStream::from(ready.fd);
         stream.set_nonblocking(true)?;
         let is_stripe = ready.purpose == Purpose::Stripes;
@@ -107,8 +110,14 @@ impl Lane {
             paced: PacingState::new(Instant::now()),
             retired: None,
             _incarnation: ready.incarnation,
-            detour: ready.detour,
+            lease,
+            is_replaced: false,
+            data_received_at: None,
         })
+    }
+
+    pub(super) const fn is_encrypted(&self) -> bool {
+        self.keys.is_some()
     }
 
     pub(super) fn stream(&self) -> &TcpStream {
@@ -198,10 +207,9 @@ impl Lane {
         if self.retired.is_some() {
             return Ok(false);
         }
-        // A lane that no longer needs its relay is replaced in the same way as one whose key is used up.
-        let is_obsolete = self.detour.as_ref().is_some_and(|detour| detour.is_obsolete());
+        // A lane that moves to a better path is replaced in the same way as one whose key is used up.
         if let Some(keys) = &mut self.keys
-            && (is_obsolete || keys.sealer.needs_retirement() || keys.opener.needs_retirement())
+            && (self.is_replaced || keys.sealer.needs_retirement() || keys.opener.needs_retirement())
         {
             (self.outbound_at, self.outbound) = (0, keys.sealer.seal_close_notify()?.to_vec());
             self.retired = Some(Instant::now());

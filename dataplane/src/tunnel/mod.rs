@@ -25,7 +25,6 @@ use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use crate::connector::ConnectorHandle;
 use crate::shared::{SharedState, TunnelInbox};
 
 pub use crate::shared::{TunnelMessage as Message, TunnelReport as Report};
@@ -34,11 +33,7 @@ pub use crate::shared::{TunnelMessage as Message, TunnelReport as Report};
 ///
 /// # Errors
 /// Fails if the thread or its epoll instance cannot be created.
-pub fn start(
-    inbox: TunnelInbox,
-    connector: ConnectorHandle,
-    node: Arc<SharedState>,
-) -> io::Result<JoinHandle<()>> {
-    let event_loop = event_loop::EventLoop::new(inbox, connector, node)?;
+pub fn start(inbox: TunnelInbox, node: Arc<SharedState>) -> io::Result<JoinHandle<()>> {
+    let event_loop = event_loop::EventLoop::new(inbox, node)?;
     thread::Builder::new().name("dwcp-tunnel".to_owned()).spawn(move || event_loop.run())
 }

@@ -9,7 +9,6 @@ use super::lane::Lane;
 use super::peer::Peer;
 use crate::network::peer::PeerName;
 use crate::network::tcp_control::CongestionState;
-use crate::runtime_config::RuntimeConfig;
 use crate::shared::SharedState;
 
 /// Tracks when the lanes were last measured.
@@ -47,28 +46,21 @@ impl Pacer {
     }
 
     /// Measures the tunnels' rates and updates their pacing, about ten times a second if there is a limit.
-    pub(super) fn update(
-        &mut self,
-        node: &SharedState,
-        config: &RuntimeConfig,
-        peers: &mut HashMap<PeerName, Peer>,
-        now: Instant,
-    ) {
+    pub(super) fn update(&mut self, node: &SharedState, peers: &mut HashMap<PeerName, Peer>, now: Instant) {
         let elapsed = now.saturating_duration_since(self.since);
         if elapsed < INTERVAL {
             return;
         }
         self.since = now;
-        for (name, peer) in peers {
-            let limits = config.path_limits(name);
+        for peer in peers.values_mut() {
+            let Some(path) = peer.path() else { continue };
+            let limits = node.path_limits(path);
             if limits.has_rate_limit() {
                 let (bytes, busy) = peer.lanes().map(measure).fold((0, 0), |(bytes, busy), lane| {
                     (bytes + lane.delivered_bytes, busy + u16::from(lane.is_busy))
                 });
                 let bytes_per_s = bytes * 1000 / elapsed.as_millis().max(1) as u64;
-                let mut paths = node.paths.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-                let each = paths.report_tunnels(node.peer_id(name), bytes_per_s, busy, &limits, now);
-                drop(paths);
+                let each = node.pacing().report_tunnels(path, bytes_per_s, busy, &limits, now);
                 // All stripe lanes start to send together, so an idle one gets no more than its share either.
                 let stripes = u64::from(peer.active_stripes().max(1));
                 let each_stripe = each.map(|each| each.min(each * u64::from(busy.max(1)) / stripes).max(1));

@@ -2,6 +2,7 @@
 //! it the state that peers share ([`LoopContext`]).
 mod lanes;
 mod local_sockets;
+mod paths;
 mod stripes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::hello::FEATURE_STRIPING;
+use dwcp_engine::paths::{Ending, Usage};
 use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits};
 
 use super::event_loop::LoopContext;
@@ -19,9 +21,9 @@ use super::local_socket::{LocalSocket, Role};
 use super::poller::{Ready, Source};
 use super::target::{Refusal, check_target};
 use crate::connector::{Direction, LaneReady, Purpose, no_address};
-use crate::network::backoff::Backoff;
+use crate::network::paths::{LaneRequest, PathLease};
 use crate::network::peer::PeerName;
-use crate::shared::PeerReport;
+use crate::shared::{PeerReport, SharedState};
 use stripes::{STRIPES_MAX, Stripes};
 
 /// One peer.
@@ -35,11 +37,12 @@ pub(super) struct Peer {
     sockets: HashMap<ConnectionKey, LocalSocket>,
     /// Local sockets that may have work to do.
     active: BTreeSet<ConnectionKey>,
-    /// Home lanes that are being dialled.
-    dialling: u16,
+    /// The request for home lanes.
+    request: LaneRequest,
+    /// When the lanes were last reported to the path table.
+    observed_at: Instant,
     stripes: Stripes,
-    /// Delays dials after one failed, or after the peer closed a lane without sending anything.
-    backoff: Backoff,
+
     last_dial_error: Option<String>,
     /// The last lane was lost, or was closed because the peer has a new address.
     lost_last_lane: bool,
@@ -53,7 +56,8 @@ impl Peer {
     /// `number` comes from [`Poller`](super::poller::Poller), whose counter also advances with each connection. If a
     /// peer is removed and added again, this node therefore does not reuse connection numbers that the peer still
     /// knows.
-    pub(super) fn new(name: PeerName, number: u64, now: Instant) -> Self {
+    pub(super) fn new(name: PeerName, node: &SharedState, number: u64, now: Instant) -> Self {
+        let id = node.peer_id(&name);
         Self {
             name,
             mux: Mux::new(TunnelLimits::default(), number as u32),
@@ -62,9 +66,9 @@ impl Peer {
             dialled: BTreeSet::new(),
             sockets: HashMap::new(),
             active: BTreeSet::new(),
-            dialling: 0,
-            stripes: Stripes::default(),
-            backoff: Backoff::default(),
+            request: node.paths.request(id, Usage::Tunnels),
+            observed_at: now,
+            stripes: Stripes::new(node.paths.request(id, Usage::Stripes)),
             last_dial_error: None,
             lost_last_lane: false,
             last_used: now,
@@ -74,15 +78,17 @@ impl Peer {
     }
 
     /// Adds a lane from the connector. The node has `free_stripe_slots` for further stripe lanes.
-    pub(super) fn lane_up(&mut self, ready: LaneReady, free_stripe_slots: u16, cx: &mut LoopContext<'_>) {
+    pub(super) fn lane_up(
+        &mut self,
+        ready: LaneReady,
+        mut lease: PathLease,
+        free_stripe_slots: u16,
+        cx: &mut LoopContext<'_>,
+    ) {
         let (direction, incarnation, remote) = (ready.direction, ready.incarnation.number(), ready.remote);
         let (is_stripe, can_stripe) =
             (ready.purpose == Purpose::Stripes, ready.features & FEATURE_STRIPING != 0);
-        if direction == Direction::Dialled && is_stripe {
-            self.stripes.dialling = self.stripes.dialling.saturating_sub(1);
-        } else if direction == Direction::Dialled {
-            self.dialling = self.dialling.saturating_sub(1);
-            self.backoff.end(cx.now);
+        if direction == Direction::Dialled && !is_stripe {
             self.last_dial_error = None;
         }
         let is_over_limit = if is_stripe {
@@ -91,10 +97,11 @@ impl Peer {
             self.home_lanes() >= LANES_MAX
         };
         if is_over_limit {
+            lease.ending = Ending::Refused;
             return tracing::debug!(peer = %self.name, "closed a tunnel lane over the limit");
         }
         let (encrypted, context) = (ready.secrets.is_some(), LaneContext::of(ready.features));
-        let lane = Lane::new(ready).and_then(|mut lane| {
+        let lane = Lane::new(ready, lease).and_then(|mut lane| {
             let id = TunnelLane(cx.poller.number());
             let source = Source::Lane(self.name.clone(), id);
             lane.number = cx.poller.add(lane.stream(), source)?;
@@ -123,15 +130,8 @@ impl Peer {
         tracing::debug!(peer = %self.name, lane = id.0, %remote, encrypted, is_stripe, "tunnel lane up");
     }
 
-    /// Handles a failed dial.
-    pub(super) fn dial_failed(&mut self, lanes: u16, reason: String, cx: &mut LoopContext<'_>) {
-        self.dialling = self.dialling.saturating_sub(lanes);
-        self.back_off(reason, cx);
-    }
-
-    /// Starts a backoff. If there is no lane either, pending pings fail immediately.
-    fn back_off(&mut self, reason: String, cx: &mut LoopContext<'_>) {
-        self.backoff.begin(cx.now);
+    /// Records why there is no new lane. If there is no other either, pending pings fail immediately.
+    pub(super) fn dial_failed(&mut self, reason: String, cx: &mut LoopContext<'_>) {
         if !self.has_lane() {
             let tokens = std::mem::take(&mut self.pings).into_keys();
             cx.pongs.extend(tokens.map(|token| (token, 0, reason.clone())));
@@ -148,26 +148,15 @@ impl Peer {
         }
     }
 
-    /// Returns how many lanes to dial now. `is_wanted` is true if a listener points to the peer or it has
-    /// `stay_connected`.
-    pub(super) fn lanes_to_dial(&mut self, is_wanted: bool, now: Instant) -> u16 {
-        let is_needed = is_wanted || self.mux.count(Opener::Local) > 0 || !self.pings.is_empty();
+    /// The number of home lanes to have. `is_wanted` is true if a listener points to the peer or it has `stay_connected`.
+    fn lanes_wanted(&self, is_wanted: bool, now: Instant) -> u16 {
+        // The peer's connections must fail over too, and it may be unable to dial.
+        let serves_peer = !self.dialled.is_empty() && !self.sockets.is_empty();
+        let is_needed =
+            is_wanted || self.mux.count(Opener::Local) > 0 || serves_peer || !self.pings.is_empty();
         // Redial a lost lane until the idle timeout, so that control knows whether the peer is reachable.
         let lost_last_lane = self.lost_last_lane && now.saturating_duration_since(self.last_used) < IDLE_MAX;
-        if !is_needed && !lost_last_lane {
-            return 0;
-        }
-        // A ping dials at once, because the operator may just have removed the cause of the last failure.
-        let is_pinged = !self.pings.is_empty() && !self.has_lane() && self.dialling == 0;
-        if self.backoff.is_active(now) && !is_pinged {
-            return 0;
-        }
-        let missing = LANES_WANTED.saturating_sub(self.home_lanes() + self.dialling);
-        // After a failure, a single lane probes whether the peer is back.
-        let is_probe = self.last_dial_error.is_some() || !is_needed;
-        let missing = if is_probe { missing.min(1) } else { missing };
-        self.dialling += missing;
-        missing
+        if is_needed { LANES_WANTED } else { u16::from(lost_last_lane) }
     }
 
     /// Opens a tunnelled connection for a client of a listener.
@@ -312,6 +301,7 @@ impl Peer {
                         self.stats.lanes_lost += 1;
                         tracing::warn!(peer = %self.name, lane = lane.0, "tunnel lane silent; its connections continue");
                     }
+                    self.lanes.entry(lane).and_modify(|lane| lane.lease.ending = Ending::Lost);
                     self.remove_lane(lane, cx);
                     self.lost_last_lane = !self.has_lane();
                 }
@@ -335,33 +325,21 @@ impl Peer {
         }
     }
 
-    /// Runs the timers. `is_wanted` is as in [`Self::lanes_to_dial`].
+    /// Runs the timers. `is_wanted` is as in [`Self::lanes_wanted`].
     pub(super) fn handle_time(&mut self, is_wanted: bool, cx: &mut LoopContext<'_>) {
+        self.watch_paths(cx);
         self.drop_overdue_lanes(cx);
         self.close_idle_stripes(cx);
         self.mux.handle_time(cx.time);
         self.pings.retain(|_, deadline| *deadline > cx.now);
+        let can_dial = cx.config.peer(&self.name).is_some_and(|peer| cx.config.can_dial(peer));
+        self.request.set(if can_dial { self.lanes_wanted(is_wanted, cx.now) } else { 0 });
         let idle = cx.now.saturating_duration_since(self.last_used);
         if is_wanted || !self.mux.connections().is_empty() || idle < IDLE_MAX {
             return;
         }
         // Only the dialler closes an idle lane, because the acceptor cannot know why it is kept open.
         self.close_dialled_lanes(cx);
-    }
-
-    /// Closes the lanes to the peer's previous address, and forgets the failures there. The connections continue on the
-    /// lanes that replace them.
-    pub(super) fn handle_address_change(&mut self, cx: &mut LoopContext<'_>) {
-        let had_lane = self.has_lane();
-        self.close_dialled_lanes(cx);
-        // The peer may have connections on those lanes, and no address at which it could dial this node.
-        self.lost_last_lane |= had_lane && !self.has_lane();
-        if !self.sockets.is_empty() {
-            self.last_used = cx.now;
-        }
-        self.backoff = Backoff::default();
-        self.stripes.backoff = Backoff::default();
-        self.last_dial_error = None;
     }
 
     fn close_dialled_lanes(&mut self, cx: &mut LoopContext<'_>) {
@@ -403,6 +381,7 @@ impl Peer {
                 None => cx.withdrawn.push((self.name.clone(), key)),
             }
         }
+        self.request.set(0);
         // Send the resets, as far as that does not block.
         self.transmit(cx);
         for id in self.lanes.keys().copied().collect::<Vec<_>>() {

@@ -1,17 +1,20 @@
 //! The routes between real connectors on loopback, with real tunnel threads as their relays.
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_abi::ipc::MemberRoles;
+use dwcp_abi::wire::PathLabel;
+use dwcp_engine::paths::Route;
+use dwcp_engine::{PathId, PeerId};
 use tempfile::TempDir;
 
 use crate::connector::{
-    Connector, ConnectorConfig, DialFailed, DialRequest, Direction, LaneReady, LaneSink, Payload, PeerConfig,
-    PeerEntry, Purpose, RelayLegs, Routing,
+    Connector, ConnectorConfig, DialFailed, DialPath, DialRequest, Direction, LaneReady, LaneSink, Payload,
+    PeerConfig, PeerEntry, Purpose, RelayLegs, Routing,
 };
 use crate::identity::{Fingerprint, Identity};
 use crate::runtime_config::{Peer, RuntimeConfig};
@@ -62,7 +65,7 @@ impl Node {
         let (sender, results) = unbounded();
         let sink = Box::new(Sink { results: sender, tunnels: tunnels.clone() });
         let connector = Connector::open(ConnectorConfig::new(listen, 1, 1 << 20), &identity, sink).unwrap();
-        super::start(inbox, connector.handle(), SharedState::for_tests(directory.path())).unwrap();
+        super::start(inbox, SharedState::for_tests(directory.path())).unwrap();
         let fingerprint = identity.fingerprint();
         Self { name, fingerprint, connector, tunnels, results, relay_bytes_per_s, _directory: directory }
     }
@@ -91,6 +94,7 @@ impl Node {
                     name,
                     fingerprint,
                     address,
+                    further_addresses: Vec::new(),
                     pacing_bytes_per_s: 0,
                     stay_connected: false,
                     is_configured: false,
@@ -108,8 +112,10 @@ impl Node {
         self.connector.handle().set_config(Arc::new(config));
     }
 
-    fn request(&self, peer: &str, lanes: u16) {
-        let request = DialRequest { peer: peer.into(), lanes, token: 7, purpose: Purpose::Jobs };
+    fn request(&self, peer: &str, lanes: u16, route: &Route) {
+        let label = PathLabel { number: 0, is_standby: false };
+        let path = Some(DialPath { id: PathId::first(PeerId(0)), route: route.clone(), label });
+        let request = DialRequest { peer: peer.into(), lanes, token: 7, purpose: Purpose::Jobs, path };
         self.connector.handle().dial(request).unwrap();
     }
 
@@ -118,10 +124,10 @@ impl Node {
     }
 
     /// Returns both ends of a new lane. The first dials fail if the peer has no signalling connection yet.
-    fn connect(&self, peer: &Self) -> [LaneReady; 2] {
+    fn connect(&self, peer: &Self, route: &Route) -> [LaneReady; 2] {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            self.request(peer.name, 1);
+            self.request(peer.name, 1, route);
             match self.result() {
                 Ok(lane) => return [lane, peer.result().unwrap()],
                 Err(failed) => assert!(
@@ -157,8 +163,8 @@ fn transfer(from: LaneReady, to: LaneReady, length: usize) {
     assert!(received == bytes, "{} of {length} bytes", received.len());
 }
 
-fn relay_of(lane: &LaneReady) -> Option<String> {
-    lane.detour.as_ref().map(|detour| detour.relay.to_string())
+fn through_hub() -> Route {
+    Route::Relay("hub".to_owned())
 }
 
 #[test]
@@ -171,13 +177,13 @@ fn a_member_without_an_address_dials_back_although_a_rendezvous_member_is_dead()
         .iter()
         .for_each(|node| node.configure(&[&hub, &dead, &caller, &shop], Node::address));
     for node in [&hub, &caller] {
-        let [near, far] = node.connect(&shop);
+        let [near, far] = node.connect(&shop, &Route::Reversed);
         assert_eq!((near.direction, far.direction, far.token), (Direction::Dialled, Direction::Accepted, 7));
-        assert_eq!((far.peer.to_string(), relay_of(&near)), (node.name.to_owned(), None));
+        assert_eq!(far.peer.to_string(), node.name);
         transfer(near, far, 100_000);
     }
     // More lanes than a peer has slots for.
-    caller.request("shop", 20);
+    caller.request("shop", 20, &Route::Reversed);
     for _ in 0..20 {
         drop((caller.result().unwrap(), shop.result().unwrap()));
     }
@@ -187,64 +193,38 @@ fn a_member_without_an_address_dials_back_although_a_rendezvous_member_is_dead()
 fn a_relay_joins_two_members_without_an_address_within_its_rate() {
     let (mut hub, one, other) =
         (Node::listening("hub", 0), Node::dialling_out("one"), Node::dialling_out("other"));
-    form(&[&hub, &one, &other]);
-    one.request("other", 1);
-    assert!(one.result().unwrap_err().reason.contains("the cluster has no relay"));
 
     hub.relay_bytes_per_s = 4_000_000;
     form(&[&hub, &one, &other]);
-    let [near, far] = one.connect(&other);
-    assert_eq!(relay_of(&near).as_deref(), Some("hub"));
+    let [near, far] = one.connect(&other, &through_hub());
+
     assert!(near.secrets.is_some() && far.secrets.is_some(), "both ends allow plaintext");
     let started = Instant::now();
     transfer(far, near, 2_200_000);
     assert!(started.elapsed() > Duration::from_millis(490), "{:?}", started.elapsed());
 
     // Only the relay knows that it has stopped.
-    let [near, _far] = one.connect(&other);
+    let [near, _far] = one.connect(&other, &through_hub());
     hub.relay_bytes_per_s = 0;
     hub.configure(&[&hub, &one, &other], Node::address);
     let mut stream = TcpStream::from(near.fd);
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(stream.read(&mut [0]).unwrap(), 0);
-    one.request("other", 1);
+    one.request("other", 1, &through_hub());
     let reason = one.result().unwrap_err().reason;
     assert!(reason.contains("through the relay `hub`: `hub` reports that it is not a relay"), "{reason}");
 }
 
 #[test]
-fn relays_replace_a_direct_path_and_each_other_until_it_is_back() {
-    let (first, second) = (Node::listening("hub1", UNLIMITED), Node::listening("hub2", UNLIMITED));
-    let (caller, target) = (Node::listening("caller", 0), Node::listening("target", 0));
-    let members = [&first, &second, &caller, &target];
-    form(&members);
-    // A listener with a full backlog drops SYNs, as a dead path does.
-    let black_hole = TcpListener::bind("127.0.0.1:0").unwrap();
-    nix::sys::socket::listen(&black_hole, nix::sys::socket::Backlog::new(0).unwrap()).unwrap();
-    let dead = black_hole.local_addr().unwrap();
-    let _backlog = TcpStream::connect(dead).unwrap();
-    caller.configure(
-        &members,
-        |member| if member.name == "target" { dead.to_string() } else { member.address() },
-    );
-
-    let lanes = [caller.connect(&target), caller.connect(&target)];
-    assert!(lanes.iter().all(|[near, _]| relay_of(near).as_deref() == Some("hub1")));
-    lanes[0][0].detour.as_ref().unwrap().record_failure();
-    let [near, far] = caller.connect(&target);
-    assert_eq!(relay_of(&near).as_deref(), Some("hub2"));
+fn a_relay_dials_a_target_that_has_an_address_and_reports_why_it_cannot() {
+    let hub = Node::listening("hub", UNLIMITED);
+    let caller = Node::listening("caller", 0);
+    let target = Node::listening("target", 0);
+    form(&[&hub, &caller, &target]);
+    let [near, far] = caller.connect(&target, &through_hub());
     transfer(near, far, 8_000_000);
-
-    caller.configure(&members, Node::address);
-    dwcp_testkit::Wait::up_to(TIMEOUT)
-        .until("the direct path is probed", || lanes[1][0].detour.as_ref().unwrap().is_obsolete());
-    assert_eq!(relay_of(&caller.connect(&target)[0]), None);
-
     drop(target);
-    caller.request("target", 1);
+    caller.request("target", 1, &through_hub());
     let reason = caller.result().unwrap_err().reason;
-    assert!(
-        ["`hub1` reports", "`hub2` reports", "Connection refused"].iter().all(|part| reason.contains(part)),
-        "{reason}"
-    );
+    assert!(reason.contains("`hub` reports") && reason.contains("Connection refused"), "{reason}");
 }

@@ -199,6 +199,7 @@ mod tests {
             name: west.clone(),
             fingerprint: dwcp_sys::identity::Fingerprint([0; 32]),
             address: String::new(),
+            further_addresses: Vec::new(),
             pacing_bytes_per_s: 0,
             stay_connected: false,
             is_configured: true,

@@ -1,16 +1,16 @@
 //! The resources that all parts of a worker use. The event loop lends them to one part at a time.
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_abi::shm::WorkerStats;
-use dwcp_engine::{Engine, Input, Time};
+use dwcp_engine::paths::Usage;
+use dwcp_engine::{Engine, Input, PeerId, Time};
 use dwcp_sys::proactor::Proactor;
 
 use super::checksums::Checksums;
 use super::io_threads::IoThreads;
 use super::ipc::ControlChannel;
 use super::latency_trace::LatencyTracer;
-use crate::network::lane_pool::LanePool;
 use crate::shared::SharedState;
 use crate::swarm::Swarms;
 
@@ -40,9 +40,9 @@ impl Context {
         self.engine.handle(self.clock.nanoseconds(self.now), input);
     }
 
-    /// Locks the lane pool, which all workers share.
-    pub(super) fn lane_pool(&self) -> MutexGuard<'_, LanePool> {
-        self.node.lane_pool.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The lanes of jobs to a peer, on all workers.
+    pub(super) fn job_lanes(&self, peer: PeerId) -> u16 {
+        self.node.paths.with(|table, _| table.lanes(peer, Usage::Jobs))
     }
 }
 

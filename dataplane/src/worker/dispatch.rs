@@ -2,6 +2,7 @@
 use dwcp_abi::ipc::JobProgress;
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::{CHUNK_BYTES, FrameKind};
+use dwcp_engine::paths::{Requester, Usage};
 use dwcp_engine::{Output, Owner};
 
 use super::buffer_layout;
@@ -41,7 +42,11 @@ impl Parts {
     fn dispatch(&mut self, cx: &mut Context, output: Output) {
         let Self { lanes, files, codec, jobs } = self;
         match output {
-            Output::WantLanes { peer, lanes: count } => lanes.request_lanes(cx, peer, count),
+            Output::WantLanes { peer, lanes: count } => {
+                cx.node.paths.with(|table, now| {
+                    table.want(now, peer, Usage::Jobs, Requester::Engine(cx.worker), count)
+                });
+            }
             Output::SendOutbox { lane } => lanes.send_outbox(cx, codec, lane),
             Output::SendChunk { lane, job, flags, sequence, buffer, file, head } => {
                 let meta = FrameMeta { kind: FrameKind::Chunk, job, flags, sequence };

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Receiver;
 use dwcp_abi::ipc::{BaselinesQuery, Command, Ping};
 use dwcp_abi::shm::{RECORD_BYTES_MAX, WorkerCounter as Counter};
+use dwcp_engine::paths::PathTable;
 use dwcp_engine::{Input, JobKey, Time};
 use dwcp_sys::clock::monotonic_ns;
 use dwcp_sys::proactor::{Completion, Wait};
@@ -14,6 +15,7 @@ use super::context::Context;
 use super::dispatch::Parts;
 use super::io_threads::Outcome;
 use super::ipc::NextCommand;
+use super::path_reports::PathReports;
 use super::user_data::Token;
 use crate::baselines::PruneRequest;
 use crate::connector::{PeerName, Purpose};
@@ -33,6 +35,8 @@ pub(super) struct Worker {
     config_generation: u64,
     /// Whether the last report to `SharedState::stalls` listed a job.
     has_stalls: bool,
+    /// Only the first worker has them.
+    path_reports: Option<PathReports>,
     stopping: bool,
 }
 
@@ -40,6 +44,7 @@ impl Worker {
     pub(super) fn new(cx: Context, parts: Parts, inbox: Receiver<Inbox>) -> Self {
         Self {
             next_housekeeping: cx.now,
+            path_reports: (cx.worker == 0).then(|| PathReports::new(cx.now)),
             cx,
             parts,
             inbox,
@@ -156,6 +161,7 @@ impl Worker {
             Command::Snapshot(snapshot) => {
                 cx.control.snapshot(snapshot.token);
                 jobs.resend_incoming();
+                self.path_reports.iter_mut().for_each(PathReports::repeat);
             }
             Command::Ping(ping) => forward_ping(cx, ping),
             Command::Baselines(query) => forward_baselines_query(cx, query),
@@ -187,23 +193,25 @@ impl Worker {
                 }
                 cx.input(Input::FromWorker { worker, message });
             }
-            Inbox::Configured => {
-                // Housekeeping dials the peers that stay connected.
+            Inbox::Configured | Inbox::PathsChanged => {
+                // Housekeeping closes the lanes that are no longer valid.
                 self.next_housekeeping = cx.now;
             }
             Inbox::Tree { serial, reply } => jobs.on_reply(cx, files, serial, reply),
-            Inbox::Lane(ready) if ready.purpose == Purpose::Swarm => lanes.add_piece_lane(cx, *ready),
+            Inbox::Lane(ready, lease) if ready.purpose == Purpose::Swarm => {
+                lanes.add_piece_lane(cx, *ready, lease)
+            }
             Inbox::Pieces { lane, counters, command } => {
                 lanes.on_piece_command(cx, codec, lane, &counters, command)
             }
-            Inbox::Lane(ready) => {
-                let Some(lane) = lanes.add(cx, *ready) else { return };
+            Inbox::Lane(ready, lease) => {
+                let Some(lane) = lanes.add(cx, *ready, lease) else { return };
                 // The lane has revealed the peer's features. Refuse the jobs that the peer does not support before the
                 // engine can use the lane for them.
                 jobs.refuse_unsupported(cx, lane.peer);
                 lanes.start(cx, codec.policy_mut(), &lane);
             }
-            Inbox::RetireAttached => lanes.retire_attached(cx),
+
             Inbox::DialFailed { peer, text } => {
                 cx.input(Input::DialFailed { peer: cx.node.peer_id(&peer), text: &text });
                 // Every worker gets this message, but control needs it only once.
@@ -212,7 +220,11 @@ impl Worker {
                 }
             }
             Inbox::Unanswered { peer, text } => lanes.report_unreachable(cx, &peer, &text),
-            Inbox::Pong { token, rtt_ns, text } => cx.control.pong(token, rtt_ns, &text),
+            Inbox::Pong { token, rtt_ns, text } => {
+                // The ping may have started probes, for whose results its client will wait.
+                self.path_reports.iter_mut().for_each(|reports| reports.send(cx));
+                cx.control.pong(token, rtt_ns, &text);
+            }
             Inbox::Baselines { token, answer } => cx.control.baselines(token, &answer),
             Inbox::Tunnels(report) => cx.control.tunnels(&report),
             Inbox::CloseFiles => {
@@ -275,6 +287,7 @@ impl Worker {
         });
         jobs.apply_config(cx, &config);
         lanes.apply_config(cx, codec, &config);
+        self.path_reports.iter_mut().for_each(PathReports::repeat);
     }
 
     fn housekeeping(&mut self) {
@@ -283,7 +296,13 @@ impl Worker {
         self.cx.input(Input::Tick);
         self.apply_config();
         let (cx, Parts { lanes, files, codec, jobs }) = (&mut self.cx, &mut self.parts);
+        lanes.observe_paths(cx);
+        if let Some(reports) = &mut self.path_reports {
+            cx.node.paths.with(PathTable::handle_time);
+            reports.send_if_due(cx);
+        }
         lanes.check_timeouts(cx, codec);
+        lanes.follow_verdicts(cx, codec);
         lanes.stay_connected(cx, |peer| jobs.serves_peer(peer));
         files.evict_unused(cx);
         codec.evict_baselines(cx);

@@ -22,6 +22,7 @@ mod ipc;
 mod job_table;
 mod lane_io;
 mod latency_trace;
+mod path_reports;
 mod user_data;
 
 use std::sync::Arc;
@@ -38,7 +39,6 @@ use dwcp_sys::worker_layout::{LARGE_MAX, WorkerLayout};
 
 pub use lane_io::UNSENT_BYTES;
 
-use crate::connector::ConnectorHandle;
 use crate::jobs::OBJECTS_MAX;
 use crate::process::kernel_features::WorkerUp;
 use crate::runtime_config::RuntimeConfig;
@@ -109,7 +109,7 @@ fn hint(error: &OpenError) -> &'static str {
 pub fn start(
     config: WorkerConfig,
     node: &Arc<SharedState>,
-    connector: ConnectorHandle,
+
     link: &WorkerLink,
 ) -> Result<(WorkerUp, JoinHandle<()>), WorkerError> {
     let control = ControlChannel::new(link)?;
@@ -124,7 +124,7 @@ pub fn start(
                 false
             }
         });
-        match build(WorkerConfig { core: pinned, ..config }, node, connector, control, cpus) {
+        match build(WorkerConfig { core: pinned, ..config }, node, control, cpus) {
             Ok((mut worker, up)) => {
                 // The starting thread waits for this, so the send cannot fail.
                 drop(ready.send(Ok(up)));
@@ -142,7 +142,7 @@ pub fn start(
 fn build(
     config: WorkerConfig,
     node: Arc<SharedState>,
-    connector: ConnectorHandle,
+
     control: ControlChannel,
     cpus: Vec<usize>,
 ) -> Result<(Worker, WorkerUp), WorkerError> {
@@ -197,7 +197,7 @@ fn build(
     };
     cx.stats.set(Counter::Core, config.core.map_or(0, |core| core as u64 + 1));
     let parts = Parts {
-        lanes: LaneIo::new(&cx, config.layout.lanes_per_worker(), staging, connector),
+        lanes: LaneIo::new(&cx, config.layout.lanes_per_worker(), staging),
         files: FileIo::default(),
         codec: Codec::new(&RuntimeConfig::default().transport, config.workers, receive.len()),
         jobs: JobTable::default(),

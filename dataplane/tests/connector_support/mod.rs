@@ -86,7 +86,7 @@ impl Node {
 
     pub(crate) fn dial(&self, peer: &str, lanes: u16, token: u64) {
         let purpose = Purpose::Jobs;
-        let request = DialRequest { peer: PeerName::from(peer), lanes, token, purpose };
+        let request = DialRequest { peer: PeerName::from(peer), lanes, token, purpose, path: None };
         self.connector.handle().dial(request).expect("the dial queue has capacity");
     }
 

@@ -86,7 +86,7 @@ impl HostilePeer {
     }
 
     pub(crate) fn dial_for(&self, purpose: Purpose) -> Line {
-        let request = DialRequest { peer: PeerName::from("victim"), lanes: 1, token: 0, purpose };
+        let request = DialRequest { peer: PeerName::from("victim"), lanes: 1, token: 0, purpose, path: None };
         self.connector.handle().dial(request).unwrap();
         self.line()
     }

@@ -15,7 +15,7 @@ use dwcp_benches::setting;
 use dwcp_dataplane::worker::UNSENT_BYTES;
 use dwcp_engine::{
     BufferId as Large, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, LaneEnd, LaneId,
-    OpenedObject, Output, Owner, PackId, PeerId, TargetState,
+    OpenedObject, Output, Owner, PackId, PathId, PeerId, TargetState,
 };
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::proactor::{BackendChoice, BufferId, Completion, Handle, Options, Proactor, Span, Wait};
@@ -105,7 +105,7 @@ impl<'a> Side<'a> {
         let mut side = Self { engine, proactor, lanes, packs, data, bytes, start, state };
         for index in 0..side.lanes.len() {
             let lane = LaneId(index as u32);
-            side.input(Input::LaneUp { lane, peer: PEER, instance: 1, end });
+            side.input(Input::LaneUp { lane, path: PathId::first(PEER), instance: 1, end });
             side.receive_more(lane);
         }
         Ok(side)

@@ -8,7 +8,7 @@ use dwcp_abi::wire::{
 
 use super::{
     BufferId, ComparedSegment, Files, FinalCheck, FoundObject, Hash, JobKey, LaneEnd, LaneId, Offers,
-    OpenedObject, PackId, PeerId, SegmentHashes, SegmentRange, TaskId, Time, WorkerMessage,
+    OpenedObject, PackId, PathId, PathUse, PeerId, SegmentHashes, SegmentRange, TaskId, Time, WorkerMessage,
 };
 
 /// An event for the engine to handle.
@@ -50,13 +50,15 @@ pub enum Input<'a> {
     /// Applies the runtime configuration: the default lane count of a job, the lane limit of a session, and how long a
     /// job waits for an unreachable peer.
     Settings { initial_streams: u16, max_streams: u16, timeout: Time },
-    /// The lane count that fills the path to a peer, unless a job requests its own, and the estimated bandwidth-delay
+    /// The lane count that fills a path, unless a job requests its own, and the estimated bandwidth-delay
     /// product.
-    PathLanes { peer: PeerId, lanes: u16, window_bytes: u64 },
-    /// The total rate of all lanes to a peer, if the path or a configured limit is known to cap it.
-    PathRate { peer: PeerId, bytes_per_s: Option<u64>, rtt_ns: Time },
-    /// The rate limit of each lane to a peer, if the operator has configured a limit.
-    LaneRate { peer: PeerId, bytes_per_s: Option<u64> },
+    PathLanes { path: PathId, lanes: u16, window_bytes: u64 },
+    /// The total rate of a path's lanes, if the path or a configured limit is known to cap it.
+    PathRate { path: PathId, bytes_per_s: Option<u64>, rtt_ns: Time },
+    /// The rate limit of each lane of a path, if the operator has configured a limit.
+    LaneRate { path: PathId, bytes_per_s: Option<u64> },
+    /// A path's role, rate and RTT. A path that joins others of the same peer gets no task before this input.
+    PathUse { path: PathId, usage: PathUse },
     /// Bytes were exchanged with a peer since the last `Alive`, even if no task completed. A chunk can take minutes on
     /// a slow lane.
     Alive { peer: PeerId },
@@ -69,7 +71,7 @@ pub enum Input<'a> {
     PeerFeatures { peer: PeerId, features: u64 },
     /// A lane is established. `instance` identifies the peer's incarnation; later ones have higher numbers. The side
     /// that accepted the lane sends nothing until it has received a frame.
-    LaneUp { lane: LaneId, peer: PeerId, instance: u64, end: LaneEnd },
+    LaneUp { lane: LaneId, path: PathId, instance: u64, end: LaneEnd },
     /// The peer on this lane has `FEATURE_DEFERRAL`. It follows `LaneUp`.
     TakesDeferrals { lane: LaneId },
     /// The lane's TLS key is nearly used up: drain the lane and have the peer close it.

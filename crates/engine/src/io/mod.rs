@@ -43,6 +43,46 @@ ids! {
     TaskId(u32);
 }
 
+/// A network path to a peer. The path table assigns the numbers, and never reuses one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PathId {
+    /// The peer.
+    pub peer: PeerId,
+    /// Distinguishes the peer's paths.
+    pub number: u32,
+}
+
+impl PathId {
+    /// The first path to a peer.
+    #[must_use]
+    pub const fn first(peer: PeerId) -> Self {
+        Self { peer, number: 1 }
+    }
+}
+
+/// What a path contributes to the jobs of its peer.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PathRole {
+    /// No other path is known to be much faster.
+    #[default]
+    Main,
+    /// Another path is much faster. A worker uses this one only if it also has a lane on a main path.
+    Minor,
+    /// Its lanes stay open, but get no tasks.
+    Held,
+}
+
+/// What the scheduler needs to divide work among a peer's paths.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct PathUse {
+    /// What the path contributes.
+    pub role: PathRole,
+    /// The rate that it sustains for the jobs of all workers; `None` until it has been full.
+    pub bytes_per_s: Option<u64>,
+    /// Its current RTT, including queueing delay.
+    pub rtt_ns: Time,
+}
+
 /// The node that assigned a job's ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Owner {

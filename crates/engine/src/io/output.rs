@@ -12,7 +12,7 @@ use super::{
 /// An action for the driver to perform.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Maintain this many lanes with the peer, counting dialled and accepted lanes on all workers.
+    /// Maintain this many lanes on each active path to the peer, counting dialled and accepted lanes on all workers.
     WantLanes { peer: PeerId, lanes: u16 },
     /// Send the small frames in [`crate::Engine::outbox`]. Completes with `Sent`.
     SendOutbox { lane: LaneId },

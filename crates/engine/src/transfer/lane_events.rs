@@ -3,7 +3,7 @@ use dwcp_abi::wire::ErrorCode;
 
 use super::Engine;
 use super::lanes::{NewLane, Sending};
-use crate::io::{LaneEnd, LaneId, PeerId, WorkerMessage};
+use crate::io::{LaneEnd, LaneId, PathId, PeerId, WorkerMessage};
 
 /// The content of [`WorkerMessage::Lanes`].
 #[derive(Debug, Clone, Copy)]
@@ -16,9 +16,11 @@ pub(super) struct LaneReport {
 }
 
 impl Engine {
-    pub(super) fn lane_up(&mut self, lane: LaneId, peer: PeerId, instance: u64, end: LaneEnd) {
+    pub(super) fn lane_up(&mut self, lane: LaneId, path: PathId, instance: u64, end: LaneEnd) {
+        let peer = path.peer;
         let current = self.peer_instance(peer, instance);
-        self.cx.lanes.insert(lane, NewLane { peer, instance, end }, self.cx.now);
+        self.cx.lanes.insert(lane, NewLane { path, instance, end }, self.cx.now);
+        self.cx.peers.path_mut(path).lanes += 1;
         let state = self.cx.peers.get_or_insert(peer);
         state.dial_error.clear();
         state.has_left = false;
@@ -67,6 +69,7 @@ impl Engine {
             self.send.task_sent(&mut self.cx, task, 0);
             self.send.task_acknowledged(&mut self.cx, task);
         }
+        self.cx.peers.path_mut(lane.path).lanes -= 1;
         let peer = self.cx.peers.get_or_insert(lane.peer);
         peer.lanes.retain(|&other| other != id);
         peer.idle.retain(|&other| other != id);
@@ -103,7 +106,7 @@ impl Engine {
         }
         state.resync = true;
         // The new incarnation may be an older version without speculative sends. Its first lane will show that.
-        state.window = 0;
+        state.paths.iter_mut().for_each(|path| path.window = 0);
         for lane in state.lanes.clone() {
             if self.cx.lanes.get_mut(lane).is_some_and(|lane| lane.instance != instance) {
                 self.cx.close_lane(lane, ErrorCode::Ok, "the peer restarted");

@@ -5,7 +5,7 @@ use core::cmp::Reverse;
 
 use dwcp_abi::wire::{Ack, FLAG_OWNER, FrameHeader};
 
-use crate::io::{BufferId, JobKey, LaneEnd, LaneId, Owner, PeerId, TaskId, Time};
+use crate::io::{BufferId, JobKey, LaneEnd, LaneId, Owner, PathId, PeerId, TaskId, Time};
 
 /// This worker's lanes, indexed by their IDs.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub(super) struct LaneTable {
 /// A lane that has just been established.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct NewLane {
-    pub(super) peer: PeerId,
+    pub(super) path: PathId,
     pub(super) instance: u64,
     pub(super) end: LaneEnd,
 }
@@ -84,6 +84,11 @@ impl LaneTable {
     /// The referenced lane, if it still exists.
     pub(super) fn resolve(&mut self, lane: LaneRef) -> Option<&mut Lane> {
         self.get_mut(lane.id).filter(|state| state.generation == lane.generation)
+    }
+
+    /// The path of the referenced lane, if the lane still exists.
+    pub(super) fn path_of(&self, lane: LaneRef) -> Option<PathId> {
+        self.get(lane.id).filter(|state| state.generation == lane.generation).map(|state| state.path)
     }
 
     /// The job that a frame received on `lane` belongs to.
@@ -153,6 +158,7 @@ impl LaneTable {
 #[derive(Debug)]
 pub(super) struct Lane {
     pub(super) peer: PeerId,
+    pub(super) path: PathId,
     /// Distinguishes this lane from previous ones with the same ID, whose reads and writes may still be in flight.
     generation: u64,
     pub(super) instance: u64,
@@ -174,6 +180,8 @@ pub(super) struct Lane {
     pub(super) listed: bool,
     /// The lane is on standby: the path has enough active lanes, so it takes no tasks.
     pub(super) standby: bool,
+    /// The lane's path carries no tasks of this worker, so the lane is on standby however few others there are.
+    pub(super) held: bool,
     pub(super) next_sequence: u64,
     pub(super) credit: u64,
     pub(super) unacknowledged: VecDeque<UnackedTask>,
@@ -205,9 +213,10 @@ pub(super) struct Lane {
 
 impl Lane {
     fn new(new: NewLane, generation: u64, now: Time) -> Self {
-        let NewLane { peer, instance, end } = new;
+        let NewLane { path, instance, end } = new;
         Self {
-            peer,
+            peer: path.peer,
+            path,
             generation,
             instance,
             closing: false,
@@ -221,6 +230,7 @@ impl Lane {
             last_progress: 0,
             listed: false,
             standby: false,
+            held: false,
             next_sequence: 0,
             credit: CREDIT_INITIAL,
             unacknowledged: VecDeque::new(),

@@ -89,13 +89,16 @@ impl Engine {
                 cx.config.timeout = timeout;
                 send.set_lane_limits(cx, initial_streams, max_streams);
             }
-            Input::PathLanes { peer, lanes, window_bytes } => send.path_lanes(cx, peer, lanes, window_bytes),
-            Input::PathRate { peer, bytes_per_s, rtt_ns } => send.path_rate(cx, peer, bytes_per_s, rtt_ns),
-            Input::LaneRate { peer, bytes_per_s } => cx.lane_rate(peer, bytes_per_s),
+            Input::PathLanes { path, lanes, window_bytes } => send.path_lanes(cx, path, lanes, window_bytes),
+            Input::PathRate { path, bytes_per_s, rtt_ns } => send.path_rate(cx, path, bytes_per_s, rtt_ns),
+            Input::LaneRate { path, bytes_per_s } => {
+                cx.peers.path_mut(path).pacing_delay.set_rate(bytes_per_s, cx.now)
+            }
+            Input::PathUse { path, usage } => send.path_use(cx, path, usage),
             Input::Alive { peer } => cx.peers.get_or_insert(peer).alive = cx.now,
             Input::Deltas { peer, worthwhile } => self.set_deltas(peer, worthwhile),
             Input::DialFailed { peer, text } => self.dial_failed(peer, text),
-            Input::LaneUp { lane, peer, instance, end } => self.lane_up(lane, peer, instance, end),
+            Input::LaneUp { lane, path, instance, end } => self.lane_up(lane, path, instance, end),
             Input::TakesDeferrals { lane } => cx.lanes.allow_deferrals(lane),
             Input::RetireLane { lane } => cx.lanes.retire(lane),
             Input::PeerLeft { lane } => cx.lanes.peer_left(lane),
@@ -243,6 +246,12 @@ impl Engine {
         self.send.has_more_for(peer)
     }
 
+    /// Whether this worker takes part in a job with the peer.
+    #[must_use]
+    pub fn has_job_with(&self, peer: PeerId) -> bool {
+        self.jobs_here().any(|job| job.peer == peer)
+    }
+
     /// What a lane is waiting for.
     #[must_use]
     pub fn lane_wait(&self, lane: LaneId) -> LaneWait {
@@ -342,10 +351,11 @@ impl Engine {
     fn watch_lanes(&mut self) {
         let peers: Vec<PeerId> = self.cx.peers.ids().collect();
         for peer in peers {
-            if self.jobs_here().any(|job| job.peer == peer) {
+            if self.has_job_with(peer) {
                 self.cx.ping_lanes(peer);
             }
             self.send.detect_stalls(&mut self.cx, peer);
+            self.send.reinject(&mut self.cx, peer);
         }
     }
 }

@@ -54,6 +54,7 @@ pub(super) enum Task {
         job: JobKey,
         attempt: u32,
         pack: FullPack,
+        lane: LaneRef,
         /// The pack is stored elsewhere, but it holds a buffer until it is sent, because it uses as much of the
         /// driver's capacity as a chunk.
         buffer: Option<BufferId>,
@@ -85,6 +86,14 @@ impl Task {
             Self::Chunk { job, piece, .. } => (*job, piece.bytes()),
             Self::Pack { job, pack, .. } => (*job, pack.weight),
             Self::Resumed { job, .. } | Self::Write { job, .. } | Self::Unpack { job, .. } => (*job, 0),
+        }
+    }
+
+    /// The lane of an outgoing task.
+    pub(super) fn lane(&self) -> Option<LaneRef> {
+        match self {
+            Self::Chunk { lane, .. } | Self::Pack { lane, .. } => Some(*lane),
+            Self::Resumed { .. } | Self::Write { .. } | Self::Unpack { .. } => None,
         }
     }
 

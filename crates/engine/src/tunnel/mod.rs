@@ -283,6 +283,13 @@ impl Mux {
         }
     }
 
+    /// Sends a ping on a lane, unless one is outstanding.
+    pub fn ping(&mut self, lane: TunnelLane) {
+        if let Some(lane) = self.lanes.get_mut(&lane) {
+            lane.wants_ping |= lane.ping.is_none();
+        }
+    }
+
     /// Returns the next pending event.
     pub fn poll_event(&mut self) -> Option<TunnelEvent> {
         let event = self.events.pop_front()?;

@@ -1,7 +1,9 @@
 //! Slots for jobs: the reserve for urgent jobs at both ends, and peers that are unreachable.
 use dwcp_abi::wire::hello::FEATURE_URGENT;
 use dwcp_abi::wire::{FLAG_URGENT, FrameKind, TreeOptions};
-use dwcp_engine::{Config, Engine, Input, JobKey, LaneEnd, LaneId, Output, Owner, PeerId, WorkerMessage};
+use dwcp_engine::{
+    Config, Engine, Input, JobKey, LaneEnd, LaneId, Output, Owner, PathId, PeerId, WorkerMessage,
+};
 
 use crate::driver::{PEER, config, down, frames, outputs, up};
 
@@ -63,7 +65,10 @@ fn unreachable_peers_take_no_slots_from_others() {
 fn peer_outage_frees_slots_and_reconnect_spares_the_reserve() {
     let (mut engine, other) = (engine(), PeerId(9));
     up(&mut engine, 0, 7);
-    engine.handle(1, Input::LaneUp { lane: LaneId(1), peer: other, instance: 7, end: LaneEnd::Dialled });
+    engine.handle(
+        1,
+        Input::LaneUp { lane: LaneId(1), path: PathId::first(other), instance: 7, end: LaneEnd::Dialled },
+    );
     assert_eq!(fill(&mut engine, PEER, 0, Priority::Normal), 44);
     assert_eq!(fill(&mut engine, other, 100, Priority::Normal), 8);
     down(&mut engine, 0);

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use dwcp_abi::wire::{ErrorCode, FrameKind, JobAccept, PACK_HEAD_BYTES, TreeOptions};
-use dwcp_engine::{BufferId, Engine, Input, JobKey, LaneEnd, LaneId, LaneWait, Output, PackId, PeerId};
+use dwcp_engine::{
+    BufferId, Engine, Input, JobKey, LaneEnd, LaneId, LaneWait, Output, PackId, PathId, PeerId,
+};
 
 use crate::driver::{
     JOB, SECOND, down, engine_with, inject, outputs, reads, sending, sent_kinds, task_header,
@@ -151,7 +153,7 @@ fn join_and_announce(engine: &mut Engine, lane: u32, peer: PeerId) -> Vec<LaneId
 
 fn join(engine: &mut Engine, lane: u32, peer: PeerId) {
     let (lane, end) = (LaneId(lane), LaneEnd::Dialled);
-    engine.handle(1, Input::LaneUp { lane, peer, instance: 7, end });
+    engine.handle(1, Input::LaneUp { lane, path: PathId::first(peer), instance: 7, end });
     outputs(engine);
 }
 

@@ -7,7 +7,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_engine::{
     BufferId, Config, Engine, FileId, FoundObject, Input, JobKey, LaneEnd, LaneId, OpenedObject, Output,
-    Owner, PackId, PeerId, TargetState, TaskId,
+    Owner, PackId, PathId, PeerId, TargetState, TaskId,
 };
 
 pub(crate) const PEER: PeerId = PeerId(3);
@@ -48,7 +48,7 @@ pub(crate) fn outputs(engine: &mut Engine) -> Vec<Output> {
 
 pub(crate) fn up(engine: &mut Engine, lane: u32, instance: u64) -> Vec<Output> {
     let (lane, end) = (LaneId(lane), LaneEnd::Dialled);
-    engine.handle(1, Input::LaneUp { lane, peer: PEER, instance, end });
+    engine.handle(1, Input::LaneUp { lane, path: PathId::first(PEER), instance, end });
     outputs(engine)
 }
 

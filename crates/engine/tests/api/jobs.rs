@@ -6,7 +6,8 @@ use dwcp_abi::wire::{
     TreeOptions,
 };
 use dwcp_engine::{
-    Config, Engine, Files, Input, JobKey, LaneEnd, LaneId, Offers, Output, PackId, PartialFilePolicy, PeerId,
+    Config, Engine, Files, Input, JobKey, LaneEnd, LaneId, Offers, Output, PackId, PartialFilePolicy, PathId,
+    PeerId,
 };
 
 use crate::driver::{
@@ -150,7 +151,7 @@ fn peers_cannot_take_all_job_slots() {
         "the code makes the peer wait and retry"
     );
     let (lane, peer, end) = (LaneId(1), PeerId(4), LaneEnd::Dialled);
-    engine.handle(1, Input::LaneUp { lane, peer, instance: 7, end });
+    engine.handle(1, Input::LaneUp { lane, path: PathId::first(peer), instance: 7, end });
     for id in 10..12 {
         inject(&mut engine, 1, FrameKind::JobOpen, JobKey { id, ..REMOTE_JOB }, 1, &open);
     }
@@ -166,7 +167,7 @@ fn local_jobs_leave_a_slot_for_peers() {
     for id in 10..18 {
         let job = JobKey { peer: PeerId(id), id: id.into(), ..JOB };
         let (lane, end) = (LaneId(id.into()), LaneEnd::Dialled);
-        engine.handle(1, Input::LaneUp { lane, peer: job.peer, instance: 7, end });
+        engine.handle(1, Input::LaneUp { lane, path: PathId::first(job.peer), instance: 7, end });
         engine.handle(1, Input::Send { job, attempt: 1, destination, filters, streams: 1, options });
     }
     let actions = outputs(&mut engine);
@@ -344,7 +345,10 @@ fn pack_counts_against_a_slow_path_by_its_wire_size() {
             up(&mut engine, lane, 7);
             sent_kinds(&mut engine, lane);
         }
-        engine.handle(1, Input::PathRate { peer: PEER, bytes_per_s: Some(1_000_000), rtt_ns: 0 });
+        engine.handle(
+            1,
+            Input::PathRate { path: PathId::first(PEER), bytes_per_s: Some(1_000_000), rtt_ns: 0 },
+        );
         let (options, destination, filters) = (TreeOptions::NONE, &b"there"[..], &b""[..]);
         engine.handle(1, Input::Send { job: JOB, attempt: 1, destination, filters, streams: 2, options });
         engine.handle(1, Input::ScannerOpened { job: JOB, result: Ok(()) });

@@ -3,7 +3,7 @@ use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::{
     BaselineRef, ErrorCode, FLAG_OWNER, FrameHeader, FrameKind, PACK_HEAD_BYTES, PackHead, TreeOptions,
 };
-use dwcp_engine::{Engine, Input, LaneId, Output};
+use dwcp_engine::{Engine, Input, LaneId, Output, PathId};
 
 use crate::driver::{
     BUFFERS, CHUNK, JOB, PEER, ack, down, engine_of, engine_with, fill_pack, outputs, reads, receiving,
@@ -121,7 +121,7 @@ fn peer_restart_interrupts_jobs_and_closes_stale_lanes() {
 fn job_survives_a_peer_restart_if_nothing_was_sent() {
     let mut engine = engine_of(0, 1);
     up(&mut engine, 0, 7);
-    engine.handle(1, Input::PathLanes { peer: PEER, lanes: 1, window_bytes: 2 * CHUNK });
+    engine.handle(1, Input::PathLanes { path: PathId::first(PEER), lanes: 1, window_bytes: 2 * CHUNK });
     down(&mut engine, 0);
     let (destination, filters, options) = (&b"there"[..], &b""[..], TreeOptions::STREAM);
     engine.handle(1, Input::Send { job: JOB, attempt: 1, destination, filters, streams: 1, options });

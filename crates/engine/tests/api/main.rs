@@ -6,6 +6,7 @@ mod driver;
 mod jobs;
 mod lanes;
 mod objects;
+mod path_table;
 mod signatures;
 mod speculation;
 mod stalls;

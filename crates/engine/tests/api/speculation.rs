@@ -4,7 +4,7 @@ use dwcp_abi::wire::{
     BaselineRef, CHUNK_BYTES, ChunkHead, ChunkRanges, Codec, ContentId, ErrorCode, FLAG_OWNER,
     FLAG_SPECULATIVE, FrameHeader, FrameKind, JobAbort, JobOpen, ObjectOpened, TreeOptions, checksum,
 };
-use dwcp_engine::{Engine, FileId, Input, LaneId, MissingInput, Output, WorkerMessage};
+use dwcp_engine::{Engine, FileId, Input, LaneId, MissingInput, Output, PathId, WorkerMessage};
 
 use crate::driver::{
     CHUNK, JOB, PEER, REMOTE_JOB, ack, announce, down, engine_of, fill_pack, find_object, frames, inject,
@@ -109,7 +109,7 @@ fn speculation_starts_once_the_window_is_known() {
         begin(&mut engine);
         sent_kinds(&mut engine, 0);
         assert!(reads(&find_object(&mut engine, 4, Some(BaselineRef::NOTHING))).is_empty());
-        engine.handle(1, Input::PathLanes { peer: PEER, lanes: 1, window_bytes });
+        engine.handle(1, Input::PathLanes { path: PathId::first(PEER), lanes: 1, window_bytes });
         let first = outputs(&mut engine);
         let speculative = send_chunks(&mut engine, first);
         assert!(speculative.iter().all(|chunk| chunk.1 == FLAG_OWNER | FLAG_SPECULATIVE), "{speculative:?}");
@@ -122,7 +122,7 @@ fn speculation_starts_once_the_window_is_known() {
 fn peer_restart_disables_speculation() {
     let mut home = engine_of(1, 2);
     up(&mut home, 0, 7);
-    home.handle(1, Input::PathLanes { peer: PEER, lanes: 1, window_bytes: 2 * CHUNK });
+    home.handle(1, Input::PathLanes { path: PathId::first(PEER), lanes: 1, window_bytes: 2 * CHUNK });
     down(&mut home, 0);
     let message = WorkerMessage::Lanes { peer: PEER, instance: 8, lanes: 1, lost: false, has_left: false };
     home.handle(1, Input::FromWorker { worker: 0, message });
@@ -202,7 +202,7 @@ fn start_speculation(engine: &mut Engine) -> Vec<Output> {
 fn start_speculation_against(engine: &mut Engine, previous: BaselineRef, chunks: u64) -> Vec<Output> {
     up(engine, 0, 7);
     sent_kinds(engine, 0);
-    engine.handle(1, Input::PathLanes { peer: PEER, lanes: 1, window_bytes: 2 * CHUNK });
+    engine.handle(1, Input::PathLanes { path: PathId::first(PEER), lanes: 1, window_bytes: 2 * CHUNK });
     begin(engine);
     sent_kinds(engine, 0);
     find_object(engine, chunks, Some(previous))

@@ -3,7 +3,7 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     Ack, CHUNK_BYTES, ChunkHead, Codec, ErrorCode, FrameHeader, FrameKind, PACK_HEAD_BYTES, PackHead,
 };
-use dwcp_engine::{Engine, Input, LaneEnd, LaneId, Output, PeerId, TaskId};
+use dwcp_engine::{Engine, Input, LaneEnd, LaneId, Output, PathId, PeerId, TaskId};
 
 use crate::driver::{
     BUFFERS, CHUNK, JOB, REMOTE_JOB, SECOND, ack, announce, engine_of, engine_with, frames, outputs, reads,
@@ -32,7 +32,10 @@ fn a_peer_without_deferrals_loses_a_lane_only_if_another_peer_needs_the_buffer()
     let (mut engine, _) = with_all_buffers_taken();
     assert!(tick(&mut engine, 4 * SECOND).is_empty() && deferred(&mut engine).is_empty());
     let lane = LaneId(1);
-    engine.handle(1, Input::LaneUp { lane, peer: PeerId(9), instance: 1, end: LaneEnd::Dialled });
+    engine.handle(
+        1,
+        Input::LaneUp { lane, path: PathId::first(PeerId(9)), instance: 1, end: LaneEnd::Dialled },
+    );
     let header = task_header(FrameKind::Pack, 0, PACK_HEAD_BYTES as u32);
     engine.handle(1, Input::TaskHeader { lane, header });
     let actions = tick(&mut engine, 5 * SECOND);

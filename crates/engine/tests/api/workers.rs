@@ -1,6 +1,6 @@
 //! Work that goes to the lanes of another worker.
 use dwcp_abi::wire::{Ack, FrameKind, JobAccept, TreeOptions};
-use dwcp_engine::{Engine, Input, JobKey, LaneEnd, LaneId, Output, PackId, WorkerMessage};
+use dwcp_engine::{Engine, Input, JobKey, LaneEnd, LaneId, Output, PackId, PathId, WorkerMessage};
 
 use crate::driver::{JOB, PEER, SECOND, engine_of, fill_pack, inject, outputs, sent_kinds, task_header, up};
 
@@ -11,7 +11,7 @@ fn a_home_without_lanes_hands_its_packs_to_workers_that_have_some() {
     home.handle(1, Input::Send { job: JOB, attempt: 1, destination, filters: b"", streams, options });
     home.handle(1, Input::ScannerOpened { job: JOB, result: Ok(()) });
     let end = LaneEnd::Dialled;
-    carrier.handle(1, Input::LaneUp { lane: LaneId(0), peer: PEER, instance: 7, end });
+    carrier.handle(1, Input::LaneUp { lane: LaneId(0), path: PathId::first(PEER), instance: 7, end });
     let mut sent = exchange(&mut home, &mut carrier);
     sent_kinds(&mut carrier, 0);
     inject(&mut carrier, 0, FrameKind::JobAccept, JOB, 1, &JobAccept { is_query: false })

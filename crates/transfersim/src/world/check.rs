@@ -49,14 +49,6 @@ impl World {
         text
     }
 
-    /// Stops all dialling.
-    pub(super) fn stop_dialling(&mut self) {
-        for node in &mut self.nodes {
-            node.wants.clear();
-        }
-        self.scenario.lanes_max = 0;
-    }
-
     pub(super) fn check_leaks(&self) {
         for (index, node) in self.nodes.iter().enumerate().filter(|(index, _)| !self.is_hostile(*index)) {
             for (number, worker) in node.workers.iter().enumerate() {

@@ -117,6 +117,9 @@ impl World {
         if let Some(at) = self.scenario.stall {
             self.at(at, Event::Stall);
         }
+        if let Some((link, during)) = self.scenario.cut.clone() {
+            self.at(during.start, Event::Cut { link });
+        }
         if let Some((at, length)) = self.scenario.outage {
             self.at(at, Event::Outage { length });
         }

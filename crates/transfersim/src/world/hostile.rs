@@ -71,7 +71,7 @@ impl World {
     /// Sends a few frames on the open lanes, and requests more lanes.
     pub(super) fn hostile_send(&mut self) {
         if self.hostile.frames >= FRAMES_MAX || !self.faults_on() && self.now > 15_000 * MS {
-            self.nodes[2].wants.clear();
+            (0..2).for_each(|peer| self.want_lanes(2, 0, PeerId(peer), 0));
             return;
         }
         let after = self.rng.below(20 * MS);
@@ -81,7 +81,7 @@ impl World {
         }
         let lanes = self.rng.below(u64::from(self.scenario.lanes_max) + 1) as u16;
         let peer = PeerId(self.rng.below(2) as u16);
-        self.nodes[2].wants.insert((peer, 0), lanes);
+        self.want_lanes(2, 0, peer, lanes);
         for _ in 0..self.rng.below(4) {
             let workers = &self.nodes[2].workers[0];
             let idle: Vec<(usize, usize, usize)> = (workers.lanes.iter().enumerate())

@@ -5,6 +5,7 @@ mod control;
 mod disk;
 mod hostile;
 mod network;
+mod paths;
 mod perform;
 mod scanner;
 mod tree;
@@ -19,6 +20,7 @@ use dwcp_engine::{Hash, JobKey, Time};
 use self::control::Job;
 use self::hostile::Hostile;
 use self::network::Connection;
+pub(super) use self::paths::Dial;
 use crate::Summary;
 use crate::node::Node;
 use crate::op::{Completion, Op};
@@ -48,6 +50,8 @@ pub(super) struct World {
     pub(super) speculative: u64,
     /// Tasks that were returned with `TaskReturn`.
     pub(super) returned: u64,
+    /// The bytes that were sent on each link.
+    pub(super) link_bytes: [u64; 2],
     /// Dialling fails before this time.
     pub(super) outage_until: Time,
     events: BTreeMap<(Time, u64), Event>,
@@ -70,8 +74,9 @@ pub(super) enum Event {
     Kill { connection: usize },
     Stall,
     Outage { length: Time },
-    Dialled { node: usize, epoch: u32, peer: usize },
-    Redial { node: usize, epoch: u32 },
+    Cut { link: usize },
+    Dialled { node: usize, number: u64 },
+    TendPaths { node: usize, epoch: u32 },
     LaneFault,
     Crash { node: usize },
     Boot { node: usize },
@@ -91,7 +96,6 @@ const DEADLINE: Time = 900 * SECOND;
 const QUIET_DEADLINE: Time = DEADLINE + 100 * SECOND;
 /// Probability that a crash is a power failure.
 const POWER_LOSSES_PER_MILLE: u64 = 350;
-const REDIAL: Time = 300 * MS;
 
 impl World {
     pub(super) fn new(seed: u64) -> Self {
@@ -123,6 +127,7 @@ impl World {
             answered: BTreeSet::new(),
             speculative: 0,
             returned: 0,
+            link_bytes: [0; 2],
             outage_until: 0,
             events: BTreeMap::new(),
             order: 0,
@@ -165,6 +170,7 @@ impl World {
             undecodable: self.undecodable,
             speculative: self.speculative,
             returned: self.returned,
+            link_bytes: self.link_bytes,
             steps: self.steps,
             jobs_ended,
             ended: self.now,
@@ -217,15 +223,14 @@ impl World {
             Event::Kill { connection } => self.kill(connection, 500 * MS),
             Event::Stall => self.stall(),
             Event::Outage { length } => self.outage(length),
-            Event::Dialled { node, epoch, peer } => {
+            Event::Cut { link } => self.cut(link),
+            Event::Dialled { node, number } => self.dialled(node, number),
+            Event::TendPaths { node, epoch } => {
                 if self.is_running(node, epoch) {
-                    self.dialled(node, peer);
-                }
-            }
-            Event::Redial { node, epoch } => {
-                if self.is_running(node, epoch) {
-                    self.dial(node);
-                    self.after(REDIAL, Event::Redial { node, epoch });
+                    self.tend_paths(node);
+                    // With one link there is no failure to detect, and fewer steps make a run faster.
+                    let interval = if self.scenario.links > 1 { 100 * MS } else { 300 * MS };
+                    self.after(interval, Event::TendPaths { node, epoch });
                 }
             }
             Event::LaneFault => self.lane_fault(),
@@ -253,7 +258,8 @@ impl World {
         let workers = self.scenario.workers[node];
         self.nodes[node].boot(instance, workers, &self.scenario);
         let epoch = self.nodes[node].epoch;
-        self.after(REDIAL, Event::Redial { node, epoch });
+        self.configure_paths(node);
+        self.after(100 * MS, Event::TendPaths { node, epoch });
         self.resubmit_after_boot(node);
     }
 
@@ -306,6 +312,15 @@ impl World {
         self.outage_until = self.now + length;
         for connection in self.connections_alive() {
             self.blackhole(connection);
+        }
+    }
+
+    /// Stalls the lanes of one link.
+    fn cut(&mut self, link: usize) {
+        for connection in self.connections_alive() {
+            if self.connections[connection].link == link {
+                self.blackhole(connection);
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
+use dwcp_engine::paths::{LaneCounters, LaneWatch, Ticket};
 use dwcp_engine::{LaneEnd, LaneId, PeerId, Time};
 
 use super::{Event, World};
@@ -16,6 +17,23 @@ pub(super) struct Connection {
     pub(super) ends: [End; 2],
     pub(super) directions: [Direction; 2],
     pub(super) dead: bool,
+    pub(super) link: usize,
+}
+
+impl Connection {
+    /// What the kernel at one end would report.
+    pub(super) fn counters(&self, side: usize, rtt_ns: Time) -> LaneCounters {
+        let Direction { sent_bytes, acked_bytes, cut, .. } = self.directions[side];
+        // A frame arrives at once here, whereas TCP acknowledges a slow one continuously.
+        let is_broken = cut.or(self.directions[1 - side].cut).is_some();
+        LaneCounters {
+            acked_bytes,
+            arrived_bytes: acked_bytes,
+            received_bytes: self.directions[1 - side].arrived_bytes,
+            unacked_bytes: if is_broken { sent_bytes - acked_bytes } else { 0 },
+            rtt_ns,
+        }
+    }
 }
 
 /// One end of a connection.
@@ -40,48 +58,15 @@ pub(super) struct Direction {
     /// Nothing arrives after this time.
     cut: Option<Time>,
     swallowed: bool,
+    sent_bytes: u64,
+    arrived_bytes: u64,
+    acked_bytes: u64,
 }
 
 impl World {
-    /// Dials the lanes that a node has requested, up to the limit.
-    pub(super) fn dial(&mut self, node: usize) {
-        if !self.nodes[node].up {
-            return;
-        }
-        for peer in (0..self.nodes.len()).filter(|&peer| peer != node) {
-            let id = PeerId(peer as u16);
-            let target = self.nodes[node].wanted(id).min(self.scenario.lanes_max);
-            let dialling = self.nodes[node].dialling.get(&id).copied().unwrap_or(0);
-            let have = self.nodes[node].lanes_with(id) + dialling;
-            for _ in 0..target.saturating_sub(have).min(4u16.saturating_sub(dialling)) {
-                *self.nodes[node].dialling.entry(id).or_default() += 1;
-                let after = 2 * self.scenario.delay + self.rng.below(20 * MS);
-                let epoch = self.nodes[node].epoch;
-                self.after(after, Event::Dialled { node, epoch, peer });
-            }
-        }
-    }
-
-    pub(super) fn dialled(&mut self, node: usize, peer: usize) {
-        let id = PeerId(peer as u16);
-        if let Some(dialling) = self.nodes[node].dialling.get_mut(&id) {
-            *dialling -= 1;
-        }
-        let other = PeerId(node as u16);
-        let full = self.nodes[peer].lanes_with(other) >= self.scenario.lanes_max;
-        let faulty = self.faults_on() && self.rng.chance(self.scenario.dial_failures);
-        if !self.nodes[peer].up || full || faulty || self.now < self.outage_until {
-            for worker in 0..self.nodes[node].workers.len() {
-                if self.nodes[node].wants.get(&(id, worker as u16)).is_some_and(|&lanes| lanes > 0) {
-                    self.complete(node, worker, Completion::DialFailed { peer: id });
-                }
-            }
-            return;
-        }
-        self.connect(node, peer);
-    }
-
-    fn connect(&mut self, node: usize, peer: usize) {
+    /// Creates the lane that the first node has dialled.
+    pub(super) fn connect(&mut self, nodes: [usize; 2], link: usize, tickets: [Ticket; 2]) {
+        let [node, peer] = nodes;
         let connection = self.connections.len();
         let mut ends = [None; 2];
         for (side, (here, there)) in [(node, peer), (peer, node)].into_iter().enumerate() {
@@ -90,6 +75,8 @@ impl World {
                 connection,
                 side,
                 peer: PeerId(there as u16),
+                ticket: tickets[side],
+                watch: LaneWatch::default(),
                 announced: false,
                 up: false,
                 closing: false,
@@ -109,7 +96,7 @@ impl World {
         if let [Some(first), Some(second)] = ends {
             let extra_delay = self.rng.below(4) * self.rng.below(self.scenario.delay);
             let directions = [(); 2].map(|()| Direction { extra_delay, ..Direction::default() });
-            self.connections.push(Connection { ends: [first, second], directions, dead: false });
+            self.connections.push(Connection { ends: [first, second], directions, dead: false, link });
         }
     }
 
@@ -118,10 +105,10 @@ impl World {
         let end = self.connections[connection].ends[side];
         let Some(lane) = self.end_lane(connection, side) else { return };
         lane.announced = true;
-        let peer = lane.peer;
+        let path = lane.ticket.path;
         let lane = end.lane;
         let end_kind = if side == 0 { LaneEnd::Dialled } else { LaneEnd::Accepted };
-        self.complete(end.node, end.worker, Completion::LaneUp { lane, peer, instance, end: end_kind });
+        self.complete(end.node, end.worker, Completion::LaneUp { lane, path, instance, end: end_kind });
     }
 
     /// The lane at this end, if its process is still running and has not released it.
@@ -147,12 +134,17 @@ impl World {
 
     fn push_out(&mut self, connection: usize, side: usize, bytes: Vec<u8>) {
         let length = bytes.len() as u64;
-        let (now, rate, delay) = (self.now, self.scenario.bytes_per_s, self.scenario.delay);
+        let link = self.connections[connection].link;
+        self.link_bytes[link] += length;
+        let rate = self.scenario.lane_bytes_per_s(link);
+        let now = self.now;
+        let delay = self.scenario.delay;
         let direction = &mut self.connections[connection].directions[side];
         let delay = delay + direction.extra_delay;
         let start = direction.busy_until.max(now);
         let end = start + length * 1_000_000_000 / rate;
         (direction.busy_until, direction.in_transit) = (end, direction.in_transit + length);
+        direction.sent_bytes += length;
         let to_end = self.rng.below(end - now + 1);
         // The send completes during transmission, almost immediately, or even after the peer has responded.
         let sent = match self.rng.below(10) {
@@ -189,10 +181,15 @@ impl World {
 
     pub(super) fn arrive(&mut self, connection: usize, side: usize, bytes: &[u8]) {
         let now = self.now;
+        let is_acked = self.connections[connection].directions[1 - side].cut.is_none_or(|cut| now <= cut);
         let direction = &mut self.connections[connection].directions[side];
         if direction.cut.is_some_and(|cut| now > cut) {
             direction.swallowed = true;
             return;
+        }
+        direction.arrived_bytes += bytes.len() as u64;
+        if is_acked {
+            direction.acked_bytes = direction.arrived_bytes;
         }
         let end = self.connections[connection].ends[1 - side];
         let Some(lane) = self.end_lane(connection, 1 - side) else { return };
@@ -261,6 +258,8 @@ impl World {
             return;
         }
         if !lane.announced {
+            let ticket = lane.ticket;
+            self.nodes[end.node].release(self.now, ticket);
             self.nodes[end.node].workers[end.worker].lanes[end.lane.0 as usize] = None;
             return;
         }
@@ -278,6 +277,8 @@ impl World {
         let end = self.connections[connection].ends[side];
         let Some(lane) = self.end_lane(connection, side) else { return };
         let (sending, buffer) = (lane.sending.take(), lane.buffer.take());
+        let ticket = lane.ticket;
+        self.nodes[end.node].release(self.now, ticket);
         let worker = &mut self.nodes[end.node].workers[end.worker];
         for buffer in sending.and_then(|(_, buffer)| buffer).into_iter().chain(buffer) {
             worker.busy.remove(&buffer);

@@ -14,10 +14,7 @@ const EARLY_POLLS: u32 = 40;
 impl World {
     pub(super) fn perform(&mut self, node: usize, worker: usize, output: Output) {
         match output {
-            Output::WantLanes { peer, lanes } => {
-                self.nodes[node].wants.insert((peer, worker as u16), lanes);
-                self.dial(node);
-            }
+            Output::WantLanes { peer, lanes } => self.want_lanes(node, worker, peer, lanes),
             Output::SendOutbox { lane } | Output::SendChunk { lane, .. } | Output::SendPack { lane, .. } => {
                 self.send(node, worker, lane, &output);
             }

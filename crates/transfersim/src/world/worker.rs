@@ -71,17 +71,17 @@ impl World {
         let error_text = "simulated failure";
         let input = match &completion {
             Completion::Arrived { lane } => return self.parse(node, worker, *lane),
-            Completion::LaneUp { lane, peer, instance, end } => {
-                if let Some(lane) = state.lane_mut(*lane) {
+            &Completion::LaneUp { lane, path, instance, end } => {
+                if let Some(lane) = state.lane_mut(lane) {
                     lane.up = true;
                 }
-                let (lane, peer, instance, end) = (*lane, *peer, *instance, *end);
+                let peer = path.peer;
                 let worthwhile = self.rng.chance(DELTAS_WORTHWHILE_PER_MILLE);
                 let state = &mut self.nodes[node].workers[worker];
                 state.engine.handle(now, Input::Deltas { peer, worthwhile });
                 state.completions.push(Completion::Arrived { lane });
                 self.wake(node, worker);
-                let up = Input::LaneUp { lane, peer, instance, end };
+                let up = Input::LaneUp { lane, path, instance, end };
                 // The dataplane reports a long path after the first handshake.
                 let is_long = self.rng.chance(LONG_PATH_PER_MILLE);
                 let long = is_long.then(|| (self.rng.between(4, 12) as u16, self.rng.between(0, 8 << 20)));
@@ -91,14 +91,14 @@ impl World {
                 let bytes_per_s = is_slow.then(|| self.rng.between(500_000, most));
                 let round_trip = 2 * self.scenario.delay;
                 let engine = &mut self.nodes[node].workers[worker].engine;
-                engine.handle(now, Input::PathRate { peer, bytes_per_s, rtt_ns: round_trip });
+                engine.handle(now, Input::PathRate { path, bytes_per_s, rtt_ns: round_trip });
                 engine.handle(now, up);
                 // On half of the lanes, the peer supports deferred tasks.
                 if lane.0 % 2 == 0 {
                     engine.handle(now, Input::TakesDeferrals { lane });
                 }
                 if let Some((lanes, window_bytes)) = long {
-                    engine.handle(now, Input::PathLanes { peer, lanes, window_bytes });
+                    engine.handle(now, Input::PathLanes { path, lanes, window_bytes });
                 }
                 return;
             }

@@ -10,7 +10,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_engine::{
     BufferId, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, LaneEnd, LaneId, MissingInput,
-    OpenedObject, Output, Owner, PackId, PeerId, TargetState, WorkerMessage,
+    OpenedObject, Output, Owner, PackId, PathId, PeerId, TargetState, WorkerMessage,
 };
 use dwcp_transfersim::Rng;
 
@@ -229,7 +229,7 @@ impl Node {
         self.up[worker][index] = true;
         self.sequences[worker][index] = 0;
         let lane = LaneId(index as u32);
-        self.handle(worker, Input::LaneUp { lane, peer: PEER, instance, end });
+        self.handle(worker, Input::LaneUp { lane, path: PathId::first(PEER), instance, end });
     }
 
     fn lane_down(&mut self, worker: usize, lane: LaneId) {

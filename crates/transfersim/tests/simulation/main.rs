@@ -2,4 +2,5 @@
 mod decoders;
 mod engine_input;
 mod fuzz_targets;
+mod paths;
 mod transfers;

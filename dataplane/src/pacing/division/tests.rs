@@ -58,7 +58,14 @@ impl Network {
                     flows.push(senders[index].measurement(rate));
                 }
                 let measured = self.measurement(&flows, queue_bytes);
-                let decision = paths.report(PeerId(peer), 0, &measured, &flows, &self.limits, now);
+                let decision = paths.report(
+                    PathId::first(dwcp_engine::PeerId(peer)),
+                    0,
+                    &measured,
+                    &flows,
+                    &self.limits,
+                    now,
+                );
                 for (&index, flow) in here.iter().zip(&flows) {
                     allowed[index] = limit(decision.flow(flow.id).tcp.of(true)) * f64::from(flow.busy);
                 }

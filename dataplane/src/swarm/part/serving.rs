@@ -143,7 +143,7 @@ impl Serving {
             downstream.link.set_share(PartShare { part, weight: self.weight, cap: self.cap });
             // Notices go first.
             downstream.link.flush();
-            if downstream.send() {
+            if downstream.send(cx.now) {
                 downstream.served_at = cx.next_serial();
             }
         }

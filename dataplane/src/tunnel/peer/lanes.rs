@@ -1,5 +1,7 @@
 //! Moves frames between a peer's lanes and its core, and handles lane failures.
+use dwcp_abi::wire::TunnelKind;
 use dwcp_engine::TunnelLane;
+use dwcp_engine::paths::Ending;
 
 use super::Peer;
 use super::stripes::STRIPES_IDLE_MAX;
@@ -15,12 +17,17 @@ impl Peer {
             let (Some(lane), mux) = (self.lanes.get_mut(&id), &mut self.mux) else { continue };
             let (compressor, mut context) = (&mut *cx.compressor, self.contexts.get_mut(&id));
             let mut has_received = false;
+            let mut has_data = false;
             let taken = lane.receive(|frame| {
                 has_received = true;
+                has_data |= !matches!(frame.header.kind, TunnelKind::Ping | TunnelKind::Pong);
                 let frame = compressor.decode(frame, context.as_deref_mut())?;
                 Ok(mux.handle_frame(id, &frame, cx.time)?)
             });
             lane.has_received |= has_received;
+            if has_data {
+                lane.data_received_at = Some(cx.now);
+            }
             match taken {
                 Ok(Progress::Done) => {}
                 Ok(Progress::More) => progress = Progress::More,
@@ -69,17 +76,23 @@ impl Peer {
         // The peer closes stripe lanes that are idle or over its limit.
         let is_unused = is_stripe && (is_silent || self.stripes_idle_for(cx) > STRIPES_IDLE_MAX / 2);
         let is_clean = is_unused || self.lanes.get(&id).is_some_and(|lane| lane.ends_cleanly(error));
+        let ending = if is_dialled && is_silent {
+            Ending::Refused
+        } else if is_clean {
+            Ending::Closed
+        } else {
+            Ending::Lost
+        };
+        self.lanes.entry(id).and_modify(|lane| lane.lease.ending = ending);
         self.mux.handle_lane_down(id, cx.time);
         self.remove_lane(id, cx);
         if is_dialled && !is_stripe {
             // A running peer has no reason to close a lane that this node dialled.
             self.lost_last_lane = !self.has_lane();
         }
-        if is_dialled && is_silent && is_stripe {
-            self.stripes.backoff.begin(cx.now);
-        } else if is_dialled && is_silent {
+        if is_dialled && is_silent && !is_stripe {
             let reason = format!("the peer `{}` closes lanes without sending anything: {error}", self.name);
-            self.back_off(reason, cx);
+            self.dial_failed(reason, cx);
         }
         if connections == 0 || is_clean {
             return tracing::debug!(peer = %self.name, lane = id.0, %error, "tunnel lane down");

@@ -1,11 +1,10 @@
-//! Decides when a peer's bulk connections are striped, dials and closes the stripe lanes, and paces them under the rate
+//! Decides when a peer's bulk connections are striped, requests and closes the stripe lanes, and paces them under the rate
 //! controller of the path. The core (`dwcp_engine::Mux`) divides the data among the lanes.
 //!
 //! ```text
 //! Off ── a bulk connection outgrows its home lane ─► Starting ── the stripe lanes are up to speed ─► On
 //!     ◄──────────────────────────── no bulk data for 30 s ─────────────────────────────────────────
 //! ```
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::CONGESTION_AUTO;
@@ -14,24 +13,30 @@ use dwcp_sys::socket::{TcpStats, congestion_control, tcp_stats};
 
 use super::Peer;
 use crate::network::backoff::Backoff;
+use crate::network::paths::LaneRequest;
 use crate::network::tcp_control::{spare_thousandths, window_bytes};
 use crate::pacing::{Measurement, PacingDecision};
-use crate::shared::SharedState;
 use crate::tunnel::event_loop::LoopContext;
 use crate::tunnel::lane::Lane;
 use crate::tunnel::pacing::change_rate;
 
 /// The state of striping to one peer.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Stripes {
     phase: Phase,
     /// When this side last had a bulk connection.
     last_bulk: Option<Instant>,
-    pub(super) dialling: u16,
-    /// Delays dials after one failed, or after the peer closed a lane without sending anything.
-    pub(super) backoff: Backoff,
+    lanes: LaneRequest,
+    /// The number of lanes that the peer has asked this side to dial, and when.
+    asked: Option<(u16, Instant)>,
     /// Delays the repetition of a request that the peer has not met.
     requests: Backoff,
+}
+
+impl Stripes {
+    pub(super) fn new(lanes: LaneRequest) -> Self {
+        Self { phase: Phase::Off, last_bulk: None, lanes, asked: None, requests: Backoff::default() }
+    }
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -53,15 +58,10 @@ struct Sample {
 }
 
 impl Peer {
-    /// Updates striping and pacing. Returns how many stripe lanes to dial now, which is at most `free_slots`.
-    pub(in crate::tunnel) fn update_stripes(
-        &mut self,
-        node: &SharedState,
-        free_slots: u16,
-        cx: &mut LoopContext<'_>,
-    ) -> u16 {
+    /// Updates striping and pacing. Returns how many stripe lanes are missing, which is at most `free_slots`.
+    pub(in crate::tunnel) fn update_stripes(&mut self, free_slots: u16, cx: &mut LoopContext<'_>) -> u16 {
         self.update_phase(cx);
-        let own = if self.stripes.phase == Phase::Off { 0 } else { self.pace_stripes(node, cx) };
+        let own = if self.stripes.phase == Phase::Off { 0 } else { self.pace_stripes(cx) };
         let open = self.stripe_lanes();
         // The side that has dialled a home lane is known to reach the other.
         if !self.dialled.iter().any(|id| self.lanes.get(id).is_some_and(|lane| !lane.is_stripe)) {
@@ -69,15 +69,15 @@ impl Peer {
                 self.stripes.requests.begin(cx.now);
                 self.mux.request_stripes(own);
             }
+            self.stripes.lanes.set(0);
             return 0;
         }
-        let requested = self.mux.take_stripe_request().unwrap_or(0);
-        if self.stripes.backoff.is_active(cx.now) {
-            return 0;
-        }
+        let earlier = self.stripes.asked.filter(|(_, at)| cx.now < *at + REQUEST_LIFETIME);
+        self.stripes.asked = self.mux.take_stripe_request().map(|lanes| (lanes, cx.now)).or(earlier);
+        let requested = self.stripes.asked.map_or(0, |(lanes, _)| lanes);
         let wanted = own.max(requested).min(lanes_max(&cx.config.path_limits(&self.name).config));
-        let missing = wanted.saturating_sub(open + self.stripes.dialling).min(free_slots);
-        self.stripes.dialling += missing;
+        let missing = wanted.saturating_sub(open).min(free_slots);
+        self.stripes.lanes.set(wanted.min(open + missing));
         missing
     }
 
@@ -93,13 +93,6 @@ impl Peer {
     /// The number of established stripe lanes.
     pub(in crate::tunnel) fn stripe_lanes(&self) -> u16 {
         self.lanes.values().filter(|lane| lane.is_stripe).count() as u16
-    }
-
-    /// Handles stripe lanes that were dialled in vain. Bulk connections continue on the lanes that exist.
-    pub(in crate::tunnel) fn stripe_dial_failed(&mut self, lanes: u16, reason: &str, now: Instant) {
-        tracing::debug!(peer = %self.name, lanes, reason, "dial for stripe lanes failed");
-        self.stripes.dialling = self.stripes.dialling.saturating_sub(lanes);
-        self.stripes.backoff.begin(now);
     }
 
     /// How long the stripe lanes have carried no data.
@@ -139,20 +132,24 @@ impl Peer {
     }
 
     /// Reports to the rate controller and applies its decision. Returns the number of stripe lanes that are needed now.
-    fn pace_stripes(&mut self, node: &SharedState, cx: &LoopContext<'_>) -> u16 {
-        let (sample, limits) = (self.measure_stripes(), cx.config.path_limits(&self.name));
-        let peer = node.peer_id(&self.name);
-        let mut paths = node.paths.lock().unwrap_or_else(PoisonError::into_inner);
-        let decision = paths.report_stripes(peer, &sample.measured, &limits, cx.now);
-        paths.set_fairness(peer, cx.config.transport.fairness);
-        drop(paths);
+    fn pace_stripes(&mut self, cx: &LoopContext<'_>) -> u16 {
+        let Some(path) = self.path() else { return 0 };
+        let sample = self.measure_stripes();
+        let limits = cx.node.path_limits(path);
+        let mut pacing = cx.node.pacing();
+        let decision = pacing.report_stripes(path, &sample.measured, &limits, cx.now);
+        pacing.set_fairness(path, cx.config.transport.fairness, cx.now);
+        drop(pacing);
         let active = self.active_stripes();
         if active == 0 {
             self.stripes.phase = Phase::Starting;
         } else if sample.ends_start() {
             self.stripes.phase = Phase::On;
         }
-        let known = [decision.bottleneck_bytes_per_s, limits.total, limits.peer].into_iter().flatten().min();
+        let known = [decision.bottleneck_bytes_per_s, limits.total, limits.peer, limits.uplink_bytes_per_s()]
+            .into_iter()
+            .flatten()
+            .min();
         let lanes = lane_count(decision.lanes, known).min(lanes_max(&limits.config));
         self.mux.set_striping(Striping { lanes, is_exclusive: self.stripes.phase == Phase::On });
         let rate = lane_rate(&decision, sample.measured.busy, active);
@@ -252,6 +249,8 @@ fn lanes_max(config: &PathConfig) -> u16 {
 
 /// With 2 MiB in flight each, this many lanes cover the largest window of a connection.
 const DIALLED_STRIPES_MAX: u16 = 32;
+/// The peer repeats a request that has not been met.
+const REQUEST_LIFETIME: Duration = Duration::from_secs(4);
 /// Both sides may have dialled.
 pub(super) const STRIPES_MAX: u16 = 2 * DIALLED_STRIPES_MAX;
 /// Unused stripe lanes are closed after this time.

@@ -69,7 +69,7 @@ impl JobTable {
         cx.input(Input::Priority { job, is_urgent: options.is_urgent });
         let tree = with_digest(cx, policy, job.peer, tree, &self.local[&job]);
         cx.input(Input::Send { job, attempt, destination, filters, streams: options.streams, options: tree });
-        self.check_features(cx, job, peer);
+        self.check_features(cx, job);
     }
 
     pub(in crate::worker) fn fetch(&mut self, cx: &mut Context, policy: &CodecPolicy, fetch: &FetchJob<'_>) {
@@ -86,12 +86,12 @@ impl JobTable {
         if let Err((code, text)) = self.attachments.send_lists(cx, job, tree, filters) {
             cx.input(Input::ReceiverOpened { job, result: Err((code, &text)) });
         }
-        self.check_features(cx, job, peer);
+        self.check_features(cx, job);
     }
 
-    fn check_features(&self, cx: &mut Context, job: JobKey, peer: &[u8]) {
+    fn check_features(&self, cx: &mut Context, job: JobKey) {
         let has_needs = self.local.get(&job).is_some_and(|local| local.needed_features != 0);
-        if has_needs && cx.lane_pool().lanes(&PeerName(peer.into())).0 > 0 {
+        if has_needs && cx.job_lanes(job.peer) > 0 {
             self.refuse_unsupported(cx, job.peer);
         }
     }

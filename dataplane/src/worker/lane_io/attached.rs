@@ -1,26 +1,16 @@
-//! The path of a peer that has only attached lanes ([`crate::connector::AttachedLane`]). Such a lane has no TCP
+//! The path of attached lanes ([`crate::connector::AttachedLane`]). Such a lane has no TCP
 //! statistics and cannot be paced, so rate control does not know it. Only a temporary node has attached lanes, and it
 //! has one peer.
 use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::PIECE_BYTES;
-use dwcp_engine::{Input, PeerId};
+use dwcp_engine::{Input, PathId, PathRole, PathUse};
 use dwcp_hde::PathEstimate;
 
-use super::LaneIo;
 use super::lane::LaneTable;
 use crate::worker::codec::CodecPolicy;
 use crate::worker::context::Context;
-
-impl LaneIo {
-    /// Lets the attached lanes finish their tasks, and then closes them.
-    pub(in crate::worker) fn retire_attached(&self, cx: &mut Context) {
-        for lane in self.lanes.open().filter(|lane| lane.is_attached) {
-            cx.input(Input::RetireLane { lane: lane.info.id });
-        }
-    }
-}
 
 /// Estimates the rate of the attached lanes from the bytes that this worker sends.
 #[derive(Default)]
@@ -38,11 +28,18 @@ impl AttachedPath {
         cx: &mut Context,
         lanes: &LaneTable,
         policy: &mut CodecPolicy,
-        peer: PeerId,
+        path: PathId,
     ) -> Duration {
-        let is_sending = lanes.of_peer(peer).any(|lane| lane.sending.is_some());
+        let peer = path.peer;
+        let role = if lanes.is_held(path) { PathRole::Held } else { PathRole::Main };
+        cx.input(Input::PathUse { path, usage: PathUse { role, ..PathUse::default() } });
+        if role == PathRole::Held {
+            self.sample_start = None;
+            return HELD_INTERVAL;
+        }
+        let is_sending = lanes.of_path(path).any(|lane| lane.sending.is_some());
         self.sample(cx.now, is_sending.then(|| cx.stats.value(Counter::BytesSent)));
-        let all_lanes = u64::from(cx.lane_pool().lanes(&cx.node.peer_name(peer)).0);
+        let all_lanes = u64::from(cx.job_lanes(peer));
         let own_lanes = u64::from(lanes.count_open(peer).max(1));
         let bytes_per_s = self.bytes_per_s.map(|rate| rate * all_lanes.max(own_lanes) / own_lanes);
         // The RTT is unknown. Treating a short path as long wastes a little CPU time until the rate is known, whereas
@@ -51,9 +48,9 @@ impl AttachedPath {
         let transport = cx.node.config().transport;
         let worthwhile = transport.deltas && policy.delta_may_be_worthwhile(peer, cx.node.worker_count());
         cx.input(Input::Deltas { peer, worthwhile });
-        // The engine assumes the same count for a short path, so it stays valid after direct lanes have taken over.
+
         cx.input(Input::PathLanes {
-            peer,
+            path,
             lanes: transport.initial_streams,
             window_bytes: PIECE_BYTES.into(),
         });
@@ -80,6 +77,8 @@ impl AttachedPath {
     }
 }
 
+/// It must not shorten the measurement interval of the direct lanes.
+const HELD_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// Several RTTs of a long path, because ssh's window opens in steps.
 const SAMPLE_MIN: Duration = Duration::from_millis(400);

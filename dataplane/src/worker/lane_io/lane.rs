@@ -1,20 +1,21 @@
 //! The state of a lane: its socket, two small buffers, keys, and progress in both directions.
 use std::borrow::Cow;
-use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_abi::wire::hello::FEATURE_DICTIONARIES;
 use dwcp_abi::wire::{ErrorCode, checksum};
-use dwcp_engine::{LaneEnd, LaneId, PeerId};
+use dwcp_engine::paths::{Route, Verdict};
+use dwcp_engine::{LaneEnd, LaneId, PathId, PeerId};
 use dwcp_sys::proactor::BufferId;
 
 use super::decryption::Decryption;
 use super::pieces::PieceLane;
 use super::receive::ReceiveState;
 use super::socket::Socket;
-use crate::connector::{Detour, Direction, Incarnation, LaneReady};
+use crate::connector::{Direction, Incarnation, LaneReady};
 use crate::dictionaries::Holder;
 use crate::identity::Fingerprint;
+use crate::network::paths::PathLease;
 use crate::tls_record::{LaneSecrets, Opener, RecordError, Sealer};
 use crate::worker::codec::LaneInfo;
 use crate::worker::context::Context;
@@ -29,10 +30,11 @@ pub(super) struct Lane {
     pub(super) fingerprint: Fingerprint,
     /// Checksum of the peer's name, by which control identifies it.
     peer_crc: u32,
-    /// The configured address that was dialled; `None` if the peer dialled, or if the lane is attached.
-    pub(super) dialled: Option<String>,
-    /// Set if this node has dialled the lane through a relay.
-    pub(super) detour: Option<Arc<Detour>>,
+    pub(super) lease: PathLease,
+    /// The path table's latest verdict.
+    pub(super) verdict: Verdict,
+    /// The route that was dialled; `None` if the peer dialled, or if the lane is attached.
+    pub(super) dialled: Option<Route>,
     /// The lane is a [`crate::connector::AttachedLane`].
     pub(super) is_attached: bool,
     /// The peer's incarnation. Holding it shows the connector that this process still has a lane.
@@ -122,7 +124,13 @@ impl Keys {
 
 impl Lane {
     /// Registers an established connection with the proactor. An error is logged.
-    pub(super) fn open(cx: &mut Context, slot: Slot, ready: LaneReady, keys: Option<Keys>) -> Option<Self> {
+    pub(super) fn open(
+        cx: &mut Context,
+        slot: Slot,
+        ready: LaneReady,
+        lease: PathLease,
+        keys: Option<Keys>,
+    ) -> Option<Self> {
         let is_rdma = ready.pair.is_some();
         let added = match ready.pair {
             Some(pair) => cx.proactor.add_pair(ready.fd, pair),
@@ -150,6 +158,7 @@ impl Lane {
             peer = %String::from_utf8_lossy(&ready.peer.0),
             lane = slot.id.0,
             remote = %ready.remote,
+            path = lease.path().number,
             encrypted = keys.is_some(),
             rdma = is_rdma,
             "lane up"
@@ -165,8 +174,9 @@ impl Lane {
             end,
             fingerprint: ready.fingerprint,
             peer_crc: checksum(&ready.peer.0),
-            dialled: ready.dialled,
-            detour: ready.detour,
+            verdict: lease.verdict(),
+            lease,
+            dialled: ready.path.map(|path| path.route),
             is_attached: ready.is_attached,
             incarnation: ready.incarnation,
             socket,
@@ -184,6 +194,15 @@ impl Lane {
             last_used: cx.now,
             share_rounds: 0,
         })
+    }
+
+    pub(super) const fn path(&self) -> PathId {
+        self.lease.path()
+    }
+
+    /// The relay through which this node has dialled the lane.
+    pub(super) fn relay(&self) -> Option<&str> {
+        if let Some(Route::Relay(relay)) = &self.dialled { Some(relay) } else { None }
     }
 
     pub(super) const fn slot(&self) -> Slot {
@@ -248,17 +267,34 @@ impl LaneTable {
         self.0.iter_mut().flatten().filter(|lane| !lane.is_closing)
     }
 
-    /// The lanes that carry the jobs to and from a peer.
-    pub(super) fn of_jobs(&self, peer: PeerId) -> impl Iterator<Item = &Lane> {
-        self.of_peer(peer).filter(|lane| lane.pieces.is_none())
+    /// The paths that have lanes, in ascending order.
+    pub(super) fn paths(&self) -> Vec<PathId> {
+        let mut paths: Vec<PathId> = self.all().map(Lane::path).collect();
+        paths.sort_unstable();
+        paths.dedup();
+        paths
+    }
+
+    /// The open lanes of a path that carry jobs.
+    pub(super) fn of_jobs(&self, path: PathId) -> impl Iterator<Item = &Lane> {
+        self.of_path(path).filter(|lane| lane.pieces.is_none() && !lane.is_closing)
+    }
+
+    /// Whether the path table keeps jobs off a path.
+    pub(super) fn is_held(&self, path: PathId) -> bool {
+        self.of_jobs(path).next().is_some() && self.of_jobs(path).all(|lane| lane.verdict != Verdict::Use)
+    }
+
+    pub(super) fn of_path(&self, path: PathId) -> impl Iterator<Item = &Lane> {
+        self.all().filter(move |lane| lane.path() == path)
     }
 
     pub(super) fn of_peer(&self, peer: PeerId) -> impl Iterator<Item = &Lane> {
         self.all().filter(move |lane| lane.info.peer == peer)
     }
 
-    pub(super) fn of_peer_mut(&mut self, peer: PeerId) -> impl Iterator<Item = &mut Lane> {
-        self.0.iter_mut().flatten().filter(move |lane| lane.info.peer == peer)
+    pub(super) fn of_path_mut(&mut self, path: PathId) -> impl Iterator<Item = &mut Lane> {
+        self.0.iter_mut().flatten().filter(move |lane| lane.path() == path)
     }
 
     pub(super) fn count_open(&self, peer: PeerId) -> u16 {

@@ -1,61 +1,46 @@
-//! Opens and closes lanes, enforces their timeouts, and reports their number to control and to the lane pool.
+//! Opens and closes lanes, enforces their timeouts, and reports their number to control.
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::hello::FEATURE_DEFERRAL;
+use dwcp_engine::paths::{Ending, Verdict};
 use dwcp_engine::{Input, LaneId};
 
 use super::LaneIo;
-use super::dialing::is_replaceable;
 use super::lane::{CloseReason, Keys, Lane, Slot};
 use super::pacing::report_configured_rate;
 use super::pieces::PieceLane;
-use crate::connector::{DialFailed, DialFailure, Direction, LaneReady, PeerName, Purpose};
+use crate::connector::{Direction, LaneReady, PeerName, Purpose};
+use crate::network::paths::PathLease;
 use crate::runtime_config::{Peer, RuntimeConfig};
 use crate::shared::PieceLaneUp;
 use crate::worker::codec::{Codec, CodecPolicy, LaneInfo};
 use crate::worker::context::Context;
 
-/// Why a worker does not take a lane over.
-enum OpenError {
-    NoSlot,
-    /// The cause has been logged.
-    Unusable,
-}
-
 impl LaneIo {
     /// Takes over a lane for jobs from the connector, or drops it and logs why. The engine learns of it in
     /// [`Self::start`].
-    pub(in crate::worker) fn add(&mut self, cx: &mut Context, ready: LaneReady) -> Option<LaneInfo> {
-        let name = ready.peer.clone();
-        match self.open(cx, ready) {
-            Ok(lane) => {
-                cx.node.set_peer_features(lane.info.peer, lane.info.features);
-                return Some(lane.info);
-            }
-            Err(OpenError::NoSlot) => {
-                let should_warn = cx.lane_pool().refused(&name, cx.now);
-                if should_warn {
-                    tracing::warn!(peer = %name, "lane limit reached for this peer: see transport.max_streams");
-                }
-            }
-            Err(OpenError::Unusable) => {}
-        }
-        cx.lane_pool().down(&name);
-        None
+    pub(in crate::worker) fn add(
+        &mut self,
+        cx: &mut Context,
+        ready: LaneReady,
+        lease: PathLease,
+    ) -> Option<LaneInfo> {
+        let info = self.open(cx, ready, lease)?.info;
+        cx.node.set_peer_features(info.peer, info.features);
+        Some(info)
     }
 
     /// Takes over a swarm lane from the connector, and starts it. If that fails, the swarm thread may dial again.
-    pub(in crate::worker) fn add_piece_lane(&mut self, cx: &mut Context, ready: LaneReady) {
-        let LaneReady { direction, token, purpose, .. } = ready;
+    pub(in crate::worker) fn add_piece_lane(&mut self, cx: &mut Context, ready: LaneReady, lease: PathLease) {
+        let LaneReady { direction, token, .. } = ready;
+        let path = lease.path();
         let peer = ready.peer.clone();
-        let Ok(lane) = self.open(cx, ready) else {
+        let Some(lane) = self.open(cx, ready, lease) else {
             if direction == Direction::Dialled {
-                let reason = "a worker has no free lane".to_owned();
-                let failure = DialFailure::Busy;
-                cx.swarms.dial_failed(DialFailed { peer, token, purpose, lanes: 1, failure, reason });
+                cx.swarms.dial_failed(token, "a worker has no free lane".to_owned());
             }
             return;
         };
@@ -65,34 +50,48 @@ impl LaneIo {
         let info = lane.info;
         let is_encrypted = lane.is_encrypted();
         cx.control.lane_up(&peer.0, self.lanes.count_open(info.peer), is_encrypted);
-        let up = PieceLaneUp { peer, direction, token, worker: cx.worker, id: info.id, counters, events };
+        let up =
+            PieceLaneUp { peer, path, direction, token, worker: cx.worker, id: info.id, counters, events };
         self.start_piece_lane(cx, up);
     }
 
-    fn open(&mut self, cx: &mut Context, ready: LaneReady) -> Result<&mut Lane, OpenError> {
-        let keys = ready.secrets.as_ref().map(Keys::new).transpose().map_err(|error| {
-            tracing::error!(%error, "a lane's keys are unusable");
-            OpenError::Unusable
-        })?;
-        let slot = self.allocate(cx, &ready).ok_or(OpenError::NoSlot)?;
-        let Some(lane) = Lane::open(cx, slot, ready, keys) else {
-            self.free(slot);
-            return Err(OpenError::Unusable);
+    /// Logs why if it does not take the lane over.
+    fn open(&mut self, cx: &mut Context, ready: LaneReady, mut lease: PathLease) -> Option<&mut Lane> {
+        lease.ending = Ending::Refused;
+        let keys = ready.secrets.as_ref().map(Keys::new).transpose();
+        let keys = keys.inspect_err(|error| tracing::error!(%error, "a lane's keys are unusable")).ok()?;
+        let Some(slot) = self.allocate(cx, &ready) else {
+            if !self.limit_warnings.is_active(cx.now) && ready.purpose == Purpose::Jobs {
+                self.limit_warnings.begin(cx.now);
+                tracing::warn!(peer = %ready.peer, "lane limit reached for this peer: see transport.max_streams");
+            }
+            return None;
         };
+        let Some(mut lane) = Lane::open(cx, slot, ready, lease, keys) else {
+            self.free(slot);
+            return None;
+        };
+        lane.lease.ending = Ending::Closed;
         cx.stats.add(Counter::LanesOpened, 1);
-        Ok(self.lanes.insert(lane))
+        Some(self.lanes.insert(lane))
     }
 
     /// Gives a new lane to the engine and starts receiving on it.
     pub(in crate::worker) fn start(&mut self, cx: &mut Context, policy: &mut CodecPolicy, info: &LaneInfo) {
         let LaneInfo { id, peer, features, .. } = *info;
         cx.input(Input::PeerFeatures { peer, features });
-        // The engine needs the rate before it assigns the first tasks.
-        if self.lanes.of_jobs(peer).count() == 1 {
-            report_configured_rate(cx, peer);
+        let Some(path) = self.lanes.get_mut(id).map(|lane| lane.path()) else { return };
+        if self.lanes.of_jobs(path).count() == 1 {
+            // The engine needs the rate before it assigns the first tasks.
+            report_configured_rate(cx, path);
+            // This path may take over from another, whose lanes should get no further task.
+            self.lanes.open_mut().for_each(|lane| lane.verdict = lane.lease.verdict());
+            if self.lanes.of_peer(peer).any(|lane| lane.verdict != Verdict::Use) {
+                self.pacer.schedule(cx.now);
+            }
         }
         let Some(lane) = self.lanes.get_mut(id) else { return };
-        cx.input(Input::LaneUp { lane: id, peer, instance: lane.incarnation.number(), end: lane.end });
+        cx.input(Input::LaneUp { lane: id, path, instance: lane.incarnation.number(), end: lane.end });
         if features & FEATURE_DEFERRAL != 0 {
             cx.input(Input::TakesDeferrals { lane: id });
         }
@@ -100,7 +99,7 @@ impl LaneIo {
         lane.socket.start_sampling(&cx.proactor);
         let is_encrypted = lane.is_encrypted();
         // The handshake has measured the RTT, which determines the number of lanes.
-        let interval = self.pacer.pace_peer(cx, &mut self.lanes, policy, peer);
+        let interval = self.pacer.pace_path(cx, &mut self.lanes, policy, path);
         self.pacer.schedule(cx.now + interval);
         cx.control.lane_up(&cx.node.peer_name(peer).0, self.lanes.count_open(peer), is_encrypted);
     }
@@ -148,19 +147,24 @@ impl LaneIo {
             reason = CloseReason::new(ErrorCode::Ok, "");
         } else if reason.is_by_peer {
             if is_new && lane.dialled.is_some() {
-                let name = cx.node.peer_name(lane.info.peer);
-                cx.lane_pool().refused(&name, cx.now);
+                lane.lease.ending = Ending::Refused;
             }
             cx.input(Input::PeerLeft { lane: id });
         }
         if !std::mem::replace(&mut lane.is_closing, true) {
-            if let Some(detour) = lane.detour.as_ref().filter(|_| reason.code != ErrorCode::Ok) {
-                detour.record_failure();
-                reason.text = format!("{} (through the relay `{}`)", reason.text, detour.relay).into();
+            lane.observe(cx);
+            if reason.code != ErrorCode::Ok && lane.lease.ending == Ending::Closed {
+                lane.lease.ending = Ending::Lost;
+            }
+            if let Some(relay) = lane.relay().filter(|_| reason.code != ErrorCode::Ok) {
+                reason.text = format!("{} (through the relay `{relay}`)", reason.text).into();
             }
             let (code, why, rdma) = (reason.code, &*reason.text, lane.socket.is_rdma());
             if code != ErrorCode::Ok {
                 cx.stats.add(Counter::LanesLost, 1);
+            }
+            // The failure of a path is logged once for all its lanes.
+            if code != ErrorCode::Ok && lane.verdict != Verdict::Failed {
                 tracing::warn!(lane = id.0, code = ?code, why, rdma, "lane lost");
             }
             if rdma {
@@ -170,14 +174,14 @@ impl LaneIo {
             if let Some(pieces) = &lane.pieces {
                 pieces.report_closed(cx, why);
                 // Control shows the error in the order if the receiver then makes no progress.
-                if code != ErrorCode::Ok && lane.detour.is_some() {
+                if code != ErrorCode::Ok && lane.relay().is_some() {
                     lane.close_reason.push_str(why);
                 }
                 // The other flows get its share.
                 self.pacer.schedule(cx.now);
             } else {
                 // A clean close is not reported as a problem, unless the lane had just opened.
-                if code != ErrorCode::Ok || is_new {
+                if (code != ErrorCode::Ok || is_new) && lane.verdict != Verdict::Replaced {
                     lane.close_reason.push_str(why);
                 }
                 codec.remove_lane(id);
@@ -199,12 +203,11 @@ impl LaneIo {
         if lane.pieces.is_some() {
             return;
         }
-        let mut pool = cx.lane_pool();
-        pool.down(&name);
-        if lifetime >= EARLY_CLOSE {
-            pool.slot_freed(&name, cx.now);
+        if self.lanes.of_jobs(lane.path()).next().is_none() {
+            cx.node.paths.with(|table, _| table.release_keepalives(lane.path(), cx.worker));
+            // Another path may become the main one.
+            self.pacer.schedule(cx.now);
         }
-        drop(pool);
         cx.input(Input::LaneDown { lane: id });
     }
 
@@ -226,7 +229,7 @@ impl LaneIo {
         self.close_outdated(cx, codec, config);
     }
 
-    /// Closes the lanes of peers that were removed, or whose identity, address or route has changed.
+    /// Closes the lanes of peers that were removed, or whose identity has changed.
     fn close_outdated(&mut self, cx: &mut Context, codec: &mut Codec, config: &RuntimeConfig) {
         let reason = |lane: &Lane| match config.peer(&cx.node.peer_name(lane.info.peer)) {
             None => {
@@ -234,13 +237,6 @@ impl LaneIo {
             }
             Some(peer) if peer.fingerprint != lane.fingerprint => {
                 Some(CloseReason::new(ErrorCode::Forbidden, "the peer's identity has changed"))
-            }
-            // The old address may be dead, and TCP takes half a minute to detect that.
-            Some(peer) if lane.dialled.as_ref().is_some_and(|address| *address != peer.address) => {
-                Some(CloseReason::new(ErrorCode::Ok, "the peer's address has changed"))
-            }
-            Some(_) if lane.detour.as_ref().is_some_and(|detour| detour.is_obsolete()) => {
-                Some(CloseReason::new(ErrorCode::Ok, "the relay is no longer needed"))
             }
             Some(_) => None,
         };
@@ -314,8 +310,10 @@ fn expiry(cx: &Context, config: &RuntimeConfig, lane: &Lane) -> Option<CloseReas
 
 /// The idle timeout. It is short for a lane that uses TCP only because RDMA failed.
 fn idle_max(cx: &Context, lane: &Lane, peer: &Peer) -> Duration {
+    // A persistent lane would be redialled and closed again immediately.
+    let is_replaceable = lane.dialled.is_some() && !peer.stay_connected;
     let is_fallback = !lane.socket.is_rdma()
-        && is_replaceable(lane.dialled.is_some(), peer.stay_connected)
+        && is_replaceable
         && cx.now.saturating_duration_since(lane.last_used) > FALLBACK_IDLE_MAX
         && cx.node.rdma.is_retry_due(&peer.name, cx.now);
     if is_fallback { FALLBACK_IDLE_MAX } else { IDLE_MAX }

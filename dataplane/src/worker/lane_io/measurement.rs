@@ -1,8 +1,8 @@
-//! Measures a worker's lanes to one peer for [`crate::pacing`]: all of them together, and those of each flow.
+//! Measures a worker's lanes on one path for [`crate::pacing`]: all of them together, and those of each flow.
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use dwcp_engine::{JobWait, PeerId};
+use dwcp_engine::{JobWait, PathId};
 
 use super::lane::{Lane, LaneTable};
 use super::socket::{Sample, rtt_min_us};
@@ -10,7 +10,7 @@ use crate::network::tcp_control::spare_thousandths;
 use crate::pacing::{FlowId, FlowMeasurement, Measurement, Starvation};
 use crate::worker::context::Context;
 
-pub(super) struct PeerMeasurement {
+pub(super) struct PathMeasurement {
     pub(super) path: Measurement,
     /// The flow of jobs, even if it has no lane, and then those of parts.
     pub(super) flows: Vec<FlowMeasurement>,
@@ -24,8 +24,9 @@ struct Flow {
     starved: Starvation,
 }
 
-/// Samples the sockets of a peer's lanes.
-pub(super) fn measure(cx: &mut Context, lanes: &mut LaneTable, peer: PeerId) -> PeerMeasurement {
+/// Samples the sockets of a path's lanes.
+pub(super) fn measure(cx: &mut Context, lanes: &mut LaneTable, id: PathId) -> PathMeasurement {
+    let peer = id.peer;
     let write_timeout = Duration::from_millis(u64::from(cx.node.config().transport.write_timeout_ms));
     let jobs = FlowMeasurement { weight: cx.engine.sending_weight(peer), ..FlowMeasurement::default() };
     let mut flows = vec![Flow { measured: jobs, starved: Starvation::new(cx.engine.job_wait(peer)) }];
@@ -33,7 +34,7 @@ pub(super) fn measure(cx: &mut Context, lanes: &mut LaneTable, peer: PeerId) -> 
     let mut job_bytes = 0;
     let mut weighted_rtt_ns = 0;
     let mut weight = 0;
-    for lane in lanes.of_peer_mut(peer).filter(|lane| !lane.is_closing) {
+    for lane in lanes.of_path_mut(id).filter(|lane| !lane.is_closing) {
         let Some(sample) = lane.socket.sample(&cx.proactor, write_timeout) else { continue };
         let has_work = lane.on_sample(&sample, cx.now);
         add_counters(&mut path, &sample);
@@ -62,7 +63,7 @@ pub(super) fn measure(cx: &mut Context, lanes: &mut LaneTable, peer: PeerId) -> 
     }
     path.job_limited =
         cx.engine.waits_for_rates(peer) && flows[1..].iter().all(|flow| flow.measured.sharing == 0);
-    PeerMeasurement { path, flows: flows.iter().map(|flow| flow.measured).collect(), job_bytes }
+    PathMeasurement { path, flows: flows.iter().map(|flow| flow.measured).collect(), job_bytes }
 }
 
 fn add_counters(path: &mut Measurement, sample: &Sample) {

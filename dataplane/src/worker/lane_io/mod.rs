@@ -5,11 +5,11 @@
 //! A lane carries either the tasks of jobs or the `pieces` of orders.
 mod attached;
 mod decryption;
-mod dialing;
 mod lane;
 mod lifecycle;
 mod measurement;
 mod pacing;
+mod paths;
 mod pieces;
 mod receive;
 mod socket;
@@ -27,7 +27,7 @@ pub use socket::UNSENT_BYTES;
 use super::codec::{Codec, CodecPolicy, Decode, DecodedChunk, Encode, EncodedChunk};
 use super::context::Context;
 use super::frame::{OutgoingChunk, OutgoingPack};
-use crate::connector::ConnectorHandle;
+use crate::network::backoff::Backoff;
 use lane::{CloseReason, Lane, LaneResult, LaneTable};
 use pacing::Pacer;
 use pieces::SendQueue;
@@ -41,12 +41,13 @@ pub(super) struct LaneIo {
     staging: BufferId,
     pacer: Pacer,
     piece_sends: SendQueue,
-    connector: ConnectorHandle,
+    /// Spaces the warnings about the lane limit.
+    limit_warnings: Backoff,
 }
 
 impl LaneIo {
     /// Each lane needs two of the proactor's small buffers.
-    pub(super) fn new(cx: &Context, lanes_max: u16, staging: BufferId, connector: ConnectorHandle) -> Self {
+    pub(super) fn new(cx: &Context, lanes_max: u16, staging: BufferId) -> Self {
         Self {
             lanes: LaneTable::default(),
             free_ids: (0..u32::from(lanes_max)).rev().map(LaneId).collect(),
@@ -54,7 +55,7 @@ impl LaneIo {
             staging,
             pacer: Pacer::new(cx.now),
             piece_sends: SendQueue::default(),
-            connector,
+            limit_warnings: Backoff::default(),
         }
     }
 
@@ -107,13 +108,14 @@ impl LaneIo {
     ) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         let Some(sending) = lane.sending.take() else { return };
-        let peer = lane.info.peer;
+        let path = lane.path();
+        lane.socket.count_traffic(result.unwrap_or(0), 0);
         match lane.on_sent(cx, &sending, result) {
             Err(reason) => self.close(cx, codec, id, reason),
             Ok(()) if lane.is_closing => self.release_if_idle(cx, id),
             Ok(()) if lane.pieces.is_some() => self.on_pieces_sent(cx, id),
-            Ok(()) if sending.bytes > REPLY_BYTES_MAX && !cx.engine.has_more_for(peer) => {
-                self.pacer.on_last_task_sent(&self.lanes, peer, cx.now);
+            Ok(()) if sending.bytes > REPLY_BYTES_MAX && !cx.engine.has_more_for(path.peer) => {
+                self.pacer.on_last_task_sent(&self.lanes, path, cx.now);
             }
             Ok(()) => {}
         }
@@ -161,6 +163,7 @@ impl LaneIo {
     ) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         lane.is_receiving = false;
+        lane.socket.count_traffic(0, result.unwrap_or(0));
         if lane.is_closing {
             return self.release_if_idle(cx, id);
         }

@@ -2,34 +2,34 @@
 //! passes the estimate of each path to the engine, the codec and control. RDMA lanes do not follow the rate
 //! controller, because TCP does not measure their path.
 use std::collections::HashMap;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::CONGESTION_AUTO;
-use dwcp_engine::{BURST_BYTES_PER_S, Input, PeerId};
+use dwcp_engine::{BURST_BYTES_PER_S, Input, PathId, PathRole, PathUse};
 use dwcp_hde::PathEstimate;
 
 use super::attached::AttachedPath;
 use super::lane::{Lane, LaneTable};
-use super::measurement::{PeerMeasurement, measure};
+use super::measurement::{PathMeasurement, measure};
 use super::socket::UNSENT_BYTES;
-use crate::pacing::{FlowId, FlowRates, PacingDecision, PathLimits};
+use crate::pacing::{FlowId, FlowRates, PacingDecision, PathLimits, Standing};
 use crate::worker::codec::CodecPolicy;
 use crate::worker::context::Context;
 
 /// Schedules the measurements of a worker's lanes.
 pub(super) struct Pacer {
     next: Instant,
-    peers: HashMap<PeerId, PeerState>,
+    paths: HashMap<PathId, PathState>,
     attached: AttachedPath,
 }
 
 #[derive(Default)]
-struct PeerState {
+struct PathState {
     /// Bytes exchanged since the last liveness signal to the engine.
     exchanged_bytes: u64,
     is_long_path: bool,
+    target_lanes: Option<u16>,
     outruns_encoder: bool,
     /// Whether only parts were sending at the last measurement, and each at its cap.
     is_capped: bool,
@@ -37,7 +37,7 @@ struct PeerState {
 
 impl Pacer {
     pub(super) fn new(now: Instant) -> Self {
-        Self { next: now, peers: HashMap::new(), attached: AttachedPath::default() }
+        Self { next: now, paths: HashMap::new(), attached: AttachedPath::default() }
     }
 
     /// When the next measurement is due.
@@ -54,46 +54,49 @@ impl Pacer {
     /// lanes have started too.
     pub(super) fn on_task(&mut self, lane: &Lane, now: Instant) {
         // On a short path, only a lane that has a rate has a share.
-        if lane.share_rounds == 0 && (lane.socket.rate().is_some() || self.is_long_path(lane.info.peer)) {
+        if lane.share_rounds == 0 && (lane.socket.rate().is_some() || self.is_long_path(lane.path())) {
             self.schedule(now + START_DELAY);
         }
     }
 
     /// Handles a lane that has sent its last task or piece. Its share goes to the lanes that are still sending, because
     /// the receiver waits for the slowest lane. If no lane is sending, there is nothing to divide.
-    pub(super) fn on_last_task_sent(&mut self, lanes: &LaneTable, peer: PeerId, now: Instant) {
-        if self.is_long_path(peer) && lanes.of_peer(peer).any(|lane| lane.sending.is_some()) {
+    pub(super) fn on_last_task_sent(&mut self, lanes: &LaneTable, path: PathId, now: Instant) {
+        if self.is_long_path(path) && lanes.of_path(path).any(|lane| lane.sending.is_some()) {
             self.schedule(now + FINISH_DELAY);
         }
     }
 
     /// Measures all lanes and sets their rates.
     pub(super) fn pace(&mut self, cx: &mut Context, lanes: &mut LaneTable, policy: &mut CodecPolicy) {
-        // A peer whose last lane has closed is measured once more, so that its flows give up their shares.
-        let known = self.peers.keys().copied();
-        let mut peers: Vec<PeerId> = lanes.all().map(|lane| lane.info.peer).chain(known).collect();
-        peers.sort_unstable();
-        peers.dedup();
-        let interval = peers.into_iter().map(|peer| self.pace_peer(cx, lanes, policy, peer)).min();
-        self.peers.retain(|&peer, _| lanes.of_peer(peer).next().is_some());
+        // A path whose last lane has closed is measured once more, so that its flows give up their shares.
+        let known = self.paths.keys().copied();
+        let mut paths: Vec<PathId> = lanes.all().map(Lane::path).chain(known).collect();
+        paths.sort_unstable();
+        paths.dedup();
+        let interval = paths.into_iter().map(|path| self.pace_path(cx, lanes, policy, path)).min();
+        self.paths.retain(|&path, _| lanes.of_path(path).next().is_some());
         self.next = cx.now + interval.unwrap_or(IDLE_INTERVAL);
     }
 
-    /// Measures and paces the lanes to a peer. Returns the time until the next measurement.
-    pub(super) fn pace_peer(
+    /// Measures and paces the lanes of a path. Returns the time until the next measurement.
+    pub(super) fn pace_path(
         &mut self,
         cx: &mut Context,
         lanes: &mut LaneTable,
         policy: &mut CodecPolicy,
-        peer: PeerId,
+        path: PathId,
     ) -> Duration {
-        // A peer without lanes must not count as attached, because the engine would treat its path as long from then on.
-        let has_lanes = lanes.of_peer(peer).next().is_some();
-        if has_lanes && lanes.of_peer(peer).all(|lane| lane.is_attached) {
-            return self.attached.report(cx, lanes, policy, peer);
+        let peer = path.peer;
+        if lanes.of_path(path).any(|lane| lane.is_attached) {
+            return self.attached.report(cx, lanes, policy, path);
         }
-        let PeerMeasurement { path: mut measured, flows, job_bytes } = measure(cx, lanes, peer);
-        let state = self.peers.entry(peer).or_default();
+        // The rate controller of a path that has failed or was removed must not come back.
+        if lanes.of_path(path).all(|lane| lane.is_closing) && !cx.node.pacing().contains(path) {
+            return IDLE_INTERVAL;
+        }
+        let PathMeasurement { path: mut measured, flows, job_bytes } = measure(cx, lanes, path);
+        let state = self.paths.entry(path).or_default();
         measured.job_limited |= state.is_capped;
         state.outruns_encoder |= measured.outruns_encoder();
         state.exchanged_bytes += job_bytes;
@@ -102,55 +105,72 @@ impl Pacer {
             cx.input(Input::Alive { peer });
         }
         let (name, config) = (cx.node.peer_name(peer), cx.node.config());
-        let limits = config.path_limits(&name);
-        let mut paths = cx.node.paths.lock().unwrap_or_else(PoisonError::into_inner);
-        paths.set_fairness(peer, config.transport.fairness);
-        let decision = paths.report(peer, cx.worker, &measured, &flows, &limits, cx.now);
-        drop(paths);
+        let limits = cx.node.path_limits(path);
+        let is_held = lanes.is_held(path);
+        let mut pacing = cx.node.pacing();
+        pacing.set_fairness(path, config.transport.fairness, cx.now);
+        let decision = pacing.report(path, cx.worker, &measured, &flows, &limits, cx.now);
+        let standing = pacing.standing(path, is_held, cx.now);
+        drop(pacing);
+        if std::mem::replace(&mut state.target_lanes, decision.lanes) != decision.lanes {
+            cx.node.paths.with(|table, _| table.set_target_lanes(path, decision.lanes));
+        }
         state.is_long_path = decision.is_long;
         let sending = || flows.iter().filter(|flow| flow.sharing > 0).map(|flow| decision.flow(flow.id));
         state.is_capped = sending().next().is_some() && sending().all(|flow| flow.is_capped);
         if let Some(status) = &decision.status {
-            let congestion = congestion_in_use(cx, lanes, peer);
+            let congestion = congestion_in_use(cx, lanes, path);
             cx.control.path(&status.to_event(&name.0, congestion.as_bytes()));
         }
 
         let jobs = decision.flow(FlowId::Jobs);
         let available = decision.bottleneck_bytes_per_s.into_iter().chain(jobs.bytes_per_s).min();
-        report_path_rate(cx, peer, &limits, available, measured.rtt_min_ns);
+        report_path_rate(cx, path, &limits, available, measured.rtt_min_ns);
         let bytes_per_s = jobs.tcp.of(true).filter(|_| limits.has_rate_limit() || jobs.bytes_per_s.is_some());
-        cx.input(Input::LaneRate { peer, bytes_per_s });
+        cx.input(Input::LaneRate { path, bytes_per_s });
         let estimate = PathEstimate {
             is_long: decision.is_long,
-            seems_fast: lanes.of_peer(peer).any(|lane| lane.info.is_loopback),
+            seems_fast: lanes.of_path(path).any(|lane| lane.info.is_loopback),
             // A job with its own rate limit gains nothing from a fast path.
             outruns_encoder: state.outruns_encoder && !measured.job_limited,
-            bytes_per_s: capped(decision.peak_bytes_per_s, &limits),
-            limit_bytes_per_s: capped(decision.bottleneck_bytes_per_s, &limits),
+            bytes_per_s: of_all_paths(decision.peak_bytes_per_s, &standing, &limits),
+            limit_bytes_per_s: of_all_paths(decision.bottleneck_bytes_per_s, &standing, &limits),
             at_home: cx.engine.sends_at_home(peer),
         };
-        policy.set_path(peer, estimate);
+        // Data is encoded before it is known which path takes it.
+        if standing.is_fastest {
+            policy.set_path(peer, estimate);
+        }
         let worthwhile =
             config.transport.deltas && policy.delta_may_be_worthwhile(peer, cx.node.worker_count());
         cx.input(Input::Deltas { peer, worthwhile });
         if let Some(lanes) = decision.lanes {
             let window_bytes =
                 if cx.node.accepts_speculative_chunks(peer) { decision.window_bytes } else { 0 };
-            cx.input(Input::PathLanes { peer, lanes, window_bytes });
+            cx.input(Input::PathLanes { path, lanes, window_bytes });
         }
+        let usage = PathUse {
+            role: standing.role,
+            bytes_per_s: standing.capacity_bytes_per_s.map(|rate| rate.min(jobs.bytes_per_s.unwrap_or(rate))),
+            rtt_ns: measured.rtt_ns.max(measured.rtt_min_ns),
+        };
+        cx.input(Input::PathUse { path, usage });
 
         let selects_congestion = config.transport.congestion == CONGESTION_AUTO;
-        let is_alone = lanes.of_peer(peer).count() == 1;
-        for lane in lanes.of_peer_mut(peer) {
+        let is_alone = lanes.of_path(path).count() == 1;
+        for lane in lanes.of_path_mut(path) {
             lane.apply(cx, &decision, &limits, is_alone);
+            lane.pieces
+                .iter()
+                .for_each(|pieces| pieces.counters.is_minor.store(standing.role == PathRole::Minor, Relaxed));
             if selects_congestion {
                 lane.socket.select_congestion(cx, lane.info.id, &decision, lane.share_rounds > 0);
             }
         }
-        if let Some(change) = &decision.change {
+        if let Some(change) = decision.change.filter(|_| standing.is_fastest) {
             // Query the kernel, because it may have refused the selected algorithm.
             let congestion =
-                if selects_congestion { congestion_in_use(cx, lanes, peer) } else { String::new() };
+                if selects_congestion { congestion_in_use(cx, lanes, path) } else { String::new() };
             cx.control.decision(&change.event(&name.0, &congestion));
         }
         let interval = Duration::from_nanos(decision.interval_ns);
@@ -165,8 +185,8 @@ impl Pacer {
         }
     }
 
-    fn is_long_path(&self, peer: PeerId) -> bool {
-        self.peers.get(&peer).is_some_and(|state| state.is_long_path)
+    fn is_long_path(&self, path: PathId) -> bool {
+        self.paths.get(&path).is_some_and(|state| state.is_long_path)
     }
 }
 
@@ -200,16 +220,16 @@ fn useful_lanes(decision: &PacingDecision, flow: &FlowRates, limits: &PathLimits
     of_rate.min(of_path.into()).max(1) as u16
 }
 
-/// Gives the engine a peer's configured rate, before anything is measured.
-pub(super) fn report_configured_rate(cx: &mut Context, peer: PeerId) {
-    let limits = cx.node.config().path_limits(&cx.node.peer_name(peer));
-    report_path_rate(cx, peer, &limits, None, 0);
+/// Gives the engine a path's configured rate, before anything is measured.
+pub(super) fn report_configured_rate(cx: &mut Context, path: PathId) {
+    let limits = cx.node.path_limits(path);
+    report_path_rate(cx, path, &limits, None, 0);
 }
 
-/// Gives the engine the path's RTT and the total rate for a peer, as configured or measured.
+/// Gives the engine the path's RTT and its total rate, as configured or measured.
 fn report_path_rate(
     cx: &mut Context,
-    peer: PeerId,
+    path: PathId,
     limits: &PathLimits,
     bottleneck: Option<u64>,
     rtt_ns: u64,
@@ -217,17 +237,23 @@ fn report_path_rate(
     // With a per-lane limit, a few lanes cannot reach the total.
     let bytes_per_s =
         capped(bottleneck, limits).filter(|&total| limits.lane.is_none_or(|lane| lane >= total));
-    cx.input(Input::PathRate { peer, bytes_per_s, rtt_ns });
+    cx.input(Input::PathRate { path, bytes_per_s, rtt_ns });
 }
 
-/// The lowest of a measured rate and the configured limits for the node and the peer.
+/// The lowest of a measured rate and the configured limits for the node, the peer and the uplink.
 fn capped(bytes_per_s: Option<u64>, limits: &PathLimits) -> Option<u64> {
-    bytes_per_s.into_iter().chain(limits.total).chain(limits.peer).min()
+    bytes_per_s.into_iter().chain(limits.total).chain(limits.peer).chain(limits.uplink_bytes_per_s()).min()
 }
 
-/// The kernel's name of the congestion control on a lane to the peer; empty if unknown.
-fn congestion_in_use(cx: &Context, lanes: &LaneTable, peer: PeerId) -> String {
-    let lane = lanes.of_peer(peer).find(|lane| !lane.socket.is_rdma() && !lane.is_closing);
+/// As [`capped`], with the rates of the peer's other paths added.
+fn of_all_paths(bytes_per_s: Option<u64>, standing: &Standing, limits: &PathLimits) -> Option<u64> {
+    let sum = capped(bytes_per_s, limits).map(|rate| rate + standing.others_bytes_per_s);
+    capped(sum, &PathLimits { uplink: None, ..*limits })
+}
+
+/// The kernel's name of the congestion control on a lane of the path; empty if unknown.
+fn congestion_in_use(cx: &Context, lanes: &LaneTable, path: PathId) -> String {
+    let lane = lanes.of_path(path).find(|lane| !lane.socket.is_rdma() && !lane.is_closing);
     lane.and_then(|lane| lane.socket.congestion_in_use(&cx.proactor)).unwrap_or_default()
 }
 

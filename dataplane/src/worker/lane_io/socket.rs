@@ -3,13 +3,14 @@
 use std::time::{Duration, Instant};
 
 use dwcp_engine::LaneId;
+use dwcp_engine::paths::LaneCounters;
 use dwcp_sys::proactor::{Handle, Proactor};
 use dwcp_sys::socket::{
     Keepalive, TcpStats, congestion_control, set_keepalive, set_pacing_rate, set_unsent_bound,
     set_user_timeout, tcp_stats,
 };
 
-use crate::network::tcp_control::{CongestionState, window_bytes};
+use crate::network::tcp_control::{CongestionState, discard_on_close, lane_counters, window_bytes};
 use crate::pacing::PacingDecision;
 use crate::worker::context::Context;
 
@@ -25,6 +26,8 @@ pub(super) struct Socket {
     unsent_bytes_max: Option<u32>,
     /// The bytes that the queue pair has sent since the last sample.
     rdma_sent_bytes: u64,
+    /// What the completed operations have moved.
+    traffic: LaneCounters,
     congestion: CongestionState,
     /// The last sample.
     counters: TcpCounters,
@@ -67,6 +70,7 @@ impl Socket {
             rate: None,
             unsent_bytes_max: None,
             rdma_sent_bytes: 0,
+            traffic: LaneCounters::default(),
             congestion: CongestionState::new(now),
             counters: TcpCounters::default(),
             window_bytes_per_s: u64::MAX,
@@ -100,6 +104,27 @@ impl Socket {
         let stats = proactor.fd(self.handle).and_then(|fd| tcp_stats(&fd).ok());
         self.counters = stats.as_ref().map_or(TcpCounters::default(), TcpCounters::of);
         stats.as_ref().map_or(0, rtt_min_us)
+    }
+
+    pub(super) fn count_traffic(&mut self, sent_bytes: u32, received_bytes: u32) {
+        // A completed send proves delivery only on a queue pair.
+        if self.is_rdma {
+            self.traffic.acked_bytes += u64::from(sent_bytes);
+        }
+        self.traffic.received_bytes += u64::from(received_bytes);
+    }
+
+    /// The counters for the path table. TCP does not see the data of a queue pair or of an attached lane.
+    pub(super) fn lane_counters(&self, proactor: &Proactor) -> LaneCounters {
+        proactor
+            .fd(self.handle)
+            .filter(|_| !self.is_rdma)
+            .and_then(|fd| lane_counters(&fd))
+            .unwrap_or(self.traffic)
+    }
+
+    pub(super) fn discard_on_close(&self, proactor: &Proactor) {
+        proactor.fd(self.handle).iter().for_each(discard_on_close);
     }
 
     pub(super) const fn count_rdma_sent(&mut self, bytes: u64) {

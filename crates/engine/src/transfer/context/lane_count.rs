@@ -1,12 +1,15 @@
 //! Requests lanes from the driver (`Output::WantLanes`), and puts those that are not needed on standby.
+use alloc::vec::Vec;
+
 use super::Context;
-use crate::io::{JobKey, LaneId, Output, PeerId};
+use crate::io::{JobKey, LaneId, Output, PathId, PathRole, PeerId};
 use crate::transfer::peers::Peer;
 
 impl Context {
     /// The lane count for a job that requests `requested` lanes; 0 means as many as the path can use.
     pub(crate) fn streams(&self, peer: PeerId, requested: u16) -> u16 {
-        let target_lanes = self.peers.get(peer).and_then(|peer| peer.target_lanes);
+        let paths = self.peers.get(peer).into_iter().flat_map(Peer::current_paths);
+        let target_lanes = paths.map(|path| path.target_lanes.unwrap_or(self.config.initial_streams)).max();
         let streams =
             if requested == 0 { target_lanes.unwrap_or(self.config.initial_streams) } else { requested };
         streams.clamp(1, self.config.max_streams)
@@ -14,16 +17,9 @@ impl Context {
 
     pub(crate) fn want_lanes(&mut self, job: JobKey, lanes: u16) {
         let peer = self.peers.get_or_insert(job.peer);
-        if lanes > peer.wanted || peer.total_lanes() < lanes.min(peer.wanted) {
-            peer.wanted = peer.wanted.max(lanes);
+        if lanes > peer.wanted {
+            peer.wanted = lanes;
             self.outputs.push(Output::WantLanes { peer: job.peer, lanes: peer.wanted });
-        }
-    }
-
-    pub(crate) fn want_lanes_again(&mut self, peer: PeerId, lanes: u16) {
-        let wanted = self.peers.get(peer).map_or(0, |peer| peer.wanted);
-        if lanes < wanted {
-            self.outputs.push(Output::WantLanes { peer, lanes: wanted });
         }
     }
 
@@ -41,37 +37,39 @@ impl Context {
     pub(crate) fn lanes_for(&self, peer: PeerId, requested: u16) -> u16 {
         let workers = self.peers.get(peer).map_or(0, Peer::workers);
         let most = if requested == 0 { u16::MAX } else { requested.max(workers) };
-        self.peers.lanes_of(peer).min(most).min(self.config.max_streams)
+        let held = self.lanes.iter().filter(|lane| lane.peer == peer && lane.held).count() as u16;
+        (self.peers.lanes_of(peer) - held).min(most).min(self.config.max_streams)
     }
 
-    /// Limits the active lanes to this worker's share of `most`, at least one, in the order in which they were
+    /// Limits a path's active lanes to this worker's share of `most`, at least one, in the order in which they were
     /// established. The other lanes are on standby and carry only small frames.
-    pub(crate) fn limit_active_lanes(&mut self, peer: PeerId, most: usize) {
-        let Some(state) = self.peers.get(peer) else { return };
+    pub(crate) fn limit_active_lanes(&mut self, path: PathId, most: usize) {
+        let Some(state) = self.peers.get(path.peer) else { return };
         let (here, everywhere) = (state.lanes.len(), usize::from(state.total_lanes()).max(1));
         let used = (most * here).div_ceil(everywhere).max(1);
-        let lanes = state.lanes.clone();
+        let is_on_path = |id: &LaneId| self.lanes.get(*id).is_some_and(|lane| lane.path == path);
+        let lanes: Vec<LaneId> = state.lanes.iter().copied().filter(is_on_path).collect();
+        // A worker takes half of a file at a time, so with only a minor path it would hold up the end of the job.
+        let has_main_path =
+            state.paths.iter().any(|path| path.lanes > 0 && path.usage.role == PathRole::Main);
+        let is_held = !has_main_path || state.path(path).is_some_and(|path| !path.is_in_use());
         let is_late = |&id: &LaneId| self.lanes.get(id).is_some_and(|lane| lane.late);
         // If all active lanes are late, use the standby lanes too. They start with a small congestion window, but at
         // least they can send.
         let used = if lanes.iter().take(used).all(is_late) { here } else { used };
         for (rank, id) in lanes.into_iter().enumerate() {
             let Some(lane) = self.lanes.get_mut(id) else { continue };
-            lane.standby = rank >= used;
+            lane.held = is_held;
+            lane.standby = is_held || rank >= used;
             self.mark_idle(id);
         }
-    }
-
-    /// Sets the rate limit of each lane to a peer; `None` means unlimited.
-    pub(crate) fn lane_rate(&mut self, peer: PeerId, bytes_per_s: Option<u64>) {
-        let now = self.now;
-        self.peers.get_or_insert(peer).pacing_delay.set_rate(bytes_per_s, now);
     }
 
     /// Whether the rate limit to a peer supports fewer lanes than there are workers. Each job is then sent by its home
     /// worker alone.
     pub(crate) fn sends_at_home(&self, peer: PeerId) -> bool {
-        let useful_lanes = self.peers.get(peer).and_then(|peer| peer.useful_lanes);
+        let paths = self.peers.get(peer).into_iter().flat_map(Peer::current_paths);
+        let useful_lanes = paths.map(|path| path.useful_lanes.unwrap_or(u16::MAX)).max();
         useful_lanes.is_some_and(|lanes| lanes < self.config.workers)
     }
 }

@@ -6,6 +6,7 @@ use dwcp_abi::wire::{
 };
 
 use super::Context;
+use super::transmit::OUTBOX_BYTES_FREE;
 use crate::io::{AttemptId, JobKey, LaneId, Owner, PeerId, Time, WorkerMessage};
 use crate::transfer::lanes::{LaneRef, Sending, TAIL_PINGS};
 
@@ -81,7 +82,11 @@ impl Context {
                 let is_fresh = self.now - lane.last_seen <= FRESH;
                 // On a slow path, the data that the kernel has accepted holds up a frame for seconds.
                 let queued_tasks = lane.unacknowledged.len();
-                (lane.late || lane.unresponsive, lane.outbox.len() + busy, !is_fresh, queued_tasks)
+                // Among the lanes that work and have room, those of the fastest path with the lowest RTT come first.
+                let is_stalled = lane.late || lane.unresponsive;
+                let is_full = lane.outbox.len() >= OUTBOX_BYTES_FREE;
+                let of_path = state.path(lane.path).map(|path| (path.usage.role, path.usage.rtt_ns));
+                (is_stalled, is_full, of_path, lane.outbox.len() + busy, !is_fresh, queued_tasks)
             })
             .map(|(id, _)| id);
         let lane = shortest?;
@@ -140,7 +145,7 @@ impl Context {
         let peer = id.job.peer;
         self.frame_bytes(id, kind, payload, |cx, bytes| {
             cx.send_encoded(peer, bytes);
-            if cx.peers.get(peer).is_some_and(|peer| peer.target_lanes.is_some() && peer.lanes.len() > 1) {
+            if cx.peers.get(peer).is_some_and(|peer| peer.is_far() && peer.lanes.len() > 1) {
                 cx.send_encoded(peer, bytes);
             }
             cx.jobs.remember(id, bytes.to_vec());

@@ -3,7 +3,7 @@ use dwcp_abi::wire::{ChunkHead, Codec, ErrorCode, FLAG_SPECULATIVE, PackHead};
 
 use super::Context;
 use super::outbox::flags_of;
-use crate::io::{BufferId, LaneId, Output, PeerId, Source, TaskId, Time, WorkerMessage};
+use crate::io::{BufferId, LaneId, Output, PathId, PeerId, Source, TaskId, Time, WorkerMessage};
 use crate::transfer::lanes::{Lane, LaneRef, Sending, TAIL_PINGS, UnackedTask};
 use crate::transfer::task::Task;
 
@@ -63,9 +63,18 @@ impl Context {
     /// Moves the least loaded lane to the front of the idle list, because the end of an object waits for the slowest
     /// lane.
     pub(crate) fn next_idle_lane(&mut self, peer: PeerId) -> Option<LaneRef> {
+        self.next_idle_lane_if(peer, |_| true)
+    }
+
+    /// As [`Self::next_idle_lane`], on one path.
+    pub(crate) fn next_idle_lane_on(&mut self, path: PathId) -> Option<LaneRef> {
+        self.next_idle_lane_if(path.peer, |lane| lane.path == path)
+    }
+
+    fn next_idle_lane_if(&mut self, peer: PeerId, is_eligible: impl Fn(&Lane) -> bool) -> Option<LaneRef> {
         let idle = &self.peers.get(peer)?.idle;
         let able = idle.iter().enumerate().filter_map(|(position, &id)| {
-            let lane = self.lanes.get(id)?;
+            let lane = self.lanes.get(id).filter(|lane| is_eligible(lane))?;
             lane.can_take().then(|| (lane.load(), position, id))
         });
         let (_, position, id) = able.min_by_key(|&(load, position, _)| (load, position))?;
@@ -116,9 +125,9 @@ impl Context {
         self.outputs.broadcast(&WorkerMessage::Lanes { peer, instance, lanes, lost, has_left });
     }
 
-    /// Whether this worker has a lane to the peer that is not late.
+    /// Whether this worker has a lane to the peer that is neither late nor held.
     pub(crate) fn has_lanes(&self, peer: PeerId) -> bool {
-        self.any_lane(peer, |lane| !lane.late)
+        self.any_lane(peer, |lane| !lane.late && !lane.held)
     }
 
     pub(super) fn any_lane(&self, peer: PeerId, is: impl Fn(&Lane) -> bool) -> bool {
@@ -139,13 +148,15 @@ impl Context {
     /// pong arrives, the frames that may be lost are retransmitted on other lanes.
     pub(crate) fn ping_lanes(&mut self, peer: PeerId) {
         let Some(state) = self.peers.get(peer) else { return };
-        let timeout =
-            state.latency.late_after().unwrap_or(0).max(state.pacing_delay.longest).max(PING_TIMEOUT_MIN);
+
         let (now, mut lost) = (self.now, false);
         for id in state.lanes.clone() {
             let Some(lane) = self.lanes.get_mut(id).filter(|lane| !lane.silent && !lane.closing) else {
                 continue;
             };
+            let path = self.peers.path_mut(lane.path);
+            let timeout =
+                path.latency.late_after().unwrap_or(0).max(path.pacing_delay.longest).max(PING_TIMEOUT_MIN);
             match lane.ping_sent {
                 Some(sent_at) => {
                     let unresponsive = now.saturating_sub(sent_at) > timeout;
@@ -177,7 +188,7 @@ impl Context {
 }
 
 /// A part of a signature is queued only on a lane whose outbox holds less than this.
-const OUTBOX_BYTES_FREE: usize = 64 << 10;
+pub(super) const OUTBOX_BYTES_FREE: usize = 64 << 10;
 /// The interval between a pong and the next ping.
 const PING_INTERVAL: Time = 1_000_000_000;
 /// A lane whose ping is unanswered for this long is avoided for small frames until it answers.

@@ -1,9 +1,10 @@
-//! The table of peers, and the state of each: its incarnation, its lanes on all workers, its path and its last dial
+//! The table of peers, and the state of each: its incarnation, its lanes on all workers, its paths and its last dial
 //! error.
 mod ack_window;
 pub(super) mod inflight_limit;
 pub(super) mod latency;
 pub(super) mod pacing_delay;
+mod path;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
@@ -12,11 +13,8 @@ use core::ops::Bound;
 
 use dwcp_abi::wire::{CHUNK_BYTES, EARLY_PACKS_MAX, EARLY_PACKS_MIN};
 
-use crate::io::{LaneId, PeerId, Time};
-use ack_window::AckWindow;
-use inflight_limit::{InflightLimit, PathFacts};
-use latency::LatencyEstimator;
-use pacing_delay::PacingDelay;
+use crate::io::{LaneId, PathId, PathRole, PeerId, Time};
+pub(super) use path::Path;
 
 /// The peers that this worker knows. An entry is never removed.
 #[derive(Debug, Default)]
@@ -35,6 +33,24 @@ impl PeerTable {
 
     pub(super) fn get_or_insert(&mut self, peer: PeerId) -> &mut Peer {
         self.peers.entry(peer).or_default()
+    }
+
+    pub(super) fn path(&self, id: PathId) -> Option<&Path> {
+        self.get(id.peer)?.path(id)
+    }
+
+    /// The state of a path, which is created if necessary.
+    pub(super) fn path_mut(&mut self, id: PathId) -> &mut Path {
+        let peer = self.get_or_insert(id.peer);
+        let known = peer.paths.iter().position(|path| path.id == id);
+        let position = known.unwrap_or_else(|| {
+            // A path without lanes may no longer exist. If it does, the driver describes it again with its next lane.
+            peer.paths.retain(|path| path.lanes > 0);
+            let role = if peer.paths.is_empty() { PathRole::Main } else { PathRole::Held };
+            peer.paths.push(Path::new(id, role));
+            peer.paths.len() - 1
+        });
+        &mut peer.paths[position]
     }
 
     pub(super) fn len(&self) -> usize {
@@ -106,7 +122,8 @@ impl PeerTable {
     /// trip costs almost nothing there.
     pub(super) fn lanes_that_share(&self, peer: PeerId) -> u64 {
         let Some(state) = self.peers.get(&peer) else { return 0 };
-        state.target_lanes.map_or(0, |target_lanes| u64::from(target_lanes.min(state.total_lanes())))
+        let targets: u64 = state.current_paths().filter_map(|path| path.target_lanes).map(u64::from).sum();
+        targets.min(state.total_lanes().into())
     }
 
     /// The number of a job's packs to send before the receiver replies: as many as the path carries until the reply
@@ -118,7 +135,11 @@ impl PeerTable {
 
     /// The bandwidth-delay product plus a margin.
     pub(super) fn speculative_window(&self, peer: PeerId) -> u64 {
-        let window = self.peers.get(&peer).map_or(0, |peer| peer.window);
+        let window = self
+            .peers
+            .get(&peer)
+            .and_then(|peer| peer.current_paths().map(|path| path.window).reduce(u64::saturating_add))
+            .unwrap_or(0);
         window.saturating_add(window / 4).min(SPECULATIVE_BYTES_MAX)
     }
 }
@@ -135,22 +156,7 @@ pub(super) struct Peer {
     /// Lanes on the other workers.
     pub(super) elsewhere: BTreeMap<u16, u16>,
     pub(super) wanted: u16,
-    /// The lane count that fills the path, or `None` if the path is short or not yet known.
-    pub(super) target_lanes: Option<u16>,
-    /// The lane count that the rate limit of a short path can keep busy, or `None` without a limit.
-    pub(super) useful_lanes: Option<u16>,
-    /// How long the rate limit can delay a task.
-    pub(super) pacing_delay: PacingDelay,
-    /// The bandwidth-delay product in bytes, or 0 if unknown.
-    pub(super) window: u64,
-    pub(super) path: PathFacts,
-    pub(super) ack_window: AckWindow,
-    /// The in-flight limit, if the path is slow.
-    pub(super) inflight_limit: Option<InflightLimit>,
-    /// The time from sending a chunk to its acknowledgement.
-    pub(super) latency: LatencyEstimator,
-    /// The same for a full pack, which is acknowledged only once it is unpacked.
-    pub(super) pack_latency: LatencyEstimator,
+    pub(super) paths: Vec<Path>,
     /// The latest send time among the acknowledged tasks.
     pub(super) newest_acked_at: Time,
     /// Computing deltas for this peer is worthwhile.
@@ -166,6 +172,26 @@ pub(super) struct Peer {
 }
 
 impl Peer {
+    pub(super) fn path(&self, id: PathId) -> Option<&Path> {
+        self.paths.iter().find(|path| path.id == id)
+    }
+
+    /// The paths that carry tasks, or else those that did.
+    pub(super) fn current_paths(&self) -> impl Iterator<Item = &Path> + Clone {
+        let is_any_in_use = self.paths.iter().any(Path::is_in_use);
+        self.paths.iter().filter(move |path| path.is_in_use() || !is_any_in_use)
+    }
+
+    /// Whether this worker has lanes on several paths.
+    pub(super) fn has_several_paths(&self) -> bool {
+        self.paths.iter().filter(|path| path.lanes > 0).count() > 1
+    }
+
+    /// Whether a round trip costs significant time.
+    pub(super) fn is_far(&self) -> bool {
+        self.current_paths().any(|path| path.target_lanes.is_some())
+    }
+
     /// The number of workers that have lanes to the peer.
     pub(super) fn workers(&self) -> u16 {
         let elsewhere = self.elsewhere.values().filter(|&&lanes| lanes > 0).count();

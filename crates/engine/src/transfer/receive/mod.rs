@@ -4,6 +4,7 @@ mod comparison;
 mod job;
 mod object;
 mod packs;
+mod recent_writes;
 mod resync;
 mod signatures;
 mod speculation;
@@ -17,6 +18,7 @@ use crate::io::{BufferId, JobKey, LaneId};
 use chunks::Target;
 use comparison::QueuedReply;
 use job::ReceiveJob;
+use recent_writes::RecentWrites;
 use signatures::SignatureReply;
 
 /// The state of everything that this worker receives.
@@ -33,6 +35,7 @@ pub(super) struct ReceiveSide {
     awaiting_buffer: VecDeque<LaneId>,
     /// Writes and unpacking.
     stores: StorageQueue,
+    recent_writes: RecentWrites,
     /// Signatures that wait for space on the lanes.
     signature_replies: VecDeque<SignatureReply>,
     /// Replies to comparison requests that wait for space on the lanes.
@@ -48,6 +51,7 @@ impl ReceiveSide {
             buffers: BufferPool::new(buffers),
             awaiting_buffer: VecDeque::new(),
             stores: StorageQueue::new(buffers.len()),
+            recent_writes: RecentWrites::new(),
             signature_replies: VecDeque::new(),
             compare_replies: VecDeque::new(),
         }

@@ -11,6 +11,7 @@ use super::ReceiveSide;
 use super::chunks::Target;
 use super::comparison::PendingComparison;
 use super::job::ReceiveJob;
+use super::recent_writes::Write;
 use crate::digest::SubtreeDigests;
 use crate::io::{
     AttemptId, Digest, FileRange, Hash, JobKey, OpenedObject, Output, TargetState, WorkerMessage,
@@ -156,7 +157,9 @@ impl ReceiveSide {
     ) {
         let (AttemptId { job, attempt }, FileRange { offset, length }) = (id, range);
         let now = cx.now;
-        let Some(receive) = self.receive_of(job, attempt) else { return };
+        let Some(receive) = self.jobs.get_mut(&job).filter(|receive| receive.attempt == attempt) else {
+            return;
+        };
         receive.last_seen = now;
         let Some(state) = receive.objects.get_mut(&object) else { return };
         let new = state.written.insert(offset, offset + length);
@@ -165,9 +168,11 @@ impl ReceiveSide {
         }
         receive.counts.bytes_done = receive.counts.bytes_done.saturating_add(new);
         receive.counts.bytes_wire = receive.counts.bytes_wire.saturating_add(wire);
+        let write = Write { range, object, id, hash };
         if new == length {
             state.digests.insert(offset, length, hash);
-        } else {
+            self.recent_writes.add(write);
+        } else if new > 0 || !self.recent_writes.repeats(&write) {
             state.needs_verification = true;
             state.resumed |= new > 0;
         }

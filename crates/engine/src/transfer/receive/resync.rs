@@ -96,9 +96,7 @@ impl ReceiveSide {
             };
             let (attempt, scanned, counts) = (receive.attempt, receive.end.is_some(), receive.reported(job));
             cx.outputs.push(Output::Progress { job, attempt, state, scanned, lanes, counts });
-            if job.owner == Owner::Local {
-                cx.want_lanes_again(job.peer, lanes);
-            }
+
             if is_query_due {
                 self.resync(cx, job);
             }

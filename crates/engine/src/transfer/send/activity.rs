@@ -19,7 +19,7 @@ pub enum LaneWait {
     Buffer,
     /// No job has queued work.
     Work,
-    /// There is work, but the peer's in-flight limit holds it back.
+    /// There is work, but the path's in-flight limit holds it back.
     InflightLimit,
     /// The lane is idle on purpose: it is on standby, or flow control or a job's rate limit holds its work back.
     Nothing,
@@ -50,7 +50,7 @@ impl SendSide {
             LaneWait::Work
         } else if !self.has_buffer(cx, lane.peer) {
             LaneWait::Buffer
-        } else if cx.peers.get(lane.peer).is_some_and(|peer| peer.ack_window.was_limiting()) {
+        } else if cx.peers.path(lane.path).is_some_and(|path| path.ack_window.was_limiting()) {
             LaneWait::InflightLimit
         } else {
             LaneWait::Nothing

@@ -6,14 +6,15 @@ use dwcp_abi::wire::{CHUNK_BYTES, FrameKind};
 
 use super::SendSide;
 use super::job::SendJob;
-use crate::io::{JobKey, LaneId, PeerId};
+use crate::io::{JobKey, LaneId, PathId, PeerId};
 use crate::transfer::context::Context;
 use crate::transfer::peers::Peer;
 
 impl SendSide {
     /// Applies the rate controller's lane count and bandwidth-delay product.
-    pub(crate) fn path_lanes(&mut self, cx: &mut Context, peer: PeerId, lanes: u16, window_bytes: u64) {
-        let state = cx.peers.get_or_insert(peer);
+    pub(crate) fn path_lanes(&mut self, cx: &mut Context, path: PathId, lanes: u16, window_bytes: u64) {
+        let peer = path.peer;
+        let state = cx.peers.path_mut(path);
         state.window = window_bytes;
         let previous = state.target_lanes.replace(lanes);
         if previous == Some(lanes) {
@@ -66,11 +67,17 @@ impl SendSide {
         self.pump_all(cx);
     }
 
-    /// The maximum number of lanes that carry tasks to a peer, across all workers. It is the jobs' request, or else
+    /// The maximum number of lanes that carry tasks on a path, across all workers. It is the jobs' request, or else
     /// what the path or the rate limit can use.
-    pub(super) fn active_lanes_max(&self, cx: &Context, peer: PeerId) -> u16 {
+    pub(super) fn active_lanes_max(&self, cx: &Context, path: PathId) -> u16 {
+        let peer = path.peer;
+        // Unpaced lanes compete as single TCP flows, so short paths, which may share a bottleneck, divide the usual number.
+        let paths = cx.peers.get(peer).map_or(&[][..], |peer| &peer.paths);
+        let short =
+            paths.iter().filter(|path| path.is_in_use() && path.target_lanes.is_none()).count() as u16;
+        let unpaced = if short > 1 { cx.config.initial_streams.div_ceil(short) } else { u16::MAX };
         let target_lanes =
-            cx.peers.get(peer).and_then(|peer| peer.target_lanes.or(peer.useful_lanes)).unwrap_or(u16::MAX);
+            cx.peers.path(path).and_then(|path| path.target_lanes.or(path.useful_lanes)).unwrap_or(unpaced);
         let sent = self.jobs.iter().map(|(job, send)| (job.peer, send.streams));
         let delegated = self.delegated.iter().map(|(job, delegated)| (job.peer, delegated.streams));
         let of_peer = sent.chain(delegated).filter(|&(of, _)| of == peer);
@@ -80,7 +87,10 @@ impl SendSide {
 
     /// Puts the lanes that the jobs and the path do not need on standby.
     pub(crate) fn update_standby_lanes(&mut self, cx: &mut Context, peer: PeerId) {
-        cx.limit_active_lanes(peer, usize::from(self.active_lanes_max(cx, peer)));
+        for position in 0..cx.peers.get(peer).map_or(0, |peer| peer.paths.len()) {
+            let path = cx.peers.get_or_insert(peer).paths[position].id;
+            cx.limit_active_lanes(path, usize::from(self.active_lanes_max(cx, path)));
+        }
     }
 
     /// Sends the first frame on a lane. A new connection may send ten segments, doubling each RTT (RFC 6928, RFC 5681).
@@ -88,14 +98,13 @@ impl SendSide {
     /// window has then doubled by the time the job's chunks are sent. The first lane is never padded, because it
     /// carries the frames that the job waits for.
     pub(crate) fn send_first_ping(&mut self, cx: &mut Context, id: LaneId) {
-        let Some(peer) = cx.lanes.get_mut(id).filter(|lane| !lane.standby).map(|lane| lane.peer) else {
+        let Some(path) = cx.lanes.get_mut(id).filter(|lane| !lane.standby).map(|lane| lane.path) else {
             return cx.ping(id);
         };
         let waits = |(job, send): (&JobKey, &SendJob)| {
-            job.peer == peer && !send.accepted && send.counts.bytes_total >= WARM_FROM_BYTES
+            job.peer == path.peer && !send.accepted && send.counts.bytes_total >= WARM_FROM_BYTES
         };
-        let state = cx.peers.get(peer);
-        let is_next = state.is_some_and(|state| state.target_lanes.is_some() && state.lanes.len() > 1);
+        let is_next = cx.peers.path(path).is_some_and(|path| path.target_lanes.is_some() && path.lanes > 1);
         if is_next && self.jobs.iter().any(waits) {
             cx.append_frame(id, FrameKind::Ping, 0, 0, &[0; WARM_BYTES]);
         } else {
@@ -128,7 +137,10 @@ mod tests {
     fn engine() -> Engine {
         let mut engine = Engine::new(Config { workers: 2, initial_streams: 1, ..Config::for_lanes(8) });
         for lane in (0..4).map(LaneId) {
-            engine.handle(1, Input::LaneUp { lane, peer: PEER, instance: 7, end: LaneEnd::Dialled });
+            engine.handle(
+                1,
+                Input::LaneUp { lane, path: PathId::first(PEER), instance: 7, end: LaneEnd::Dialled },
+            );
         }
         engine
     }
@@ -152,7 +164,7 @@ mod tests {
         for (target_lanes, streams, max_streams, expected) in cases {
             let mut engine = engine();
             if let Some(lanes) = target_lanes {
-                engine.handle(1, Input::PathLanes { peer: PEER, lanes, window_bytes: 0 });
+                engine.handle(1, Input::PathLanes { path: PathId::first(PEER), lanes, window_bytes: 0 });
             }
             let job = JobKey { peer: PEER, owner: Owner::Local, id: 4 };
             let (destination, filters, options) = (&b"there"[..], &b""[..], TreeOptions::NONE);

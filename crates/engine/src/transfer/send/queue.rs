@@ -73,6 +73,31 @@ impl SendQueue {
         floor_power_of_two(left / rounds).clamp(u64::from(PIECE_BYTES), chunk)
     }
 
+    /// The size of the next task, if it cannot be split.
+    pub(super) fn next_whole_bytes(&self) -> Option<u64> {
+        let piece = self.returned.front().or(self.hedged.front()).map(Piece::bytes);
+        let pack = || self.packs.front().map(|pack| pack.weight);
+        let extent = || {
+            self.extents
+                .front()
+                .filter(|extent| extent.whole)
+                .map(|extent| (extent.end - extent.start).min(CHUNK_BYTES.into()))
+        };
+        piece.or_else(pack).or_else(extent)
+    }
+
+    /// A lower bound of the queued bytes. It is exact near the end of the work, which is when it matters.
+    pub(super) fn bytes(&self) -> u64 {
+        let extents =
+            self.extents.iter().take(COUNTED_EXTENTS_MAX).filter(|extent| extent.source == Source::File);
+        let pieces = self.returned.iter().map(Piece::bytes);
+        extents
+            .map(|extent| extent.end - extent.start)
+            .chain(pieces)
+            .chain(self.packs.iter().map(|pack| pack.weight))
+            .fold(0, u64::saturating_add)
+    }
+
     pub(super) fn needs_buffer(&self) -> bool {
         let piece = self.returned.front().or(self.hedged.front());
         match (piece, self.packs.front(), self.extents.front()) {
@@ -149,3 +174,6 @@ impl From<Next> for DelegatedWork {
         }
     }
 }
+
+/// Bounds the time of [`SendQueue::bytes`] for a fragmented file.
+const COUNTED_EXTENTS_MAX: usize = 256;

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use dwcp_abi::wire::JobShare;
 
 use super::SendSide;
-use crate::io::{JobKey, PeerId, Time, WorkerMessage};
+use crate::io::{JobKey, PathId, PeerId, Time, WorkerMessage};
 use crate::transfer::context::Context;
 use crate::transfer::peers::Peer;
 use crate::transfer::peers::inflight_limit::PathFacts;
@@ -74,41 +74,34 @@ impl SendSide {
             && jobs.all(|&job| self.fair_queue.is_limited(job))
     }
 
-    /// Sets the total rate of the lanes to a peer, as capped by the path or the operator; `None` means unknown.
+    /// Sets the total rate of a path's lanes, as capped by the path or the operator; `None` means unknown.
     pub(crate) fn path_rate(
         &mut self,
         cx: &mut Context,
-        peer: PeerId,
+        path: PathId,
         bytes_per_s: Option<u64>,
         rtt_ns: Time,
     ) {
-        self.fit_lanes(cx, peer, bytes_per_s, rtt_ns);
-        let most = self.active_lanes_max(cx, peer);
+        let peer = path.peer;
+        self.fit_lanes(cx, path, bytes_per_s, rtt_ns);
+        let most = self.active_lanes_max(cx, path);
         let lanes = cx.peers.lanes_of(peer);
         // Each worker uses at least one lane, however few the path needs.
         let workers = cx.peers.get(peer).map_or(0, Peer::workers);
         // The rate may be known before all lanes are up.
         let expected_lanes = lanes.max(cx.config.initial_streams).min(most).max(workers);
-        let state = cx.peers.get_or_insert(peer);
-        state.path =
+        let state = cx.peers.path_mut(path);
+        state.facts =
             PathFacts { bytes_per_s, rtt_ns, expected_lanes, active_lanes: lanes.min(most), workers };
-        state.inflight_limit = state.path.inflight_limit(&state.ack_window);
+        state.inflight_limit = state.facts.inflight_limit(&state.ack_window);
         self.pump(cx, peer);
-    }
-
-    /// Feeds an acknowledged task to the window that limits a path of unknown rate.
-    pub(super) fn clock_window(cx: &mut Context, peer: PeerId, wire_bytes: u64) {
-        let now = cx.now;
-        if let Some(state) = cx.peers.get_mut(peer).filter(|state| state.path.bytes_per_s.is_none()) {
-            state.ack_window.on_acknowledged(wire_bytes, state.path.rtt_ns, now);
-            state.inflight_limit = state.path.inflight_limit(&state.ack_window);
-        }
     }
 
     /// Computes how many lanes a rate limit can keep busy. Long paths have no such bursts, and rate control sets their
     /// lane count.
-    fn fit_lanes(&mut self, cx: &mut Context, peer: PeerId, bytes_per_s: Option<u64>, rtt_ns: Time) {
-        let state = cx.peers.get_or_insert(peer);
+    fn fit_lanes(&mut self, cx: &mut Context, path: PathId, bytes_per_s: Option<u64>, rtt_ns: Time) {
+        let peer = path.peer;
+        let state = cx.peers.path_mut(path);
         let is_short = state.target_lanes.is_none() && (1..LONG_RTT_NS).contains(&rtt_ns);
         let useful_lanes = bytes_per_s.filter(|_| is_short).map(lanes_for_rate);
         if core::mem::replace(&mut state.useful_lanes, useful_lanes) != useful_lanes {
@@ -151,7 +144,10 @@ mod tests {
     fn engine(workers: u16) -> Engine {
         let mut engine = Engine::new(Config { workers, ..Config::for_lanes(20) });
         for lane in (0..20).map(LaneId) {
-            engine.handle(MS, Input::LaneUp { lane, peer: PEER, instance: 7, end: LaneEnd::Dialled });
+            engine.handle(
+                MS,
+                Input::LaneUp { lane, path: PathId::first(PEER), instance: 7, end: LaneEnd::Dialled },
+            );
         }
         engine
     }
@@ -168,7 +164,7 @@ mod tests {
         ];
         let mut engine = engine(1);
         for (bytes_per_s, rtt_ns, expected) in cases {
-            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, rtt_ns });
+            engine.handle(MS, Input::PathRate { path: PathId::first(PEER), bytes_per_s, rtt_ns });
             let used = engine.cx.lanes.iter().filter(|lane| !lane.standby).count();
             assert_eq!(used, expected, "{bytes_per_s:?} bytes a second, {rtt_ns} ns");
         }
@@ -183,7 +179,7 @@ mod tests {
         let pack = FullPack { pack: PackId(1), number: 0, entries: 1, bytes: 1, weight: 1 };
         engine.send.jobs.get_mut(&job).unwrap().work.packs.push_back(pack);
         for (bytes_per_s, expected) in [(Some(1_000_000), 0), (None, 1), (Some(4_000_000), 1)] {
-            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, rtt_ns: MS / 20 });
+            engine.handle(MS, Input::PathRate { path: PathId::first(PEER), bytes_per_s, rtt_ns: MS / 20 });
             let is_work = |output: &Output| {
                 matches!(output, Output::ToWorker { message: WorkerMessage::Work { .. }, .. })
             };

@@ -99,7 +99,7 @@ impl SendSide {
         for job in jobs {
             self.abort_unanswered(cx, job);
             self.expire_signature_requests(cx, job);
-            let lanes = cx.peers.lanes_of(job.peer);
+
             let (now, timeout) = (cx.now, cx.config.timeout);
             let (alive, has_left) = (cx.peers.last_activity(job.peer), cx.peers.has_left(job.peer));
             let streams = self.jobs.get(&job).map_or(0, |send| send.streams);
@@ -129,7 +129,6 @@ impl SendSide {
             if is_query_due {
                 self.resync(cx, job);
             }
-            cx.want_lanes_again(job.peer, lanes);
         }
     }
 }

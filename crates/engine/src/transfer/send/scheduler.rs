@@ -6,10 +6,12 @@ use core::cmp::Reverse;
 use dwcp_abi::wire::CHUNK_BYTES;
 
 use super::SendSide;
+use super::multipath::Placement;
 use super::queue::{Next, SendQueue};
 use crate::io::{AttemptId, JobKey, LaneId, PeerId};
 use crate::transfer::context::Context;
 use crate::transfer::lanes::LaneRef;
+use crate::transfer::peers::Peer;
 use crate::transfer::peers::inflight_limit::InflightLimit;
 use crate::transfer::task::FullPack;
 
@@ -45,8 +47,9 @@ impl SendSide {
         }
         let Some(lane) = cx.next_idle_lane(peer) else { return false };
         let Some(job) = self.next_job_with_work(cx, peer) else { return false };
+        let Some(Placement { lane, piece_bytes_max }) = self.place(cx, job, lane) else { return false };
         let no_buffer = !self.has_buffer(cx, peer);
-        let inflight_limit = cx.peers.get(peer).and_then(|state| state.inflight_limit);
+
         let (lanes, is_busy) =
             (cx.peers.lanes_that_share(peer), cx.lanes.resolve(lane).is_some_and(|lane| lane.load() > 0));
         let piece_max = self.fair_queue.piece_max(job);
@@ -59,7 +62,7 @@ impl SendSide {
             // Near the end, a busy lane does not take work that another lane could start sooner.
             return false;
         }
-        let piece = inflight_limit.map_or(share, |inflight_limit| share.min(inflight_limit.piece));
+        let piece = share.min(piece_bytes_max);
         let Some(next) = work.next(piece.min(piece_max)) else { return false };
         work.is_started = true;
         self.take_lane(cx, job, lane, next.bytes());
@@ -77,12 +80,16 @@ impl SendSide {
     /// Whether a peer without a send buffer has work and an idle lane.
     pub(super) fn waits_for_send_buffer(&mut self, cx: &mut Context) -> bool {
         let peers: Vec<PeerId> = cx.peers.ids().filter(|&peer| self.buffers.held_by(peer) == 0).collect();
-        let waits = |peer| cx.next_idle_lane(peer).is_some() && self.next_job_with_work(cx, peer).is_some();
-        peers.into_iter().any(waits)
+        let mut placement = |peer| {
+            let lane = cx.next_idle_lane(peer)?;
+            let job = self.next_job_with_work(cx, peer)?;
+            self.place(cx, job, lane)
+        };
+        peers.into_iter().any(|peer| placement(peer).is_some())
     }
 
     /// Removes the first lane from the idle list, and charges the job for a task of `bytes`.
-    fn take_lane(&mut self, cx: &mut Context, job: JobKey, lane: LaneRef, bytes: u64) {
+    pub(super) fn take_lane(&mut self, cx: &mut Context, job: JobKey, lane: LaneRef, bytes: u64) {
         let now = cx.now;
         if let Some(state) = cx.peers.get_mut(job.peer) {
             state.idle.pop_front();
@@ -96,13 +103,20 @@ impl SendSide {
         }
     }
 
-    /// Hedges a pack on another lane of this worker. Returns false if there is none, or if the pack is already hedged.
-    pub(super) fn hedge_pack(&mut self, cx: &mut Context, job: JobKey, attempt: u32, pack: FullPack) -> bool {
+    /// Hedges a pack on the first lane of the idle list. Returns false if the pack is obsolete or already hedged.
+    pub(super) fn hedge_pack(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        attempt: u32,
+        pack: FullPack,
+        lane: LaneRef,
+    ) -> bool {
         let is_hedged = self.hedged_packs.contains_key(&pack.pack);
         if is_hedged || !self.is_wanted(job, attempt) || !self.has_buffer(cx, job.peer) {
             return false;
         }
-        let Some(lane) = cx.next_idle_lane(job.peer) else { return false };
+
         self.hedged_packs.insert(pack.pack, false);
         self.take_lane(cx, job, lane, pack.weight);
         self.pack_for(cx, job, attempt, pack, lane);
@@ -110,9 +124,8 @@ impl SendSide {
         true
     }
 
-    /// Picks the eligible job with the earliest start tag, if the in-flight limit admits its next task. A job that
-    /// waits for that limit must not be overtaken, because a low-weight job would otherwise starve. Jobs without work
-    /// leave the run queue, and carriers request more.
+    /// Picks the eligible job with the earliest start tag. Jobs without work leave the run queue, and carriers request
+    /// more.
     fn next_job_with_work(&mut self, cx: &mut Context, peer: PeerId) -> Option<JobKey> {
         let (mut position, mut first) = (0, None);
         while let Some(job) = self.fair_queue.runnable_at(peer, position) {
@@ -129,11 +142,25 @@ impl SendSide {
                 }
             }
         }
-        let (_, job) = first?;
-        if self.may_commit(cx, job) || self.is_hedged(job) {
-            return Some(job);
+        first.map(|(_, job)| job)
+    }
+
+    /// Finds a lane for a job's next task, if the in-flight limit admits it. `idle` is the least loaded lane. A job that
+    /// waits for the limit must not be overtaken, because a low-weight job would otherwise starve.
+    fn place(&mut self, cx: &mut Context, job: JobKey, idle: LaneRef) -> Option<Placement> {
+        let is_hedged = self.is_hedged(job);
+        if !is_hedged && cx.peers.get(job.peer).is_some_and(Peer::has_several_paths) {
+            return self.place_on_paths(cx, job);
         }
-        cx.peers.get_or_insert(peer).ack_window.on_limiting();
+        let path = cx.lanes.path_of(idle)?;
+        let limit = cx.peers.path(path)?.inflight_limit;
+        if is_hedged || limit.is_none_or(|limit| self.may_commit(cx, job, limit)) {
+            return Some(Placement {
+                lane: idle,
+                piece_bytes_max: limit.map_or(u64::MAX, |limit| limit.piece),
+            });
+        }
+        cx.peers.path_mut(path).ack_window.on_limiting();
         None
     }
 
@@ -162,13 +189,9 @@ impl SendSide {
 
     /// Whether the in-flight limit admits a job's next task. Bytes of lower-weight jobs do not count, so that they
     /// cannot block it.
-    fn may_commit(&self, cx: &Context, job: JobKey) -> bool {
+    fn may_commit(&self, cx: &Context, job: JobKey, inflight_limit: InflightLimit) -> bool {
         let Some(state) = cx.peers.get(job.peer) else { return true };
-        let Some(inflight_limit) = state.inflight_limit else { return true };
-        // TCP shares a slow link among the lanes, so filling the idle ones would delay those last tasks by seconds.
-        let is_waiting =
-            |other| self.reads.is_stalled(other) || self.jobs.get(&other).is_some_and(|send| !send.scanned);
-        if self.fair_queue.delays_urgent_tail(job, is_waiting) {
+        if self.delays_urgent_tail(job) {
             return false;
         }
         // Reads that hang occupy no part of the path.
@@ -179,6 +202,14 @@ impl SendSide {
         excess <= state.lanes.iter().map(|&id| overdue_bytes(cx, id, inflight_limit)).sum()
     }
 
+    /// Whether a job with a higher weight is sending its last tasks. TCP shares a slow link among the lanes, so filling
+    /// the idle ones would delay those tasks by seconds.
+    pub(super) fn delays_urgent_tail(&self, job: JobKey) -> bool {
+        let is_waiting =
+            |other| self.reads.is_stalled(other) || self.jobs.get(&other).is_some_and(|send| !send.scanned);
+        self.fair_queue.delays_urgent_tail(job, is_waiting)
+    }
+
     /// Whether work for the peer is queued here, or may be queued on another worker.
     pub(crate) fn has_more_for(&self, peer: PeerId) -> bool {
         self.fair_queue.runnable(peer).next().is_some() || self.delegated.keys().any(|job| job.peer == peer)
@@ -187,7 +218,7 @@ impl SendSide {
 
 /// The queued bytes of a lane's tasks that something other than the path holds up: the lane is slow, or they have
 /// arrived and wait for the peer's disk.
-fn overdue_bytes(cx: &Context, id: LaneId, inflight_limit: InflightLimit) -> u64 {
+pub(super) fn overdue_bytes(cx: &Context, id: LaneId, inflight_limit: InflightLimit) -> u64 {
     let Some(lane) = cx.lanes.get(id) else { return 0 };
     let overdue = lane.unacknowledged.iter().map_while(|unacked| {
         let task = cx.tasks.get(unacked.task.0)?;
@@ -203,7 +234,7 @@ fn overdue_bytes(cx: &Context, id: LaneId, inflight_limit: InflightLimit) -> u64
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::{BufferId, Input, LaneEnd, Output, Owner, PackId, Time, WorkerMessage};
+    use crate::io::{BufferId, Input, LaneEnd, Output, Owner, PackId, PathId, Time, WorkerMessage};
     use crate::transfer::Engine;
     use crate::transfer::config::Config;
     use crate::transfer::peers::inflight_limit::{CHUNK, PIECE};
@@ -218,7 +249,10 @@ mod tests {
         let send_buffers = (0..8).map(BufferId).collect();
         let mut engine = Engine::new(Config { send_buffers, ..Config::for_lanes(lanes) });
         for lane in (0..u32::from(lanes)).map(LaneId) {
-            engine.handle(MS, Input::LaneUp { lane, peer: PEER, instance: 7, end: LaneEnd::Dialled });
+            engine.handle(
+                MS,
+                Input::LaneUp { lane, path: PathId::first(PEER), instance: 7, end: LaneEnd::Dialled },
+            );
             engine.outbox(lane, &mut [0; 4096]);
             engine.handle(MS, Input::Sent { lane, bytes: 1 });
         }
@@ -233,9 +267,9 @@ mod tests {
         for (lanes, mbit, is_bounded) in cases {
             let mut engine = engine(lanes);
             let bytes_per_s = Some(mbit * 125_000);
-            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, rtt_ns: 80 * MS });
+            engine.handle(MS, Input::PathRate { path: PathId::first(PEER), bytes_per_s, rtt_ns: 80 * MS });
             assert_eq!(
-                engine.cx.peers.get(PEER).unwrap().inflight_limit.is_some(),
+                engine.cx.peers.get(PEER).unwrap().paths[0].inflight_limit.is_some(),
                 is_bounded,
                 "{lanes} lanes, {mbit} Mbit/s"
             );
@@ -255,9 +289,9 @@ mod tests {
                 engine.handle(MS, Input::FromWorker { worker, message });
             }
             let bytes_per_s = Some(rate);
-            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, rtt_ns: 80 * MS });
+            engine.handle(MS, Input::PathRate { path: PathId::first(PEER), bytes_per_s, rtt_ns: 80 * MS });
             assert_eq!(
-                engine.cx.peers.get(PEER).unwrap().inflight_limit.is_some(),
+                engine.cx.peers.get(PEER).unwrap().paths[0].inflight_limit.is_some(),
                 is_bounded,
                 "{workers} workers"
             );
@@ -268,7 +302,10 @@ mod tests {
     #[test]
     fn packs_flow_while_the_peer_stores_earlier_ones() {
         let mut engine = engine(4);
-        engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s: Some(1_000_000), rtt_ns: 50 * MS });
+        engine.handle(
+            MS,
+            Input::PathRate { path: PathId::first(PEER), bytes_per_s: Some(1_000_000), rtt_ns: 50 * MS },
+        );
         let (entries, bytes, weight) = (1, CHUNK, CHUNK);
         let packs = (0..6).map(|number| FullPack { pack: PackId(number), number, entries, bytes, weight });
         let work = SendQueue { packs: packs.collect(), ..SendQueue::default() };

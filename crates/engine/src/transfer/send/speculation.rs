@@ -15,7 +15,7 @@ use super::job::Stage;
 use super::object::with_holes;
 use crate::io::{AttemptId, JobKey, Owner, PeerId};
 use crate::transfer::context::Context;
-use crate::transfer::peers::SPECULATIVE_BYTES_MAX;
+use crate::transfer::peers::{Peer, SPECULATIVE_BYTES_MAX};
 use crate::transfer::task::Extent;
 
 impl SendSide {
@@ -23,7 +23,7 @@ impl SendSide {
     /// out to be unnecessary, so it is limited to what the path carries in one RTT. On a short path, waiting for the
     /// reply costs nothing.
     pub(super) fn speculate(&mut self, cx: &mut Context, job: JobKey, number: u64) {
-        let is_long_path = cx.peers.get(job.peer).is_some_and(|peer| peer.target_lanes.is_some());
+        let is_long_path = cx.peers.get(job.peer).is_some_and(Peer::is_far);
         let window = cx.peers.speculative_window(job.peer);
         let Some(send) = self.jobs.get_mut(&job) else { return };
         if !is_long_path || send.attempt > 1 || job.owner == Owner::Remote || send.accepted {

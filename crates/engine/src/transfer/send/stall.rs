@@ -13,14 +13,14 @@ use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode, PIECE_BYTES};
 
 use super::SendSide;
 use super::queue::SendQueue;
-use crate::io::{LaneId, PeerId, TaskId, Time};
+use crate::io::{LaneId, PathId, PeerId, TaskId, Time};
 use crate::transfer::context::Context;
 use crate::transfer::lanes::{Lane, Sending, UnackedTask};
-use crate::transfer::peers::Peer;
 use crate::transfer::peers::latency::LatencyEstimator;
+use crate::transfer::peers::{Path, Peer};
 use crate::transfer::task::Task;
 
-/// A peer's lateness thresholds; `None` if there are too few samples.
+/// A path's lateness thresholds; `None` if there are too few samples.
 #[derive(Debug, Clone, Copy)]
 struct Limits {
     chunk: Option<Time>,
@@ -28,21 +28,22 @@ struct Limits {
 }
 
 impl Limits {
-    fn of(peer: &Peer) -> Self {
+    fn of(path: &Path) -> Self {
         let after = |latency: &LatencyEstimator| {
-            latency.late_after().map(|after| after.max(peer.pacing_delay.longest))
+            latency.late_after().map(|after| after.max(path.pacing_delay.longest))
         };
-        let chunk = after(&peer.latency);
-        Self { chunk, pack: after(&peer.pack_latency).max(chunk) }
+        let chunk = after(&path.latency);
+        Self { chunk, pack: after(&path.pack_latency).max(chunk) }
     }
 }
 
 impl SendSide {
     /// Takes a latency sample from an acknowledged task. Small tasks are not representative. Hedged tasks are skipped,
     /// because it is unknown which copy arrived (Karn's algorithm, RFC 6298, section 3).
-    pub(super) fn sample_latency(&mut self, cx: &mut Context, peer: PeerId, task: TaskId, since: Time) {
+    pub(super) fn sample_latency(&mut self, cx: &mut Context, path: PathId, task: TaskId, since: Time) {
         let (took, chunk) = (cx.now.saturating_sub(since), u64::from(CHUNK_BYTES));
-        let state = cx.peers.get_or_insert(peer);
+        let state = cx.peers.path_mut(path);
+        state.latest_latency = took;
         match cx.tasks.get(task.0) {
             Some(Task::Chunk { hedged: false, piece, .. }) if piece.length * 2 > u64::from(PIECE_BYTES) => {
                 // Treat half of the latency as independent of the length, and scale the other half to a whole chunk.
@@ -56,7 +57,8 @@ impl SendSide {
             }
             _ => return,
         }
-        state.newest_acked_at = state.newest_acked_at.max(since);
+        let peer = cx.peers.get_or_insert(path.peer);
+        peer.newest_acked_at = peer.newest_acked_at.max(since);
     }
 
     /// Clears a lane's late flag after an acknowledgement.
@@ -71,18 +73,17 @@ impl SendSide {
 
     /// Detects a peer's stalled lanes, and hedges their tasks.
     pub(crate) fn detect_stalls(&mut self, cx: &mut Context, peer: PeerId) {
-        let Some(limits) = cx.peers.get(peer).map(Limits::of) else { return };
         let tail = self.is_all_assigned(peer);
-        self.check_lanes(cx, peer, limits, tail);
+        self.check_lanes(cx, peer, tail);
         if tail {
-            self.hedge(cx, peer, limits);
+            self.hedge(cx, peer);
         }
     }
 
     /// Sends pings after the last frame on a long path. TCP detects the loss of a final segment from the segments that
     /// follow it. If none follow, it waits two RTTs plus 200 ms (Linux, `tcp_schedule_loss_probe`).
     pub(crate) fn send_tail_pings(&mut self, cx: &mut Context) {
-        let is_long = |(peer, state): (PeerId, &Peer)| state.target_lanes.is_some().then_some(peer);
+        let is_long = |(peer, state): (PeerId, &Peer)| state.is_far().then_some(peer);
         for peer in cx.peers.iter().filter_map(is_long).collect::<Vec<_>>() {
             if !self.is_all_assigned(peer) {
                 continue;
@@ -101,7 +102,7 @@ impl SendSide {
     }
 
     /// Whether all work for a peer has been assigned to lanes.
-    fn is_all_assigned(&self, peer: PeerId) -> bool {
+    pub(super) fn is_all_assigned(&self, peer: PeerId) -> bool {
         self.fair_queue.runnable(peer).all(|job| {
             let work = self.jobs.get(&job).map(|send| &send.work);
             work.or_else(|| self.delegated.get(&job).map(|delegated| &delegated.work))
@@ -109,17 +110,17 @@ impl SendSide {
         })
     }
 
-    fn check_lanes(&mut self, cx: &mut Context, peer: PeerId, limits: Limits, tail: bool) {
+    fn check_lanes(&mut self, cx: &mut Context, peer: PeerId, tail: bool) {
         let Some(state) = cx.peers.get(peer) else { return };
         let (now, newest_acked_at, lanes, mut changed) =
             (cx.now, state.newest_acked_at, state.lanes.clone(), false);
         // If one lane carries all tasks, no later task can be acknowledged first, so the timeout alone decides. This
         // applies only to short paths, because a lane on a long path may just be slow.
-        let is_short = state.target_lanes.is_none();
+        let is_short = !state.is_far();
         let carrying = lanes.iter().filter(|&&id| cx.lanes.is_active(id)).count();
         let tail = tail || lanes.len() == 1 || (is_short && carrying == 1);
         for id in lanes {
-            let late = awaited(cx, id, limits).filter(|&(since, limit)| {
+            let late = awaited(cx, id).filter(|&(since, limit)| {
                 now.saturating_sub(since) > limit && (tail || newest_acked_at > since)
             });
             let Some(lane) = cx.lanes.get_mut(id).filter(|lane| !lane.unacknowledged.is_empty()) else {
@@ -128,7 +129,9 @@ impl SendSide {
             changed |= core::mem::replace(&mut lane.late, late.is_some()) != late.is_some();
             let Some((since, limit)) = late else { continue };
             self.withdraw_ready(cx, id);
-            if newest_acked_at.saturating_sub(since) > (limit * BEHIND_TIMES).max(BEHIND_MIN) {
+            // A held lane is kept for a failover, and is slow because the lanes in use crowd it out.
+            let is_held = cx.lanes.get(id).is_some_and(|lane| lane.held);
+            if !is_held && newest_acked_at.saturating_sub(since) > (limit * BEHIND_TIMES).max(BEHIND_MIN) {
                 cx.close_lane(id, ErrorCode::Timeout, "the lane stalled while other lanes made progress");
             }
         }
@@ -152,7 +155,7 @@ impl SendSide {
     }
 
     /// Hedges the tasks of late lanes on idle lanes, or on other workers if all lanes here are late.
-    fn hedge(&mut self, cx: &mut Context, peer: PeerId, limits: Limits) {
+    fn hedge(&mut self, cx: &mut Context, peer: PeerId) {
         let Some(state) = cx.peers.get(peer) else { return };
         let lanes = state.lanes.clone();
         let mut idle = lanes.iter().filter(|&&id| cx.lanes.get(id).is_some_and(Lane::can_take)).count();
@@ -164,7 +167,7 @@ impl SendSide {
             let (arrived, unresponsive) = (lane.arrived, lane.unresponsive);
             for UnackedTask { task, since, .. } in lane.unacknowledged.clone() {
                 let took = cx.now.saturating_sub(since);
-                let is_late = limit_of(cx, task, limits).is_some_and(|limit| took > limit);
+                let is_late = limit_of(cx, task).is_some_and(|limit| took > limit);
                 // A pack may be waiting for the peer's disk, so it is hedged only if the lane is unresponsive.
                 let is_due = since >= arrived && is_late && (unresponsive || !is_pack(cx, task));
                 if idle > 0 && is_due && self.hedge_task(cx, task) {
@@ -178,7 +181,10 @@ impl SendSide {
     fn hedge_task(&mut self, cx: &mut Context, task: TaskId) -> bool {
         let (job, attempt, piece) = match cx.tasks.get(task.0) {
             Some(&Task::Chunk { job, attempt, piece, hedged: false, .. }) => (job, attempt, piece),
-            Some(&Task::Pack { job, attempt, pack, .. }) => return self.hedge_pack(cx, job, attempt, pack),
+            Some(&Task::Pack { job, attempt, pack, .. }) => {
+                let lane = cx.next_idle_lane(job.peer);
+                return lane.is_some_and(|lane| self.hedge_pack(cx, job, attempt, pack, lane));
+            }
             _ => return false,
         };
         if !self.is_wanted(job, attempt) {
@@ -196,13 +202,15 @@ impl SendSide {
 }
 
 /// The send time and lateness threshold of a lane's oldest task that may not have arrived.
-fn awaited(cx: &Context, id: LaneId, limits: Limits) -> Option<(Time, Time)> {
+fn awaited(cx: &Context, id: LaneId) -> Option<(Time, Time)> {
     let lane = cx.lanes.get(id)?;
     let unacked = lane.unacknowledged.iter().find(|unacked| unacked.since >= lane.arrived)?;
-    Some((unacked.since, limit_of(cx, unacked.task, limits)?))
+    Some((unacked.since, limit_of(cx, unacked.task)?))
 }
 
-fn limit_of(cx: &Context, task: TaskId, limits: Limits) -> Option<Time> {
+fn limit_of(cx: &Context, task: TaskId) -> Option<Time> {
+    let path = cx.lanes.path_of(cx.tasks.get(task.0)?.lane()?)?;
+    let limits = Limits::of(cx.peers.path(path)?);
     if is_pack(cx, task) { limits.pack } else { limits.chunk }
 }
 
@@ -235,7 +243,7 @@ mod tests {
         let send_buffers = Vec::from([BufferId(0)]);
         let mut engine = Engine::new(Config { send_buffers, ..Config::for_lanes(2) });
         for lane in [LaneId(0), LaneId(1)] {
-            let up = Input::LaneUp { lane, peer: PEER, instance: 7, end: LaneEnd::Dialled };
+            let up = Input::LaneUp { lane, path: PathId::first(PEER), instance: 7, end: LaneEnd::Dialled };
             engine.handle(MS, up);
             engine.outbox(lane, &mut [0; 4096]);
             engine.handle(MS, Input::Sent { lane, bytes: 1 });
@@ -244,11 +252,13 @@ mod tests {
         let bytes = u64::from(CHUNK_BYTES);
         let pack = FullPack { pack: PackId(3), number: 0, entries: 1, bytes, weight: bytes };
         let (attempt, buffer) = (1, None);
-        let task = TaskId(engine.cx.tasks.insert(Task::Pack { job: JOB, attempt, pack, buffer, wire: 9 }));
+        let lane = engine.cx.lanes.reference(LaneId(0)).unwrap();
+        let task =
+            TaskId(engine.cx.tasks.insert(Task::Pack { job: JOB, attempt, pack, lane, buffer, wire: 9 }));
         let lane = engine.cx.lanes.get_mut(LaneId(0)).unwrap();
         lane.unacknowledged.push_back(UnackedTask { sequence: 0, task, since: MS });
         let peer = engine.cx.peers.get_mut(PEER).unwrap();
-        (0..SEEN_MIN).for_each(|_| peer.pack_latency.add(MS));
+        (0..SEEN_MIN).for_each(|_| peer.paths[0].pack_latency.add(MS));
         peer.newest_acked_at = 10_000 * MS;
         engine.cx.now = 10_000 * MS;
         while engine.poll_output().is_some() {}
@@ -273,7 +283,7 @@ mod tests {
         for (bytes_per_s, expected) in [(None, true), (Some(1_000_000), true), (Some(50_000), false)] {
             let (mut engine, _) = with_unacked_pack();
             engine.cx.lanes.get_mut(LaneId(0)).unwrap().ping_sent = Some(MS);
-            engine.handle(10_000 * MS, Input::LaneRate { peer: PEER, bytes_per_s });
+            engine.handle(10_000 * MS, Input::LaneRate { path: PathId::first(PEER), bytes_per_s });
             engine.watch_lanes();
             let lane = engine.cx.lanes.get_mut(LaneId(0)).unwrap();
             assert_eq!(

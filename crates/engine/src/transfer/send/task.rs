@@ -89,7 +89,7 @@ impl SendSide {
         lane: LaneRef,
     ) {
         let buffer = self.buffers.take(job.peer);
-        let task = self.add_task(cx, Task::Pack { job, attempt, pack, buffer, wire: 0 });
+        let task = self.add_task(cx, Task::Pack { job, attempt, pack, lane, buffer, wire: 0 });
         if let Some(state) = cx.lanes.resolve(lane) {
             state.assigned += 1;
             state.ready.push_back(task);
@@ -162,8 +162,10 @@ impl SendSide {
         if let Some((job, _)) = cx.tasks.get(task.0).map(Task::bytes) {
             self.fair_queue.stop_probing(job);
         }
-        if let Some(&Task::Chunk { job, wire, .. } | &Task::Pack { job, wire, .. }) = cx.tasks.get(task.0) {
-            Self::clock_window(cx, job.peer, wire);
+        if let Some(&Task::Chunk { lane, wire, .. } | &Task::Pack { lane, wire, .. }) = cx.tasks.get(task.0)
+            && let Some(path) = cx.lanes.path_of(lane)
+        {
+            cx.peers.path_mut(path).clock_window(wire, cx.now);
         }
         match self.remove_task(cx, task) {
             Some(Task::Chunk { job, attempt, piece, wire, .. }) => {
@@ -203,7 +205,7 @@ impl SendSide {
                 self.report_resent(cx, job, attempt, wire);
                 self.return_piece(cx, job, attempt, piece);
             }
-            Some(Task::Pack { job, attempt, pack, buffer, wire }) => {
+            Some(Task::Pack { job, attempt, pack, buffer, wire, .. }) => {
                 self.release_buffer(cx, job.peer, buffer);
                 self.report_resent(cx, job, attempt, wire);
                 match self.hedged_packs.remove(&pack.pack) {
@@ -256,7 +258,8 @@ impl SendSide {
     /// The payload of an `Ack` frame: releases tasks and raises the lane's credit.
     pub(crate) fn acknowledged(&mut self, cx: &mut Context, id: LaneId, ack: &Ack) {
         let Some(lane) = cx.lanes.get_mut(id) else { return };
-        let (sent, peer) = (lane.next_sequence, lane.peer);
+        let sent = lane.next_sequence;
+        let path = lane.path;
         for range in ack.ranges() {
             let end = range.start.saturating_add(u64::from(range.count));
             if end > sent {
@@ -269,7 +272,7 @@ impl SendSide {
             for _ in first..last {
                 let unacked = cx.lanes.get_mut(id).and_then(|lane| lane.unacknowledged.remove(first));
                 let Some(UnackedTask { task, since, .. }) = unacked else { return };
-                self.sample_latency(cx, peer, task, since);
+                self.sample_latency(cx, path, task, since);
                 let Some(lane) = cx.lanes.get_mut(id) else { return };
                 if lane.sending == Sending::Task(task) {
                     // The peer has received the task, but the kernel has not released the buffer yet.
@@ -284,7 +287,8 @@ impl SendSide {
         }
         self.caught_up(cx, id);
         cx.mark_idle(id);
-        self.pump(cx, peer);
+        self.pump(cx, path.peer);
+        self.reinject(cx, path.peer);
     }
 
     /// Handles a task that the peer returns. The peer has no file yet for a speculative chunk, or lacks the pages that

@@ -267,6 +267,12 @@ impl LaneIo {
                 pieces.writer.abort(item);
                 cx.swarms.wake();
             }
+            PieceCommand::Recall => {
+                while let Some(item) = pieces.writer.recall_piece() {
+                    pieces.events.emit(PieceEvent::Recalled(item));
+                }
+                cx.swarms.wake();
+            }
             PieceCommand::StartFiller => {
                 pieces.writer.sends_filler = true;
                 self.pacer.on_task(lane, cx.now);
@@ -281,7 +287,7 @@ impl LaneIo {
                 lane.receive_piece_frames(cx);
             }
             // Gossip shows a member that is down, but nothing else would show a relay that discards data.
-            PieceCommand::TimedOut if lane.detour.is_some() => {
+            PieceCommand::TimedOut if lane.relay().is_some() => {
                 let reason = CloseReason::new(ErrorCode::Timeout, "the peer does not respond");
                 return self.close(cx, codec, id, reason);
             }
@@ -293,12 +299,12 @@ impl LaneIo {
 
     /// Handles a send that has completed on a swarm lane.
     pub(super) fn on_pieces_sent(&mut self, cx: &Context, id: LaneId) {
-        let Some(Lane { info, pieces: Some(pieces), share_rounds, .. }) = self.lanes.get_open(id) else {
+        let Some(Lane { lease, pieces: Some(pieces), share_rounds, .. }) = self.lanes.get_open(id) else {
             return;
         };
-        let peer = info.peer;
+        let path = lease.path();
         if *share_rounds > 0 && pieces.wait() == LaneWait::Work {
-            self.pacer.on_last_task_sent(&self.lanes, peer, cx.now);
+            self.pacer.on_last_task_sent(&self.lanes, path, cx.now);
         }
         self.queue_piece_lane(id);
     }

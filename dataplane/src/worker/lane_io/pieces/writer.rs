@@ -54,6 +54,13 @@ impl FrameWriter {
         }
     }
 
+    /// Removes a piece. Segments stay, because they must arrive in order.
+    pub(super) fn recall_piece(&mut self) -> Option<Item> {
+        let item = self.items.iter().map(|outgoing| outgoing.item).find(|item| item.piece().is_some())?;
+        self.abort(item);
+        Some(item)
+    }
+
     pub(super) fn item_count(&self) -> usize {
         self.items.len()
     }

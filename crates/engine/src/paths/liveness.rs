@@ -1,0 +1,147 @@
+//! Decides from TCP's acknowledgements whether a path still delivers packets. The peer's kernel sends them, so a busy
+//! peer or a stalled disk does not look like a dead path. MPTCP marks a subflow as stale by the same signal (RFC 8684,
+//! section 3.3.6).
+use dwcp_abi::ipc::PathFault;
+
+use super::{MS, SECOND};
+use crate::io::Time;
+
+/// The kernel's counters of one lane.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct LaneCounters {
+    /// The bytes that were acknowledged cumulatively.
+    pub acked_bytes: u64,
+    /// The same, plus those that were acknowledged selectively.
+    pub arrived_bytes: u64,
+    /// The bytes that were received.
+    pub received_bytes: u64,
+    /// The bytes that were sent and not acknowledged. An unanswered probe counts as one.
+    pub unacked_bytes: u64,
+    /// The smoothed RTT.
+    pub rtt_ns: Time,
+}
+
+/// Turns the counters of one lane into observations.
+#[derive(Debug, Default)]
+pub struct LaneWatch {
+    previous: LaneCounters,
+    /// Since when the lane has waited for the same acknowledgement.
+    waiting_since: Option<Time>,
+}
+
+/// What has happened on a lane since its previous observation.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct Observation {
+    acked_bytes: u64,
+    has_delivered: bool,
+    received_bytes: u64,
+    unacked_bytes: u64,
+    waited: Time,
+    rtt_ns: Time,
+}
+
+/// The observations of all lanes of a path.
+#[derive(Debug, Default)]
+pub(super) struct Liveness {
+    pub(super) sent_bytes: u64,
+    pub(super) received_bytes: u64,
+    pub(super) rtt_ns: Time,
+    /// When the path was last seen to work in both directions.
+    pub(super) delivered_at: Time,
+    /// When it last delivered a large packet.
+    pub(super) bulk_at: Time,
+    /// When bytes last arrived, or a large packet was delivered. A proxy on the way may acknowledge small amounts.
+    pub(super) answered_at: Time,
+    silence: Option<Wait>,
+    bulk_silence: Option<Wait>,
+}
+
+/// A lane has had no acknowledgement from `since` to `seen`, which is too long.
+#[derive(Debug, Clone, Copy)]
+struct Wait {
+    since: Time,
+    seen: Time,
+}
+
+impl LaneWatch {
+    /// Starts with the counters after the handshake.
+    #[must_use]
+    pub const fn new(counters: LaneCounters) -> Self {
+        Self { previous: counters, waiting_since: None }
+    }
+
+    /// Compares the counters with the previous ones.
+    pub fn observe(&mut self, now: Time, counters: LaneCounters) -> Observation {
+        let previous = core::mem::replace(&mut self.previous, counters);
+        let acked_bytes = counters.acked_bytes.saturating_sub(previous.acked_bytes);
+        let earlier = self.waiting_since.filter(|_| acked_bytes == 0);
+        self.waiting_since = (counters.unacked_bytes > 0).then(|| earlier.unwrap_or(now));
+        Observation {
+            acked_bytes,
+            has_delivered: acked_bytes > 0 || counters.arrived_bytes > previous.arrived_bytes,
+            received_bytes: counters.received_bytes.saturating_sub(previous.received_bytes),
+            unacked_bytes: counters.unacked_bytes,
+            waited: self.waiting_since.map_or(0, |since| now.saturating_sub(since)),
+            rtt_ns: counters.rtt_ns,
+        }
+    }
+}
+
+impl Liveness {
+    pub(super) fn record(&mut self, now: Time, seen: &Observation) {
+        self.sent_bytes += seen.acked_bytes;
+        self.received_bytes += seen.received_bytes;
+        if seen.has_delivered || self.rtt_ns == 0 {
+            self.rtt_ns = seen.rtt_ns;
+        }
+        // Much data keeps arriving only while this node's acknowledgements get through.
+        if seen.has_delivered || seen.received_bytes >= LARGE_PACKET_BYTES {
+            self.delivered_at = now;
+        }
+        if seen.acked_bytes >= LARGE_PACKET_BYTES {
+            self.bulk_at = now;
+        }
+        if seen.acked_bytes >= LARGE_PACKET_BYTES || seen.received_bytes > 0 {
+            self.answered_at = now;
+        }
+        let timeout = TIMEOUT_MIN + TIMEOUT_RTTS * seen.rtt_ns.max(self.rtt_ns);
+        if seen.waited >= timeout {
+            self.silence = Some(Wait { since: now - timeout, seen: now });
+        }
+        // Random loss can hit one lane's retransmissions several times, so this needs more evidence.
+        let timeout = 2 * timeout + SECOND;
+        if seen.waited >= timeout && seen.unacked_bytes >= LARGE_PACKET_BYTES {
+            self.bulk_silence = Some(Wait { since: now - timeout, seen: now });
+        }
+    }
+
+    pub(super) const fn record_handshake(&mut self, now: Time) {
+        self.delivered_at = now;
+        self.answered_at = now;
+    }
+
+    /// Forgets the evidence of lanes that have been given up.
+    pub(super) const fn forget_lanes(&mut self) {
+        self.silence = None;
+        self.bulk_silence = None;
+    }
+
+    /// The fault that the lanes show. One waiting lane proves nothing while the others deliver.
+    pub(super) fn suspicion(&self, now: Time) -> Option<PathFault> {
+        let holds = |wait: Option<Wait>, progress_at: Time| {
+            wait.is_some_and(|wait| progress_at <= wait.since && now < wait.seen + EVIDENCE_LIFETIME)
+        };
+        if holds(self.silence, self.delivered_at) {
+            return Some(PathFault::Silent);
+        }
+        holds(self.bulk_silence, self.bulk_at).then_some(PathFault::SmallPackets)
+    }
+}
+
+/// Together with the RTTs, this covers a tail loss probe and a retransmission timeout (RFC 8985, RFC 6298).
+const TIMEOUT_MIN: Time = 400 * MS;
+const TIMEOUT_RTTS: Time = 3;
+/// Pings and acknowledgements add up to less than this between two observations.
+const LARGE_PACKET_BYTES: u64 = 1000;
+/// Lanes are observed more often than this, so older evidence comes from a lane that has closed.
+const EVIDENCE_LIFETIME: Time = 1500 * MS;

@@ -1,0 +1,198 @@
+//! The paths to one peer: which ones exist, which one an incoming lane belongs to, and which ones are preferred.
+use alloc::vec::Vec;
+use core::net::SocketAddr;
+
+use dwcp_abi::wire::PathLabel;
+
+use super::io::{Arrival, PathOutput, PeerPlan, Route, Ticket, Usage, Verdict};
+use super::path::{Class, Path, Rank};
+use super::{Outputs, SECOND};
+use crate::io::{LaneEnd, PathId, PeerId, Time};
+
+#[derive(Debug)]
+pub(super) struct PathSet {
+    pub(super) peer: PeerId,
+    pub(super) plan: PeerPlan,
+    /// The planned paths in their order, and then the others.
+    pub(super) paths: Vec<Path>,
+    /// The peer cannot tell paths apart, so it gets one at a time.
+    pub(super) is_single_path: bool,
+    instance: u64,
+    last_number: u32,
+}
+
+impl PathSet {
+    pub(super) fn new(peer: PeerId) -> Self {
+        Self {
+            peer,
+            plan: PeerPlan::default(),
+            paths: Vec::new(),
+            is_single_path: false,
+            instance: 0,
+            last_number: 0,
+        }
+    }
+
+    pub(super) fn get(&self, id: PathId) -> Option<&Path> {
+        self.paths.iter().find(|path| path.id == id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: PathId) -> Option<&mut Path> {
+        self.paths.iter_mut().find(|path| path.id == id)
+    }
+
+    /// A new address is a new path, so nothing that concerns the previous one can delay it.
+    pub(super) fn configure(&mut self, plan: PeerPlan, outputs: &mut Outputs) {
+        let was_configured = self.plan.identity.is_some();
+        let is_same_peer = !was_configured || self.plan.identity == plan.identity;
+        // The peer learns only from a handshake which uplinks are on standby.
+        let keeps_accepted = is_same_peer && (!was_configured || self.plan.uplinks == plan.uplinks);
+        let mut previous = core::mem::take(&mut self.paths);
+        for route in &plan.routes {
+            match previous.iter().position(|path| is_same_peer && path.route == *route) {
+                Some(position) => self.paths.push(previous.remove(position)),
+                None => drop(self.add(route.clone())),
+            }
+        }
+        for mut path in previous {
+            let was_planned = path.can_dial();
+            if was_planned {
+                outputs.push_back(PathOutput::CancelDials { path: path.id });
+                path.forget_dials();
+                path.route = Route::Inbound;
+                path.label = None;
+            }
+            // The lanes that the peer has dialled do not depend on its address.
+            if keeps_accepted && (!was_planned || path.open() > path.dialled) {
+                self.paths.push(path);
+            } else {
+                outputs.push_back(PathOutput::Forget { path: path.id });
+            }
+        }
+        self.plan = plan;
+    }
+
+    fn add(&mut self, route: Route) -> usize {
+        self.last_number += 1;
+        self.paths.push(Path::new(PathId { peer: self.peer, number: self.last_number }, route));
+        self.paths.len() - 1
+    }
+
+    pub(super) fn attached(&mut self) -> &mut Path {
+        let known = self.paths.iter().position(|path| path.route == Route::Attached);
+        let position = known.unwrap_or_else(|| self.add(Route::Attached));
+        &mut self.paths[position]
+    }
+
+    /// The path of a lane that the peer has dialled; `None` if the peer has opened too many.
+    ///
+    /// If both nodes dial over the same link, their lanes must share one path, and thus one rate controller.
+    pub(super) fn of_arrival(&mut self, arrival: &Arrival) -> Option<&mut Path> {
+        if core::mem::replace(&mut self.instance, arrival.instance) != arrival.instance {
+            self.paths.iter_mut().for_each(|path| path.label = None);
+        }
+        let label = arrival.label.unwrap_or(PathLabel { number: 0, is_standby: false });
+        let is_only_link = label.number == 0 && self.direct_paths() <= 1;
+        let only = self.paths.iter().rposition(|path| is_only_link && path.can_dial() && !path.is_relayed());
+        let named = || self.paths.iter().position(|path| path.label == Some(label.number));
+        let matching = || self.paths.iter().position(|path| is_same_link(path, arrival, label));
+        let position = match only.or_else(named).or_else(matching) {
+            Some(position) => position,
+            None if self.paths.len() >= self.plan.routes.len() + INBOUND_MAX => return None,
+            None => self.add(Route::Inbound),
+        };
+        let path = &mut self.paths[position];
+        path.label = Some(label.number);
+        if !path.is_direct() {
+            path.remote = Some(arrival.remote);
+            path.uplink.clone_from(&arrival.uplink);
+        }
+        path.is_standby_at_peer = label.is_standby;
+        Some(path)
+    }
+
+    /// Removes the paths on which the peer no longer dials. The last path stays, because it can hardly have changed.
+    pub(super) fn expire(&mut self, now: Time, outputs: &mut Outputs) {
+        let is_over = |path: &Path| {
+            let is_old = path.label.is_none() || now >= path.ended_at + INBOUND_LIFETIME;
+            path.route == Route::Inbound && path.open() == 0 && is_old
+        };
+        if let Some(position) = self.paths.iter().position(is_over).filter(|_| self.paths.len() > 1) {
+            outputs.push_back(PathOutput::Forget { path: self.paths.remove(position).id });
+        }
+    }
+
+    pub(super) fn direct_paths(&self) -> usize {
+        self.paths.iter().filter(|path| path.is_direct()).count()
+    }
+
+    pub(super) fn label(&self, path: &Path) -> PathLabel {
+        let is_only_link = !path.is_relayed() && (!path.is_direct() || self.direct_paths() == 1);
+        PathLabel {
+            number: if is_only_link { 0 } else { path.id.number },
+            is_standby: path.is_standby_here(),
+        }
+    }
+
+    /// The paths that can be dialled, with their ranks.
+    pub(super) fn ranked(&self) -> impl Iterator<Item = (Rank, &Path)> + Clone {
+        self.paths.iter().enumerate().filter_map(|(position, path)| {
+            let among_equals = if self.is_single_path { position } else { 0 };
+            let rank = match path.route {
+                Route::Direct { .. } if path.class() == Class::Active => {
+                    Rank::Active { position: among_equals }
+                }
+                Route::Direct { .. } => Rank::Standby { position: among_equals },
+                Route::Reversed => Rank::Reversed,
+                Route::Relay(_) => Rank::Relay { ended_at: path.ended_at, position },
+                Route::Inbound | Route::Attached => return None,
+            };
+            Some((rank, path))
+        })
+    }
+
+    /// The earliest class that has working lanes of a usage.
+    pub(super) fn class_in_use(&self, usage: Usage) -> Option<Class> {
+        self.paths.iter().filter(|path| path.alive(usage) > 0).map(Path::class).min()
+    }
+
+    /// Whether a path other than `id` works, as far as is known.
+    pub(super) fn has_alternative(&self, id: PathId, now: Time) -> bool {
+        self.paths.iter().any(|path| path.id != id && (path.is_alive() || path.is_proven(now)))
+    }
+
+    pub(super) fn verdict(&self, now: Time, ticket: Ticket) -> Verdict {
+        let Some(path) = self.get(ticket.path) else { return Verdict::Removed };
+        if ticket.epoch != path.epoch {
+            return Verdict::Failed;
+        }
+        // Only the dialler closes a lane, because the acceptor may not have noticed yet why the lane is needed.
+        if ticket.end == LaneEnd::Dialled {
+            let Some((rank, _)) = self.ranked().find(|(_, other)| other.id == path.id) else {
+                return Verdict::Removed;
+            };
+            if self.ranked().any(|(better, other)| better < rank && other.is_proven(now)) {
+                return Verdict::Replaced;
+            }
+        }
+        let is_held =
+            self.class_in_use(ticket.usage).is_some_and(|class| class < path.class() || !path.is_alive());
+        if is_held { Verdict::Hold } else { Verdict::Use }
+    }
+}
+
+/// Whether this node's dials on `path` have the same two addresses as the arrival.
+fn is_same_link(path: &Path, arrival: &Arrival, label: PathLabel) -> bool {
+    let Route::Direct { address, uplink } = &path.route else { return false };
+    let remote = address.parse().map(|address: SocketAddr| address.ip()).ok().or(path.remote);
+    let is_same_local =
+        if uplink.is_some() { *uplink == arrival.uplink } else { arrival.follows_routing_table };
+    // Behind a NAT, different paths and a relay may all appear to come from one address.
+    let is_free = path.label.is_none() || path.open() == path.dialled;
+    let is_same_class = !label.is_standby || path.class() == Class::Standby;
+    remote == Some(arrival.remote) && is_same_local && is_free && is_same_class
+}
+
+/// The limit on the paths that a peer can add by dialling.
+const INBOUND_MAX: usize = 20;
+const INBOUND_LIFETIME: Time = 120 * SECOND;

@@ -1,0 +1,64 @@
+//! What one worker knows about one path to a peer.
+use super::ack_window::AckWindow;
+use super::inflight_limit::{InflightLimit, PathFacts};
+use super::latency::LatencyEstimator;
+use super::pacing_delay::PacingDelay;
+use crate::io::{PathId, PathRole, PathUse, Time};
+
+#[derive(Debug)]
+pub(crate) struct Path {
+    pub(crate) id: PathId,
+    /// This worker's lanes on the path.
+    pub(crate) lanes: u16,
+    pub(crate) usage: PathUse,
+    /// The lane count that fills the path, or `None` if the path is short or not yet known.
+    pub(crate) target_lanes: Option<u16>,
+    /// The lane count that the rate limit of a short path can keep busy, or `None` without a limit.
+    pub(crate) useful_lanes: Option<u16>,
+    /// How long the rate limit can delay a task.
+    pub(crate) pacing_delay: PacingDelay,
+    /// The bandwidth-delay product in bytes, or 0 if unknown.
+    pub(crate) window: u64,
+    pub(crate) facts: PathFacts,
+    pub(crate) ack_window: AckWindow,
+    /// The in-flight limit, if the path is slow.
+    pub(crate) inflight_limit: Option<InflightLimit>,
+    /// The time from sending a chunk to its acknowledgement.
+    pub(crate) latency: LatencyEstimator,
+    /// The same for a full pack, which is acknowledged only once it is unpacked.
+    pub(crate) pack_latency: LatencyEstimator,
+    /// The time that the latest acknowledged task took, whatever its size.
+    pub(crate) latest_latency: Time,
+}
+
+impl Path {
+    pub(super) fn new(id: PathId, role: PathRole) -> Self {
+        Self {
+            id,
+            lanes: 0,
+            usage: PathUse { role, ..PathUse::default() },
+            target_lanes: None,
+            useful_lanes: None,
+            pacing_delay: PacingDelay::default(),
+            window: 0,
+            facts: PathFacts::default(),
+            ack_window: AckWindow::default(),
+            inflight_limit: None,
+            latency: LatencyEstimator::default(),
+            pack_latency: LatencyEstimator::default(),
+            latest_latency: 0,
+        }
+    }
+
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.lanes > 0 && self.usage.role != PathRole::Held
+    }
+
+    /// Feeds an acknowledged task to the window that limits a path of unknown rate.
+    pub(crate) fn clock_window(&mut self, wire_bytes: u64, now: Time) {
+        if self.facts.bytes_per_s.is_none() {
+            self.ack_window.on_acknowledged(wire_bytes, self.facts.rtt_ns, now);
+            self.inflight_limit = self.facts.inflight_limit(&self.ack_window);
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! The path table's dials, backoff, failover and reports.
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use dwcp_abi::ipc::{PathFault, PathState};
+use dwcp_abi::wire::PathLabel;
+use dwcp_engine::paths::{
+    Arrival, Ending, FailedDials, LaneCounters, LaneWatch, PathOutput, PathTable, PeerPlan, Requester, Route,
+    Ticket, Uplink, Usage, Verdict,
+};
+use dwcp_engine::{PathId, PeerId, Time};
+
+const MS: Time = 1_000_000;
+const PEER: PeerId = PeerId(0);
+const LABEL: Option<PathLabel> = Some(PathLabel { number: 0, is_standby: false });
+
+/// A table with one peer, whose paths are numbered from 1.
+struct Node {
+    table: PathTable,
+    now: Time,
+    outputs: Vec<PathOutput>,
+}
+
+fn direct(host: u8) -> Route {
+    Route::Direct { address: format!("10.0.0.{host}:9000"), uplink: None }
+}
+
+fn standby(host: u8) -> Route {
+    let uplink =
+        Uplink { name: "lte".into(), interface: Some("wwan0".into()), source: None, is_standby: true };
+    Route::Direct { address: format!("10.0.0.{host}:9000"), uplink: Some(uplink) }
+}
+
+const fn path(number: u32) -> PathId {
+    PathId { peer: PEER, number }
+}
+
+impl Node {
+    fn new(routes: &[Route]) -> Self {
+        let mut node = Self { table: PathTable::default(), now: 1000 * MS, outputs: Vec::new() };
+        node.configure(routes);
+        node
+    }
+
+    fn configure(&mut self, routes: &[Route]) {
+        let plan = PeerPlan {
+            identity: Some([1; 32]),
+            routes: routes.to_vec(),
+            lanes_max: 256,
+            ..PeerPlan::default()
+        };
+        self.table.configure(self.now, BTreeMap::from([(PEER, plan)]));
+    }
+
+    /// The new dials, as the number of the path and the number of lanes.
+    fn dials(&mut self) -> Vec<(u32, u16)> {
+        self.outputs = std::iter::from_fn(|| self.table.poll_output()).collect();
+        let dial = |output: &PathOutput| {
+            if let PathOutput::Dial { path, lanes, .. } = output { Some((path.number, *lanes)) } else { None }
+        };
+        self.outputs.iter().filter_map(dial).collect()
+    }
+
+    fn want(&mut self, usage: Usage, lanes: u16) -> Vec<(u32, u16)> {
+        let requester = if usage == Usage::Jobs { Requester::Engine(0) } else { Requester::Owner };
+        self.table.want(self.now, PEER, usage, requester, lanes);
+        self.dials()
+    }
+
+    fn wait(&mut self, ms: u64) -> Vec<(u32, u16)> {
+        self.now += ms * MS;
+        self.table.handle_time(self.now);
+        self.dials()
+    }
+
+    fn succeed(&mut self, number: u32, usage: Usage) -> Ticket {
+        self.table.handle_dialled(self.now, path(number), usage, IpAddr::from([10, 0, 0, 1]), LABEL).unwrap()
+    }
+
+    fn fail(&mut self, number: u32, lanes: u16) -> Vec<(u32, u16)> {
+        let failed = FailedDials {
+            path: path(number),
+            usage: Usage::Jobs,
+            lanes,
+            fault: PathFault::Unreachable,
+            text: number.to_string(),
+        };
+        self.table.handle_failed(self.now, failed);
+        self.dials()
+    }
+
+    fn accept(&mut self, number: u32, host: u8) -> Option<Ticket> {
+        let arrival = Arrival {
+            label: Some(PathLabel { number, is_standby: false }),
+            instance: 1,
+            remote: [10, 0, 0, host].into(),
+            uplink: None,
+            follows_routing_table: true,
+        };
+        self.table.handle_accepted(self.now, PEER, Usage::Jobs, &arrival)
+    }
+
+    /// Lets time pass, during which the data of `dead` is not acknowledged and `pinged` exchange small packets.
+    fn starve(&mut self, dead: &[Ticket], pinged: &[Ticket], ms: u64) -> Vec<(u32, u16)> {
+        let mut watches = [LaneWatch::default(), LaneWatch::default()];
+        let mut dials = Vec::new();
+        for step in 1..=ms / 100 {
+            let waiting = watches[0]
+                .observe(self.now, LaneCounters { unacked_bytes: 50_000, ..LaneCounters::default() });
+            let answered = watches[1].observe(
+                self.now,
+                LaneCounters { acked_bytes: 60 * step, received_bytes: 60 * step, ..LaneCounters::default() },
+            );
+            dead.iter().for_each(|&lane| self.table.handle_observation(self.now, lane, &waiting));
+            pinged.iter().for_each(|&lane| self.table.handle_observation(self.now, lane, &answered));
+            dials.extend(self.wait(100));
+        }
+        dials
+    }
+
+    fn verdicts<const N: usize>(&self, lanes: [Ticket; N]) -> [Verdict; N] {
+        lanes.map(|lane| self.table.verdict(self.now, lane))
+    }
+
+    fn state(&self, number: usize) -> (PathState, PathFault) {
+        let summary = &self.table.summaries(self.now, PEER)[number - 1];
+        (summary.state, summary.fault)
+    }
+}
+
+#[test]
+fn missing_lanes_are_dialled_once_and_failures_back_off() {
+    let mut node = Node::new(&[direct(1)]);
+    assert_eq!(node.want(Usage::Jobs, 4), [(1, 4)]);
+    assert_eq!(node.want(Usage::Jobs, 6), [(1, 2)]);
+    (0..6).for_each(|_| assert_eq!(node.fail(1, 1), []));
+    for delay_ms in [250, 500, 1000, 2000, 4000, 8000, 8000] {
+        assert_eq!(node.wait(delay_ms - 1), []);
+        assert_eq!(node.wait(1), [(1, 1)], "{delay_ms} ms");
+        node.fail(1, 1);
+    }
+    node.wait(8000);
+    let lane = node.succeed(1, Usage::Jobs);
+    assert_eq!(node.dials(), [(1, 5)]);
+    node.table.handle_lane_down(node.now, lane, Ending::Lost);
+    assert_eq!(node.wait(100), [(1, 1)]);
+}
+
+#[test]
+fn a_peer_at_its_lane_limit_is_retried_with_backoff() {
+    let mut node = Node::new(&[direct(1)]);
+    node.want(Usage::Jobs, 2);
+    node.succeed(1, Usage::Jobs);
+    for delay_ms in [250, 500, 1000] {
+        let lane = node.succeed(1, Usage::Jobs);
+        node.table.handle_lane_down(node.now, lane, Ending::Refused);
+        assert_eq!(node.wait(delay_ms - 1), []);
+        assert_eq!(node.wait(1), [(1, 1)]);
+    }
+}
+
+#[test]
+fn a_new_address_waits_for_nothing_and_keeps_accepted_lanes() {
+    let mut node = Node::new(&[direct(1)]);
+    node.want(Usage::Jobs, 16);
+    let lanes = [node.succeed(1, Usage::Jobs), node.accept(0, 1).unwrap()];
+    node.configure(&[direct(2)]);
+    assert_eq!(node.dials(), [(2, 16)]);
+    assert_eq!(node.outputs[0], PathOutput::CancelDials { path: path(1) });
+    assert_eq!(node.verdicts(lanes), [Verdict::Removed, Verdict::Use]);
+    assert_eq!(node.table.handle_dialled(node.now, path(1), Usage::Jobs, [10, 0, 0, 1].into(), LABEL), None);
+}
+
+#[test]
+fn jobs_and_links_use_all_active_paths_and_tunnels_one() {
+    let node = || Node::new(&[direct(1), direct(2), standby(3)]);
+    assert_eq!(node().want(Usage::Jobs, 16), [(1, 16), (2, 16)]);
+    assert_eq!(node().want(Usage::Link(7), 16), [(1, 8), (2, 8)]);
+    assert_eq!(node().want(Usage::Tunnels, 2), [(1, 2)]);
+}
+
+#[test]
+fn a_standby_path_takes_over_and_gives_way_again() {
+    for usage in [Usage::Jobs, Usage::Tunnels, Usage::Link(7)] {
+        let mut node = Node::new(&[direct(1), standby(2)]);
+        node.want(usage, 1);
+        let first = node.succeed(1, usage);
+        assert_eq!(node.wait(3_600_000), []);
+        assert_eq!(node.starve(&[first], &[], 600), [(2, 1)], "{usage:?}");
+        let second = node.succeed(2, usage);
+        node.wait(100);
+        assert_eq!(node.verdicts([first, second]), [Verdict::Failed, Verdict::Use]);
+        assert_eq!(node.state(1), (PathState::Down, PathFault::Silent));
+        assert_eq!(node.wait(1000), [(1, 1)]);
+        let third = node.succeed(1, usage);
+        assert_eq!(node.verdicts([second, third]), [Verdict::Replaced, Verdict::Use]);
+    }
+}
+
+#[test]
+fn no_lane_is_given_up_while_all_paths_are_silent() {
+    let mut node = Node::new(&[direct(1), direct(2)]);
+    node.want(Usage::Jobs, 1);
+    let lanes = [1, 2].map(|number| node.succeed(number, Usage::Jobs));
+    node.starve(&lanes, &[], 10_000);
+    assert_eq!(node.verdicts(lanes), [Verdict::Use; 2]);
+}
+
+#[test]
+fn a_path_that_passes_only_small_packets_is_named_even_after_a_handshake() {
+    let mut node = Node::new(&[direct(1), direct(2)]);
+    node.want(Usage::Jobs, 2);
+    let [bulk, idle, other] = [1, 1, 2].map(|number| node.succeed(number, Usage::Jobs));
+    node.starve(&[bulk], &[idle, other], 2200);
+    assert_eq!(node.verdicts([idle, other]), [Verdict::Failed, Verdict::Use]);
+    node.succeed(1, Usage::Jobs);
+    assert_eq!(node.state(1), (PathState::Active, PathFault::SmallPackets));
+}
+
+#[test]
+fn a_flapping_path_is_named_and_rests_longer_each_time() {
+    let mut node = Node::new(&[direct(1), direct(2)]);
+    node.want(Usage::Jobs, 1);
+    let other = node.succeed(2, Usage::Jobs);
+    for rest_ms in [1000, 2000, 4000, 8000] {
+        let lane = node.succeed(1, Usage::Jobs);
+        node.starve(&[lane], &[other], 600);
+        assert_eq!(node.wait(rest_ms - 200), []);
+        assert_eq!(node.wait(200), [(1, 1)]);
+    }
+    node.succeed(1, Usage::Jobs);
+    assert_eq!(node.state(1), (PathState::Active, PathFault::Flapping));
+    node.wait(60_000);
+    assert_eq!(node.state(1), (PathState::Active, PathFault::None));
+}
+
+#[test]
+fn relays_replace_a_direct_path_and_each_other_until_it_is_back() {
+    let mut node = Node::new(&[direct(1), Route::Relay("a".into()), Route::Relay("b".into())]);
+    assert_eq!(node.want(Usage::Jobs, 1), [(1, 1)]);
+    assert_eq!(node.wait(2000), [(2, 1)]);
+    let lane = node.succeed(2, Usage::Jobs);
+    node.table.handle_lane_down(node.now, lane, Ending::Lost);
+    assert_eq!(node.wait(100), [(3, 1)]);
+    let relayed = node.succeed(3, Usage::Jobs);
+    assert_eq!(node.table.relayed_peers(), 1);
+    node.succeed(1, Usage::Jobs);
+    assert_eq!(node.verdicts([relayed]), [Verdict::Replaced]);
+}
+
+#[test]
+fn a_peer_is_unreachable_only_once_all_paths_have_failed() {
+    let mut node = Node::new(&[direct(1), Route::Relay("a".into())]);
+    node.want(Usage::Jobs, 1);
+    assert_eq!(node.fail(1, 1), [(2, 1)]);
+    assert_eq!(node.outputs.len(), 1);
+    node.fail(2, 1);
+    assert!(matches!(&node.outputs[..], [PathOutput::NoLane { texts, .. }] if *texts == ["1", "2"]));
+}
+
+#[test]
+fn a_peer_without_labels_gets_one_path() {
+    let mut node = Node::new(&[direct(1), direct(2)]);
+    node.want(Usage::Jobs, 1);
+    let lanes = [2, 1].map(|number| {
+        node.table.handle_dialled(node.now, path(number), Usage::Jobs, [10, 0, 0, 1].into(), None).unwrap()
+    });
+    assert_eq!(node.verdicts(lanes), [Verdict::Replaced, Verdict::Use]);
+    assert_eq!(node.want(Usage::Jobs, 4), [(1, 3)]);
+}
+
+#[test]
+fn accepted_lanes_join_the_path_of_their_link_and_cannot_add_many() {
+    let mut node = Node::new(&[direct(1)]);
+    assert_eq!(node.accept(0, 99).unwrap().path, path(1), "the only link, behind a NAT");
+    let mut node = Node::new(&[direct(1), direct(2)]);
+    let paths = [(7, 2), (8, 1), (9, 1), (7, 99)]
+        .map(|(number, host)| node.accept(number, host).unwrap().path.number);
+    assert_eq!(paths, [2, 1, 3, 2]);
+    assert_eq!((10..1000).filter_map(|number| node.accept(number, 3)).count(), 19);
+}
+
+#[test]
+fn a_check_probes_a_standby_path_only_every_five_minutes() {
+    let mut node = Node::new(&[direct(1), standby(2)]);
+    for (wait_ms, expected) in [(0, 2), (299_000, 1), (1000, 2)] {
+        node.wait(wait_ms);
+        node.table.check(node.now, PEER);
+        let dials = node.dials();
+        assert_eq!(dials.len(), expected);
+        for (number, _) in dials {
+            let probe = node.succeed(number, Usage::Probe);
+            node.table.handle_lane_down(node.now, probe, Ending::Closed);
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Drives the path table on the connector's thread. It turns the table's outputs into dials, enters their results, and
+//! passes each new lane to the thread that runs it.
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dwcp_abi::ipc::PathFault;
+use dwcp_engine::paths::{Arrival, Change, FailedDials, PathOutput, PeerPlan, Route, Ticket, Usage};
+use dwcp_engine::{PathId, PeerId};
+use nix::sys::eventfd::EventFd;
+
+use super::config_builder::for_connector;
+use crate::connector::{
+    DialFailed, DialFailure, DialOrder, DialPath, DialRequest, LaneReady, LaneSink, Purpose, RelayLegs,
+    describe_route, no_address, no_peer, no_route, on_all_paths,
+};
+use crate::network::interfaces::{Interfaces, routed_source};
+use crate::network::peer::PeerName;
+use crate::network::tcp_control::lane_counters;
+use crate::runtime_config::RuntimeConfig;
+use crate::shared::{Inbox, RoundRobin, SharedState, TunnelMessage, Tunnels};
+use crate::swarm::Swarms;
+
+pub(super) struct PathDriver {
+    node: Arc<SharedState>,
+    round_robin: RoundRobin,
+    tunnels: Tunnels,
+    swarms: Swarms,
+    /// Signalled when a new peer address is seen.
+    new_address: Arc<EventFd>,
+    interfaces: Interfaces,
+    interfaces_read_at: Instant,
+}
+
+/// The paths that a configuration provides on this host.
+pub(super) fn plans(node: &SharedState, config: &RuntimeConfig) -> BTreeMap<PeerId, PeerPlan> {
+    let interfaces = if config.uplinks.is_empty() { Interfaces::default() } else { Interfaces::read() };
+    let dialling = for_connector(config);
+    let plans = config.peers.iter().zip(&dialling.peers).map(|(peer, entry)| {
+        let plan = PeerPlan {
+            identity: Some(peer.fingerprint.0),
+            routes: dialling.routes(&node.own, entry, &peer.further_addresses, &interfaces),
+            uplinks: dialling.uplinks.clone(),
+            stays_connected: peer.stay_connected,
+            lanes_max: config.transport.max_streams,
+        };
+        (node.peer_id(&peer.name), plan)
+    });
+    plans.collect()
+}
+
+impl PathDriver {
+    pub(super) fn new(
+        node: Arc<SharedState>,
+        tunnels: Tunnels,
+        swarms: Swarms,
+        new_address: Arc<EventFd>,
+    ) -> Self {
+        Self {
+            node,
+            round_robin: RoundRobin::default(),
+            tunnels,
+            swarms,
+            new_address,
+            interfaces: Interfaces::default(),
+            interfaces_read_at: Instant::now(),
+        }
+    }
+
+    /// Derives the paths again if an interface or an address has appeared. If one disappears, its paths stay, so that
+    /// their fault is reported.
+    fn follow_interfaces(&mut self) {
+        let config = self.node.config();
+        if config.uplinks.is_empty() || self.interfaces_read_at.elapsed() < INTERFACES_INTERVAL {
+            return;
+        }
+        self.interfaces_read_at = Instant::now();
+        let previous = std::mem::replace(&mut self.interfaces, Interfaces::read());
+        if self.interfaces.has_more_than(&previous) {
+            let plans = plans(&self.node, &config);
+            self.node.paths.with(|table, now| {
+                if self.node.config_generation() == config.generation {
+                    table.configure(now, plans);
+                }
+            });
+        }
+    }
+
+    fn perform(&mut self, output: PathOutput) -> Option<DialOrder> {
+        match output {
+            PathOutput::Dial { path, route, label, usage, lanes } => {
+                let (purpose, token) = on_wire(usage);
+                let peer = self.node.peer_name(path.peer);
+                let path = Some(DialPath { id: path, route, label });
+                return Some(DialOrder::Start(DialRequest { peer, lanes, token, purpose, path }));
+            }
+            PathOutput::CancelDials { path } => return Some(DialOrder::Cancel(path)),
+            PathOutput::Forget { path } => {
+                self.node.pacing().forget(path);
+                self.round_robin.forget(path);
+                self.tunnels.post(TunnelMessage::PathsChanged);
+                (0..self.node.worker_count()).for_each(|worker| self.node.post(worker, Inbox::PathsChanged));
+            }
+            PathOutput::NoLane { peer: id, usage, texts, is_reachable, is_repeated } => {
+                let peer = self.node.peer_name(id);
+                let reason = self.reason(&peer, &texts);
+                // Dials are retried indefinitely, so warn only once until the peer is back.
+                if is_repeated || !matches!(usage, Usage::Jobs | Usage::Tunnels) {
+                    tracing::debug!(%peer, ?usage, reason, "dial failed again");
+                } else {
+                    tracing::warn!(%peer, reason, "dial failed");
+                }
+                match usage {
+                    Usage::Jobs => self.fail_jobs(&peer, &reason.into()),
+                    Usage::Tunnels => self.tunnels.post(TunnelMessage::NoLane { peer, reason, is_reachable }),
+                    Usage::Link(link) => self.fail_link(id, link, reason),
+                    // Bulk connections continue on the lanes that exist.
+                    Usage::Stripes | Usage::Probe => {}
+                }
+            }
+            PathOutput::Changed { path, route, change } => {
+                log(&self.node.peer_name(path.peer), &route, &change)
+            }
+        }
+        None
+    }
+
+    fn reason(&self, name: &PeerName, texts: &[String]) -> String {
+        let config = self.node.config();
+        match config.peer(name) {
+            None => no_peer(name),
+            Some(_) if !texts.is_empty() => on_all_paths(name, texts),
+            Some(peer) if config.can_dial(peer) => no_route(name),
+            Some(_) => no_address(name),
+        }
+    }
+
+    fn fail_jobs(&self, peer: &PeerName, text: &Arc<str>) {
+        for worker in 0..self.node.worker_count() {
+            self.node.post(worker, Inbox::DialFailed { peer: peer.clone(), text: Arc::clone(text) });
+        }
+    }
+
+    fn fail_link(&self, peer: PeerId, link: u64, reason: String) {
+        // The swarm thread only dials again. Control must learn the reason, because gossip does not show a faulty relay.
+        let paths = self.node.paths.with(|table, now| table.summaries(now, peer));
+        if paths.iter().any(|path| matches!(path.route, Route::Relay(_))) {
+            self.report_unanswered(peer, &reason);
+        }
+        self.swarms.dial_failed(link, reason);
+    }
+
+    fn report_unanswered(&self, id: PeerId, text: &str) {
+        let peer = self.node.peer_name(id);
+        let lanes = self.node.paths.with(|table, _| table.lanes(id, Usage::Jobs));
+        tracing::debug!(%peer, lanes, text, "a dial is not answered yet");
+        if lanes == 0 {
+            self.node.post(0, Inbox::Unanswered { peer, text: text.to_owned() });
+        }
+    }
+
+    /// Enters a lane in the table. Returns `None` if it has no path there.
+    fn admit(&self, lane: &LaneReady) -> Option<Ticket> {
+        let paths = &self.node.paths;
+        let peer = self.node.peer_id(&lane.peer);
+        let usage = usage_of(lane.purpose, lane.token);
+        let remote = lane.remote.ip().to_canonical();
+        if lane.is_attached {
+            return Some(paths.with(|table, now| table.handle_attached(now, peer)));
+        }
+        if let Some(path) = &lane.path {
+            return paths.with(|table, now| table.handle_dialled(now, path.id, usage, remote, lane.label));
+        }
+        let arrival = Arrival {
+            label: lane.label,
+            instance: lane.instance,
+            remote,
+            uplink: lane.uplink.clone(),
+            follows_routing_table: routed_source(remote) == Some(lane.local),
+        };
+        paths.with(|table, now| table.handle_accepted(now, peer, usage, &arrival))
+    }
+}
+
+impl LaneSink for PathDriver {
+    fn take_orders(&mut self) -> Vec<DialOrder> {
+        self.follow_interfaces();
+        let outputs: Vec<_> =
+            self.node.paths.with(|table, _| std::iter::from_fn(|| table.poll_output()).collect());
+        outputs.into_iter().filter_map(|output| self.perform(output)).collect()
+    }
+
+    fn dialling(&mut self, remote: SocketAddr) {
+        if self.node.add_peer_address(remote.ip()) {
+            // This fails only if the counter is full, and then the reader wakes up anyway.
+            let _ = self.new_address.write(1);
+        }
+    }
+
+    fn lane_ready(&mut self, lane: LaneReady) {
+        self.dialling(lane.remote);
+        let Some(ticket) = self.admit(&lane) else {
+            return tracing::debug!(peer = %lane.peer, "closed a lane that has no path");
+        };
+        let lease = self.node.paths.lease(ticket, lane_counters(&lane.fd).unwrap_or_default());
+        match ticket.usage {
+            Usage::Jobs | Usage::Link(_) => {
+                let worker = self.round_robin.take(ticket.path, self.node.worker_count());
+                self.node.post(worker, Inbox::Lane(Box::new(lane), lease));
+            }
+            Usage::Tunnels | Usage::Stripes => self.tunnels.post(TunnelMessage::Lane(Box::new(lane), lease)),
+            Usage::Probe => {}
+        }
+    }
+
+    fn dial_failed(&mut self, failed: DialFailed) {
+        let DialFailed { path: Some(path), purpose, token, lanes, failure, reason: text, .. } = failed else {
+            return;
+        };
+        let fault = match failure {
+            DialFailure::Version => PathFault::None,
+            DialFailure::WrongIdentity => PathFault::WrongNode,
+            DialFailure::NoUplink => PathFault::NoUplink,
+            DialFailure::NoPeer
+            | DialFailure::Unresolved
+            | DialFailure::Unreachable
+            | DialFailure::TimedOut
+            | DialFailure::NotAccepted
+            | DialFailure::Cloned
+            | DialFailure::Broken
+            | DialFailure::Busy => PathFault::Unreachable,
+        };
+        let failed = FailedDials { path, usage: usage_of(purpose, token), lanes, fault, text };
+        self.node.paths.with(|table, now| table.handle_failed(now, failed));
+    }
+
+    fn dial_unanswered(&mut self, path: PathId, text: &str) {
+        let has_alternative = self.node.paths.with(|table, _| table.handle_unanswered(path));
+        if !has_alternative {
+            self.report_unanswered(path.peer, text);
+        }
+    }
+
+    fn relay_ready(&mut self, legs: RelayLegs) {
+        self.tunnels.post(TunnelMessage::Relay(legs));
+    }
+
+    fn peer_cloned(&mut self, peer: &PeerName, text: &str) {
+        // One worker is enough to notify control.
+        self.node.post(0, Inbox::DialFailed { peer: peer.clone(), text: text.into() });
+    }
+}
+
+/// The purpose and the token in the handshake. A probe is a stripe lane, because every release lets one close quietly.
+const fn on_wire(usage: Usage) -> (Purpose, u64) {
+    match usage {
+        Usage::Jobs => (Purpose::Jobs, 0),
+        Usage::Tunnels => (Purpose::Tunnels, 0),
+        Usage::Stripes => (Purpose::Stripes, 0),
+        Usage::Link(link) => (Purpose::Swarm, link),
+        Usage::Probe => (Purpose::Stripes, PROBE_TOKEN),
+    }
+}
+
+const fn usage_of(purpose: Purpose, token: u64) -> Usage {
+    match purpose {
+        Purpose::Jobs => Usage::Jobs,
+        Purpose::Tunnels => Usage::Tunnels,
+        Purpose::Swarm => Usage::Link(token),
+        Purpose::Stripes if token != PROBE_TOKEN => Usage::Stripes,
+        Purpose::Stripes | Purpose::Signalling => Usage::Probe,
+    }
+}
+
+fn log(peer: &PeerName, route: &Route, change: &Change) {
+    let path = describe_route(route);
+    match (change, route) {
+        (Change::Down(reason), _) => tracing::warn!(%peer, path, reason, "a path is down"),
+        (Change::Up, _) => tracing::info!(%peer, path, "a path works again"),
+        (Change::TookOver, Route::Relay(relay)) => {
+            tracing::info!(%peer, relay, "the peer is reached through a relay")
+        }
+        (Change::TookOver, _) => tracing::info!(%peer, path, "a standby path takes over"),
+        (Change::RelayReplaced, _) => tracing::info!(%peer, "the peer is reached without a relay again"),
+        (Change::Reachable, _) => tracing::info!(%peer, "the peer is reachable again"),
+    }
+}
+
+const PROBE_TOKEN: u64 = 1;
+const INTERFACES_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,0 +1,120 @@
+//! Shares the node's [`PathTable`] among threads. They lock it when a lane opens or closes and ten times a second, never
+//! per chunk. The connector thread performs its outputs.
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Instant;
+
+use dwcp_engine::paths::{Ending, LaneCounters, LaneWatch, PathTable, Requester, Ticket, Usage, Verdict};
+use dwcp_engine::{PathId, PeerId, Time};
+use nix::sys::eventfd::EventFd;
+
+/// The path table and its clock.
+#[derive(Debug)]
+pub struct SharedPaths {
+    table: Mutex<PathTable>,
+    start: Instant,
+    driver: OnceLock<Arc<EventFd>>,
+}
+
+/// A lane's place in the table. Dropping it reports the end of the lane.
+#[derive(Debug)]
+pub struct PathLease {
+    paths: Arc<SharedPaths>,
+    ticket: Ticket,
+    watch: LaneWatch,
+    /// How the lane has ended, once it has.
+    pub(crate) ending: Ending,
+}
+
+/// A standing request for the lanes of tunnels or of a swarm link. Dropping it withdraws the request.
+#[derive(Debug)]
+pub(crate) struct LaneRequest {
+    paths: Arc<SharedPaths>,
+    peer: PeerId,
+    usage: Usage,
+    lanes: u16,
+}
+
+impl Default for SharedPaths {
+    fn default() -> Self {
+        Self { table: Mutex::default(), start: Instant::now(), driver: OnceLock::new() }
+    }
+}
+
+impl SharedPaths {
+    /// Sets the eventfd that wakes the thread which performs the outputs.
+    pub(crate) fn set_driver(&self, wake: Arc<EventFd>) {
+        self.driver.get_or_init(|| wake);
+    }
+
+    /// Calls `act` with the locked table and the time. It must not drop a [`PathLease`] or a request.
+    pub fn with<R>(&self, act: impl FnOnce(&mut PathTable, Time) -> R) -> R {
+        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = act(&mut table, self.start.elapsed().as_nanos() as Time);
+        let has_output = table.has_output();
+        drop(table);
+        if let Some(wake) = self.driver.get().filter(|_| has_output) {
+            // This fails only if the counter is full, and then the thread wakes up anyway.
+            let _ = wake.write(1);
+        }
+        result
+    }
+
+    /// `counters` are those of the lane after its handshake.
+    pub(crate) fn lease(self: &Arc<Self>, ticket: Ticket, counters: LaneCounters) -> PathLease {
+        let mut lease = PathLease {
+            paths: Arc::clone(self),
+            ticket,
+            watch: LaneWatch::new(counters),
+            ending: Ending::Closed,
+        };
+        // The handshake has measured the RTT.
+        lease.observe(counters);
+        lease
+    }
+
+    pub(crate) fn request(self: &Arc<Self>, peer: PeerId, usage: Usage) -> LaneRequest {
+        LaneRequest { paths: Arc::clone(self), peer, usage, lanes: 0 }
+    }
+}
+
+impl PathLease {
+    pub(crate) const fn path(&self) -> PathId {
+        self.ticket.path
+    }
+
+    /// Reports the lane's counters to the table.
+    pub(crate) fn observe(&mut self, counters: LaneCounters) {
+        self.paths.with(|table, now| {
+            table.handle_observation(now, self.ticket, &self.watch.observe(now, counters))
+        });
+    }
+
+    pub(crate) fn verdict(&self) -> Verdict {
+        self.paths.with(|table, now| table.verdict(now, self.ticket))
+    }
+
+    /// See [`PathTable::needs_ping`].
+    pub(crate) fn needs_ping(&self, is_awaited: bool) -> bool {
+        self.paths.with(|table, now| table.needs_ping(now, self.ticket.path, is_awaited))
+    }
+}
+
+impl Drop for PathLease {
+    fn drop(&mut self) {
+        self.paths.with(|table, now| table.handle_lane_down(now, self.ticket, self.ending));
+    }
+}
+
+impl LaneRequest {
+    pub(crate) fn set(&mut self, lanes: u16) {
+        if std::mem::replace(&mut self.lanes, lanes) != lanes {
+            self.paths.with(|table, now| table.want(now, self.peer, self.usage, Requester::Owner, lanes));
+        }
+    }
+}
+
+impl Drop for LaneRequest {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
