@@ -1,7 +1,7 @@
 //! `cargo xtask wan`: an emulated link or star for manual use. Prints how to enter its namespaces, or runs a command
 //! in the first one, and then prints the counters as JSON.
 use std::error::Error;
-use std::num::NonZeroU64;
+use std::num::{NonZeroU8, NonZeroU64};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, ExitCode};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::Parser;
 use dwcp_wan::emulator::Offload;
 use dwcp_wan::star::{Star, Topology};
-use dwcp_wan::{Emulator, LinkSpec, Namespace, Spec, unavailable};
+use dwcp_wan::{BlackHole, Emulator, LinkSpec, Namespace, Spec, unavailable};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
@@ -28,6 +28,9 @@ struct Arguments {
     /// From the second end to the first; defaults to --there
     #[arg(long, value_name = "LINK")]
     back: Option<Spec>,
+    /// Both directions of another link between the same ends, at 10.78.1.1 and 10.78.1.2
+    #[arg(long, value_name = "LINK", requires = "there")]
+    second_link: Option<Spec>,
     /// Emulate a star of this many sites instead of a link
     #[arg(long, value_name = "N", conflicts_with_all = ["there", "back", "no_offload"])]
     sites: Option<usize>,
@@ -84,8 +87,28 @@ fn run_link(arguments: &Arguments) -> Result<ExitCode, Box<dyn Error>> {
     };
     let emulator = Emulator::start(&link)?;
     let ends = [("first end".to_owned(), emulator.first()), ("second end".to_owned(), emulator.second())];
-    let code = run_commands(arguments, &ends, |_| Err("only the rates of a star can be changed".into()))?;
-    println!("{}", emulator.stop()?.json());
+    let second = arguments.second_link.as_ref().map(|spec| LinkSpec {
+        there: spec.clone(),
+        back: spec.clone(),
+        ..link
+    });
+    let second = second.map(|link| emulator.add_link(NonZeroU8::MIN, &link)).transpose()?;
+    let code = run_commands(arguments, &ends, |line| {
+        let (verb, link) = match line.split_once(' ') {
+            Some((verb, "1")) => (verb, &emulator),
+            Some((verb, "2")) => (verb, second.as_ref().ok_or("link 2 needs --second-link")?),
+            _ => return Err(CUT_EXPECTED.into()),
+        };
+        link.set_black_hole(match verb {
+            "cut" => BlackHole::All,
+            "restore" => BlackHole::Off,
+            _ => return Err(CUT_EXPECTED.into()),
+        });
+        Ok(())
+    })?;
+    for link in std::iter::once(emulator).chain(second) {
+        println!("{}", link.stop()?.json());
+    }
     Ok(code)
 }
 
@@ -165,6 +188,7 @@ fn spawn_in(end: &Namespace, command: &mut Command) -> std::io::Result<Child> {
     end.run(|| command.spawn()).map_err(|error| named(error, command))
 }
 
+const CUT_EXPECTED: &str = "expected cut or restore and the number of a link, such as: cut 1";
 const CHANGE_EXPECTED: &str = "expected a new rate, such as: up 2:rate=5mbit";
 const EXAMPLES: &str = "Examples:
   cargo xtask wan --there rate=100mbit,delay=40ms,loss=0.1% -- ping -c 5 10.78.0.2
@@ -172,4 +196,5 @@ const EXAMPLES: &str = "Examples:
   cargo xtask wan --there rate=1gbit,delay=10ms      (then nsenter with the commands that it prints)
   cargo xtask wan --sites 4 --up rate=50mbit --down rate=100mbit --path delay=20ms --path 1-4:loss=1% -- ping -c 5 10.79.0.4
 
-Without a command, a star reads new rates from standard input, such as: up 2:rate=5mbit";
+Without a command, a star reads new rates from standard input, such as: up 2:rate=5mbit
+Links read `cut 1` to drop every packet of the first one, and `restore 1` to stop that.";

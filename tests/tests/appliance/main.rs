@@ -10,6 +10,7 @@ mod everyday;
 mod fleet;
 mod incoming;
 mod members;
+mod multipath;
 mod pair;
 mod path;
 mod prediction;

@@ -8,7 +8,6 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use serde_json::json;
 
 use super::node::{EXPORT, Node};
 use super::release::Release;
@@ -64,14 +63,7 @@ pub(super) fn show(run: &Path, programs: &Path, scale: Scale, janitor: &mut Jani
     };
     println!("\ndemo: two new nodes on an emulated link of {RATE_MBIT_PER_S} Mbit/s and {rtt_ms} ms RTT");
     let run = run.join("long");
-    let site = |end: usize| Site {
-        emulated: Some(namespaces[end].clone()),
-        peer_listen: format!("{}:9000", ADDRESSES[end]),
-        api_listen: "127.0.0.1:8080".to_owned(),
-        // The first two nodes have already attached their eBPF programs to the cgroup that all nodes share.
-        settings: json!({"ebpf": {"enabled": false}}),
-        namespace: None,
-    };
+    let site = |end: usize| Site::on_link(&namespaces[end], ADDRESSES[end]);
     let berlin = Node::start(SENDER, site(0), &run, programs, janitor)?;
     let paris = Node::start("paris", site(1), &run, programs, janitor)?;
     berlin.pair_with(&paris)?;

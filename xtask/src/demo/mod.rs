@@ -1,5 +1,5 @@
 //! `demo`: installs missing tools, builds, starts two nodes, sends real files of this machine, fetches some back,
-//! verifies everything and prints statistics. It ends with a comparison with rsync over an emulated long link. This file
+//! verifies everything and prints statistics. It ends with a cut of one of two links, and a comparison with rsync. This file
 //! holds the sequence of steps. Nothing is left behind unless `--keep` is given.
 mod cleanup;
 mod cluster;
@@ -15,6 +15,7 @@ pub(crate) mod process;
 mod release;
 mod report;
 mod star;
+mod two_links;
 mod verify;
 mod versions;
 mod work_dir;
@@ -177,6 +178,7 @@ fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()>
         equal.bytes >> 20,
         equal.entries
     );
+    two_links::show(&run, programs, janitor)?;
     let scale = if options.short { long_link::SHORT } else { long_link::FULL };
     long_link::show(&run, programs, scale, janitor)?;
     if options.afterwards == Afterwards::Keep {

@@ -26,6 +26,18 @@ pub(super) struct Site {
 }
 
 impl Site {
+    /// A site at one end of an emulated link.
+    pub(super) fn on_link(namespace: &str, address: &str) -> Self {
+        Self {
+            emulated: Some(namespace.to_owned()),
+            peer_listen: format!("{address}:9000"),
+            api_listen: "127.0.0.1:8080".to_owned(),
+            // The first two nodes have already attached their eBPF programs to the cgroup that all nodes share.
+            settings: serde_json::json!({"ebpf": {"enabled": false}}),
+            namespace: None,
+        }
+    }
+
     /// The host of a node at this site.
     ///
     /// # Errors

@@ -27,6 +27,9 @@ pub(super) fn whole() -> Result<Tally> {
     if !has_line(if can_emulate { "next version " } else { "demo: skipped the comparison with rsync" }) {
         bail!("the demo did not compare with rsync as expected{}", demo.transcript());
     }
+    if can_emulate && !has_line("demo: the other link finished the transfer") {
+        bail!("the demo did not cut a link{}", demo.transcript());
+    }
     Ok(tally)
 }
 
