@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 use dwcp_abi::ipc::{Fairness, PathLimit};
 use dwcp_abi::wire::PIECE_BYTES;
 use dwcp_engine::{
-    Congestion, Demand, LONG_RTT_NS, PathConfig, PathId, PathMode, PathSample, PeerId, RateController,
-    RateDecision, Reason,
+    Congestion, Demand, LONG_RTT_NS, PathConfig, PathId, PathMode, PathSample, RateController, RateDecision,
+    Reason,
 };
 
 pub use aggregate::Measurement;
@@ -291,7 +291,6 @@ impl Path {
     }
 
     fn step(&mut self, id: PathId, interval_ns: u64, now: Instant) {
-        let peer = id.peer;
         let sample = std::mem::take(&mut self.sample);
         let began = std::mem::replace(&mut self.since, now);
         if self.totals.delivered_bytes == 0 && (sample.samples_busy == 0 || self.totals.busy_us == 0) {
@@ -331,7 +330,7 @@ impl Path {
         }
         let RateDecision { rate_bytes_per_s, lanes, mode, congestion } = self.control.decision();
         tracing::trace!(
-            peer = peer.0,
+            peer = id.peer.0, path = id.number,
             path = id.number,
             delivered_bytes_per_s = sample.delivered_bytes * 1000 / (interval_ns / 1_000_000).max(1),
             resent_bytes = sample.resent_bytes,
@@ -344,7 +343,7 @@ impl Path {
             starved = ?sample.starved,
             "path measured"
         );
-        self.report_changes(peer, now, rate_bytes_per_s, (mode, lanes, self.control.reason(), congestion));
+        self.report_changes(id, now, rate_bytes_per_s, (mode, lanes, self.control.reason(), congestion));
     }
 
     /// The bottleneck rate in bytes per second, if it was found by saturating the path.
@@ -355,7 +354,7 @@ impl Path {
 
     fn report_changes(
         &mut self,
-        peer: PeerId,
+        id: PathId,
         instant: Instant,
         rate_bytes_per_s: Option<u64>,
         now: (PathMode, Option<u16>, Reason, Congestion),
@@ -371,17 +370,23 @@ impl Path {
             self.change = Some(PathChange { mode, active, target, reason, congestion, rtt_min_us, rate });
         }
         if before.0 != now.0 {
-            tracing::info!(peer = peer.0, mode = ?now.0, "path mode changed");
+            tracing::info!(peer = id.peer.0, path = id.number, mode = ?now.0, "path mode changed");
         }
         if before.1 != now.1 {
             let (active_streams, target_streams) = (active, now.1);
-            tracing::info!(peer = peer.0, active_streams, target_streams, "Stream scaling triggered");
+            tracing::info!(
+                peer = id.peer.0,
+                path = id.number,
+                active_streams,
+                target_streams,
+                "Stream scaling triggered"
+            );
         }
         if before.3 != now.3 {
-            tracing::info!(peer = peer.0, congestion = ?now.3, "selected congestion control for the path");
+            tracing::info!(peer = id.peer.0, path = id.number, congestion = ?now.3, "selected congestion control for the path");
         }
         if before.2 != now.2 {
-            tracing::debug!(peer = peer.0, rate_bytes_per_s, reason = ?now.2, "path rate decided");
+            tracing::debug!(peer = id.peer.0, path = id.number, rate_bytes_per_s, reason = ?now.2, "path rate decided");
         }
     }
 
