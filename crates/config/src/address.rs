@@ -2,45 +2,6 @@
 //! port or a host.
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use crate::list::List;
-use crate::value::{Value, read_joined};
-use crate::yaml::{Content, Node, ParseError};
-
-/// The further addresses of a node, each as `host:port`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Addresses(pub Vec<String>);
-
-impl Value for Addresses {
-    const MAY_BE_EMPTY: bool = true;
-
-    fn kind() -> String {
-        "list of host:port".into()
-    }
-
-    fn parse(text: &str) -> Result<Self, String> {
-        let List(addresses) = List::<String>::parse(text)?;
-        if !addresses.iter().all(|address| is_host_and_port(&with_default_port(address, PEER_PORT))) {
-            return Err("expected addresses such as paris.example.net:9000 or [2001:db8::1]:9000".into());
-        }
-        Ok(Self(addresses))
-    }
-
-    fn read(node: &Node) -> Result<Self, ParseError> {
-        if matches!(&node.value, Content::List(items) if items.is_empty()) {
-            return Ok(Self::default());
-        }
-        read_joined(node)
-    }
-
-    fn show(&self) -> String {
-        self.0.join(",")
-    }
-
-    fn json(&self) -> serde_json::Value {
-        self.0.clone().into()
-    }
-}
-
 /// The most addresses of one node, including the first.
 pub const ADDRESSES_MAX: usize = 4;
 /// The default port of `peer.listen`.

@@ -3,7 +3,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::address::Addresses;
+use crate::list::Addresses;
 use crate::schedule::Schedule;
 use crate::units::Rate;
 use crate::value::{Value, parse_hex};

@@ -1,9 +1,8 @@
 //! The table of all keys: name, type, range, description and when a change takes effect. The loader, the reference page
 //! and the API are all driven by it.
 use crate::choice::is_unlimited;
-use crate::model::{Config, Export, Peer};
+use crate::model::{Config, Export, Peer, Uplink};
 use crate::secrets::shorten;
-use crate::uplinks::Uplink;
 use crate::value::Value;
 use crate::yaml::{self, Content, Node, ParseError, START};
 

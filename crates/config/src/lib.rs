@@ -46,7 +46,7 @@ pub use access::{
     CipherSuite, CipherSuites, Mechanism, Mechanisms, SubjectField, SubjectRole, SubjectRule, Subjects,
     TlsVersion, subject_role,
 };
-pub use address::{ADDRESSES_MAX, Addresses, CLUSTER_PORT, PEER_PORT, is_host_and_port, with_default_port};
+pub use address::{ADDRESSES_MAX, CLUSTER_PORT, PEER_PORT, is_host_and_port, with_default_port};
 pub use aliases::canonical;
 pub use choice::choose;
 pub use deadline::LocalClock;
@@ -60,7 +60,7 @@ pub use ignored_keys::instead;
 pub use key_names::{entry_of, is_shareable_key, similar_keys};
 pub use keys::{Applies, EXPORT_KEYS, KEYS, Key, PEER_KEYS};
 pub use learning::{Confidence, Ml, MlMode, Prediction, PredictionModel, SelectorService};
-pub use list::List;
+pub use list::{Addresses, List};
 pub use loaded::{Loaded, Origin};
 pub use member_selector::{MemberSelector, is_selector_word};
 pub use migrate::{LAST_GOOD_NAME, Migrated, migrate, text};
@@ -68,7 +68,7 @@ pub use model::{
     Access, Algorithm, Api, Backend, CircuitBreaker, Class, Classes, Compression, Config, ConflictResolution,
     Congestion, Consensus, ConsensusAlgorithm, Cores, Dataplane, DeltaAlgorithm, Ebpf, Environment, Export,
     ExportPeers, Fairness, Guard, GuardMode, Hugepages, Identity, LaneCongestion, Level, LogLevel, Mode,
-    Monitoring, Peer, Recovery, Security, State, StateBackend, Sync, Transport, Workers,
+    Monitoring, Peer, Recovery, Security, State, StateBackend, Sync, Transport, Uplink, Workers,
 };
 pub use overrides::{Changes, OVERRIDES_NAME, Overrides, portable};
 pub use postgres::{ClientCertificate, PostgresTls, PostgresUrl, RootCertificates, SslMode};
@@ -83,5 +83,5 @@ pub use tracing::{Fraction, HttpUrl, Tracing};
 pub use traffic_match::{Protocol, Selector, Selectors};
 pub use tunnels::{Tunnel, TunnelAllow, Tunnels};
 pub use units::{ByteSize, Rate, is_bare_rate, parse_duration, parse_rate, parse_size, show_duration};
-pub use uplinks::{UPLINKS_MAX, Uplink};
+pub use uplinks::UPLINKS_MAX;
 pub use yaml::Position;

@@ -2,14 +2,14 @@
 //! command line and `dwcp config`. The loader tracks the origin of each value separately.
 mod values;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::access::{CipherSuites, Mechanisms, SubjectRole, Subjects, TlsVersion};
-use crate::address::Addresses;
 use crate::fleet::Fleet;
 use crate::learning::{Ml, Prediction, SelectorService};
+use crate::list::Addresses;
 use crate::member_selector::MemberSelector;
 use crate::resources::Resources;
 use crate::rollout::Rollout;
@@ -18,7 +18,6 @@ use crate::tracing::Tracing;
 use crate::traffic_match::Selectors;
 use crate::tunnels::Tunnels;
 use crate::units::{ByteSize, Rate};
-use crate::uplinks::Uplink;
 use crate::value::choices;
 
 /// The complete configuration of a node.
@@ -112,6 +111,18 @@ pub struct Transport {
     pub rdma_traffic_class: u16,
     pub rdma_service_level: u16,
     pub rdma_pkey_index: u16,
+}
+
+/// One of `transport.uplinks`. It has an interface, a source address or both.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the key table documents every field where operators read it")]
+pub struct Uplink {
+    pub name: String,
+    /// Empty = any interface.
+    pub interface: String,
+    pub source: Option<IpAddr>,
+    pub bandwidth_limit: Schedule,
+    pub standby: bool,
 }
 
 /// `compression.*`

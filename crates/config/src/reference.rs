@@ -3,8 +3,7 @@
 use std::fmt::Write;
 
 use crate::keys::{EXPORT_KEYS, KEYS, Key, PEER_KEYS, Range, UPLINK_KEYS};
-use crate::model::{Config, Export, Peer};
-use crate::uplinks::Uplink;
+use crate::model::{Config, Export, Peer, Uplink};
 use crate::yaml::{Content, Node, START};
 
 /// The text of docs/configuration.md.

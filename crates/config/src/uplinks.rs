@@ -4,24 +4,12 @@ use std::net::IpAddr;
 
 use crate::keys::UPLINK_KEYS;
 use crate::loader::unknown_among;
-use crate::model::Transport;
-use crate::schedule::{Schedule, WeekTime};
+use crate::model::{Transport, Uplink};
+use crate::schedule::WeekTime;
 use crate::secrets::shorten;
 use crate::units::Rate;
 use crate::value::Value;
 use crate::yaml::{self, Content, Entry, Node, ParseError};
-
-/// One of `transport.uplinks`. It has an interface, a source address or both.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the key table documents every field where operators read it")]
-pub struct Uplink {
-    pub name: String,
-    /// Empty = any interface.
-    pub interface: String,
-    pub source: Option<IpAddr>,
-    pub bandwidth_limit: Schedule,
-    pub standby: bool,
-}
 
 impl Transport {
     /// The rate limit that applies to `uplink` at `time`.

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::path::Component;
 use std::time::Duration;
 
-use crate::address::{ADDRESSES_MAX, Addresses, is_host_and_port};
+use crate::address::{ADDRESSES_MAX, is_host_and_port};
+use crate::list::Addresses;
 use crate::model::{
     Access, Config, Cores, Export, ExportPeers, Identity, Peer, State, StateBackend, Workers,
 };
