@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::arguments::{Doctor, StateDirectory};
 use crate::checks::host::{self, Host};
-use crate::checks::{Check, Verdict, cluster, disk_space, exports, node, ports, role};
+use crate::checks::{Check, Verdict, cluster, disk_space, exports, node, paths, ports, role};
 use crate::configuration::{self, Node};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -75,6 +75,9 @@ async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, Cli
     };
     let exports = exports::checks(&host, daemon.dataplane_pid(), wanted);
     checks.extend(exports::compared(exports, wanted, &mut crate::view::DataplaneView::open(context)));
+    if !context.has_address() {
+        checks.extend(paths::uplinks(&wanted.transport.uplinks));
+    }
     checks.extend(node::peers(wanted, daemon.is_reachable().then_some(&client)).await);
     Ok(checks)
 }

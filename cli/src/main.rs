@@ -18,6 +18,7 @@ mod grant;
 mod help;
 mod incoming;
 mod multicall;
+mod network_paths;
 mod output;
 mod progress;
 mod read_once;

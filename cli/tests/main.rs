@@ -6,6 +6,7 @@ mod config_warnings;
 mod doctor;
 mod exit_codes;
 mod ml;
+mod paths;
 mod progress;
 mod releases;
 mod rendering;

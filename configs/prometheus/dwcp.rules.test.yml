@@ -311,6 +311,22 @@ tests:
         eval_time: 24h5m
         exp_samples:
           - {labels: '{alertname="DWCPSitesBehind", destination="menu"}', value: 1}
+  - name: a path that fails, one that has never worked, and a peer that fails
+    interval: 1m
+    input_series:
+      - {series: 'dwcp_path_up{job="dwcp-manager",instance="a",peer="b",path="fibre",uplink="wan0"}', values: '0x10'}
+      - {series: 'dwcp_path_failures_total{job="dwcp-manager",instance="a",peer="b",path="fibre",uplink="wan0"}', values: '1x10'}
+      - {series: 'dwcp_path_up{job="dwcp-manager",instance="a",peer="b",path="dsl",uplink="wan0"}', values: '1x10'}
+      - {series: 'dwcp_path_failures_total{job="dwcp-manager",instance="a",peer="b",path="dsl",uplink="wan0"}', values: '1x10'}
+      - {series: 'dwcp_path_up{job="dwcp-manager",instance="a",peer="b",path="lan",uplink="wan0"}', values: '0x10'}
+      - {series: 'dwcp_path_failures_total{job="dwcp-manager",instance="a",peer="b",path="lan",uplink="wan0"}', values: '0x10'}
+      - {series: 'dwcp_path_up{job="dwcp-manager",instance="a",peer="c",path="fibre",uplink="wan0"}', values: '0x10'}
+      - {series: 'dwcp_path_failures_total{job="dwcp-manager",instance="a",peer="c",path="fibre",uplink="wan0"}', values: '1x10'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, peer, path) (ALERTS{alertstate="firing",path!=""})'
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="DWCPPathDown", peer="b", path="fibre"}', value: 1}
   - name: one transfer a night, which fails
     interval: 30s
     input_series:

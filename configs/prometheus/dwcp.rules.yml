@@ -142,6 +142,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps changing between datacenter and internet mode"
           runbook_url: docs/runbook.md#dwcpmodeflapping
+      - alert: DWCPPathDown
+        # Not every uplink can reach every address, so a path that has never worked does not count.
+        expr: dwcp_path_up == 0 and dwcp_path_failures_total > 0 and on (job, instance, peer) dwcp_path_up == 1
+        for: 5m
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "{{ $labels.instance }} has lost one of its paths to {{ $labels.peer }}: {{ $labels.path }}"
+          runbook_url: docs/runbook.md#dwcppathdown
       - alert: DWCPTunnelDown
         # Without a dataplane no tunnel listens, which DWCPTransportFailed already reports.
         expr: dwcp_tunnel_up == 0 and on (instance, job) dwcp_dataplane_connected == 1

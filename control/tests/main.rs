@@ -18,6 +18,7 @@ mod metrics;
 mod models;
 mod mutual_tls;
 mod page;
+mod paths;
 mod ports;
 mod postgres;
 mod selector;

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 
 use dwcp_testkit::until;
 
+use crate::paths;
 use crate::support::dataplane::FakeDataplane;
 use crate::support::{Control, Site};
 
@@ -36,8 +37,10 @@ fn page(control: &Control, dataplane: &mut FakeDataplane, copy: &Path) -> String
     until("ready", || (control.get("/ready").status == 200).then_some(()));
     let id = control.submit();
     dataplane.next();
+    paths::report(dataplane, &[paths::FIBRE, paths::DSL]);
     dataplane.progress(id, 1, 40);
     control.wait_for_state(id, "running");
+    until("the paths", || control.get("/metrics").text().find("dwcp_path_up{"));
     let body = format!("{{\"output\": {:?}}}", copy.display().to_string());
     let response = control.request("POST", "/api/v1/dwcp/backup", &body);
     assert!(response.status < 300, "{}", response.text());

@@ -8,6 +8,7 @@ pub(crate) mod exports;
 pub(crate) mod finding;
 pub(crate) mod host;
 pub(crate) mod node;
+pub(crate) mod paths;
 pub(crate) mod ports;
 pub(crate) mod role;
 

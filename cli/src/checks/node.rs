@@ -1,6 +1,7 @@
 //! Node checks: configuration, identity key, daemon and peers.
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_api::client::Client;
@@ -11,9 +12,10 @@ use dwcp_api::{
 };
 use dwcp_config::{Config, Diagnostics, Loaded};
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::{Check, Verdict, shown};
+use super::{Check, Verdict, paths, shown};
 use crate::exit::{CliError, Code};
 use crate::output::plain;
 
@@ -300,24 +302,50 @@ pub(crate) fn dataplane(status: &Status) -> Check {
 
 /// Checks all peers concurrently. Only a running `node` can authenticate the process that listens at a peer's port.
 pub(crate) async fn peers(config: &Config, node: Option<&Client>) -> Vec<Check> {
-    if config.peers.is_empty() {
-        // A running node also lists the members of its cluster.
-        if let Some(node) = node
-            && node.peers().await.is_ok_and(|list| !list.peers.is_empty())
-        {
-            return vec![Check::ok("peers", "the cluster's members are the only peers")];
-        }
+    // A running node also lists the members of its cluster.
+    let mut listed = match node {
+        Some(node) => node.peers().await.map(|list| list.peers).unwrap_or_default(),
+        None => Vec::new(),
+    };
+    if config.peers.is_empty() && listed.is_empty() {
         let next = "add one with `dwcp peers add`; `dwcp identity` on the peer prints its fingerprint";
         return vec![Check::warn("peers", "no peers are configured", next)];
     }
+    listed.retain(paths::needs_probe);
     let mut probes = JoinSet::new();
-    for (number, peer) in config.peers.iter().enumerate() {
-        let (name, address, node) = (peer.name.clone(), peer.address.clone(), node.cloned());
-        probes.spawn(async move { (number, peer_check(&name, &address, node.as_ref()).await) });
+    for peer in config.peers.iter().filter(|peer| listed.iter().all(|other| other.name != peer.name)) {
+        probes.spawn(addresses_check(peer.clone(), node.cloned()));
+    }
+    let permits = Arc::new(Semaphore::new(PROBES_MAX));
+    for (peer, node) in listed.into_iter().filter_map(|peer| Some((peer, node?.clone()))) {
+        let permits = Arc::clone(&permits);
+        probes.spawn(async move {
+            let _permit = permits.acquire().await;
+            paths::peer(&node, peer).await
+        });
     }
     let mut checks = probes.join_all().await;
-    checks.sort_by_key(|(number, _)| *number);
-    checks.into_iter().map(|(_, check)| check).collect()
+    checks.sort_by_cached_key(|check| {
+        let number = config.peers.iter().position(|peer| check.id.strip_prefix("peer.") == Some(&peer.name));
+        (number.unwrap_or(usize::MAX), check.id.clone())
+    });
+    if config.peers.is_empty() {
+        checks.insert(0, Check::ok("peers", "the cluster's members are the only peers"));
+    }
+    checks
+}
+
+/// Connects to each address of a peer from this process.
+async fn addresses_check(peer: dwcp_config::Peer, node: Option<Client>) -> Check {
+    // The answer to a ping does not show which address it came from.
+    let node = node.filter(|_| peer.addresses.0.is_empty());
+    let mut checks = Vec::new();
+    for address in std::iter::once(&peer.address).chain(&peer.addresses.0) {
+        checks.push(peer_check(&peer.name, address, node.as_ref()).await);
+    }
+    let evidence = checks.iter().map(|check| check.evidence.as_str()).collect::<Vec<_>>().join("\n");
+    let worst = checks.iter().position(|check| check.verdict != Verdict::Ok).unwrap_or(0);
+    Check { evidence, ..paths::alternatives(checks).swap_remove(worst) }
 }
 
 async fn peer_check(name: &str, address: &str, node: Option<&Client>) -> Check {
@@ -370,6 +398,8 @@ fn ping_hint(name: &str) -> String {
 
 /// In the state directory; the dataplane creates it.
 const KEY_NAME: &str = "identity.pem";
+/// Half of the pings that control runs at a time.
+const PROBES_MAX: usize = 32;
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A first connection takes several round trips, and some paths have a high RTT.
 const PING_TIMEOUT: Duration = Duration::from_secs(4);

@@ -1,4 +1,4 @@
-//! `dwcp path PEER`: measurements of the network path to a peer, its forecast and its bottleneck.
+//! `dwcp path PEER`: measurements of the network paths to a peer, their forecast and their bottleneck.
 use dwcp_api::{
     LatencyQuery, LatencyReport, PathLimit, PathMode, PeerPath, PeerState, PeerStats, SenderLimit, Status,
 };
@@ -6,7 +6,7 @@ use dwcp_api::{
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::units;
+use crate::{network_paths, units};
 
 pub(super) async fn run(context: &Context, name: &str) -> Result<Code, CliError> {
     let client = context.client()?;
@@ -17,7 +17,12 @@ pub(super) async fn run(context: &Context, name: &str) -> Result<Code, CliError>
             .map_or_else(|| "`dwcp peers` lists them".to_owned(), |near| format!("did you mean '{near}'?"));
         return Err(CliError::usage(format!("no peer '{name}' is configured")).with_hint(hint));
     };
-    let peer = list.peers.swap_remove(at);
+    let mut peer = list.peers.swap_remove(at);
+    if network_paths::are_notable(&peer)
+        && let Err(error) = network_paths::probe(&client, &mut peer).await
+    {
+        context.note(&format!("the paths without a lane were not probed: {error}"));
+    }
     if context.json {
         list.peers = vec![peer];
         output::json(&list)?;
@@ -32,6 +37,9 @@ pub(super) async fn run(context: &Context, name: &str) -> Result<Code, CliError>
         // The bottleneck is one of the hosts, not the link. Chunk latencies show which stage is slow.
         let query = LatencyQuery { job: None, peer: Some(peer.name.clone()) };
         output::result(&slowest(path, &client.latency(&query).await?, &client.status().await?))?;
+    }
+    if network_paths::are_notable(&peer) {
+        output::result(&format!("\n{}", network_paths::render(&peer.paths)))?;
     }
     Ok(Code::Ok)
 }

@@ -117,12 +117,14 @@ fn render(peers: &[PeerStats]) -> String {
             Some(false) => "no",
             None => "-",
         };
+        let addresses: Vec<String> =
+            peer.address.iter().chain(&peer.addresses).map(|address| plain(address)).collect();
         table.row([
             plain(&peer.name),
             peer.state.name().to_owned(),
             peer.lanes.to_string(),
             encrypted.to_owned(),
-            peer.address.as_deref().map_or_else(|| "(dials us)".to_owned(), plain),
+            if addresses.is_empty() { "(dials us)".to_owned() } else { addresses.join(",") },
             last_error(peer.last_error.as_deref(), peer.last_error_at),
         ]);
     }

@@ -1,4 +1,5 @@
 //! Builds the allocator's queue from the jobs, the configured limits and the predictor's forecasts.
+use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_config::{Config, Schedule, WeekTime};
@@ -6,6 +7,7 @@ use dwcp_learn::allocator::steering::Steering;
 use dwcp_learn::allocator::{Deadline, FLOOR_SHARE, Forecast, Job, LinkCapacity, Path, Priority, Queue};
 
 use super::claims::as_limit;
+use crate::peers::usage::PathUsage;
 use crate::transfers::jobs::Outgoing;
 use crate::util::{Now, week_time};
 
@@ -30,6 +32,7 @@ pub(crate) struct Links<'a> {
     pub(crate) config: &'a Config,
     pub(crate) now: Now,
     pub(crate) orders: OrderLoad,
+    pub(crate) usage: Arc<PathUsage>,
     /// Returns the forecast over a horizon for the path to a peer, or for the uplink if the peer is `None`.
     pub(crate) forecast: &'a dyn Fn(Option<&str>, Duration) -> Option<Estimate>,
 }
@@ -129,17 +132,19 @@ impl Links<'_> {
         self.limit(peer, week_time(self.now.unix_ms / 1000))
     }
 
-    /// The configured limit of a peer, or of the node if `peer` is `None`; infinity if there is none.
+    /// The configured limit of a peer, or of the node if `peer` is `None`, including that of the uplinks in use;
+    /// infinity if there is none.
     fn limit(&self, peer: Option<&str>, time: WeekTime) -> f64 {
         let transport = &self.config.transport;
-        match peer {
+        let own = match peer {
             _ if !transport.enable_pacing => f64::INFINITY,
             Some(name) => (self.config.peers.iter().find(|peer| peer.name == name))
                 .map_or(f64::INFINITY, |peer| limit_at(&peer.bandwidth_limit, time)),
             None => {
                 limit_at(&transport.bandwidth_limit, time).min(as_limit(transport.pacing_rate.bytes_per_s()))
             }
-        }
+        };
+        own.min(as_limit(self.usage.limit(transport, peer, time).unwrap_or(0)))
     }
 
     /// The times at which schedules are sampled, starting now.

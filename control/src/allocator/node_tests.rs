@@ -1,5 +1,6 @@
 //! Tests of the scheduler's rounds on a node that shares its links with the jobs of peers.
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use dwcp_abi::wire::{Consent, Promise, RateGrant, Urgency};
 use dwcp_api::{Counts, DeadlineState};
@@ -29,6 +30,7 @@ impl Fixture {
             config: &config,
             now: at(self.now_s),
             orders: OrderLoad::default(),
+            usage: Arc::default(),
             forecast: &|_, _| None,
         };
         let decisions = self.planner.share(&self.sends, &self.traffic, &links, outlooks);

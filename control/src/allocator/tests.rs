@@ -9,6 +9,7 @@ use dwcp_learn::allocator::{Model, SHIPPED, replay};
 use dwcp_learn::model::ModelFile;
 
 use super::*;
+use crate::peers::usage::PathUsage;
 use crate::transfers::jobs::{Deadline, JobRequest, Outgoing, Outlook, WireBytes};
 use crate::util::{Now, fake_clock};
 
@@ -47,7 +48,16 @@ pub(crate) fn at(seconds: u64) -> Now {
 }
 
 fn judge(config: &Config, estimate: Option<Estimate>, jobs: Vec<Outgoing>) -> Vec<Outlook> {
-    judge_all(&Links { config, now: at(0), orders: OrderLoad::default(), forecast: &|_, _| estimate }, jobs)
+    judge_all(
+        &Links {
+            config,
+            now: at(0),
+            orders: OrderLoad::default(),
+            usage: Arc::default(),
+            forecast: &|_, _| estimate,
+        },
+        jobs,
+    )
 }
 
 fn judge_all(links: &Links, mut jobs: Vec<Outgoing>) -> Vec<Outlook> {
@@ -90,6 +100,7 @@ fn a_round_that_runs_out_of_time_leaves_the_other_deadlines_to_the_next() {
             config: &config,
             now: at(second),
             orders: OrderLoad::default(),
+            usage: Arc::default(),
             forecast: &|_, _| Some(MEASURED),
         };
         let outlooks = planner.judge(&mut jobs, &links, &fake_clock(Duration::from_millis(each_ms)));
@@ -169,10 +180,38 @@ fn a_promise_needs_the_pessimistic_size_and_a_refusal_needs_a_sample() {
 }
 
 #[test]
+fn jobs_are_promised_only_what_the_uplinks_in_use_allow() {
+    let yaml = "transport: {uplinks: [{interface: a, bandwidth_limit: 3MB/s}, {interface: b, bandwidth_limit: 3MB/s}, \
+                {interface: c, standby: true}]}";
+    let config = dwcp_config::parse(yaml, "f.yaml").unwrap();
+    let states = ["a b", "a", "c"].map(|names| {
+        let usage = Arc::new(PathUsage {
+            uplinks: names.split(' ').map(String::from).collect(),
+            ..PathUsage::default()
+        });
+        let links = Links {
+            config: &config,
+            now: at(0),
+            orders: OrderLoad::default(),
+            usage,
+            forecast: &|_, _| Some(MEASURED),
+        };
+        judge_all(&links, vec![job(1, 350.0, 100)])[0].state
+    });
+    assert_eq!(states, [Feasible, DeadlineState::Infeasible, Feasible]);
+}
+
+#[test]
 fn jobs_are_promised_only_what_orders_leave() {
     let config = Config::default();
     let orders = OrderLoad { reserved_bytes_per_s: 4e6 };
-    let links = Links { config: &config, now: at(0), orders, forecast: &|_, _| Some(MEASURED) };
+    let links = Links {
+        config: &config,
+        now: at(0),
+        orders,
+        usage: Arc::default(),
+        forecast: &|_, _| Some(MEASURED),
+    };
     let outlooks = judge_all(&links, vec![job(1, 50.0, 100), job(2, 300.0, 100)]);
     let states: Vec<DeadlineState> = outlooks.iter().map(|outlook| outlook.state).collect();
     assert_eq!(states, [Feasible, AtRisk]);
@@ -181,8 +220,13 @@ fn jobs_are_promised_only_what_orders_leave() {
 #[test]
 fn an_hour_is_replayed_once_and_shows_the_gain_over_fair_sharing() {
     let (config, mut planner) = (Config::default(), Planner::default());
-    let links =
-        Links { config: &config, now: at(0), orders: OrderLoad::default(), forecast: &|_, _| Some(MEASURED) };
+    let links = Links {
+        config: &config,
+        now: at(0),
+        orders: OrderLoad::default(),
+        usage: Arc::default(),
+        forecast: &|_, _| Some(MEASURED),
+    };
     planner.share(&[job(1, 4000.0, 500), job(2, 4000.0, 1000)], &Traffic::default(), &links, Vec::new());
     assert!(planner.poll_history(at(3599)).is_none());
     let model = Model::from_file(&ModelFile::parse(SHIPPED).unwrap()).unwrap();

@@ -32,15 +32,17 @@ impl Circumstances<'_> {
             })
         };
         let now = self.now;
+        let usage = self.predictions.path_usage();
         match direction {
             Direction::Send => {
-                decide(&Links { config: self.config, now, orders: self.orders, forecast: &forecast })
+                decide(&Links { config: self.config, now, orders: self.orders, usage, forecast: &forecast })
             }
             // The node's limits and the orders' reservations apply only to what it sends.
             Direction::Fetch => decide(&Links {
                 config: &Config::default(),
                 now,
                 orders: OrderLoad::default(),
+                usage,
                 forecast: &forecast,
             }),
         }

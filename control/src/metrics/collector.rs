@@ -45,6 +45,7 @@ impl Collector for NodeCollector {
         node::breakers(&mut page, &mut state, now);
         node::configuration(&mut page, &state, &settings);
         node::transfers(&mut page, &state);
+        super::paths::paths(&mut page, &state.peers);
         node::tunnels(&mut page, &state, config);
         node::backup(&mut page, &state);
         incoming::incoming(&mut page, &state);

@@ -95,6 +95,14 @@ families! {
     "dwcp_incoming_transfers_total" Counter "Ended attempts of transfers that a peer started, by outcome. Dry runs are not counted.";
     "dwcp_incoming_bytes_total" Counter "Uncompressed bytes moved by transfers that a peer started, excluding data that the receiver already had.";
     "dwcp_incoming_deleted_entries_total" Counter "Files, links and directories that a peer's transfers deleted on this node.";
+    "dwcp_path_up" Gauge "0 if a path is down, otherwise 1. Only peers with several paths have path metrics.";
+    "dwcp_path_standby" Gauge "1 if a path is used only if the other paths to its peer fail.";
+    "dwcp_path_lanes" Gauge "Open lanes on a path, for all purposes.";
+    "dwcp_path_failures_total" Counter "Times that a path has stopped working.";
+    "dwcp_path_sent_bytes_total" Counter "Bytes that the peer has acknowledged on a path.";
+    "dwcp_path_received_bytes_total" Counter "Bytes that have arrived on a path.";
+    "dwcp_path_rtt_seconds" Gauge "The latest RTT of a path.";
+    "dwcp_path_capacity_bytes_per_second" Gauge "The rate at which a path can send, as last measured and within the configured limits.";
     "dwcp_peers" Gauge "Configured peers by state: up (lanes are open), idle (no lane is needed), down (the last lane failed).";
     "dwcp_enabled" Gauge "Whether the node is enabled in the configuration, 0 or 1.";
     "dwcp_config_loaded" Gauge "0 if the last configuration load failed and the previous configuration is in use, otherwise 1.";
@@ -305,6 +313,14 @@ pub(super) const MAY_BE_EMPTY: &[&str] = &[
     "dwcp_dataplane_core_cqe_total",
     "dwcp_dataplane_core_sqe_full_total",
     "dwcp_dataplane_io_backend",
+    "dwcp_path_up",
+    "dwcp_path_standby",
+    "dwcp_path_lanes",
+    "dwcp_path_failures_total",
+    "dwcp_path_sent_bytes_total",
+    "dwcp_path_received_bytes_total",
+    "dwcp_path_rtt_seconds",
+    "dwcp_path_capacity_bytes_per_second",
     "dwcp_rdma_up",
     "dwcp_ebpf_class_packets_total",
     "dwcp_ebpf_class_bytes_total",

@@ -12,6 +12,7 @@ mod models;
 mod node;
 mod orders;
 mod page;
+mod paths;
 mod placement;
 mod prediction;
 mod rollout;

@@ -1,17 +1,21 @@
 //! The status of each configured peer, derived from dataplane events. Events for unconfigured names are ignored, so the
 //! dataplane cannot make the table grow.
+pub(crate) mod path_list;
 pub(crate) mod path_status;
 pub(crate) mod routes;
+pub(crate) mod usage;
 
 use std::collections::BTreeMap;
 
-use dwcp_abi::ipc::{LaneChange, PathDecision, PathStats, TunnelPeerStats};
+use dwcp_abi::ipc::{LaneChange, PathDecision, PathReport, PathStats, TunnelPeerStats};
 use dwcp_api::{BreakerState, PathLimit, PathMode, PeerPath, PeerState, PeerStats, Timestamp};
 use dwcp_config::Config;
 use dwcp_job::LossAdvice;
 
 use crate::monitoring::history::{Allocation, Scope};
+use crate::peers::path_list::PathList;
 use crate::peers::path_status::LastDecision;
+use crate::peers::usage::PathUsage;
 use crate::transfers::jobs::BreakerStats;
 use crate::util::FromPolicy;
 use crate::util::Now;
@@ -24,6 +28,7 @@ pub(crate) struct Peers {
 
 struct PeerStatus {
     address: String,
+    further_addresses: Vec<String>,
     fingerprint: String,
     /// Lanes for transfers, by worker.
     lanes: BTreeMap<usize, u16>,
@@ -38,6 +43,7 @@ struct PeerStatus {
     retained_error: Option<(String, u64)>,
     is_failing: bool,
     path: Option<PeerPath>,
+    path_list: PathList,
     last_decision: LastDecision,
     loss_advice: LossAdvice,
 }
@@ -48,10 +54,11 @@ impl Peers {
         let mut before = std::mem::take(&mut self.by_name);
         for peer in &config.peers {
             let (address, fingerprint) = (peer.address.clone(), peer.identity.to_string());
-            let status = match before.remove(&peer.name) {
+            let mut status = match before.remove(&peer.name) {
                 Some(status) if status.fingerprint == fingerprint => PeerStatus { address, ..status },
                 _ => PeerStatus::new(address, fingerprint),
             };
+            status.further_addresses.clone_from(&peer.addresses.0);
             self.by_name.insert(peer.name.clone(), status);
         }
     }
@@ -127,6 +134,23 @@ impl Peers {
         });
     }
 
+    /// Records the report on one of a peer's paths.
+    pub(crate) fn handle_path_report(&mut self, report: &PathReport<'_>) {
+        let Ok(name) = std::str::from_utf8(report.peer) else { return };
+        if let Some(status) = self.by_name.get_mut(name) {
+            status.path_list.handle_report(report);
+        }
+    }
+
+    /// Each peer's name and paths.
+    pub(crate) fn path_lists(&self) -> impl Iterator<Item = (&str, &PathList)> {
+        self.by_name.iter().map(|(name, status)| (name.as_str(), &status.path_list))
+    }
+
+    pub(crate) fn path_usage(&self, config: &Config) -> PathUsage {
+        PathUsage::new(&config.transport.uplinks, &self.path_lists().collect::<Vec<_>>())
+    }
+
     /// Logs an event for each change in a rate control decision.
     pub(crate) fn handle_decision(&mut self, decision: &PathDecision<'_>) {
         let Ok(name) = std::str::from_utf8(decision.peer) else { return };
@@ -178,11 +202,12 @@ impl Peers {
         paths.map(|path| u64::from(path.mode_transitions)).sum()
     }
 
-    /// Resets the lane counts after the dataplane has detached.
+    /// Resets the lane counts and the paths after the dataplane has detached.
     pub(crate) fn handle_detached(&mut self) {
         for status in self.by_name.values_mut() {
             status.lanes_before = status.total();
             status.lanes.clear();
+            status.path_list = PathList::default();
             status.tunnel_lanes = 0;
             status.last_decision = LastDecision::default();
         }
@@ -225,6 +250,7 @@ impl PeerStatus {
     fn new(address: String, fingerprint: String) -> Self {
         Self {
             address,
+            further_addresses: Vec::new(),
             fingerprint,
             lanes: BTreeMap::new(),
             tunnel_lanes: 0,
@@ -235,6 +261,7 @@ impl PeerStatus {
             retained_error: None,
             is_failing: false,
             path: None,
+            path_list: PathList::default(),
             last_decision: LastDecision::default(),
             loss_advice: LossAdvice::default(),
         }
@@ -247,8 +274,8 @@ impl PeerStatus {
     fn state(&self) -> PeerState {
         match (self.total() + u32::from(self.tunnel_lanes), self.is_failing) {
             (1.., _) => PeerState::Up,
-            (0, true) => PeerState::Down,
-            (0, false) => PeerState::Idle,
+            (0, true) if !self.path_list.has_alternative() => PeerState::Down,
+            (0, _) => PeerState::Idle,
         }
     }
 
@@ -257,6 +284,7 @@ impl PeerStatus {
         PeerStats {
             name: name.to_owned(),
             address: Some(self.address.clone()).filter(|address| !address.is_empty()),
+            addresses: self.further_addresses.clone(),
             fingerprint: self.fingerprint.clone(),
             state: self.state(),
             circuit_breaker,
@@ -266,6 +294,7 @@ impl PeerStatus {
             last_error: last_error.map(|(text, _)| text.clone()),
             last_error_at: last_error.map(|(_, unix_ms)| Timestamp::from_unix_ms(*unix_ms)),
             path: self.path.clone(),
+            paths: self.path_list.shown().map(|path| path.report.clone()).collect(),
             forecast: None,
         }
     }

@@ -1,10 +1,12 @@
 //! The links that have a forecast, and the stored state of one link.
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt::{self, Write};
 
 use dwcp_api::{Direction, RateTrace};
 use dwcp_learn::predictor::{Event, Model, Sample, Series, Settings};
 use serde::{Deserialize, Serialize};
+
+use crate::peers::usage::{PathUsage, PeerUsage};
 
 /// One direction of the path to a peer, or of this site's own connection.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,6 +27,12 @@ pub(super) struct LinkHistory {
     /// Whether the last update exceeded its time limit.
     #[serde(skip)]
     pub(super) is_overrun: bool,
+    /// The names of the paths or uplinks that `series` describes; empty if they are unknown.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    paths: BTreeSet<String>,
+    /// The series of other combinations of paths, the most recently used one first.
+    #[serde(skip)]
+    suspended: VecDeque<(BTreeSet<String>, Series)>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -99,7 +107,47 @@ impl fmt::Display for ForecastLink {
 impl LinkHistory {
     pub(super) fn new() -> Self {
         let series = Series::new(Settings::default()).expect("the default settings are valid");
-        Self { series, is_datacenter: false, trace: VecDeque::new(), is_overrun: false }
+        Self {
+            series,
+            is_datacenter: false,
+            trace: VecDeque::new(),
+            is_overrun: false,
+            paths: BTreeSet::new(),
+            suspended: VecDeque::new(),
+        }
+    }
+
+    /// Switches to the series of the paths that the link uses now, because measurements of other paths say nothing about
+    /// them. Returns whether the series has changed.
+    pub(super) fn follow_paths(&mut self, link: &ForecastLink, usage: &PathUsage) -> bool {
+        let (paths, has_several) = match link.peer().map(|peer| usage.peers.get(peer)) {
+            Some(Some(peer)) => (&peer.paths, peer.has_several),
+            Some(None) => return false,
+            None => (&usage.uplinks, true),
+        };
+        if paths.is_empty() || *paths == self.paths {
+            return false;
+        }
+        let previous = std::mem::replace(&mut self.paths, paths.clone());
+        let known = self.suspended.iter().position(|(other, _)| other == paths);
+        // A peer's only path keeps its history if its address changes.
+        let is_renamed = !has_several && previous.len() == 1 && known.is_none();
+        if previous.is_empty() || is_renamed {
+            return false;
+        }
+        let resumed = known.and_then(|at| self.suspended.remove(at));
+        let series = resumed.map_or_else(|| Self::new().series, |(_, series)| series);
+        self.suspended.push_front((previous, std::mem::replace(&mut self.series, series)));
+        self.suspended.truncate(SUSPENDED_MAX);
+        true
+    }
+
+    /// Starts a series that has no forecast from the capacities that the dataplane has measured on each path.
+    pub(super) fn seed(&mut self, now_s: f64, usage: &PeerUsage, model: Option<&Model>) {
+        if usage.capacity > 0.0 && self.series.forecast(now_s, 0.0).is_none() {
+            let sample = if usage.is_lower_bound { Sample::LowerBound } else { Sample::Capacity };
+            self.update(now_s, &[sample(usage.capacity)], model);
+        }
     }
 
     /// Applies `prediction.*`. Returns whether the settings changed.
@@ -161,5 +209,7 @@ impl From<Trace> for RateTrace {
     }
 }
 
+/// Enough for all combinations of two paths, and a standby.
+const SUSPENDED_MAX: usize = 3;
 /// With the default bins, this is 83 hours of a full link.
 const TRACE_BINS_MAX: usize = 10_000;

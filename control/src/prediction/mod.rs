@@ -15,7 +15,7 @@ mod tests;
 
 use std::io;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dwcp_api::{PredictionStats, RateForecast, RateTrace};
@@ -25,6 +25,7 @@ pub(crate) use progress::IncomingFlow;
 use table::Table;
 pub(crate) use table::{ActiveModel, Observation, TickResult};
 
+use crate::peers::usage::PathUsage;
 use crate::util::{Histogram, Now, lock};
 
 /// The predictor's state.
@@ -68,6 +69,11 @@ impl Predictions {
         let table = lock(&self.table);
         table.history(link).filter(|history| history.trace_bins() >= MEASURED_BINS_MIN)?;
         table.forecast(link, horizon, now).filter(|forecast| !forecast.lower_bound)
+    }
+
+    /// The paths and uplinks to which the forecasts apply.
+    pub(crate) fn path_usage(&self) -> Arc<PathUsage> {
+        Arc::clone(&lock(&self.table).usage)
     }
 
     /// The forecasts of all links, and their scores.

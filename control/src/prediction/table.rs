@@ -1,6 +1,7 @@
 //! Holds the histories of all links and updates them once a second. Queries return the forecast of the rule (heuristic
 //! or model) that the gate has chosen.
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_api::{ForecastScores, LinkForecast, PeerPath, PredictionStats, RateForecast, TransferEta};
@@ -13,6 +14,7 @@ use super::eta::{self, Etas};
 use super::link::{ForecastLink, LinkHistory, Trace};
 use super::progress::{IncomingFlow, Progress};
 use super::sampling::{self, Reading};
+use crate::peers::usage::PathUsage;
 use crate::transfers::jobs::{Completion, RunningJob};
 use crate::util::{Clock, Histogram, Now};
 
@@ -27,6 +29,7 @@ pub(crate) struct Observation<'a> {
     pub(crate) incoming: Vec<IncomingFlow>,
     /// The dataplane's last report for each peer.
     pub(crate) paths: BTreeMap<String, PeerPath>,
+    pub(crate) usage: PathUsage,
     /// The rates at which orders send to and receive from other sites, in bytes per second.
     pub(crate) order_rates: [f64; 2],
     /// The rate at which orders send to each peer.
@@ -57,6 +60,7 @@ pub(crate) struct TickResult {
 pub(super) struct Table {
     /// The links that differ from their files.
     pub(super) unsaved: BTreeSet<ForecastLink>,
+    pub(super) usage: Arc<PathUsage>,
     config: dwcp_config::Prediction,
     links: Links,
     model_id: Option<String>,
@@ -86,6 +90,7 @@ impl Table {
     ) -> Self {
         Self {
             unsaved: BTreeSet::new(),
+            usage: Arc::default(),
             config: config.clone(),
             links: Links { histories, source: Source::Heuristic },
             model_id: None,
@@ -114,6 +119,7 @@ impl Table {
             completions,
             incoming,
             paths,
+            usage,
             order_rates,
             order_sends,
             backlogs,
@@ -127,7 +133,7 @@ impl Table {
         let mut traffic = self.progress.update(jobs, now.uptime);
         traffic.extend(incoming.iter().map(IncomingFlow::traffic));
         let capacity = |link: &ForecastLink| Some(self.links.capacity(link, 0.0, now)?.median);
-        let readings = sampling::read(
+        let mut readings = sampling::read(
             &traffic,
             &sampling::Context {
                 paths: &paths,
@@ -141,6 +147,10 @@ impl Table {
         );
         self.busy.retain(|link, _| readings.contains_key(link));
         self.add_and_remove_links(&readings, config);
+        for link in self.follow_paths(usage, now, active.map(|active| active.model)) {
+            // The last second began on the previous paths.
+            readings.remove(&link);
+        }
         let mut result = TickResult::default();
         self.has_reconfigured = false;
         for link in self.links.histories.keys().cloned().collect::<Vec<_>>() {
@@ -175,6 +185,27 @@ impl Table {
         let is_removed =
             |link: &ForecastLink, _: &mut LinkHistory| link.peer().is_some_and(|peer| !peers.contains(peer));
         self.unsaved.extend(self.links.histories.extract_if(.., is_removed).map(|(link, _)| link));
+    }
+
+    /// Restarts the links whose paths have changed, and returns them.
+    fn follow_paths(&mut self, usage: PathUsage, now: Now, model: Option<&Model>) -> Vec<ForecastLink> {
+        let mut changed = Vec::new();
+        for (link, history) in &mut self.links.histories {
+            if !history.follow_paths(link, &usage) {
+                continue;
+            }
+            history.configure(&self.config, model);
+            // The dataplane measures only the direction in which it sends.
+            if let ForecastLink::ToPeer(peer) = link
+                && let Some(peer) = usage.peers.get(peer)
+            {
+                history.seed(seconds(now), peer, model);
+            }
+            self.busy.remove(link);
+            changed.push(link.clone());
+        }
+        self.usage = Arc::new(usage);
+        changed
     }
 
     fn update_link(

@@ -45,6 +45,7 @@ fn tick(app: &App) {
         completions: state.jobs.take_completions(),
         incoming: state.incoming.running().map(IncomingFlow::new).collect(),
         paths: state.peers.paths(),
+        usage: state.peers.path_usage(&mesh.config),
         order_rates,
         order_sends,
         backlogs,

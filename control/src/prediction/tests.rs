@@ -12,6 +12,7 @@ use dwcp_learn::predictor::{Model, SHIPPED};
 use tempfile::TempDir;
 
 use super::*;
+use crate::peers::usage::PeerUsage;
 use crate::transfers::jobs::{Completion, JobRequest, RunningJob, WireBytes};
 use crate::util::fake_clock;
 
@@ -30,6 +31,7 @@ struct Node {
     /// The verdict on every busy path.
     limit: PathLimit,
     wire_ratio: f64,
+    usage: PathUsage,
     order_rates: [f64; 2],
     order_sends: BTreeMap<String, f64>,
     backlogs: BTreeMap<u64, f64>,
@@ -53,6 +55,7 @@ impl Node {
             jobs: Vec::new(),
             limit: PathLimit::Queue,
             wire_ratio: 1.0,
+            usage: PathUsage::default(),
             order_rates: [0.0; 2],
             order_sends: BTreeMap::new(),
             backlogs: BTreeMap::new(),
@@ -89,6 +92,14 @@ impl Node {
         id
     }
 
+    /// Sets the paths in use to paris, and the sum of their capacities.
+    fn use_paths(&mut self, names: &[&str], capacity: f64) {
+        let paths = names.iter().map(|name| (*name).to_owned()).collect();
+        self.usage
+            .peers
+            .insert("paris".into(), PeerUsage { paths, capacity, has_several: true, ..PeerUsage::default() });
+    }
+
     /// Runs one second at a wire rate.
     fn tick(&mut self, rate: f64) -> TickResult {
         self.second += 1;
@@ -122,6 +133,7 @@ impl Node {
                 completions,
                 incoming: Vec::new(),
                 paths,
+                usage: self.usage.clone(),
                 order_rates: self.order_rates,
                 order_sends: self.order_sends.clone(),
                 backlogs: self.backlogs.clone(),
@@ -433,4 +445,37 @@ fn an_order_on_the_same_path_counts_for_its_capacity_but_not_for_the_eta() {
     let id = node.start(Direction::Send, "paris", 480.0 * MB);
     assert_eta(node.run(20, 4.0 * MB)[&id], 100.0, EtaBasis::RecentRate);
     node.assert_forecast("to-paris", 10.0 * MB, false);
+}
+
+#[test]
+fn forecasts_and_etas_follow_a_change_of_paths_in_one_tick() {
+    let mut node = Node::new();
+    let id = node.start(Direction::Send, "paris", 10_000.0 * MB);
+    node.use_paths(&["fibre", "dsl"], 30.0 * MB);
+    node.run(60, 30.0 * MB);
+    for (paths, rate) in [(&["dsl"][..], 10.0 * MB), (&["lte"], 2.0 * MB), (&["fibre", "dsl"], 30.0 * MB)] {
+        node.use_paths(paths, rate);
+        for _ in 0..20 {
+            let eta_s = node.run(1, rate)[&id].seconds;
+            node.assert_forecast("to-paris", rate, false);
+            assert!((eta_s * rate / node.jobs[0].size.left - 1.0).abs() < 0.1, "{paths:?}: {eta_s}");
+        }
+    }
+}
+
+#[test]
+fn an_idle_link_has_the_forecast_of_its_present_paths() {
+    let mut node = Node::new();
+    node.start(Direction::Send, "paris", 1500.0 * MB);
+    node.use_paths(&["fibre", "dsl"], 0.0);
+    node.run(60, 30.0 * MB);
+    node.use_paths(&["dsl"], 10.0 * MB);
+    node.run(100, 0.0);
+    node.assert_forecast("to-paris", 10.0 * MB, false);
+    node.use_paths(&["lte"], 0.0);
+    node.run(1, 0.0);
+    assert_eq!(node.forecast("to-paris"), None);
+    node.use_paths(&["fibre", "dsl"], 0.0);
+    node.run(1, 0.0);
+    node.assert_forecast("to-paris", 30.0 * MB, false);
 }

@@ -69,6 +69,8 @@ pub(crate) struct Observer {
     failing: BTreeSet<String>,
     /// The peers that have worked since the last call of [`Self::take_recovered`].
     recovered: BTreeSet<String>,
+    /// When each peer last lacked one of its paths, in Unix milliseconds.
+    path_lost_ms: BTreeMap<String, u64>,
     step: Option<Step>,
 }
 
@@ -106,6 +108,7 @@ impl Default for Observer {
             ended: Default::default(),
             failing: BTreeSet::new(),
             recovered: BTreeSet::new(),
+            path_lost_ms: BTreeMap::new(),
             step: None,
         }
     }
@@ -128,6 +131,7 @@ impl Observer {
 
     pub(crate) fn stop(&mut self) {
         self.step = None;
+        self.path_lost_ms.clear();
     }
 
     /// Adds the latencies of the latest transfers to a baseline, selected by their period. The store does not have them.
@@ -185,11 +189,24 @@ impl Observer {
 
     /// Samples the goodput of a long transfer early, so that a change that stalls transfers is noticed too.
     pub(crate) fn handle_running(&mut self, job: &JobRecord, now: Now) {
+        if job.started_ms.is_some_and(|started_ms| self.has_lost_path(&job.request.peer, started_ms)) {
+            return;
+        }
         let Some((step, started_ms)) = self.step.as_mut().zip(job.started_ms) else { return };
         let is_due = started_ms >= step.since_ms && now.unix_ms.saturating_sub(started_ms) >= LONG_MS;
         if let Some(goodput) = goodput(job, now.unix_ms).filter(|_| is_due && step.sampled.insert(job.id)) {
             step.count_goodput(job.id, goodput);
         }
+    }
+
+    /// Takes the peers that have lost a path while another one works.
+    pub(crate) fn handle_lost_paths(&mut self, peers: Vec<String>, now: Now) {
+        self.path_lost_ms.extend(peers.into_iter().map(|peer| (peer, now.unix_ms)));
+    }
+
+    /// The goodput of a transfer that has lacked a path says nothing about the change.
+    fn has_lost_path(&self, peer: &str, since_ms: u64) -> bool {
+        self.path_lost_ms.get(peer).is_some_and(|lost_ms| *lost_ms >= since_ms)
     }
 
     /// Takes the peers whose circuit breakers are not closed.
@@ -232,7 +249,8 @@ impl Observer {
     /// apply the change.
     pub(crate) fn tick(&mut self, vitals: Vitals, is_rejected: bool) -> Option<Comparison> {
         self.ended.swap(0, 1);
-        for ended in std::mem::take(&mut self.ended[0]) {
+        for mut ended in std::mem::take(&mut self.ended[0]) {
+            ended.goodput.take_if(|sample| self.has_lost_path(&sample.peer, ended.started_ms));
             let latency = self.slowest.remove(&ended.id);
             self.history.extend(latency.map(|latency| (ended.started_ms..ended.finished_ms, latency)));
             if let Some(step) = self.step.as_mut().filter(|step| ended.started_ms >= step.since_ms) {
@@ -388,6 +406,28 @@ mod tests {
         observer.ended[1].extend([ended(1, 1000), ended(2, 1000), ended(3, 999)]);
         let canary = observer.tick(WELL, false).unwrap().canary;
         assert_eq!((canary.errors.all, canary.slow.all, canary.slow.bad), (2, 2, 1));
+    }
+
+    #[test]
+    fn the_goodput_of_a_transfer_that_lacked_a_path_does_not_count() {
+        let tally = |started_ms, peer: Option<&str>| {
+            let mut observer = Observer::default();
+            observer.begin(Role::Split(100), Duration::ZERO, WELL, NOW);
+            observer.handle_lost_paths(vec!["paris".into()], NOW);
+            let goodput =
+                peer.map(|peer| GoodputSample { peer: peer.into(), size_bytes: 1 << 20, bytes_per_s: 1e6 });
+            observer.ended[1].push(Ended {
+                id: 1,
+                started_ms,
+                finished_ms: 2000,
+                has_failed: false,
+                goodput,
+            });
+            observer.tick(WELL, false).unwrap().canary
+        };
+        assert_eq!(tally(1000, Some("paris")), tally(1000, None));
+        assert_ne!(tally(1001, Some("paris")), tally(1001, None));
+        assert_ne!(tally(1000, Some("rome")), tally(1000, None));
     }
 
     #[test]

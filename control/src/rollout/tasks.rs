@@ -131,6 +131,8 @@ fn measure(app: &App, active: Option<&Stored>) -> Option<Comparison> {
     let attachment = state.dataplane.attachment().cloned();
     let breakers = state.jobs.breakers.peer_stats(now);
     let is_draining = state.jobs.is_draining();
+    let lost_paths = state.peers.path_lists().filter(|(_, list)| active.is_some() && list.has_lost_one());
+    let lost_paths = lost_paths.map(|(peer, _)| peer.to_owned()).collect();
     let jobs = Vec::from_iter(active.map(|_| state.jobs.list().map(|job| job.0)).into_iter().flatten());
     let postponed = active.map(|_| state.jobs.postponed(now)).unwrap_or_default();
     drop(state);
@@ -148,6 +150,7 @@ fn measure(app: &App, active: Option<&Stored>) -> Option<Comparison> {
             observer.handle_chunks(worker, traces.iter(), now);
         }
     }
+    observer.handle_lost_paths(lost_paths, now);
     let running = jobs.iter().filter(|job| job.state == TransferState::Running);
     running.for_each(|job| observer.handle_running(job, now));
     observer.handle_failing(failing);

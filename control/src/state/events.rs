@@ -57,7 +57,7 @@ impl NodeState {
             Event::Incoming(job) => self.incoming.handle_progress(job, now),
             Event::IncomingEnded(end) => self.incoming.handle_end(worker, end),
             Event::Urgency(urgency) => self.peer_messages.handle_urgency(urgency, now),
-            Event::PathReport(_) => {}
+            Event::PathReport(report) => self.peers.handle_path_report(report),
             Event::Grant(grant) => self.peer_messages.handle_grant(grant, now),
             // The job table matches all events exhaustively.
             _ => {}

@@ -146,6 +146,7 @@ pub use node::{
     EventQuery, LogLines, ModeDocument, NodeEvent,
 };
 pub use path_text::{PATH_BYTES_MAX, PathText, PathTextError, STREAM_PATH, needs_escape};
+pub use peers::network_path::{NetworkPath, PathFault, PathRoute, PathState};
 pub use peers::{PathLimit, PathMode, PeerList, PeerPath, PeerState, PeerStats, SenderLimit};
 pub use ping::PingResponse;
 pub use placement::{DeadlineCounts, PlacementStats, TransferAllocation};

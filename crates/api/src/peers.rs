@@ -1,4 +1,6 @@
 //! The configured peers and their status.
+pub(crate) mod network_path;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -24,6 +26,9 @@ pub struct PeerStats {
     pub name: String,
     /// `host:port` to dial; null if the peer only dials this node.
     pub address: Option<String>,
+    /// Its further addresses; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<String>,
     /// Configured SHA-256 fingerprint of its certificate.
     pub fingerprint: String,
     /// Connection state.
@@ -42,9 +47,12 @@ pub struct PeerStats {
     /// Time of `last_error`. The error may have been resolved since.
     #[serde(default)]
     pub last_error_at: Option<Timestamp>,
-    /// Measurements of the network path; null if nothing has been sent yet.
+    /// Measurements of all its paths together; null if nothing has been sent yet.
     #[serde(default)]
     pub path: Option<PeerPath>,
+    /// Each path to the peer, except for relays that are not needed; absent if the dataplane has reported none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<crate::NetworkPath>,
     /// The forecast of the path's capacity towards the peer; absent if it is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forecast: Option<crate::RateForecast>,

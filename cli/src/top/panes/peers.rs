@@ -1,8 +1,9 @@
-//! The peers, with the state of the path to each.
+//! The peers, with the state of the paths to each.
 use std::time::SystemTime;
 
-use dwcp_api::{PeerState, PeerStats, Timestamp};
+use dwcp_api::{NetworkPath, PeerState, PeerStats, Timestamp};
 
+use crate::network_paths::rtt;
 use crate::output::plain;
 use crate::table::{Align, Table};
 use crate::units;
@@ -40,13 +41,25 @@ pub(super) fn table(peers: &[PeerStats]) -> String {
             path.and_then(|path| path.ceiling_bytes_per_s).map_or_else(none, units::rate),
             path.map_or_else(none, |path| format!("{:.1} %", path.resent_share * 100.0)),
         ]);
+        if peer.paths.len() > 1 {
+            peer.paths.iter().for_each(|path| table.row(path_row(path)));
+        }
     }
     table.render()
 }
 
-fn rtt(rtt_us: u32) -> String {
-    let decimals = if rtt_us < 1000 { 2 } else { 1 };
-    format!("{:.decimals$} ms", f64::from(rtt_us) / 1000.0)
+fn path_row(path: &NetworkPath) -> [String; 8] {
+    let none = || "-".to_owned();
+    [
+        format!("  {}", plain(&path.name)),
+        path.state.name().to_owned(),
+        path.lanes.to_string(),
+        none(),
+        path.rtt_us.map_or_else(none, rtt),
+        units::rate(path.send_bytes_per_s),
+        none(),
+        format!("{:.1} %", path.resent_share * 100.0),
+    ]
 }
 
 /// The age up to which a measurement describes the present. A busy path is measured every second.

@@ -78,8 +78,13 @@ impl Rounds {
                 is_lower_bound: forecast.lower_bound,
             })
         };
-        let links =
-            Links { config: &settings.config, now, orders: app.deadlines.order_load(), forecast: &forecast };
+        let links = Links {
+            config: &settings.config,
+            now,
+            orders: app.deadlines.order_load(),
+            usage: app.predictions.path_usage(),
+            forecast: &forecast,
+        };
         let clock = || app.now().uptime;
         let mut outlooks = self.planner.judge(&mut jobs.clone(), &links, &clock);
         if !fetches.is_empty() {

@@ -2,12 +2,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dwcp_config::{Config, Rate, Schedule};
+use dwcp_config::{Config, Rate, Schedule, WeekTime};
 use dwcp_fleet::calendar::{
     Forecast, INCOMING_MAX, Limit, LinkReport, Member, PromisedTransfer, TRANSFERS_MAX,
 };
 
 use crate::app::App;
+use crate::peers::usage::PathUsage;
 use crate::prediction::ForecastLink;
 use crate::util::week_time;
 
@@ -78,7 +79,7 @@ pub(crate) fn members(app: &App) -> Vec<Member> {
 }
 
 /// The configured limits of the uplink and of the downlink in the week from `now_s`.
-pub(crate) fn limits(config: &Config, now_s: u64) -> [Vec<Limit>; 2] {
+pub(crate) fn limits(config: &Config, usage: &PathUsage, now_s: u64) -> [Vec<Limit>; 2] {
     let transport = &config.transport;
     let (mut uplink, mut fixed) = (vec![&config.fleet.uplink], 0);
     if transport.enable_pacing {
@@ -86,19 +87,29 @@ pub(crate) fn limits(config: &Config, now_s: u64) -> [Vec<Limit>; 2] {
         fixed = transport.pacing_rate.bytes_per_s();
     }
     let fixed = [fixed, config.resources.bandwidth.bytes_per_s()].into_iter().filter(|&rate| rate > 0).min();
-    [merge(&uplink, fixed.unwrap_or(0), now_s), merge(&[&config.fleet.downlink], 0, now_s)]
+    let rate = |schedule: &Schedule, time| schedule.limit_at(time).map(Rate::bytes_per_s);
+    let sending = |time| {
+        let scheduled = uplink.iter().filter_map(|schedule| rate(schedule, time));
+        scheduled.chain(fixed).chain(usage.limit(transport, None, time)).min()
+    };
+    let schedules =
+        transport.uplinks.iter().map(|uplink| &uplink.bandwidth_limit).chain(uplink.iter().copied());
+    let downlink = &config.fleet.downlink;
+    [sample_week(schedules, sending, now_s), sample_week([downlink], |time| rate(downlink, time), now_s)]
 }
 
-/// The lowest of `schedules` and `fixed_bytes_per_s`, in which 0 means no limit.
-fn merge(schedules: &[&Schedule], fixed_bytes_per_s: u64, now_s: u64) -> Vec<Limit> {
-    let is_constant = schedules.iter().all(|schedule| **schedule == Schedule::default());
+/// The values of `limit`, which changes only with `schedules`.
+fn sample_week<'a>(
+    schedules: impl IntoIterator<Item = &'a Schedule>,
+    limit: impl Fn(WeekTime) -> Option<u64>,
+    now_s: u64,
+) -> Vec<Limit> {
+    let is_constant = schedules.into_iter().all(|schedule| *schedule == Schedule::default());
     let sample = |minute: u64| {
         let at_s = (now_s / 60 + minute) * 60;
-        let time = week_time(at_s);
-        let rates = schedules.iter().filter_map(|schedule| schedule.limit_at(time).map(Rate::bytes_per_s));
         // The first limit starts at 0, so that it also holds for a member whose clock is behind.
         let from_s = if minute == 0 { 0 } else { at_s };
-        Limit { from_s, bytes_per_s: rates.chain([fixed_bytes_per_s]).filter(|&rate| rate > 0).min() }
+        Limit { from_s, bytes_per_s: limit(week_time(at_s)) }
     };
 
     let mut limits = Limit::merge((0..if is_constant { 1 } else { WEEK_MINUTES }).map(sample));
@@ -127,16 +138,27 @@ mod tests {
     fn limits_follow_the_schedule_and_end_with_its_lowest_rate() {
         const NOW_S: u64 = 1_790_000_000;
         let mut config = Config::default();
-        assert_eq!(limits(&config, NOW_S), [Vec::new(), Vec::new()]);
+        assert_eq!(limits(&config, &PathUsage::default(), NOW_S), [Vec::new(), Vec::new()]);
         config.fleet.downlink = "80Mbps".parse().unwrap();
         config.fleet.uplink = "08:00,8Mbps 18:00,off".parse().unwrap();
-        let [uplink, downlink] =
-            limits(&config, NOW_S).map(|limits| AccessLink { limits, ..AccessLink::default() });
+        let [uplink, downlink] = limits(&config, &PathUsage::default(), NOW_S)
+            .map(|limits| AccessLink { limits, ..AccessLink::default() });
         let at = |link: &AccessLink, at_s: u64| link.lowest_limit(at_s as f64, at_s as f64 + 1.0);
         for at_s in (NOW_S..NOW_S + 6 * 86_400).step_by(1500) {
             let is_day = (8 * 60..18 * 60).contains(&week_time(at_s).minute_of_day);
             assert_eq!(at(&uplink, at_s), if is_day { 1e6 } else { f64::INFINITY });
         }
         assert_eq!([at(&uplink, 2 * NOW_S), at(&downlink, NOW_S), at(&downlink, 2 * NOW_S)], [1e6, 1e7, 1e7]);
+    }
+
+    #[test]
+    fn only_the_uplinks_in_use_limit_orders() {
+        let yaml = "transport: {uplinks: [fibre, {interface: lte, bandwidth_limit: 8Mbps, standby: true}]}";
+        let config = dwcp_config::parse(yaml, "f.yaml").unwrap();
+        let published = |name: &str| {
+            limits(&config, &PathUsage { uplinks: [name.to_owned()].into(), ..PathUsage::default() }, 0)
+        };
+        assert_eq!(published("fibre")[0], []);
+        assert_eq!(published("lte")[0], [Limit { from_s: 0, bytes_per_s: Some(1_000_000) }]);
     }
 }

@@ -1,5 +1,5 @@
 //! One round on this node's links: meters their traffic, and publishes the report on which quotes rest.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,8 @@ pub(super) struct Metering {
     last_round: Option<Duration>,
     /// The configuration from which the limits were computed, and the hour in which they were.
     limits_of: Option<(Arc<Mesh>, u64)>,
+    /// The uplinks that the meters and the limits describe.
+    uplinks: BTreeSet<String>,
     /// The wire bytes of each incoming attempt whose sender has stated no urgency, as of the last round.
     unscheduled_bytes: BTreeMap<u64, u64>,
 }
@@ -40,9 +42,16 @@ impl Metering {
     }
 
     fn update_limits(&mut self, app: &App, mesh: &Arc<Mesh>, now: Now) {
+        let usage = app.predictions.path_usage();
+        if usage.uplinks != self.uplinks {
+            // Traffic never lowers a meter, so it would keep the capacity of a failed uplink until the next probe.
+            app.deadlines.lock().meters = Default::default();
+            self.uplinks.clone_from(&usage.uplinks);
+            self.limits_of = None;
+        }
         let hour = now.unix_ms / 3_600_000;
         if !self.limits_of.as_ref().is_some_and(|of| Arc::ptr_eq(&of.0, mesh) && of.1 == hour) {
-            let limits = limits(&mesh.config, now.unix_ms / 1000);
+            let limits = limits(&mesh.config, &usage, now.unix_ms / 1000);
             app.deadlines.lock().limits = limits;
             self.limits_of = Some((Arc::clone(mesh), hour));
         }

@@ -1,0 +1,102 @@
+//! Checks of this host's uplinks, and of each path to a peer.
+use std::net::IpAddr;
+
+use dwcp_api::client::Client;
+use dwcp_api::{NetworkPath, PathFault, PathState, PeerStats};
+use dwcp_config::Uplink;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::net::if_::InterfaceFlags;
+
+use super::{Check, Verdict};
+use crate::network_paths::{fault, probe, rtt};
+use crate::output::quoted;
+
+/// Checks that the interface and the source address of each uplink exist and are up.
+pub(crate) fn uplinks(uplinks: &[Uplink]) -> Vec<Check> {
+    let entries = getifaddrs().map(Vec::from_iter);
+    let check = |uplink: &Uplink| {
+        let id = format!("uplink.{}", uplink.name);
+        match entries.as_ref().map(|entries| find_uplink(uplink, entries)) {
+            Ok(Ok(evidence)) => Check::ok(id, evidence),
+            Ok(Err(evidence)) => Check::fail(
+                id,
+                evidence,
+                "bring it up, or correct `transport.uplinks`; see `ip -brief address`",
+            ),
+            Err(error) => Check::skipped(id, format!("the interfaces cannot be listed: {error}")),
+        }
+    };
+    alternatives(uplinks.iter().map(check).collect())
+}
+
+fn find_uplink(uplink: &Uplink, entries: &[InterfaceAddress]) -> Result<String, String> {
+    let mut found = Vec::new();
+    if !uplink.interface.is_empty() {
+        let entry = entries.iter().find(|entry| entry.interface_name == uplink.interface);
+        found.push((format!("interface {}", uplink.interface), entry));
+    }
+    if let Some(source) = uplink.source {
+        // The loopback interface owns its whole prefix.
+        let is_source =
+            |ip: IpAddr| ip == source || (ip.is_loopback() && source.is_loopback() && source.is_ipv4());
+        let entry = entries.iter().find(|entry| ip_of(entry).is_some_and(is_source));
+        found.push((format!("address {source}"), entry));
+    }
+    let describe = |(what, entry): (String, Option<&InterfaceAddress>)| match entry.map(|entry| entry.flags) {
+        None => Err(format!("this host has no {what}")),
+        Some(flags) if !flags.contains(InterfaceFlags::IFF_UP) => Err(format!("{what} is down")),
+        Some(flags) if !flags.contains(InterfaceFlags::IFF_RUNNING) => Err(format!("{what} has no carrier")),
+        Some(_) => Ok(format!("{what} is up")),
+    };
+    Ok(found.into_iter().map(describe).collect::<Result<Vec<_>, _>>()?.join(", "))
+}
+
+fn ip_of(entry: &InterfaceAddress) -> Option<IpAddr> {
+    let address = entry.address?;
+    address.as_sockaddr_in().map(|v4| v4.ip().into()).or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+}
+
+/// Turns failures into warnings if another of the checks has passed, because the node needs only one of them.
+pub(super) fn alternatives(mut checks: Vec<Check>) -> Vec<Check> {
+    if checks.iter().any(|check| check.verdict == Verdict::Ok) {
+        for check in checks.iter_mut().filter(|check| check.verdict == Verdict::Fail) {
+            check.verdict = Verdict::Warn;
+        }
+    }
+    checks
+}
+
+/// Whether only the node can check the peer, because a connection to its first address would not cover its paths.
+pub(super) fn needs_probe(peer: &PeerStats) -> bool {
+    let escapes_ping =
+        |path: &NetworkPath| matches!(path.fault, Some(PathFault::SmallPackets | PathFault::Flapping));
+    peer.paths.iter().any(|path| !peer.addresses.is_empty() || path.uplink.is_some() || escapes_ping(path))
+}
+
+/// Probes the paths to a peer, and gives each one a line.
+pub(super) async fn peer(node: &Client, mut peer: PeerStats) -> Check {
+    let id = format!("peer.{}", peer.name);
+    let probed = probe(node, &mut peer).await;
+    let mut lines: Vec<String> = peer.paths.iter().map(describe).collect();
+    lines.extend(
+        probed.as_ref().err().map(|error| format!("the paths without a lane were not probed: {error}")),
+    );
+    let evidence = lines.join("\n");
+    let next = format!("dwcp path {}", quoted(&peer.name));
+    let is_unusable = |path: &NetworkPath| matches!(path.state, PathState::Down | PathState::Connecting);
+    if peer.paths.iter().all(is_unusable) {
+        Check::fail(id, evidence, next)
+    } else if peer.paths.iter().any(|path| is_unusable(path) || path.fault.is_some()) {
+        Check::warn(id, evidence, next)
+    } else if probed.is_err() {
+        Check::skipped(id, evidence)
+    } else {
+        Check::ok(id, evidence)
+    }
+}
+
+fn describe(path: &NetworkPath) -> String {
+    let detail = fault(path).or_else(|| path.rtt_us.map(|rtt_us| format!("RTT {}", rtt(rtt_us))));
+    let detail = detail.map(|detail| format!(": {detail}")).unwrap_or_default();
+    format!("path {} is {}{detail}", path.name, path.state.name())
+}
