@@ -2,17 +2,25 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use dwcp_abi::wire::{FrameHeader, TASK_PAYLOAD_MAX, TreeOptions};
+use dwcp_abi::wire::{FrameHeader, PathLabel, TASK_PAYLOAD_MAX, TreeOptions};
 use dwcp_engine::paths::{Ending, LaneWatch, PathTable, Ticket, Usage};
 use dwcp_engine::{
-    BufferId, Config, Engine, FileId, JobKey, LaneId, Offers, PackId, PartialFilePolicy, PeerId, Time,
-    WorkerMessage,
+    BufferId, Config, Engine, FileId, JobKey, LaneId, Offers, PackId, PartialFilePolicy, PathId, PeerId,
+    Time, WorkerMessage,
 };
 
 use crate::op::Completion;
 use crate::partial::Partial;
 use crate::scenario::{SECOND, Scenario};
-use crate::world::Dial;
+
+/// A dial in progress.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Dial {
+    pub(crate) path: PathId,
+    pub(crate) link: usize,
+    pub(crate) label: PathLabel,
+    pub(crate) deadline: Time,
+}
 
 /// One node of a run.
 pub(super) struct Node {

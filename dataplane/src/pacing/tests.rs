@@ -1,5 +1,5 @@
 //! Tests of the pacing decisions and status reports that follow from measurements.
-use dwcp_engine::{BURST_BYTES_PER_S, JobWait, LaneWait};
+use dwcp_engine::{BURST_BYTES_PER_S, JobWait, LaneWait, PeerId};
 
 use super::division::with_margin;
 use super::*;

@@ -20,7 +20,6 @@ use dwcp_engine::{Hash, JobKey, Time};
 use self::control::Job;
 use self::hostile::Hostile;
 use self::network::Connection;
-pub(super) use self::paths::Dial;
 use crate::Summary;
 use crate::node::Node;
 use crate::op::{Completion, Op};

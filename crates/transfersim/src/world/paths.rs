@@ -4,24 +4,16 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use dwcp_abi::ipc::PathFault;
-use dwcp_abi::wire::{FrameKind, PathLabel};
+use dwcp_abi::wire::FrameKind;
 use dwcp_engine::paths::{
     Arrival, FailedDials, PathOutput, PeerPlan, Requester, Route, Uplink, Usage, Verdict,
 };
 use dwcp_engine::{Input, PathId, PathRole, PathUse, PeerId, Time};
 
 use super::{Event, World};
+use crate::node::Dial;
 use crate::op::Completion;
 use crate::scenario::{MS, SECOND};
-
-/// A dial in progress.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Dial {
-    path: PathId,
-    link: usize,
-    label: PathLabel,
-    deadline: Time,
-}
 
 impl World {
     pub(super) fn configure_paths(&mut self, node: usize) {
