@@ -43,7 +43,6 @@ enum Resolution {
 pub(super) enum Goal {
     /// A lane that the sink has requested.
     Lane,
-
     Signalling,
     /// A member has asked for this connection, and will act as its dialler.
     Answer(Ticket),
@@ -61,7 +60,6 @@ pub(super) struct Dial {
     pub(super) path: Option<DialPath>,
     /// The ticket to send as soon as the socket is connected.
     pub(super) bind: Option<Ticket>,
-
     /// The addresses that have not been tried.
     pub(super) addresses: VecDeque<SocketAddr>,
     /// The error of each address and route that failed.

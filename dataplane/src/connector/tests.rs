@@ -13,7 +13,7 @@ use dwcp_abi::wire::hello::{
 use nix::sys::socket::{AddressFamily, SockFlag, SockType};
 use rustls::Connection;
 
-use super::dial::Dial;
+use super::dial::{Dial, Goal};
 use super::event_loop::{EventLoop, Parts};
 use super::tls::Tls;
 use super::tls::testing::impostor;
@@ -38,7 +38,7 @@ impl LaneSink for Forward {
     fn dial_failed(&mut self, failed: DialFailed) {
         self.0.send(Event::Failed(failed)).ok();
     }
-    fn dial_unanswered(&mut self, _: &PeerName, text: &str) {
+    fn dial_unanswered(&mut self, _: PathId, text: &str) {
         self.0.send(Event::Unanswered(text.to_owned())).ok();
     }
     fn peer_cloned(&mut self, _: &PeerName, text: &str) {
@@ -417,7 +417,16 @@ fn the_next_address_is_tried_if_another_node_answers_first() {
         let (name, fingerprint) = (PeerName::from("peer"), peer.identity.fingerprint());
         let known = PeerEntry { name, fingerprint, address: String::new() };
         event_loop.peer_config = Arc::new(PeerConfig { peers: vec![known.clone()], ..PeerConfig::default() });
-        let dial = Dial::new(Arc::new(known), addresses.into());
+        let dial = Dial {
+            peer: Arc::new(known),
+            token: 0,
+            purpose: Purpose::Jobs,
+            goal: Goal::Lane,
+            path: None,
+            bind: None,
+            addresses: addresses.into(),
+            failures: Vec::new(),
+        };
         let now = Instant::now();
         event_loop.connect(dial, others, now, now + TIMEOUT);
         let running = thread::spawn(move || event_loop.run());
@@ -439,8 +448,13 @@ fn an_unresponsive_peer_is_reported_once_and_the_dial_continues() {
     let peer = Connector::open(config, &identity, Box::new(Forward(sender))).expect("open");
     let address = peer.addresses()[0].to_string();
     let node = Node::with_peer(&identity, &address);
+    let path = Some(DialPath {
+        id: PathId::first(dwcp_engine::PeerId(0)),
+        route: Route::Direct { address: address.clone(), uplink: None },
+        label: PathLabel { number: 0, is_standby: false },
+    });
     let request =
-        DialRequest { peer: PeerName::from("peer"), lanes: 3, token: 0, purpose: Purpose::Jobs, path: None };
+        DialRequest { peer: PeerName::from("peer"), lanes: 3, token: 0, purpose: Purpose::Jobs, path };
     node.connector.handle().dial(request).expect("queue capacity");
     let event = node.events.recv_timeout(TIMEOUT);
     assert!(matches!(&event, Ok(Event::Unanswered(text)) if text.starts_with(&address)), "{event:?}");

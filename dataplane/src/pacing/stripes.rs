@@ -127,7 +127,7 @@ mod tests {
             let now = start + Duration::from_millis(20 * tick);
             let decision = paths.report_stripes(PATH, &measured(stripes, all, 20), &limits, now);
             if let Some(busy) = job_lanes {
-                paths.report_jobs(PATH, 0, &measured(busy, all, 20), &limits, now);
+                paths.report_jobs(PATH.peer, 0, &measured(busy, all, 20), &limits, now);
             }
             if let Some(found) = decision.bottleneck_bytes_per_s {
                 return (found, decision.stripe_bytes_per_s.unwrap() * all);

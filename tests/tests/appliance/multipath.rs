@@ -33,7 +33,9 @@ impl Sites {
         let directory = TempDir::new().unwrap();
         let [near, far] = [("near", first.first()), ("far", first.second())].map(|(name, namespace)| {
             let setup = Setup::for_test(name, directory.path()).on(Host::default().in_network(namespace));
-            Node::start_with(setup.listening_at("0.0.0.0:9000"))
+            Node::start_with(
+                setup.listening_at("0.0.0.0:9000").with(&json!({"consensus": {"listen": "0.0.0.0:6000"}})),
+            )
         });
         Some(Self { near, far, links: [first, second], directory })
     }
@@ -83,8 +85,13 @@ impl Sites {
     fn wait_for_path(&self, remote: &str, field: &str, values: &[&str]) {
         self.near.until(&format!("the {field} of the path to {remote} is in {values:?}"), || {
             let paths = self.near.get("/api/v1/dwcp/peers").unwrap()["peers"][0]["paths"].clone();
-            let matches = |path: &Value| path["remote"] == remote && values.iter().any(|value| path[field] == *value);
-            paths.as_array().is_some_and(|paths| paths.iter().any(matches)).then_some(()).ok_or(paths.to_string())
+            let matches =
+                |path: &Value| path["remote"] == remote && values.iter().any(|value| path[field] == *value);
+            paths
+                .as_array()
+                .is_some_and(|paths| paths.iter().any(matches))
+                .then_some(())
+                .ok_or(paths.to_string())
         });
     }
 }
@@ -171,7 +178,10 @@ fn an_address_of_another_node_is_named() {
     sites.wait_for_path(other.listen(), "fault", &["wrong_node"]);
     for command in ["path far", "doctor"] {
         let output = sites.near.run(command).output();
-        assert!(output.lines().any(|line| line.contains(other.listen()) && line.contains("another node")), "{output}");
+        assert!(
+            output.lines().any(|line| line.contains(other.listen()) && line.contains("is not the peer")),
+            "{output}"
+        );
     }
 }
 
@@ -207,7 +217,8 @@ fn an_order_uses_both_links_and_outlasts_one() {
     sites.near.ok("cluster init --address 10.78.0.1:6000");
     let token = sites.near.ok("cluster token");
     sites.far.ok(&format!("cluster join --token {} --address 10.78.0.2:6000", token.trim()));
-    let [source, destination] = [&sites.near, &sites.far].map(|node| node.export("data", "--access read-write --members all"));
+    let [source, destination] =
+        [&sites.near, &sites.far].map(|node| node.export("data", "--access read-write --members all"));
     sites.wait_for_path(SECOND, "route", &["direct"]);
     let content = random_bytes();
     fs::write(source.join("file"), &content).unwrap();

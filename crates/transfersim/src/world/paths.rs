@@ -8,7 +8,7 @@ use dwcp_abi::wire::FrameKind;
 use dwcp_engine::paths::{
     Arrival, FailedDials, PathOutput, PeerPlan, Requester, Route, Uplink, Usage, Verdict,
 };
-use dwcp_engine::{Input, PathId, PathRole, PathUse, PeerId, Time};
+use dwcp_engine::{Input, PathRole, PathUse, PeerId, Time};
 
 use super::{Event, World};
 use crate::node::Dial;

@@ -8,7 +8,8 @@ use dwcp_abi::wire::{
 use super::Context;
 use super::transmit::OUTBOX_BYTES_FREE;
 use crate::io::{AttemptId, JobKey, LaneId, Owner, PeerId, Time, WorkerMessage};
-use crate::transfer::lanes::{LaneRef, Sending, TAIL_PINGS};
+use crate::transfer::lanes::{Lane, LaneRef, Sending, TAIL_PINGS};
+use crate::transfer::peers::Path;
 
 impl Context {
     /// Sends a small job frame on any lane to the peer. If there is no lane or the frame is lost, resynchronization
@@ -67,6 +68,16 @@ impl Context {
         None
     }
 
+    /// The expected time until a small frame on a lane is answered.
+    fn frame_delay(&self, lane: &Lane, path: &Path) -> Time {
+        match lane.unacknowledged.front() {
+            None => path.usage.rtt_ns,
+            // A path that has not delivered any task may be very slow.
+            Some(_) if path.latest_latency == 0 => Time::MAX,
+            Some(oldest) => path.latest_latency.max(self.now - oldest.since),
+        }
+    }
+
     /// Sends a frame on a lane of this worker, or returns `None` if there is none. In that case, a frame from another
     /// worker is dropped. Otherwise two workers with closing lanes would forward it to each other forever.
     pub(crate) fn send_here(&mut self, peer: PeerId, frame: &[u8]) -> Option<LaneRef> {
@@ -82,10 +93,12 @@ impl Context {
                 let is_fresh = self.now - lane.last_seen <= FRESH;
                 // On a slow path, the data that the kernel has accepted holds up a frame for seconds.
                 let queued_tasks = lane.unacknowledged.len();
-                // Among the lanes that work and have room, those of the fastest path with the lowest RTT come first.
                 let is_stalled = lane.late || lane.unresponsive;
                 let is_full = lane.outbox.len() >= OUTBOX_BYTES_FREE;
-                let of_path = state.path(lane.path).map(|path| (path.usage.role, path.usage.rtt_ns));
+                let of_path = state
+                    .path(lane.path)
+                    .filter(|_| state.has_several_paths())
+                    .map(|path| (path.usage.role, self.frame_delay(lane, path)));
                 (is_stalled, is_full, of_path, lane.outbox.len() + busy, !is_fresh, queued_tasks)
             })
             .map(|(id, _)| id);

@@ -148,7 +148,6 @@ impl Context {
     /// pong arrives, the frames that may be lost are retransmitted on other lanes.
     pub(crate) fn ping_lanes(&mut self, peer: PeerId) {
         let Some(state) = self.peers.get(peer) else { return };
-
         let (now, mut lost) = (self.now, false);
         for id in state.lanes.clone() {
             let Some(lane) = self.lanes.get_mut(id).filter(|lane| !lane.silent && !lane.closing) else {

@@ -341,6 +341,7 @@ mod tests {
     use crate::io::{Input, PackId, PeerId};
     use crate::transfer::Engine;
     use crate::transfer::config::Config;
+    use crate::transfer::lanes::LaneRef;
     use crate::transfer::task::FullPack;
 
     /// The job's counts must match those that the node records when the acknowledgements arrive.
@@ -353,7 +354,14 @@ mod tests {
             engine.handle(1, Input::Send { job, attempt, destination, filters, streams: 2, options });
             let pack = FullPack { pack: PackId(3), number: 0, entries: 1, bytes: 9, weight: 9 };
             for _ in 0..copies {
-                engine.cx.tasks.insert(Task::Pack { job, attempt, pack, buffer, wire: 9 });
+                engine.cx.tasks.insert(Task::Pack {
+                    job,
+                    attempt,
+                    pack,
+                    lane: LaneRef::NONE,
+                    buffer,
+                    wire: 9,
+                });
             }
             engine.send.hedged_packs.insert(pack.pack, first_has_arrived);
             engine.send.job_done(&mut engine.cx, job, JobDone { failures: 0, text: b"", changes: b"" });
