@@ -52,6 +52,7 @@ pub(super) struct Answers {
     pub(super) is_ready: bool,
     /// The RTT of ssh.
     pub(super) rtt: Option<Duration>,
+    pub(super) echoes: u64,
 }
 
 /// The lookup of the far host's addresses; `None` if the data must stay inside ssh.

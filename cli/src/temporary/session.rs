@@ -12,6 +12,7 @@ use dwcp_temporary::message::{Listen, Message, Peer, Prepare, Route};
 use dwcp_temporary::{NamedPaths, Node, Setup, storage_concurrency};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::backlog::Backlog;
 use super::jobs::{self, Activity, Submission};
 use super::lanes::{Answers, Lanes};
 use super::process::Process;
@@ -100,9 +101,13 @@ pub(super) async fn run(
         Ok(far) => far,
         Err(error) => return report(error),
     };
+    let backlog = Backlog::default();
     tokio::select! {
         _ = stop => {}
-        Err(error) = serve_remote(&plan, shell, &mut far, channels) => report(error),
+        Err(error) = serve_remote(&plan, shell, &mut far, channels, &backlog) => report(error),
+    }
+    if backlog.is_lasting() {
+        far.abandon();
     }
     far.stop().await;
 }
@@ -140,6 +145,7 @@ async fn serve_remote(
     shell: RemoteShell,
     far: &mut Process,
     channels: Channels,
+    backlog: &Backlog,
 ) -> Result<Infallible, CliError> {
     // The lookup and the start of the near node run during the login.
     let login_started = Instant::now();
@@ -171,6 +177,7 @@ async fn serve_remote(
         far.link.arrivals.clone(),
         activity.subscribe(),
     );
+    let draining = backlog.watch(far.link.sender(), activity.subscribe(), answers.subscribe());
     let lanes = Lanes {
         context: &plan.context,
         node: &near,
@@ -192,6 +199,7 @@ async fn serve_remote(
         result = lanes.run(named, || drop(channels.started.send(started))) => result,
         result = jobs::serve(&near, &mut rings, channels.submissions, &activity) => result,
         failure = near.failure() => Err(failure.into()),
+        never = draining => Ok(never),
         error = silent => {
             far.abandon();
             Err(error)
@@ -206,7 +214,10 @@ async fn listen(far: &mut Process, answers: &watch::Sender<Answers>) -> Result<I
     loop {
         match far.receive().await? {
             Message::Ready => answers.send_modify(|answers| answers.is_ready = true),
-            Message::Echo => answers.send_modify(|answers| answers.rtt = Some(sent.elapsed())),
+            Message::Echo => answers.send_modify(|answers| {
+                answers.rtt.get_or_insert_with(|| sent.elapsed());
+                answers.echoes += 1;
+            }),
             _ => {}
         }
     }

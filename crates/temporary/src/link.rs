@@ -29,6 +29,16 @@ pub struct LinkEnd {
     tasks: JoinSet<()>,
 }
 
+/// Sends messages while another future waits for the link's events.
+pub struct MessageSender(mpsc::Sender<Frame>);
+
+impl MessageSender {
+    /// As [`LinkEnd::send`].
+    pub async fn send(&self, message: Message) {
+        drop(self.0.send(Frame::Message(message)).await);
+    }
+}
+
 /// Something that a link has received.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
@@ -93,7 +103,13 @@ impl LinkEnd {
 
     /// Queues a message. If the link has ended, [`Self::next`] reports that.
     pub async fn send(&self, message: Message) {
-        drop(self.frames.send(Frame::Message(message)).await);
+        self.sender().send(message).await;
+    }
+
+    /// Returns a handle that does not borrow the link.
+    #[must_use]
+    pub fn sender(&self) -> MessageSender {
+        MessageSender(self.frames.clone())
     }
 
     /// Waits for the next event.

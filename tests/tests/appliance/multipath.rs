@@ -219,7 +219,10 @@ fn an_order_uses_both_links_and_outlasts_one() {
     sites.far.ok(&format!("cluster join --token {} --address 10.78.0.2:6000", token.trim()));
     let [source, destination] =
         [&sites.near, &sites.far].map(|node| node.export("data", "--access read-write --members all"));
-    sites.wait_for_path(SECOND, "route", &["direct"]);
+    // The receiver of an order dials.
+    sites.far.until("gossip has brought the second address", || {
+        sites.far.get("/api/v1/dwcp/peers")?["peers"][0]["paths"].get(1).cloned()
+    });
     let content = random_bytes();
     fs::write(source.join("file"), &content).unwrap();
     let command = sites.near.spawn("copy near:data/file far:data/");

@@ -86,6 +86,10 @@ impl<'a> Nodes<'a> {
             node.try_ok(&format!("exports add {} {path} --access read-write --members all", Node::EXPORT))?;
         }
         fleet.try_wait_for_members(2)?;
+        if paths != Paths::Single && !trial.options.is_single_path {
+            let has_both = || Some(fleet[1].get("/api/v1/dwcp/peers")?["peers"][0]["paths"].get(1)?.clone());
+            fleet[1].try_until("gossip has brought the second address", has_both)?;
+        }
         Ok(nodes)
     }
 
