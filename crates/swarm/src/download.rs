@@ -77,6 +77,11 @@ impl Download {
             }
             Input::Window(window) => self.window = window,
             Input::Notice { from, notice } => self.handle_notice(local, from, notice),
+            Input::Arriving { from, pieces } => {
+                if let Some(link) = self.link_mut(from) {
+                    link.arriving = pieces;
+                }
+            }
             Input::Progress { from } => {
                 self.link_mut(from).into_iter().for_each(|link| link.progress_at = local.now);
             }

@@ -12,6 +12,9 @@ pub(crate) struct UpstreamLink {
     pub(crate) member: Member,
     pub(crate) is_source: bool,
     pub(crate) rtt: Time,
+    /// The pieces that arrive in parallel on several paths. They have their own requests, because a slow path would
+    /// otherwise hold those that the fast one needs.
+    pub(crate) arriving: u32,
     pub(crate) has: Bitmap,
     pub(crate) segments: u32,
     /// How often a segment was overdue.
@@ -49,6 +52,7 @@ impl UpstreamLink {
             member,
             is_source,
             rtt: rtt.min(RTT_MAX),
+            arriving: 0,
             has: Bitmap::default(),
             segments: 0,
             late_segments: 0,
@@ -106,7 +110,7 @@ impl UpstreamLink {
     }
 
     fn pieces_in(&self, duration: Time) -> u32 {
-        (duration as f64 / self.interval() as f64 + 1.75) as u32
+        (duration as f64 / self.interval() as f64 + 1.75) as u32 + self.arriving.saturating_sub(1)
     }
 
     pub(crate) fn request(&mut self, local: &mut Local, piece: u32) {
@@ -200,3 +204,16 @@ const RTT_MAX: Time = 2 * SECOND;
 const SLOW_START_RTTS: Time = 12;
 const TIMEOUT_MIN: Time = 4 * SECOND;
 const TIMEOUT_MAX: Time = 256 * SECOND;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_on_a_slow_path_leave_requests_for_the_fast_one() {
+        let mut link = UpstreamLink::new(1, None, 20 * MILLISECOND);
+        let spare_requests = link.depth() - 1;
+        link.arriving = 8;
+        assert_eq!(link.depth() - link.arriving, spare_requests);
+    }
+}

@@ -35,6 +35,11 @@ impl Upstream {
         Self { link, incoming: Default::default() }
     }
 
+    /// The number of items that are partly received.
+    pub(super) fn arriving(&self) -> u32 {
+        self.incoming.iter().flatten().count() as u32
+    }
+
     /// Returns whether more events may be waiting.
     pub(super) fn receive(&mut self, now: Instant, puller: &mut impl Puller) -> bool {
         let is_established = self.link.is_established();

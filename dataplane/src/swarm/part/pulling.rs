@@ -113,6 +113,9 @@ impl Pulling {
                 Feed { core, time, from, rtt_us, arrived, received_bytes: 0, has_progressed: false };
             has_more |= upstream.receive(cx.now, &mut feed);
             let Feed { received_bytes, has_progressed, .. } = feed;
+            if has_progressed && upstream.link.has_several_paths() {
+                core.handle(time, Input::Arriving { from, pieces: upstream.arriving() });
+            }
             if has_progressed {
                 core.handle(time, Input::Progress { from });
             }
