@@ -22,6 +22,10 @@ pub(crate) async fn probe(client: &Client, peer: &mut PeerStats) -> Result<(), C
     let deadline = Instant::now() + PROBE_TIMEOUT;
     // The first path that works answers the ping, while the others may still be connecting.
     client.ping(&peer.name).await?;
+    // A path stays down while it is dialled, so its state does not show that a result is still to come.
+    if peer.paths.iter().any(|path| path.state == PathState::Down) {
+        tokio::time::sleep(RECOVERY_TIME).await;
+    }
     while let Some(current) = client.peers().await?.peers.into_iter().find(|other| other.name == peer.name) {
         *peer = current;
         if peer.paths.iter().all(|path| path.state != PathState::Connecting) || Instant::now() >= deadline {
@@ -83,4 +87,5 @@ pub(crate) fn rtt(rtt_us: u32) -> String {
 
 /// The dataplane ends a probe after 5 s, and then has to report it.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(7);
+const RECOVERY_TIME: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -155,7 +155,7 @@ impl PathLimit {
             }
             Self::Configured => {
                 "a configured limit: that of the transfers (`dwcp limit`), `transport.pacing_rate`, \
-                 `transport.bandwidth_limit`, the peer's `bandwidth_limit` or `classes.bulk.flow_rate`"
+                 `transport.bandwidth_limit`, the `bandwidth_limit` of the peer or of an uplink, or `classes.bulk.flow_rate`"
             }
             Self::Receiver => {
                 "the receiver cannot keep up: check its disk and cores, and on a long path its \

@@ -112,6 +112,11 @@ impl Uplink {
                 "`{interface}` is not an interface: write an address of this host as `source`"
             ));
         }
+        if self.interface.contains('.') && self.interface.chars().all(|c| c.is_ascii_digit() || c == '.') {
+            return Err(format!(
+                "`{interface}` is not an IP address; `ip -brief address` lists those of this host"
+            ));
+        }
         // The kernel has the same rule in `dev_valid_name`.
         let is_interface_char = |c: char| c.is_ascii_graphic() && !"/:".contains(c);
         if self.interface.len() > INTERFACE_BYTES_MAX || !self.interface.chars().all(is_interface_char) {

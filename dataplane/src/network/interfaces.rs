@@ -15,6 +15,8 @@ struct Subnet {
     interface: String,
     local: IpAddr,
     mask: IpAddr,
+    /// The other end of a point-to-point link.
+    peer: Option<IpAddr>,
 }
 
 impl Interfaces {
@@ -27,6 +29,7 @@ impl Interfaces {
             Some(Subnet {
                 local: ip_of(&entry.address?)?,
                 mask: ip_of(&entry.netmask?)?,
+                peer: entry.destination.as_ref().and_then(ip_of),
                 interface: entry.interface_name,
             })
         });
@@ -89,6 +92,7 @@ impl Interfaces {
             interface: name.into(),
             local: local.into(),
             mask: [255, 255, 255, 0].into(),
+            peer: None,
         };
         Self(addresses.iter().map(subnet).collect())
     }
@@ -96,7 +100,7 @@ impl Interfaces {
 
 impl Subnet {
     fn contains(&self, address: IpAddr) -> bool {
-        match (self.local, self.mask, address) {
+        match (self.peer.unwrap_or(self.local), self.mask, address) {
             (IpAddr::V4(local), IpAddr::V4(mask), IpAddr::V4(address)) => local & mask == address & mask,
             (IpAddr::V6(local), IpAddr::V6(mask), IpAddr::V6(address)) => local & mask == address & mask,
             _ => false,

@@ -126,6 +126,8 @@ fn a_standby_link_carries_data_only_while_the_other_is_cut() {
     let command = sites.send();
     sites.wait_until_carried(0, FILE_BYTES / 2);
     assert!(sites.carried(1) < 2_000, "{}", sites.carried(1));
+    let peers = sites.near.get("/api/v1/dwcp/peers").unwrap();
+    assert_eq!(peers["peers"][0]["paths"].as_array().unwrap().len(), 2, "each link has one far end: {peers}");
     sites.links[0].set_black_hole(BlackHole::All);
     sites.wait_for_path(FIRST, "state", &["down"]);
     sites.finish(command);

@@ -49,16 +49,23 @@ fn send_and_cut(source: &Path, berlin: &Node, paris: &Node, emulator: &mut Child
     let arguments = ["send", "--detach", &source.display().to_string(), &format!("paris:{EXPORT}/")];
     berlin.show(&arguments.join(" "), &arguments)?;
     berlin.wait_until("to send a third", || {
-        Ok(berlin.transfer().filter(|transfer| transfer.number("counts.bytes_done") >= FILE_BYTES as f64 / 3.0))
+        Ok(berlin
+            .transfer()
+            .filter(|transfer| transfer.number("counts.bytes_done") >= FILE_BYTES as f64 / 3.0))
     })?;
     writeln!(emulator.stdin.as_mut().context("the input is a pipe")?, "cut 1")?;
     println!("\ndemo: a third has arrived, and the faster link now drops every packet");
     let transfer = berlin.wait_until("to finish", || {
         Ok(berlin.transfer().filter(|transfer| ["done", "failed"].contains(&transfer.text("state").as_str())))
     })?;
-    ensure!(transfer["state"] == "done" && transfer["attempt"] == 1, "the cut interrupted the transfer: {transfer}");
+    ensure!(
+        transfer["state"] == "done" && transfer["attempt"] == 1,
+        "the cut interrupted the transfer: {transfer}"
+    );
     berlin.show("path paris", &["path", "paris"])?;
     verify::compare(source, &paris.incoming().join("random.bin"))?;
-    println!("\ndemo: the other link finished the transfer in the same attempt, and the copy equals the source");
+    println!(
+        "\ndemo: the other link finished the transfer in the same attempt, and the copy equals the source"
+    );
     Ok(fs::remove_file(source)?)
 }

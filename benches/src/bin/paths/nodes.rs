@@ -56,6 +56,8 @@ impl<'a> Nodes<'a> {
                 settings["peers"][0]["addresses"] = json!([format!("{}:{PORT}", Network::ALIAS)])
             }
             Paths::Uplinks | Paths::Standby => {
+                // The far end of the first link is a neighbour, which no other uplink leads to.
+                settings["peers"][0]["address"] = json!(format!("{}:{PORT}", Network::ALIAS));
                 let second = json!({"name": "second", "source": source, "standby": paths == Paths::Standby});
                 settings["transport"]["uplinks"] = json!([{"name": "first", "interface": "wan0"}, second]);
             }
