@@ -49,6 +49,7 @@ fn errors_name_the_cause() {
         (uplinks("wan0, {name: wan0, interface: wan1}"), "two uplinks are called `wan0`"),
         (uplinks("{name: a b, interface: wan0}"), "`a b` is not a valid name"),
         (uplinks("{interface: 192.0.2.1}"), "as `source`"),
+        (uplinks("192.0.2.300"), "is not an IP address"),
         (uplinks("sixteen-letters1"), "at most 15 characters"),
         (uplinks("{source: 192.0.2.1/24}"), "source: expected an IP address"),
         (uplinks("{source: 0.0.0.0}"), "source: expected an IP address"),

@@ -294,7 +294,9 @@ mod tests {
             let mut take = |event| match event {
                 PieceEvent::Item(item, bytes) => items.push((item, bytes.to_vec())),
                 PieceEvent::Frame(frame) => notices += usize::from(frame == notice),
-                PieceEvent::Filler | PieceEvent::Closed(_) => panic!("an unexpected event"),
+                PieceEvent::Filler | PieceEvent::Recalled(_) | PieceEvent::Closed(_) => {
+                    panic!("an unexpected event")
+                }
             };
             let data_bytes: usize = stream
                 .chunks(step)
