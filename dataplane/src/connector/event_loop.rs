@@ -30,8 +30,8 @@ use super::resolve::Resolver;
 use super::signalling::is_transient;
 use super::tls::Tls;
 use super::{
-    Command, ConnectorConfig, DialFailed, DialFailure, DialOrder, DialRequest, Direction, LaneSink, Purpose,
-    dial_error, socket,
+    Command, ConnectorConfig, DialCommand, DialFailed, DialFailure, DialRequest, Direction, LaneSink,
+    Purpose, dial_error, socket,
 };
 use crate::identity::{Fingerprint, Identity};
 use crate::network::peer::PeerName;
@@ -113,15 +113,15 @@ impl EventLoop {
             // Clear the eventfd before looking for work, so that no wake-up is lost. An error means that it was not
             // signalled.
             let _ = self.parts.wake.read();
-            // An order may depend on a configuration that was sent before it.
-            let orders = self.parts.sink.take_orders();
+            // A dial may depend on a configuration that was sent before it.
+            let dial_commands = self.parts.sink.take_dial_commands();
             if matches!(self.handle_commands(), Flow::Stop) {
                 return self.close();
             }
-            for order in orders {
-                match order {
-                    DialOrder::Start(request) => self.queue_dial(request),
-                    DialOrder::Cancel(path) => self.cancel_dials(path),
+            for command in dial_commands {
+                match command {
+                    DialCommand::Start(request) => self.queue_dial(request),
+                    DialCommand::Cancel(path) => self.cancel_dials(path),
                 }
             }
             for ready in ready {

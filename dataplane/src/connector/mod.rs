@@ -317,7 +317,7 @@ pub struct DialPath {
 
 /// Work that the [`LaneSink`] has for the connector.
 #[derive(Debug)]
-pub enum DialOrder {
+pub enum DialCommand {
     /// Dial lanes.
     Start(DialRequest),
     /// Abandon the dials of a path, without reporting them.
@@ -331,7 +331,7 @@ pub trait LaneSink: Send {
     /// Requested lanes could not be established.
     fn dial_failed(&mut self, failed: DialFailed);
     /// Called at least once a second, and after [`ConnectorHandle::waker`] was signalled.
-    fn take_orders(&mut self) -> Vec<DialOrder> {
+    fn take_dial_commands(&mut self) -> Vec<DialCommand> {
         Vec::new()
     }
     /// Two processes use a peer's identity. `text` gives their addresses and the fix.
@@ -545,7 +545,7 @@ impl ConnectorHandle {
         }
     }
 
-    /// The eventfd that makes the connector call [`LaneSink::take_orders`].
+    /// The eventfd that makes the connector call [`LaneSink::take_dial_commands`].
     #[must_use]
     pub fn waker(&self) -> Arc<EventFd> {
         Arc::clone(&self.wake)

@@ -12,7 +12,7 @@ use nix::sys::eventfd::EventFd;
 
 use super::config_builder::for_connector;
 use crate::connector::{
-    DialFailed, DialFailure, DialOrder, DialPath, DialRequest, LaneReady, LaneSink, Purpose, RelayLegs,
+    DialCommand, DialFailed, DialFailure, DialPath, DialRequest, LaneReady, LaneSink, Purpose, RelayLegs,
     describe_route, no_address, no_peer, no_route, on_all_paths,
 };
 use crate::network::interfaces::{Interfaces, routed_source};
@@ -87,15 +87,15 @@ impl PathDriver {
         }
     }
 
-    fn perform(&mut self, output: PathOutput) -> Option<DialOrder> {
+    fn perform(&mut self, output: PathOutput) -> Option<DialCommand> {
         match output {
             PathOutput::Dial { path, route, label, usage, lanes } => {
                 let (purpose, token) = on_wire(usage);
                 let peer = self.node.peer_name(path.peer);
                 let path = Some(DialPath { id: path, route, label });
-                return Some(DialOrder::Start(DialRequest { peer, lanes, token, purpose, path }));
+                return Some(DialCommand::Start(DialRequest { peer, lanes, token, purpose, path }));
             }
-            PathOutput::CancelDials { path } => return Some(DialOrder::Cancel(path)),
+            PathOutput::CancelDials { path } => return Some(DialCommand::Cancel(path)),
             PathOutput::Forget { path } => {
                 self.node.pacing().forget(path);
                 self.round_robin.forget(path);
@@ -184,7 +184,7 @@ impl PathDriver {
 }
 
 impl LaneSink for PathDriver {
-    fn take_orders(&mut self) -> Vec<DialOrder> {
+    fn take_dial_commands(&mut self) -> Vec<DialCommand> {
         self.follow_interfaces();
         let outputs: Vec<_> =
             self.node.paths.with(|table, _| std::iter::from_fn(|| table.poll_output()).collect());

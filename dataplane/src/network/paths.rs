@@ -3,7 +3,9 @@
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
-use dwcp_engine::paths::{Ending, LaneCounters, LaneWatch, PathTable, Requester, Ticket, Usage, Verdict};
+use dwcp_engine::paths::{
+    Ending, LaneCounters, LaneDecision, LaneWatch, PathTable, Requester, Ticket, Usage,
+};
 use dwcp_engine::{PathId, PeerId, Time};
 use nix::sys::eventfd::EventFd;
 
@@ -89,8 +91,8 @@ impl PathLease {
         });
     }
 
-    pub(crate) fn verdict(&self) -> Verdict {
-        self.paths.with(|table, now| table.verdict(now, self.ticket))
+    pub(crate) fn decision(&self) -> LaneDecision {
+        self.paths.with(|table, now| table.decision(now, self.ticket))
     }
 
     /// See [`PathTable::needs_ping`].

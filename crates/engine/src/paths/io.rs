@@ -111,7 +111,7 @@ pub struct Ticket {
 
 /// What the holder of a lane must do with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum LaneDecision {
     /// Send data on it.
     Use,
     /// Keep it open, but send data on the lanes of other paths.

@@ -2,7 +2,7 @@
 //! transfers, orders and tunnels share. docs/design/paths.md explains its rules.
 //!
 //! Callers state how many lanes they want, and the table asks its driver for the dials that are missing. The holder of
-//! a lane reports what TCP has delivered, and asks for the lane's [`Verdict`]. Which lane carries which bytes is not
+//! a lane reports what TCP has delivered, and asks for the lane's [`LaneDecision`]. Which lane carries which bytes is not
 //! decided here.
 mod backoff;
 mod dialling;
@@ -21,8 +21,8 @@ use dwcp_abi::wire::PathLabel;
 
 use crate::io::{LaneEnd, PathId, PeerId, Time};
 pub use io::{
-    Arrival, Change, Ending, FailedDials, PathOutput, PathSummary, PeerPlan, Requester, Route, Ticket,
-    Uplink, Usage, Verdict,
+    Arrival, Change, Ending, FailedDials, LaneDecision, PathOutput, PathSummary, PeerPlan, Requester, Route,
+    Ticket, Uplink, Usage,
 };
 pub use liveness::{LaneCounters, LaneWatch, Observation};
 use path::Path;
@@ -183,8 +183,8 @@ impl PathTable {
 
     /// What the holder of a lane must do with it.
     #[must_use]
-    pub fn verdict(&self, now: Time, ticket: Ticket) -> Verdict {
-        self.peers.get(&ticket.path.peer).map_or(Verdict::Removed, |peer| peer.set.verdict(now, ticket))
+    pub fn decision(&self, now: Time, ticket: Ticket) -> LaneDecision {
+        self.peers.get(&ticket.path.peer).map_or(LaneDecision::Removed, |peer| peer.set.decision(now, ticket))
     }
 
     /// Whether this worker sends the keepalives of a path. The first worker with a lane does, until it has none.

@@ -4,7 +4,7 @@ use core::net::SocketAddr;
 
 use dwcp_abi::wire::PathLabel;
 
-use super::io::{Arrival, PathOutput, PeerPlan, Route, Ticket, Usage, Verdict};
+use super::io::{Arrival, LaneDecision, PathOutput, PeerPlan, Route, Ticket, Usage};
 use super::path::{Class, Path, Rank};
 use super::{Outputs, SECOND};
 use crate::io::{LaneEnd, PathId, PeerId, Time};
@@ -161,23 +161,23 @@ impl PathSet {
         self.paths.iter().any(|path| path.id != id && (path.is_alive() || path.is_proven(now)))
     }
 
-    pub(super) fn verdict(&self, now: Time, ticket: Ticket) -> Verdict {
-        let Some(path) = self.get(ticket.path) else { return Verdict::Removed };
+    pub(super) fn decision(&self, now: Time, ticket: Ticket) -> LaneDecision {
+        let Some(path) = self.get(ticket.path) else { return LaneDecision::Removed };
         if ticket.epoch != path.epoch {
-            return Verdict::Failed;
+            return LaneDecision::Failed;
         }
         // Only the dialler closes a lane, because the acceptor may not have noticed yet why the lane is needed.
         if ticket.end == LaneEnd::Dialled {
             let Some((rank, _)) = self.ranked().find(|(_, other)| other.id == path.id) else {
-                return Verdict::Removed;
+                return LaneDecision::Removed;
             };
             if self.ranked().any(|(better, other)| better < rank && other.is_proven(now)) {
-                return Verdict::Replaced;
+                return LaneDecision::Replaced;
             }
         }
         let is_held =
             self.class_in_use(ticket.usage).is_some_and(|class| class < path.class() || !path.is_alive());
-        if is_held { Verdict::Hold } else { Verdict::Use }
+        if is_held { LaneDecision::Hold } else { LaneDecision::Use }
     }
 }
 

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use dwcp_abi::ipc::{PathFault, PathState};
 use dwcp_abi::wire::PathLabel;
 use dwcp_engine::paths::{
-    Arrival, Ending, FailedDials, LaneCounters, LaneWatch, PathOutput, PathTable, PeerPlan, Requester, Route,
-    Ticket, Uplink, Usage, Verdict,
+    Arrival, Ending, FailedDials, LaneCounters, LaneDecision, LaneWatch, PathOutput, PathTable, PeerPlan,
+    Requester, Route, Ticket, Uplink, Usage,
 };
 use dwcp_engine::{PathId, PeerId, Time};
 
@@ -118,8 +118,8 @@ impl Node {
         dials
     }
 
-    fn verdicts<const N: usize>(&self, lanes: [Ticket; N]) -> [Verdict; N] {
-        lanes.map(|lane| self.table.verdict(self.now, lane))
+    fn decisions<const N: usize>(&self, lanes: [Ticket; N]) -> [LaneDecision; N] {
+        lanes.map(|lane| self.table.decision(self.now, lane))
     }
 
     fn state(&self, number: usize) -> (PathState, PathFault) {
@@ -167,7 +167,7 @@ fn a_new_address_waits_for_nothing_and_keeps_accepted_lanes() {
     node.configure(&[direct(2)]);
     assert_eq!(node.dials(), [(2, 16)]);
     assert_eq!(node.outputs[0], PathOutput::CancelDials { path: path(1) });
-    assert_eq!(node.verdicts(lanes), [Verdict::Removed, Verdict::Use]);
+    assert_eq!(node.decisions(lanes), [LaneDecision::Removed, LaneDecision::Use]);
     assert_eq!(node.table.handle_dialled(node.now, path(1), Usage::Jobs, [10, 0, 0, 1].into(), LABEL), None);
 }
 
@@ -189,11 +189,11 @@ fn a_standby_path_takes_over_and_gives_way_again() {
         assert_eq!(node.starve(&[first], &[], 600), [(2, 1)], "{usage:?}");
         let second = node.succeed(2, usage);
         node.wait(100);
-        assert_eq!(node.verdicts([first, second]), [Verdict::Failed, Verdict::Use]);
+        assert_eq!(node.decisions([first, second]), [LaneDecision::Failed, LaneDecision::Use]);
         assert_eq!(node.state(1), (PathState::Down, PathFault::Silent));
         assert_eq!(node.wait(1000), [(1, 1)]);
         let third = node.succeed(1, usage);
-        assert_eq!(node.verdicts([second, third]), [Verdict::Replaced, Verdict::Use]);
+        assert_eq!(node.decisions([second, third]), [LaneDecision::Replaced, LaneDecision::Use]);
     }
 }
 
@@ -203,7 +203,7 @@ fn no_lane_is_given_up_while_all_paths_are_silent() {
     node.want(Usage::Jobs, 1);
     let lanes = [1, 2].map(|number| node.succeed(number, Usage::Jobs));
     node.starve(&lanes, &[], 10_000);
-    assert_eq!(node.verdicts(lanes), [Verdict::Use; 2]);
+    assert_eq!(node.decisions(lanes), [LaneDecision::Use; 2]);
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn a_path_that_passes_only_small_packets_is_named_even_after_a_handshake() {
     node.want(Usage::Jobs, 2);
     let [bulk, idle, other] = [1, 1, 2].map(|number| node.succeed(number, Usage::Jobs));
     node.starve(&[bulk], &[idle, other], 2200);
-    assert_eq!(node.verdicts([idle, other]), [Verdict::Failed, Verdict::Use]);
+    assert_eq!(node.decisions([idle, other]), [LaneDecision::Failed, LaneDecision::Use]);
     node.succeed(1, Usage::Jobs);
     assert_eq!(node.state(1), (PathState::Active, PathFault::SmallPackets));
 }
@@ -245,7 +245,7 @@ fn relays_replace_a_direct_path_and_each_other_until_it_is_back() {
     let relayed = node.succeed(3, Usage::Jobs);
     assert_eq!(node.table.relayed_peers(), 1);
     node.succeed(1, Usage::Jobs);
-    assert_eq!(node.verdicts([relayed]), [Verdict::Replaced]);
+    assert_eq!(node.decisions([relayed]), [LaneDecision::Replaced]);
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn a_peer_without_labels_gets_one_path() {
     let lanes = [2, 1].map(|number| {
         node.table.handle_dialled(node.now, path(number), Usage::Jobs, [10, 0, 0, 1].into(), None).unwrap()
     });
-    assert_eq!(node.verdicts(lanes), [Verdict::Replaced, Verdict::Use]);
+    assert_eq!(node.decisions(lanes), [LaneDecision::Replaced, LaneDecision::Use]);
     assert_eq!(node.want(Usage::Jobs, 4), [(1, 3)]);
 }
 

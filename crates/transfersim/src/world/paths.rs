@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use dwcp_abi::ipc::PathFault;
 use dwcp_abi::wire::FrameKind;
 use dwcp_engine::paths::{
-    Arrival, FailedDials, PathOutput, PeerPlan, Requester, Route, Uplink, Usage, Verdict,
+    Arrival, FailedDials, LaneDecision, PathOutput, PeerPlan, Requester, Route, Uplink, Usage,
 };
 use dwcp_engine::{Input, PathRole, PathUse, PeerId, Time};
 
@@ -140,7 +140,7 @@ impl World {
         self.scenario.cut.as_ref().is_some_and(|(cut, during)| *cut == link && during.contains(&self.now))
     }
 
-    /// Reports a node's lanes to its table, runs the table's timers, and follows its verdicts.
+    /// Reports a node's lanes to its table, runs the table's timers, and follows its decisions.
     pub(super) fn tend_paths(&mut self, node: usize) {
         let lanes = self.nodes[node].workers.iter().flat_map(|worker| worker.lanes.iter().flatten());
         let open: Vec<_> = lanes
@@ -164,20 +164,20 @@ impl World {
                 continue;
             }
             let end = self.connections[connection].ends[side];
-            let verdict = self.nodes[node].paths.verdict(now, ticket);
-            if !matches!(verdict, Verdict::Use | Verdict::Hold) {
+            let decision = self.nodes[node].paths.decision(now, ticket);
+            if !matches!(decision, LaneDecision::Use | LaneDecision::Hold) {
                 self.notice(connection, side);
-                self.kill(connection, if verdict == Verdict::Failed { 25 * SECOND } else { SECOND });
+                self.kill(connection, if decision == LaneDecision::Failed { 25 * SECOND } else { SECOND });
                 continue;
             }
-            let usage = self.path_use(connection, verdict);
+            let usage = self.path_use(connection, decision);
             let state = &mut self.nodes[node];
             let engine = &mut state.workers[end.worker].engine;
             engine.handle(now, Input::PathUse { path: ticket.path, usage });
             if state.paths.needs_ping(
                 now,
                 ticket.path,
-                verdict == Verdict::Use && engine.has_job_with(ticket.path.peer),
+                decision == LaneDecision::Use && engine.has_job_with(ticket.path.peer),
             ) {
                 engine.handle(
                     now,
@@ -189,11 +189,11 @@ impl World {
     }
 
     /// What rate control would say about the path of a connection.
-    fn path_use(&self, connection: usize, verdict: Verdict) -> PathUse {
+    fn path_use(&self, connection: usize, decision: LaneDecision) -> PathUse {
         let rate = self.scenario.lane_bytes_per_s(self.connections[connection].link)
             * u64::from(self.scenario.streams);
         PathUse {
-            role: if verdict == Verdict::Use { PathRole::Main } else { PathRole::Held },
+            role: if decision == LaneDecision::Use { PathRole::Main } else { PathRole::Held },
             bytes_per_s: self.scenario.has_known_rates.then_some(rate),
             rtt_ns: 2 * self.scenario.delay,
         }

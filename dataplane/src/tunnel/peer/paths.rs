@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dwcp_engine::PathId;
-use dwcp_engine::paths::Verdict;
+use dwcp_engine::paths::LaneDecision;
 
 use super::Peer;
 use crate::network::tcp_control::{discard_on_close, lane_counters};
@@ -38,11 +38,11 @@ impl Peer {
         let had_lane = self.has_lane();
         let mut closing = Vec::new();
         for (&id, lane) in &mut self.lanes {
-            match lane.lease.verdict() {
-                Verdict::Use | Verdict::Hold => {}
-                Verdict::Replaced if lane.is_encrypted() => lane.is_replaced = true,
-                Verdict::Replaced | Verdict::Removed => closing.push(id),
-                Verdict::Failed => {
+            match lane.lease.decision() {
+                LaneDecision::Use | LaneDecision::Hold => {}
+                LaneDecision::Replaced if lane.is_encrypted() => lane.is_replaced = true,
+                LaneDecision::Replaced | LaneDecision::Removed => closing.push(id),
+                LaneDecision::Failed => {
                     discard_on_close(lane.stream());
                     self.stats.lanes_lost += u64::from(!self.sockets.is_empty());
                     closing.push(id);

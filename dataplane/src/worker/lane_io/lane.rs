@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use dwcp_abi::wire::hello::FEATURE_DICTIONARIES;
 use dwcp_abi::wire::{ErrorCode, checksum};
-use dwcp_engine::paths::{Route, Verdict};
+use dwcp_engine::paths::{LaneDecision, Route};
 use dwcp_engine::{LaneEnd, LaneId, PathId, PeerId};
 use dwcp_sys::proactor::BufferId;
 
@@ -31,8 +31,8 @@ pub(super) struct Lane {
     /// Checksum of the peer's name, by which control identifies it.
     peer_crc: u32,
     pub(super) lease: PathLease,
-    /// The path table's latest verdict.
-    pub(super) verdict: Verdict,
+    /// The path table's latest decision.
+    pub(super) decision: LaneDecision,
     /// The route that was dialled; `None` if the peer dialled, or if the lane is attached.
     pub(super) dialled: Option<Route>,
     /// The lane is a [`crate::connector::AttachedLane`].
@@ -174,7 +174,7 @@ impl Lane {
             end,
             fingerprint: ready.fingerprint,
             peer_crc: checksum(&ready.peer.0),
-            verdict: lease.verdict(),
+            decision: lease.decision(),
             lease,
             dialled: ready.path.map(|path| path.route),
             is_attached: ready.is_attached,
@@ -282,7 +282,8 @@ impl LaneTable {
 
     /// Whether the path table keeps jobs off a path.
     pub(super) fn is_held(&self, path: PathId) -> bool {
-        self.of_jobs(path).next().is_some() && self.of_jobs(path).all(|lane| lane.verdict != Verdict::Use)
+        self.of_jobs(path).next().is_some()
+            && self.of_jobs(path).all(|lane| lane.decision != LaneDecision::Use)
     }
 
     pub(super) fn of_path(&self, path: PathId) -> impl Iterator<Item = &Lane> {

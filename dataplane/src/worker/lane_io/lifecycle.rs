@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::hello::FEATURE_DEFERRAL;
-use dwcp_engine::paths::{Ending, Verdict};
+use dwcp_engine::paths::{Ending, LaneDecision};
 use dwcp_engine::{Input, LaneId};
 
 use super::LaneIo;
@@ -85,8 +85,8 @@ impl LaneIo {
             // The engine needs the rate before it assigns the first tasks.
             report_configured_rate(cx, path);
             // This path may take over from another, whose lanes should get no further task.
-            self.lanes.open_mut().for_each(|lane| lane.verdict = lane.lease.verdict());
-            if self.lanes.of_peer(peer).any(|lane| lane.verdict != Verdict::Use) {
+            self.lanes.open_mut().for_each(|lane| lane.decision = lane.lease.decision());
+            if self.lanes.of_peer(peer).any(|lane| lane.decision != LaneDecision::Use) {
                 self.pacer.schedule(cx.now);
             }
         }
@@ -164,7 +164,7 @@ impl LaneIo {
                 cx.stats.add(Counter::LanesLost, 1);
             }
             // The failure of a path is logged once for all its lanes.
-            if code != ErrorCode::Ok && lane.verdict != Verdict::Failed {
+            if code != ErrorCode::Ok && lane.decision != LaneDecision::Failed {
                 tracing::warn!(lane = id.0, code = ?code, why, rdma, "lane lost");
             }
             if rdma {
@@ -181,7 +181,7 @@ impl LaneIo {
                 self.pacer.schedule(cx.now);
             } else {
                 // A clean close is not reported as a problem, unless the lane had just opened.
-                if (code != ErrorCode::Ok || is_new) && lane.verdict != Verdict::Replaced {
+                if (code != ErrorCode::Ok || is_new) && lane.decision != LaneDecision::Replaced {
                     lane.close_reason.push_str(why);
                 }
                 codec.remove_lane(id);

@@ -1,9 +1,9 @@
-//! Connects a worker's lanes to the path table: it reports what they deliver, follows the table's verdicts, and sends
+//! Connects a worker's lanes to the path table: it reports what they deliver, follows the table's decisions, and sends
 //! the pings and keepalives that show whether a path works.
 use std::time::Duration;
 
 use dwcp_abi::wire::{ErrorCode, FrameKind};
-use dwcp_engine::paths::{Requester, Usage, Verdict};
+use dwcp_engine::paths::{LaneDecision, Requester, Usage};
 use dwcp_engine::{Input, PeerId};
 
 use super::LaneIo;
@@ -20,17 +20,17 @@ impl LaneIo {
     pub(in crate::worker) fn follow_verdicts(&mut self, cx: &mut Context, codec: &mut Codec) {
         let mut closing = Vec::new();
         for lane in self.lanes.open_mut() {
-            let verdict = lane.lease.verdict();
+            let decision = lane.lease.decision();
             // The pacer tells the engine which paths it may use.
-            if std::mem::replace(&mut lane.verdict, verdict) != verdict {
+            if std::mem::replace(&mut lane.decision, decision) != decision {
                 self.pacer.schedule(cx.now);
             }
-            let reason = match verdict {
-                Verdict::Use | Verdict::Hold => continue,
-                Verdict::Replaced => CloseReason::new(ErrorCode::Ok, "a better path works again"),
+            let reason = match decision {
+                LaneDecision::Use | LaneDecision::Hold => continue,
+                LaneDecision::Replaced => CloseReason::new(ErrorCode::Ok, "a better path works again"),
                 // The old address may be dead, and TCP takes half a minute to detect that.
-                Verdict::Removed => CloseReason::new(ErrorCode::Ok, "the peer's address has changed"),
-                Verdict::Failed => {
+                LaneDecision::Removed => CloseReason::new(ErrorCode::Ok, "the peer's address has changed"),
+                LaneDecision::Failed => {
                     lane.socket.discard_on_close(&cx.proactor);
                     CloseReason::new(ErrorCode::Timeout, "its path is down")
                 }
@@ -44,7 +44,8 @@ impl LaneIo {
             // The lanes take turns, so that one lost packet cannot silence the path.
             let free = self.lanes.of_jobs(path).filter(|lane| lane.sending.is_none());
             let Some(lane) = free.min_by_key(|lane| lane.last_used) else { continue };
-            if lane.lease.needs_ping(lane.verdict == Verdict::Use && cx.engine.has_job_with(path.peer)) {
+            if lane.lease.needs_ping(lane.decision == LaneDecision::Use && cx.engine.has_job_with(path.peer))
+            {
                 lane.ping(cx);
             }
         }
