@@ -171,6 +171,7 @@ fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) 
 
 /// Continues from the files that the previous process left, and reports the ones that are unusable.
 fn resume_previous_run(app: &App) {
+    app.rollouts.count_start();
     let config_error = app.lock().faults.config_error().map(str::to_owned);
     if let Some(error) = config_error {
         tracing::error!(component = "control", "configuration is invalid: {error}");

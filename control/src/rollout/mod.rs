@@ -59,6 +59,18 @@ impl Rollouts {
         stored.write(&self.state_dir)
     }
 
+    /// Counts this start of control against a running rollout. It blocks on disk, and must precede all threads and
+    /// listeners: a change that crashes control early would otherwise never be counted.
+    pub(crate) fn count_start(&self) {
+        let Some(mut stored) = self.current().filter(|stored| !stored.rollout().phase.is_final()) else {
+            return;
+        };
+        stored.control_restarts = stored.control_restarts.saturating_add(1);
+        if let Err(error) = self.replace(stored) {
+            tracing::error!(component = "rollout", %error, "cannot store the rollout");
+        }
+    }
+
     /// The analysis of the rollout's current step, or the final one if the rollout has ended.
     pub(crate) fn progress(&self, rollout: &dwcp_fleet::rollout::Rollout) -> Progress {
         let step = (rollout.plan.id, rollout.step);

@@ -56,12 +56,11 @@ pub(crate) async fn run(app: Arc<App>) {
     }
 }
 
-/// Counts this start of control, and applies the stored rollout. Control may have stopped between storing a state and
-/// applying it.
+/// Applies the stored rollout. Control may have stopped between storing a state and applying it.
 async fn resume(app: &Arc<App>) {
     let _one_at_a_time = app.rollouts.changing.lock().await;
     if let Some(stored) = app.rollouts.current() {
-        store(app, Stored { control_restarts: stored.control_restarts.saturating_add(1), ..stored }).await;
+        store(app, stored).await;
     }
 }
 

@@ -167,3 +167,17 @@ fn a_single_node_rolls_out_its_models() {
     }
     wait_for_rollback(node, "keeps crashing");
 }
+
+#[test]
+fn a_start_of_control_counts_even_if_it_fails() {
+    let fleet = Fleet::start(1, |_| json!({"rollout": {"v3_percentage": 0}}));
+    let node = &fleet[0];
+    node.ok("rollout start --interval 1s");
+    node.stop().unwrap();
+    let mut control = node.host.daemon("dwcp-control");
+    control.args(node.path_arguments()).arg("--socket").arg(node.home.join("absent/control.sock"));
+    let failed = control.output().unwrap();
+    assert_eq!(failed.status.code(), Some(1), "{failed:?}");
+    node.restart();
+    wait_for_rollback(node, "keeps crashing");
+}
