@@ -2,8 +2,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::{Extension, Router};
+use axum::Router;
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -23,7 +26,7 @@ pub(super) async fn serve_unix(listener: UnixListener, router: Router, app: Arc<
                 let Some(slot) = limits.enter(None) else { continue };
                 // A client with unknown credentials gets an unprivileged user ID.
                 let uid = stream.peer_cred().map_or(u32::MAX, |credentials| credentials.uid());
-                start(stream, router.clone().layer(Extension(PeerKind::Unix { uid })), slot);
+                start(stream, router.clone(), PeerKind::Unix { uid }, slot);
             }
             Err(error) => pause(&app, &error).await,
         }
@@ -42,7 +45,7 @@ pub(super) async fn serve_tcp(listener: TcpListener, router: Router, app: Arc<Ap
                     Ok(server) if ip.is_loopback() => PeerKind::Loopback { client, server },
                     _ => PeerKind::Remote { ip },
                 };
-                start(stream, router.clone().layer(Extension(kind)), slot);
+                start(stream, router.clone(), kind, slot);
             }
             Err(error) => pause(&app, &error).await,
         }
@@ -66,8 +69,7 @@ pub(super) async fn serve_tls(listener: TcpListener, tls: Arc<Tls>, router: Rout
                             let certificates = stream.get_ref().1.peer_certificates();
                             let client_certificate =
                                 certificates.and_then(|chain| CertificateNames::of(chain.first()?));
-                            serve(stream, router.layer(Extension(kind)).layer(Extension(client_certificate)))
-                                .await;
+                            serve(stream, router, kind, client_certificate).await;
                         }
                         Ok(Err(error)) => tracing::debug!(component = "http", %error, "TLS handshake failed"),
                         Err(_) => tracing::debug!(component = "http", "TLS handshake timed out"),
@@ -80,19 +82,36 @@ pub(super) async fn serve_tls(listener: TcpListener, tls: Arc<Tls>, router: Rout
     }
 }
 
-fn start(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, router: Router, slot: Slot) {
+fn start(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    router: Router,
+    kind: PeerKind,
+    slot: Slot,
+) {
     tokio::spawn(async move {
-        serve(stream, router).await;
+        serve(stream, router, kind, None).await;
         drop(slot);
     });
 }
 
-async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, router: Router) {
+async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    router: Router,
+    kind: PeerKind,
+    client_certificate: Option<Arc<CertificateNames>>,
+) {
+    let router = TowerToHyperService::new(router);
+    // `Router::layer` could add these values too, but it would rebuild every route for each connection.
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(kind);
+        request.extensions_mut().insert(client_certificate.clone());
+        router.call(request)
+    });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(HEADER_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
+        .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = connection.await {
         tracing::trace!(component = "http", %error, "connection ended");
     }
