@@ -94,7 +94,7 @@ pub enum Input {
     Notice { from: Member, notice: Notice },
     /// Some bytes of an item have arrived.
     Progress { from: Member },
-    /// This many pieces are partly received on a link that has several paths.
+    /// This many pieces are partly received on the lanes of a link.
     Arriving { from: Member, pieces: u32 },
     /// An item has arrived in full.
     Received { from: Member, item: Item },

@@ -12,8 +12,8 @@ pub(crate) struct UpstreamLink {
     pub(crate) member: Member,
     pub(crate) is_source: bool,
     pub(crate) rtt: Time,
-    /// The pieces that arrive in parallel on several paths. They have their own requests, because a slow path would
-    /// otherwise hold those that the fast one needs.
+    /// The pieces that arrive in parallel on several lanes. They have their own requests. If a piece takes longer on its
+    /// lane than the pipeline covers, the other lanes would otherwise run dry.
     pub(crate) arriving: u32,
     pub(crate) has: Bitmap,
     pub(crate) segments: u32,

@@ -24,6 +24,8 @@ pub(super) struct Lane {
     pub(super) timer: PieceTimer,
     /// The frames since the last flush.
     frames: Vec<u8>,
+    /// Whether one of them must not wait for more frames.
+    is_flush_due: bool,
     /// The latest items that the lane was given. The worker has sent all earlier ones.
     recent_items: VecDeque<Item>,
     /// The worker's counters at the last [`Self::take_traffic`].
@@ -48,6 +50,7 @@ impl Lane {
             is_used: false,
             timer: PieceTimer::default(),
             frames: Vec::new(),
+            is_flush_due: false,
             recent_items: VecDeque::new(),
             counted: Traffic::default(),
             _slot: Arc::clone(&cx.lanes),
@@ -97,11 +100,17 @@ impl Lane {
 
     /// Queues a frame until the next [`Self::flush`].
     pub(super) fn send(&mut self, frame: &Frame<'_>) {
+        self.defer(frame);
+        self.is_flush_due = true;
+    }
+
+    /// Queues a frame that travels with the next one from [`Self::send`].
+    pub(super) fn defer(&mut self, frame: &Frame<'_>) {
         append_message(&mut self.frames, frame, FIELDS_BYTES_MAX);
     }
 
     pub(super) fn flush(&mut self) {
-        if !self.frames.is_empty() {
+        if std::mem::take(&mut self.is_flush_due) {
             let frames = std::mem::take(&mut self.frames);
             self.command(PieceCommand::Frames(frames));
         }

@@ -154,6 +154,13 @@ impl PeerLink {
         }
     }
 
+    /// Sends a frame together with the next one, which is a keepalive at the latest.
+    pub(super) fn defer(&mut self, frame: &Frame<'_>) {
+        if let Some(lane) = self.lanes.first_mut() {
+            lane.defer(frame);
+        }
+    }
+
     /// Passes a bounded number of events to `reader`. Returns whether more may be waiting.
     pub(super) fn receive(&mut self, now: Instant, reader: &mut impl LinkReader) -> bool {
         let mut has_more = false;

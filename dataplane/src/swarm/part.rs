@@ -111,6 +111,7 @@ impl RunningPart {
         self.serves = declared.forwards || declared.role == Role::Source;
         self.pulling.set_kind(if declared.forwards { LinkKind::Forwarder } else { LinkKind::Leaf });
         let participants = self.partners.set_participants(strings(declared.participants.0).flatten());
+        self.pulling.has_one_partner = participants.len() == 1;
         self.handle(Input::Participants(participants), cx);
         // The first tick dials the partners.
         self.tick_core(cx);

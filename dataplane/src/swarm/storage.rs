@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
+use dwcp_abi::ipc::strings;
 use dwcp_abi::ipc::swarm::{self as ipc, Role};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_abi::wire::swarm::Item;
@@ -84,6 +85,8 @@ pub(super) struct Spec {
     rule: Option<Vec<u8>>,
     bytes_max: u64,
     versions: Versions,
+    /// The number of other participants when the attempt began.
+    partners: usize,
     /// This node, which must own the pool of a stored copy.
     node: Fingerprint,
 }
@@ -122,6 +125,7 @@ impl Spec {
             rule: part.is_stored.then(|| part.rule.to_vec()),
             bytes_max: part.bytes_max,
             versions: Versions::new(&part.versions, cx),
+            partners: strings(part.participants.0).count(),
             node: cx.identity.fingerprint(),
         }
     }
@@ -143,9 +147,10 @@ impl Spec {
         let archive = self.versions.state_directory.join("release-manifests");
         Ok(Opened::Origin(Box::new(match self.versions.restored_order {
             Some(order) => Origin::restore(OriginSpec { order, ..spec }, &archive)?,
-            None => {
-                Origin::open(spec)?.with_cache().with_archive(self.versions.is_archived.then_some(archive))
-            }
+            None => Origin::open(spec)?
+                .with_cache()
+                .for_receivers(self.partners)
+                .with_archive(self.versions.is_archived.then_some(archive)),
         })))
     }
 

@@ -87,6 +87,8 @@ pub struct Origin {
     archive: Option<PathBuf>,
     /// It serves a rollback, whose receivers may still have the files that have changed here.
     is_restored: bool,
+    /// The number of pieces that the data is split into, within the limits on their size.
+    pieces_min: u64,
 }
 
 enum Phase {
@@ -124,6 +126,7 @@ impl Origin {
             phase: Mutex::new(Phase::Idle),
             archive: None,
             is_restored: false,
+            pieces_min: FORWARDED_PIECES_MIN,
             spec,
         })
     }
@@ -155,6 +158,14 @@ impl Origin {
     #[must_use]
     pub fn with_cache(self) -> Self {
         Self { pack_cache: Some(PackCache::default()), ..self }
+    }
+
+    /// Chooses larger pieces if there is only one receiver. Each piece costs several thread wake-ups at both ends, and
+    /// small pieces mainly help forwarders, which pass on only whole ones.
+    #[must_use]
+    pub fn for_receivers(self, receivers: usize) -> Self {
+        let pieces_min = if receivers == 1 { DIRECT_PIECES_MIN } else { FORWARDED_PIECES_MIN };
+        Self { pieces_min, ..self }
     }
 
     /// The window of the source's file system.
@@ -258,7 +269,7 @@ impl Origin {
             order: *order,
             // Only the holder of the key can compute this signature, so the salt is unpredictable.
             salt: *blake3::hash(&sign(identity, SALT_DOMAIN, order, &[])?).as_bytes(),
-            piece_bytes: piece_bytes(bytes, data_bytes).max(piece_bytes_min),
+            piece_bytes: piece_bytes(bytes, data_bytes, self.pieces_min).max(piece_bytes_min),
             files,
             bytes,
             data_bytes,
@@ -407,15 +418,19 @@ fn read_extent(reader: &mut TreeReader, extent: &Extent<'_>, out: &mut [u8]) -> 
     read.map_err(|error| Error::system(error, "read it", extent.entry.name))
 }
 
-/// Chooses the largest piece size that gives at least 1,024 pieces of data. Holes take no time to send, but their
-/// pieces must not make the manifest huge.
-fn piece_bytes(bytes: u64, data_bytes: u64) -> u32 {
-    let wanted = (data_bytes >> 10).max(bytes >> 16).clamp(PIECE_BYTES_MIN.into(), PIECE_BYTES_MAX.into());
+/// Chooses the largest piece size that gives at least `pieces_min` pieces of data. Holes take no time to send, but
+/// their pieces must not make the manifest huge.
+fn piece_bytes(bytes: u64, data_bytes: u64, pieces_min: u64) -> u32 {
+    let wanted =
+        (data_bytes / pieces_min).max(bytes >> 16).clamp(PIECE_BYTES_MIN.into(), PIECE_BYTES_MAX.into());
     1 << wanted.ilog2()
 }
 
 /// Every piece costs a digest, and every delta a header. With smaller pieces, that would exceed the size of small changes.
 const NEXT_VERSION_PIECE_BYTES_MIN: u32 = 256 << 10;
+const FORWARDED_PIECES_MIN: u64 = 1024;
+/// A piece travels on one lane. With fewer pieces, most lanes would be idle while the last ones arrive.
+const DIRECT_PIECES_MIN: u64 = 512;
 const SALT_DOMAIN: &[u8] = b"dwcp manifest salt\0";
 const CONTENT_ID_BYTES: u64 = 16;
 
@@ -425,6 +440,7 @@ mod tests {
 
     #[test]
     fn orders_of_32_mib_or_more_have_a_thousand_pieces() {
+        let piece_bytes = |bytes, data_bytes| piece_bytes(bytes, data_bytes, FORWARDED_PIECES_MIN);
         for bytes in [32 << 20, 100 << 20, 256 << 20, (512 << 20) - 1, 2 << 40] {
             assert!(bytes / u64::from(piece_bytes(bytes, bytes)) >= 1024, "{bytes}");
         }

@@ -26,6 +26,7 @@ pub(super) struct Pulling {
     pub(super) lease: Bucket,
     pub(super) piece_bytes: usize,
     window: Option<u32>,
+    pub(super) has_one_partner: bool,
 }
 
 struct Arrival {
@@ -57,6 +58,7 @@ impl Pulling {
             lease: Bucket::default(),
             piece_bytes: PIECE_BYTES_MAX as usize,
             window: None,
+            has_one_partner: false,
         }
     }
 
@@ -97,8 +99,13 @@ impl Pulling {
             _ => None,
         };
         let accepts_delta = piece.is_some_and(|piece| storage.encoding(piece) == Encoding::Delta);
-        if let Some(upstream) = self.links.get_mut(&to) {
-            upstream.link.send(&Frame::Request(RequestFrame { request, accepts_delta }));
+        let frame = Frame::Request(RequestFrame { request, accepts_delta });
+        let Some(upstream) = self.links.get_mut(&to) else { return };
+        // The source times these reports to compare its receivers. If there is only one, a report is not worth its own packet.
+        if self.has_one_partner && matches!(request, Request::Have { .. }) {
+            upstream.link.defer(&frame);
+        } else {
+            upstream.link.send(&frame);
         }
     }
 
@@ -113,10 +120,8 @@ impl Pulling {
                 Feed { core, time, from, rtt_us, arrived, received_bytes: 0, has_progressed: false };
             has_more |= upstream.receive(cx.now, &mut feed);
             let Feed { received_bytes, has_progressed, .. } = feed;
-            if has_progressed && upstream.link.has_several_paths() {
-                core.handle(time, Input::Arriving { from, pieces: upstream.arriving() });
-            }
             if has_progressed {
+                core.handle(time, Input::Arriving { from, pieces: upstream.arriving() });
                 core.handle(time, Input::Progress { from });
             }
             self.lease.charge(received_bytes);

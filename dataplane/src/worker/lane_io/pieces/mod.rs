@@ -210,8 +210,10 @@ impl Lane {
         let mut batch = Batch::new(cx.proactor.bytes_mut(span), sealer);
         pieces.writer.write(&mut batch, data_bytes_max)?;
         let length = batch.length();
-        // The swarm thread can now give the lane another item, or load one into the memory that is free.
-        if !wanted_item && pieces.counters.wants_item() || pieces.writer.item_count() < items {
+        // The swarm thread can now give the lane another item, or load one into the memory that is free. If the lane still
+        // has enough data, that load can wait until the lane wants more.
+        let has_finished_item = pieces.writer.item_count() < items;
+        if pieces.counters.wants_item() && (!wanted_item || has_finished_item) {
             cx.swarms.wake();
         }
         if length == 0 {
