@@ -11,12 +11,14 @@ use crate::units;
 
 /// Whether the peer's paths show more than its summary does.
 pub(crate) fn are_notable(peer: &PeerStats) -> bool {
-    peer.paths.len() > 1 || peer.paths.iter().any(|path| path.fault.is_some())
+    // The dataplane reports a new peer's paths after a delay, so the configured addresses count too.
+    !peer.addresses.is_empty() || peer.paths.len() > 1 || peer.paths.iter().any(|path| path.fault.is_some())
 }
 
 /// Has the node dial the peer's paths that have no lane, and updates `peer` with the result.
 pub(crate) async fn probe(client: &Client, peer: &mut PeerStats) -> Result<(), ClientError> {
-    if peer.paths.iter().all(|path| path.lanes > 0) {
+    // An empty list has not been reported yet. The dataplane reports it before it answers the ping.
+    if !peer.paths.is_empty() && peer.paths.iter().all(|path| path.lanes > 0) {
         return Ok(());
     }
     let deadline = Instant::now() + PROBE_TIMEOUT;

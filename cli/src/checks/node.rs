@@ -311,7 +311,7 @@ pub(crate) async fn peers(config: &Config, node: Option<&Client>) -> Vec<Check> 
         let next = "add one with `dwcp peers add`; `dwcp identity` on the peer prints its fingerprint";
         return vec![Check::warn("peers", "no peers are configured", next)];
     }
-    listed.retain(paths::needs_probe);
+    listed.retain(|peer| paths::needs_probe(peer, &config.transport.uplinks));
     let mut probes = JoinSet::new();
     for peer in config.peers.iter().filter(|peer| listed.iter().all(|other| other.name != peer.name)) {
         probes.spawn(addresses_check(peer.clone(), node.cloned()));

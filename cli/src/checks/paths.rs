@@ -67,10 +67,14 @@ pub(super) fn alternatives(mut checks: Vec<Check>) -> Vec<Check> {
 }
 
 /// Whether only the node can check the peer, because a connection to its first address would not cover its paths.
-pub(super) fn needs_probe(peer: &PeerStats) -> bool {
+pub(super) fn needs_probe(peer: &PeerStats, uplinks: &[Uplink]) -> bool {
+    // The dataplane reports a new peer's paths after a delay, so the configuration counts too.
+    let may_use_uplinks = peer.paths.is_empty() && !uplinks.is_empty() && peer.address.is_some();
     let escapes_ping =
         |path: &NetworkPath| matches!(path.fault, Some(PathFault::SmallPackets | PathFault::Flapping));
-    peer.paths.iter().any(|path| !peer.addresses.is_empty() || path.uplink.is_some() || escapes_ping(path))
+    !peer.addresses.is_empty()
+        || may_use_uplinks
+        || peer.paths.iter().any(|path| path.uplink.is_some() || escapes_ping(path))
 }
 
 /// Probes the paths to a peer, and gives each one a line.
@@ -84,7 +88,9 @@ pub(super) async fn peer(node: &Client, mut peer: PeerStats) -> Check {
     let evidence = lines.join("\n");
     let next = format!("dwcp path {}", quoted(&peer.name));
     let is_unusable = |path: &NetworkPath| matches!(path.state, PathState::Down | PathState::Connecting);
-    if peer.paths.iter().all(is_unusable) {
+    if peer.paths.is_empty() {
+        Check::skipped(id, format!("the node has reported no path\n{evidence}").trim_end().to_owned())
+    } else if peer.paths.iter().all(is_unusable) {
         Check::fail(id, evidence, next)
     } else if peer.paths.iter().any(|path| is_unusable(path) || path.fault.is_some()) {
         Check::warn(id, evidence, next)

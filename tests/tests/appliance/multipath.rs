@@ -188,6 +188,22 @@ fn an_address_of_another_node_is_named() {
 }
 
 #[test]
+fn paths_are_listed_directly_after_a_start() {
+    let Some(sites) = Sites::peers(&json!([])) else { return };
+    for command in ["path far", "doctor"] {
+        sites.near.restart();
+        let output = sites.near.run(command).output();
+        let is_listed = |address| {
+            output.lines().any(|line| {
+                line.contains(address)
+                    && ["idle", "active", "connecting"].iter().any(|state| line.contains(state))
+            })
+        };
+        assert!(is_listed(FIRST) && is_listed(SECOND), "{output}");
+    }
+}
+
+#[test]
 fn a_tunnelled_connection_moves_to_the_other_link() {
     let Some(sites) = Sites::peers(&second_uplink(json!({"standby": true}))) else { return };
     let listener = sites.links[0].second().run(|| TcpListener::bind("127.0.0.1:7001")).unwrap();
