@@ -196,15 +196,6 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="DWCPTunnelDown", instance="a", listen="127.0.0.1:5433"}', value: 1}
-  - name: a copy of the state that is two days old
-    interval: 4m
-    input_series:
-      - {series: 'dwcp_backup_last_success_timestamp_seconds{job="dwcp-manager",instance="a"}', values: '0x440'}
-    promql_expr_test:
-      - expr: 'sum by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 28h
-        exp_samples:
-          - {labels: '{alertname="DWCPBackupStale"}', value: 1}
   - name: an unusable model
     interval: 30s
     input_series:
@@ -294,23 +285,6 @@ tests:
         exp_samples:
           - {labels: '{alertname="DWCPCopiesMissing", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPDataSetUnavailable", instance="b"}', value: 1}
-  - name: a failed hook alerts once for all members, and an absent site only after a day
-    interval: 4m
-    input_series:
-      - {series: 'dwcp_release_sites{job="dwcp-manager",instance="a",destination="app",state="hook_failed"}', values: '1x5 0x360'}
-      - {series: 'dwcp_release_sites{job="dwcp-manager",instance="b",destination="app",state="hook_failed"}', values: '1x5 0x360'}
-      - {series: 'dwcp_release_sites{job="dwcp-manager",instance="a",destination="app",state="current"}', values: '9x365'}
-      - {series: 'dwcp_release_sites{job="dwcp-manager",instance="a",destination="app",state="ready"}', values: '5x365'}
-      - {series: 'dwcp_release_sites{job="dwcp-manager",instance="a",destination="menu",state="absent"}', values: '2x365'}
-    promql_expr_test:
-      - expr: 'sum by (alertname, destination) (ALERTS{alertstate="firing",destination!=""})'
-        eval_time: 15m
-        exp_samples:
-          - {labels: '{alertname="DWCPReleaseFailed", destination="app"}', value: 1}
-      - expr: 'sum by (alertname, destination) (ALERTS{alertstate="firing",destination!=""})'
-        eval_time: 24h5m
-        exp_samples:
-          - {labels: '{alertname="DWCPSitesBehind", destination="menu"}', value: 1}
   - name: a path that fails, one that has never worked, and a peer that fails
     interval: 1m
     input_series:

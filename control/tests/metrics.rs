@@ -90,8 +90,9 @@ fn prometheus_accepts_the_page_and_finds_every_series_of_the_alerts() {
     let samples = page.lines().filter(|line| !line.starts_with('#'));
     let scraped: Vec<(String, BTreeSet<String>)> =
         samples.filter_map(|line| line.rsplit_once(' ')).map(|(series, _)| parts(series)).collect();
-    let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs/prometheus/dwcp.rules.test.yml");
-    let rules = std::fs::read_to_string(rules).unwrap();
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs/prometheus");
+    let read = |name| std::fs::read_to_string(directory.join(name)).unwrap();
+    let rules = ["dwcp.rules.test.yml", "dwcp.rules.day.test.yml"].map(read).concat();
     let tried = rules.lines().filter_map(|line| line.trim().strip_prefix("- {series: '")?.split('\'').next());
     // Prometheus and kube-state-metrics provide some series.
     for series in

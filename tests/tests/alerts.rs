@@ -37,13 +37,14 @@ fn prometheus_accepts_the_rules() {
 
 #[test]
 fn every_alert_fires_when_it_should_and_not_on_idle_nodes() {
-    let Some((succeeded, text)) = run_promtool(&["test", "rules"], &rules().join("dwcp.rules.test.yml"))
-    else {
-        return;
-    };
-    assert!(succeeded, "{text}");
+    let mut tests = String::new();
+    for name in ["dwcp.rules.test.yml", "dwcp.rules.day.test.yml"] {
+        let file = rules().join(name);
+        let Some((succeeded, text)) = run_promtool(&["test", "rules"], &file) else { return };
+        assert!(succeeded, "{name}: {text}");
+        tests += &std::fs::read_to_string(file).unwrap();
+    }
     let alerts = std::fs::read_to_string(rules().join("dwcp.rules.yml")).unwrap();
-    let tests = std::fs::read_to_string(rules().join("dwcp.rules.test.yml")).unwrap();
     for name in alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
         let forms = [format!("alertname=\"{name}\""), format!("alertname: {name}\n        exp_alerts:\n")];
         assert!(forms.iter().any(|form| tests.contains(form)), "{name} is never seen firing");

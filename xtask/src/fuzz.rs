@@ -82,7 +82,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 /// # Errors
 /// Compilation fails, or clippy warns.
 pub(crate) fn check() -> Result<()> {
-    shell::run(cargo("clippy").args(["--quiet", "--locked", "--", "-D", "warnings"]))
+    // Clippy links nothing, so libFuzzer itself need not be compiled.
+    shell::run(cargo("clippy").args(["--quiet", "--locked", "--no-default-features", "--", "-D", "warnings"]))
 }
 
 fn wanted(arguments: &[String]) -> Result<(Vec<&'static str>, u32), String> {
