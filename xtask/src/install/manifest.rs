@@ -274,6 +274,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/models/compression.md",
     "docs/models/predictor.md",
     "docs/openapi.json",
+    "docs/options.md",
     "docs/runbook.md",
     "docs/testing.md",
 ];
