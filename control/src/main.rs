@@ -1,6 +1,5 @@
 //! `dwcp-control`, the control daemon. It serves the HTTP API, manages jobs, and configures and monitors the dataplane;
 //! payload never passes through it. This file starts and stops its threads and tasks.
-mod allocator;
 mod app;
 mod arguments;
 mod auth;
@@ -16,6 +15,7 @@ mod monitoring;
 mod peers;
 mod prediction;
 mod rollout;
+mod scheduler;
 mod selector;
 mod settings;
 mod state;

@@ -6,13 +6,13 @@ use dwcp_sys::service::Notifier;
 
 use crate::app::App;
 use crate::{
-    allocator, cluster, fleet, hooks, models, monitoring, prediction, rollout, selector, transfers, watches,
+    cluster, fleet, hooks, models, monitoring, prediction, rollout, scheduler, selector, transfers, watches,
 };
 
 /// Spawns the tasks that run on the async runtime until the process exits. The IPC thread is started separately.
 pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     cluster::tasks::start(app).await;
-    tokio::spawn(allocator::tasks::run(Arc::clone(app)));
+    tokio::spawn(scheduler::tasks::run(Arc::clone(app)));
     tokio::spawn(transfers::tasks::run(Arc::clone(app)));
     tokio::spawn(selector::tasks::run(Arc::clone(app)));
     tokio::spawn(rollout::tasks::run(Arc::clone(app)));

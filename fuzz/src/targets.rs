@@ -1,5 +1,5 @@
 //! Fuzz targets: functions that take arbitrary bytes and panic if a decoder misbehaves. `cargo xtask fuzz` runs them
-//! with coverage guidance. A test of `crates/transfersim` runs them with a few inputs in every test run, so that they
+//! with coverage guidance. A test of `sim/transfersim` runs them with a few inputs in every test run, so that they
 //! keep working.
 //!
 //! The targets compute valid checksums, because a checksum would stop a fuzzer but not an attacker.

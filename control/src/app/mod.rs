@@ -23,7 +23,6 @@ use dwcp_cluster::Cluster;
 use dwcp_config::Config;
 use dwcp_sys::doorbell::Doorbell;
 
-use crate::allocator::Allocator;
 use crate::auth::tokens::Keyring;
 use crate::cluster::gossip::Gossip;
 use crate::cluster::mesh::ActiveMesh;
@@ -41,6 +40,7 @@ use crate::monitoring::stats::{HostLimits, HttpStats};
 use crate::monitoring::traces::Traces;
 use crate::prediction::Predictions;
 use crate::rollout::Rollouts;
+use crate::scheduler::Scheduler;
 use crate::selector::Selector;
 use crate::settings::ActiveConfig;
 use crate::state::NodeState;
@@ -71,7 +71,7 @@ pub(crate) struct App {
     pub(crate) health: HealthCache,
     /// Wakes the monitor before its next tick.
     pub(crate) monitor_wake: tokio::sync::Notify,
-    pub(crate) allocator: Allocator,
+    pub(crate) scheduler: Scheduler,
     pub(crate) http: HttpStats,
     pub(crate) recent_rates: RecentRates,
     pub(crate) listeners: ListenerStatus,
@@ -146,7 +146,7 @@ impl App {
             arrivals: Arrivals::default(),
             health: HealthCache::default(),
             monitor_wake: tokio::sync::Notify::new(),
-            allocator: Allocator::default(),
+            scheduler: Scheduler::default(),
             http: HttpStats::default(),
             recent_rates: RecentRates::default(),
             listeners: ListenerStatus::default(),
@@ -215,16 +215,16 @@ impl App {
         let result = change(&mut state, now);
         while let Some(effect) = state.jobs.poll_effect() {
             // A job is stored whenever it begins, changes or ends.
-            self.allocator.wake.notify_one();
+            self.scheduler.wake.notify_one();
             self.write_job(effect.record, effect.then);
         }
         if let Some(batch) = state.incoming.poll_batch() {
             // So is a job that a peer starts.
-            self.allocator.wake.notify_one();
+            self.scheduler.wake.notify_one();
             self.write_incoming(batch);
         }
         if state.peer_messages.take_news() {
-            self.allocator.wake.notify_one();
+            self.scheduler.wake.notify_one();
         }
         let has_commands = state.jobs.has_commands();
         drop(state);

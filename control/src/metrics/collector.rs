@@ -63,7 +63,7 @@ impl Collector for NodeCollector {
         node::process(&mut page, now.uptime, settings.dialect());
         node::resources(&mut page, app, config, now.uptime);
         super::rollout::rollout(&mut page, app);
-        super::allocator::allocator(&mut page, &app.allocator, &app.placement_stats());
+        super::scheduler::scheduler(&mut page, &app.scheduler, &app.placement_stats());
         super::placement::placement(&mut page, &app.pools.stats());
         super::selector::selector(&mut page, app);
         cluster::cluster(&mut page, &app.cluster);

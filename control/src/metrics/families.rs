@@ -218,7 +218,7 @@ families! {
     "dwcp_itp_deadlines_total" Counter "Deadlines of ended transfers, by whether they were met.";
     "dwcp_itp_promises_total" Counter "Promised deadlines of ended transfers, by whether they were kept.";
     "dwcp_itp_deadlines_at_risk" Gauge "Unfinished transfers whose deadline is at risk or infeasible.";
-    "dwcp_itp_capped_transfers" Gauge "Transfers that the allocator holds back in favour of others.";
+    "dwcp_itp_capped_transfers" Gauge "Transfers that the scheduler holds back in favour of others.";
     "dwcp_itp_placements_total" Counter "Copies of data sets that this node asked for, by the result on the first member that it chose.";
     "dwcp_itp_placement_success_ratio" Gauge "Share of those copies that were verified there in time; absent until one has ended.";
     "dwcp_itp_datasets" Gauge "Data sets in the cluster.";

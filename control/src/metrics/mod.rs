@@ -1,6 +1,5 @@
 //! Prometheus metrics. [`families`] declares every name once. [`collector`] reads the monitor's latest snapshot at each
 //! scrape, so a scrape adds no load to the dataplane. The other modules each add the samples of one area to a [`page`].
-mod allocator;
 mod cluster;
 mod collector;
 mod dataplane;
@@ -16,6 +15,7 @@ mod paths;
 mod placement;
 mod prediction;
 mod rollout;
+mod scheduler;
 mod selector;
 mod swarm;
 

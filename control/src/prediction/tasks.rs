@@ -34,7 +34,7 @@ fn tick(app: &App) {
     let (mesh, choice) = (app.mesh(), app.models.predictor());
     let order_rates = order_rates(app);
     let order_sends = order_sends(app);
-    let backlogs = app.allocator.backlogs();
+    let backlogs = app.scheduler.backlogs();
     let mut state = app.lock();
     let now = app.now();
     let observation = Observation {

@@ -147,14 +147,14 @@ fn file_stream(file: std::fs::File) -> ReceiverStream<std::io::Result<Bytes>> {
     tokio::spawn(async move {
         let mut file = tokio::fs::File::from_std(file);
         loop {
-            let mut piece = Vec::with_capacity(PIECE_BYTES);
-            let piece = match file.read_buf(&mut piece).await {
+            let mut block = Vec::with_capacity(BLOCK_BYTES);
+            let block = match file.read_buf(&mut block).await {
                 Ok(0) => return,
-                read => read.map(|_| piece.into()),
+                read => read.map(|_| block.into()),
             };
-            let is_last = piece.is_err();
+            let is_last = block.is_err();
             // The client may have disconnected.
-            if sender.send(piece).await.is_err() || is_last {
+            if sender.send(block).await.is_err() || is_last {
                 return;
             }
         }
@@ -167,9 +167,9 @@ async fn receive(body: Body, target: &Path) -> Result<(), ApiError> {
     let mut file = tokio::fs::File::create(target).await.map_err(write_error)?;
     let mut stream = body.into_data_stream();
     let mut total = 0;
-    while let Some(piece) = stream.next().await {
-        let piece = piece.map_err(|_| ApiError::invalid("the request body is truncated"))?;
-        total += piece.len() as u64;
+    while let Some(block) = stream.next().await {
+        let block = block.map_err(|_| ApiError::invalid("the request body is truncated"))?;
+        total += block.len() as u64;
         if total > BACKUP_BYTES_MAX {
             let detail = format!("the backup exceeds the limit of {BACKUP_BYTES_MAX} bytes");
             return Err(ApiError::new(
@@ -179,7 +179,7 @@ async fn receive(body: Body, target: &Path) -> Result<(), ApiError> {
                 detail,
             ));
         }
-        file.write_all(&piece).await.map_err(write_error)?;
+        file.write_all(&block).await.map_err(write_error)?;
     }
     file.flush().await.map_err(write_error)?;
     file.sync_all().await.map_err(write_error)
@@ -191,7 +191,7 @@ fn write_failed(reason: &str) -> ApiError {
 }
 
 const SQLITE: &str = "application/vnd.sqlite3";
-const PIECE_BYTES: usize = 256 << 10;
+const BLOCK_BYTES: usize = 256 << 10;
 
 #[cfg(test)]
 mod tests {

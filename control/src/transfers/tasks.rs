@@ -16,7 +16,7 @@ pub(crate) async fn run(app: Arc<App>) {
         tokio::select! {
             () = ticks::until_next(TICK) => {}
             () = app.sampler_wake.notified() => {}
-            Some(_) = running.join_next() => app.allocator.wake.notify_one(),
+            Some(_) = running.join_next() => app.scheduler.wake.notify_one(),
         }
         let wanted = app.lock().jobs.start_sampling(RUNNING_MAX - running.len());
         for (id, request) in wanted {

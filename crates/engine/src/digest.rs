@@ -1,18 +1,18 @@
-//! Computes the BLAKE3 digest of an object from the digests of its pieces, which may arrive in any order.
+//! Computes the BLAKE3 digest of an object from the digests of its slices, which may arrive in any order.
 //!
-//! A piece of [`PIECE_BYTES`], or a power-of-two multiple of that up to [`CHUNK_BYTES`], is a complete subtree of the
-//! BLAKE3 tree (BLAKE3 specification, section 2.1). Its chaining value can therefore be computed while the piece is in
+//! A slice of [`SLICE_BYTES`], or a power-of-two multiple of that up to [`CHUNK_BYTES`], is a complete subtree of the
+//! BLAKE3 tree (BLAKE3 specification, section 2.1). Its chaining value can therefore be computed while the slice is in
 //! the CPU cache, and only 32 bytes go to the object's home worker. Siblings are merged as soon as both are known, so
 //! memory use depends on the number of gaps, not on the size of the object.
 //!
 //! BLAKE3 binds every block to its offset, so a hole costs as much as data. The *sparse digest* is the same tree with
-//! one more rule: a subtree of at least [`PIECE_BYTES`] that holds only zeros has the value [`ZEROS`]. A hole of any
+//! one more rule: a subtree of at least [`SLICE_BYTES`] that holds only zeros has the value [`ZEROS`]. A hole of any
 //! length then costs a few merges, and the digest still depends only on the content, not on which zeros are holes. It
 //! does not cover the length of trailing zeros, so the size must be compared as well.
 use alloc::collections::BTreeMap;
 
 use blake3::hazmat::{Mode, merge_subtrees_non_root, merge_subtrees_root};
-use dwcp_abi::wire::{CHUNK_BYTES, HOLE_BYTES_MAX, PIECE_BYTES};
+use dwcp_abi::wire::{CHUNK_BYTES, HOLE_BYTES_MAX, SLICE_BYTES};
 
 use crate::io::Hash;
 
@@ -23,12 +23,12 @@ pub static ZERO_CHUNK: [u8; CHUNK_BYTES as usize] = [0; CHUNK_BYTES as usize];
 /// value can be found.
 pub const ZEROS: Hash = [0xff; 32];
 
-/// Chaining values of an object's pieces, merged as far as possible.
+/// Chaining values of an object's slices, merged as far as possible.
 #[derive(Debug)]
 pub struct SubtreeDigests {
     size: u64,
     leaves: u64,
-    /// Keyed by level and index. Level 0 holds the smallest pieces.
+    /// Keyed by level and index. Level 0 holds the smallest slices.
     nodes: BTreeMap<(u8, u64), Hash>,
     root: Option<Hash>,
 }
@@ -38,12 +38,12 @@ impl SubtreeDigests {
     #[must_use]
     pub fn new(size: u64) -> Self {
         let root = (size == 0).then(|| *blake3::hash(b"").as_bytes());
-        Self { size, leaves: size.div_ceil(u64::from(PIECE_BYTES)), nodes: BTreeMap::new(), root }
+        Self { size, leaves: size.div_ceil(u64::from(SLICE_BYTES)), nodes: BTreeMap::new(), root }
     }
 
-    /// Hashes one piece for [`SubtreeDigests::insert`].
+    /// Hashes one slice for [`SubtreeDigests::insert`].
     ///
-    /// `offset` must be a multiple of the piece's full length, and `bytes` must not be empty. `size` is the object's
+    /// `offset` must be a multiple of the slice's full length, and `bytes` must not be empty. `size` is the object's
     /// size.
     #[must_use]
     pub fn leaf(bytes: &[u8], offset: u64, size: u64) -> Hash {
@@ -57,12 +57,12 @@ impl SubtreeDigests {
     /// Like [`SubtreeDigests::leaf`], for a sparse digest.
     #[must_use]
     pub fn sparse_leaf(bytes: &[u8], offset: u64, size: u64) -> Hash {
-        let pieces = bytes.chunks(PIECE_BYTES as usize);
-        let zeros = pieces.clone().filter(|piece| **piece == ZERO_CHUNK[..piece.len()]).count();
+        let slices = bytes.chunks(SLICE_BYTES as usize);
+        let zeros = slices.clone().filter(|slice| **slice == ZERO_CHUNK[..slice.len()]).count();
         if zeros == 0 {
             return Self::leaf(bytes, offset, size);
         }
-        if zeros == pieces.len() {
+        if zeros == slices.len() {
             return ZEROS;
         }
         let (left, right) = bytes.split_at(bytes.len().next_power_of_two() / 2);
@@ -82,11 +82,11 @@ impl SubtreeDigests {
         leaf
     }
 
-    /// Adds the digest of the `length` bytes at `offset`, which must satisfy [`is_piece`]. If the digest is [`ZEROS`],
-    /// they may satisfy [`is_long_hole`] instead. Pieces must not overlap.
+    /// Adds the digest of the `length` bytes at `offset`, which must satisfy [`is_slice`]. If the digest is [`ZEROS`],
+    /// they may satisfy [`is_long_hole`] instead. Slices must not overlap.
     pub fn insert(&mut self, offset: u64, length: u64, digest: Hash) {
         let is_hole = digest == ZEROS && is_long_hole(offset, length, self.size);
-        if !(is_hole || is_piece(offset, length, self.size)) || self.root.is_some() {
+        if !(is_hole || is_slice(offset, length, self.size)) || self.root.is_some() {
             return;
         }
         if length == self.size {
@@ -96,8 +96,8 @@ impl SubtreeDigests {
         if is_hole {
             return self.place_zeros(offset, offset + length);
         }
-        let level = (length.div_ceil(u64::from(PIECE_BYTES))).next_power_of_two().ilog2() as u8;
-        self.place(level, (offset / u64::from(PIECE_BYTES)) >> level, digest);
+        let level = (length.div_ceil(u64::from(SLICE_BYTES))).next_power_of_two().ilog2() as u8;
+        self.place(level, (offset / u64::from(SLICE_BYTES)) >> level, digest);
     }
 
     /// The object's digest, once every chunk has been inserted.
@@ -108,7 +108,7 @@ impl SubtreeDigests {
 
     /// Covers a range with the largest complete subtrees.
     fn place_zeros(&mut self, start: u64, end: u64) {
-        let (mut at, end) = (start / u64::from(PIECE_BYTES), end.div_ceil(u64::from(PIECE_BYTES)));
+        let (mut at, end) = (start / u64::from(SLICE_BYTES), end.div_ceil(u64::from(SLICE_BYTES)));
         while at < end {
             let level = at.trailing_zeros().min((end - at).ilog2());
             self.place(level as u8, at >> level, ZEROS);
@@ -165,15 +165,15 @@ pub fn is_long_hole(offset: u64, length: u64, size: u64) -> bool {
 }
 
 /// Whether this range of an object of `size` bytes is a complete subtree of at most [`CHUNK_BYTES`]. Its length must be
-/// a power-of-two multiple of [`PIECE_BYTES`] and its offset aligned to that length. The last piece of the object may
+/// a power-of-two multiple of [`SLICE_BYTES`] and its offset aligned to that length. The last slice of the object may
 /// be shorter.
 #[must_use]
-pub fn is_piece(offset: u64, length: u64, size: u64) -> bool {
+pub fn is_slice(offset: u64, length: u64, size: u64) -> bool {
     let is_inside = size.checked_sub(length).is_some_and(|last| offset <= last);
     if length == 0 || length > u64::from(CHUNK_BYTES) || !is_inside {
         return false;
     }
-    let full = length.next_power_of_two().max(u64::from(PIECE_BYTES));
+    let full = length.next_power_of_two().max(u64::from(SLICE_BYTES));
     offset.is_multiple_of(full) && (length == full || offset + length == size)
 }
 
@@ -183,14 +183,14 @@ mod tests {
 
     use super::*;
 
-    /// Hashes `data` in pieces of `piece` bytes, in the given order.
-    fn digest_in_order(data: &[u8], piece: usize, order: impl Fn(usize) -> usize) -> Hash {
+    /// Hashes `data` in slices of `slice` bytes, in the given order.
+    fn digest_in_order(data: &[u8], slice: usize, order: impl Fn(usize) -> usize) -> Hash {
         let size = data.len() as u64;
         let mut digests = SubtreeDigests::new(size);
-        let pieces: Vec<&[u8]> = data.chunks(piece).collect();
-        for step in 0..pieces.len() {
+        let slices: Vec<&[u8]> = data.chunks(slice).collect();
+        for step in 0..slices.len() {
             let index = order(step);
-            let (offset, bytes) = ((index * piece) as u64, pieces[index]);
+            let (offset, bytes) = ((index * slice) as u64, slices[index]);
             digests.insert(offset, bytes.len() as u64, SubtreeDigests::leaf(bytes, offset, size));
         }
         assert!(digests.nodes.is_empty());
@@ -210,17 +210,17 @@ mod tests {
         {
             let data = &data[..length];
             let expected = *blake3::hash(data).as_bytes();
-            for piece in [chunk, chunk / 4, PIECE_BYTES as usize] {
-                let pieces = length.div_ceil(piece);
-                assert_eq!(digest_in_order(data, piece, |step| step), expected, "{length} forwards");
+            for slice in [chunk, chunk / 4, SLICE_BYTES as usize] {
+                let slices = length.div_ceil(slice);
+                assert_eq!(digest_in_order(data, slice, |step| step), expected, "{length} forwards");
                 assert_eq!(
-                    digest_in_order(data, piece, |step| pieces - 1 - step),
+                    digest_in_order(data, slice, |step| slices - 1 - step),
                     expected,
                     "{length} backwards"
                 );
-                if pieces == 7 || pieces == 10 {
+                if slices == 7 || slices == 10 {
                     assert_eq!(
-                        digest_in_order(data, piece, |step| step * 3 % pieces),
+                        digest_in_order(data, slice, |step| step * 3 % slices),
                         expected,
                         "{length} scattered"
                     );
@@ -230,14 +230,14 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_one_object_may_differ_in_length() {
-        let least = PIECE_BYTES as usize;
+    fn slices_of_one_object_may_differ_in_length() {
+        let least = SLICE_BYTES as usize;
         for last in [1, least - 1, least, 3 * least, 5 * least + 9] {
             let data = data(2 * CHUNK_BYTES as usize + last);
             let (size, mut at, mut digests) = (data.len() as u64, 0, SubtreeDigests::new(data.len() as u64));
             for length in [CHUNK_BYTES as usize, 4 * least, least, least, 2 * least, last] {
                 let bytes = &data[at..at + length];
-                assert!(is_piece(at as u64, length as u64, size), "{at} {length}");
+                assert!(is_slice(at as u64, length as u64, size), "{at} {length}");
                 digests.insert(at as u64, length as u64, SubtreeDigests::leaf(bytes, at as u64, size));
                 at += length;
             }
@@ -246,14 +246,14 @@ mod tests {
     }
 
     #[test]
-    fn sparse_digest_depends_on_the_content_and_not_on_its_pieces_or_holes() {
-        let (chunk, least) = (CHUNK_BYTES as usize, PIECE_BYTES as usize);
-        let sparse = |bytes: &[u8], piece: usize, holes: &[(usize, usize)]| {
+    fn sparse_digest_depends_on_the_content_and_not_on_its_slices_or_holes() {
+        let (chunk, least) = (CHUNK_BYTES as usize, SLICE_BYTES as usize);
+        let sparse = |bytes: &[u8], slice: usize, holes: &[(usize, usize)]| {
             let (size, mut digests) = (bytes.len() as u64, SubtreeDigests::new(bytes.len() as u64));
-            for (at, piece) in (0..).step_by(piece).zip(bytes.chunks(piece)) {
+            for (at, slice) in (0..).step_by(slice).zip(bytes.chunks(slice)) {
                 if !holes.iter().any(|&(start, end)| (start..end).contains(&at)) {
-                    let leaf = SubtreeDigests::sparse_leaf(piece, at as u64, size);
-                    digests.insert(at as u64, piece.len() as u64, leaf);
+                    let leaf = SubtreeDigests::sparse_leaf(slice, at as u64, size);
+                    digests.insert(at as u64, slice.len() as u64, leaf);
                 }
             }
             holes.iter().for_each(|&(start, end)| digests.insert(start as u64, (end - start) as u64, ZEROS));
@@ -277,18 +277,18 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_are_not_subtrees_are_not_pieces() {
-        let (least, chunk) = (u64::from(PIECE_BYTES), u64::from(CHUNK_BYTES));
+    fn ranges_that_are_not_subtrees_are_not_slices() {
+        let (least, chunk) = (u64::from(SLICE_BYTES), u64::from(CHUNK_BYTES));
         let size = 4 * chunk + 5;
         for (offset, length) in
             [(0, 0), (0, least - 1), (0, 3 * least), (least, 2 * least), (1, least), (0, 2 * chunk)]
         {
-            assert!(!is_piece(offset, length, size), "{offset} {length}");
+            assert!(!is_slice(offset, length, size), "{offset} {length}");
         }
         for (offset, length) in [(4 * chunk, 6), (u64::MAX - 4, 5), (u64::MAX, u64::MAX), (size, 1)] {
-            assert!(!is_piece(offset, length, size), "{offset} {length}");
+            assert!(!is_slice(offset, length, size), "{offset} {length}");
         }
-        assert!(!is_piece(0, least, 5), "longer than the object");
-        assert!(is_piece(4 * chunk, 5, size) && is_piece(0, 5, 5) && is_piece(0, chunk, size));
+        assert!(!is_slice(0, least, 5), "longer than the object");
+        assert!(is_slice(4 * chunk, 5, size) && is_slice(0, 5, 5) && is_slice(0, chunk, size));
     }
 }

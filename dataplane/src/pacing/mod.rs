@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::{Fairness, PathLimit};
-use dwcp_abi::wire::PIECE_BYTES;
+use dwcp_abi::wire::SLICE_BYTES;
 use dwcp_engine::{
     Congestion, Demand, LONG_RTT_NS, PathConfig, PathId, PathMode, PathSample, RateController, RateDecision,
     Reason,
@@ -444,7 +444,7 @@ impl Path {
         let peak = rate_bytes_per_s.or(self.backlogged_peak.max());
         let bdp = |rate: u64| u128::from(rate) * u128::from(self.rtt_min_ns) / 1_000_000_000;
         // Before any rate is measured, assume one piece per lane.
-        let first = u128::from(lanes.unwrap_or(0)) * u128::from(PIECE_BYTES);
+        let first = u128::from(lanes.unwrap_or(0)) * u128::from(SLICE_BYTES);
         let window = peak.map_or(first, bdp);
         PacingDecision {
             flows: Vec::new(),

@@ -77,7 +77,7 @@ fn an_unmeasured_path_has_a_window_of_one_piece_per_lane() {
     let measured = Measurement { rtt_min_ns: 50_000_000, ..QUIET };
     let decision =
         Paths::default().report_jobs(PeerId(1), 0, &measured, &PathLimits::default(), Instant::now());
-    assert_eq!((decision.lanes, decision.window_bytes), (Some(16), 16 * u64::from(PIECE_BYTES)));
+    assert_eq!((decision.lanes, decision.window_bytes), (Some(16), 16 * u64::from(SLICE_BYTES)));
 }
 
 #[test]

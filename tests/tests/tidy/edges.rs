@@ -37,6 +37,7 @@ const MAP: &[(&str, &[&str])] = &[
             "log",
             "models",
             "policy",
+            "scheduler",
             "sys",
             "version",
         ],
@@ -46,7 +47,7 @@ const MAP: &[(&str, &[&str])] = &[
         &["abi", "baselines", "engine", "fstree", "hde", "log", "pieces", "swarm", "sys", "version", "watch"],
     ),
     ("ebpf", &["abi"]),
-    ("train", &["abi", "evaluate", "hde", "learn"]),
+    ("train", &["abi", "evaluate", "hde", "learn", "scheduler"]),
     ("xtask", &["testkit"]),
     ("testkit", &[]),
     ("tests", ALL),
@@ -63,23 +64,24 @@ const MAP: &[(&str, &[&str])] = &[
     // The crate depends on itself, so that its tests get the feature that injects bugs.
     ("crates/crdt", &["abi", "crdt"]),
     ("crates/engine", &["abi"]),
-    ("crates/evaluate", &["abi", "hde", "learn"]),
-    ("crates/fleet", &["learn"]),
-    ("crates/fleetsim", &["evaluate", "fleet", "learn", "swarm"]),
+    ("crates/evaluate", &["abi", "hde", "learn", "scheduler"]),
+    ("crates/fleet", &["learn", "scheduler"]),
+    ("sim/fleetsim", &["evaluate", "fleet", "learn", "scheduler", "swarm"]),
     ("crates/fstree", &["abi", "engine", "hde", "sys"]),
     ("crates/hde", &["abi"]),
     ("crates/job", &["abi", "api", "config", "sys"]),
-    ("crates/learn", &["abi", "hde"]),
+    ("crates/learn", &["hde"]),
     ("crates/log", &[]),
     ("crates/models", &["api", "learn", "sys"]),
     ("crates/pieces", &["abi", "baselines", "engine", "fstree", "hde", "swarm", "sys"]),
     ("crates/policy", &[]),
+    ("crates/scheduler", &["abi", "learn"]),
     ("crates/swarm", &["abi"]),
     ("crates/sys", &["abi"]),
-    ("crates/temporary", &["abi", "api", "config", "dataplane", "job", "sys", "version"]),
-    ("crates/transfersim", &["abi", "consensus", "crdt", "engine", "evaluate", "hde", "learn"]),
+    ("temporary", &["abi", "api", "config", "dataplane", "job", "sys", "version"]),
+    ("sim/transfersim", &["abi", "consensus", "crdt", "engine", "evaluate", "hde", "learn"]),
     ("crates/version", &[]),
-    ("crates/wan", &["sys"]),
+    ("sim/wan", &["sys"]),
     ("crates/watch", &["abi", "fstree", "sys"]),
 ];
 
@@ -100,6 +102,7 @@ const ALL: &[&str] = &[
     "learn",
     "pieces",
     "policy",
+    "scheduler",
     "swarm",
     "sys",
     "testkit",
@@ -163,6 +166,16 @@ fn own(name: &str) -> Option<String> {
 #[test]
 fn crates_have_only_allowed_dependencies() {
     holds(check);
+}
+
+#[test]
+fn libraries_depend_only_on_libraries() {
+    let libraries = || MAP.iter().filter(|row| row.0.starts_with("crates/"));
+    for (library, dependencies) in libraries() {
+        for used in *dependencies {
+            assert!(libraries().any(|row| row.0 == format!("crates/{used}")), "{library} may use {used}");
+        }
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Checks that the emulated link never has a shorter delay or a higher rate than configured.
 //!
 //! A busy machine can make the link slower, so these tests do not check for that; `cargo xtask bench emulator` does.
-//! The exact timing of the emulator's decisions is tested in virtual time, in `crates/wan`.
+//! The exact timing of the emulator's decisions is tested in virtual time, in `sim/wan`.
 use std::io::{self, Read as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
 //! Tests the link emulator with real sockets: delay, rate, loss and integrity. Each test needs root and `/dev/net/tun`,
-//! and is skipped without them. The emulator's decisions have unit tests in `crates/wan`.
+//! and is skipped without them. The emulator's decisions have unit tests in `sim/wan`.
 mod accuracy;
 mod black_hole;
 mod directions;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dwcp_learn::allocator::simulator::{Policy, SCHEDULER, Scenario, Simulation};
 use dwcp_learn::allocator::{ACTIONS, Action, Model, Observation};
+use dwcp_scheduler::simulator::{Policy, SCHEDULER, Scenario, Simulation};
 use rand::{RngExt, rngs::StdRng};
 use rand_distr::StandardNormal;
 

@@ -1,7 +1,7 @@
 //! Draws the scenarios for training and validation, and scores a policy on them.
 
 use dwcp_evaluate::allocator::{Corpus, Topology, Workload};
-use dwcp_learn::allocator::simulator::{Outcome, Policy, Promise, Scenario, simulate};
+use dwcp_scheduler::simulator::{Outcome, Policy, Promise, Scenario, simulate};
 use rand::{RngExt, rngs::StdRng};
 
 /// The numbers of senders behind the bottleneck. A batch of transitions needs equal numbers, so there are only a few.

@@ -1,4 +1,4 @@
-//! Starts the link emulator (`crates/wan`) for a demo.
+//! Starts the link emulator (`sim/wan`) for a demo.
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;

@@ -158,9 +158,9 @@ const MOSTLY_IDLE: [&str; 3] = ["tests/appliance", "control/control", "dataplane
 const EXTRA_THREADS: usize = 2;
 
 /// Prefixes of the names of suites that run in virtual time or do not use a clock.
-const SIMULATIONS: [&str; 11] = [
+const SIMULATIONS: [&str; 12] = [
     "crates/fleet/",
-    "crates/fleetsim/",
+    "sim/fleetsim/",
     "crates/swarm/",
     "crates/consensus/",
     "crates/crdt/",
@@ -169,7 +169,8 @@ const SIMULATIONS: [&str; 11] = [
     "crates/hde/",
     "crates/learn/",
     "crates/policy/",
-    "crates/transfersim/",
+    "crates/scheduler/",
+    "sim/transfersim/",
 ];
 
 /// The largest suites start first, so that none of them runs alone at the end. The runner prints each suite's duration.
@@ -183,7 +184,7 @@ const LONGEST_FIRST: [&str; 10] = [
     "tests/acceptance",
     "tests/differential",
     "crates/consensus/simulation",
-    "crates/transfersim/simulation",
+    "sim/transfersim/simulation",
 ];
 
 /// Makes libtest print the output of passed tests, in which a test reports that it was skipped.

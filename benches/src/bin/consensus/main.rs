@@ -5,7 +5,7 @@
 //! API and commands. The benchmark therefore measures consensus, the network between the replicas, and the cost of
 //! persisting the log. The replicated application only counts transactions. Arguments select rows by table (speed,
 //! signed, raft, committee, far, scaling), protocol or durability. `costs` measures individual operations. The raft
-//! table includes etcd. In the `far` table the replicas are at two sites joined by an emulated link (`crates/wan`),
+//! table includes etcd. In the `far` table the replicas are at two sites joined by an emulated link (`sim/wan`),
 //! whose CPU time is included.
 mod client;
 mod costs;

@@ -26,7 +26,7 @@ pub(crate) struct Row {
 #[derive(Clone, Copy, PartialEq)]
 enum Sharing {
     Fair,
-    Allocator,
+    Scheduler,
 }
 
 /// One of the three transfers.
@@ -83,7 +83,7 @@ pub(crate) fn run(scratch: &Scratch, rows: &[Row]) -> Result<()> {
     let file = |job: &Job| scratch.file(job.name, job.size_s * mbit_per_s * 125_000);
     let sources = JOBS.iter().map(file).collect::<Result<Vec<_>>>()?;
     let runs: Vec<(&Row, Sharing)> =
-        rows.iter().flat_map(|row| [(row, Sharing::Fair), (row, Sharing::Allocator)]).collect();
+        rows.iter().flat_map(|row| [(row, Sharing::Fair), (row, Sharing::Scheduler)]).collect();
     let measured = concurrently(&runs, |index, &(row, sharing)| {
         let label = sharing.label(row);
         let home = scratch.fresh(&format!("run-{index}"))?;
@@ -99,7 +99,7 @@ fn send_all(network: &Network, sources: &[PathBuf], sharing: Sharing, label: &st
     let (start, mut outcome, mut submitted) = (Instant::now(), Outcome::default(), Vec::new());
     for (job, source) in JOBS.iter().zip(sources) {
         std::thread::sleep(Duration::from_secs(job.start_s).saturating_sub(start.elapsed()));
-        let has_deadline = job.is_urgent && sharing == Sharing::Allocator;
+        let has_deadline = job.is_urgent && sharing == Sharing::Scheduler;
         let body = if has_deadline { json!({ "deadline": format!("{DUE_IN_S}s") }) } else { json!({}) };
         let at_s = start.elapsed().as_secs_f64();
         let response = network.sender.submit_with(network.peers[job.peer].name, source, body)?;
@@ -137,7 +137,7 @@ fn send_all(network: &Network, sources: &[PathBuf], sharing: Sharing, label: &st
 
 impl Sharing {
     fn label(self, row: &Row) -> String {
-        format!("{}, {}", row.label, if self == Self::Fair { "fair" } else { "allocator" })
+        format!("{}, {}", row.label, if self == Self::Fair { "fair" } else { "scheduler" })
     }
 }
 

@@ -1,10 +1,10 @@
 //! This node's parts in the running orders, as the scheduler takes them.
 use dwcp_fleet::order::{Ledger, State};
-use dwcp_learn::allocator::{Deadline, Priority};
+use dwcp_scheduler::{Deadline, Priority};
 
 use super::snapshot::coded;
-use crate::allocator::{OrderPart, PartLoad};
 use crate::app::App;
+use crate::scheduler::{OrderPart, PartLoad};
 use crate::swarm::{PartState, PartStatus};
 use crate::transfers::jobs::LEASE;
 

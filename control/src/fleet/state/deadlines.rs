@@ -8,7 +8,7 @@ use dwcp_fleet::calendar::{Limit, LinkReport, Meter, PromisedTransfer};
 use dwcp_fleet::order::OrderId;
 use dwcp_fleet::quote::{Outlook, Watch};
 
-use crate::allocator::OrderLoad;
+use crate::scheduler::OrderLoad;
 use crate::util::lock;
 
 /// The fleet's deadlines. Arrays have the uplink and then the downlink.
@@ -62,7 +62,7 @@ impl Deadlines {
         lock(&self.board)
     }
 
-    /// What the orders leave for the allocator of plain transfers.
+    /// What the orders leave for the scheduler of plain transfers.
     pub(crate) fn order_load(&self) -> OrderLoad {
         OrderLoad { reserved_bytes_per_s: self.lock().reserved_bytes_per_s }
     }

@@ -91,6 +91,6 @@ fn write_training_data(app: &App, component: Component, directory: &Path) -> io:
 
         Component::Predictor => app.predictions.write_traces(directory).map(drop),
 
-        Component::Allocator => crate::allocator::tasks::write_training_data(app, directory),
+        Component::Allocator => crate::scheduler::tasks::write_training_data(app, directory),
     }
 }

@@ -56,7 +56,7 @@ pub(super) struct ActiveJob {
     pub(super) held_by: String,
     /// The bandwidth share that was last sent to the dataplane.
     pub(super) sent_share: JobShare,
-    /// The share from the allocator that overrides `sent_share`.
+    /// The share from the scheduler that overrides `sent_share`.
     pub(super) lease: Option<super::lease::Lease>,
     /// Control stopped this attempt, so its interruption counts against neither the job nor the peer.
     pub(super) is_halted: bool,

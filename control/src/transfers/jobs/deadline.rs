@@ -1,4 +1,4 @@
-//! A job's deadline, and the job table's interface to the allocator: the sends that it plans for, and the outlooks
+//! A job's deadline, and the job table's interface to the scheduler: the sends that it plans for, and the outlooks
 //! that it returns. Part of the jobs' state machine.
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub(crate) struct Deadline {
     pub(crate) expected_bytes: Option<u64>,
 }
 
-/// The allocator's verdict on an unfinished job's deadline. It is not stored.
+/// The scheduler's verdict on an unfinished job's deadline. It is not stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Outlook {
     pub(crate) state: DeadlineState,
@@ -49,7 +49,7 @@ pub(crate) struct Outgoing {
 }
 
 impl Jobs {
-    /// The jobs that the allocator plans for, oldest first.
+    /// The jobs that the scheduler plans for, oldest first.
     pub(crate) fn outgoing(&self) -> Vec<Outgoing> {
         let sends = self.active.values().filter(|job| job.record.request.direction == Direction::Send);
         sends.filter_map(ActiveJob::outgoing).collect()

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dwcp_abi::ipc::LeaseShare;
 use dwcp_abi::wire::JobShare;
 use dwcp_api::{Direction, TransferState};
-use dwcp_learn::allocator::steering::{CAP_MIN_BYTES_PER_S, Share};
+use dwcp_scheduler::steering::{CAP_MIN_BYTES_PER_S, Share};
 
 use super::active_job::{ActiveJob, Phase};
 use super::priority::share_at;

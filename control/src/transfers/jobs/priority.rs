@@ -5,7 +5,6 @@ use std::sync::Arc;
 use dwcp_abi::wire::JobShare;
 use dwcp_api::{Priority, TransferChange};
 pub(super) use dwcp_job::share::share_at;
-use dwcp_learn::allocator;
 use tokio::sync::oneshot;
 
 use super::active_job::{ActiveJob, Phase};
@@ -68,10 +67,10 @@ impl Jobs {
 }
 
 /// The scheduler's class for a priority.
-pub(crate) fn priority_class(priority: Priority) -> allocator::Priority {
+pub(crate) fn priority_class(priority: Priority) -> dwcp_scheduler::Priority {
     match priority {
-        Priority::High => allocator::Priority::High,
-        Priority::Normal => allocator::Priority::Normal,
-        Priority::Low => allocator::Priority::Low,
+        Priority::High => dwcp_scheduler::Priority::High,
+        Priority::Normal => dwcp_scheduler::Priority::Normal,
+        Priority::Low => dwcp_scheduler::Priority::Low,
     }
 }

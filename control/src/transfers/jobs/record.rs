@@ -38,7 +38,7 @@ pub(crate) struct JobRecord {
     pub(crate) error: Option<String>,
     /// The change report from the dataplane's final event, or empty.
     pub(crate) changes: Box<[u8]>,
-    /// The allocator reserves bandwidth for the job's deadline.
+    /// The scheduler reserves bandwidth for the job's deadline.
     pub(crate) is_promised: bool,
     pub(crate) outlook: Option<Outlook>,
 }

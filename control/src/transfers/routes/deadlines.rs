@@ -1,4 +1,4 @@
-//! The deadline of a new transfer, and the routes for its quote and for the allocator's statistics.
+//! The deadline of a new transfer, and the routes for its quote and for the scheduler's statistics.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,7 +93,7 @@ pub(crate) fn parse(request: &SafeguardedRequest, now_ms: u64) -> Result<Option<
     Ok((!request.options.dry_run).then_some(Deadline { at_ms, expected_bytes }))
 }
 
-/// Waits briefly until the job's source is sampled and the allocator has judged its deadline, so that the response can
+/// Waits briefly until the job's source is sampled and the scheduler has judged its deadline, so that the response can
 /// include the verdict.
 pub(crate) async fn await_outlook(app: &App, id: u64, deadline: Deadline) {
     let Some(mut changed) = app.lock().jobs.watch(id) else { return };
@@ -106,7 +106,7 @@ pub(crate) async fn await_outlook(app: &App, id: u64, deadline: Deadline) {
                 return;
             }
             if record.is_scanned && !std::mem::replace(&mut is_sized, true) {
-                app.allocator.wake.notify_one();
+                app.scheduler.wake.notify_one();
             }
             if changed.changed().await.is_err() {
                 return;

@@ -102,7 +102,7 @@ records! {
         pub share: JobShare,
     }
 
-    /// A share from the allocator. It expires, so that no rate cap outlives control.
+    /// A share from the scheduler. It expires, so that no rate cap outlives control.
     pub struct LeaseShare {
         /// The job ID.
         pub job: u64,

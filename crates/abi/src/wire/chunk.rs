@@ -24,7 +24,7 @@ records! {
         /// The offset of the first byte. It is a multiple of the chunk's full length, even if the end of the object
         /// shortens the chunk.
         pub offset: u64,
-        /// The decoded size: [`super::CHUNK_BYTES`] or a power-of-two fraction of it down to [`super::PIECE_BYTES`].
+        /// The decoded size: [`super::CHUNK_BYTES`] or a power-of-two fraction of it down to [`super::SLICE_BYTES`].
         /// The last chunk of an object may be shorter. A hole in a sparse object may instead cover any run of whole
         /// chunks, up to [`super::HOLE_BYTES_MAX`].
         pub length: u64,

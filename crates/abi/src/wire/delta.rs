@@ -1,4 +1,4 @@
-//! The payload of a [`super::BlockCodec::Delta`] block: a header, then seven streams, each split into pieces.
+//! The payload of a [`super::BlockCodec::Delta`] block: a header, then seven streams, each split into sections.
 //!
 //! ```text
 //!  0      1       2   4          8                             36
@@ -6,14 +6,14 @@
 //!  │ kind │ pages │ 0 │ segments │ plain lengths of the streams  │   then, if `pages` is 1:
 //!  └──────┴───────┴───┴──────────┴───────────────────────────────┘
 //!  ┌─────────────┬───────────┬──────┐
-//!  │ list length │ pages CRC │ list │   then the pieces of each stream:
+//!  │ list length │ pages CRC │ list │   then the sections of each stream:
 //!  └─────────────┴───────────┴──────┘
 //!  ┌────────────────────────────────────────┬──────────────┐
 //!  │ length; highest bit set if compressed  │ payload      │   a Zstandard frame, or uncompressed bytes
 //!  └────────────────────────────────────────┴──────────────┘
 //! ```
-//! A piece decodes to [`DELTA_PIECE_BYTES`] of its stream, or to the remainder for the last. The literals are a single
-//! piece. `hde` defines the meaning of the streams (`crates/hde/src/delta/streams.rs`).
+//! A section decodes to [`DELTA_SECTION_BYTES`] of its stream, or to the remainder for the last. The literals are a single
+//! section. `hde` defines the meaning of the streams (`crates/hde/src/delta/streams.rs`).
 use crate::codec::{CodecError, Encoded as _, Reader, codes};
 
 codes! {
@@ -57,8 +57,8 @@ pub const STREAMS: usize = 7;
 /// Bytes of a [`DeltaHead`].
 pub const DELTA_HEAD_BYTES: usize = 8 + 4 * STREAMS;
 
-/// The decoded size of a full piece.
-pub const DELTA_PIECE_BYTES: usize = 128 * 1024;
+/// The decoded size of a full section.
+pub const DELTA_SECTION_BYTES: usize = 128 * 1024;
 
 /// The minimum segment length. A shorter one costs more to reference than to send.
 pub const DELTA_SEGMENT_BYTES_MIN: u32 = 16;
@@ -151,30 +151,30 @@ impl PagesHead {
     }
 }
 
-/// The four-byte header of a piece.
+/// The four-byte header of a section.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PieceHead {
+pub struct SectionHead {
     /// Bytes that follow.
     pub length: u32,
     /// Whether they are a Zstandard frame.
     pub coded: bool,
 }
 
-impl PieceHead {
+impl SectionHead {
     /// Encodes the header.
     #[must_use]
     pub const fn to_bytes(self) -> [u8; 4] {
         (self.length | (self.coded as u32) << 31).to_le_bytes()
     }
 
-    /// Reads the header of a piece that decodes to `plain_length` bytes.
+    /// Reads the header of a section that decodes to `plain_length` bytes.
     ///
     /// # Errors
-    /// An invalid length. A compressed piece must be shorter than `plain_length`, and any other exactly as long.
+    /// An invalid length. A compressed section must be shorter than `plain_length`, and any other exactly as long.
     pub fn read(reader: &mut Reader<'_>, plain_length: u32) -> Result<Self, CodecError> {
         let word = reader.u32()?;
         let head = Self { length: word & !CODED, coded: word & CODED != 0 };
-        let field = "delta piece length";
+        let field = "delta section length";
         if head.coded && head.length >= plain_length {
             let (value, max) = (u64::from(head.length), u64::from(plain_length.saturating_sub(1)));
             return Err(CodecError::TooLarge { field, value, max });
@@ -214,9 +214,9 @@ mod tests {
         let pages = PagesHead { list_length: 0x102, pages_crc: 0x0304_0506 };
         assert_eq!(pages.to_bytes(), [2, 1, 0, 0, 6, 5, 4, 3]);
         assert_eq!(PagesHead::read(&mut Reader::new(&pages.to_bytes())), Ok(pages));
-        let piece = PieceHead { length: 0x1_0203, coded: true };
-        assert_eq!(piece.to_bytes(), [3, 2, 1, 0x80]);
-        assert_eq!(PieceHead::read(&mut Reader::new(&piece.to_bytes()), 0x1_0204), Ok(piece));
+        let section = SectionHead { length: 0x1_0203, coded: true };
+        assert_eq!(section.to_bytes(), [3, 2, 1, 0x80]);
+        assert_eq!(SectionHead::read(&mut Reader::new(&section.to_bytes()), 0x1_0204), Ok(section));
     }
 
     #[test]
@@ -225,10 +225,12 @@ mod tests {
         assert!(read(HEAD, 0x101f).is_err());
         assert!(read(DeltaHead { lengths: [0, 0, 0, 0, 0, 0, 0x1021], ..HEAD }, 0x1020).is_err());
         assert!(read(DeltaHead { lengths: [u32::MAX; STREAMS], ..HEAD }, u32::MAX).is_err());
-        let piece = |length, coded, plain| {
-            PieceHead::read(&mut Reader::new(&PieceHead { length, coded }.to_bytes()), plain)
+        let section = |length, coded, plain| {
+            SectionHead::read(&mut Reader::new(&SectionHead { length, coded }.to_bytes()), plain)
         };
-        assert!(piece(10, false, 11).is_err() && piece(11, true, 11).is_err() && piece(0, true, 0).is_err());
-        assert!(piece(11, false, 11).is_ok() && piece(0, false, 0).is_ok());
+        assert!(
+            section(10, false, 11).is_err() && section(11, true, 11).is_err() && section(0, true, 0).is_err()
+        );
+        assert!(section(11, false, 11).is_ok() && section(0, false, 0).is_ok());
     }
 }

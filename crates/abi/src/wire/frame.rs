@@ -172,7 +172,7 @@ pub fn checksum(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }
 
-/// Computes the CRC-32C of two concatenated pieces from their CRCs and the second one's length. It takes about a
+/// Computes the CRC-32C of two concatenated buffers from their CRCs and the second one's length. It takes about a
 /// microsecond and does not read the data.
 ///
 /// The first CRC is multiplied by x to the power of the number of bits that follow, as in zlib's `crc32_combine`.

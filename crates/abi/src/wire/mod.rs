@@ -96,8 +96,8 @@ pub use compare::{
     SEGMENT_SUMS_BYTES, SEGMENT_TAG_BYTES,
 };
 pub use delta::{
-    DELTA_HEAD_BYTES, DELTA_PIECE_BYTES, DELTA_SEGMENT_BYTES_MIN, DeltaHead, DeltaKind, PAGE_BYTES,
-    PAGES_MAX, PagesHead, PieceHead, STREAMS, Stream,
+    DELTA_HEAD_BYTES, DELTA_SECTION_BYTES, DELTA_SEGMENT_BYTES_MIN, DeltaHead, DeltaKind, PAGE_BYTES,
+    PAGES_MAX, PagesHead, STREAMS, SectionHead, Stream,
 };
 pub use dictionary::{DICTIONARIES_CACHED_MAX, DictionaryMessage};
 pub use entry::{
@@ -158,9 +158,9 @@ pub const VERSIONS: core::ops::RangeInclusive<u16> = 1..=1;
 /// BLAKE3 subtree.
 pub const CHUNK_BYTES: u32 = 512 * 1024;
 
-/// The smallest piece into which a chunk is split, except at the end of an object. Pieces shrink when little data is
+/// The smallest slice into which a chunk is split, except at the end of an object. Slices shrink when little data is
 /// left to send, so that all lanes finish together. It is a power of two and a multiple of 1024.
-pub const PIECE_BYTES: u32 = 64 * 1024;
+pub const SLICE_BYTES: u32 = 64 * 1024;
 
 /// Maximum length of one [`Codec::Hole`] chunk of a sparse object ([`FrameKind::SparseOpened`]).
 pub const HOLE_BYTES_MAX: u32 = 1 << 31;

@@ -31,7 +31,7 @@ pub enum WorkerMessage {
     Part {
         job: JobKey,
         attempt: u32,
-        /// The part must not be split into pieces smaller than a chunk.
+        /// The part must not be split into slices smaller than a chunk.
         whole: bool,
         /// The part is speculative: the receiver may not have opened its target yet.
         speculative: bool,

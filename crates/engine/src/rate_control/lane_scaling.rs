@@ -156,7 +156,7 @@ impl RateController {
         (least, lanes.clamp(least, useful))
     }
 
-    /// The number of lanes that the rate can keep busy. Each lane must finish a piece quickly, because the end of an
+    /// The number of lanes that the rate can keep busy. Each lane must finish a slice quickly, because the end of an
     /// object waits for the slowest lane, and slow lanes suffer from delayed ACKs.
     fn useful_lanes(&self) -> u64 {
         let rate = self.delivered.value().max(self.rate);
@@ -164,7 +164,7 @@ impl RateController {
         let most = if self.loss > LOSSY {
             (rate / LANE_RATE_BYTES_PER_S) as u64
         } else {
-            (rate * self.piece_ns() / 1e9 / PIECE) as u64
+            (rate * self.slice_ns() / 1e9 / SLICE) as u64
         };
         let (configured, lanes_max) = (u64::from(self.config.lanes_min), u64::from(self.config.lanes_max));
         // During startup, a low rate does not yet mean that the path is slow.
@@ -173,9 +173,9 @@ impl RateController {
         most.clamp(few, lanes_max)
     }
 
-    /// The time that a lane may take for the smallest piece.
-    fn piece_ns(&self) -> f64 {
-        (2 * self.rtt_min_ns).max(PIECE_NS) as f64
+    /// The time that a lane may take for the smallest slice.
+    fn slice_ns(&self) -> f64 {
+        (2 * self.rtt_min_ns).max(SLICE_NS) as f64
     }
 }
 
@@ -192,10 +192,10 @@ const EARLY_LEAD: f64 = 16.0;
 const EARLY_BYTES_PER_S_MAX: f64 = 240e6;
 /// The minimum rate of a lane: eight segments per 40 ms. Linux may delay an ACK for that long (`TCP_DELACK_MIN`).
 const LANE_RATE_BYTES_PER_S: f64 = 290_000.0;
-/// The minimum lane count if the rate is known to be low, so that a piece does not take a minute.
+/// The minimum lane count if the rate is known to be low, so that a slice does not take a minute.
 const SLOW_PATH_LANES_MIN: u64 = 2;
-const PIECE: f64 = dwcp_abi::wire::PIECE_BYTES as f64;
-const PIECE_NS: Time = 200_000_000;
+const SLICE: f64 = dwcp_abi::wire::SLICE_BYTES as f64;
+const SLICE_NS: Time = 200_000_000;
 /// Intervals for which the lanes must be the limit before a trial starts.
 const LANE_LIMITED_INTERVALS: u32 = 8;
 /// Intervals that new lanes get to grow from their initial ten segments.

@@ -1,7 +1,7 @@
 //! Tasks in flight, and the parts of objects and the packs that they carry.
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode, HOLE_BYTES_MAX, PIECE_BYTES, PackHead};
+use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode, HOLE_BYTES_MAX, PackHead, SLICE_BYTES};
 
 use super::lanes::LaneRef;
 use crate::io::{BufferId, FileId, FileRange, JobKey, OpenedObject, PackId, Source};
@@ -35,7 +35,7 @@ pub(super) enum Task {
     Chunk {
         job: JobKey,
         attempt: u32,
-        piece: Piece,
+        slice: Slice,
         lane: LaneRef,
         buffer: Option<BufferId>,
         read: bool,
@@ -47,7 +47,7 @@ pub(super) enum Task {
     Resumed {
         job: JobKey,
         attempt: u32,
-        piece: Piece,
+        slice: Slice,
         buffer: Option<BufferId>,
     },
     Pack {
@@ -83,7 +83,7 @@ impl Task {
     /// The task's job, and its size on a lane.
     pub(super) fn bytes(&self) -> (JobKey, u64) {
         match self {
-            Self::Chunk { job, piece, .. } => (*job, piece.bytes()),
+            Self::Chunk { job, slice, .. } => (*job, slice.bytes()),
             Self::Pack { job, pack, .. } => (*job, pack.weight),
             Self::Resumed { job, .. } | Self::Write { job, .. } | Self::Unpack { job, .. } => (*job, 0),
         }
@@ -111,18 +111,18 @@ impl Task {
             // Once the kernel has accepted a task, only its tail is still local. The rest is in flight or waits for the
             // peer's disk.
             Self::Chunk { job, wire, .. } | Self::Pack { job, wire, .. } if wire > 0 => {
-                (job, wire.min(u64::from(PIECE_BYTES)))
+                (job, wire.min(u64::from(SLICE_BYTES)))
             }
             // Most of an unsplit chunk is in the baseline, so its delta is small.
-            Self::Chunk { job, ref piece, .. } if piece.whole => {
-                (job, piece.bytes().min(u64::from(PIECE_BYTES)))
+            Self::Chunk { job, ref slice, .. } if slice.whole => {
+                (job, slice.bytes().min(u64::from(SLICE_BYTES)))
             }
             _ => self.bytes(),
         }
     }
 }
 
-/// A part of an object that has not been split into pieces yet.
+/// A part of an object that has not been split into slices yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Extent {
     pub(super) whole: bool,
@@ -137,9 +137,9 @@ pub(super) struct Extent {
 }
 
 impl Extent {
-    /// Splits off the first piece: a complete subtree of the object's digest, of at most `bytes_max` bytes (a power of
+    /// Splits off the first slice: a complete subtree of the object's digest, of at most `bytes_max` bytes (a power of
     /// two). A hole in a sparse object is split only if it is too long for one task.
-    pub(super) fn cut(&mut self, bytes_max: u64) -> Piece {
+    pub(super) fn cut(&mut self, bytes_max: u64) -> Slice {
         let aligned = if self.start == 0 { u64::MAX } else { 1 << self.start.trailing_zeros() };
         let most = aligned.min(if self.whole { u64::from(CHUNK_BYTES) } else { bytes_max });
         let left = self.end - self.start;
@@ -155,7 +155,7 @@ impl Extent {
             floor_power_of_two(left)
         };
         let end = self.start + length;
-        let piece = Piece {
+        let slice = Slice {
             whole: self.whole,
             speculative: self.speculative,
             sparse: self.sparse,
@@ -167,16 +167,16 @@ impl Extent {
             source: self.source,
         };
         self.start = end;
-        piece
+        slice
     }
 }
 
 /// The part of an object that one task carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Piece {
-    /// The object is not split into pieces smaller than a chunk.
+pub(super) struct Slice {
+    /// The object is not split into slices smaller than a chunk.
     pub(super) whole: bool,
-    /// The piece is speculative: the receiver may not have opened its target yet.
+    /// The slice is speculative: the receiver may not have opened its target yet.
     pub(super) speculative: bool,
     /// The object has a sparse digest.
     pub(super) sparse: bool,
@@ -188,7 +188,7 @@ pub(super) struct Piece {
     pub(super) source: Source,
 }
 
-impl Piece {
+impl Slice {
     pub(super) fn range(&self) -> FileRange {
         FileRange { offset: self.offset, length: self.length }
     }
@@ -202,9 +202,9 @@ impl Piece {
     }
 }
 
-impl From<Piece> for Extent {
-    fn from(piece: Piece) -> Self {
-        let Piece { whole, speculative, sparse, object, file, size, offset: start, length, source } = piece;
+impl From<Slice> for Extent {
+    fn from(slice: Slice) -> Self {
+        let Slice { whole, speculative, sparse, object, file, size, offset: start, length, source } = slice;
         Self { whole, speculative, sparse, object, file, size, start, end: start + length, source }
     }
 }

@@ -2,7 +2,7 @@
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     BaselineRef, CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, ChunkRanges, Codec, ContentId, ErrorCode,
-    FrameKind, JobDone, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, PIECE_BYTES,
+    FrameKind, JobDone, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, SLICE_BYTES,
 };
 use dwcp_engine::{FileId, FinalCheck, Input, LaneId, MissingInput, OpenedObject, Output, TargetState};
 
@@ -111,7 +111,7 @@ fn undecodable_chunk_is_requested_until_it_arrives() {
     // The request is rounded up to a whole chunk, because later requests cannot be smaller.
     let header = task_header(FrameKind::Chunk, 3, 100);
     let buffer = announce(&mut engine, header);
-    let head = ChunkHead { length: u64::from(PIECE_BYTES), ..head };
+    let head = ChunkHead { length: u64::from(SLICE_BYTES), ..head };
     engine.handle(
         1,
         Input::DecodeFailed { lane: LaneId(0), header, head, buffer, missing: MissingInput::Changed },

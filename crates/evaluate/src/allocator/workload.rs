@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use dwcp_learn::allocator::simulator::{Capacity, Compression, Promise, Request, Scenario, SharedLink, Site};
-use dwcp_learn::allocator::{DECISION_INTERVAL_S, Priority};
+use dwcp_scheduler::simulator::{Capacity, Compression, Promise, Request, Scenario, SharedLink, Site};
+use dwcp_scheduler::{DECISION_INTERVAL_S, Priority};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use rand_distr::StandardNormal;
 

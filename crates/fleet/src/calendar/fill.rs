@@ -2,7 +2,7 @@
 //! jobs share the rest by weight. Rates are constant between two events, which are the end of a job or of a slot.
 //!
 //! A job advances on all its links together. A real order lets its fast receivers run ahead, so it ends no later.
-use dwcp_learn::allocator::FLOOR_SHARE;
+use dwcp_scheduler::FLOOR_SHARE;
 
 use super::{Calendar, Constraint, Job, Level, Rank};
 

@@ -1,5 +1,5 @@
 //! What a member publishes about its links. Reports come from other members, so readers accept any values.
-use dwcp_learn::allocator::FLOOR_SHARE;
+use dwcp_scheduler::FLOOR_SHARE;
 use serde::{Deserialize, Serialize};
 
 /// A member's view of its site's connection.

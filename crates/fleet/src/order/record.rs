@@ -166,7 +166,7 @@ pub enum Priority {
 impl Priority {
     /// The order's weight in a node's scheduler.
     pub fn weight(self) -> u8 {
-        use dwcp_learn::allocator::Priority as Class;
+        use dwcp_scheduler::Priority as Class;
         match self {
             Self::High => Class::High.weight(),
             Self::Normal => Class::Normal.weight(),

@@ -1,4 +1,4 @@
-//! Tests of single placement decisions. crates/fleetsim runs the holders together, with faults.
+//! Tests of single placement decisions. sim/fleetsim runs the holders together, with faults.
 mod amendments;
 mod damage;
 

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use dwcp_abi::wire::PIECE_BYTES;
+use dwcp_abi::wire::SLICE_BYTES;
 use nix::errno::Errno;
 use nix::sys::stat::{FileStat, futimens};
 use nix::sys::time::TimeSpec;
@@ -34,7 +34,7 @@ struct State {
     /// The file's current size.
     end: u64,
     last_byte: Option<u8>,
-    /// It is divided into slots of [`PIECE_BYTES`].
+    /// It is divided into slots of [`SLICE_BYTES`].
     scratch: File,
     /// The slots that are in use, by their offsets in the file.
     waiting: BTreeMap<u64, Slot>,
@@ -72,9 +72,9 @@ impl Appender {
             state.last_byte = bytes.split_off_last().copied().or(state.last_byte);
         }
         if offset > state.end {
-            let offsets = (offset..).step_by(PIECE_BYTES as usize);
+            let offsets = (offset..).step_by(SLICE_BYTES as usize);
             return bytes
-                .chunks(PIECE_BYTES as usize)
+                .chunks(SLICE_BYTES as usize)
                 .zip(offsets)
                 .try_for_each(|(piece, at)| state.postpone(piece, at));
         }
@@ -142,7 +142,7 @@ impl State {
         }
         // If no slot is free, the slots in use are contiguous.
         let position =
-            self.free.last().copied().unwrap_or(self.waiting.len() as u64 * u64::from(PIECE_BYTES));
+            self.free.last().copied().unwrap_or(self.waiting.len() as u64 * u64::from(SLICE_BYTES));
         write_all(&self.scratch, piece, position)?;
         self.free.pop();
         let duplicate = self.waiting.insert(offset, Slot { position, length: piece.len() });
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn the_file_is_a_shorter_prefix_until_it_is_complete() {
-        const PIECE: usize = PIECE_BYTES as usize;
+        const PIECE: usize = SLICE_BYTES as usize;
         let source: Vec<u8> = (0..7 * PIECE + 5).map(|at| (at % 251) as u8).collect();
         let target = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&target, &source[..10]).unwrap();

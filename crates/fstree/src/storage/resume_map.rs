@@ -12,7 +12,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use dwcp_abi::disk::{CHUNK_WRITTEN, PARTIAL_HEADER_BYTES, PartialHeader, PartialLayout, written_runs};
-use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, PIECE_BYTES};
+use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, SLICE_BYTES};
 use nix::errno::Errno;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::stat::{SFlag, fstat, futimens};
@@ -38,7 +38,7 @@ pub struct Partial {
     failure: AtomicI32,
     /// The file has resumed or marked chunks.
     used: AtomicBool,
-    /// Incomplete chunks that arrive in pieces, each with a bitmap of its written eighths.
+    /// Incomplete chunks that arrive in slices, each with a bitmap of its written eighths.
     parts: Mutex<BTreeMap<u64, u8>>,
     /// Written chunks whose marks [`Partial::mark_soon`] has not written yet.
     unmarked: Mutex<Vec<u32>>,
@@ -122,8 +122,8 @@ const CLEAN: u64 = (u32::MAX as u64) << 32;
 /// How long to wait for writes in progress. A worker that takes longer is considered stuck.
 const QUIET_MAX: Duration = Duration::from_secs(60);
 const CHUNK: u64 = CHUNK_BYTES as u64;
-const PIECE: u64 = PIECE_BYTES as u64;
-const _: () = assert!(CHUNK / PIECE == u8::BITS as u64, "a bit for each part of a chunk");
+const SLICE: u64 = SLICE_BYTES as u64;
+const _: () = assert!(CHUNK / SLICE == u8::BITS as u64, "a bit for each part of a chunk");
 
 impl Partial {
     /// Writes an empty map for a new file. Returns `None` if an object of this size has no map.
@@ -288,7 +288,7 @@ impl Partial {
             return true;
         }
         let eighths =
-            |start: u64, end: u64| (start / PIECE..end.div_ceil(PIECE)).fold(0, |set, at| set | 1 << at);
+            |start: u64, end: u64| (start / SLICE..end.div_ceil(SLICE)).fold(0, |set, at| set | 1 << at);
         let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
         let written = parts.entry(chunk).or_default();
         *written |= eighths(first, first + length);
@@ -596,9 +596,9 @@ mod tests {
         let partial =
             Partial::create(&handle, MapFile::Trailer, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
         assert!(!partial.completes(0, CHUNK / 2));
-        assert!(!partial.completes(0, CHUNK / 2), "a duplicate piece");
-        assert!(!partial.completes(CHUNK / 2, PIECE) && !partial.completes(CHUNK / 4 * 3, CHUNK / 4));
-        assert!(partial.completes(CHUNK / 2 + PIECE, PIECE));
+        assert!(!partial.completes(0, CHUNK / 2), "a duplicate slice");
+        assert!(!partial.completes(CHUNK / 2, SLICE) && !partial.completes(CHUNK / 4 * 3, CHUNK / 4));
+        assert!(partial.completes(CHUNK / 2 + SLICE, SLICE));
         assert!(partial.completes(CHUNK, CHUNK) && partial.completes(3 * CHUNK, 5), "whole chunks");
     }
 

@@ -1,9 +1,9 @@
-//! Compresses the streams of a delta in pieces, each a Zstandard frame or stored raw.
+//! Compresses the streams of a delta in sections, each a Zstandard frame or stored raw.
 //!
-//! Pieces are short because a stream's statistics vary along an object, and because Zstandard's tables are sized for
-//! that much data at low levels. The delta of an executable is a third smaller in 128 KiB pieces than in one frame.
+//! Sections are short because a stream's statistics vary along an object, and because Zstandard's tables are sized for
+//! that much data at low levels. The delta of an executable is a third smaller in 128 KiB sections than in one frame.
 use dwcp_abi::codec::Reader;
-use dwcp_abi::wire::{DELTA_PIECE_BYTES, PieceHead};
+use dwcp_abi::wire::{DELTA_SECTION_BYTES, SectionHead};
 use zstd_safe::{CCtx, CParameter, DCtx};
 
 use crate::DecodeError;
@@ -30,17 +30,17 @@ impl<'a> Out<'a> {
         Some(())
     }
 
-    /// Writes one piece with `code`, which returns the compressed length, or stores it raw if that is no smaller.
-    fn piece(&mut self, plain: &[u8], code: impl FnOnce(&mut [u8]) -> Option<usize>) -> Option<()> {
-        let body = self.at + PIECE_HEAD_BYTES;
+    /// Writes one section with `code`, which returns the compressed length, or stores it raw if that is no smaller.
+    fn section(&mut self, plain: &[u8], code: impl FnOnce(&mut [u8]) -> Option<usize>) -> Option<()> {
+        let body = self.at + SECTION_HEAD_BYTES;
         let room_end = self.bytes.len().min(body + plain.len().saturating_sub(1));
         let room = self.bytes.get_mut(body..room_end)?;
         let coded = if plain.len() < CODED_BYTES_MIN { None } else { code(room) };
         let Some(length) = coded else {
-            self.bytes(&PieceHead { length: plain.len() as u32, coded: false }.to_bytes())?;
+            self.bytes(&SectionHead { length: plain.len() as u32, coded: false }.to_bytes())?;
             return self.bytes(plain);
         };
-        self.bytes(&PieceHead { length: length as u32, coded: true }.to_bytes())?;
+        self.bytes(&SectionHead { length: length as u32, coded: true }.to_bytes())?;
         self.at += length;
         Some(())
     }
@@ -48,12 +48,12 @@ impl<'a> Out<'a> {
 
 /// Writes a stream.
 pub(crate) fn write(context: &mut CCtx<'static>, plain: &[u8], level: u8, out: &mut Out<'_>) -> Option<()> {
-    plain
-        .chunks(DELTA_PIECE_BYTES)
-        .try_for_each(|piece| out.piece(piece, |room| context.compress(room, piece, i32::from(level)).ok()))
+    plain.chunks(DELTA_SECTION_BYTES).try_for_each(|section| {
+        out.section(section, |room| context.compress(room, section, i32::from(level)).ok())
+    })
 }
 
-/// Writes the literals as one piece, with `near` as the compression context.
+/// Writes the literals as one section, with `near` as the compression context.
 pub(crate) fn write_literals(
     context: &mut CCtx<'static>,
     plain: &[u8],
@@ -64,7 +64,7 @@ pub(crate) fn write_literals(
     if plain.is_empty() {
         return Some(());
     }
-    out.piece(plain, |room| {
+    out.section(plain, |room| {
         if plain.len() <= NEAR_SMALL_BYTES {
             return context.compress_using_dict(room, plain, near, i32::from(level)).ok();
         }
@@ -92,7 +92,7 @@ pub(crate) fn read(
 ) -> Result<(), DecodeError> {
     plain.clear();
     plain.resize(length, 0);
-    plain.chunks_mut(DELTA_PIECE_BYTES).try_for_each(|piece| read_piece(context, reader, piece, &[]))
+    plain.chunks_mut(DELTA_SECTION_BYTES).try_for_each(|section| read_section(context, reader, section, &[]))
 }
 
 /// Reads literals.
@@ -105,16 +105,16 @@ pub(crate) fn read_literals(
 ) -> Result<(), DecodeError> {
     plain.clear();
     plain.resize(length, 0);
-    if plain.is_empty() { Ok(()) } else { read_piece(context, reader, plain, near) }
+    if plain.is_empty() { Ok(()) } else { read_section(context, reader, plain, near) }
 }
 
-fn read_piece(
+fn read_section(
     context: &mut DCtx<'static>,
     reader: &mut Reader<'_>,
     plain: &mut [u8],
     near: &[u8],
 ) -> Result<(), DecodeError> {
-    let head = PieceHead::read(reader, plain.len() as u32)?;
+    let head = SectionHead::read(reader, plain.len() as u32)?;
     let bytes = reader.bytes(head.length as usize)?;
     if !head.coded {
         plain.copy_from_slice(bytes);
@@ -123,13 +123,13 @@ fn read_piece(
     check_frame(bytes, plain.len() as u64, WINDOW_LOG_MAX)?;
     match context.decompress_using_dict(plain, bytes, near) {
         Ok(length) if length == plain.len() => Ok(()),
-        Ok(_) | Err(_) => Err(DecodeError::Corrupt { field: "delta piece" }),
+        Ok(_) | Err(_) => Err(DecodeError::Corrupt { field: "delta section" }),
     }
 }
 
-const PIECE_HEAD_BYTES: usize = 4;
+const SECTION_HEAD_BYTES: usize = 4;
 
-/// Shorter pieces cannot make up for the frame header.
+/// Shorter sections cannot make up for the frame header.
 const CODED_BYTES_MIN: usize = 24;
 
 /// Up to this size (one chunk), Zstandard's default tables are large enough and the existing context is reused.

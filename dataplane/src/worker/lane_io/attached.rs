@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
-use dwcp_abi::wire::PIECE_BYTES;
+use dwcp_abi::wire::SLICE_BYTES;
 use dwcp_engine::{Input, PathId, PathRole, PathUse};
 use dwcp_hde::PathEstimate;
 
@@ -52,7 +52,7 @@ impl AttachedPath {
         cx.input(Input::PathLanes {
             path,
             lanes: transport.initial_streams,
-            window_bytes: PIECE_BYTES.into(),
+            window_bytes: SLICE_BYTES.into(),
         });
         // The lanes' owner detects a lost connection.
         cx.input(Input::Alive { peer });

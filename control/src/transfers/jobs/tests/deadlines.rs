@@ -1,6 +1,6 @@
-//! Deadlines are promised, stored and scored, and the allocator's shares are leased.
+//! Deadlines are promised, stored and scored, and the scheduler's shares are leased.
 use dwcp_api::{DeadlineCounts, DeadlineState};
-use dwcp_learn::allocator::steering::Share;
+use dwcp_scheduler::steering::Share;
 
 use super::*;
 

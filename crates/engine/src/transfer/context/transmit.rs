@@ -84,22 +84,22 @@ impl Context {
 
     fn send_task(&mut self, lane: LaneId, task: TaskId, sequence: u64) {
         let output = match self.tasks.get(task.0) {
-            Some(&Task::Chunk { job, attempt, piece, buffer, .. }) => {
-                let codec = match piece.source {
+            Some(&Task::Chunk { job, attempt, slice, buffer, .. }) => {
+                let codec = match slice.source {
                     Source::File => Codec::Raw,
                     Source::Hole => Codec::Hole,
                 };
                 let head = ChunkHead {
-                    object: piece.object,
-                    offset: piece.offset,
-                    length: piece.length,
+                    object: slice.object,
+                    offset: slice.offset,
+                    length: slice.length,
                     codec,
                     reserved: [0; 3],
                     attempt,
                 };
                 let buffer = buffer.unwrap_or(BufferId(u32::MAX));
-                let speculative = if piece.speculative { FLAG_SPECULATIVE } else { 0 };
-                let (flags, file) = (flags_of(job) | speculative, piece.file);
+                let speculative = if slice.speculative { FLAG_SPECULATIVE } else { 0 };
+                let (flags, file) = (flags_of(job) | speculative, slice.file);
                 Output::SendChunk { lane, job: job.id, flags, sequence, buffer, file, head }
             }
             Some(&Task::Pack { job, attempt, pack, .. }) => Output::SendPack {

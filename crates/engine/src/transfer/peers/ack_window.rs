@@ -3,7 +3,7 @@
 //! Rate control knows no rate during startup, or on a short path. Full lanes hold 16 MiB, so on a slow link a job would
 //! commit the link for many seconds, which no later weight or cap could take back. The window grows like that of TCP's
 //! slow start (RFC 5681), and shrinks only while it is the limit (RFC 7661).
-use super::inflight_limit::PIECE;
+use super::inflight_limit::SLICE;
 use crate::io::Time;
 
 /// One worker's window for a peer.
@@ -25,7 +25,7 @@ impl AckWindow {
         let rtt_ms = (rtt_ns / 1_000_000).min(INITIAL_RTT_MS_MAX);
         let initial =
             rtt_ms.saturating_mul(rtt_ms).saturating_mul(INITIAL_BYTES_PER_MS2).max(INITIAL_BYTES_MIN);
-        self.bytes.max(initial / u64::from(workers.max(1))).max(PIECE)
+        self.bytes.max(initial / u64::from(workers.max(1))).max(SLICE)
     }
 
     pub(crate) fn on_limiting(&mut self) {
@@ -54,9 +54,9 @@ impl AckWindow {
 const GAIN: u64 = 2;
 const PERIOD_MIN: Time = 250_000_000;
 const PERIOD_RTTS: u64 = 4;
-const INITIAL_BYTES_MIN: u64 = 4 * PIECE;
+const INITIAL_BYTES_MIN: u64 = 4 * SLICE;
 const INITIAL_BYTES_PER_MS2: u64 = 200;
-/// At this RTT, each of sixteen lanes gets a piece, which keeps it in slow start until the first acknowledgements. A
+/// At this RTT, each of sixteen lanes gets a slice, which keeps it in slow start until the first acknowledgements. A
 /// longer RTT earns no more, because it may be the queue of a slow link that other senders fill.
 const INITIAL_RTT_MS_MAX: u64 = 80;
 
@@ -89,6 +89,6 @@ mod tests {
 
     #[test]
     fn queue_of_a_slow_link_does_not_open_the_first_window() {
-        assert!(AckWindow::default().bytes(300 * MS, 1) <= 20 * PIECE);
+        assert!(AckWindow::default().bytes(300 * MS, 1) <= 20 * SLICE);
     }
 }

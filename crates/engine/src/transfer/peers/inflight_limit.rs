@@ -3,9 +3,9 @@
 //! A lane sends its tasks in order, so a high-priority job must wait for those already queued: at 2 Mbit/s, three
 //! chunks on each of sixteen lanes take a minute and a half. The bytes queued on a worker's lanes are therefore limited
 //! to one bandwidth-delay product plus a margin. The margin is what the path carries in half a second or in one RTT,
-//! whichever is longer. Chunks are split into pieces small enough for every lane to get one. Paths that drain whole
+//! whichever is longer. Chunks are split into slices small enough for every lane to get one. Paths that drain whole
 //! chunks quickly have no limit. If the rate is not known, the [`AckWindow`] takes its place.
-use dwcp_abi::wire::{CHUNK_BYTES, PIECE_BYTES};
+use dwcp_abi::wire::{CHUNK_BYTES, SLICE_BYTES};
 
 use super::ack_window::AckWindow;
 use crate::LONG_RTT_NS;
@@ -49,16 +49,16 @@ pub(crate) struct InflightLimit {
     bytes_per_s: u64,
     /// Maximum bytes queued on this worker's lanes when another task is assigned.
     pub(crate) bytes_max: u64,
-    /// Maximum piece size, chosen so that every lane gets one.
-    pub(crate) piece: u64,
+    /// Maximum slice size, chosen so that every lane gets one.
+    pub(crate) slice: u64,
 }
 
 impl InflightLimit {
     pub(crate) fn new(bytes_per_s: u64, rtt_ns: Time, lanes: u16) -> Self {
         let bytes_per_s = bytes_per_s.max(1);
-        let bytes_max = (bytes_per_s.saturating_mul(queue_time(rtt_ns)) / NS_PER_S).max(PIECE);
-        let piece = floor_power_of_two(bytes_max / u64::from(lanes.max(LANES_MIN))).clamp(PIECE, CHUNK);
-        Self { bytes_per_s, bytes_max, piece }
+        let bytes_max = (bytes_per_s.saturating_mul(queue_time(rtt_ns)) / NS_PER_S).max(SLICE);
+        let slice = floor_power_of_two(bytes_max / u64::from(lanes.max(LANES_MIN))).clamp(SLICE, CHUNK);
+        Self { bytes_per_s, bytes_max, slice }
     }
 
     /// The longest delay that the path's rate can explain. A task that is pending for longer is held up by a slow lane
@@ -79,9 +79,9 @@ fn is_slow(bytes_per_s: u64, lanes: u16) -> bool {
 }
 
 pub(crate) const CHUNK: u64 = CHUNK_BYTES as u64;
-pub(crate) const PIECE: u64 = PIECE_BYTES as u64;
+pub(crate) const SLICE: u64 = SLICE_BYTES as u64;
 const NS_PER_S: Time = 1_000_000_000;
-/// A path with fewer lanes is treated as if it had this many. Its pieces would otherwise be so large that a job which
+/// A path with fewer lanes is treated as if it had this many. Its slices would otherwise be so large that a job which
 /// is capped or outweighed keeps the link for a second or more.
 const LANES_MIN: u16 = 8;
 /// The target time to drain a worker's lanes.
@@ -99,15 +99,15 @@ mod tests {
     const MS: Time = 1_000_000;
 
     #[test]
-    fn limit_follows_rate_and_rtt_and_leaves_each_lane_a_piece() {
+    fn limit_follows_rate_and_rtt_and_leaves_each_lane_a_slice() {
         let inflight_limit = |bytes_per_s, rtt_ns, lanes| {
-            let InflightLimit { bytes_max, piece, .. } = InflightLimit::new(bytes_per_s, rtt_ns, lanes);
-            (bytes_max, piece)
+            let InflightLimit { bytes_max, slice, .. } = InflightLimit::new(bytes_per_s, rtt_ns, lanes);
+            (bytes_max, slice)
         };
-        assert_eq!(inflight_limit(250_000, 50 * MS, 16), (137_500, PIECE));
-        assert_eq!(inflight_limit(250_000, 600 * MS, 1), (300_000, PIECE));
-        assert_eq!(inflight_limit(10_000, 0, 2), (PIECE, PIECE));
-        assert_eq!(inflight_limit(4_800_000, 100 * MS, 16), (2_880_000, 2 * PIECE));
-        assert_eq!(inflight_limit(4_800_000, 100 * MS, 4), (2_880_000, 4 * PIECE));
+        assert_eq!(inflight_limit(250_000, 50 * MS, 16), (137_500, SLICE));
+        assert_eq!(inflight_limit(250_000, 600 * MS, 1), (300_000, SLICE));
+        assert_eq!(inflight_limit(10_000, 0, 2), (SLICE, SLICE));
+        assert_eq!(inflight_limit(4_800_000, 100 * MS, 16), (2_880_000, 2 * SLICE));
+        assert_eq!(inflight_limit(4_800_000, 100 * MS, 4), (2_880_000, 4 * SLICE));
     }
 }

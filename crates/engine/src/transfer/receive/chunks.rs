@@ -6,7 +6,7 @@ use dwcp_abi::wire::{CHUNK_HEAD_BYTES, ChunkHead, Codec, ErrorCode, FLAG_SPECULA
 
 use super::ReceiveSide;
 use super::packs::wire_bytes;
-use crate::digest::{is_long_hole, is_piece};
+use crate::digest::{is_long_hole, is_slice};
 use crate::io::{
     AttemptId, BufferId, Digest, FileId, FileRange, Hash, JobKey, LaneId, MissingInput, Output, Source,
     TaskId, WorkerMessage,
@@ -75,7 +75,7 @@ impl ReceiveSide {
         let size = digest.object_size;
         let is_hole =
             digest.is_sparse && source == Source::Hole && is_long_hole(head.offset, head.length, size);
-        if !is_hole && !is_piece(head.offset, head.length, size) {
+        if !is_hole && !is_slice(head.offset, head.length, size) {
             self.release_buffer(cx, job.peer, buffer);
             return cx.close_lane(lane, ErrorCode::Protocol, "sent a chunk that does not fit its object");
         }

@@ -43,7 +43,7 @@ pub(super) struct ReceiveObject {
     drained_workers: u16,
     /// A part was written twice or comes from a previous attempt, so the file may differ from what was hashed.
     needs_verification: bool,
-    /// A part comes from a previous attempt or arrived in overlapping pieces, so the digest is not known here.
+    /// A part comes from a previous attempt or arrived in overlapping slices, so the digest is not known here.
     resumed: bool,
 }
 

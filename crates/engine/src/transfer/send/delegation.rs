@@ -6,7 +6,7 @@ use super::SendSide;
 use super::queue::{DelegatedWork, SendQueue};
 use crate::io::{FileRange, JobKey, Output, PeerId, Source, WorkerMessage};
 use crate::transfer::context::Context;
-use crate::transfer::task::{Extent, FullPack, Piece};
+use crate::transfer::task::{Extent, FullPack, Slice};
 
 /// The work that this worker carries for a job with another home.
 #[derive(Debug, Default)]
@@ -207,7 +207,7 @@ impl SendSide {
     pub(super) fn return_to_home(&mut self, cx: &mut Context, job: JobKey) {
         let Some(delegated) = self.delegated.get_mut(&job) else { return };
         let (attempt, work) = (delegated.attempt, core::mem::take(&mut delegated.work));
-        for Piece { object, offset, length, source, .. } in work.returned.into_iter().chain(work.hedged) {
+        for Slice { object, offset, length, source, .. } in work.returned.into_iter().chain(work.hedged) {
             cx.outputs
                 .send_home(job, WorkerMessage::PartReturned { job, attempt, object, offset, length, source });
         }

@@ -6,7 +6,7 @@
 //! worker, if that worker has lanes, so that one token bucket enforces the limit.
 use alloc::collections::{BTreeMap, VecDeque};
 
-use dwcp_abi::wire::{CHUNK_BYTES, JobShare, PIECE_BYTES};
+use dwcp_abi::wire::{CHUNK_BYTES, JobShare, SLICE_BYTES};
 
 use crate::io::{JobKey, Owner, PeerId, Time};
 use crate::transfer::task::floor_power_of_two;
@@ -106,11 +106,11 @@ impl FairQueue {
         entry.share = JobShare { weight, ..share };
     }
 
-    /// The longest piece for a job. A whole chunk of a tightly limited job would be a burst that delays the others.
-    pub(super) fn piece_max(&self, job: JobKey) -> u64 {
+    /// The longest slice for a job. A whole chunk of a tightly limited job would be a burst that delays the others.
+    pub(super) fn slice_max(&self, job: JobKey) -> u64 {
         match self.jobs.get(&job).map_or(0, |entry| entry.share.bytes_per_s) {
             0 => u64::from(CHUNK_BYTES),
-            rate => floor_power_of_two((rate / PIECES_PER_S).max(u64::from(PIECE_BYTES))),
+            rate => floor_power_of_two((rate / SLICES_PER_S).max(u64::from(SLICE_BYTES))),
         }
     }
 
@@ -311,8 +311,8 @@ const FRAME_COST: u64 = CHUNK_BYTES as u64 / 512;
 const URGENT_WEIGHT_RATIO: u32 = 32;
 /// The number of tasks over which a job's compression ratio is averaged.
 const RATIO_TASKS: u64 = 4;
-/// A limited job sends at least this many pieces a second, unless they would be smaller than [`PIECE_BYTES`].
-const PIECES_PER_S: u64 = 2;
+/// A limited job sends at least this many slices a second, unless they would be smaller than [`SLICE_BYTES`].
+const SLICES_PER_S: u64 = 2;
 const PROBE_INTERVAL_MIN: Time = 1_000_000_000;
 const PROBE_INTERVAL_MAX: Time = 4_000_000_000;
 

@@ -6,14 +6,14 @@ use super::scheduler::overdue_bytes;
 use crate::io::{JobKey, PathId, PathRole, PathUse, Time};
 use crate::transfer::context::Context;
 use crate::transfer::lanes::LaneRef;
-use crate::transfer::peers::inflight_limit::{CHUNK, PIECE};
+use crate::transfer::peers::inflight_limit::{CHUNK, SLICE};
 use crate::transfer::peers::{Path, Peer};
 use crate::transfer::task::floor_power_of_two;
 
 /// The lane for a task. It is at the front of the idle list.
 pub(super) struct Placement {
     pub(super) lane: LaneRef,
-    pub(super) piece_bytes_max: u64,
+    pub(super) slice_bytes_max: u64,
 }
 
 /// What one worker has given to one path.
@@ -102,18 +102,18 @@ impl SendSide {
                 .as_ref()
                 .filter(|forecast| forecast.fastest != path.id)
                 .map(|forecast| forecast.duration);
-            let piece = load.piece_bytes(peer, path, deadline);
-            let duration = load.duration(peer, path, whole_bytes.unwrap_or(piece));
+            let slice = load.slice_bytes(peer, path, deadline);
+            let duration = load.duration(peer, path, whole_bytes.unwrap_or(slice));
             // An idle lane comes first, because near the end the scheduler gives nothing to a busy one.
-            let candidate = (least_load, duration, path.id, piece);
+            let candidate = (least_load, duration, path.id, slice);
             if deadline.is_none_or(|deadline| duration <= deadline)
                 && best.is_none_or(|best| candidate < best)
             {
                 best = Some(candidate);
             }
         }
-        let (_, _, path, piece_bytes_max) = best?;
-        Some(Placement { lane: cx.next_idle_lane_on(path)?, piece_bytes_max })
+        let (_, _, path, slice_bytes_max) = best?;
+        Some(Placement { lane: cx.next_idle_lane_on(path)?, slice_bytes_max })
     }
 }
 
@@ -152,12 +152,12 @@ impl PathLoad {
         path.inflight_limit.is_some_and(|limit| self.queued_bytes >= limit.bytes_max)
     }
 
-    /// The largest piece that one lane delivers well within `deadline`.
-    fn piece_bytes(&self, peer: &Peer, path: &Path, deadline: Option<Time>) -> u64 {
-        let most = path.inflight_limit.map_or(CHUNK, |limit| limit.piece);
+    /// The largest slice that one lane delivers well within `deadline`.
+    fn slice_bytes(&self, peer: &Peer, path: &Path, deadline: Option<Time>) -> u64 {
+        let most = path.inflight_limit.map_or(CHUNK, |limit| limit.slice);
         let Some((rate, deadline)) = rate_of(peer, path).zip(deadline) else { return most };
-        let bytes = rate / self.lanes.max(1) as f64 * deadline as f64 / PIECES_PER_DEADLINE;
-        floor_power_of_two(bytes as u64).clamp(PIECE, most)
+        let bytes = rate / self.lanes.max(1) as f64 * deadline as f64 / SLICES_PER_DEADLINE;
+        floor_power_of_two(bytes as u64).clamp(SLICE, most)
     }
 
     /// The time until one more task would be acknowledged. Only the RTT is known of a path that has not been full.
@@ -201,7 +201,7 @@ fn rate_of(peer: &Peer, path: &Path) -> Option<f64> {
 
 /// A path leaves one in this many send buffers to the other paths.
 const RESERVED_BUFFERS_DIVISOR: usize = 4;
-const PIECES_PER_DEADLINE: f64 = 4.0;
+const SLICES_PER_DEADLINE: f64 = 4.0;
 /// With this many queued packs, the paths are slower than the scanner.
 const PACKS_AHEAD: usize = 4;
 const UNSEEN_WORK: Time = 1_000_000_000;

@@ -27,7 +27,7 @@ pub(super) struct SendObject {
     pub(super) expected_baseline: Option<BaselineRef>,
     /// The offset up to which the object was queued speculatively.
     pub(super) speculated_to: u64,
-    /// The object is not split into pieces smaller than a chunk.
+    /// The object is not split into slices smaller than a chunk.
     pub(super) whole: bool,
     /// The receiver has chosen a sparse digest, which is not a content ID.
     pub(super) sparse: bool,
@@ -171,7 +171,7 @@ impl SendSide {
         self.object_prepared(cx, job, object, false);
     }
 
-    /// Queues an object's waiting parts, now that their encoding is known. `whole` forbids pieces smaller than a chunk.
+    /// Queues an object's waiting parts, now that their encoding is known. `whole` forbids slices smaller than a chunk.
     pub(crate) fn object_prepared(&mut self, cx: &mut Context, job: JobKey, object: u64, whole: bool) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         let Some(state) = send.objects.get_mut(&object) else { return };

@@ -1,19 +1,19 @@
 //! A job's send queue, on its home worker or a carrier. It holds packs and extents of objects, and splits the extents
-//! into pieces. The scheduler assigns them to lanes.
+//! into slices. The scheduler assigns them to lanes.
 use alloc::collections::VecDeque;
 
-use dwcp_abi::wire::{CHUNK_BYTES, PIECE_BYTES};
+use dwcp_abi::wire::{CHUNK_BYTES, SLICE_BYTES};
 
 use crate::io::Source;
-use crate::transfer::task::{Extent, FullPack, Piece, floor_power_of_two};
+use crate::transfer::task::{Extent, FullPack, Slice, floor_power_of_two};
 
 /// A job's queued work.
 #[derive(Debug, Default)]
 pub(super) struct SendQueue {
-    /// Pieces from a failed lane. They go first, because the receiver has waited longest for them.
-    pub(super) returned: VecDeque<Piece>,
-    /// Second copies of pieces that are in flight on a late lane.
-    pub(super) hedged: VecDeque<Piece>,
+    /// Slices from a failed lane. They go first, because the receiver has waited longest for them.
+    pub(super) returned: VecDeque<Slice>,
+    /// Second copies of slices that are in flight on a late lane.
+    pub(super) hedged: VecDeque<Slice>,
     pub(super) packs: VecDeque<FullPack>,
     pub(super) extents: VecDeque<Extent>,
     /// A lane has taken some of the work, here or on a carrier.
@@ -28,30 +28,30 @@ impl SendQueue {
     /// Removes all work of a finished object.
     pub(super) fn remove_object(&mut self, object: u64) {
         self.extents.retain(|extent| extent.object != object);
-        self.returned.retain(|piece| piece.object != object);
-        self.hedged.retain(|piece| piece.object != object);
+        self.returned.retain(|slice| slice.object != object);
+        self.hedged.retain(|slice| slice.object != object);
     }
 
-    /// Dequeues the next task. A newly split piece has at most `bytes_max` bytes.
+    /// Dequeues the next task. A newly split slice has at most `bytes_max` bytes.
     pub(super) fn next(&mut self, bytes_max: u64) -> Option<Next> {
-        if let Some(piece) = self.returned.pop_front() {
-            return Some(Next::Piece { piece, hedged: false });
+        if let Some(slice) = self.returned.pop_front() {
+            return Some(Next::Slice { slice, hedged: false });
         }
-        if let Some(piece) = self.hedged.pop_front() {
-            return Some(Next::Piece { piece, hedged: true });
+        if let Some(slice) = self.hedged.pop_front() {
+            return Some(Next::Slice { slice, hedged: true });
         }
         if let Some(pack) = self.packs.pop_front() {
             return Some(Next::Pack(pack));
         }
         let extent = self.extents.front_mut()?;
-        let piece = extent.cut(bytes_max);
+        let slice = extent.cut(bytes_max);
         if extent.start >= extent.end {
             self.extents.pop_front();
         }
-        Some(Next::Piece { piece, hedged: false })
+        Some(Next::Slice { slice, hedged: false })
     }
 
-    /// The piece size if `lanes` lanes share the work. It shrinks towards the end, so that all lanes finish together:
+    /// The slice size if `lanes` lanes share the work. It shrinks towards the end, so that all lanes finish together:
     /// guided self-scheduling (Polychronopoulos and Kuck 1987, doi:10.1109/TC.1987.5009495).
     pub(super) fn share(&self, lanes: u64) -> u64 {
         let (chunk, rounds) = (u64::from(CHUNK_BYTES), 2 * lanes);
@@ -70,12 +70,12 @@ impl SendQueue {
         if left == 0 || left >= rounds * chunk {
             return chunk;
         }
-        floor_power_of_two(left / rounds).clamp(u64::from(PIECE_BYTES), chunk)
+        floor_power_of_two(left / rounds).clamp(u64::from(SLICE_BYTES), chunk)
     }
 
     /// The size of the next task, if it cannot be split.
     pub(super) fn next_whole_bytes(&self) -> Option<u64> {
-        let piece = self.returned.front().or(self.hedged.front()).map(Piece::bytes);
+        let slice = self.returned.front().or(self.hedged.front()).map(Slice::bytes);
         let pack = || self.packs.front().map(|pack| pack.weight);
         let extent = || {
             self.extents
@@ -83,25 +83,25 @@ impl SendQueue {
                 .filter(|extent| extent.whole)
                 .map(|extent| (extent.end - extent.start).min(CHUNK_BYTES.into()))
         };
-        piece.or_else(pack).or_else(extent)
+        slice.or_else(pack).or_else(extent)
     }
 
     /// A lower bound of the queued bytes. It is exact near the end of the work, which is when it matters.
     pub(super) fn bytes(&self) -> u64 {
         let extents =
             self.extents.iter().take(COUNTED_EXTENTS_MAX).filter(|extent| extent.source == Source::File);
-        let pieces = self.returned.iter().map(Piece::bytes);
+        let slices = self.returned.iter().map(Slice::bytes);
         extents
             .map(|extent| extent.end - extent.start)
-            .chain(pieces)
+            .chain(slices)
             .chain(self.packs.iter().map(|pack| pack.weight))
             .fold(0, u64::saturating_add)
     }
 
     pub(super) fn needs_buffer(&self) -> bool {
-        let piece = self.returned.front().or(self.hedged.front());
-        match (piece, self.packs.front(), self.extents.front()) {
-            (Some(piece), _, _) => piece.source == Source::File,
+        let slice = self.returned.front().or(self.hedged.front());
+        match (slice, self.packs.front(), self.extents.front()) {
+            (Some(slice), _, _) => slice.source == Source::File,
             (None, Some(_), _) => true,
             (None, None, Some(extent)) => extent.source == Source::File,
             _ => false,
@@ -110,9 +110,9 @@ impl SendQueue {
 
     /// Dequeues any work to delegate, for a home worker without lanes.
     pub(super) fn take(&mut self) -> Option<DelegatedWork> {
-        let piece = self.returned.pop_front().or_else(|| self.hedged.pop_front());
-        if let Some(piece) = piece {
-            return Some(DelegatedWork::Part(piece.into()));
+        let slice = self.returned.pop_front().or_else(|| self.hedged.pop_front());
+        if let Some(slice) = slice {
+            return Some(DelegatedWork::Part(slice.into()));
         }
         if let Some(pack) = self.packs.pop_front() {
             return Some(DelegatedWork::Pack(pack));
@@ -146,7 +146,7 @@ impl SendQueue {
 
 /// The next task for a lane.
 pub(super) enum Next {
-    Piece { piece: Piece, hedged: bool },
+    Slice { slice: Slice, hedged: bool },
     Pack(FullPack),
 }
 
@@ -154,7 +154,7 @@ impl Next {
     /// The estimated size on the wire.
     pub(super) fn bytes(&self) -> u64 {
         match self {
-            Self::Piece { piece, .. } => piece.bytes(),
+            Self::Slice { slice, .. } => slice.bytes(),
             Self::Pack(pack) => pack.weight,
         }
     }
@@ -169,7 +169,7 @@ pub(super) enum DelegatedWork {
 impl From<Next> for DelegatedWork {
     fn from(next: Next) -> Self {
         match next {
-            Next::Piece { piece, .. } => Self::Part(piece.into()),
+            Next::Slice { slice, .. } => Self::Part(slice.into()),
             Next::Pack(pack) => Self::Pack(pack),
         }
     }

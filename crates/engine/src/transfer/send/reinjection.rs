@@ -22,10 +22,10 @@ impl SendSide {
         let (slow_lane, task) = self.overdue_task(cx, peer, path, latency)?;
         let lane = cx.next_idle_lane_on(path)?;
         match *cx.tasks.get_mut(task.0)? {
-            Task::Chunk { job, attempt, piece, ref mut hedged, .. } => {
+            Task::Chunk { job, attempt, slice, ref mut hedged, .. } => {
                 *hedged = true;
-                self.take_lane(cx, job, lane, piece.bytes());
-                self.read_for(cx, AttemptId { job, attempt }, piece, true, lane);
+                self.take_lane(cx, job, lane, slice.bytes());
+                self.read_for(cx, AttemptId { job, attempt }, slice, true, lane);
                 cx.mark_idle(lane.id);
             }
             Task::Pack { job, attempt, pack, .. } => {
@@ -69,8 +69,8 @@ impl SendSide {
                 == Some(attempt)
         };
         match cx.tasks.get(task.0) {
-            Some(&Task::Chunk { job, attempt, piece, hedged, .. }) => {
-                let is_open = self.jobs.get(&job).is_none_or(|send| send.objects.contains_key(&piece.object));
+            Some(&Task::Chunk { job, attempt, slice, hedged, .. }) => {
+                let is_open = self.jobs.get(&job).is_none_or(|send| send.objects.contains_key(&slice.object));
                 !hedged && is_open && is_current(job, attempt) && !self.reads.is_stalled(job)
             }
             Some(&Task::Pack { job, attempt, pack, .. }) => {

@@ -1,4 +1,4 @@
-//! The scheduler, which assigns work to lanes. A lane that can send pulls the next piece of the next job, so a slow
+//! The scheduler, which assigns work to lanes. A lane that can send pulls the next slice of the next job, so a slow
 //! lane delays nothing else. The tasks of a failed lane go first.
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -47,12 +47,12 @@ impl SendSide {
         }
         let Some(lane) = cx.next_idle_lane(peer) else { return false };
         let Some(job) = self.next_job_with_work(cx, peer) else { return false };
-        let Some(Placement { lane, piece_bytes_max }) = self.place(cx, job, lane) else { return false };
+        let Some(Placement { lane, slice_bytes_max }) = self.place(cx, job, lane) else { return false };
         let no_buffer = !self.has_buffer(cx, peer);
 
         let (lanes, is_busy) =
             (cx.peers.lanes_that_share(peer), cx.lanes.resolve(lane).is_some_and(|lane| lane.load() > 0));
-        let piece_max = self.fair_queue.piece_max(job);
+        let slice_max = self.fair_queue.slice_max(job);
         let Some((attempt, work)) = self.work_of(job) else { return false };
         if no_buffer && work.needs_buffer() {
             return false;
@@ -62,14 +62,14 @@ impl SendSide {
             // Near the end, a busy lane does not take work that another lane could start sooner.
             return false;
         }
-        let piece = share.min(piece_bytes_max);
-        let Some(next) = work.next(piece.min(piece_max)) else { return false };
+        let slice = share.min(slice_bytes_max);
+        let Some(next) = work.next(slice.min(slice_max)) else { return false };
         work.is_started = true;
         self.take_lane(cx, job, lane, next.bytes());
         self.served = Some(peer);
         match next {
-            Next::Piece { piece, hedged } => {
-                self.read_for(cx, AttemptId { job, attempt }, piece, hedged, lane)
+            Next::Slice { slice, hedged } => {
+                self.read_for(cx, AttemptId { job, attempt }, slice, hedged, lane)
             }
             Next::Pack(pack) => self.pack_for(cx, job, attempt, pack, lane),
         }
@@ -157,7 +157,7 @@ impl SendSide {
         if is_hedged || limit.is_none_or(|limit| self.may_commit(cx, job, limit)) {
             return Some(Placement {
                 lane: idle,
-                piece_bytes_max: limit.map_or(u64::MAX, |limit| limit.piece),
+                slice_bytes_max: limit.map_or(u64::MAX, |limit| limit.slice),
             });
         }
         cx.peers.path_mut(path).ack_window.on_limiting();
@@ -237,7 +237,7 @@ mod tests {
     use crate::io::{BufferId, Input, LaneEnd, Output, Owner, PackId, PathId, Time, WorkerMessage};
     use crate::transfer::Engine;
     use crate::transfer::config::Config;
-    use crate::transfer::peers::inflight_limit::{CHUNK, PIECE};
+    use crate::transfer::peers::inflight_limit::{CHUNK, SLICE};
     use crate::transfer::send::delegation::DelegatedJob;
 
     const MS: Time = 1_000_000;
@@ -319,7 +319,7 @@ mod tests {
                 engine.handle(MS, Input::Sent { lane, bytes: CHUNK });
             }
         }
-        assert_eq!((sent, engine.send.fair_queue.competing_queued_bytes(JOB, |_| false)), (6, 6 * PIECE));
+        assert_eq!((sent, engine.send.fair_queue.competing_queued_bytes(JOB, |_| false)), (6, 6 * SLICE));
         assert!(most <= 2 * CHUNK, "{most} bytes at once");
         (0..4).map(LaneId).for_each(|lane| engine.handle(MS, Input::LaneDown { lane }));
         assert_eq!(engine.send.fair_queue.competing_queued_bytes(JOB, |_| false), 0);

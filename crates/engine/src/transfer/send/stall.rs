@@ -9,7 +9,7 @@
 //! peer's disk may take minutes to store it.
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode, PIECE_BYTES};
+use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode, SLICE_BYTES};
 
 use super::SendSide;
 use super::queue::SendQueue;
@@ -45,10 +45,10 @@ impl SendSide {
         let state = cx.peers.path_mut(path);
         state.latest_latency = took;
         match cx.tasks.get(task.0) {
-            Some(Task::Chunk { hedged: false, piece, .. }) if piece.length * 2 > u64::from(PIECE_BYTES) => {
+            Some(Task::Chunk { hedged: false, slice, .. }) if slice.length * 2 > u64::from(SLICE_BYTES) => {
                 // Treat half of the latency as independent of the length, and scale the other half to a whole chunk.
                 let half = took / 2;
-                state.latency.add(half.saturating_add(half.saturating_mul(chunk) / piece.length));
+                state.latency.add(half.saturating_add(half.saturating_mul(chunk) / slice.length));
             }
             Some(Task::Pack { pack, .. })
                 if pack.weight * 2 > chunk && !self.hedged_packs.contains_key(&pack.pack) =>
@@ -179,8 +179,8 @@ impl SendSide {
 
     /// Schedules a second copy of a task. Returns false if it is obsolete or already hedged.
     fn hedge_task(&mut self, cx: &mut Context, task: TaskId) -> bool {
-        let (job, attempt, piece) = match cx.tasks.get(task.0) {
-            Some(&Task::Chunk { job, attempt, piece, hedged: false, .. }) => (job, attempt, piece),
+        let (job, attempt, slice) = match cx.tasks.get(task.0) {
+            Some(&Task::Chunk { job, attempt, slice, hedged: false, .. }) => (job, attempt, slice),
             Some(&Task::Pack { job, attempt, pack, .. }) => {
                 let lane = cx.next_idle_lane(job.peer);
                 return lane.is_some_and(|lane| self.hedge_pack(cx, job, attempt, pack, lane));
@@ -194,7 +194,7 @@ impl SendSide {
             *hedged = true;
         }
         if let Some((_, work)) = self.work_of(job) {
-            work.hedged.push_back(piece);
+            work.hedged.push_back(slice);
         }
         self.schedule(cx, job);
         true

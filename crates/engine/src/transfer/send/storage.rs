@@ -11,7 +11,7 @@ use crate::transfer::buffers::BUFFER_HOGGED;
 use crate::transfer::context::Context;
 use crate::transfer::lanes::{Lane, LaneRef, Sending};
 use crate::transfer::storage_queue::Waiting;
-use crate::transfer::task::{Piece, Task};
+use crate::transfer::task::{Slice, Task};
 
 impl SendSide {
     /// Whether a send buffer is available for a peer.
@@ -74,7 +74,7 @@ impl SendSide {
         }
     }
 
-    /// Frees the lanes that wait for reads of stalled jobs. If such a read completes later, its piece is scheduled
+    /// Frees the lanes that wait for reads of stalled jobs. If such a read completes later, its slice is scheduled
     /// again.
     fn detach_stalled_reads(&mut self, cx: &mut Context) {
         while let Some(lane) = self.detach_stalled_read(cx) {
@@ -110,43 +110,43 @@ impl SendSide {
                         .resumed_extents
                         .front_mut()
                         .filter(|extent| free || extent.source == Source::Hole)?;
-                    let piece = extent.cut(u64::from(CHUNK_BYTES));
+                    let slice = extent.cut(u64::from(CHUNK_BYTES));
                     if extent.start >= extent.end {
                         send.resumed_extents.pop_front();
                     }
-                    Some((job, send.attempt, piece))
+                    Some((job, send.attempt, slice))
                 },
             );
-            let Some((job, attempt, piece)) = next else { return };
-            self.hash_piece(cx, job, attempt, piece);
+            let Some((job, attempt, slice)) = next else { return };
+            self.hash_slice(cx, job, attempt, slice);
         }
     }
 
-    fn hash_piece(&mut self, cx: &mut Context, job: JobKey, attempt: u32, piece: Piece) {
+    fn hash_slice(&mut self, cx: &mut Context, job: JobKey, attempt: u32, slice: Slice) {
         // The buffer is not charged to a peer, because its release depends only on the disk.
-        let buffer = if piece.source == Source::File { self.buffers.take_uncharged() } else { None };
+        let buffer = if slice.source == Source::File { self.buffers.take_uncharged() } else { None };
         self.hashing += 1;
-        let task = cx.tasks.insert(Task::Resumed { job, attempt, piece, buffer });
-        self.read_piece(cx, job, TaskId(task), &piece, buffer);
+        let task = cx.tasks.insert(Task::Resumed { job, attempt, slice, buffer });
+        self.read_slice(cx, job, TaskId(task), &slice, buffer);
     }
 
     /// Schedules a withdrawn read again.
     fn return_resumed(&mut self, cx: &mut Context, task: TaskId) {
-        let Some(Task::Resumed { job, attempt, piece, buffer }) = cx.tasks.remove(task.0) else { return };
+        let Some(Task::Resumed { job, attempt, slice, buffer }) = cx.tasks.remove(task.0) else { return };
         self.hashing -= 1;
         self.buffers.release_uncharged(buffer);
         let send = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt);
-        if let Some(send) = send.filter(|send| send.objects.contains_key(&piece.object)) {
-            send.resumed_extents.push_front(piece.into());
+        if let Some(send) = send.filter(|send| send.objects.contains_key(&slice.object)) {
+            send.resumed_extents.push_front(slice.into());
         }
     }
 
     /// A resumed part was read and hashed.
     pub(super) fn resumed_read(&mut self, cx: &mut Context, task: TaskId, result: Result<Hash, ErrorCode>) {
-        let Some(Task::Resumed { job, attempt, piece, buffer }) = cx.tasks.remove(task.0) else { return };
+        let Some(Task::Resumed { job, attempt, slice, buffer }) = cx.tasks.remove(task.0) else { return };
         self.hashing -= 1;
         self.buffers.release_uncharged(buffer);
-        self.part_read(cx, job, attempt, piece.object, piece.range(), result);
+        self.part_read(cx, job, attempt, slice.object, slice.range(), result);
         self.hash_resumed(cx);
         self.pump_all(cx);
     }

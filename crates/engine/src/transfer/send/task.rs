@@ -9,7 +9,7 @@ use crate::io::{
 use crate::transfer::context::Context;
 use crate::transfer::context::credit::DEFERRED;
 use crate::transfer::lanes::{LaneRef, Sending, UnackedTask};
-use crate::transfer::task::{FullPack, Piece, Task};
+use crate::transfer::task::{FullPack, Slice, Task};
 
 impl SendSide {
     /// Registers an outgoing task and counts its queued bytes.
@@ -27,50 +27,50 @@ impl SendSide {
         Some(task)
     }
 
-    /// Starts reading a piece for a lane.
+    /// Starts reading a slice for a lane.
     pub(super) fn read_for(
         &mut self,
         cx: &mut Context,
         id: AttemptId,
-        piece: Piece,
+        slice: Slice,
         hedged: bool,
         lane: LaneRef,
     ) {
         let AttemptId { job, attempt } = id;
-        let buffer = self.buffer_for(job.peer, &piece);
+        let buffer = self.buffer_for(job.peer, &slice);
         let task = self
-            .add_task(cx, Task::Chunk { job, attempt, piece, lane, buffer, read: false, hedged, wire: 0 });
+            .add_task(cx, Task::Chunk { job, attempt, slice, lane, buffer, read: false, hedged, wire: 0 });
         if let Some(state) = cx.lanes.resolve(lane) {
             state.assigned += 1;
         }
-        self.read_piece(cx, job, task, &piece, buffer);
+        self.read_slice(cx, job, task, &slice, buffer);
     }
 
-    /// Takes a send buffer for a piece. A hole needs none.
-    fn buffer_for(&mut self, peer: PeerId, piece: &Piece) -> Option<BufferId> {
-        match piece.source {
+    /// Takes a send buffer for a slice. A hole needs none.
+    fn buffer_for(&mut self, peer: PeerId, slice: &Slice) -> Option<BufferId> {
+        match slice.source {
             Source::File => self.buffers.take(peer),
             Source::Hole => None,
         }
     }
 
-    /// Requests that a piece is read and hashed. A hole needs no storage and bypasses the queue.
-    pub(super) fn read_piece(
+    /// Requests that a slice is read and hashed. A hole needs no storage and bypasses the queue.
+    pub(super) fn read_slice(
         &mut self,
         cx: &mut Context,
         job: JobKey,
         task: TaskId,
-        piece: &Piece,
+        slice: &Slice,
         buffer: Option<BufferId>,
     ) {
         let read = Output::Read {
             task,
-            file: piece.file,
-            offset: piece.offset,
-            length: piece.length as u32,
-            source: piece.source,
+            file: slice.file,
+            offset: slice.offset,
+            length: slice.length as u32,
+            source: slice.source,
             buffer: buffer.unwrap_or(BufferId(u32::MAX)),
-            digest: Digest { object_size: piece.size, is_sparse: piece.sparse },
+            digest: Digest { object_size: slice.size, is_sparse: slice.sparse },
         };
         if buffer.is_none() {
             return cx.outputs.push(read);
@@ -110,15 +110,15 @@ impl SendSide {
         if let Some(Task::Resumed { .. }) = cx.tasks.get(task.0) {
             return self.resumed_read(cx, task, result);
         }
-        let Some(Task::Chunk { job, attempt, piece, lane, buffer, read, .. }) = cx.tasks.get_mut(task.0)
+        let Some(Task::Chunk { job, attempt, slice, lane, buffer, read, .. }) = cx.tasks.get_mut(task.0)
         else {
             return;
         };
         if core::mem::replace(read, true) {
             return;
         }
-        let (job, attempt, piece, lane, buffer) = (*job, *attempt, *piece, *lane, *buffer);
-        self.report_read(cx, job, attempt, piece.object, piece.range(), result);
+        let (job, attempt, slice, lane, buffer) = (*job, *attempt, *slice, *lane, *buffer);
+        self.report_read(cx, job, attempt, slice.object, slice.range(), result);
         let still_wanted = result.is_ok() && self.is_wanted(job, attempt);
         if still_wanted
             && let Some(state) = cx.lanes.resolve(lane).filter(|state| !state.closing && !state.late)
@@ -132,7 +132,7 @@ impl SendSide {
         self.remove_task(cx, task);
         self.release_buffer(cx, job.peer, buffer);
         if still_wanted {
-            self.return_piece(cx, job, attempt, piece);
+            self.return_slice(cx, job, attempt, slice);
         }
         cx.mark_idle(lane.id);
         self.pump_all(cx);
@@ -168,8 +168,8 @@ impl SendSide {
             cx.peers.path_mut(path).clock_window(wire, cx.now);
         }
         match self.remove_task(cx, task) {
-            Some(Task::Chunk { job, attempt, piece, wire, .. }) => {
-                let Piece { object, length, .. } = piece;
+            Some(Task::Chunk { job, attempt, slice, wire, .. }) => {
+                let Slice { object, length, .. } = slice;
                 if cx.config.is_home(job) {
                     self.part_done(cx, job, attempt, object, length, wire);
                 } else {
@@ -200,10 +200,10 @@ impl SendSide {
     /// Schedules a task's work again, because its lane died or the task was withdrawn or deferred.
     pub(crate) fn return_task(&mut self, cx: &mut Context, task: TaskId) {
         match self.remove_task(cx, task) {
-            Some(Task::Chunk { job, attempt, piece, buffer, wire, .. }) => {
+            Some(Task::Chunk { job, attempt, slice, buffer, wire, .. }) => {
                 self.release_buffer(cx, job.peer, buffer);
                 self.report_resent(cx, job, attempt, wire);
-                self.return_piece(cx, job, attempt, piece);
+                self.return_slice(cx, job, attempt, slice);
             }
             Some(Task::Pack { job, attempt, pack, buffer, wire, .. }) => {
                 self.release_buffer(cx, job.peer, buffer);
@@ -219,11 +219,11 @@ impl SendSide {
         }
     }
 
-    fn return_piece(&mut self, cx: &mut Context, job: JobKey, attempt: u32, piece: Piece) {
+    fn return_slice(&mut self, cx: &mut Context, job: JobKey, attempt: u32, slice: Slice) {
         if let Some((current, work)) = self.work_of(job)
             && current == attempt
         {
-            work.returned.push_back(piece);
+            work.returned.push_back(slice);
             self.schedule(cx, job);
         }
     }
@@ -306,7 +306,7 @@ impl SendSide {
         let known = cx.tasks.get(task.0);
         let deferred = known.filter(|_| payload.get(8) == Some(&DEFERRED)).map(|task| task.bytes().0);
         if deferred.is_none()
-            && !matches!(known, Some(Task::Chunk { piece, wire, .. }) if piece.speculative || *wire < piece.bytes())
+            && !matches!(known, Some(Task::Chunk { slice, wire, .. }) if slice.speculative || *wire < slice.bytes())
         {
             return cx.close_lane(
                 id,
@@ -329,14 +329,14 @@ impl SendSide {
     }
 
     fn chunk_returned(&mut self, cx: &mut Context, task: TaskId) {
-        let Some(Task::Chunk { job, attempt, piece, buffer, wire, .. }) = self.remove_task(cx, task) else {
+        let Some(Task::Chunk { job, attempt, slice, buffer, wire, .. }) = self.remove_task(cx, task) else {
             return;
         };
         self.release_buffer(cx, job.peer, buffer);
         self.report_resent(cx, job, attempt, wire);
-        let (object, offset, length, source) = (piece.object, piece.offset, piece.length, piece.source);
+        let (object, offset, length, source) = (slice.object, slice.offset, slice.length, slice.source);
         if cx.config.is_home(job) {
-            self.part_returned(cx, job, attempt, object, piece.range(), source);
+            self.part_returned(cx, job, attempt, object, slice.range(), source);
         } else {
             cx.outputs
                 .send_home(job, WorkerMessage::PartReturned { job, attempt, object, offset, length, source });

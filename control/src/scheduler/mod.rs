@@ -1,0 +1,114 @@
+//! The node's scheduler. It divides the uplink and the downlink among all claims by deadline and priority, and judges
+//! deadlines. The rules are in `dwcp_scheduler`; this module feeds them with the node's jobs, limits and
+//! forecasts. [`tasks`] owns the [`Planner`], and publishes its results in [`Scheduler`].
+mod arbiter;
+mod arrivals;
+mod claims;
+mod direction;
+mod links;
+mod node;
+#[cfg(test)]
+mod node_tests;
+pub(crate) mod operations;
+mod outlook;
+mod planner;
+mod recorder;
+mod statements;
+pub(crate) mod tasks;
+#[cfg(test)]
+pub(crate) mod tests;
+mod verdict;
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use dwcp_api::{DeadlineCounts, TransferAllocation};
+use dwcp_learn::gate::SCORED_MIN;
+use dwcp_scheduler::PairedScore;
+use tokio::sync::Notify;
+
+pub(crate) use arrivals::{ARRIVALS_MAX, arrivals_csv};
+pub(crate) use claims::{OrderPart, PartLoad, PeerJob, Traffic};
+pub(crate) use links::{Estimate, Links, OrderLoad};
+pub(crate) use node::Decisions;
+pub(crate) use planner::Planner;
+pub(crate) use verdict::Circumstances;
+
+use crate::util::{Histogram, lock};
+
+/// What the scheduler shares with the rest of control.
+pub(crate) struct Scheduler {
+    /// Starts a round before the next tick.
+    pub(crate) wake: Notify,
+    pub(crate) allocation_times: Histogram,
+    pub(crate) inference_times: Histogram,
+    status: Mutex<Status>,
+    backlogs: Mutex<BTreeMap<u64, f64>>,
+}
+
+/// The result of the last round, and the scores of all replays.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Status {
+    pub(crate) transfers: Vec<TransferAllocation>,
+    pub(crate) shared_bottleneck: Vec<String>,
+    replayed: u64,
+    /// The replayed deadlines that were met under fair sharing, and under the rule in use.
+    met_fair: f64,
+    met_acting: f64,
+}
+
+impl Default for Scheduler {
+    fn default() -> Self {
+        Self {
+            wake: Notify::new(),
+            allocation_times: Histogram::new(TIME_BOUNDS_US),
+            inference_times: Histogram::new(TIME_BOUNDS_US),
+            status: Mutex::default(),
+            backlogs: Mutex::default(),
+        }
+    }
+}
+
+impl Scheduler {
+    pub(crate) fn status(&self) -> Status {
+        lock(&self.status).clone()
+    }
+
+    pub(crate) fn publish(&self, transfers: Vec<TransferAllocation>, shared_bottleneck: Vec<String>) {
+        let mut status = lock(&self.status);
+        (status.transfers, status.shared_bottleneck) = (transfers, shared_bottleneck);
+    }
+
+    /// The [`Decisions::backlogs`] of the last round.
+    pub(crate) fn backlogs(&self) -> BTreeMap<u64, f64> {
+        lock(&self.backlogs).clone()
+    }
+
+    pub(crate) fn publish_backlogs(&self, backlogs: BTreeMap<u64, f64>) {
+        *lock(&self.backlogs) = backlogs;
+    }
+
+    /// Adds a replay in which the acting rule scored `acting`.
+    pub(crate) fn record_replay(&self, score: &PairedScore, acting: f64) {
+        let mut status = lock(&self.status);
+        status.replayed += u64::from(score.deadlines);
+        status.met_fair += score.fair * f64::from(score.deadlines);
+        status.met_acting += acting * f64::from(score.deadlines);
+    }
+}
+
+impl Status {
+    /// The relative gain in deadlines met over fair sharing.
+    pub(crate) fn optimization_ratio(&self) -> Option<f64> {
+        (self.replayed >= SCORED_MIN as u64).then(|| self.met_acting / self.met_fair.max(1.0) - 1.0)
+    }
+}
+
+/// The share of promises that were kept, once there are enough of them.
+pub(crate) fn sla_compliance_ratio(counts: &DeadlineCounts) -> Option<f64> {
+    let promises = counts.promises_kept + counts.promises_broken;
+    (promises >= SCORED_MIN as u64).then(|| counts.promises_kept as f64 / promises as f64)
+}
+
+/// Histogram bounds, from 10 microseconds to 100 ms.
+const TIME_BOUNDS_US: &[u64] = &[10, 50, 100, 500, 1000, 5000, 10_000, 50_000, 100_000];

@@ -1,0 +1,233 @@
+//! One round of the node's scheduler: the share of every claim on the uplink and on the downlink, and the messages for
+//! the schedulers of its peers.
+use std::collections::{BTreeMap, BTreeSet};
+
+use dwcp_abi::ipc::{IncomingLease, LocalUrgency};
+use dwcp_api::TransferState;
+use dwcp_scheduler::steering::Share;
+use dwcp_scheduler::{Job, LinkCapacity, Path, Queue, allocate};
+
+use super::arbiter::{Arbiter, Round};
+use super::claims::{Claim, Key, PeerJob, Traffic, as_limit};
+use super::direction::{Direction, RULE};
+use super::links::{Links, NamedQueue};
+use super::statements::{LocalJob, Statements};
+use crate::swarm::{Lease, OrderKey};
+use crate::transfers::jobs::{LEASE, Outgoing, Outlook, leased_rate};
+
+/// The state that lasts from round to round.
+#[derive(Default)]
+pub(super) struct Node {
+    pub(super) uplink: Direction,
+    downlink: Direction,
+    /// For the fetches and the sends of peers.
+    serving: Arbiter,
+    receiving: Arbiter,
+    statements: Statements,
+    capped_parts: BTreeSet<OrderKey>,
+    /// The most that all claims to a peer may send together.
+    pub(super) path_caps: BTreeMap<String, f64>,
+}
+
+/// What a round has decided.
+#[derive(Debug, Default)]
+pub(crate) struct Decisions {
+    pub(crate) outlooks: Vec<(u64, Outlook)>,
+    /// The share of each running local job, by job ID.
+    pub(crate) shares: Vec<(u64, Share)>,
+    pub(crate) statements: Vec<LocalUrgency>,
+    /// Each with the peer's ID for the job, which selects the worker.
+    pub(crate) incoming_leases: Vec<(u64, IncomingLease)>,
+    pub(crate) part_leases: Vec<(OrderKey, Lease)>,
+    /// The weight of each part on the uplink, if it is not that of its priority.
+    pub(crate) part_weights: Vec<(OrderKey, Option<u8>)>,
+    /// For each local job that competes with claims of another rank, the wire bytes that the node's link carries until
+    /// the job ends. They are infinite if the job waits for a turn that only its peer knows.
+    pub(crate) backlogs: BTreeMap<u64, f64>,
+    /// The incoming deadlines that this node has promised, or has consented to.
+    pub(crate) promised_incoming: Vec<Job>,
+    /// Claims compete or a peer is about to answer, so the next round should come soon.
+    pub(crate) is_busy: bool,
+}
+
+/// The node's running sends.
+pub(super) struct Sends<'a> {
+    pub(super) jobs: &'a [&'a Outgoing],
+    /// Its jobs are parallel to `jobs`.
+    pub(super) named: &'a NamedQueue,
+}
+
+impl Node {
+    pub(super) fn schedule(
+        &mut self,
+        sends: &Sends,
+        traffic: &Traffic,
+        links: &Links,
+        outlooks: Vec<(u64, Outlook)>,
+    ) -> Decisions {
+        let now = links.now.uptime;
+        let served: Vec<&PeerJob> = traffic.peer_jobs.iter().filter(|job| job.is_fetch).collect();
+        // A sender that states nothing obeys no grant either. It is cross traffic, like that of any other program.
+        let received: Vec<&PeerJob> =
+            traffic.peer_jobs.iter().filter(|job| !job.is_fetch && job.urgency.is_some()).collect();
+        let outgoing = self.uplink_claims(sends, &served, traffic);
+        let incoming = self.downlink_claims(&received, traffic, links.now.unix_ms);
+
+        let path = |claim: &Claim| {
+            let Some(peer) = &claim.peer else { return UNLIMITED };
+            let cap = self.path_caps.get(peer).copied().unwrap_or(f64::INFINITY);
+            LinkCapacity { rate: links.present_limit(Some(peer)).min(cap), forecast: None }
+        };
+        let mut sending = self.uplink.schedule(now.as_secs_f64(), &outgoing, sends.named.queue.uplink, path);
+        self.apply_path_caps(&outgoing, &mut sending);
+        let receiving = self.downlink.schedule(now.as_secs_f64(), &incoming, UNLIMITED, |_| UNLIMITED);
+
+        let up = Round { now, direction: &self.uplink, claims: &outgoing, shares: &sending };
+        let down = Round { now, direction: &self.downlink, claims: &incoming, shares: &receiving };
+        let leases = [self.serving.answer(&served, &up), self.receiving.answer(&received, &down)].concat();
+        let mut decisions = Decisions {
+            shares: local_shares(&up, &down, traffic),
+            incoming_leases: leases.into_iter().map(|(job, lease)| (job.peer_job, lease)).collect(),
+            part_leases: part_leases(&up, &down, traffic, &mut self.capped_parts),
+            part_weights: traffic
+                .parts
+                .iter()
+                .map(|part| (part.key, up.share(Key::Part(part.key)).weight))
+                .collect(),
+            backlogs: backlogs(&up, traffic).chain(backlogs(&down, traffic)).collect(),
+            promised_incoming: incoming
+                .iter()
+                .filter(|claim| claim.is_promised() && claim.peer.is_some())
+                .map(|claim| claim.job)
+                .collect(),
+            ..Decisions::default()
+        };
+
+        let local = local_jobs(sends, traffic, &outgoing, &incoming);
+        let with_consent = |(id, outlook)| match local.iter().find(|job| job.id == id) {
+            Some(job) => Some((id, self.statements.await_consent(job, outlook, now)?)),
+            // A job that is not running has no peer to ask.
+            None => Some((id, outlook)),
+        };
+        decisions.outlooks = outlooks.into_iter().filter_map(with_consent).collect();
+        decisions.statements = self.statements.state(&local, now);
+        decisions.is_busy =
+            is_contested(&outgoing) || is_contested(&incoming) || self.statements.is_pending();
+        decisions
+    }
+
+    /// The local sends come first, in their order.
+    fn uplink_claims(&self, sends: &Sends, served: &[&PeerJob], traffic: &Traffic) -> Vec<Claim> {
+        let send = |(outgoing, job): (&&Outgoing, &Job)| Claim {
+            key: Key::Job(outgoing.id),
+            peer: Some(outgoing.request.peer.clone()),
+            // What the receiver does not grant goes to the other claims.
+            job: Job {
+                rate_max: job.rate_max.min(granted(traffic, outgoing.id).unwrap_or(f64::INFINITY)),
+                ..*job
+            },
+            moved_bytes: outgoing.bytes_sent,
+        };
+        let sends = sends.jobs.iter().zip(&sends.named.queue.jobs).map(send);
+        let parts = traffic.parts.iter().filter_map(|part| Some(Claim::of_part(part, part.sending?)));
+        sends.chain(served.iter().map(|job| self.serving.claim(job))).chain(parts).collect()
+    }
+
+    /// The local fetches come first, in their order.
+    fn downlink_claims(&self, received: &[&PeerJob], traffic: &Traffic, now_ms: u64) -> Vec<Claim> {
+        let fetches = traffic.fetches.iter().map(|fetch| Claim::of_fetch(fetch, now_ms));
+        let parts = traffic.parts.iter().filter_map(|part| Some(Claim::of_part(part, part.receiving?)));
+        fetches.chain(received.iter().map(|job| self.receiving.claim(job))).chain(parts).collect()
+    }
+
+    /// Divides the cap of each path among its claims. The dataplane knows only the caps of jobs.
+    fn apply_path_caps(&self, claims: &[Claim], shares: &mut [Share]) {
+        for (peer, cap) in &self.path_caps {
+            let members: Vec<usize> =
+                (0..claims.len()).filter(|at| claims[*at].peer.as_ref() == Some(peer)).collect();
+            let queue = Queue {
+                uplink: LinkCapacity::steady(*cap),
+                paths: vec![Path { link: UNLIMITED, contention: 0.0 }],
+                jobs: members.iter().map(|at| Job { path: 0, ..claims[*at].job }).collect(),
+            };
+            for (at, rate) in members.into_iter().zip(allocate(&queue, &RULE)) {
+                shares[at].cap = Some(shares[at].cap.map_or(rate, |own| own.min(rate)));
+            }
+        }
+    }
+}
+
+/// The shares of the local jobs, within what their peers grant.
+fn local_shares(up: &Round, down: &Round, traffic: &Traffic) -> Vec<(u64, Share)> {
+    let all = up.claims.iter().zip(up.shares).chain(down.claims.iter().zip(down.shares));
+    let within_grant = |(claim, share): (&Claim, &Share)| {
+        let Key::Job(id) = claim.key else { return None };
+        let cap = share.cap.into_iter().chain(granted(traffic, id)).reduce(f64::min);
+        Some((id, Share { cap, ..*share }))
+    };
+    all.filter_map(within_grant).collect()
+}
+
+/// The backlogs of the local jobs in one direction. A later entry for a job replaces an earlier one.
+fn backlogs<'a>(round: &'a Round, traffic: &'a Traffic) -> impl Iterator<Item = (u64, f64)> + 'a {
+    // The scheduler leaves claims of one rank to TCP, so its schedule says nothing about them.
+    let scheduled = if is_contested(round.claims) { round.direction.backlogs() } else { Vec::new() };
+    let waiting = round.claims.iter().filter_map(|claim| {
+        let Key::Job(id) = claim.key else { return None };
+        let granted_bytes = granted(traffic, id)? * claim.job.deadline?.due_in_s;
+        (granted_bytes < claim.job.bytes_left).then_some((id, f64::INFINITY))
+    });
+    scheduled.into_iter().chain(waiting)
+}
+
+/// The rate to which the peer limits a local job.
+fn granted(traffic: &Traffic, id: u64) -> Option<f64> {
+    traffic.grants.get(&id).map(|grant| as_limit(grant.bytes_per_s)).filter(|rate| rate.is_finite())
+}
+
+/// A lease for each part that is capped, or was in the last round.
+fn part_leases(
+    up: &Round,
+    down: &Round,
+    traffic: &Traffic,
+    capped: &mut BTreeSet<OrderKey>,
+) -> Vec<(OrderKey, Lease)> {
+    let before = std::mem::take(capped);
+    let mut leases = Vec::new();
+    for key in traffic.parts.iter().map(|part| part.key) {
+        let cap = |round: &Round| round.share(Key::Part(key)).cap.map(|cap| leased_rate(cap, 0));
+        let lease = Lease { send_bytes_per_s: cap(up), receive_bytes_per_s: cap(down), duration: LEASE };
+        capped.extend(lease.send_bytes_per_s.or(lease.receive_bytes_per_s).map(|_| key));
+        // A part that is no longer capped gets one more lease, so that it need not wait for its cap to expire.
+        if capped.contains(&key) || before.contains(&key) {
+            leases.push((key, lease));
+        }
+    }
+    leases
+}
+
+fn local_jobs<'a>(
+    sends: &Sends,
+    traffic: &Traffic,
+    outgoing: &'a [Claim],
+    incoming: &'a [Claim],
+) -> Vec<LocalJob<'a>> {
+    let local = |id, claim, is_open| LocalJob { id, claim, is_open, grant: traffic.grants.get(&id).copied() };
+    let sends = sends
+        .jobs
+        .iter()
+        .zip(outgoing)
+        .map(|(job, claim)| local(job.id, claim, job.state == TransferState::Running));
+    let fetches = traffic.fetches.iter().zip(incoming).map(|(job, claim)| local(job.id, claim, job.is_open));
+    sends.chain(fetches).collect()
+}
+
+/// Whether the claims differ in rank, so that their shares depend on fresh measurements.
+fn is_contested(claims: &[Claim]) -> bool {
+    let differ = |pair: &[Claim]| {
+        pair[0].job.priority != pair[1].job.priority || pair.iter().any(|claim| claim.job.deadline.is_some())
+    };
+    claims.windows(2).any(differ)
+}
+
+const UNLIMITED: LinkCapacity = LinkCapacity { rate: f64::INFINITY, forecast: None };
