@@ -1,4 +1,4 @@
-//! `--install-remote`: copies the static far-end program into the remote user's cache, in one login.
+//! `--install-remote`: copies the far-end program into the remote user's cache, in one login.
 //!
 //! The remote command is only `sh`, so that it works with any login shell. [`SCRIPT`] follows on standard input:
 //!
@@ -111,11 +111,11 @@ impl Dialogue {
     }
 }
 
-/// The static program for the system and architecture that uname(1) has printed at the far end.
+/// The program for the system and architecture that uname(1) has printed at the far end.
 fn local_program(machine: &str) -> Result<PathBuf, CliError> {
-    let name = match machine {
-        "Linux x86_64" => "dwcp-remote-x86_64",
-        "Linux aarch64" | "Linux arm64" => "dwcp-remote-aarch64",
+    let architecture = match machine {
+        "Linux x86_64" => "x86_64",
+        "Linux aarch64" | "Linux arm64" => "aarch64",
         _ => {
             return Err(CliError::general(format!(
                 "DWCP has no program for the far end, which is {}",
@@ -126,11 +126,15 @@ fn local_program(machine: &str) -> Result<PathBuf, CliError> {
             ));
         }
     };
+    let name = format!("dwcp-remote-{architecture}");
     let own =
         std::env::current_exe().map_err(|error| CliError::general(format!("cannot find {name}: {error}")))?;
     // The tarball has the program beside the command, and an installation has it in its prefix.
     let places = ["", "../libexec/dwcp", "/usr/libexec/dwcp"].map(|place| own.with_file_name("").join(place));
-    places.iter().map(|place| place.join(name)).find(|path| path.is_file()).ok_or_else(|| {
+    let static_program = places.iter().map(|place| place.join(&name)).find(|path| path.is_file());
+    // `cargo install` builds no static program. This one can be the far end too, but is larger and needs glibc there.
+    let substitute = (architecture == std::env::consts::ARCH).then_some(own);
+    static_program.or(substitute).ok_or_else(|| {
         CliError::general(format!("cannot find {name} in {}", places[0].display()))
             .with_hint("the package and the tarball contain it, and `cargo xtask dist` builds it")
     })
@@ -202,7 +206,8 @@ trap 'exit 1' HUP INT PIPE TERM
 say send
 cat > "$copy" || fail "$directory cannot be written; its disk may be full"
 has_digest "$copy" || fail "the copy has another SHA-256 than the original"
-chmod 755 "$copy" && "$copy" --version > /dev/null || fail "the program does not start; $directory may be mounted noexec"
+chmod 755 "$copy" && "$copy" --version > /dev/null ||
+    fail "the program does not start; $directory may be mounted noexec, or the host may need the static program of the package"
 sync "$copy" 2> /dev/null || sync
 mv -f "$copy" "$program" || fail "$program cannot be replaced"
 say "installed $program"
