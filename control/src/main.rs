@@ -1,5 +1,6 @@
 //! `dwcp-control`, the control daemon. It serves the HTTP API, manages jobs, and configures and monitors the dataplane;
 //! payload never passes through it. This file starts and stops its threads and tasks.
+mod admin;
 mod app;
 mod arguments;
 mod auth;
@@ -8,23 +9,29 @@ mod fleet;
 mod health;
 mod hooks;
 mod http;
+mod incoming;
 mod ipc;
+mod jobs;
+mod mesh;
 mod metrics;
 mod models;
 mod monitoring;
+mod node;
 mod peers;
 mod prediction;
 mod rollout;
 mod scheduler;
 mod selector;
+mod server;
 mod settings;
-mod state;
 mod store;
 mod swarm;
 mod tasks;
+mod traces;
 mod transfers;
 mod tunnels;
 mod util;
+mod validation;
 mod watches;
 
 use std::path::PathBuf;
@@ -38,12 +45,13 @@ use dwcp_sys::service::Notifier;
 use nix::sys::signal::{SigSet, Signal};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::app::{App, AppParts, NodeFiles};
+use crate::app::App;
 use crate::arguments::{Arguments, BackupCommand, Locations};
 use crate::monitoring::log_buffer::LogBuffer;
+use crate::node::draining::DrainMark;
+use crate::node::roots::Roots;
+use crate::node::{NodeFiles, NodeParts};
 use crate::settings::{ActiveConfig, Sources};
-use crate::transfers::draining::DrainMark;
-use crate::transfers::roots::Roots;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
@@ -150,18 +158,18 @@ fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) 
         roots: Some(Roots { state: arguments.state_dir.clone(), runtime: runtime_dir }),
     };
     let doorbell = dwcp_sys::doorbell::Doorbell::create()?;
-    let app = Arc::new(App::new(AppParts { files, config, log_buffer, store, recovered, doorbell }));
+    let app = App::new(NodeParts { files, config, store, recovered, doorbell }, log_buffer);
     resume_previous_run(&app);
     tracing::info!(component = "control", version = env!("CARGO_PKG_VERSION"), "control started");
-    let ipc_thread =
-        ipc::start(Arc::clone(&app), locations.dataplane_socket.clone()).context("IPC thread")?;
+    let ipc = ipc::IpcHandle { node: Arc::clone(&app.node), selector: Arc::clone(&app.selector) };
+    let ipc_thread = ipc::start(ipc, locations.dataplane_socket.clone()).context("IPC thread")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("runtime")?;
     let result = runtime.block_on(serve(&app, &locations));
     if result.is_ok() {
-        app.files.drain_mark.set(false);
+        app.node.files.drain_mark.set(false);
     }
-    app.ipc.stop();
-    prediction::tasks::save(&app);
+    app.node.ipc.stop();
+    scheduler::tasks::forecasts::save(&app.scheduler);
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     if ipc_thread.join().is_err() {
         tracing::error!(component = "link", "IPC thread panicked");
@@ -171,33 +179,33 @@ fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) 
 
 /// Continues from the files that the previous process left, and reports the ones that are unusable.
 fn resume_previous_run(app: &App) {
-    app.rollouts.count_start();
-    let config_error = app.lock().faults.config_error().map(str::to_owned);
+    app.rollout.rollouts.count_start();
+    let config_error = app.node.lock().faults.config_error().map(str::to_owned);
     if let Some(error) = config_error {
         tracing::error!(component = "control", "configuration is invalid: {error}");
-        app.note_error("control", "configuration", &error);
+        app.node.note_error("control", "configuration", &error);
     }
-    app.settings().log_warnings();
-    let is_recovered = app.lock().jobs.is_recovered();
-    if let Some(roots) = app.files.roots.as_ref().filter(|_| is_recovered) {
-        roots.retain(|job| app.lock().jobs.watch(job).is_some());
+    app.node.settings().log_warnings();
+    let is_recovered = app.node.lock().jobs.is_recovered();
+    if let Some(roots) = app.node.files.roots.as_ref().filter(|_| is_recovered) {
+        roots.retain(|job| app.node.lock().jobs.watch(job).is_some());
     }
-    if app.files.drain_mark.is_set() {
+    if app.node.files.drain_mark.is_set() {
         tracing::warn!(
             component = "control",
             "the node was draining when control was killed; continuing to drain"
         );
-        let now = app.now();
-        app.lock().jobs.set_draining(true, now);
+        let now = app.node.now();
+        app.node.lock().jobs.set_draining(true, now);
     }
-    let keyring_error = app.tokens().load_error().map(str::to_owned);
+    let keyring_error = util::lock(&app.server.keyring).load_error().map(str::to_owned);
     if let Some(error) = keyring_error {
         tracing::error!(
             component = "http",
             trouble = error,
             "all tokens are rejected: cannot read the signing keys (`dwcp auth rotate`)"
         );
-        app.note_error("control", "token_keys", &error);
+        app.node.note_error("control", "token_keys", &error);
     }
 }
 
@@ -212,30 +220,30 @@ fn store_location(state: &dwcp_config::State, file: PathBuf) -> anyhow::Result<s
     })
 }
 
-async fn serve(app: &Arc<App>, locations: &Locations) -> anyhow::Result<()> {
+async fn serve(app: &App, locations: &Locations) -> anyhow::Result<()> {
     // Install the handlers before announcing readiness, because an unhandled signal would kill the process.
     let mut hangup = signal(SignalKind::hangup())?;
     SigSet::from(Signal::SIGHUP).thread_unblock()?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let notifier = Arc::new(Notifier::from_environment());
-    let _listeners = http::start(app, locations).await?;
-    app.config.save_last_good();
+    let _listeners = server::start(app, locations).await?;
+    app.node.config.save_last_good();
     tasks::start(app, &notifier).await;
     notifier.send("READY=1");
     loop {
         tokio::select! {
             _ = hangup.recv() => {
-                let app = Arc::clone(app);
+                let node = Arc::clone(&app.node);
                 // `reload` logs its own errors. It calls fsync, which may block.
-                tokio::task::spawn_blocking(move || drop(app.reload()));
+                tokio::task::spawn_blocking(move || drop(node.reload()));
             }
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
         }
     }
     notifier.send("STOPPING=1");
-    app.cluster.stop();
+    app.cluster.cluster.stop();
     tracing::info!(component = "control", "control is stopping; transfers continue in the dataplane");
     Ok(())
 }

@@ -1,27 +1,33 @@
-//! Starts control's background work. Each feature has its tasks in its module `tasks`. A task takes the `App` and
-//! drives state that other modules define. No task calls the HTTP layer.
+//! Starts control's background work. Each task receives only the handle of its feature.
 use std::sync::Arc;
 
 use dwcp_sys::service::Notifier;
 
 use crate::app::App;
 use crate::{
-    cluster, fleet, hooks, models, monitoring, prediction, rollout, scheduler, selector, transfers, watches,
+    cluster, fleet, health, hooks, metrics, models, rollout, scheduler, selector, traces, transfers,
+    validation, watches,
 };
 
 /// Spawns the tasks that run on the async runtime until the process exits. The IPC thread is started separately.
-pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
-    cluster::tasks::start(app).await;
-    tokio::spawn(scheduler::tasks::run(Arc::clone(app)));
-    tokio::spawn(transfers::tasks::run(Arc::clone(app)));
-    tokio::spawn(selector::tasks::run(Arc::clone(app)));
-    tokio::spawn(rollout::tasks::run(Arc::clone(app)));
-    tokio::spawn(monitoring::tasks::trace_export::run(Arc::clone(app)));
-    tokio::spawn(monitoring::tasks::traffic::run(Arc::clone(app)));
-    fleet::tasks::start(app);
-    tokio::spawn(watches::tasks::run(Arc::clone(app)));
-    tokio::spawn(hooks::tasks::run(Arc::clone(app)));
-    tokio::spawn(models::tasks::run(Arc::clone(app)));
-    tokio::spawn(prediction::tasks::run(Arc::clone(app)));
-    tokio::spawn(monitoring::tasks::monitor::run(Arc::clone(app), Arc::clone(notifier)));
+pub(crate) async fn start(app: &App, notifier: &Arc<Notifier>) {
+    let fleet = Arc::clone(&app.fleet);
+    let is_busy = move || {
+        let has_order = fleet.orders.ledgers().values().any(|ledger| !ledger.state().is_final());
+        has_order || fleet.gossip.publishes(rollout::tasks::TOPIC)
+    };
+    cluster::tasks::start(&app.cluster, is_busy).await;
+    tokio::spawn(validation::tasks::run(Arc::clone(&app.validation)));
+    tokio::spawn(scheduler::tasks::run(Arc::clone(&app.scheduler)));
+    tokio::spawn(transfers::tasks::run(Arc::clone(&app.transfers)));
+    tokio::spawn(selector::tasks::run(Arc::clone(&app.selector)));
+    tokio::spawn(rollout::tasks::run(Arc::clone(&app.rollout)));
+    tokio::spawn(traces::export::run(Arc::clone(&app.node), Arc::clone(&app.traces)));
+    tokio::spawn(metrics::poll_nics(Arc::clone(&app.metrics)));
+    fleet::tasks::start(&app.fleet);
+    tokio::spawn(watches::tasks::run(Arc::clone(&app.watches)));
+    tokio::spawn(hooks::tasks::run(Arc::clone(&app.node), Arc::clone(&app.arrivals)));
+    tokio::spawn(models::tasks::run(Arc::clone(&app.models)));
+    tokio::spawn(scheduler::tasks::forecasts::run(Arc::clone(&app.scheduler)));
+    tokio::spawn(health::monitor::run(Arc::clone(&app.health), Arc::clone(notifier)));
 }

@@ -3,7 +3,6 @@
 pub(crate) mod api_keys;
 pub(crate) mod certificates;
 mod rate_limit;
-pub(crate) mod routes;
 pub(crate) mod tokens;
 
 pub(crate) use rate_limit::RateLimits;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use dwcp_api::ClusterNode;
 use dwcp_cluster::{ClusterError, JoinPermit, LocalMember, NodeInfo, address_towards, advertise_address};
 
-use crate::app::App;
+use crate::cluster::ClusterHandle;
 
-impl App {
+impl ClusterHandle {
     /// This node's advertised name, address and region, from the request and the configuration. `others` are the
     /// addresses of nodes that must be able to reach it.
     pub(crate) async fn node_info(
@@ -15,7 +15,7 @@ impl App {
         node: ClusterNode,
         others: &[&str],
     ) -> Result<NodeInfo, ClusterError> {
-        let settings = self.settings();
+        let settings = self.node.settings();
         let consensus = &settings.config.consensus;
         let configured = Some(consensus.address.clone()).filter(|address| !address.is_empty());
         let address = match node.address.or(configured) {
@@ -29,7 +29,7 @@ impl App {
                     .into(),
             )
         })?;
-        let name = node.node_id.unwrap_or_else(|| self.node_id.clone());
+        let name = node.node_id.unwrap_or_else(|| self.node.node_id.clone());
         Ok(NodeInfo { name, address, region: node.region.unwrap_or_default() })
     }
 
@@ -39,12 +39,12 @@ impl App {
         mut node: ClusterNode,
         permit: &JoinPermit,
     ) -> Result<Arc<LocalMember>, ClusterError> {
-        let consensus = self.settings().config.consensus.clone();
+        let consensus = self.node.settings().config.consensus.clone();
         let contact = permit.contact();
         // A failed attempt does not use up an invitation, so the node may guess its address.
         let may_guess = matches!(permit, JoinPermit::Invitation(_));
         let has_address = node.address.is_some() || !consensus.address.is_empty();
-        if !has_address && self.settings().config.fleet.dial_out {
+        if !has_address && self.node.settings().config.fleet.dial_out {
             node.address = Some(String::new());
         } else if !has_address && may_guess && consensus.listen.ip().is_unspecified() {
             node.address =
@@ -76,13 +76,18 @@ impl App {
         let Some(fingerprint) = local.roster().by_name(name).map(|member| member.fingerprint) else {
             return false;
         };
-        self.settings().config.peers.iter().all(|peer| peer.name != name && peer.identity.0 != fingerprint)
+        self.node
+            .settings()
+            .config
+            .peers
+            .iter()
+            .all(|peer| peer.name != name && peer.identity.0 != fingerprint)
     }
 
     /// The `host:port` at which members reach the dataplane, if they reach control at `cluster_address`. It is empty if
     /// this node only dials out.
     pub(crate) fn data_address(&self, cluster_address: &str) -> String {
-        let config = &self.settings().config;
+        let config = &self.node.settings().config;
         if config.fleet.dial_out {
             return String::new();
         }

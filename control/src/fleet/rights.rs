@@ -4,9 +4,9 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use dwcp_config::{Access, Export, MemberSelector};
+use dwcp_config::{Access, MemberSelector};
 
-use crate::cluster::mesh::{Member, Mesh};
+use crate::mesh::{Member, Mesh, covering};
 use crate::util::clean;
 
 /// What an order does with a path.
@@ -101,12 +101,6 @@ pub(crate) fn resolve(
     })
 }
 
-/// The most specific export that has `path`, and the part of the path below it.
-pub(crate) fn covering<'a>(mesh: &'a Mesh, path: &'a [u8]) -> Option<(&'a Export, &'a [u8])> {
-    let all = mesh.config.exports.iter().filter_map(|export| Some((export, below(export, path)?)));
-    all.min_by_key(|(_, relative)| relative.len())
-}
-
 impl Grant {
     /// Checks that the data at this path may go to `receiver`.
     ///
@@ -154,18 +148,6 @@ impl Grant {
 
 fn confinements(mesh: &Mesh, path: &Path) -> Vec<(String, MemberSelector)> {
     mesh.confinements(path).map(|(export, within)| (export.to_owned(), within.clone())).collect()
-}
-
-/// The part of `path` below the export. `path` is either `/absolute/path` or `name/relative/path`.
-fn below<'a>(export: &Export, path: &'a [u8]) -> Option<&'a [u8]> {
-    let directory = export.path.as_os_str().as_bytes();
-    let directory = &directory[..directory.iter().rposition(|&byte| byte != b'/').map_or(0, |last| last + 1)];
-    let prefix = if path.starts_with(b"/") { directory } else { export.name.as_bytes() };
-    match path.strip_prefix(prefix)? {
-        [] => Some(&[]),
-        [b'/', rest @ ..] => Some(rest),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

@@ -8,39 +8,39 @@ use dwcp_api::{
 use dwcp_cluster::{LocalMember, RosterMember};
 
 use super::{deadlines, orders, placement, releases};
-use crate::app::App;
 use crate::cluster::gossip::facts::SILENT_AFTER;
+use crate::fleet::Fleet;
 
 /// The fleet as this node sees it. It may verify signatures, so call it on a blocking thread.
-pub(crate) fn fleet(app: &App, local: &LocalMember) -> FleetView {
-    let unfinished = app.orders.ledgers().values().filter(|ledger| !ledger.state().is_final()).count();
-    let (orders, orders_omitted) = select(orders::list(app).take(unfinished + ENDED_ORDERS_MAX).collect());
+pub(crate) fn fleet(fleet: &Fleet, local: &LocalMember) -> FleetView {
+    let unfinished = fleet.orders.ledgers().values().filter(|ledger| !ledger.state().is_final()).count();
+    let (orders, orders_omitted) = select(orders::list(fleet).take(unfinished + ENDED_ORDERS_MAX).collect());
     let roster = local.roster();
     let own = roster.members.iter().find(|member| member.replica == local.me);
-    let stale_s = app.orders.lock().stale_s();
-    let incoming = app.lock().incoming.list();
+    let stale_s = fleet.orders.lock().stale_s();
+    let incoming = fleet.node.lock().incoming.list();
     FleetView {
         schema: FleetView::SCHEMA,
-        node: own.map_or(&app.node_id, |member| &member.name).clone(),
-        now: Timestamp::from_unix_ms(app.now().unix_ms),
+        node: own.map_or(&fleet.node.node_id, |member| &member.name).clone(),
+        now: Timestamp::from_unix_ms(fleet.node.now().unix_ms),
         stale_s,
         orders,
         orders_omitted,
         incoming,
-        members: members(app, local),
-        pools: placement::pools(app),
-        releases: releases::list(app).destinations,
+        members: members(fleet, local),
+        pools: placement::pools(fleet),
+        releases: releases::list(fleet).destinations,
     }
 }
 
 /// The traffic of this node's workers, which carry both transfers and orders.
-pub(crate) fn own_traffic(app: &App) -> MemberTraffic {
+pub(crate) fn own_traffic(fleet: &Fleet) -> MemberTraffic {
     let mut traffic = MemberTraffic::default();
     let mut add = |sent: u64, received: u64| {
         traffic.send_rate_bytes_per_s = traffic.send_rate_bytes_per_s.saturating_add(sent);
         traffic.receive_rate_bytes_per_s = traffic.receive_rate_bytes_per_s.saturating_add(received);
     };
-    let state = app.lock();
+    let state = fleet.node.lock();
     let workers = if state.dataplane.is_attached() { state.dataplane.stats().workers.len() } else { 0 };
     for core in (0..workers).filter_map(|index| state.dataplane.rates().core(index)) {
         add(core.sent.per_second().unwrap_or(0.0) as u64, core.received.per_second().unwrap_or(0.0) as u64);
@@ -49,8 +49,8 @@ pub(crate) fn own_traffic(app: &App) -> MemberTraffic {
     traffic
 }
 
-pub(crate) fn publish_traffic(app: &App, traffic: &MemberTraffic) {
-    if let Err(error) = app.gossip.publish(TOPIC, traffic) {
+pub(crate) fn publish_traffic(fleet: &Fleet, traffic: &MemberTraffic) {
+    if let Err(error) = fleet.gossip.publish(TOPIC, traffic) {
         tracing::debug!(component = "fleet", %error, "cannot publish this node's traffic");
     }
 }
@@ -68,11 +68,11 @@ fn select(mut orders: Vec<Order>) -> (Vec<Order>, u64) {
     (orders, unfinished.saturating_sub(ORDERS_MAX) as u64)
 }
 
-fn members(app: &App, local: &LocalMember) -> Vec<FleetMember> {
-    let (reached, silences, now_ms) = (local.reached(), app.gossip.ages(), app.now().unix_ms);
-    let nodes = app.gossip.state().map(|state| state.nodes).unwrap_or_default();
-    let links = deadlines::members(app);
-    let facts = app.gossip.facts::<MemberTraffic>(TOPIC).into_iter();
+fn members(fleet: &Fleet, local: &LocalMember) -> Vec<FleetMember> {
+    let (reached, silences, now_ms) = (local.reached(), fleet.gossip.ages(), fleet.node.now().unix_ms);
+    let nodes = fleet.gossip.state().map(|state| state.nodes).unwrap_or_default();
+    let links = deadlines::members(fleet);
+    let facts = fleet.gossip.facts::<MemberTraffic>(TOPIC).into_iter();
     let traffic: BTreeMap<String, MemberTraffic> = facts.map(|fact| (fact.member, fact.value)).collect();
     let describe = |member: &RosterMember| {
         let node = nodes.iter().find(|node| node.name == member.name);

@@ -11,8 +11,8 @@ use dwcp_policy::{Component, Overall, RecoveryState, Report};
 use crate::cluster::gossip::GossipHealth;
 use crate::models::Models;
 use crate::monitoring::stats::monotonic_ns;
-use crate::state::NodeState;
-use crate::state::recovery::Recoverable;
+use crate::node::state::NodeState;
+use crate::node::state::recovery::Recoverable;
 use crate::util::{FromPolicy, Now, ToPolicy};
 
 /// What triggered a health check.
@@ -22,6 +22,13 @@ pub(crate) enum Round {
     Scheduled,
     /// A state change that probes must see immediately.
     Changed,
+}
+
+/// What the features with locks of their own report.
+pub(crate) struct Features<'a> {
+    pub(super) models: &'a Models,
+    pub(super) cluster: Option<ClusterHealth>,
+    pub(super) gossip: Option<GossipHealth>,
 }
 
 /// The health of every component.
@@ -99,11 +106,12 @@ fn learned(models: &Models, component: Learned) -> (ComponentState, Option<Strin
 /// Checks all components and reports the results to recovery and to the circuit breaker.
 pub(crate) fn evaluate(
     state: &mut NodeState,
-    models: &Models,
+    features: &Features<'_>,
     config: &Config,
     round: Round,
     now: Now,
 ) -> Evaluation {
+    let models = features.models;
     let dataplane = check_dataplane(state, now);
     if dataplane.is_certain {
         state.recoveries.handle_check_result(
@@ -142,9 +150,9 @@ pub(crate) fn evaluate(
         (Component::Transport, transport, detail),
         (Component::Compression, compression, reason),
     ];
-    let (consensus, detail) = consensus(state.faults.cluster());
+    let (consensus, detail) = consensus(features.cluster.as_ref());
     reports.push((Component::Consensus, consensus, detail));
-    let (sync, detail) = sync(state.faults.gossip());
+    let (sync, detail) = sync(features.gossip.as_ref());
     reports.push((Component::Sync, sync, detail));
     let (prediction, detail) = prediction(config, models);
     reports.push((Component::Prediction, prediction, detail));

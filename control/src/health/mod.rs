@@ -1,22 +1,38 @@
-//! Node health. `App::check_health` evaluates and renders it once a second and after changes, and HTTP serves the
+//! Node health. The monitor evaluates and renders it once a second and after changes, and HTTP serves the
 //! cached result. The rules are in `dwcp_policy`.
 mod evaluate;
+pub(crate) mod monitor;
 pub(crate) mod operations;
 mod response;
 pub(crate) mod routes;
-pub(crate) mod validation;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dwcp_api::{BreakerState, ComponentState, Health, PartHealth, Ready};
+use dwcp_cluster::Cluster;
 use dwcp_config::Config;
 use dwcp_policy::{Component, Overall};
 
+use crate::cluster::gossip::Gossip;
+use crate::models::Models;
+use crate::monitoring::stats::HttpStats;
+use crate::node::Node;
+use crate::node::condition::Verdict;
 use crate::util::lock;
-use evaluate::Evaluation;
+use evaluate::{Evaluation, Features};
 pub(crate) use evaluate::{HEARTBEAT_POLL_INTERVAL, Round, evaluate, is_stuck, worker_health_changed};
 use response::padded;
+
+/// The features that a health check asks, and its last result.
+pub(crate) struct HealthHandle {
+    pub(crate) node: Arc<Node>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) gossip: Arc<Gossip>,
+    pub(crate) models: Arc<Models>,
+    pub(crate) http: Arc<HttpStats>,
+    pub(crate) cache: HealthCache,
+}
 
 /// Holds the result of the last health check.
 pub(crate) struct HealthCache(Mutex<Arc<HealthSnapshot>>);
@@ -33,7 +49,7 @@ impl HealthCache {
     }
 
     /// Renders and caches an evaluation, and logs a change of the overall status.
-    pub(crate) fn update(&self, evaluation: Evaluation, config: &Config, uptime: Duration) {
+    pub(crate) fn update(&self, evaluation: Evaluation, config: &Config, uptime: Duration) -> Verdict {
         let ready = evaluate::readiness(config.enabled, &evaluation);
         let health = evaluation.document(&config.version, config.enabled, uptime);
         let rendered = Arc::new(HealthSnapshot::new(health, ready, evaluation));
@@ -43,6 +59,11 @@ impl HealthCache {
             tracing::info!(component = "health", status, error, "health changed");
         }
         *latest = rendered;
+        Verdict {
+            status: latest.health.status,
+            breaker: latest.health.circuit_breaker,
+            is_ready: latest.ready.ready,
+        }
     }
 }
 

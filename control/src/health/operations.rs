@@ -4,48 +4,68 @@ use std::sync::Arc;
 use dwcp_abi::shm::NodeCounter;
 use dwcp_api::{Health, LatencyMs, Performance};
 
-use crate::app::App;
-use crate::health::{self, Round};
+use crate::health::{self, HealthHandle, Round};
 use crate::monitoring::stats::process;
-use crate::state::recovery::RecoveryAction;
+use crate::node::state::recovery::RecoveryAction;
 use crate::store::{Recovered, StoreError};
 
-impl App {
+impl HealthHandle {
+    /// The result of the last check, which includes every change that has been announced. It may lock the node.
+    pub(crate) fn latest(&self) -> Arc<super::HealthSnapshot> {
+        self.check_if_changed();
+        self.cache.latest()
+    }
+
+    pub(super) fn check_if_changed(&self) {
+        if self.node.condition.take_change() {
+            self.check(Round::Changed);
+        }
+    }
+
     /// Runs a health check and caches the result.
-    pub(crate) fn check_health(self: &Arc<Self>, round: Round) {
-        let settings = self.settings();
-        let (evaluation, has_failed) = self.change(|state, now| {
+    pub(crate) fn check(&self, round: Round) {
+        let features = health::Features {
+            models: &self.models,
+            cluster: self.cluster.health(),
+            gossip: self.gossip.health(),
+        };
+        let settings = self.node.settings();
+        let (evaluation, has_failed) = self.node.change(|state, now| {
             let before = state.recoveries.poll_timeout();
-            let evaluation = health::evaluate(state, &self.models, &settings.config, round, now);
+            let evaluation = health::evaluate(state, &features, &settings.config, round, now);
             (evaluation, state.recoveries.poll_timeout() != before)
         });
-        self.health.update(evaluation, &settings.config, self.now().uptime);
+        self.node.condition.set_verdict(self.cache.update(
+            evaluation,
+            &settings.config,
+            self.node.now().uptime,
+        ));
         if has_failed {
-            self.monitor_wake.notify_one();
+            self.node.condition.wake.notify_one();
         }
     }
 
     /// Runs an extra check between ticks if a worker became unresponsive or recovered.
     pub(crate) fn check_heartbeats(self: &Arc<Self>) {
-        let latest = self.health.latest();
-        let has_changed = health::worker_health_changed(&self.lock(), &latest.parts);
+        let latest = self.latest();
+        let has_changed = health::worker_health_changed(&self.node.lock(), &latest.parts);
         if has_changed {
-            self.check_health(Round::Changed);
+            self.check(Round::Changed);
         }
     }
 
     /// The variable-length response for `/health?verbose=true`.
     pub(crate) fn verbose_health(&self) -> Health {
-        let latest = self.health.latest();
+        let latest = self.latest();
         let mut health = latest.health.clone();
         health.error.clone_from(&latest.reason);
         health.parts = Some(latest.parts.clone());
-        let settings = self.settings();
-        health.configuration = Some(settings.status(self.config.restart_required(&settings.config)));
-        let uptime = self.now().uptime;
+        let settings = self.node.settings();
+        health.configuration = Some(settings.status(self.node.config.restart_required(&settings.config)));
+        let uptime = self.node.now().uptime;
         let [p50, p95, p99] =
             [0.5, 0.95, 0.99].map(|quantile| self.http.latency_ms(uptime, quantile).unwrap_or(0.0));
-        let state = self.lock();
+        let state = self.node.lock();
         health.recent_errors = Some(state.faults.recent().cloned().collect());
         let (finished, rates) = (state.jobs.finished(), state.dataplane.rates());
         health.performance = Some(Performance {
@@ -63,12 +83,12 @@ impl App {
 
     /// Runs the recovery attempts that are due.
     pub(crate) fn recover(self: &Arc<Self>) {
-        for action in self.change(|state, now| state.recoveries.poll(now)) {
+        for action in self.node.change(|state, now| state.recoveries.poll(now)) {
             match action {
                 RecoveryAction::Dataplane => self.recover_dataplane(),
                 RecoveryAction::Store => {
-                    let app = Arc::clone(self);
-                    self.store.probe(move |result| app.handle_probed(result));
+                    let handle = Arc::clone(self);
+                    self.node.store.probe(move |result| handle.handle_probed(result));
                 }
             }
         }
@@ -80,7 +100,7 @@ impl App {
             Err(error) => (Err(error), None),
         };
         let is_new = recovered.is_some();
-        let is_changed = self.change(|state, _| {
+        let is_changed = self.node.change(|state, _| {
             if let Some(recovered) = recovered {
                 state.handle_recovered(recovered);
             }
@@ -88,19 +108,19 @@ impl App {
         });
         if is_new {
             // Reattach as at startup, to query the dataplane's jobs and send it the tunnels.
-            self.ipc.request_reattach();
+            self.node.ipc.request_reattach();
         }
         if is_changed {
-            self.check_health(Round::Changed);
+            self.node.condition.note_change();
         }
     }
 
     fn recover_dataplane(self: &Arc<Self>) {
-        let is_stuck = self.change(|state, now| {
+        let is_stuck = self.node.change(|state, now| {
             // Count a failure: the previous recovery attempt or the initial check did not succeed.
             state.jobs.breakers.node().handle_failure(now.uptime);
             health::is_stuck(state)
         });
-        self.ipc.set_kill_request(is_stuck);
+        self.node.ipc.set_kill_request(is_stuck);
     }
 }

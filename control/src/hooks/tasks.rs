@@ -1,15 +1,14 @@
 //! Runs the hooks for the transfers that have arrived, one after the other. An order's part runs its own hook.
 use std::sync::Arc;
 
-use crate::app::App;
-use crate::fleet::rights;
 use crate::hooks::Hook;
+use crate::node::Node;
 
-pub(crate) async fn run(app: Arc<App>) {
+pub(crate) async fn run(node: Arc<Node>, arrivals: Arc<super::Arrivals>) {
     loop {
-        let transfer = app.arrivals.next().await;
-        let mesh = app.mesh();
-        let found = transfer.paths.first().and_then(|path| rights::covering(&mesh, path.as_bytes()));
+        let transfer = arrivals.next().await;
+        let mesh = node.mesh();
+        let found = transfer.paths.first().and_then(|path| crate::mesh::covering(&mesh, path.as_bytes()));
         let hook = found.and_then(|(export, below)| Hook::of(export, below, &mesh.config.exports));
         let Some(hook) = hook else { continue };
         let hook =

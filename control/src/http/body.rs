@@ -1,10 +1,12 @@
-//! Reads JSON request bodies, checking their content type and length.
+//! Reads requests, checking their content type and length, and writes JSON responses.
 use axum::body::{Body, to_bytes};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::Response;
 use dwcp_api::Problem;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::problem::ApiError;
+use crate::http::ApiError;
 
 /// Parses the body as JSON. `what` names the expected content in error messages.
 pub(crate) async fn read_json<T: DeserializeOwned>(
@@ -39,6 +41,29 @@ pub(crate) async fn read_json_up_to<T: DeserializeOwned>(
         return Err(ApiError::invalid(format!("not {what}: it must be a JSON object")));
     }
     serde_json::from_slice(&body).map_err(|error| ApiError::invalid(format!("not {what}: {error}")))
+}
+
+/// Builds a JSON response with a trailing newline.
+pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
+    // Our responses have string keys and finite numbers, so serialization cannot fail.
+    let mut body = serde_json::to_vec(value).unwrap_or_else(|_| b"{}".to_vec());
+    body.push(b'\n');
+    let mut response = Response::new(Body::from(body));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// Parses the `Idempotency-Key` header.
+pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
+    let Some(value) = headers.get("idempotency-key") else { return Ok(None) };
+    let usable = |key: &&str| {
+        (1..=64).contains(&key.len()) && key.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    };
+    match value.to_str().ok().filter(usable) {
+        Some(key) => Ok(Some(key.to_owned())),
+        None => Err(ApiError::invalid("Idempotency-Key must be 1 to 64 letters, digits, `-`, `_` or `.`")),
+    }
 }
 
 const BODY_BYTES_MAX: usize = 1 << 20;

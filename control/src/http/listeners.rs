@@ -1,65 +1,83 @@
-//! Binds TCP listeners. If an address is in use, the error is logged once and the bind is retried while the Unix socket
-//! keeps serving.
+//! The status of the HTTP listeners, which the API and metrics report.
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::path::PathBuf;
+use std::sync::Mutex;
 
-use tokio::net::TcpListener;
+use dwcp_api::Timestamp;
 
-use crate::app::App;
+use crate::auth::certificates::LoadedCertificate;
+use crate::util::lock;
 
-/// A listener's address and the names used in its log messages.
+/// The status of all listeners.
+#[derive(Default)]
+pub(crate) struct ListenerStatus {
+    certificates: Mutex<Vec<LoadedCertificate>>,
+    metrics: Mutex<Option<MetricsListener>>,
+    socket: Mutex<PathBuf>,
+    addresses: Mutex<BoundAddresses>,
+    scraped_at: Mutex<Option<Timestamp>>,
+}
+
+/// The addresses of the API's TCP listeners; `None` until a listener is bound.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct BoundAddresses {
+    pub(crate) http: Option<SocketAddr>,
+    pub(crate) https: Option<SocketAddr>,
+}
+
+/// The dedicated metrics listener.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Endpoint {
-    pub(super) address: SocketAddr,
-    /// Such as `HTTPS`.
-    pub(super) what: &'static str,
-    /// The configuration key that sets the address.
-    pub(super) key: &'static str,
+pub(crate) struct MetricsListener {
+    pub(crate) port: u16,
+    pub(crate) is_bound: bool,
 }
 
-impl Endpoint {
-    /// Tries to bind once, and logs a failure.
-    pub(super) async fn bind(self, app: &App) -> Option<TcpListener> {
-        match bind_tcp(self.address) {
-            Ok(listener) => Some(listener),
-            Err(error) => {
-                let Self { address, what, key } = self;
-                let line = format!(
-                    "{what} cannot listen on {address}: {error}. `ss -ltnp` shows which process has the port; \
-                     free it, or set {key}"
-                );
-                tracing::error!(component = "http", "{line}; retrying in the background");
-                app.note_error("control", "listener", &line);
-                None
-            }
-        }
+impl ListenerStatus {
+    /// The certificates that the HTTPS listener has loaded; empty if HTTPS is off.
+    pub(crate) fn certificates(&self) -> Vec<LoadedCertificate> {
+        lock(&self.certificates).clone()
     }
 
-    /// Returns `first` if it is bound, otherwise retries until the bind succeeds.
-    pub(super) async fn wait(self, first: Option<TcpListener>) -> TcpListener {
-        if let Some(listener) = first {
-            return listener;
-        }
-        loop {
-            tokio::time::sleep(RETRY).await;
-            if let Ok(listener) = bind_tcp(self.address) {
-                let (address, what) = (self.address.to_string(), self.what);
-                tracing::info!(component = "http", address, "{what} is now listening");
-                return listener;
-            }
-        }
+    pub(crate) fn set_certificates(&self, certificates: Vec<LoadedCertificate>) {
+        *lock(&self.certificates) = certificates;
+    }
+
+    /// The metrics listener; `None` if it is not configured.
+    pub(crate) fn metrics(&self) -> Option<MetricsListener> {
+        *lock(&self.metrics)
+    }
+
+    pub(crate) fn set_metrics(&self, listener: MetricsListener) {
+        *lock(&self.metrics) = Some(listener);
+    }
+
+    /// The path of the Unix socket.
+    pub(crate) fn socket(&self) -> PathBuf {
+        lock(&self.socket).clone()
+    }
+
+    pub(crate) fn set_socket(&self, path: PathBuf) {
+        *lock(&self.socket) = path;
+    }
+
+    pub(crate) fn addresses(&self) -> BoundAddresses {
+        *lock(&self.addresses)
+    }
+
+    pub(crate) fn set_http_address(&self, address: Option<SocketAddr>) {
+        lock(&self.addresses).http = address;
+    }
+
+    pub(crate) fn set_https_address(&self, address: Option<SocketAddr>) {
+        lock(&self.addresses).https = address;
+    }
+
+    /// When Prometheus last scraped the metrics.
+    pub(crate) fn scraped_at(&self) -> Option<Timestamp> {
+        *lock(&self.scraped_at)
+    }
+
+    pub(crate) fn note_scrape(&self, now: Timestamp) {
+        *lock(&self.scraped_at) = Some(now);
     }
 }
-
-/// Listens on `address`; `[::]` includes IPv4.
-pub(super) fn bind_tcp(address: SocketAddr) -> std::io::Result<TcpListener> {
-    TcpListener::from_std(dwcp_sys::socket::listen::bind(address)?)
-}
-
-/// The local address, or an empty string if not bound yet.
-pub(super) fn address_of(listener: Option<&TcpListener>) -> String {
-    let address = listener.and_then(|listener| listener.local_addr().ok());
-    address.map_or_else(String::new, |address| address.to_string())
-}
-
-const RETRY: Duration = Duration::from_secs(2);

@@ -1,11 +1,8 @@
 //! Errors as `application/problem+json` (RFC 9457). Handlers create them; the middleware adds the path and request ID.
-use axum::Extension;
 use axum::body::Body;
-use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use dwcp_api::{Problem, paths};
-
-use super::middleware::MetricsOnly;
+use dwcp_api::Problem;
 
 /// An error response.
 #[derive(Debug)]
@@ -86,47 +83,18 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// Replaces the response body with the problem.
-pub(crate) fn render(response: Response, problem: &Problem) -> Response {
-    let (mut parts, _) = response.into_parts();
-    let mut body = serde_json::to_vec(problem).unwrap_or_else(|_| b"{}".to_vec());
-    body.push(b'\n');
-    parts.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(Problem::CONTENT_TYPE));
-    parts.headers.remove(header::CONTENT_LENGTH);
-    Response::from_parts(parts, Body::from(body))
+pub(crate) fn refuse(detail: &str) -> Result<(), ApiError> {
+    Err(ApiError::new(StatusCode::FORBIDDEN, Problem::PERMISSION, "Not permitted", detail))
 }
 
-/// 404: no route matches.
-pub(crate) async fn unknown_endpoint(only: Option<Extension<MetricsOnly>>, uri: Uri) -> ApiError {
-    let unknown = |detail: String| {
-        ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown endpoint", detail)
-    };
-    match only {
-        Some(Extension(MetricsOnly(path))) => unknown(format!("this port serves only {path}")),
-        None => unknown(format!("no such endpoint; `{}` lists all", paths::OPENAPI))
-            .with_nearest(dwcp_config::nearest(uri.path(), paths::fixed())),
-    }
+pub(crate) fn not_stored(error: impl std::fmt::Display) -> ApiError {
+    let status = StatusCode::INSUFFICIENT_STORAGE;
+    ApiError::new(status, Problem::REFUSED, "Not stored", format!("nothing was changed: {error}"))
 }
 
-/// 405: the route does not support the method.
-pub(crate) async fn unknown_method(method: Method) -> ApiError {
-    let detail = format!("this endpoint does not support {method}");
-    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, Problem::UNKNOWN_ENDPOINT, "Method not allowed", detail)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn unknown_endpoint_suggests_alternatives() {
-        let only = Some(Extension(MetricsOnly("/figures".into())));
-        for (only, detail, nearest) in [
-            (None, "no such endpoint; `/openapi.json` lists all", Some("/health")),
-            (only, "this port serves only /figures", None),
-        ] {
-            let ApiError(problem, _) = unknown_endpoint(only, Uri::from_static("/helth")).await;
-            assert_eq!((problem.detail.as_deref(), problem.nearest.as_deref()), (Some(detail), nearest));
-        }
-    }
+pub(crate) fn invalid_config(diagnostics: &dwcp_config::Diagnostics) -> ApiError {
+    let errors: Vec<String> = diagnostics.0.iter().map(ToString::to_string).collect();
+    let detail = format!("the configuration would be invalid, nothing was changed: {}", errors.join("; "));
+    ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::CONFIGURATION, "Invalid configuration", detail)
+        .with_errors(errors)
 }

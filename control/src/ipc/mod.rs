@@ -24,12 +24,18 @@ use dwcp_sys::ipc::{DaemonLink, LinkError};
 use dwcp_sys::shm::MappedSection;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::app::App;
-use crate::health::Round;
 use crate::monitoring::stats::Attachment;
+use crate::node::Node;
+use crate::selector::SelectorHandle;
 use crate::settings::StartupConfig;
 use bandwidth_schedule::LimitWatcher;
 use selector::ModelSender;
+
+/// What the IPC thread may use.
+pub(crate) struct IpcHandle {
+    pub(crate) node: Arc<Node>,
+    pub(crate) selector: Arc<SelectorHandle>,
+}
 
 /// Why the dataplane is not attached.
 #[derive(Debug, thiserror::Error)]
@@ -71,24 +77,24 @@ impl From<LinkError> for IpcError {
     }
 }
 
-/// Starts the thread, which exits when the app stops.
-pub(crate) fn start(app: Arc<App>, socket: PathBuf) -> std::io::Result<std::thread::JoinHandle<()>> {
-    std::thread::Builder::new().name("link".into()).spawn(move || run(&app, &socket))
+/// Starts the thread, which exits when control stops.
+pub(crate) fn start(handle: IpcHandle, socket: PathBuf) -> std::io::Result<std::thread::JoinHandle<()>> {
+    std::thread::Builder::new().name("link".into()).spawn(move || run(&handle, &socket))
 }
 
-fn run(app: &Arc<App>, path: &PathBuf) {
+fn run(handle: &IpcHandle, path: &PathBuf) {
     let mut backoff = Backoff::new(&RECONNECT_PAUSES);
     // The last error that a dataplane reported. It is more useful than the connection errors that follow it.
     let mut reported: Option<String> = None;
-    while !app.ipc.is_stopping() {
-        app.ipc.heartbeat();
-        let ended = match attach(app, path) {
+    while !handle.node.ipc.is_stopping() {
+        handle.node.ipc.heartbeat();
+        let ended = match attach(&handle.node, path) {
             Ok((socket, attached, link)) => {
                 backoff.handle_success();
                 reported = None;
-                let ended = serve(app, socket, attached, link);
-                app.change(|state, _| state.handle_detached());
-                app.check_health(Round::Changed);
+                let ended = serve(handle, socket, attached, link);
+                handle.node.change(|state, _| state.handle_detached());
+                handle.node.condition.note_change();
                 ended
             }
             Err(error) => Err(error),
@@ -102,22 +108,25 @@ fn run(app: &Arc<App>, path: &PathBuf) {
         if is_version || matches!(&error, IpcError::Link(LinkError::Unable(_))) {
             reported = Some(error.to_string());
         }
-        app.lock().handle_ipc_error(&reported.clone().unwrap_or_else(|| error.to_string()), is_version);
-        wait(app, backoff.next_pause());
+        handle
+            .node
+            .lock()
+            .handle_ipc_error(&reported.clone().unwrap_or_else(|| error.to_string()), is_version);
+        wait(&handle.node, backoff.next_pause());
     }
 }
 
-fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, DaemonLink), IpcError> {
+fn attach(node: &Node, path: &PathBuf) -> Result<(UnixStream, Attached, DaemonLink), IpcError> {
     let connect = UnixStream::connect(path);
     let socket = connect.map_err(|error| IpcError::Connect { path: path.display().to_string(), error })?;
     socket.set_read_timeout(Some(SETUP_TIMEOUT)).map_err(LinkError::from)?;
     socket.set_write_timeout(Some(SETUP_TIMEOUT)).map_err(LinkError::from)?;
-    let settings = app.settings();
+    let settings = node.settings();
     let config = &settings.config;
     let cores = startup::cores(config);
     let listen = config.peer_listen.to_string();
     let (attached, link) = DaemonLink::request(&socket, startup::attach(config, &cores, &listen))?;
-    app.config.set_dataplane_startup(StartupConfig::of(
+    node.config.set_dataplane_startup(StartupConfig::of(
         attached.instance,
         config,
         &path.with_file_name(STARTUP_CONFIG_NAME),
@@ -125,56 +134,61 @@ fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, DaemonLink
     Ok((socket, attached, link))
 }
 
-/// Serves one connection. Returns `Ok` if the app stops, and an error if the dataplane disconnects.
-fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: DaemonLink) -> Result<(), IpcError> {
-    let mut generation = app.ipc.generation();
+/// Serves one connection. Returns `Ok` if control stops, and an error if the dataplane disconnects.
+fn serve(
+    handle: &IpcHandle,
+    socket: UnixStream,
+    attached: Attached,
+    link: DaemonLink,
+) -> Result<(), IpcError> {
+    let mut generation = handle.node.ipc.generation();
     let mut schedule = LimitWatcher::default();
     let mut model = ModelSender::default();
-    model.send(app, &socket)?;
-    send_runtime_config(app, &socket, &mut schedule, generation)?;
+    model.send(&handle.selector, &socket)?;
+    send_runtime_config(&handle.node, &socket, &mut schedule, generation)?;
     socket.set_nonblocking(true).map_err(LinkError::from)?;
     let regions = link.workers.iter().map(|worker| worker.region.clone()).collect();
     let mut workers = link.workers.into_iter().map(Worker::new).collect::<Result<Vec<_>, _>>()?;
     let attachment = Attachment { attached, node: link.node, workers: regions };
-    app.change(|state, now| state.handle_attached(attachment, now));
-    app.check_health(Round::Changed);
+    handle.node.change(|state, now| state.handle_attached(attachment, now));
+    handle.node.condition.note_change();
     loop {
-        app.ipc.heartbeat();
-        if app.ipc.is_stopping() {
+        handle.node.ipc.heartbeat();
+        if handle.node.ipc.is_stopping() {
             return Ok(());
         }
-        if app.ipc.take_kill_request() {
+        if handle.node.ipc.take_kill_request() {
             kill_dataplane(&socket, attached.pid)?;
             return Err(IpcError::Stuck);
         }
-        if app.ipc.take_reattach_request() {
+        if handle.node.ipc.take_reattach_request() {
             return Err(IpcError::Reattach);
         }
         // A configuration that is due anyway carries the new model.
-        let needs_model = app.ipc.generation() == generation && model.is_outdated(app);
-        if needs_model || schedule.has_expired(&app.mesh().config, app.now()) {
-            app.ipc.resend_config();
+        let needs_model = handle.node.ipc.generation() == generation && model.is_outdated(&handle.selector);
+        if needs_model || schedule.has_expired(&handle.node.mesh().config, handle.node.now()) {
+            handle.node.ipc.resend_config();
         }
-        if app.ipc.generation() != generation {
-            generation = app.ipc.generation();
+        if handle.node.ipc.generation() != generation {
+            generation = handle.node.ipc.generation();
             socket.set_nonblocking(false).map_err(LinkError::from)?;
-            model.send(app, &socket)?;
-            send_runtime_config(app, &socket, &mut schedule, generation)?;
+            model.send(&handle.selector, &socket)?;
+            send_runtime_config(&handle.node, &socket, &mut schedule, generation)?;
             socket.set_nonblocking(true).map_err(LinkError::from)?;
         }
         let mut is_busy = false;
         for (index, worker) in workers.iter_mut().enumerate() {
-            is_busy |= worker.handle_events(app, index)?;
-            worker.send_commands(app, index)?;
+            is_busy |= worker.handle_events(handle, index)?;
+            worker.send_commands(&handle.node, index)?;
         }
-        sleep(app, &socket, &workers, is_busy)?;
+        sleep(&handle.node, &socket, &workers, is_busy)?;
         if let Err(error) = check_for_eof(&socket) {
             // Drain the rings: they still hold the last events, including job completions.
             let is_closed = matches!(error, IpcError::Closed);
             for (index, worker) in workers.iter_mut().enumerate().filter(|_| is_closed) {
                 // The bound is many times a ring's capacity, and stops a writer that never ends.
                 for _ in 0..FINAL_BATCHES_MAX {
-                    if !worker.handle_events(app, index)? {
+                    if !worker.handle_events(handle, index)? {
                         break;
                     }
                 }
@@ -185,18 +199,18 @@ fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: DaemonLin
 }
 
 fn send_runtime_config(
-    app: &App,
+    node: &Node,
     socket: &UnixStream,
     schedule: &mut LimitWatcher,
     generation: u64,
 ) -> Result<(), LinkError> {
-    let (settings, mesh) = (app.settings(), app.mesh());
-    let limits = schedule.begin(&mesh.config, app.now());
-    let admission = Admission { open: settings.config.enabled && !app.lock().jobs.is_draining() };
-    let tunnels = app.lock().tunnels.effective_tunnels(&settings.config);
+    let (settings, mesh) = (node.settings(), node.mesh());
+    let limits = schedule.begin(&mesh.config, node.now());
+    let admission = Admission { open: settings.config.enabled && !node.lock().jobs.is_draining() };
+    let tunnels = node.lock().tunnels.effective_tunnels(&settings.config);
     runtime_config::send(socket, &mesh, &tunnels, limits, admission, generation)?;
     let allocations = crate::monitoring::history::configured(&mesh.config, limits.total, &limits.peers);
-    let mut state = app.lock();
+    let mut state = node.lock();
     state.peers.handle_allocations(&allocations);
     state.history.set_allocations(allocations);
     Ok(())
@@ -220,9 +234,9 @@ fn kill_dataplane(socket: &UnixStream, reported: u32) -> Result<(), IpcError> {
 }
 
 /// Sleeps until there is work, for at most one second.
-fn sleep(app: &App, socket: &UnixStream, workers: &[Worker], is_busy: bool) -> Result<(), IpcError> {
+fn sleep(node: &Node, socket: &UnixStream, workers: &[Worker], is_busy: bool) -> Result<(), IpcError> {
     let is_quiet = !is_busy && workers.iter().all(|worker| worker.events.prepare_sleep());
-    let has_commands = app.lock().jobs.has_commands();
+    let has_commands = node.lock().jobs.has_commands();
     let timeout = match (is_quiet, has_commands) {
         (false, _) => PollTimeout::ZERO,
         // No doorbell signals free space in a full ring, so poll.
@@ -230,8 +244,8 @@ fn sleep(app: &App, socket: &UnixStream, workers: &[Worker], is_busy: bool) -> R
         (true, false) => PollTimeout::from(IDLE_PAUSE_MS),
     };
     let doorbells = workers.iter().map(|worker| worker.event_doorbell.as_fd());
-    wait_for(app.ipc.doorbell().as_fd(), std::iter::once(socket.as_fd()).chain(doorbells), timeout)?;
-    app.ipc.doorbell().reset()?;
+    wait_for(node.ipc.doorbell().as_fd(), std::iter::once(socket.as_fd()).chain(doorbells), timeout)?;
+    node.ipc.doorbell().reset()?;
     for worker in workers {
         worker.events.wake();
         worker.event_doorbell.reset()?;
@@ -239,11 +253,11 @@ fn sleep(app: &App, socket: &UnixStream, workers: &[Worker], is_busy: bool) -> R
     Ok(())
 }
 
-fn wait(app: &App, pause: Duration) {
+fn wait(node: &Node, pause: Duration) {
     let timeout = PollTimeout::try_from(pause).unwrap_or(PollTimeout::from(IDLE_PAUSE_MS));
     // On any error, sleep and then try to connect again.
-    if wait_for(app.ipc.doorbell().as_fd(), std::iter::empty(), timeout).is_err()
-        || app.ipc.doorbell().reset().is_err()
+    if wait_for(node.ipc.doorbell().as_fd(), std::iter::empty(), timeout).is_err()
+        || node.ipc.doorbell().reset().is_err()
     {
         std::thread::park_timeout(pause);
     }
@@ -296,19 +310,19 @@ impl Worker {
     }
 
     /// Handles a batch of events. Returns whether more may be pending.
-    fn handle_events(&mut self, app: &Arc<App>, index: usize) -> Result<bool, IpcError> {
+    fn handle_events(&mut self, handle: &IpcHandle, index: usize) -> Result<bool, IpcError> {
         for _ in 0..EVENTS_PER_BATCH {
             match self.events.pop(&mut self.buffer) {
                 Ok(None) => return Ok(false),
                 Ok(Some(length)) => match Event::decode(&self.buffer[..length]) {
-                    Ok(event) => handle_event(app, index, &event),
+                    Ok(event) => handle_event(handle, index, &event),
                     Err(error) => {
-                        app.change(|state, _| state.handle_malformed_event(index, &error.to_string()))
+                        handle.node.change(|state, _| state.handle_malformed_event(index, &error.to_string()))
                     }
                 },
                 Err(error @ (RingError::Corrupt { .. } | RingError::BufferTooSmall { .. })) => {
                     self.events.reset();
-                    app.change(|state, _| state.handle_malformed_event(index, &error.to_string()));
+                    handle.node.change(|state, _| state.handle_malformed_event(index, &error.to_string()));
                 }
                 Err(error @ RingError::Shape { .. }) => return Err(error.into()),
             }
@@ -318,12 +332,12 @@ impl Worker {
 
     /// Pushes pending commands and wakes the worker once at the end, so that the worker has a job's rate limit before
     /// the job starts sending.
-    fn send_commands(&mut self, app: &App, index: usize) -> Result<(), IpcError> {
+    fn send_commands(&mut self, node: &Node, index: usize) -> Result<(), IpcError> {
         let mut wakes = false;
-        while let Some(command) = next_command(app, index) {
+        while let Some(command) = next_command(node, index) {
             match self.commands.push(&command) {
                 Ok(is_asleep) => {
-                    app.lock().jobs.handle_command_taken(index);
+                    node.lock().jobs.handle_command_taken(index);
                     wakes |= is_asleep;
                 }
                 Err(PushError::Full) => break,
@@ -334,7 +348,7 @@ impl Worker {
                 }
                 Err(error @ PushError::TooLarge { .. }) => {
                     tracing::error!(component = "link", worker = index, %error, "command dropped");
-                    app.lock().jobs.handle_command_taken(index);
+                    node.lock().jobs.handle_command_taken(index);
                 }
             }
         }
@@ -345,26 +359,26 @@ impl Worker {
     }
 }
 
-fn handle_event(app: &Arc<App>, worker: usize, event: &Event<'_>) {
+fn handle_event(handle: &IpcHandle, worker: usize, event: &Event<'_>) {
     if let Event::CodecTrial(trial) = event {
-        return selector::handle_trial(app, trial);
+        return selector::handle_trial(&handle.selector, trial);
     }
     if let Event::SelectorCounts(counts) = event {
-        return selector::handle_counts(app, counts);
+        return selector::handle_counts(&handle.selector, counts);
     }
     if let Event::Pong(pong) = event {
-        app.pings.handle_pong(pong);
+        handle.node.pings.handle_pong(pong);
     }
     if let Event::Baselines(part) = event {
-        app.baseline_lists.handle_part(part);
+        handle.node.baseline_lists.handle_part(part);
     }
-    let settings = app.settings();
-    app.change(|state, now| state.handle_event(worker, event, &settings.config, now));
+    let settings = handle.node.settings();
+    handle.node.change(|state, now| state.handle_event(worker, event, &settings.config, now));
 }
 
 /// Copies the next command for a worker, so that the state is not locked while the command is pushed.
-fn next_command(app: &App, worker: usize) -> Option<Vec<u8>> {
-    app.lock().jobs.next_command(worker).map(<[u8]>::to_vec)
+fn next_command(node: &Node, worker: usize) -> Option<Vec<u8>> {
+    node.lock().jobs.next_command(worker).map(<[u8]>::to_vec)
 }
 
 /// The file with the dataplane's startup configuration, next to its socket.

@@ -12,7 +12,7 @@ use dwcp_job::transport::transport;
 use dwcp_sys::ipc::{LinkError, send_message};
 
 use super::bandwidth_schedule::Limits;
-use crate::cluster::mesh::Mesh;
+use crate::mesh::Mesh;
 
 /// Sends the transport settings, peers, members and their roles, exports, tunnels, eBPF and RDMA settings and the admission state, followed by
 /// `ConfigEnd`. `tunnels` includes both configured and operator-added tunnels.
@@ -164,7 +164,7 @@ mod tests {
     use dwcp_abi::ipc;
 
     use super::*;
-    use crate::cluster::mesh::{Member, Membership};
+    use crate::mesh::{Member, Membership};
 
     fn names(mesh: &Mesh) -> Option<Vec<String>> {
         let list = allowed(mesh, &mesh.config.exports[0])?;

@@ -12,8 +12,8 @@ use dwcp_learn::selector::Model;
 use dwcp_learn::selector::log::{Measurement, TrialRecord};
 use dwcp_sys::ipc::{LinkError, send_message};
 
-use crate::app::App;
 use crate::models::Choice;
+use crate::selector::SelectorHandle;
 
 /// Remembers which model the dataplane has on one connection.
 #[derive(Default)]
@@ -24,14 +24,14 @@ pub(super) struct ModelSender {
 
 impl ModelSender {
     /// Whether the model or its role has changed, so that a new configuration is due.
-    pub(super) fn is_outdated(&self, app: &App) -> bool {
-        let choice = app.models.compression();
+    pub(super) fn is_outdated(&self, handle: &SelectorHandle) -> bool {
+        let choice = handle.models.compression();
         self.sent != Some((describe(&choice), choice.mode))
     }
 
     /// Sends the model unless the dataplane has it. The rest of a configuration must follow.
-    pub(super) fn send(&mut self, app: &App, socket: &UnixStream) -> Result<(), LinkError> {
-        let choice = app.models.compression();
+    pub(super) fn send(&mut self, handle: &SelectorHandle, socket: &UnixStream) -> Result<(), LinkError> {
+        let choice = handle.models.compression();
         let end = describe(&choice);
         if self.sent.replace((end, choice.mode)) == Some((end, choice.mode)) {
             return Ok(());
@@ -60,13 +60,13 @@ fn describe(choice: &Choice<Model>) -> ModelEnd {
     }
 }
 
-pub(super) fn handle_trial(app: &App, trial: &CodecTrial) {
+pub(super) fn handle_trial(handle: &SelectorHandle, trial: &CodecTrial) {
     let (Ok(model_id), Some(record)) = (str::from_utf8(&trial.model_id), to_record(trial)) else {
         tracing::debug!(component = "hde", "ignored an invalid codec trial");
         return;
     };
-    app.models.record(Component::Compression, model_id, record.losses());
-    app.selector.handle_trial(model_id, record);
+    handle.models.record(Component::Compression, model_id, record.losses());
+    handle.selector.handle_trial(model_id, record);
 }
 
 fn to_record(trial: &CodecTrial) -> Option<TrialRecord> {
@@ -87,10 +87,10 @@ fn to_record(trial: &CodecTrial) -> Option<TrialRecord> {
     record.is_valid().then_some(record)
 }
 
-pub(super) fn handle_counts(app: &App, counts: &SelectorCounts) {
-    app.selector.set_slowdown(counts.slowdown_thousandths);
+pub(super) fn handle_counts(handle: &SelectorHandle, counts: &SelectorCounts) {
+    handle.selector.set_slowdown(counts.slowdown_thousandths);
     for (source, count) in [(Source::Heuristic, counts.heuristic), (Source::Model, counts.model)] {
-        app.models.count_decisions(Component::Compression, source, count.into());
+        handle.models.count_decisions(Component::Compression, source, count.into());
     }
     let fallbacks = [
         (Fallback::Missing, counts.missing),
@@ -98,7 +98,7 @@ pub(super) fn handle_counts(app: &App, counts: &SelectorCounts) {
         (Fallback::NotFinite, counts.not_finite),
     ];
     for (reason, count) in fallbacks.into_iter().filter(|(_, count)| *count > 0) {
-        app.models.count_fallbacks(Component::Compression, reason, count.into());
+        handle.models.count_fallbacks(Component::Compression, reason, count.into());
     }
 }
 
@@ -111,10 +111,10 @@ mod tests {
     use super::*;
 
     /// Calls `send`, and returns the bytes of the model and the message that ends it.
-    fn sent(sender: &mut ModelSender, app: &App) -> Option<(Vec<u8>, ModelEnd)> {
+    fn sent(sender: &mut ModelSender, handle: &SelectorHandle) -> Option<(Vec<u8>, ModelEnd)> {
         let (ours, theirs) = UnixStream::pair().unwrap();
         std::thread::scope(|scope| {
-            scope.spawn(move || sender.send(app, &ours).unwrap());
+            scope.spawn(move || sender.send(handle, &ours).unwrap());
             let (mut model, mut buffer) = (Vec::new(), Vec::new());
             loop {
                 match Setup::decode(receive_message(&theirs, &mut buffer).unwrap()?).unwrap() {
@@ -129,12 +129,12 @@ mod tests {
     #[test]
     fn the_model_is_sent_once_and_again_after_trials_demote_it() {
         let state = tempfile::tempdir().unwrap();
-        let (app, mut sender) = (App::for_test(state.path()), ModelSender::default());
-        let (bytes, end) = sent(&mut sender, &app).unwrap();
-        let loaded = app.models.compression().loaded.unwrap();
+        let (handle, mut sender) = (crate::app::App::for_test(state.path()).selector, ModelSender::default());
+        let (bytes, end) = sent(&mut sender, &handle).unwrap();
+        let loaded = handle.models.compression().loaded.unwrap();
         assert_eq!(&Forest::from_bytes(&bytes).unwrap(), &**loaded.model.forest_in(Mode::Auto));
         assert_eq!(end.role, ModelRole::Acting);
-        assert!(!sender.is_outdated(&app) && sent(&mut sender, &app).is_none());
+        assert!(!sender.is_outdated(&handle) && sent(&mut sender, &handle).is_none());
 
         let trial = CodecTrial {
             model_id: end.model,
@@ -149,11 +149,11 @@ mod tests {
         for ignored in
             [CodecTrial { model_id: [b'0'; 12], ..trial }, CodecTrial { features: [0xff; 48], ..trial }]
         {
-            (0..100).for_each(|_| handle_trial(&app, &ignored));
-            assert!(!sender.is_outdated(&app));
+            (0..100).for_each(|_| handle_trial(&handle, &ignored));
+            assert!(!sender.is_outdated(&handle));
         }
-        (0..100).for_each(|_| handle_trial(&app, &trial));
-        assert!(sender.is_outdated(&app));
-        assert_eq!(sent(&mut sender, &app), Some((bytes, ModelEnd { role: ModelRole::Shadow, ..end })));
+        (0..100).for_each(|_| handle_trial(&handle, &trial));
+        assert!(sender.is_outdated(&handle));
+        assert_eq!(sent(&mut sender, &handle), Some((bytes, ModelEnd { role: ModelRole::Shadow, ..end })));
     }
 }

@@ -1,4 +1,4 @@
-//! Serves `/metrics`: a `prometheus` collector that reads the app's state at each scrape, and the text encoding.
+//! Serves `/metrics`: a `prometheus` collector that reads the features' state at each scrape, and the text encoding.
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
@@ -9,21 +9,21 @@ use prometheus::{Registry, TextEncoder};
 use super::families::{FAMILIES, Family, Kind};
 use super::page::Page;
 use super::{cluster, dataplane, gossip, incoming, node, prediction};
-use crate::app::App;
+use crate::metrics::MetricsHandle;
 
 /// Renders all metrics in text format 0.0.4.
 ///
 /// # Panics
 /// A family is declared twice or has an invalid name.
-pub(crate) fn render(app: &Arc<App>) -> String {
-    // The app does not own the registry, because the collector would then form a reference cycle with it.
+pub(crate) fn render(handle: &Arc<MetricsHandle>) -> String {
+    // The handle does not own the registry, because the collector would then form a reference cycle with it.
     let registry = Registry::new();
-    registry.register(Box::new(NodeCollector(Arc::clone(app)))).expect("family names are unique");
+    registry.register(Box::new(NodeCollector(Arc::clone(handle)))).expect("family names are unique");
     encode(&registry.gather())
 }
 
 /// Collects every family in `FAMILIES`.
-struct NodeCollector(Arc<App>);
+struct NodeCollector(Arc<MetricsHandle>);
 
 impl Collector for NodeCollector {
     fn desc(&self) -> Vec<&Desc> {
@@ -37,11 +37,11 @@ impl Collector for NodeCollector {
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        let app = &self.0;
-        let (settings, now) = (app.settings(), app.now());
+        let handle = &self.0;
+        let (settings, now) = (handle.node.settings(), handle.node.now());
         let config = &settings.config;
         let mut page = Page::default();
-        let mut state = app.lock();
+        let mut state = handle.node.lock();
         node::breakers(&mut page, &mut state, now);
         node::configuration(&mut page, &state, &settings);
         node::transfers(&mut page, &state);
@@ -57,22 +57,26 @@ impl Collector for NodeCollector {
         dataplane::ebpf(&mut page, state.dataplane.stats());
         drop(state);
         // These take the locks of other parts.
-        node::components(&mut page, &app.health.latest().reports);
-        node::network(&mut page, app);
-        node::requests(&mut page, app);
+        node::components(&mut page, &handle.health.latest().reports);
+        node::network(&mut page, handle);
+        node::requests(&mut page, handle);
         node::process(&mut page, now.uptime, settings.dialect());
-        node::resources(&mut page, app, config, now.uptime);
-        super::rollout::rollout(&mut page, app);
-        super::scheduler::scheduler(&mut page, &app.scheduler, &app.placement_stats());
-        super::placement::placement(&mut page, &app.pools.stats());
-        super::selector::selector(&mut page, app);
-        cluster::cluster(&mut page, &app.cluster);
-        prediction::prediction(&mut page, &app.predictions, now);
-        gossip::gossip(&mut page, &app.gossip);
-        super::orders::orders(&mut page, app);
-        super::deadlines::deadlines(&mut page, app);
-        super::swarm::swarm(&mut page, &app.swarms);
-        super::models::models(&mut page, &app.models);
+        node::resources(&mut page, handle, config, now.uptime);
+        super::rollout::rollout(&mut page, &handle.rollout);
+        super::scheduler::scheduler(
+            &mut page,
+            &handle.scheduler.scheduler,
+            &handle.scheduler.placement_stats(),
+        );
+        super::placement::placement(&mut page, &handle.fleet.pools.stats());
+        super::selector::selector(&mut page, &handle.selector);
+        cluster::cluster(&mut page, &handle.fleet.cluster);
+        prediction::prediction(&mut page, &handle.scheduler.predictions, now);
+        gossip::gossip(&mut page, &handle.fleet.gossip);
+        super::orders::orders(&mut page, &handle.fleet);
+        super::deadlines::deadlines(&mut page, &handle.fleet);
+        super::swarm::swarm(&mut page, &handle.fleet.swarms);
+        super::models::models(&mut page, &handle.scheduler.models);
         page.finish()
     }
 }
@@ -109,10 +113,10 @@ mod tests {
     use crate::metrics::families::MAY_BE_EMPTY;
     use crate::metrics::page::Buckets;
 
-    fn app() -> (tempfile::TempDir, Arc<App>) {
+    fn handle() -> (tempfile::TempDir, Arc<MetricsHandle>) {
         let directory = tempfile::tempdir().unwrap();
-        let app = App::for_test(directory.path());
-        (directory, app)
+        let handle = crate::app::App::for_test(directory.path()).metrics;
+        (directory, handle)
     }
 
     #[test]
@@ -125,16 +129,16 @@ mod tests {
 
     #[test]
     fn every_declared_family_is_on_the_page_once_and_nothing_else() {
-        let (_directory, app) = app();
-        app.http.count(
+        let (_directory, handle) = handle();
+        handle.http.count(
             "/health",
             &axum::http::Method::GET,
             axum::http::StatusCode::OK,
             std::time::Duration::ZERO,
         );
-        app.change(crate::state::NodeState::handle_tick);
-        app.check_health(crate::health::Round::Scheduled);
-        let page = render(&app);
+        handle.node.change(crate::node::state::NodeState::handle_tick);
+        handle.health.check(crate::health::Round::Scheduled);
+        let page = render(&handle);
         let types: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect();
         assert_eq!(types.len(), FAMILIES.len());
         for family in FAMILIES {
@@ -148,8 +152,8 @@ mod tests {
 
     #[test]
     fn every_line_parses() {
-        let (_directory, app) = app();
-        let page = render(&app);
+        let (_directory, handle) = handle();
+        let page = render(&handle);
         assert!(page.ends_with('\n'));
         for line in page.lines().filter(|line| !line.starts_with("# ")) {
             let (name, value) = line.rsplit_once(' ').unwrap();
@@ -162,8 +166,8 @@ mod tests {
 
     #[test]
     fn an_idle_node_has_no_ratio_and_no_throughput() {
-        let (_directory, app) = app();
-        let page = render(&app);
+        let (_directory, handle) = handle();
+        let page = render(&handle);
         for name in ["dwcp_hde_compression_ratio", "dwcp_compression_ratio", "dwcp_throughput_bytes"] {
             assert!(page.contains(&format!("\n{name} NaN\n")), "{name}");
         }
@@ -183,10 +187,10 @@ mod tests {
 
     #[test]
     fn latency_above_all_buckets_reports_the_last_bound() {
-        let (_directory, app) = app();
-        assert!(render(&app).contains("\ndwcp_latency_p99_ms NaN\n"));
-        app.http.observe(std::time::Duration::ZERO, std::time::Duration::from_secs(1000));
-        assert!(render(&app).contains("\ndwcp_latency_p99_ms 10000\n"));
+        let (_directory, handle) = handle();
+        assert!(render(&handle).contains("\ndwcp_latency_p99_ms NaN\n"));
+        handle.http.observe(std::time::Duration::ZERO, std::time::Duration::from_secs(1000));
+        assert!(render(&handle).contains("\ndwcp_latency_p99_ms 10000\n"));
     }
 
     #[test]

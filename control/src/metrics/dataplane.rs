@@ -8,7 +8,7 @@ use dwcp_api::FeatureState;
 
 use super::page::{Buckets, Page};
 use crate::monitoring::stats::{DataplaneStats, monotonic_ns, pinned};
-use crate::state::NodeState;
+use crate::node::state::NodeState;
 
 pub(super) fn transport(page: &mut Page, state: &NodeState, is_enabled: bool) {
     let stats = state.dataplane.stats();

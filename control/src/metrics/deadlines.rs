@@ -1,14 +1,14 @@
 //! Metrics of the orders' promises and ETAs. Every member reports on all orders; a node that is not a member has no
 //! samples.
 use super::page::Page;
-use crate::app::App;
+use crate::fleet::Fleet;
 
-pub(super) fn deadlines(page: &mut Page, app: &App) {
-    if app.cluster.member().is_err() {
+pub(super) fn deadlines(page: &mut Page, fleet: &Fleet) {
+    if fleet.cluster.member().is_err() {
         return;
     }
     let (counts, at_risk) = {
-        let board = app.deadlines.lock();
+        let board = fleet.deadlines.lock();
         (board.counts, board.outlooks.values().filter(|outlook| outlook.risk.is_some()).count())
     };
     page.one("dwcp_order_promises_at_risk", at_risk as u64);

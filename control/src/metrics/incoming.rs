@@ -2,8 +2,8 @@
 use dwcp_api::IncomingDirection;
 
 use super::page::Page;
-use crate::state::NodeState;
-use crate::transfers::incoming::OUTCOMES;
+use crate::incoming::OUTCOMES;
+use crate::node::state::NodeState;
 
 pub(super) fn incoming(page: &mut Page, state: &NodeState) {
     let directions = |peer| IncomingDirection::ALL.map(|direction| (peer, direction));

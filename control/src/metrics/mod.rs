@@ -19,4 +19,52 @@ mod scheduler;
 mod selector;
 mod swarm;
 
-pub(crate) use collector::render;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
+
+use crate::fleet::Fleet;
+use crate::health::HealthHandle;
+use crate::http::listeners::ListenerStatus;
+use crate::monitoring::nic_speed::NicSpeeds;
+use crate::monitoring::stats::{HostLimits, HttpStats};
+use crate::node::Node;
+use crate::rollout::RolloutHandle;
+use crate::scheduler::SchedulerHandle;
+use crate::selector::SelectorHandle;
+
+/// The features that a scrape reads.
+pub(crate) struct MetricsHandle {
+    pub(crate) node: Arc<Node>,
+    pub(crate) fleet: Arc<Fleet>,
+    pub(crate) scheduler: Arc<SchedulerHandle>,
+    pub(crate) rollout: Arc<RolloutHandle>,
+    pub(crate) selector: Arc<SelectorHandle>,
+    pub(crate) health: Arc<HealthHandle>,
+    pub(crate) http: Arc<HttpStats>,
+    pub(crate) listeners: Arc<ListenerStatus>,
+    pub(crate) nic_speeds: NicSpeeds,
+    pub(crate) host_limits: HostLimits,
+}
+
+/// Returns Prometheus metrics in text format 0.0.4.
+#[utoipa::path(get, path = dwcp_api::paths::METRICS, tag = "probes",
+    responses((status = 200, content_type = "text/plain", body = String)))]
+pub(crate) async fn metrics(State(handle): State<Arc<MetricsHandle>>, headers: HeaderMap) -> Response {
+    // Prometheus and compatible agents send this header with every scrape, and other clients do not.
+    if headers.contains_key("x-prometheus-scrape-timeout-seconds") {
+        handle.listeners.note_scrape(std::time::SystemTime::now().into());
+    }
+    let text = collector::render(&handle);
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
+}
+
+/// Reads the interfaces' speeds once a minute, because they rarely change.
+pub(crate) async fn poll_nics(handle: Arc<MetricsHandle>) {
+    loop {
+        handle.nic_speeds.refresh();
+        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+    }
+}

@@ -6,11 +6,11 @@ use dwcp_api::{ComponentState, PeerState, TunnelPeer, TunnelState, TunnelStats};
 use dwcp_policy::Component;
 
 use super::page::Page;
-use crate::app::App;
+use crate::metrics::MetricsHandle;
 use crate::monitoring::stats::HttpTotals;
 use crate::monitoring::stats::process::{ProcessStats, started_s};
+use crate::node::state::NodeState;
 use crate::settings::Settings;
-use crate::state::NodeState;
 use crate::util::{Now, ToPolicy};
 
 pub(super) fn configuration(page: &mut Page, state: &NodeState, settings: &Settings) {
@@ -57,8 +57,8 @@ pub(super) fn backup(page: &mut Page, state: &NodeState) {
 }
 
 /// The listeners and the network interfaces.
-pub(super) fn network(page: &mut Page, app: &App) {
-    let certificates = app.listeners.certificates();
+pub(super) fn network(page: &mut Page, handle: &MetricsHandle) {
+    let certificates = handle.listeners.certificates();
     page.family("dwcp_tls_certificate_expiry_timestamp_seconds");
     for what in ["server", "ca"] {
         // Of several CAs, report the one that expires first.
@@ -67,12 +67,12 @@ pub(super) fn network(page: &mut Page, app: &App) {
             page.sample(&[("cert", what)], expires_s as f64);
         }
     }
-    if let Some(listener) = app.listeners.metrics() {
+    if let Some(listener) = handle.listeners.metrics() {
         page.family("dwcp_metrics_listener_up")
             .sample(&[("port", &listener.port.to_string())], listener.is_bound);
     }
     page.family("dwcp_link_capacity_bytes_per_second");
-    for nic in app.nic_speeds.list() {
+    for nic in handle.nic_speeds.list() {
         page.sample(&[("device", &nic.device)], nic.bytes_per_s);
     }
 }
@@ -155,8 +155,8 @@ pub(super) fn components(page: &mut Page, reports: &[(Component, ComponentState)
     }
 }
 
-pub(super) fn requests(page: &mut Page, app: &App) {
-    let HttpTotals { requests, latency_by_route, latency, rate_limited } = app.http.totals();
+pub(super) fn requests(page: &mut Page, handle: &MetricsHandle) {
+    let HttpTotals { requests, latency_by_route, latency, rate_limited } = handle.http.totals();
     page.one("dwcp_http_rate_limited_total", rate_limited);
     page.family("dwcp_http_requests_total");
     for (labels, count) in requests {
@@ -168,15 +168,20 @@ pub(super) fn requests(page: &mut Page, app: &App) {
         page.histogram(&[("route", &route)], latency.snapshot());
     }
     page.family("dwcp_latency_seconds").histogram(&[], latency.snapshot());
-    page.one("dwcp_latency_p99_ms", app.http.latency_ms(app.now().uptime, 0.99));
+    page.one("dwcp_latency_p99_ms", handle.http.latency_ms(handle.node.now().uptime, 0.99));
 }
 
-pub(super) fn resources(page: &mut Page, app: &App, config: &dwcp_config::Config, uptime: Duration) {
-    page.one("dwcp_cpu_limit_cores", app.host_limits.cores(&config.resources));
-    page.one("dwcp_memory_limit_bytes", app.host_limits.memory_bytes(&config.resources));
+pub(super) fn resources(
+    page: &mut Page,
+    handle: &MetricsHandle,
+    config: &dwcp_config::Config,
+    uptime: Duration,
+) {
+    page.one("dwcp_cpu_limit_cores", handle.host_limits.cores(&config.resources));
+    page.one("dwcp_memory_limit_bytes", handle.host_limits.memory_bytes(&config.resources));
     page.one(
         "dwcp_metrics_age_seconds",
-        uptime.as_secs().saturating_sub(app.health.latest().health.uptime_seconds),
+        uptime.as_secs().saturating_sub(handle.health.latest().health.uptime_seconds),
     );
 }
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use dwcp_api::{OrderState, ReleaseSiteState};
 
 use super::page::Page;
-use crate::app::App;
+use crate::fleet::Fleet;
 
-pub(super) fn orders(page: &mut Page, app: &App) {
-    if app.cluster.member().is_err() {
+pub(super) fn orders(page: &mut Page, fleet: &Fleet) {
+    if fleet.cluster.member().is_err() {
         return;
     }
-    let states: Vec<OrderState> = crate::fleet::orders::list(app).map(|order| order.state).collect();
+    let states: Vec<OrderState> = crate::fleet::orders::list(fleet).map(|order| order.state).collect();
     page.family("dwcp_orders");
     for state in OrderState::ALL {
         page.sample(
@@ -18,14 +18,14 @@ pub(super) fn orders(page: &mut Page, app: &App) {
             states.iter().filter(|other| **other == state).count() as u64,
         );
     }
-    page.one("dwcp_orders_unrecorded_ends", app.orders.lock().own.ends.len() as u64);
-    releases(page, app);
+    page.one("dwcp_orders_unrecorded_ends", fleet.orders.lock().own.ends.len() as u64);
+    releases(page, fleet);
 }
 
-fn releases(page: &mut Page, app: &App) {
+fn releases(page: &mut Page, fleet: &Fleet) {
     // Releases with different selectors can share a path, and a series must not appear twice.
     let mut paths = BTreeMap::<String, Vec<ReleaseSiteState>>::new();
-    for destination in crate::fleet::releases::list(app).destinations {
+    for destination in crate::fleet::releases::list(fleet).destinations {
         paths.entry(destination.path).or_default().extend(destination.sites.iter().map(|site| site.state));
     }
     page.family("dwcp_release_sites");

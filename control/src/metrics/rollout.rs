@@ -2,17 +2,17 @@
 use dwcp_fleet::rollout::Phase;
 
 use super::page::Page;
-use crate::app::App;
+use crate::rollout::RolloutHandle;
 
-pub(super) fn rollout(page: &mut Page, app: &App) {
-    page.one("dwcp_v3_rollout_percentage", u64::from(app.settings().config.rollout.percent()));
-    let current = app.rollouts.current().map(|stored| stored.rollout().phase);
+pub(super) fn rollout(page: &mut Page, handle: &RolloutHandle) {
+    page.one("dwcp_v3_rollout_percentage", u64::from(handle.node.settings().config.rollout.percent()));
+    let current = handle.rollouts.current().map(|stored| stored.rollout().phase);
     page.family("dwcp_rollout_state");
     for phase in Phase::ALL {
         page.sample(&[("state", phase.name())], current == Some(phase));
     }
-    let now = app.now();
-    let observer = app.rollouts.observer();
+    let now = handle.node.now();
+    let observer = handle.rollouts.observer();
     let groups = || ["v1", "v3"].into_iter().zip(observer.totals);
     page.family("dwcp_rollout_transfers_total");
     for (group, totals) in groups() {

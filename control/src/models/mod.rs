@@ -1,5 +1,6 @@
 //! The active model and the gate of each learned part. A component asks for a [`Choice`] before it decides, and reports
 //! what it decided and how both rules scored. Nothing here calls a component, so the lock may be taken under any other.
+pub(crate) mod arrivals;
 mod evidence;
 mod jobs;
 pub(crate) mod routes;
@@ -20,10 +21,19 @@ use dwcp_learn::model::Component;
 use dwcp_learn::{allocator, predictor, selector};
 use dwcp_models::{ModelDirectory, Stored, Version};
 
+use crate::node::Node;
+use crate::prediction::Predictions;
 use crate::util::lock;
 pub(crate) use jobs::{StartError, TrainingJobs};
 use slot::Slot;
 pub(crate) use slot::Status;
+
+/// What the models' routes and tasks may use. Training reads the predictor's traces.
+pub(crate) struct ModelsHandle {
+    pub(crate) node: Arc<Node>,
+    pub(crate) predictions: Arc<Predictions>,
+    pub(crate) models: Arc<Models>,
+}
 
 /// The models and gates of all components.
 pub(crate) struct Models {

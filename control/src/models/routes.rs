@@ -12,35 +12,17 @@ use dwcp_api::{
 use dwcp_learn::catalog::AnyModel;
 use dwcp_learn::model::{Component, MODEL_BYTES_MAX, UnknownComponent};
 use dwcp_models::{BUDGET_DEFAULT, BUDGET_MAX, ChangeError, ModelDirectory};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
-use crate::app::App;
-use crate::health::Round;
-use crate::http::audit::changed;
-use crate::http::body::{read_json, read_json_up_to};
-use crate::http::problem::ApiError;
-use crate::http::run_blocking;
-use crate::http::status::json;
-use crate::models::StartError;
+use crate::http::{ApiError, changed, json, read_json, read_json_up_to, run_blocking};
 use crate::models::tasks::training;
-
-pub(crate) fn router() -> OpenApiRouter<Arc<App>> {
-    OpenApiRouter::new()
-        .routes(routes!(list, import))
-        .routes(routes!(export))
-        .routes(routes!(promote))
-        .routes(routes!(roll_back))
-        .routes(routes!(retrain))
-        .routes(routes!(job))
-}
+use crate::models::{ModelsHandle, StartError};
 
 /// Lists the models of each learned component, and whether its model or its heuristic decides. The files are read and
 /// checked for this request.
 #[utoipa::path(get, path = paths::MODELS, tag = "models", responses((status = 200, body = ModelList)))]
-async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
+pub(crate) async fn list(State(handle): State<Arc<ModelsHandle>>) -> Result<Response, ApiError> {
     let components =
-        run_blocking(move || Component::ALL.map(|component| app.models.describe(component))).await?;
+        run_blocking(move || Component::ALL.map(|component| handle.models.describe(component))).await?;
     Ok(json(StatusCode::OK, &ModelList { schema: ModelList::SCHEMA, components: components.into() }))
 }
 
@@ -48,8 +30,11 @@ async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
 #[utoipa::path(get, path = paths::MODEL_PATTERN, tag = "models",
     params(("component" = String, Path, description = "`compression`, `predictor` or `allocator`")),
     responses((status = 200, body = ModelExport), (status = 404, body = Problem), (status = 409, body = Problem)))]
-async fn export(State(app): State<Arc<App>>, Path(component): Path<String>) -> Result<Response, ApiError> {
-    let active = app.models.active(parse_component(&component)?);
+pub(crate) async fn export(
+    State(handle): State<Arc<ModelsHandle>>,
+    Path(component): Path<String>,
+) -> Result<Response, ApiError> {
+    let active = handle.models.active(parse_component(&component)?);
     let model = active.model.map_err(|error| conflict(format!("the active model is unusable: {error}")))?;
     let (id, file) = (model.file().id(), ModelBytes(model.file().bytes().to_vec()));
     Ok(json(StatusCode::OK, &ModelExport { schema: ModelExport::SCHEMA, id, file }))
@@ -59,12 +44,16 @@ async fn export(State(app): State<Arc<App>>, Path(component): Path<String>) -> R
 #[utoipa::path(post, path = paths::MODELS, tag = "models", request_body = ModelImport,
     responses((status = 200, body = ModelList), (status = 400, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem), (status = 422, body = Problem), (status = 507, body = Problem)))]
-async fn import(State(app): State<Arc<App>>, headers: HeaderMap, body: Body) -> Result<Response, ApiError> {
+pub(crate) async fn import(
+    State(handle): State<Arc<ModelsHandle>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
     // Base64 encoding makes the file a third larger.
     let import: ModelImport = read_json_up_to(2 * MODEL_BYTES_MAX, &headers, body, "a model import").await?;
     let model = run_blocking(move || AnyModel::load(&import.file.0)).await?;
     let model = model.map_err(|error| ApiError::unprocessable(error.to_string()))?;
-    change(app, model.component(), move |directory| {
+    change(handle, model.component(), move |directory| {
         if import.promote { directory.activate(&model) } else { directory.propose(&model) }
     })
     .await
@@ -75,9 +64,12 @@ async fn import(State(app): State<Arc<App>>, headers: HeaderMap, body: Body) -> 
     params(("component" = String, Path, description = "`compression`, `predictor` or `allocator`")),
     responses((status = 200, body = ModelList), (status = 404, body = Problem), (status = 409, body = Problem),
         (status = 507, body = Problem)))]
-async fn promote(State(app): State<Arc<App>>, Path(component): Path<String>) -> Result<Response, ApiError> {
+pub(crate) async fn promote(
+    State(handle): State<Arc<ModelsHandle>>,
+    Path(component): Path<String>,
+) -> Result<Response, ApiError> {
     let component = parse_component(&component)?;
-    change(app, component, move |directory| directory.promote(component)).await
+    change(handle, component, move |directory| directory.promote(component)).await
 }
 
 /// Activates a component's previous model, or else the built-in one. The active model becomes the candidate.
@@ -85,20 +77,23 @@ async fn promote(State(app): State<Arc<App>>, Path(component): Path<String>) -> 
     params(("component" = String, Path, description = "`compression`, `predictor` or `allocator`")),
     responses((status = 200, body = ModelList), (status = 404, body = Problem), (status = 409, body = Problem),
         (status = 507, body = Problem)))]
-async fn roll_back(State(app): State<Arc<App>>, Path(component): Path<String>) -> Result<Response, ApiError> {
+pub(crate) async fn roll_back(
+    State(handle): State<Arc<ModelsHandle>>,
+    Path(component): Path<String>,
+) -> Result<Response, ApiError> {
     let component = parse_component(&component)?;
-    change(app, component, move |directory| directory.roll_back(component)).await
+    change(handle, component, move |directory| directory.roll_back(component)).await
 }
 
 async fn change(
-    app: Arc<App>,
+    handle: Arc<ModelsHandle>,
     component: Component,
     operation: impl FnOnce(&ModelDirectory) -> Result<(), ChangeError> + Send + 'static,
 ) -> Result<Response, ApiError> {
-    let owner = Arc::clone(&app);
+    let owner = Arc::clone(&handle);
     let (result, described) =
         run_blocking(move || (operation(&owner.models.directory), owner.models.describe(component))).await?;
-    app.check_health(Round::Changed);
+    handle.node.condition.note_change();
     result.map_err(|error| match error {
         ChangeError::Write { .. } => cannot_store(&error),
         ChangeError::NoCandidate(_) | ChangeError::InvalidCandidate(_) | ChangeError::AlreadyShipped(_) => {
@@ -119,7 +114,11 @@ async fn change(
     responses((status = 202, body = TrainingJob), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem),
         (status = 507, body = Problem)))]
-async fn retrain(State(app): State<Arc<App>>, headers: HeaderMap, body: Body) -> Result<Response, ApiError> {
+pub(crate) async fn retrain(
+    State(handle): State<Arc<ModelsHandle>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
     let request: RetrainRequest = read_json(&headers, body, "a training request").await?;
     let component: Component = request
         .component
@@ -135,7 +134,7 @@ async fn retrain(State(app): State<Arc<App>>, headers: HeaderMap, body: Body) ->
     let seed = request.seed.unwrap_or(1);
     let job = run_blocking(move || {
         let program = training::trainer().map_err(conflict)?;
-        training::start(&app, training::Request { program, component, seed, budget }).map_err(|error| {
+        training::start(&handle, training::Request { program, component, seed, budget }).map_err(|error| {
             match error {
                 StartError::Busy(_) => conflict(error.to_string()),
                 StartError::Store(_) => cannot_store(&error),
@@ -154,8 +153,11 @@ async fn retrain(State(app): State<Arc<App>>, headers: HeaderMap, body: Body) ->
 #[utoipa::path(get, path = paths::JOB_PATTERN, tag = "models",
     params(("id" = String, Path, description = "The job's number")),
     responses((status = 200, body = TrainingJob), (status = 404, body = Problem)))]
-async fn job(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
-    let job = run_blocking(move || id.parse().ok().and_then(|id| app.models.training.find(id))).await?;
+pub(crate) async fn job(
+    State(handle): State<Arc<ModelsHandle>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let job = run_blocking(move || id.parse().ok().and_then(|id| handle.models.training.find(id))).await?;
     let job = job.ok_or_else(|| {
         let detail = "no training job has this number (`dwcp ml status` shows the latest)";
         ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown job", detail)

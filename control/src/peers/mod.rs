@@ -2,7 +2,6 @@
 //! dataplane cannot make the table grow.
 pub(crate) mod path_list;
 pub(crate) mod path_status;
-pub(crate) mod routes;
 pub(crate) mod usage;
 
 use std::collections::BTreeMap;
@@ -12,13 +11,12 @@ use dwcp_api::{BreakerState, PathLimit, PathMode, PeerPath, PeerState, PeerStats
 use dwcp_config::Config;
 use dwcp_job::LossAdvice;
 
+use crate::jobs::BreakerStats;
 use crate::monitoring::history::{Allocation, Scope};
 use crate::peers::path_list::PathList;
 use crate::peers::path_status::LastDecision;
 use crate::peers::usage::PathUsage;
-use crate::transfers::jobs::BreakerStats;
-use crate::util::FromPolicy;
-use crate::util::Now;
+use crate::util::{FromPolicy, Now};
 
 /// All configured peers.
 #[derive(Default)]

@@ -16,7 +16,7 @@ use super::progress::{
     GREEDY_WIRE_RATIO_MIN, IncomingFlow, JobProgress, Progress, STARTUP_SAMPLES, bytes_left,
 };
 use super::sampling::Load;
-use crate::transfers::jobs::Completion;
+use crate::jobs::Completion;
 
 /// The scores of the ETAs.
 #[derive(Default)]

@@ -9,7 +9,6 @@ mod progress;
 pub(crate) mod routes;
 mod sampling;
 mod table;
-pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
 

@@ -8,7 +8,7 @@ use dwcp_learn::predictor::RecentRate;
 
 use super::link::ForecastLink;
 use super::sampling::{Load, Traffic};
-use crate::transfers::jobs::RunningJob;
+use crate::jobs::RunningJob;
 
 /// The running jobs as of the last tick.
 #[derive(Default)]

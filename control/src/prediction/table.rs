@@ -14,8 +14,8 @@ use super::eta::{self, Etas};
 use super::link::{ForecastLink, LinkHistory, Trace};
 use super::progress::{IncomingFlow, Progress};
 use super::sampling::{self, Reading};
+use crate::jobs::{Completion, RunningJob};
 use crate::peers::usage::PathUsage;
-use crate::transfers::jobs::{Completion, RunningJob};
 use crate::util::{Clock, Histogram, Now};
 
 /// The node's traffic at one tick.

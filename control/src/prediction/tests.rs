@@ -12,8 +12,8 @@ use dwcp_learn::predictor::{Model, SHIPPED};
 use tempfile::TempDir;
 
 use super::*;
+use crate::jobs::{Completion, JobRequest, RunningJob, WireBytes};
 use crate::peers::usage::PeerUsage;
-use crate::transfers::jobs::{Completion, JobRequest, RunningJob, WireBytes};
 use crate::util::fake_clock;
 
 const MB: f64 = 1e6;

@@ -10,14 +10,27 @@ pub(crate) mod tasks;
 pub(crate) mod webhook;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use dwcp_cluster::Cluster;
 use dwcp_fleet::rollout::Comparison;
 
+use crate::cluster::gossip::Gossip;
+use crate::monitoring::log_buffer::LogBuffer;
+use crate::node::Node;
 use crate::util::lock;
 pub(crate) use observer::{Backlog, Observer, Role, Vitals, baseline};
 pub(crate) use signed::{Signed, TABLE};
 pub(crate) use stored::Stored;
+
+/// What a rollout may use.
+pub(crate) struct RolloutHandle {
+    pub(crate) node: Arc<Node>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) gossip: Arc<Gossip>,
+    pub(crate) log_buffer: Arc<LogBuffer>,
+    pub(crate) rollouts: Arc<Rollouts>,
+}
 
 pub(crate) struct Rollouts {
     state_dir: PathBuf,

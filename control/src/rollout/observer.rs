@@ -10,7 +10,7 @@ use dwcp_fleet::rollout::{
     Baseline, Comparison, GoodputSample, GoodputStrata, StallDetector, Tally, WatchedTransfer,
 };
 
-use crate::transfers::jobs::JobRecord;
+use crate::jobs::JobRecord;
 use crate::util::{Histogram, Now, RecentHistogram};
 
 /// How this node's transfers are assigned to the groups.

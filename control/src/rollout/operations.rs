@@ -7,9 +7,8 @@ use dwcp_cluster::{ClusterError, Condition, LocalMember, RecordId, RecordPut, Re
 use dwcp_config::{Changes, Overrides};
 use dwcp_fleet::rollout::{Action, Event, Phase, Profile, Rollout, RolloutPlan};
 
-use crate::app::App;
 use crate::cluster::gossip::facts::SILENT_AFTER;
-use crate::rollout::{Signed, Stored, TABLE};
+use crate::rollout::{RolloutHandle, Signed, Stored, TABLE};
 use crate::settings;
 
 /// Why a rollout was not started or changed.
@@ -27,7 +26,7 @@ pub(crate) enum RolloutError {
     Disk(#[from] std::io::Error),
 }
 
-impl App {
+impl RolloutHandle {
     /// The local member, or `None` outside a cluster.
     pub(crate) fn rollout_member(&self) -> Result<Option<Arc<LocalMember>>, ClusterError> {
         match self.cluster.member() {
@@ -56,11 +55,11 @@ impl App {
         let percentage =
             Changes::from([(dwcp_config::Rollout::PERCENTAGE_KEY.to_owned(), Some("0".to_owned()))]);
         let layer = if changes.is_empty() { changes.with(&percentage) } else { changes.clone() };
-        settings::validate_rollout(self.config.sources(), &self.settings(), &layer)
+        settings::validate_rollout(self.node.config.sources(), &self.node.settings(), &layer)
             .map_err(RolloutError::Invalid)?;
         let members = match &member {
             Some(member) => member.roster().members.iter().map(|member| member.name.clone()).collect(),
-            None => vec![self.node_id.clone()],
+            None => vec![self.node.node_id.clone()],
         };
         if !changes.is_empty() && members.len() < 2 {
             let text = "a rollout of settings needs a cluster of at least two members; use `dwcp config set`";
@@ -72,7 +71,7 @@ impl App {
             profile,
             changes: changes.iter().map(|change| (change.0.to_owned(), change.1.to_owned())).collect(),
             members,
-            started_ms: self.now().unix_ms,
+            started_ms: self.node.now().unix_ms,
         };
         let rollout = Rollout::start(plan, &self.rollout_name(member.as_deref()));
         let signed = match &member {
@@ -107,7 +106,7 @@ impl App {
             return Ok(());
         }
         let cause =
-            Event { at_ms: self.now().unix_ms, member: self.rollout_name(member.as_deref()), text: why };
+            Event { at_ms: self.node.now().unix_ms, member: self.rollout_name(member.as_deref()), text: why };
         let evidence = self.rollouts.progress(&signed.rollout).comparison;
         let rollout = signed.rollout.apply(action, cause, &evidence).map_err(RolloutError::Refused)?;
         let signed = signed.with_state(rollout);
@@ -149,7 +148,7 @@ impl App {
 
     fn rollout_name(&self, member: Option<&LocalMember>) -> String {
         let name = member.and_then(|member| Some(member.roster().by_replica(member.me)?.name.clone()));
-        name.unwrap_or_else(|| self.node_id.clone())
+        name.unwrap_or_else(|| self.node.node_id.clone())
     }
 
     async fn keep_rollout(
@@ -166,7 +165,7 @@ impl App {
         let own = self.rollouts.current().filter(is_same);
         let mut undo = own.as_ref().map(|own| own.undo.clone()).unwrap_or_default();
         if signed.rollout.phase == Phase::Complete && undo.is_empty() {
-            let settings = self.settings();
+            let settings = self.node.settings();
             let before =
                 |key: &str| Some(settings.overrides.iter().find(|entry| entry.0 == key)?.1.to_owned());
             let applied = signed.rollout.plan.changes.keys().filter(|key| dwcp_config::is_shareable_key(key));
@@ -199,10 +198,10 @@ impl App {
 
     /// Stores the rollout and applies its settings.
     pub(crate) async fn store_rollout(self: &Arc<Self>, stored: Stored) -> std::io::Result<()> {
-        let app = Arc::clone(self);
+        let handle = Arc::clone(self);
         let store = move || {
-            let written = app.rollouts.replace(stored.clone());
-            app.apply_rollout(&stored).and(written)
+            let written = handle.rollouts.replace(stored.clone());
+            handle.apply_rollout(&stored).and(written)
         };
         tokio::task::spawn_blocking(store).await?
     }
@@ -212,13 +211,14 @@ impl App {
         let result = stored.result();
         if !stored.is_settled
             && !result.is_empty()
-            && let Err(error) = self.set(&result, None, settings::Persist::Yes)
+            && let Err(error) = self.node.set(&result, None, settings::Persist::Yes)
         {
             tracing::error!(component = "rollout", %error, "cannot keep the rollout's settings on this node");
         }
         // `reload` logs its own errors.
-        if settings::save_rollout(self.config.sources(), &stored.layer())? && self.reload().is_err() {
-            self.drop_rollout_layer();
+        if settings::save_rollout(self.node.config.sources(), &stored.layer())? && self.node.reload().is_err()
+        {
+            self.node.drop_rollout_layer();
         }
         Ok(())
     }

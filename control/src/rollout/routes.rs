@@ -11,53 +11,37 @@ use dwcp_cluster::WriteError;
 use dwcp_config::{Changes, parse_step};
 use dwcp_fleet::rollout::{Action, Phase, Profile, Step, Verdict};
 use serde::Deserialize;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
-use crate::app::App;
-use crate::http::body::read_json;
-use crate::http::problem::ApiError;
-use crate::http::status::json;
+use crate::http::{ApiError, json, read_json};
 use crate::rollout::operations::RolloutError;
-use crate::rollout::report;
+use crate::rollout::{RolloutHandle, report};
 use crate::settings::Persist;
-
-pub(crate) fn router() -> OpenApiRouter<Arc<App>> {
-    OpenApiRouter::new()
-        .routes(routes!(rollout_status, set_percentage))
-        .routes(routes!(start_rollout))
-        .routes(routes!(pause_rollout))
-        .routes(routes!(resume_rollout))
-        .routes(routes!(promote_rollout))
-        .routes(routes!(roll_back_rollout))
-        .routes(routes!(rollout_report))
-}
 
 const KEY: &str = dwcp_config::Rollout::PERCENTAGE_KEY;
 
 /// Returns this node's rollout percentage, and the running or last rollout.
 #[utoipa::path(get, path = paths::ROLLOUT, tag = "rollout", responses((status = 200, body = RolloutStatus)))]
-async fn rollout_status(State(app): State<Arc<App>>) -> Response {
-    json(StatusCode::OK, &describe(&app))
+pub(crate) async fn rollout_status(State(handle): State<Arc<RolloutHandle>>) -> Response {
+    json(StatusCode::OK, &describe(&handle))
 }
 
 /// Sets this node's rollout percentage. 0 keeps the learned models from acting.
 #[utoipa::path(put, path = paths::ROLLOUT, tag = "rollout", request_body = RolloutPercentage,
     responses((status = 200, body = RolloutStatus), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 415, body = Problem), (status = 422, body = Problem)))]
-async fn set_percentage(
-    State(app): State<Arc<App>>,
+pub(crate) async fn set_percentage(
+    State(handle): State<Arc<RolloutHandle>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let RolloutPercentage { percentage } = read_json(&headers, body, "a percentage").await?;
-    if let Some(origin) = app.settings().overriding_origin(KEY) {
+    if let Some(origin) = handle.node.settings().overriding_origin(KEY) {
         return Err(conflict(format!("the percentage is set by {origin}; change it there")));
     }
     let (changes, owner) =
-        (Changes::from([(KEY.to_owned(), Some(percentage.to_string()))]), Arc::clone(&app));
-    match tokio::task::spawn_blocking(move || owner.set(&changes, None, Persist::Yes)).await {
-        Ok(Ok(_)) => Ok(json(StatusCode::OK, &describe(&app))),
+        (Changes::from([(KEY.to_owned(), Some(percentage.to_string()))]), Arc::clone(&handle));
+    match tokio::task::spawn_blocking(move || owner.node.set(&changes, None, Persist::Yes)).await {
+        Ok(Ok(_)) => Ok(json(StatusCode::OK, &describe(&handle))),
         Ok(Err(error)) => Err(ApiError::unprocessable(error.to_string())),
         Err(error) => Err(ApiError::refused(error.to_string())),
     }
@@ -67,46 +51,48 @@ async fn set_percentage(
 #[utoipa::path(post, path = paths::ROLLOUT_START, tag = "rollout", request_body = RolloutRequest,
     responses((status = 201, body = RolloutStatus), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
-async fn start_rollout(
-    State(app): State<Arc<App>>,
+pub(crate) async fn start_rollout(
+    State(handle): State<Arc<RolloutHandle>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: RolloutRequest = read_json(&headers, body, "a rollout").await?;
     let profile = profile(&request).map_err(ApiError::unprocessable)?;
     let changes = request.changes.iter().map(|change| (change.0.clone(), Some(change.1.clone()))).collect();
-    app.start_rollout(profile, &changes, request.owner_key.as_deref()).await.map_err(failure)?;
-    Ok(json(StatusCode::CREATED, &describe(&app)))
+    handle.start_rollout(profile, &changes, request.owner_key.as_deref()).await.map_err(failure)?;
+    Ok(json(StatusCode::CREATED, &describe(&handle)))
 }
 
 /// Keeps the rollout at its step. A breach still rolls it back.
 #[utoipa::path(post, path = paths::ROLLOUT_PAUSE, tag = "rollout",
     responses((status = 200, body = RolloutStatus), (status = 409, body = Problem), (status = 503, body = Problem)))]
-async fn pause_rollout(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    steer(&app, Action::Pause).await
+pub(crate) async fn pause_rollout(State(handle): State<Arc<RolloutHandle>>) -> Result<Response, ApiError> {
+    steer(&handle, Action::Pause).await
 }
 
 /// Continues a paused rollout.
 #[utoipa::path(post, path = paths::ROLLOUT_RESUME, tag = "rollout",
     responses((status = 200, body = RolloutStatus), (status = 409, body = Problem), (status = 503, body = Problem)))]
-async fn resume_rollout(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    steer(&app, Action::Resume).await
+pub(crate) async fn resume_rollout(State(handle): State<Arc<RolloutHandle>>) -> Result<Response, ApiError> {
+    steer(&handle, Action::Resume).await
 }
 
 /// Undoes the running rollout.
 #[utoipa::path(post, path = paths::ROLLOUT_ROLLBACK, tag = "rollout",
     responses((status = 200, body = RolloutStatus), (status = 409, body = Problem), (status = 503, body = Problem)))]
-async fn roll_back_rollout(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    if app.rollouts.current().is_none_or(|stored| stored.rollout().phase.is_final()) {
+pub(crate) async fn roll_back_rollout(
+    State(handle): State<Arc<RolloutHandle>>,
+) -> Result<Response, ApiError> {
+    if handle.rollouts.current().is_none_or(|stored| stored.rollout().phase.is_final()) {
         let text =
             format!("no rollout is running; to stop the learned models, run `dwcp config set {KEY}=0`");
         return Err(conflict(text));
     }
-    match app.steer_rollout(Action::RollBack, BY_OPERATOR.into(), None).await {
+    match handle.steer_rollout(Action::RollBack, BY_OPERATOR.into(), None).await {
         Err(RolloutError::Write(error)) => Err(unavailable(format!(
             "rolled back on this node only, until the cluster can record it: {error}"
         ))),
-        result => result.map(|()| json(StatusCode::OK, &describe(&app))).map_err(failure),
+        result => result.map(|()| json(StatusCode::OK, &describe(&handle))).map_err(failure),
     }
 }
 
@@ -124,14 +110,14 @@ pub(crate) struct Promotion {
 #[utoipa::path(post, path = paths::ROLLOUT_PROMOTE, tag = "rollout", params(Promotion),
     responses((status = 200, body = RolloutStatus), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 503, body = Problem)))]
-async fn promote_rollout(
-    State(app): State<Arc<App>>,
+pub(crate) async fn promote_rollout(
+    State(handle): State<Arc<RolloutHandle>>,
     query: Result<Query<Promotion>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(Promotion { force }) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
-    let current = app.rollouts.current().map(|stored| stored.signed.rollout);
+    let current = handle.rollouts.current().map(|stored| stored.signed.rollout);
     if let Some(rollout) = current.as_ref().filter(|rollout| !force && !rollout.phase.is_final()) {
-        let comparison = app.rollouts.progress(rollout).comparison;
+        let comparison = handle.rollouts.progress(rollout).comparison;
         let why = match comparison.verdict(&rollout.plan.profile) {
             Verdict::Breach(reason) => Some(reason),
             // The canary may have died since the step passed.
@@ -145,19 +131,19 @@ async fn promote_rollout(
         }
     }
     let why = if force { "forced by an operator" } else { BY_OPERATOR };
-    app.steer_rollout(Action::Promote, why.into(), current.as_ref()).await.map_err(failure)?;
-    Ok(json(StatusCode::OK, &describe(&app)))
+    handle.steer_rollout(Action::Promote, why.into(), current.as_ref()).await.map_err(failure)?;
+    Ok(json(StatusCode::OK, &describe(&handle)))
 }
 
 /// Returns this node's report on a rollout that has ended.
 #[utoipa::path(get, path = paths::ROLLOUT_REPORT_PATTERN, tag = "rollout",
     params(("id" = u64, Path, description = "The rollout's number")),
     responses((status = 200, body = RolloutReport), (status = 404, body = Problem)))]
-async fn rollout_report(
-    State(app): State<Arc<App>>,
+pub(crate) async fn rollout_report(
+    State(handle): State<Arc<RolloutHandle>>,
     id: Result<Path<u64>, PathRejection>,
 ) -> Result<Response, ApiError> {
-    let read = move || report::read(&app.files.state_dir, id.ok()?.0);
+    let read = move || report::read(&handle.node.files.state_dir, id.ok()?.0);
     let report = tokio::task::spawn_blocking(read).await.ok().flatten().ok_or_else(|| {
         let detail = "this node has no such report; it writes one when a rollout ends";
         ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_REPORT, "Unknown report", detail)
@@ -165,19 +151,19 @@ async fn rollout_report(
     Ok(json(StatusCode::OK, &report))
 }
 
-async fn steer(app: &Arc<App>, action: Action) -> Result<Response, ApiError> {
-    app.steer_rollout(action, BY_OPERATOR.into(), None).await.map_err(failure)?;
-    Ok(json(StatusCode::OK, &describe(app)))
+async fn steer(handle: &Arc<RolloutHandle>, action: Action) -> Result<Response, ApiError> {
+    handle.steer_rollout(action, BY_OPERATOR.into(), None).await.map_err(failure)?;
+    Ok(json(StatusCode::OK, &describe(handle)))
 }
 
-fn describe(app: &App) -> RolloutStatus {
-    let (settings, current) = (app.settings(), app.rollouts.current());
+fn describe(handle: &RolloutHandle) -> RolloutStatus {
+    let (settings, current) = (handle.node.settings(), handle.rollouts.current());
     RolloutStatus {
         schema: RolloutStatus::SCHEMA,
         percentage: settings.config.rollout.percent(),
         origin: settings.origins.get(KEY).cloned().unwrap_or_else(|| "default".into()),
         rollout: current
-            .map(|stored| report::describe(stored.rollout(), &app.rollouts.progress(stored.rollout()))),
+            .map(|stored| report::describe(stored.rollout(), &handle.rollouts.progress(stored.rollout()))),
     }
 }
 

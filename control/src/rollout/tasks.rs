@@ -10,12 +10,11 @@ use dwcp_fleet::rollout::{Action, Comparison, Controller, Event, MemberReport, P
 use dwcp_policy::BreakerState;
 use serde::{Deserialize, Serialize};
 
-use crate::app::App;
 use crate::cluster::gossip::facts::SILENT_AFTER;
+use crate::jobs::JobRecord;
 use crate::monitoring::log_buffer::Buffer;
-use crate::rollout::{Backlog, Progress, Role, Stored, Vitals, baseline, report, webhook};
+use crate::rollout::{Backlog, Progress, Role, RolloutHandle, Stored, Vitals, baseline, report, webhook};
 use crate::store::PageQuery;
-use crate::transfers::jobs::JobRecord;
 use crate::util::ticks;
 
 /// One member's measurements.
@@ -26,91 +25,97 @@ struct Measurements {
 }
 
 /// Runs until the process ends.
-pub(crate) async fn run(app: Arc<App>) {
-    resume(&app).await;
+pub(crate) async fn run(handle: Arc<RolloutHandle>) {
+    resume(&handle).await;
     let mut step = None;
     loop {
         ticks::until_next(TICK).await;
-        follow(&app).await;
-        let active = app.rollouts.current().filter(|stored| !stored.rollout().phase.is_final());
-        let own = measure(&app, active.as_ref());
-        store_recoveries(&app).await;
+        follow(&handle).await;
+        let active = handle.rollouts.current().filter(|stored| !stored.rollout().phase.is_final());
+        let own = measure(&handle, active.as_ref());
+        store_recoveries(&handle).await;
         let Some(stored) = active else {
             if step.take().is_some() {
-                app.rollouts.observer().stop();
-                app.gossip.retract(TOPIC);
+                handle.rollouts.observer().stop();
+                handle.gossip.retract(TOPIC);
             }
             continue;
         };
         let key = (stored.rollout().plan.id, stored.rollout().step);
         match &mut step {
             Some((current, controller)) if *current == key => {
-                analyse(&app, &stored, controller, Measurements { step: key, own: own.unwrap_or_default() })
-                    .await;
+                analyse(
+                    &handle,
+                    &stored,
+                    controller,
+                    Measurements { step: key, own: own.unwrap_or_default() },
+                )
+                .await;
             }
             _ => {
-                begin(&app, &stored).await;
-                step = Some((key, Controller::new(app.now().uptime)));
+                begin(&handle, &stored).await;
+                step = Some((key, Controller::new(handle.node.now().uptime)));
             }
         }
     }
 }
 
 /// Applies the stored rollout. Control may have stopped between storing a state and applying it.
-async fn resume(app: &Arc<App>) {
-    let _one_at_a_time = app.rollouts.changing.lock().await;
-    if let Some(stored) = app.rollouts.current() {
-        store(app, stored).await;
+async fn resume(handle: &Arc<RolloutHandle>) {
+    let _one_at_a_time = handle.rollouts.changing.lock().await;
+    if let Some(stored) = handle.rollouts.current() {
+        store(handle, stored).await;
     }
 }
 
 /// Follows the cluster's records, and settles a rollout that has ended.
-async fn follow(app: &Arc<App>) {
-    let _one_at_a_time = app.rollouts.changing.lock().await;
-    let Ok(member) = app.rollout_member() else { return };
-    app.adopt_rollout(member.as_deref()).await;
-    let Some(mut stored) = app.rollouts.current() else { return };
+async fn follow(handle: &Arc<RolloutHandle>) {
+    let _one_at_a_time = handle.rollouts.changing.lock().await;
+    let Ok(member) = handle.rollout_member() else { return };
+    handle.adopt_rollout(member.as_deref()).await;
+    let Some(mut stored) = handle.rollouts.current() else { return };
     let member = member.as_deref();
     if stored.cluster.as_ref() != member.map(|member| member.cluster()) {
-        let cause = Event { at_ms: app.now().unix_ms, member: stored.member.clone(), text: MOVED.into() };
+        let cause =
+            Event { at_ms: handle.node.now().unix_ms, member: stored.member.clone(), text: MOVED.into() };
         if let Ok(undone) = stored.rollout().apply(Action::RollBack, cause, &Comparison::default()) {
             stored.signed.rollout = undone;
-            store(app, stored.clone()).await;
+            store(handle, stored.clone()).await;
         }
     } else if let Some(member) =
         member.filter(|_| stored.is_settled && stored.rollout().phase == Phase::RolledBack)
     {
-        app.republish_rollback(member, &stored.signed).await;
+        handle.republish_rollback(member, &stored.signed).await;
     }
     if stored.rollout().phase.is_final() && !stored.is_settled {
         if stored.takes_part() {
-            conclude(app, &stored).await;
+            conclude(handle, &stored).await;
         }
-        store(app, Stored { is_settled: true, ..stored }).await;
+        store(handle, Stored { is_settled: true, ..stored }).await;
     }
 }
 
 /// Removes the peers that work again from those that were failing before the rollout, so that their next failure counts.
-async fn store_recoveries(app: &Arc<App>) {
-    let _one_at_a_time = app.rollouts.changing.lock().await;
-    let recovered = app.rollouts.observer().take_recovered();
-    let Some(mut stored) = app.rollouts.current() else { return };
+async fn store_recoveries(handle: &Arc<RolloutHandle>) {
+    let _one_at_a_time = handle.rollouts.changing.lock().await;
+    let recovered = handle.rollouts.observer().take_recovered();
+    let Some(mut stored) = handle.rollouts.current() else { return };
     if stored.rollout().phase.is_final() || stored.failing_before.is_disjoint(&recovered) {
         return;
     }
     stored.failing_before.retain(|peer| !recovered.contains(peer));
-    store(app, stored).await;
+    store(handle, stored).await;
 }
 
-async fn store(app: &Arc<App>, stored: Stored) {
-    if let Err(error) = app.store_rollout(stored).await {
+async fn store(handle: &Arc<RolloutHandle>, stored: Stored) {
+    if let Err(error) = handle.store_rollout(stored).await {
         tracing::error!(component = "rollout", %error, "cannot store the rollout");
     }
 }
 
-fn vitals(app: &App) -> Vitals {
-    let is_ready = app.health.latest().ready.ready;
-    let state = app.lock();
+fn vitals(handle: &RolloutHandle) -> Vitals {
+    let is_ready = handle.node.condition.verdict().is_ready;
+    let state = handle.node.lock();
     Vitals {
         is_ready: is_ready || state.jobs.is_draining(),
         restarts: state.dataplane.totals().restarts,
@@ -119,14 +124,14 @@ fn vitals(app: &App) -> Vitals {
 }
 
 /// Feeds the observer. This also runs without a rollout, for the metrics and the baseline.
-fn measure(app: &App, active: Option<&Stored>) -> Option<Comparison> {
-    let now = app.now();
-    let mut vitals = vitals(app);
+fn measure(handle: &RolloutHandle, active: Option<&Stored>) -> Option<Comparison> {
+    let now = handle.node.now();
+    let mut vitals = vitals(handle);
     vitals.restarts = vitals.restarts.saturating_add(active.map_or(0, |stored| stored.control_restarts));
-    let is_rejected =
-        active.is_some_and(|stored| app.settings().rollout != stored.layer() || stored.refuses_a_key());
-    let excused = active.map(|stored| excused_peers(app, stored)).unwrap_or_default();
-    let mut state = app.lock();
+    let is_rejected = active
+        .is_some_and(|stored| handle.node.settings().rollout != stored.layer() || stored.refuses_a_key());
+    let excused = active.map(|stored| excused_peers(handle, stored)).unwrap_or_default();
+    let mut state = handle.node.lock();
     let attachment = state.dataplane.attachment().cloned();
     let breakers = state.jobs.breakers.peer_stats(now);
     let is_draining = state.jobs.is_draining();
@@ -143,7 +148,7 @@ fn measure(app: &App, active: Option<&Stored>) -> Option<Comparison> {
             .collect()
     };
     let failing = peers(|state| state != BreakerState::Closed);
-    let mut observer = app.rollouts.observer();
+    let mut observer = handle.rollouts.observer();
     for (worker, region) in attachment.iter().flat_map(|attachment| attachment.workers.iter().enumerate()) {
         if let Ok(traces) = region.traces() {
             observer.handle_chunks(worker, traces.iter(), now);
@@ -165,42 +170,43 @@ fn measure(app: &App, active: Option<&Stored>) -> Option<Comparison> {
 /// The peers whose failures say nothing about this node's group. A member that is down fails for both groups. A canary's
 /// failure must not count against the control group, because it would then excuse itself. A failure that began before
 /// the rollout has another cause than the change.
-fn excused_peers(app: &App, stored: &Stored) -> BTreeSet<String> {
-    let ages = app.gossip.ages();
+fn excused_peers(handle: &RolloutHandle, stored: &Stored) -> BTreeSet<String> {
+    let ages = handle.gossip.ages();
     let down = ages.iter().filter(|(_, age)| **age > SILENT_AFTER).map(|(name, _)| name.as_str());
     let is_control = stored.rollout().is_of_nodes() && !stored.is_canary();
     let canaries = stored.rollout().canaries().into_iter().filter(|_| is_control);
-    let mesh = app.mesh();
+    let mesh = handle.node.mesh();
     let peer = |name| Some(mesh.peer_name(&mesh.member_named(name)?.fingerprint)?.to_owned());
     down.chain(canaries).filter_map(peer).chain(stored.failing_before.iter().cloned()).collect()
 }
 
-async fn begin(app: &App, stored: &Stored) {
+async fn begin(handle: &RolloutHandle, stored: &Stored) {
     let rollout = stored.rollout();
     let latency_max = Duration::from_millis(rollout.plan.profile.latency_max_ms);
     let mut role = Role::Split(rollout.percent());
     if rollout.is_of_nodes() {
-        let mut baseline = baseline(&baseline_jobs(app, stored).await);
-        app.rollouts.observer().add_latencies(&mut baseline, latency_max, |ms| stored.is_in_baseline(ms));
+        let mut baseline = baseline(&baseline_jobs(handle, stored).await);
+        handle.rollouts.observer().add_latencies(&mut baseline, latency_max, |ms| stored.is_in_baseline(ms));
         role = Role::Member { is_canary: stored.is_canary(), baseline };
     }
     // A node that the change has already made unready must not count as unready from the start.
-    let vitals = vitals(app);
+    let vitals = vitals(handle);
     let at_start =
         Vitals { is_ready: vitals.is_ready || rollout.is_of_nodes() && stored.is_canary(), ..vitals };
-    app.rollouts.observer().begin(role, latency_max, at_start, app.now());
+    handle.rollouts.observer().begin(role, latency_max, at_start, handle.node.now());
 }
 
 /// The last undisturbed jobs that ended before the rollout. If the store fails or has none, the node contributes no
 /// goodput, and the status says that samples are missing.
-async fn baseline_jobs(app: &App, stored: &Stored) -> Vec<JobRecord> {
+async fn baseline_jobs(handle: &RolloutHandle, stored: &Stored) -> Vec<JobRecord> {
     let is_included = |job: &JobRecord| {
         let started_ms = job.started_ms.unwrap_or(job.created_ms);
         job.finished_ms.is_some_and(|finished_ms| stored.is_in_baseline(&(started_ms..finished_ms)))
     };
     let (mut jobs, mut below) = (Vec::new(), None);
     for _ in 0..PAGES_MAX {
-        let page = app.store.page(PageQuery { state: None, peer: None, below, limit: BASELINE_JOBS }).await;
+        let page =
+            handle.node.store.page(PageQuery { state: None, peer: None, below, limit: BASELINE_JOBS }).await;
         let page = page.unwrap_or_default();
         below = page.last().map(|job| job.id);
         jobs.extend(page.into_iter().filter(is_included));
@@ -212,32 +218,37 @@ async fn baseline_jobs(app: &App, stored: &Stored) -> Vec<JobRecord> {
     jobs
 }
 
-async fn analyse(app: &Arc<App>, stored: &Stored, controller: &mut Controller, own: Measurements) {
+async fn analyse(
+    handle: &Arc<RolloutHandle>,
+    stored: &Stored,
+    controller: &mut Controller,
+    own: Measurements,
+) {
     let rollout = stored.rollout();
     if !stored.takes_part() {
-        app.gossip.retract(TOPIC);
-    } else if let Err(error) = app.gossip.publish(TOPIC, &own) {
+        handle.gossip.retract(TOPIC);
+    } else if let Err(error) = handle.gossip.publish(TOPIC, &own) {
         tracing::debug!(component = "rollout", %error, "cannot publish the measurements");
     }
-    let comparison = compare(app, stored, &own);
-    let now = app.now().uptime;
-    app.rollouts.set_progress(Progress {
+    let comparison = compare(handle, stored, &own);
+    let now = handle.node.now().uptime;
+    handle.rollouts.set_progress(Progress {
         step: own.step,
         comparison,
         soaked_s: controller.soaked(now).as_secs(),
     });
     let Some((action, why)) = controller.poll(now, rollout, &comparison) else { return };
     // If another member records the same decision first, this write fails and the next tick adopts that one.
-    if let Err(error) = app.steer_rollout(action, why, Some(rollout)).await {
+    if let Err(error) = handle.steer_rollout(action, why, Some(rollout)).await {
         tracing::debug!(component = "rollout", %error, "the decision was not recorded");
     }
 }
 
 /// Combines the measurements of the members that take part. A node that has left the cluster no longer does.
-fn compare(app: &App, stored: &Stored, own: &Measurements) -> Comparison {
-    let facts = app.gossip.facts::<Measurements>(TOPIC);
-    let ages = app.gossip.ages();
-    let mesh = app.mesh();
+fn compare(handle: &RolloutHandle, stored: &Stored, own: &Measurements) -> Comparison {
+    let facts = handle.gossip.facts::<Measurements>(TOPIC);
+    let ages = handle.gossip.ages();
+    let mesh = handle.node.mesh();
     let mut reports = Vec::new();
     for name in &stored.rollout().plan.members {
         if *name == stored.member {
@@ -253,19 +264,19 @@ fn compare(app: &App, stored: &Stored, own: &Measurements) -> Comparison {
 }
 
 /// Writes the report and, after a rollback, calls the webhook.
-async fn conclude(app: &Arc<App>, stored: &Stored) {
-    let (rollout, config) = (stored.rollout(), &app.settings().config);
+async fn conclude(handle: &Arc<RolloutHandle>, stored: &Stored) {
+    let (rollout, config) = (stored.rollout(), &handle.node.settings().config);
     let keys = dwcp_config::KEYS.iter().filter(|key| stored.changes(0).contains_key(key.name));
     let values = keys.map(|key| (key.name.to_owned(), key.text(config))).collect();
-    let log = app.log_buffer.read(Buffer::Events, None, None, LOG_LINES).into_iter();
+    let log = handle.log_buffer.read(Buffer::Events, None, None, LOG_LINES).into_iter();
     let log = log.map(|event| RolloutEvent {
         at: event.timestamp,
         member: stored.member.clone(),
         text: event.message,
     });
-    let described = report::describe(rollout, &app.rollouts.progress(rollout));
+    let described = report::describe(rollout, &handle.rollouts.progress(rollout));
     let report = Arc::new(report::build(&stored.member, described, values, log.collect()));
-    let (state_dir, copy) = (app.files.state_dir.clone(), Arc::clone(&report));
+    let (state_dir, copy) = (handle.node.files.state_dir.clone(), Arc::clone(&report));
     let written = tokio::task::spawn_blocking(move || report::write(&state_dir, &copy)).await;
     match written.map_err(std::io::Error::from).flatten() {
         Ok(file) if rollout.phase == Phase::RolledBack => {

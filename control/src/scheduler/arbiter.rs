@@ -10,7 +10,7 @@ use dwcp_scheduler::steering::Share;
 
 use super::claims::{Claim, Key, PeerJob};
 use super::direction::Direction;
-use crate::transfers::jobs::{LEASE, RENEWAL, leased_rate};
+use crate::jobs::{LEASE, RENEWAL, leased_rate};
 
 /// The state of the peers' jobs in one direction.
 #[derive(Default)]

@@ -6,8 +6,8 @@ use dwcp_abi::wire::{RateGrant, Urgency};
 use dwcp_api::Counts;
 use dwcp_scheduler::{Deadline, Job, Priority};
 
+use crate::jobs::{Fetching, priority_class, wire_bytes};
 use crate::swarm::OrderKey;
-use crate::transfers::jobs::{Fetching, priority_class, wire_bytes};
 
 /// One user of one direction of the connection.
 #[derive(Debug, Clone)]

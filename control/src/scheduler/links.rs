@@ -7,8 +7,8 @@ use dwcp_scheduler::steering::Steering;
 use dwcp_scheduler::{Deadline, FLOOR_SHARE, Forecast, Job, LinkCapacity, Path, Priority, Queue};
 
 use super::claims::as_limit;
+use crate::jobs::Outgoing;
 use crate::peers::usage::PathUsage;
-use crate::transfers::jobs::Outgoing;
 use crate::util::{Now, week_time};
 
 /// A forecast in bytes per second, before any configured limit.

@@ -2,7 +2,6 @@
 //! deadlines. The rules are in `dwcp_scheduler`; this module feeds them with the node's jobs, limits and
 //! forecasts. [`tasks`] owns the [`Planner`], and publishes its results in [`Scheduler`].
 mod arbiter;
-mod arrivals;
 mod claims;
 mod direction;
 mod links;
@@ -10,6 +9,7 @@ mod node;
 #[cfg(test)]
 mod node_tests;
 pub(crate) mod operations;
+mod order_parts;
 mod outlook;
 mod planner;
 mod recorder;
@@ -20,26 +20,35 @@ pub(crate) mod tests;
 mod verdict;
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use dwcp_api::{DeadlineCounts, TransferAllocation};
 use dwcp_learn::gate::SCORED_MIN;
 use dwcp_scheduler::PairedScore;
-use tokio::sync::Notify;
 
-pub(crate) use arrivals::{ARRIVALS_MAX, arrivals_csv};
 pub(crate) use claims::{OrderPart, PartLoad, PeerJob, Traffic};
 pub(crate) use links::{Estimate, Links, OrderLoad};
 pub(crate) use node::Decisions;
 pub(crate) use planner::Planner;
 pub(crate) use verdict::Circumstances;
 
+use crate::fleet::Fleet;
+use crate::models::Models;
+use crate::node::Node;
+use crate::prediction::Predictions;
 use crate::util::{Histogram, lock};
+
+/// What the scheduler's rounds may use.
+pub(crate) struct SchedulerHandle {
+    pub(crate) node: Arc<Node>,
+    pub(crate) fleet: Arc<Fleet>,
+    pub(crate) models: Arc<Models>,
+    pub(crate) predictions: Arc<Predictions>,
+    pub(crate) scheduler: Scheduler,
+}
 
 /// What the scheduler shares with the rest of control.
 pub(crate) struct Scheduler {
-    /// Starts a round before the next tick.
-    pub(crate) wake: Notify,
     pub(crate) allocation_times: Histogram,
     pub(crate) inference_times: Histogram,
     status: Mutex<Status>,
@@ -60,7 +69,6 @@ pub(crate) struct Status {
 impl Default for Scheduler {
     fn default() -> Self {
         Self {
-            wake: Notify::new(),
             allocation_times: Histogram::new(TIME_BOUNDS_US),
             inference_times: Histogram::new(TIME_BOUNDS_US),
             status: Mutex::default(),

@@ -12,8 +12,8 @@ use super::claims::{Claim, Key, PeerJob, Traffic, as_limit};
 use super::direction::{Direction, RULE};
 use super::links::{Links, NamedQueue};
 use super::statements::{LocalJob, Statements};
+use crate::jobs::{LEASE, Outgoing, Outlook, leased_rate};
 use crate::swarm::{Lease, OrderKey};
-use crate::transfers::jobs::{LEASE, Outgoing, Outlook, leased_rate};
 
 /// The state that lasts from round to round.
 #[derive(Default)]

@@ -10,7 +10,7 @@ use dwcp_scheduler::{Deadline, Priority};
 
 use super::tests::{at, job};
 use super::*;
-use crate::transfers::jobs::{Outgoing, Outlook};
+use crate::jobs::{Outgoing, Outlook};
 
 /// A node whose links carry 1 MB/s.
 #[derive(Default)]

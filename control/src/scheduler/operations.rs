@@ -1,23 +1,29 @@
 //! Collects the scheduler's statistics from the parts that own them.
 use dwcp_api::PlacementStats;
 
-use crate::app::App;
-use crate::scheduler::sla_compliance_ratio;
+use crate::scheduler::{SchedulerHandle, sla_compliance_ratio};
 
-impl App {
+impl SchedulerHandle {
     /// What the verdict on a transfer's deadline rests on now.
     pub(crate) fn circumstances<'a>(
         &'a self,
         config: &'a dwcp_config::Config,
     ) -> crate::scheduler::Circumstances<'a> {
-        let orders = self.deadlines.order_load();
-        crate::scheduler::Circumstances { config, now: self.now(), orders, predictions: &self.predictions }
+        let orders =
+            super::OrderLoad { reserved_bytes_per_s: self.fleet.deadlines.lock().reserved_bytes_per_s };
+        crate::scheduler::Circumstances {
+            config,
+            now: self.node.now(),
+            orders,
+            predictions: &self.predictions,
+        }
     }
 
     /// The statistics for the API and the metrics. The caller must not hold the state's lock.
     pub(crate) fn placement_stats(&self) -> PlacementStats {
-        let state = self.lock();
-        let (deadlines, at_risk) = (state.jobs.deadline_counts(), state.jobs.deadlines_at_risk(self.now()));
+        let state = self.node.lock();
+        let (deadlines, at_risk) =
+            (state.jobs.deadline_counts(), state.jobs.deadlines_at_risk(self.node.now()));
         drop(state);
         let (choice, status) = (self.models.allocator(), self.scheduler.status());
         PlacementStats {
@@ -30,7 +36,7 @@ impl App {
             optimization_ratio: status.optimization_ratio(),
             shared_bottleneck: status.shared_bottleneck,
             transfers: status.transfers,
-            copies: self.pools.stats(),
+            copies: self.fleet.pools.stats(),
         }
     }
 }

@@ -6,7 +6,7 @@ use dwcp_scheduler::steering::Steering;
 use dwcp_scheduler::{Bottleneck, Feasibility, Queue, Quote, check_deadline};
 
 use super::links::Links;
-use crate::transfers::jobs::{Outgoing, Outlook, priority_class};
+use crate::jobs::{Outgoing, Outlook, priority_class};
 
 /// One deadline and its circumstances.
 pub(super) struct Question<'a> {

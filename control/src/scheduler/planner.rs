@@ -9,7 +9,7 @@ use super::links::Links;
 use super::node::{Decisions, Node, Sends};
 use super::outlook::{Question, judge};
 use super::recorder::Recorder;
-use crate::transfers::jobs::{Outgoing, Outlook};
+use crate::jobs::{Outgoing, Outlook};
 use crate::util::{Clock, Now};
 
 /// The state that lasts from round to round.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dwcp_scheduler::{History, PastJob, Queue};
 
-use crate::transfers::jobs::Outgoing;
+use crate::jobs::Outgoing;
 
 /// The current hour. Hours do not overlap, so their scores are independent.
 #[derive(Default)]

@@ -8,7 +8,7 @@ use dwcp_abi::wire::{Consent, Promise, RateGrant, Urgency};
 use dwcp_api::DeadlineState;
 
 use super::claims::Claim;
-use crate::transfers::jobs::{Outlook, RENEWAL};
+use crate::jobs::{Outlook, RENEWAL};
 
 /// What was stated for each running local job, by job ID.
 #[derive(Default)]

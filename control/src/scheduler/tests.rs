@@ -10,8 +10,8 @@ use dwcp_learn::model::ModelFile;
 use dwcp_scheduler::replay;
 
 use super::*;
+use crate::jobs::{Deadline, JobRequest, Outgoing, Outlook, WireBytes};
 use crate::peers::usage::PathUsage;
-use crate::transfers::jobs::{Deadline, JobRequest, Outgoing, Outlook, WireBytes};
 use crate::util::{Now, fake_clock};
 
 const START_MS: u64 = 1_800_000_000_000;
@@ -26,7 +26,7 @@ pub(crate) fn job(id: u64, megabytes: f64, due_in_s: u64) -> Outgoing {
         destination: PathText::new("in/a").unwrap(),
         options: TransferOptions::default(),
         safeguards: Safeguards::default(),
-        sync: crate::transfers::jobs::SyncRecord::default(),
+        sync: crate::jobs::SyncRecord::default(),
         deadline: Some(Deadline { at_ms: START_MS + 1000 * due_in_s, expected_bytes: None }),
     };
     Outgoing {
@@ -244,8 +244,7 @@ fn an_hour_is_replayed_once_and_shows_the_gain_over_fair_sharing() {
 
 #[test]
 fn arrivals_are_written_oldest_first() {
-    let record =
-        |id| crate::transfers::jobs::JobRecord::new(id, job(id, 1.0, 1).request, START_MS + 1500 * id);
+    let record = |id| crate::jobs::JobRecord::new(id, job(id, 1.0, 1).request, START_MS + 1500 * id);
     let expected = "TIMESTAMP,bytes\n2027-01-15T08:00:01.500Z,0\n2027-01-15T08:00:03.000Z,0\n";
-    assert_eq!(arrivals_csv(&[record(2), record(1)]), expected);
+    assert_eq!(crate::models::arrivals::arrivals_csv(&[record(2), record(1)]), expected);
 }

@@ -7,8 +7,8 @@ use dwcp_scheduler::steering::Steering;
 
 use super::links::{Estimate, Links, OrderLoad};
 use super::outlook::{Question, judge};
+use crate::jobs::{Outgoing, Outlook};
 use crate::prediction::{ForecastLink, Predictions};
-use crate::transfers::jobs::{Outgoing, Outlook};
 use crate::util::Now;
 
 /// What a verdict rests on, besides the jobs.

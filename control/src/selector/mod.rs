@@ -6,15 +6,24 @@ pub(crate) mod tasks;
 pub(crate) mod training_log;
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use dwcp_hde::selector::CodecSelector;
 use dwcp_learn::gate::SCORED_MIN;
 use dwcp_learn::selector::log::{TOLERANCE, TrialRecord};
 use tokio::sync::Notify;
 
+use crate::models::Models;
+use crate::node::Node;
 use crate::util::{Histogram, lock};
+
+/// What the selector's routes and tasks may use.
+pub(crate) struct SelectorHandle {
+    pub(crate) node: Arc<Node>,
+    pub(crate) models: Arc<Models>,
+    pub(crate) selector: Selector,
+}
 
 /// The selector's state. Its atomics are independent statistics, so their ordering is relaxed.
 pub(crate) struct Selector {

@@ -2,16 +2,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::app::App;
+use crate::selector::SelectorHandle;
 use crate::selector::training_log::TrainingLog;
 
 /// Trials that arrive within this time are written together.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(app: Arc<App>) {
-    let (log, mut is_failing) = (TrainingLog::new(&app.files.state_dir), false);
+pub(crate) async fn run(handle: Arc<SelectorHandle>) {
+    let (log, mut is_failing) = (TrainingLog::new(&handle.node.files.state_dir), false);
     loop {
-        let (trials, writer) = (app.selector.take_unwritten().await, log.clone());
+        let (trials, writer) = (handle.selector.take_unwritten().await, log.clone());
         let written = tokio::task::spawn_blocking(move || writer.append(&trials)).await;
         let error = written.unwrap_or_else(|error| Err(error.into())).err();
         if let (Some(error), false) = (&error, is_failing) {

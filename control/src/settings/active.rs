@@ -7,7 +7,7 @@ use super::{Persist, Settings, Sources, StartupConfig};
 use crate::monitoring::log::{self, LevelHandle};
 use crate::util::lock;
 
-/// The configuration that is in effect. `App` passes each change on to the components that use it.
+/// The configuration that is in effect. `Node` passes each change on to the components that use it.
 pub(crate) struct ActiveConfig {
     sources: Sources,
     log_level: LevelHandle,

@@ -2,9 +2,7 @@
 //! startup and reloaded on SIGHUP or over HTTP; an invalid reload changes nothing. Overrides are written atomically.
 mod active;
 mod diff;
-pub(crate) mod operations;
 mod rollout;
-pub(crate) mod routes;
 mod startup_config;
 
 use std::collections::BTreeMap;

@@ -75,7 +75,7 @@ pub(super) fn delete_key(database: &mut dyn Database, id: &str) -> Result<(), Fa
 /// displaces only that node's entries.
 pub(super) fn audit(database: &mut dyn Database, record: &AuditRecord) -> Result<(), Fault> {
     insert_audit(database, record)?;
-    if record.role == crate::transfers::incoming::AUDIT_ROLE {
+    if record.role == crate::incoming::AUDIT_ROLE {
         return trim_peer(database, &record.who, AUDIT_PER_PEER_MAX);
     }
     trim_requests(database, AUDIT_MAX)
@@ -83,7 +83,7 @@ pub(super) fn audit(database: &mut dyn Database, record: &AuditRecord) -> Result
 
 /// Keeps the newest `keep` entries of one other node.
 pub(super) fn trim_peer(database: &mut dyn Database, who: &str, keep: u64) -> Result<(), Fault> {
-    let is_theirs = format!("role = '{}' AND who = $1", crate::transfers::incoming::AUDIT_ROLE);
+    let is_theirs = format!("role = '{}' AND who = $1", crate::incoming::AUDIT_ROLE);
     let sql = format!(
         "DELETE FROM audit WHERE {is_theirs}
         AND number <= (SELECT number FROM audit WHERE {is_theirs} ORDER BY number DESC LIMIT 1 OFFSET $2)"
@@ -94,7 +94,7 @@ pub(super) fn trim_peer(database: &mut dyn Database, who: &str, keep: u64) -> Re
 /// Keeps the newest `keep` requests. Revocations are never removed, because they stop an old backup from reviving a
 /// key. Entries about incoming transfers have their own limit and do not count here.
 fn trim_requests(database: &mut dyn Database, keep: u64) -> Result<(), Fault> {
-    let is_request = format!("role <> '{}'", crate::transfers::incoming::AUDIT_ROLE);
+    let is_request = format!("role <> '{}'", crate::incoming::AUDIT_ROLE);
     let sql = format!(
         "DELETE FROM audit WHERE {is_request} AND NOT ({IS_REVOCATION})
         AND number <= (SELECT number FROM audit WHERE {is_request} ORDER BY number DESC LIMIT 1 OFFSET $1)"
@@ -240,8 +240,7 @@ mod tests {
         audit(&mut database, &line("POST", dwcp_api::paths::DRAIN)).unwrap();
         audit(&mut database, &revocation()).unwrap();
         audit(&mut database, &line("POST", dwcp_api::paths::DRAIN)).unwrap();
-        let of_peer =
-            AuditRecord { role: crate::transfers::incoming::AUDIT_ROLE.into(), ..line("RECEIVE", "/") };
+        let of_peer = AuditRecord { role: crate::incoming::AUDIT_ROLE.into(), ..line("RECEIVE", "/") };
         insert_audit(&mut database, &of_peer).unwrap();
         trim_requests(&mut database, 1).unwrap();
         let last_id =

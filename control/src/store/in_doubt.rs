@@ -10,7 +10,7 @@ use dwcp_sys::fs::{Durability, PRIVATE, replace};
 
 use super::Change;
 use super::database::{Database, Fault, atomically};
-use crate::transfers::jobs::JobRecord;
+use crate::jobs::JobRecord;
 
 /// The ID and creation time of each in-doubt job. Writes are blocked while the list is not empty, so it holds at most
 /// one batch.

@@ -7,7 +7,7 @@ use dwcp_api::{IncomingId, IncomingTransfer};
 
 use super::database::{Database, Fault, Row, Value, atomically};
 use super::{PageQuery, Store, StoreError};
-use crate::transfers::incoming::{AttemptKey, IncomingRecord, RecoveredIncoming, Written};
+use crate::incoming::{AttemptKey, IncomingRecord, RecoveredIncoming, Written};
 
 /// `document` is the record as the API shows it. The other columns repeat the fields that queries select by.
 pub(super) const TABLE: &str = "CREATE TABLE incoming (

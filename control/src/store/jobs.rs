@@ -8,7 +8,7 @@ use dwcp_api::{Counts, Direction, Filter, PathText, Priority, Safeguards, Transf
 
 use super::database::{Database, Fault, Row, Value};
 use super::{PageQuery, Recovered};
-use crate::transfers::jobs::{
+use crate::jobs::{
     Deadline, JobRecord, JobRequest, SyncRecord, join_filters, join_paths, join_safeguards, transfer_options,
     tree_options,
 };

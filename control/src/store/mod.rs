@@ -13,7 +13,6 @@ pub(crate) mod offline_backup;
 mod open;
 mod performance;
 mod postgres;
-pub(crate) mod routes;
 mod schema;
 mod sqlite;
 #[cfg(test)]
@@ -29,8 +28,8 @@ use dwcp_api::TransferState;
 use tokio::sync::oneshot;
 
 use crate::auth::api_keys::{ApiKey, AuditRecord};
+use crate::jobs::JobRecord;
 use crate::monitoring::history::{Allocation, Horizon, Sample};
-use crate::transfers::jobs::JobRecord;
 pub(crate) use backup::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, is_in_use, stage_restore};
 use database::{Database, Fault};
 pub(crate) use downgrade::downgrade;
@@ -161,7 +160,7 @@ pub(crate) struct Recovered {
     pub(crate) unfinished: Vec<JobRecord>,
     /// The first unused job ID.
     pub(crate) next_id: u64,
-    pub(crate) incoming: crate::transfers::incoming::RecoveredIncoming,
+    pub(crate) incoming: crate::incoming::RecoveredIncoming,
     pub(crate) keys: Vec<ApiKey>,
     /// Tunnels that operators added.
     pub(crate) tunnels: Vec<dwcp_config::Tunnel>,

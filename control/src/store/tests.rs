@@ -7,8 +7,8 @@ use dwcp_api::{Counts, Direction, PathText, TransferOptions, TransferState};
 use super::database::{Database, Fault, atomically};
 use super::sqlite::Sqlite;
 use super::{PageQuery, allocations, jobs, performance};
+use crate::jobs::{JobRecord, JobRequest};
 use crate::monitoring::history::{Allocation, AllocationLimits, Sample, Scope};
-use crate::transfers::jobs::{JobRecord, JobRequest};
 
 mod in_doubt;
 
@@ -20,7 +20,7 @@ fn job(id: u64, finished_ms: Option<u64>) -> JobRecord {
         destination: PathText::new(b"in").unwrap(),
         options: TransferOptions::default(),
         safeguards: dwcp_api::Safeguards::default(),
-        sync: crate::transfers::jobs::SyncRecord::default(),
+        sync: crate::jobs::SyncRecord::default(),
         deadline: None,
     };
     let mut record = JobRecord::new(id, Arc::new(request), 1);

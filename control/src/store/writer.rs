@@ -6,7 +6,7 @@ use super::database::{Database, Fault, atomically};
 use super::in_doubt::InDoubt;
 use super::open::DatabaseHandle;
 use super::{Change, Done, Request, StoreError, backup, jobs};
-use crate::transfers::jobs::JobRecord;
+use crate::jobs::JobRecord;
 
 /// Serves requests until every handle is dropped.
 pub(super) fn run(mut store: DatabaseHandle, inbox: Receiver<Request>) {

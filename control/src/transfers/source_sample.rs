@@ -11,7 +11,7 @@ use dwcp_hde::SizeSample;
 use dwcp_sys::roots::PathClient;
 use tokio::sync::oneshot;
 
-use crate::transfers::jobs::{JobRequest, SampledSource, join_filters, join_paths, tree_options};
+use crate::jobs::{JobRequest, SampledSource, join_filters, join_paths, tree_options};
 
 /// Returns `None` if a source cannot be read, the walk takes too long, or no dataplane answers.
 pub(crate) async fn sample(runtime: &Path, config: &Config, request: &JobRequest) -> Option<SampledSource> {

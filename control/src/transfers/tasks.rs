@@ -4,27 +4,27 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use crate::app::App;
+use crate::transfers::TransfersHandle;
 use crate::transfers::source_sample::sample;
 use crate::util::ticks;
 
 /// Runs until the process ends.
-pub(crate) async fn run(app: Arc<App>) {
-    let Some(roots) = &app.files.roots else { return };
+pub(crate) async fn run(handle: Arc<TransfersHandle>) {
+    let Some(roots) = &handle.node.files.roots else { return };
     let mut running = JoinSet::new();
     loop {
         tokio::select! {
             () = ticks::until_next(TICK) => {}
-            () = app.sampler_wake.notified() => {}
-            Some(_) = running.join_next() => app.scheduler.wake.notify_one(),
+            () = handle.sampler_wake.notified() => {}
+            Some(_) = running.join_next() => handle.node.jobs_changed.notify_one(),
         }
-        let wanted = app.lock().jobs.start_sampling(RUNNING_MAX - running.len());
+        let wanted = handle.node.lock().jobs.start_sampling(RUNNING_MAX - running.len());
         for (id, request) in wanted {
-            let app = Arc::clone(&app);
+            let handle = Arc::clone(&handle);
             let runtime = roots.runtime.clone();
             running.spawn(async move {
-                let source = sample(&runtime, &app.settings().config, &request).await;
-                app.lock().jobs.set_sample(id, source);
+                let source = sample(&runtime, &handle.node.settings().config, &request).await;
+                handle.node.lock().jobs.set_sample(id, source);
             });
         }
     }

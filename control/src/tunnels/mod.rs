@@ -1,6 +1,5 @@
 //! The node's configured and operator-added tunnels, with the status that the dataplane reports. An added tunnel is
 //! stored durably before it enters this table.
-pub(crate) mod routes;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

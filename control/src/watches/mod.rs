@@ -9,9 +9,20 @@ use std::sync::{Arc, Mutex};
 use dwcp_api::{SafeguardedRequest, Timestamp, Watch, WatchState};
 use tokio::sync::{MappedMutexGuard, MutexGuard, Notify};
 
+use crate::fleet::Fleet;
+use crate::node::Node;
 use crate::store::{Store, StoreError, StoredWatch};
+use crate::transfers::TransfersHandle;
 use crate::util::{lock, printable, unix_ms};
 pub(crate) use key_file::KeyFile;
+
+/// What a watch may use. It sends its changes as transfers or as orders.
+pub(crate) struct WatchesHandle {
+    pub(crate) node: Arc<Node>,
+    pub(crate) fleet: Arc<Fleet>,
+    pub(crate) transfers: Arc<TransfersHandle>,
+    pub(crate) watches: Watches,
+}
 
 /// All watches.
 #[derive(Default)]
@@ -110,6 +121,10 @@ impl ActiveWatch {
         self.note_error(reason);
         self.update(|status| status.state = WatchState::Suspended);
     }
+}
+
+fn remove_key(handle: &WatchesHandle, id: u64) -> std::io::Result<()> {
+    handle.node.files.roots.as_ref().map_or(Ok(()), |roots| KeyFile::remove(&roots.state, id))
 }
 
 /// Each watch takes an inotify instance, of which a user has 128 by default.

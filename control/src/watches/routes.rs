@@ -9,29 +9,18 @@ use axum::response::Response;
 use dwcp_api::watcher::{Event, Watcher};
 use dwcp_api::{Problem, SafeguardedRequest, SyncFlag, Watch, WatchList, WatchState, paths};
 use tokio::sync::MappedMutexGuard;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
-use crate::app::App;
-use crate::auth::routes::api_keys::not_stored;
 use crate::fleet::orders::current_version;
-use crate::http::audit::changed;
-use crate::http::body::read_json_up_to;
-use crate::http::problem::ApiError;
-use crate::http::status::json;
+use crate::http::{ApiError, changed, json, not_stored, read_json_up_to};
 use crate::store::StoredWatch;
 use crate::transfers::routes::jobs::{REQUEST_BYTES_MAX, check_send};
-use crate::watches::{ActiveWatch, KeyFile, WATCHES_MAX, WatchTable};
-
-pub(crate) fn router() -> OpenApiRouter<Arc<App>> {
-    OpenApiRouter::new().routes(routes!(list, create)).routes(routes!(remove))
-}
+use crate::watches::{ActiveWatch, WATCHES_MAX, WatchTable, WatchesHandle, remove_key};
 
 /// Lists the stored watches.
 #[utoipa::path(get, path = paths::WATCHES, tag = "transfers",
     responses((status = 200, body = WatchList), (status = 503, body = Problem)))]
-async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    let watches = table(&app).await?.values().map(|watch| describe(&app, watch)).collect();
+pub(crate) async fn list(State(handle): State<Arc<WatchesHandle>>) -> Result<Response, ApiError> {
+    let watches = table(&handle).await?.values().map(|watch| describe(&handle, watch)).collect();
     Ok(json(StatusCode::OK, &WatchList { schema: WatchList::SCHEMA, watches }))
 }
 
@@ -41,33 +30,37 @@ async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     responses((status = 200, body = Watch), (status = 201, body = Watch), (status = 400, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem),
         (status = 503, body = Problem), (status = 507, body = Problem)))]
-async fn create(State(app): State<Arc<App>>, headers: HeaderMap, body: Body) -> Result<Response, ApiError> {
+pub(crate) async fn create(
+    State(handle): State<Arc<WatchesHandle>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
     let mut request: SafeguardedRequest =
         read_json_up_to(REQUEST_BYTES_MAX, &headers, body, "a transfer request").await?;
     request.check_watch().map_err(ApiError::unprocessable)?;
     // No client reads the reports.
     request.sync.flags.retain(|flag| !matches!(flag, SyncFlag::Report | SyncFlag::Itemize));
-    request.peer = check_send(&app, &request)?;
-    let pins = pin(&app, &request).await?;
-    let mut table = table(&app).await?;
+    request.peer = check_send(&handle.transfers, &request)?;
+    let pins = pin(&handle, &request).await?;
+    let mut table = table(&handle).await?;
     if let Some(existing) =
         table.values().find(|watch| watch.request == request && watch.first_order.is_none())
     {
-        return Ok(json(StatusCode::OK, &describe(&app, existing)));
+        return Ok(json(StatusCode::OK, &describe(&handle, existing)));
     }
     if table.len() >= WATCHES_MAX {
         return Err(ApiError::refused(format!("the limit of {WATCHES_MAX} watches is reached; remove some")));
     }
     let id = table.keys().next_back().map_or(1, |last| last + 1);
     // IDs are reused, and a crash or a restored backup may have left the file of another watch.
-    remove_key(&app, id)
+    remove_key(&handle, id)
         .map_err(|error| ApiError::refused(format!("cannot remove an old watch's key: {error}")))?;
     let stored = StoredWatch { id, request, first_order: None, pins };
-    app.store.write_watch(stored.clone()).await.map_err(not_stored)?;
+    handle.node.store.write_watch(stored.clone()).await.map_err(not_stored)?;
     let watch = ActiveWatch::new(stored);
     table.insert(id, Arc::clone(&watch));
     drop(table);
-    app.watches.added.notify_one();
+    handle.watches.added.notify_one();
     // The response should show it if the sources have too many directories to watch.
     for _ in 0..START_POLLS {
         if watch.status().state != WatchState::Starting {
@@ -77,49 +70,48 @@ async fn create(State(app): State<Arc<App>>, headers: HeaderMap, body: Body) -> 
     }
     let detail = summary(&watch);
     tracing::info!(component = "watches", detail, "watch added");
-    Ok(changed(json(StatusCode::CREATED, &describe(&app, &watch)), detail))
+    Ok(changed(json(StatusCode::CREATED, &describe(&handle, &watch)), detail))
 }
 
 /// Removes a watch and cancels its unfinished transfer. The destination stays as it is.
 #[utoipa::path(delete, path = paths::WATCH_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Watch ID")),
     responses((status = 200, body = WatchList), (status = 404, body = Problem), (status = 422, body = Problem),
         (status = 503, body = Problem), (status = 507, body = Problem)))]
-async fn remove(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
-    let mut table = table(&app).await?;
+pub(crate) async fn remove(
+    State(handle): State<Arc<WatchesHandle>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let mut table = table(&handle).await?;
     let Some(watch) = id.parse().ok().and_then(|id| table.get(&id)).cloned() else {
         let detail = "no watch has this ID: `dwcp watches` lists them";
         return Err(ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_WATCH, "Unknown watch", detail));
     };
-    if let Some(order) = describe(&app, &watch).order {
+    if let Some(order) = describe(&handle, &watch).order {
         let text =
             format!("this watch belongs to a standing order; end both with `dwcp orders cancel {order}`");
         return Err(ApiError::unprocessable(text));
     }
-    app.store.delete_watch(watch.id).await.map_err(not_stored)?;
+    handle.node.store.delete_watch(watch.id).await.map_err(not_stored)?;
     table.remove(&watch.id);
-    if let Err(error) = remove_key(&app, watch.id) {
+    if let Err(error) = remove_key(&handle, watch.id) {
         tracing::warn!(component = "watches", watch = watch.id, %error, "the key of a removed watch remains");
     }
     drop(table);
     watch.removed.notify_one();
     let detail = summary(&watch);
     tracing::info!(component = "watches", detail, "watch removed");
-    Ok(changed(list(State(app)).await?, detail))
+    Ok(changed(list(State(handle)).await?, detail))
 }
 
-fn remove_key(app: &App, id: u64) -> std::io::Result<()> {
-    app.files.roots.as_ref().map_or(Ok(()), |roots| KeyFile::remove(&roots.state, id))
-}
-
-async fn table(app: &App) -> Result<MappedMutexGuard<'_, WatchTable>, ApiError> {
-    app.watches.table(&app.store).await.map_err(|error| ApiError::refused(error.to_string()))
+async fn table(handle: &WatchesHandle) -> Result<MappedMutexGuard<'_, WatchTable>, ApiError> {
+    handle.watches.table(&handle.node.store).await.map_err(|error| ApiError::refused(error.to_string()))
 }
 
 /// Asks the dataplane for the identity of the sources.
-async fn pin(app: &App, request: &SafeguardedRequest) -> Result<Vec<u8>, ApiError> {
+async fn pin(handle: &WatchesHandle, request: &SafeguardedRequest) -> Result<Vec<u8>, ApiError> {
     let unanswered =
         |why: &str| ApiError::refused(format!("the dataplane must identify the sources, but {why}"));
-    let roots = app.files.roots.as_ref().ok_or_else(|| unanswered("it is not running"))?;
+    let roots = handle.node.files.roots.as_ref().ok_or_else(|| unanswered("it is not running"))?;
     let first = async { Watcher::in_dataplane(&roots.runtime, 0, request, &[]).await?.next().await };
     match tokio::time::timeout(PIN_TIMEOUT, first).await {
         Ok(Ok(Event::Pinned(pins))) => Ok(pins),
@@ -133,11 +125,13 @@ async fn pin(app: &App, request: &SafeguardedRequest) -> Result<Vec<u8>, ApiErro
 }
 
 /// The status of a watch. If its transfer waits, for example for the peer, the reason replaces the last error.
-fn describe(app: &App, watch: &ActiveWatch) -> Watch {
+fn describe(handle: &WatchesHandle, watch: &ActiveWatch) -> Watch {
     let mut status = watch.status();
-    status.order = watch.first_order.and_then(|first| current_version(app, first)).map(|ledger| ledger.id);
-    let job = status.transfer.and_then(|id| app.lock().jobs.show(id.0));
-    if let Some(error) = job.and_then(|(record, live)| record.document(live, app.now().unix_ms).error) {
+    status.order =
+        watch.first_order.and_then(|first| current_version(&handle.fleet, first)).map(|ledger| ledger.id);
+    let job = status.transfer.and_then(|id| handle.node.lock().jobs.show(id.0));
+    if let Some(error) = job.and_then(|(record, live)| record.document(live, handle.node.now().unix_ms).error)
+    {
         (status.last_error, status.last_error_at) = (Some(error), None);
     }
     status

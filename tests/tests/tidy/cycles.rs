@@ -3,7 +3,7 @@
 //! A dependency is a path that leads through the crate root with `crate` or `super`. A name that the root imports
 //! counts as a use of the module that it comes from. Test code and the root's own items are ignored.
 //!
-//! Control keeps each feature in one directory, so some modules of a feature belong to other [layers](LAYERS).
+//! Control must also follow its table of layers in ARCHITECTURE.md.
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::tokens::{Token, skip_group, text_at, tokens};
@@ -11,10 +11,6 @@ use crate::{File, holds};
 
 /// For each module, the modules that it uses and the location of the first use.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, String>>;
-
-/// The modules that a feature of control may have, and the top-level module that each of them counts as.
-const LAYERS: [(&str, &str); 4] =
-    [("routes", "http"), ("tasks", "tasks"), ("operations", "app"), ("state", "state")];
 
 /// A source file without its test code.
 struct Source<'a> {
@@ -92,13 +88,9 @@ fn graph<'a>(sources: &[Source<'a>]) -> Graph<'a> {
     }
     let mut graph = Graph::new();
     for source in sources {
-        let Some(&top) = source.module.first() else { continue };
-        let has_layers = source.path.starts_with("control/");
-        let layer =
-            |name: &str| LAYERS.iter().find(|layer| has_layers && layer.0 == name).map(|layer| layer.1);
-        let module = source.module.get(1).and_then(|name| layer(name)).unwrap_or(top);
-        for (name, child) in names_in_root(source) {
-            let used = owners.get(name.text).map(|&owner| layer(child).unwrap_or(owner));
+        let Some(&module) = source.module.first() else { continue };
+        for name in names_in_root(source) {
+            let used = owners.get(name.text).copied();
             if let Some(used) = used.filter(|&used| used != module) {
                 let uses = graph.entry(module).or_default();
                 uses.entry(used).or_insert_with(|| format!("{}:{}", source.path, name.line));
@@ -123,8 +115,8 @@ fn add_imports<'a>(root: &[Token<'a>], owners: &mut BTreeMap<&'a str, &'a str>) 
     }
 }
 
-/// The names that a file looks up in the crate root, each with the next segment of its path.
-fn names_in_root<'a>(source: &Source<'a>) -> Vec<(Token<'a>, &'a str)> {
+/// The names that a file looks up in the crate root.
+fn names_in_root<'a>(source: &Source<'a>) -> Vec<Token<'a>> {
     let tokens = &source.tokens[..];
     let (mut names, mut inline_module_ends, mut at) = (Vec::new(), Vec::new(), 0);
     while at < tokens.len() {
@@ -137,10 +129,7 @@ fn names_in_root<'a>(source: &Source<'a>) -> Vec<(Token<'a>, &'a str)> {
             at += 2;
         }
         if at > start && (tokens[start].text == "crate" || (at - start) / 2 == depth) {
-            for path in paths(&tokens[at..]) {
-                let children = if text_at(path, 1) == "::" { paths(&path[2..]) } else { vec![&path[..0]] };
-                names.extend(children.into_iter().map(|child| (path[0], text_at(child, 0))));
-            }
+            names.extend(paths(&tokens[at..]).iter().map(|path| path[0]));
         }
         at = at.max(start + 1);
     }
@@ -232,14 +221,21 @@ fn tests_comments_and_inner_modules_form_no_cycle() {
 }
 
 #[test]
-fn a_feature_of_control_may_use_the_app_only_in_its_layers() {
-    let check_with = |path| {
-        check(&[
-            File::new("control/Cargo.toml", ""),
-            File::new("control/src/app.rs", "use crate::feature::State;"),
-            File::new(path, "use crate::app::App;"),
-        ])
-    };
-    assert_eq!(check_with("control/src/feature/routes.rs"), [""; 0]);
-    assert!(check_with("control/src/feature/table.rs")[0].contains("app -> feature -> app"));
+fn the_modules_of_control_use_only_lower_layers() {
+    holds(|files| {
+        let page = files.iter().find(|file| file.path == "ARCHITECTURE.md").and_then(File::text).unwrap();
+        let section = page.split("\n#").find(|section| section.starts_with("## Inside control")).unwrap();
+        let cells = section.lines().filter_map(|line| line.split('|').nth(2));
+        let order: Vec<&str> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
+        let position = |module: &str| order.iter().position(|listed| *listed == module);
+        let mut complaints = Vec::new();
+        for (module, uses) in graph(&sources(files, "control/src/")) {
+            for (used, place) in uses {
+                if position(module).is_none() || position(used) < position(module) {
+                    complaints.push(format!("{place}: ARCHITECTURE.md must list {module} before {used}"));
+                }
+            }
+        }
+        complaints
+    });
 }

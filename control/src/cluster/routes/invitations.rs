@@ -15,20 +15,16 @@ use dwcp_api::{
 use dwcp_cluster::{Attributes, ClusterError, Invitee, JoinPermit, OwnerKey, Terms};
 use dwcp_config::Identity;
 
-use super::membership::{create, failure, members};
-use super::roster::owner_key;
-use crate::app::App;
-use crate::http::audit::changed;
-use crate::http::body::read_json;
-use crate::http::problem::ApiError;
-use crate::http::status::json;
+use super::membership::{create, failure, members, owner_key};
+use crate::cluster::ClusterHandle;
+use crate::http::{ApiError, changed, json, read_json};
 
 /// Creates a cluster, or joins one with its owner key instead of an invitation.
 #[utoipa::path(post, path = paths::CLUSTER_ROSTER, tag = "cluster", request_body = ClusterEntryRequest,
     responses((status = 201, body = ClusterMembers), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn enter(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<ClusterHandle>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
@@ -38,18 +34,20 @@ pub(crate) async fn enter(
     let (node_id, address, region) = (request.node_id, request.address, Some(attributes.region.clone()));
     let node = ClusterNode { node_id, address, region };
     let (local, detail) = match (&request.peer, &key) {
-        (None, _) => (create(&app, node, key.as_ref(), &attributes).await?, format!("created: {attributes}")),
+        (None, _) => {
+            (create(&handle, node, key.as_ref(), &attributes).await?, format!("created: {attributes}"))
+        }
         (Some(peer), Some(key)) => {
-            let terms = terms(&app, attributes.clone(), LIFETIME_DEFAULT_S);
+            let terms = terms(&handle, attributes.clone(), LIFETIME_DEFAULT_S);
             let permit =
-                JoinPermit::Invitation(app.cluster.invite_self(key, peer, terms).await.map_err(failure)?);
-            let local = app.join_cluster(node, &permit).await.map_err(failure)?;
+                JoinPermit::Invitation(handle.cluster.invite_self(key, peer, terms).await.map_err(failure)?);
+            let local = handle.join_cluster(node, &permit).await.map_err(failure)?;
             (local, format!("admitted by {peer} with the owner key: {attributes}"))
         }
         (Some(_), None) => return Err(ApiError::invalid("a join through `peer` needs `owner_key`")),
     };
     if let Some(key) = &key {
-        app.cluster.store_membership_proof(key).map_err(failure)?;
+        handle.cluster.store_membership_proof(key).map_err(failure)?;
     }
     Ok(changed(json(StatusCode::CREATED, &members(&local)), detail))
 }
@@ -59,7 +57,7 @@ pub(crate) async fn enter(
     responses((status = 201, body = ClusterInvitations), (status = 400, body = Problem), (status = 404, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn invite(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<ClusterHandle>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
@@ -72,9 +70,10 @@ pub(crate) async fn invite(
     if !(1..=LIFETIME_MAX_S).contains(&lifetime_s) {
         return Err(ApiError::unprocessable("an invitation's lifetime must be from 1 second to 30 days"));
     }
-    let terms = terms(&app, validate(request.attributes)?, lifetime_s);
-    let local = app.cluster.member().map_err(failure)?;
-    let (key, peer) = (owner_key(&app, request.owner_key.as_ref())?, local.address().unwrap_or_default());
+    let terms = terms(&handle, validate(request.attributes)?, lifetime_s);
+    let local = handle.cluster.member().map_err(failure)?;
+    let (key, peer) =
+        (owner_key(&handle.cluster, request.owner_key.as_ref())?, local.address().unwrap_or_default());
     let invitation = |_| {
         let token = local.invite(&key, &terms).map_err(failure)?.to_string();
         Ok(ClusterToken {
@@ -93,19 +92,19 @@ pub(crate) async fn invite(
 /// Returns this node's fingerprint and cluster port, so that a member can invite it.
 #[utoipa::path(get, path = paths::CLUSTER_CONTACT, tag = "cluster",
     responses((status = 200, body = ClusterContact), (status = 503, body = Problem)))]
-pub(crate) async fn contact(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
+pub(crate) async fn contact(State(handle): State<Arc<ClusterHandle>>) -> Result<Response, ApiError> {
     // The reason would reveal a path to an unauthenticated client.
     let fingerprint =
-        app.cluster.fingerprint().map_err(|_| ApiError::refused("the node's identity is unusable"))?;
-    let config = &app.settings().config;
+        handle.cluster.fingerprint().map_err(|_| ApiError::refused("the node's identity is unusable"))?;
+    let config = &handle.node.settings().config;
     let listen = config.consensus.listen;
     let configured = Some(config.consensus.address.clone()).filter(|address| !address.is_empty());
-    let is_alone = matches!(app.cluster.member(), Err(ClusterError::NotMember));
+    let is_alone = matches!(handle.cluster.member(), Err(ClusterError::NotMember));
     let expects_invitation = is_alone && config.fleet.expect.is_some();
     if expects_invitation {
         // The port opens up to a second after `fleet.expect` is set, and the caller connects to it next. If it cannot
         // be opened, the caller's error names it.
-        drop(tokio::time::timeout(LISTEN_TIMEOUT, app.cluster.until_invitable()).await);
+        drop(tokio::time::timeout(LISTEN_TIMEOUT, handle.cluster.until_invitable()).await);
     }
     let document = ClusterContact {
         schema: ClusterContact::SCHEMA,
@@ -123,7 +122,7 @@ pub(crate) async fn contact(State(app): State<Arc<App>>) -> Result<Response, Api
     responses((status = 200, body = ClusterAdmission), (status = 400, body = Problem), (status = 404, body = Problem), (status = 409, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn admit(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<ClusterHandle>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
@@ -131,8 +130,8 @@ pub(crate) async fn admit(
     let confirmed =
         request.identity.map(|text| text.parse::<Identity>()).transpose().map_err(ApiError::invalid)?;
     let (attributes, name) = (validate(request.attributes)?, request.node_id.unwrap_or_default());
-    let local = app.cluster.member().map_err(failure)?;
-    let key = owner_key(&app, request.owner_key.as_ref())?;
+    let local = handle.cluster.member().map_err(failure)?;
+    let key = owner_key(&handle.cluster, request.owner_key.as_ref())?;
     let (invitee, expects_invitation) = find_node(&request.address, name).await?;
     let identity = Identity(invitee.fingerprint);
     let roster = local.roster();
@@ -152,10 +151,10 @@ pub(crate) async fn admit(
             format!("the node at {} has the fingerprint {identity}, not {confirmed}", request.address);
         return Err(ApiError::unprocessable(detail));
     }
-    let terms = Terms { node: Some(identity.0), ..terms(&app, attributes, LIFETIME_DEFAULT_S) };
+    let terms = Terms { node: Some(identity.0), ..terms(&handle, attributes, LIFETIME_DEFAULT_S) };
     let invitation = local.invite(&key, &terms).map_err(failure)?;
     admission.reason = if expects_invitation {
-        app.cluster.send_invitation(&key, &invitation, &invitee).await.err().map(|error| error.to_string())
+        handle.cluster.send_invitation(&key, &invitation, &invitee).await.err().map(|error| error.to_string())
     } else {
         Some("the node has no fleet.expect, or is already in a cluster".into())
     };
@@ -195,8 +194,8 @@ fn validate(attributes: ClusterAttributes) -> Result<Attributes, ApiError> {
     Ok(attributes)
 }
 
-pub(crate) fn terms(app: &App, attributes: Attributes, lifetime_s: u64) -> Terms {
-    Terms { attributes, expires_at: app.now().unix_ms / 1000 + lifetime_s, node: None }
+pub(crate) fn terms(handle: &ClusterHandle, attributes: Attributes, lifetime_s: u64) -> Terms {
+    Terms { attributes, expires_at: handle.node.now().unix_ms / 1000 + lifetime_s, node: None }
 }
 
 /// Bounds the size of a response.

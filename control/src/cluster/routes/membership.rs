@@ -3,69 +3,65 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{MemberInfo, ReplicatedCommand, ReplicatedProtocol, ReplicatedPut};
 use dwcp_api::{
-    ClusterJoinRequest, ClusterLeaveQuery, ClusterMember, ClusterMembers, ClusterNode, ClusterPut,
-    ClusterState, ClusterToken, ClusterValue, ConsensusChange, ConsensusMessages, ConsensusStatus,
-    ConsensusSuspects, Problem, paths,
+    ClusterJoinRequest, ClusterMember, ClusterMembers, ClusterNode, ClusterPut, ClusterState, ClusterToken,
+    ClusterValue, ConsensusChange, ConsensusMessages, ConsensusStatus, ConsensusSuspects, Problem, paths,
 };
 use dwcp_cluster::{
-    Attributes, ClusterError, CommandResponse, Invitation, JoinPermit, Latency, LocalMember, MemberStatus,
-    Outcome, OwnerKey, ROLLOUT_PERCENT, Roster, RosterMember, SETTINGS, SubmitError, WriteError, is_key,
+    Attributes, Cluster, ClusterError, CommandResponse, Invitation, JoinPermit, Latency, LocalMember,
+    MemberStatus, Outcome, OwnerKey, ROLLOUT_PERCENT, Roster, RosterMember, SETTINGS, SubmitError,
+    WriteError, is_key,
 };
 use dwcp_consensus::{Committee, ProtocolKind, ReplicaId, Rotation};
 
 use super::invitations::{LIFETIME_DEFAULT_S, terms};
-use crate::app::App;
-use crate::http::audit::changed;
-use crate::http::body::read_json;
-use crate::http::problem::ApiError;
-use crate::http::status::json;
+use crate::cluster::ClusterHandle;
+use crate::http::{ApiError, changed, json, read_json};
 
 /// Creates a cluster with this node as its only member, and stores a new owner key on this node.
 #[utoipa::path(post, path = paths::CLUSTER, tag = "cluster", request_body = ClusterNode,
     responses((status = 201, body = ClusterMembers), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn init(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<ClusterHandle>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let node: ClusterNode = read_json(&headers, body, "a node").await?;
     let attributes = Attributes { region: node.region.clone().unwrap_or_default(), ..Attributes::default() };
-    let local = create(&app, node, None, &attributes).await?;
+    let local = create(&handle, node, None, &attributes).await?;
     Ok(json(StatusCode::CREATED, &members(&local)))
 }
 
 /// Creates a cluster that has `key` as its owner key, or else a new key that this node stores.
 pub(crate) async fn create(
-    app: &App,
+    handle: &ClusterHandle,
     node: ClusterNode,
     key: Option<&OwnerKey>,
     attributes: &Attributes,
 ) -> Result<Arc<LocalMember>, ApiError> {
-    let settings = app.settings();
+    let settings = handle.node.settings();
     let peers: Vec<&str> = settings.config.peers.iter().map(|peer| peer.address.as_str()).collect();
     // The founder has the owner key, so it signs its region below instead of stating it.
-    let about = app.node_info(ClusterNode { region: None, ..node }, &peers).await.map_err(failure)?;
+    let about = handle.node_info(ClusterNode { region: None, ..node }, &peers).await.map_err(failure)?;
     let consensus = &settings.config.consensus;
-    let (protocol, rotation) = algorithm(app, consensus.algorithm.as_str())?;
-    app.cluster.init(&about, consensus.listen, protocol, rotation).await.map_err(failure)?;
+    let (protocol, rotation) = algorithm(handle, consensus.algorithm.as_str())?;
+    handle.cluster.init(&about, consensus.listen, protocol, rotation).await.map_err(failure)?;
     let finish = async {
-        let local = app.cluster.member()?;
-        local.announce(&app.data_address(&about.address)).await?;
+        let local = handle.cluster.member()?;
+        local.announce(&handle.data_address(&about.address)).await?;
         match key {
             Some(key) => drop(local.set_owner_key(None, key.public()).await?),
-            None => drop(app.cluster.create_owner_key(None).await?),
+            None => drop(handle.cluster.create_owner_key(None).await?),
         }
         local.restrict_membership().await?;
         if *attributes != Attributes::default() {
-            let key = key.cloned().map_or_else(|| app.cluster.owner_key(None), Ok)?;
+            let key = key.cloned().map_or_else(|| handle.cluster.owner_key(None), Ok)?;
             local.set_attributes(&key, local.fingerprint(), attributes).await?;
         }
         Ok(local)
@@ -73,7 +69,7 @@ pub(crate) async fn create(
     let finished: Result<_, ClusterError> = finish.await;
     if finished.is_err() {
         // No other node knows this cluster yet, so the next attempt can create a new one.
-        app.cluster.forget().await.map_err(failure)?;
+        handle.cluster.forget().await.map_err(failure)?;
     }
     finished.map_err(failure)
 }
@@ -81,8 +77,8 @@ pub(crate) async fn create(
 /// Lists the members of this node's cluster.
 #[utoipa::path(get, path = paths::CLUSTER_MEMBERS, tag = "cluster",
     responses((status = 200, body = ClusterMembers), (status = 404, body = Problem), (status = 503, body = Problem)))]
-pub(crate) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    let local = app.cluster.member().map_err(failure)?;
+pub(crate) async fn list(State(handle): State<Arc<ClusterHandle>>) -> Result<Response, ApiError> {
+    let local = handle.cluster.member().map_err(failure)?;
     let (mut list, reached) = (members(&local), local.reached());
     for other in list.members.iter_mut().filter(|member| member.replica != local.me.0) {
         other.reached = Some(reached.contains(&ReplicaId(other.replica)));
@@ -95,7 +91,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiErr
     responses((status = 201, body = ClusterMembers), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn join(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<ClusterHandle>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
@@ -109,73 +105,22 @@ pub(crate) async fn join(
     if permit.contact().is_empty() {
         return Err(ApiError::invalid("a `dwcp1-` token needs the address of its issuer (--peer HOST:PORT)"));
     }
-    let local = app.join_cluster(ClusterNode { node_id, address, region }, &permit).await.map_err(failure)?;
+    let local =
+        handle.join_cluster(ClusterNode { node_id, address, region }, &permit).await.map_err(failure)?;
     Ok(changed(json(StatusCode::CREATED, &members(&local)), format!("admitted by {}", permit.contact())))
 }
 
-/// Removes this node, or the named member, from the cluster. If the cluster has an owner key, only a member that stores
-/// it can remove another.
-#[utoipa::path(delete, path = paths::CLUSTER_MEMBERS, tag = "cluster",
-    params(ClusterLeaveQuery,
-        ("Prefer" = Option<String>, Header, description = "`wait=SECONDS`: time to wait for a decision before returning an error")),
-    responses((status = 200, body = ClusterMembers), (status = 400, body = Problem), (status = 404, body = Problem),
-        (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
-pub(crate) async fn leave(
-    State(app): State<Arc<App>>,
-    query: Result<Query<ClusterLeaveQuery>, QueryRejection>,
-    headers: HeaderMap,
-) -> Result<Response, ApiError> {
-    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
-    if query.force {
-        return forget(&app, query.node.as_deref()).await;
-    }
-    let local = app.cluster.member().map_err(failure)?;
-    let before = members(&local);
-    let own = before.members.iter().find(|member| member.replica == local.me.0);
-    let named = query.node.filter(|name| own.is_none_or(|own| own.name != *name));
-    let Some(name) = named else {
-        crate::fleet::routes::placement::prepare_leave(&app, &local).await?;
-        app.cluster.leave(client_timeout(&headers)).await.map_err(failure)?;
-        app.apply_cluster_settings(Default::default());
-        return Ok(json(StatusCode::OK, &before));
-    };
-    let Some(member) = before.members.iter().find(|member| member.name == name) else {
-        return Err(unknown_member(&name, before.members.iter().map(|member| member.name.as_str())));
-    };
-    let replica = ReplicaId(member.replica);
-    if let Some((key, listed)) =
-        stored_owner_key(&app, &local)?.zip(local.roster().by_replica(replica).cloned())
-    {
-        let removal = async { Ok(local.remove_as_owner(&key, &listed).await) };
-        await_decision(&local, &headers, removal).await?.map_err(|error| failure(error.into()))?;
-    } else {
-        applied_position(await_decision(&local, &headers, local.remove(replica)).await?)?;
-    }
-    Ok(json(StatusCode::OK, &members(&local)))
-}
-
 /// The cluster's owner key, if this node stores it.
-fn stored_owner_key(app: &App, local: &LocalMember) -> Result<Option<OwnerKey>, ApiError> {
-    let file = local.roster().owner_key.and_then(|public| app.cluster.owner_key_file(&public));
-    file.map(|_| app.cluster.owner_key(None)).transpose().map_err(failure)
-}
-
-/// Discards this node's membership without consensus, even if the member is not running.
-async fn forget(app: &Arc<App>, other: Option<&str>) -> Result<Response, ApiError> {
-    if other.is_some() {
-        return Err(ApiError::invalid("force applies only to this node; remove other members without it"));
-    }
-    let before = app.cluster.member().ok().map(|local| members(&local));
-    app.cluster.forget().await.map_err(failure)?;
-    app.apply_cluster_settings(Default::default());
-    Ok(json(StatusCode::OK, &before.unwrap_or_else(unknown)))
+pub(crate) fn stored_owner_key(cluster: &Cluster, local: &LocalMember) -> Result<Option<OwnerKey>, ApiError> {
+    let file = local.roster().owner_key.and_then(|public| cluster.owner_key_file(&public));
+    file.map(|_| cluster.owner_key(None)).transpose().map_err(failure)
 }
 
 /// Returns the gossiped state of all members. It needs no quorum and may be a few seconds old.
 #[utoipa::path(get, path = paths::CLUSTER_STATE, tag = "cluster",
     responses((status = 200, body = ClusterState), (status = 404, body = Problem), (status = 503, body = Problem)))]
-pub(crate) async fn state(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    app.cluster.member().map_err(failure)?;
+pub(crate) async fn state(State(handle): State<Arc<ClusterHandle>>) -> Result<Response, ApiError> {
+    handle.cluster.member().map_err(failure)?;
     let nothing = || ClusterState {
         schema: ClusterState::SCHEMA,
         enabled: false,
@@ -183,21 +128,21 @@ pub(crate) async fn state(State(app): State<Arc<App>>) -> Result<Response, ApiEr
         exchange: None,
         nodes: Vec::new(),
     };
-    Ok(json(StatusCode::OK, &app.gossip.state().unwrap_or_else(nothing)))
+    Ok(json(StatusCode::OK, &handle.gossip.state().unwrap_or_else(nothing)))
 }
 
 /// Creates a join token. It lets one node join within one hour. If the cluster has an owner key, a member that stores
 /// the key returns an invitation, and the token of any other member only readmits a member that has lost its records.
 #[utoipa::path(post, path = paths::CLUSTER_TOKEN, tag = "cluster",
     responses((status = 201, body = ClusterToken), (status = 404, body = Problem), (status = 503, body = Problem)))]
-pub(crate) async fn token(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    let local = app.cluster.member().map_err(failure)?;
-    let token = match stored_owner_key(&app, &local)? {
+pub(crate) async fn token(State(handle): State<Arc<ClusterHandle>>) -> Result<Response, ApiError> {
+    let local = handle.cluster.member().map_err(failure)?;
+    let token = match stored_owner_key(&handle.cluster, &local)? {
         Some(key) => {
-            let terms = terms(&app, Attributes::default(), LIFETIME_DEFAULT_S);
+            let terms = terms(&handle, Attributes::default(), LIFETIME_DEFAULT_S);
             local.invite(&key, &terms).map_err(failure)?.to_string()
         }
-        None => app.cluster.issue_token(&local).map_err(failure)?.to_string(),
+        None => handle.cluster.issue_token(&local).map_err(failure)?.to_string(),
     };
     let peer = local.address().unwrap_or_default();
     let document =
@@ -211,11 +156,11 @@ pub(crate) async fn token(State(app): State<Arc<App>>) -> Result<Response, ApiEr
         ("Prefer" = Option<String>, Header, description = "`wait=SECONDS`: time to wait for a decision before returning an error")),
     responses((status = 200, body = ClusterValue), (status = 400, body = Problem), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn read_value(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<ClusterHandle>>,
     Path(key): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let local = app.cluster.member().map_err(failure)?;
+    let local = handle.cluster.member().map_err(failure)?;
     let key = validate_key(key)?;
     let value = await_decision(&local, &headers, local.read(&key)).await?;
     let version = value.as_ref().map(|value| value.version);
@@ -235,18 +180,20 @@ pub(crate) async fn read_value(
         (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
         (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn put_value(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<ClusterHandle>>,
     Path(key): Path<String>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let put: ClusterPut = read_json(&headers, body, "a value").await?;
-    let local = app.cluster.member().map_err(failure)?;
+    let local = handle.cluster.member().map_err(failure)?;
     let key = validate_key(key)?;
     if let Some(setting) = key.strip_prefix(SETTINGS) {
-        app.config
+        handle
+            .node
+            .config
             .validate_cluster_settings(setting, Some(&put.value))
-            .map_err(|diagnostics| crate::settings::routes::config::invalid_config(&diagnostics))?;
+            .map_err(|diagnostics| crate::http::invalid_config(&diagnostics))?;
     } else if key == ROLLOUT_PERCENT && !put.value.parse().is_ok_and(|percent: u8| percent <= 100) {
         return Err(ApiError::invalid(format!("{ROLLOUT_PERCENT} must be an integer from 0 to 100")));
     }
@@ -263,11 +210,11 @@ pub(crate) async fn put_value(
     responses((status = 200, body = ClusterValue), (status = 400, body = Problem), (status = 404, body = Problem),
         (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn delete_value(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<ClusterHandle>>,
     Path(key): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let local = app.cluster.member().map_err(failure)?;
+    let local = handle.cluster.member().map_err(failure)?;
     let key = validate_key(key)?;
     change(&local, &ReplicatedCommand::Delete(key.as_bytes()), &headers, &key, None).await
 }
@@ -279,8 +226,8 @@ async fn change(
     key: &str,
     value: Option<&str>,
 ) -> Result<Response, ApiError> {
-    let name = name(headers)?;
-    let response = await_decision(local, headers, local.submit(command, name)).await?;
+    let id = command_id(headers)?;
+    let response = await_decision(local, headers, local.submit(command, id)).await?;
     let (version, repeated) = match response {
         CommandResponse::Repeated => (None, true),
         other => (Some(applied_position(other)?), false),
@@ -293,10 +240,10 @@ async fn change(
 #[utoipa::path(get, path = paths::CONSENSUS_PATTERN, tag = "cluster", params(("group" = String, Path, description = "`cluster`")),
     responses((status = 200, body = ConsensusStatus), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn consensus(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<ClusterHandle>>,
     Path(group): Path<String>,
 ) -> Result<Response, ApiError> {
-    let local = member_of(&app, &group)?;
+    let local = member_of(&handle, &group)?;
     Ok(json(StatusCode::OK, &status(&local)))
 }
 
@@ -307,14 +254,14 @@ pub(crate) async fn consensus(
     responses((status = 200, body = ConsensusStatus), (status = 400, body = Problem), (status = 404, body = Problem),
         (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn change_consensus(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<ClusterHandle>>,
     Path(group): Path<String>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let wanted: ConsensusChange = read_json(&headers, body, "a change of consensus").await?;
-    let local = member_of(&app, &group)?;
-    let (protocol, rotation) = algorithm(&app, &wanted.algorithm)?;
+    let local = member_of(&handle, &group)?;
+    let (protocol, rotation) = algorithm(&handle, &wanted.algorithm)?;
     let command = ReplicatedCommand::Protocol(wire_protocol(protocol, rotation));
     applied_position(await_decision(&local, &headers, local.submit(&command, None)).await?)?;
     Ok(changed(json(StatusCode::OK, &status(&local)), format!("algorithm: {}", wanted.algorithm)))
@@ -324,20 +271,20 @@ pub(crate) async fn change_consensus(
 #[utoipa::path(get, path = paths::CONSENSUS_SUSPECTS_PATTERN, tag = "cluster", params(("group" = String, Path, description = "`cluster`")),
     responses((status = 200, body = ConsensusSuspects), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn suspects(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<ClusterHandle>>,
     Path(group): Path<String>,
 ) -> Result<Response, ApiError> {
-    let local = member_of(&app, &group)?;
+    let local = member_of(&handle, &group)?;
     let suspects = members(&local).members.into_iter().filter(|member| member.suspect).collect();
     Ok(json(StatusCode::OK, &ConsensusSuspects { schema: ConsensusSuspects::SCHEMA, suspects }))
 }
 
-fn member_of(app: &App, group: &str) -> Result<Arc<LocalMember>, ApiError> {
+fn member_of(handle: &ClusterHandle, group: &str) -> Result<Arc<LocalMember>, ApiError> {
     if group != GROUP {
         let detail = format!("the only consensus group is `{GROUP}`");
         return Err(ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown group", detail));
     }
-    app.cluster.member().map_err(failure)
+    handle.cluster.member().map_err(failure)
 }
 
 /// The error for a name that no member has. It suggests the nearest of `names`.
@@ -348,11 +295,11 @@ pub(crate) fn unknown_member<'a>(name: &str, names: impl Iterator<Item = &'a str
     failure.with_nearest(dwcp_config::nearest(&name, names))
 }
 
-fn algorithm(app: &App, name: &str) -> Result<(ProtocolKind, Option<Rotation>), ApiError> {
+fn algorithm(handle: &ClusterHandle, name: &str) -> Result<(ProtocolKind, Option<Rotation>), ApiError> {
     let protocol = ProtocolKind::ALL.into_iter().find(|kind| kind.name() == name);
     let protocol = protocol
         .ok_or_else(|| ApiError::invalid("algorithm must be one of raft, pbft, bullshark, tpbft, probft"))?;
-    let settings = app.settings();
+    let settings = handle.node.settings();
     let consensus = &settings.config.consensus;
     let rotation =
         Rotation { positions: u64::from(consensus.epoch_positions), seats: consensus.committee_size };
@@ -374,7 +321,7 @@ fn validate_key(key: String) -> Result<String, ApiError> {
 }
 
 /// Derives the command ID from `Idempotency-Key`. Identical commands with the same ID are applied once.
-fn name(headers: &HeaderMap) -> Result<Option<[u8; 16]>, ApiError> {
+fn command_id(headers: &HeaderMap) -> Result<Option<[u8; 16]>, ApiError> {
     let Some(value) = headers.get("idempotency-key") else { return Ok(None) };
     let bytes = value.as_bytes();
     if bytes.is_empty() || bytes.len() > 128 {
@@ -384,14 +331,14 @@ fn name(headers: &HeaderMap) -> Result<Option<[u8; 16]>, ApiError> {
 }
 
 /// The client's timeout from `Prefer: wait` (RFC 7240 section 4.3).
-fn client_timeout(headers: &HeaderMap) -> Duration {
+pub(crate) fn client_timeout(headers: &HeaderMap) -> Duration {
     let preferences = headers.get("prefer").and_then(|value| value.to_str().ok()).unwrap_or_default();
     let wait = preferences.split([',', ';']).find_map(|one| one.trim().strip_prefix("wait=")?.parse().ok());
     wait.map_or(Duration::MAX, Duration::from_secs)
 }
 
 /// Waits for a consensus decision. If none arrives before the client's timeout, reports the reason.
-async fn await_decision<T>(
+pub(crate) async fn await_decision<T>(
     local: &LocalMember,
     headers: &HeaderMap,
     deciding: impl Future<Output = Result<T, SubmitError>>,
@@ -401,7 +348,7 @@ async fn await_decision<T>(
 }
 
 /// The log position of an applied command.
-fn applied_position(response: CommandResponse) -> Result<u64, ApiError> {
+pub(crate) fn applied_position(response: CommandResponse) -> Result<u64, ApiError> {
     match response {
         CommandResponse::Outcome(Outcome::Done(position)) => Ok(position),
         CommandResponse::Outcome(Outcome::Changed(version)) => {
@@ -439,12 +386,6 @@ pub(crate) fn members(local: &LocalMember) -> ClusterMembers {
         algorithm: epoch_config.map_or("", |epoch_config| epoch_config.protocol.name()).into(),
         members,
     }
-}
-
-/// An empty member list, for when the local cluster state is unreadable.
-fn unknown() -> ClusterMembers {
-    let (cluster, replica, let_go, epoch, algorithm, members) = Default::default();
-    ClusterMembers { schema: ClusterMembers::SCHEMA, cluster, replica, let_go, epoch, algorithm, members }
 }
 
 fn member(member: &dwcp_consensus::Member, view: &MemberStatus, roster: &Roster) -> ClusterMember {
@@ -488,13 +429,9 @@ fn non_voter(member: &RosterMember) -> ClusterMember {
 
 fn status(local: &LocalMember) -> ConsensusStatus {
     let view = local.view();
-    let message = |kind: usize| view.messages.iter().map(|counts| counts[kind]).sum::<u64>();
-    let messages = ConsensusMessages {
-        sent: message(0),
-        received: message(1),
-        dropped: message(2),
-        refused: message(3),
-    };
+    let [sent, received, dropped, refused] =
+        std::array::from_fn(|kind| view.messages.iter().map(|counts| counts[kind]).sum());
+    let messages = ConsensusMessages { sent, received, dropped, refused };
     let stats = view.stats;
     let epoch_config = view.epoch_config.as_ref();
     let committee = epoch_config.map(|epoch_config| epoch_config.committee.clone()).unwrap_or_default();
@@ -562,6 +499,14 @@ pub(crate) fn failure(error: ClusterError) -> ApiError {
         | ClusterError::Random(_)
         | ClusterError::Tls(_) => ApiError::refused(detail),
     }
+}
+
+/// The cluster's owner key, from the request or from the state directory.
+pub(crate) fn owner_key(
+    cluster: &Cluster,
+    passed: Option<&dwcp_api::OwnerKeySecret>,
+) -> Result<OwnerKey, ApiError> {
+    cluster.owner_key(passed.map(|secret| secret.0.as_str())).map_err(failure)
 }
 
 /// The only consensus group, which contains all voters.

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use dwcp_cluster::WriteError;
 
-use crate::app::App;
+use crate::cluster::ClusterHandle;
 use crate::util::ticks;
 
 /// Compares the roster with the configuration until the process exits.
-pub(crate) async fn run(app: Arc<App>) {
+pub(crate) async fn run(handle: Arc<ClusterHandle>) {
     let mut reported = None;
     loop {
-        let address = app.settings().config.consensus.address.clone();
-        let result = match app.cluster.member() {
+        let address = handle.node.settings().config.consensus.address.clone();
+        let result = match handle.cluster.member() {
             Ok(local) if !address.is_empty() => local.publish_address(&address).await,
             _ => Ok(()),
         };
@@ -21,7 +21,7 @@ pub(crate) async fn run(app: Arc<App>) {
         let error = error.map(|error| format!("cannot publish consensus.address: {error}"));
         if let Some(error) = error.as_deref().filter(|_| error != reported) {
             tracing::warn!(component = "acp", error, "the members still use the recorded address");
-            app.note_error("acp", "cluster", error);
+            handle.node.note_error("acp", "cluster", error);
         }
         reported = error;
         ticks::until_next(if reported.is_some() { RETRY_INTERVAL } else { POLL_INTERVAL }).await;

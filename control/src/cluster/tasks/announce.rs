@@ -5,19 +5,19 @@ use std::time::{Duration, Instant};
 
 use dwcp_cluster::{LocalMember, WriteError};
 
-use crate::app::App;
+use crate::cluster::ClusterHandle;
 use crate::util::ticks;
 
 /// Compares the roster with the configuration until the process exits.
-pub(crate) async fn run(app: Arc<App>) {
+pub(crate) async fn run(handle: Arc<ClusterHandle>) {
     let mut reported = None;
     let mut ready_since = None;
     loop {
-        let result = match app.cluster.member() {
-            Ok(local) => announce(&app, &local).await,
+        let result = match handle.cluster.member() {
+            Ok(local) => announce(&handle, &local).await,
             Err(_) => Ok(()),
         };
-        restrict_when_due(&app, &mut ready_since).await;
+        restrict_when_due(&handle, &mut ready_since).await;
         // The health check already reports a missing quorum.
         let error = result
             .err()
@@ -31,15 +31,16 @@ pub(crate) async fn run(app: Arc<App>) {
     }
 }
 
-async fn announce(app: &App, local: &LocalMember) -> Result<(), WriteError> {
+async fn announce(handle: &ClusterHandle, local: &LocalMember) -> Result<(), WriteError> {
     let Some(address) = local.address() else { return Ok(()) };
-    local.announce(&app.data_address(&address)).await?;
+    local.announce(&handle.data_address(&address)).await?;
     local.retract_outdated_announcements().await
 }
 
 /// `ready_since` is the time since which the cluster has been ready for the restriction.
-async fn restrict_when_due(app: &App, ready_since: &mut Option<Instant>) {
-    let Some(local) = app.cluster.member().ok().filter(|local| local.roster().is_ready_to_restrict()) else {
+async fn restrict_when_due(handle: &ClusterHandle, ready_since: &mut Option<Instant>) {
+    let Some(local) = handle.cluster.member().ok().filter(|local| local.roster().is_ready_to_restrict())
+    else {
         *ready_since = None;
         return;
     };

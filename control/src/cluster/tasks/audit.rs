@@ -6,16 +6,16 @@ use dwcp_api::paths;
 use dwcp_cluster::{LocalMember, Roster, owner_key_text};
 use dwcp_config::Identity;
 
-use crate::app::App;
 use crate::auth::api_keys::AuditRecord;
+use crate::cluster::ClusterHandle;
 
 /// Follows the roster until the process exits.
-pub(crate) async fn run(app: Arc<App>) {
-    let mut member = app.cluster.watch_member();
+pub(crate) async fn run(handle: Arc<ClusterHandle>) {
+    let mut member = handle.cluster.watch_member();
     loop {
         let local = member.borrow_and_update().clone();
         if let Some(local) = local {
-            follow(&app, &local).await;
+            follow(&handle, &local).await;
         }
         if member.changed().await.is_err() {
             return;
@@ -24,13 +24,13 @@ pub(crate) async fn run(app: Arc<App>) {
 }
 
 /// Returns when the member stops. Changes that it replays after a start are skipped, because they may be old.
-async fn follow(app: &App, local: &LocalMember) {
+async fn follow(handle: &ClusterHandle, local: &LocalMember) {
     let mut rosters = local.watch_roster();
     let mut before = Arc::clone(&rosters.borrow_and_update());
     while rosters.changed().await.is_ok() {
         let after = Arc::clone(&rosters.borrow_and_update());
         if before.is_caught_up && after.is_caught_up {
-            changes(&before, &after).iter().for_each(|change| note(app, change));
+            changes(&before, &after).iter().for_each(|change| note(handle, change));
         }
         before = after;
     }
@@ -67,11 +67,11 @@ fn changes(before: &Roster, after: &Roster) -> Vec<String> {
 }
 
 /// Records a change of the membership that no request to this node has caused.
-pub(super) fn note(app: &App, detail: &str) {
+pub(super) fn note(handle: &ClusterHandle, detail: &str) {
     tracing::info!(component = "audit", who = WHO, detail, "roster changed");
     let record = AuditRecord {
         number: 0,
-        at_ms: app.now().unix_ms,
+        at_ms: handle.node.now().unix_ms,
         who: WHO.into(),
         role: String::new(),
         method: "PATCH".into(),
@@ -80,7 +80,7 @@ pub(super) fn note(app: &App, detail: &str) {
         request_id: String::new(),
         detail: detail.chars().take(DETAIL_CHARS_MAX).collect(),
     };
-    app.store.audit(record, |result| {
+    handle.node.store.audit(record, |result| {
         if let Err(error) = result {
             tracing::error!(component = "audit", %error, "cannot write the audit log");
         }

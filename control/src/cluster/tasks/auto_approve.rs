@@ -10,14 +10,14 @@ use dwcp_abi::wire::ReplicatedCommand;
 use dwcp_cluster::{Approver, CommandResponse, LocalMember, Outcome};
 use tokio::task::JoinSet;
 
-use crate::app::App;
+use crate::cluster::ClusterHandle;
 use crate::util::ticks;
 
 /// Reviews open proposals until the process exits.
-pub(crate) async fn run(app: Arc<App>) {
+pub(crate) async fn run(handle: Arc<ClusterHandle>) {
     let mut approver = Approver::new(Instant::now());
     loop {
-        let Ok(local) = app.cluster.member() else {
+        let Ok(local) = handle.cluster.member() else {
             approver = Approver::new(Instant::now());
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
@@ -30,7 +30,7 @@ pub(crate) async fn run(app: Arc<App>) {
         let mut approvals = JoinSet::new();
         for proposal in open.into_iter().filter(|proposal| !proposal.members.contains(&local.me)) {
             let Ok(command) = ReplicatedCommand::decode(&proposal.command) else { continue };
-            if approver.approves(&command, &app.settings().config, &view) {
+            if approver.approves(&command, &handle.node.settings().config, &view) {
                 approvals.spawn(approve(Arc::clone(&local), proposal.command));
             }
         }

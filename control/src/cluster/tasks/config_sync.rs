@@ -6,16 +6,16 @@ use dwcp_cluster::ClusterError;
 use dwcp_config::Overrides;
 use tokio::sync::watch;
 
-use crate::app::App;
+use crate::cluster::ClusterHandle;
 
 /// Tracks the settings until the process exits.
-pub(crate) async fn run(app: Arc<App>) {
+pub(crate) async fn run(handle: Arc<ClusterHandle>) {
     loop {
-        let settings = app.cluster.member().map(|local| local.watch_settings());
+        let settings = handle.cluster.member().map(|local| local.watch_settings());
         match settings {
-            Ok(settings) => follow(&app, settings).await,
+            Ok(settings) => follow(&handle, settings).await,
             // A node outside a cluster has no cluster-wide settings.
-            Err(ClusterError::NotMember) => app.apply_cluster_settings(Overrides::default()),
+            Err(ClusterError::NotMember) => handle.node.apply_cluster_settings(Overrides::default()),
             Err(_) => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -23,11 +23,11 @@ pub(crate) async fn run(app: Arc<App>) {
 }
 
 /// Returns when the member stops.
-async fn follow(app: &Arc<App>, mut settings: watch::Receiver<Option<Overrides>>) {
+async fn follow(handle: &Arc<ClusterHandle>, mut settings: watch::Receiver<Option<Overrides>>) {
     while settings.changed().await.is_ok() {
         let agreed = settings.borrow_and_update().clone();
         if let Some(agreed) = agreed {
-            app.apply_cluster_settings(agreed);
+            handle.node.apply_cluster_settings(agreed);
         }
     }
 }

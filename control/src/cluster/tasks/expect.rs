@@ -8,17 +8,17 @@ use dwcp_api::ClusterNode;
 use dwcp_cluster::{ClusterError, JoinPermit, ReceivedInvitation};
 
 use super::audit;
-use crate::app::App;
+use crate::cluster::ClusterHandle;
 use crate::util::ticks;
 
 /// Runs until the process exits.
-pub(crate) async fn run(app: Arc<App>) {
+pub(crate) async fn run(handle: Arc<ClusterHandle>) {
     let mut reported = None;
     loop {
-        if let Some(expected) = expectation(&app) {
+        if let Some(expected) = expectation(&handle) {
             let received = tokio::select! {
-                received = app.cluster.await_invitation(expected.listen, expected.owner_key) => received,
-                () = changed(&app, expected) => continue,
+                received = handle.cluster.await_invitation(expected.listen, expected.owner_key) => received,
+                () = changed(&handle, expected) => continue,
             };
             let error = received.as_ref().err().map(ToString::to_string);
             if let Some(error) = error.as_deref().filter(|_| error != reported) {
@@ -26,7 +26,7 @@ pub(crate) async fn run(app: Arc<App>) {
             }
             reported = error;
             if let Ok(Some(received)) = received {
-                join(&app, received).await;
+                join(&handle, received).await;
                 continue;
             }
         }
@@ -40,20 +40,20 @@ struct Expectation {
     owner_key: [u8; 32],
 }
 
-fn expectation(app: &App) -> Option<Expectation> {
-    let config = &app.settings().config;
-    let is_alone = matches!(app.cluster.member(), Err(ClusterError::NotMember));
+fn expectation(handle: &ClusterHandle) -> Option<Expectation> {
+    let config = &handle.node.settings().config;
+    let is_alone = matches!(handle.cluster.member(), Err(ClusterError::NotMember));
     let owner_key = config.fleet.expect.as_ref().filter(|_| is_alone)?.0;
     Some(Expectation { listen: config.consensus.listen, owner_key })
 }
 
-async fn changed(app: &App, expected: Expectation) {
-    while expectation(app) == Some(expected) {
+async fn changed(handle: &ClusterHandle, expected: Expectation) {
+    while expectation(handle) == Some(expected) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn join(app: &App, received: ReceivedInvitation) {
+async fn join(handle: &ClusterHandle, received: ReceivedInvitation) {
     let invitee = &received.invitee;
     let node = ClusterNode {
         node_id: Some(invitee.name.clone()).filter(|name| !name.is_empty()),
@@ -61,9 +61,11 @@ async fn join(app: &App, received: ReceivedInvitation) {
         region: None,
     };
     let permit = JoinPermit::Invitation(received.invitation.clone());
-    let result = app.join_cluster(node, &permit).await.map(drop).map_err(|error| error.to_string());
+    let result = handle.join_cluster(node, &permit).await.map(drop).map_err(|error| error.to_string());
     match &result {
-        Ok(()) => audit::note(app, &format!("joined through {} because of fleet.expect", permit.contact())),
+        Ok(()) => {
+            audit::note(handle, &format!("joined through {} because of fleet.expect", permit.contact()))
+        }
         Err(error) => tracing::warn!(component = "acp", error, "cannot join with the received invitation"),
     }
     received.respond(result).await;

@@ -7,17 +7,17 @@ use dwcp_abi::shm::WorkerCounter;
 use dwcp_api::NodeReport;
 use dwcp_cluster::LocalMember;
 
-use crate::app::App;
+use crate::cluster::ClusterHandle;
 use crate::cluster::gossip::{GossipState, Publisher, now};
 use crate::monitoring::stats::monotonic_ns;
 
 /// Runs gossip whenever this node is a member and gossip is enabled.
-pub(crate) async fn run(app: Arc<App>) {
+pub(crate) async fn run(handle: Arc<ClusterHandle>, is_busy: impl Fn() -> bool) {
     loop {
-        match app.cluster.member() {
-            Ok(local) if is_enabled(&app, &local) => {
-                participate(&app, &local).await;
-                *app.gossip.lock() = None;
+        match handle.cluster.member() {
+            Ok(local) if is_enabled(&handle, &local) => {
+                participate(&handle, &local, &is_busy).await;
+                *handle.gossip.lock() = None;
             }
             _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
@@ -25,44 +25,44 @@ pub(crate) async fn run(app: Arc<App>) {
 }
 
 /// A fleet needs gossip, and has no member of a release that lacks it.
-fn is_enabled(app: &App, local: &LocalMember) -> bool {
-    app.settings().config.sync.enabled || local.roster().is_fleet_enabled
+fn is_enabled(handle: &ClusterHandle, local: &LocalMember) -> bool {
+    handle.node.settings().config.sync.enabled || local.roster().is_fleet_enabled
 }
 
 /// Runs until this node leaves the cluster or gossip is disabled.
-async fn participate(app: &Arc<App>, local: &Arc<LocalMember>) {
+async fn participate(handle: &Arc<ClusterHandle>, local: &Arc<LocalMember>, is_busy: &impl Fn() -> bool) {
     let mut messages = local.subscribe_to_gossip();
-    let Some(gossip) = GossipState::new(local, &app.settings().config.sync) else {
+    let Some(gossip) = GossipState::new(local, &handle.node.settings().config.sync) else {
         // The roster does not include this node yet; a later one will.
         return tokio::time::sleep(POLL_INTERVAL).await;
     };
     let mut due_ns = monotonic_ns();
-    *app.gossip.lock() = Some(gossip);
-    let mut publisher = Publisher::new(&app.files.state_dir);
+    *handle.gossip.lock() = Some(gossip);
+    let mut publisher = Publisher::new(&handle.node.files.state_dir);
     loop {
         let pause = Duration::from_nanos(due_ns.saturating_sub(monotonic_ns()));
         tokio::select! {
             message = messages.recv() => {
                 let Some((from, bytes, _permit)) = message else { return };
-                if let Some(gossip) = app.gossip.lock().as_mut() {
+                if let Some(gossip) = handle.gossip.lock().as_mut() {
                     gossip.follow_roster(local.roster());
                     gossip.handle_message(from, &bytes);
                 }
             }
             () = tokio::time::sleep(pause) => {
-                let settings = app.settings();
-                let is_member = app.cluster.member().is_ok_and(|now| Arc::ptr_eq(&now, local));
-                if !is_member || !is_enabled(app, local) {
+                let settings = handle.node.settings();
+                let is_member = handle.cluster.member().is_ok_and(|now| Arc::ptr_eq(&now, local));
+                if !is_member || !is_enabled(handle, local) {
                     return;
                 }
                 publisher.list_baselines().await;
-                let (report, bytes_sent) = sample(app);
-                let is_busy = is_busy(app);
-                if let Some(gossip) = app.gossip.lock().as_mut() {
+                let (report, bytes_sent) = sample(handle);
+                let is_busy = is_busy();
+                if let Some(gossip) = handle.gossip.lock().as_mut() {
                     gossip.recover_from_clock_step(now());
                 }
-                app.gossip.write_facts();
-                let mut slot = app.gossip.lock();
+                handle.gossip.write_facts();
+                let mut slot = handle.gossip.lock();
                 let Some(gossip) = slot.as_mut() else { return };
                 let mut sync = settings.config.sync.clone();
                 if local.roster().is_fleet_enabled {
@@ -76,26 +76,20 @@ async fn participate(app: &Arc<App>, local: &Arc<LocalMember>) {
                 due_ns = monotonic_ns() + sync.sync_interval.as_nanos() as u64;
             }
         }
-        if let Some(gossip) = app.gossip.lock().as_mut() {
+        if let Some(gossip) = handle.gossip.lock().as_mut() {
             gossip.dispatch_outputs(local);
         }
     }
 }
 
-/// Whether an order or a rollout depends on how soon this node gets the facts of others.
-fn is_busy(app: &App) -> bool {
-    let has_order = app.orders.ledgers().values().any(|ledger| !ledger.state().is_final());
-    has_order || app.gossip.publishes(crate::rollout::tasks::TOPIC)
-}
-
 /// This node's status, and the dataplane's count of uncompressed bytes sent.
-fn sample(app: &App) -> (NodeReport, u64) {
-    let health = app.health.latest().health.clone();
-    let state = app.lock();
+fn sample(handle: &ClusterHandle) -> (NodeReport, u64) {
+    let health = handle.node.condition.verdict();
+    let state = handle.node.lock();
     let deltas = state.dataplane.stats().deltas();
     let report = NodeReport {
         health: health.status,
-        circuit_breaker: health.circuit_breaker,
+        circuit_breaker: health.breaker,
         streams: state.dataplane.stats().sum(WorkerCounter::Lanes),
         transfers: state.jobs.active() as u64,
         throughput_bytes_per_s: state.dataplane.rates().goodput(),

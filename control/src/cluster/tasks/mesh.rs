@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use dwcp_cluster::{ClusterError, LocalMember, Roster};
 
-use crate::app::App;
+use crate::cluster::ClusterHandle;
 use crate::cluster::gossip::facts::SILENT_AFTER;
-use crate::cluster::mesh::{Member, Membership, Roles};
+use crate::mesh::{Member, Membership, Roles};
 
 /// What the members publish by gossip, which older releases ignore. Members are identified by name.
 #[derive(PartialEq)]
@@ -17,13 +17,13 @@ struct Published {
 }
 
 /// Tracks the roster until the process exits.
-pub(crate) async fn run(app: Arc<App>) {
-    let mut members = app.cluster.watch_member();
+pub(crate) async fn run(handle: Arc<ClusterHandle>) {
+    let mut members = handle.cluster.watch_member();
     loop {
         members.mark_unchanged();
-        match app.cluster.member() {
-            Ok(local) => follow(&app, local).await,
-            Err(ClusterError::NotMember) => apply(&app, Membership::default()).await,
+        match handle.cluster.member() {
+            Ok(local) => follow(&handle, local).await,
+            Err(ClusterError::NotMember) => apply(&handle, Membership::default()).await,
             // The member cannot start, so the stored membership stays in effect.
             Err(_) => {}
         }
@@ -35,23 +35,25 @@ pub(crate) async fn run(app: Arc<App>) {
 }
 
 /// Returns when the member stops.
-async fn follow(app: &Arc<App>, local: Arc<LocalMember>) {
+async fn follow(handle: &Arc<ClusterHandle>, local: Arc<LocalMember>) {
     let (mut rosters, fingerprint) = (local.watch_roster(), local.fingerprint());
     drop(local);
     let started = Instant::now();
     let mut applied: Option<(Arc<Roster>, Published)> = None;
     loop {
         let roster = Arc::clone(&rosters.borrow_and_update());
-        publish_relay(app);
-        publish_addresses(app);
-        let published =
-            Published { relays: relays(app, started), further_addresses: further_addresses(app, started) };
+        publish_relay(handle);
+        publish_addresses(handle);
+        let published = Published {
+            relays: relays(handle, started),
+            further_addresses: further_addresses(handle, started),
+        };
         let is_applied =
             applied.as_ref().is_some_and(|last| Arc::ptr_eq(&last.0, &roster) && last.1 == published);
         // After a restart, the roster may be older than the stored membership until the member has caught up.
         if roster.is_caught_up && !is_applied {
-            apply(app, membership(&roster, fingerprint, &published)).await;
-            warn_of_unusable_relay(app, &published.relays);
+            apply(handle, membership(&roster, fingerprint, &published)).await;
+            warn_of_unusable_relay(handle, &published.relays);
             applied = Some((roster, published));
         }
         // Facts change without notice, so they are polled.
@@ -61,40 +63,40 @@ async fn follow(app: &Arc<App>, local: Arc<LocalMember>) {
     }
 }
 
-fn publish_relay(app: &App) {
-    let config = &app.settings().config;
+fn publish_relay(handle: &ClusterHandle) {
+    let config = &handle.node.settings().config;
     if config.fleet.relay.bits_per_s == 0 || !config.enabled {
-        app.gossip.retract(RELAY_TOPIC);
-    } else if let Err(error) = app.gossip.publish(RELAY_TOPIC, &true) {
+        handle.gossip.retract(RELAY_TOPIC);
+    } else if let Err(error) = handle.gossip.publish(RELAY_TOPIC, &true) {
         tracing::debug!(component = "fleet", %error, "cannot announce this relay");
     }
 }
 
 /// The configuration cannot refuse `fleet.relay` on a node that dials out because its join has fallen back to that.
-fn warn_of_unusable_relay(app: &App, relays: &BTreeSet<String>) {
-    if app.mesh().local().is_some_and(|local| local.roles.dials_out && relays.contains(&local.name)) {
+fn warn_of_unusable_relay(handle: &ClusterHandle, relays: &BTreeSet<String>) {
+    if handle.node.mesh().local().is_some_and(|local| local.roles.dials_out && relays.contains(&local.name)) {
         tracing::warn!(component = "fleet", "fleet.relay has no effect, because this node only dials out");
     }
 }
 
 /// The names of the members that offer to relay.
-fn relays(app: &App, started: Instant) -> BTreeSet<String> {
-    let facts = app.gossip.facts::<bool>(RELAY_TOPIC).into_iter();
+fn relays(handle: &ClusterHandle, started: Instant) -> BTreeSet<String> {
+    let facts = handle.gossip.facts::<bool>(RELAY_TOPIC).into_iter();
     let mut relays: BTreeSet<String> = facts.filter(|fact| fact.value).map(|fact| fact.member).collect();
     // Gossip is not stored, so the stored relays stay in use until the facts have had time to arrive.
     if started.elapsed() < GOSSIP_DELAY {
-        let mesh = app.mesh();
+        let mesh = handle.node.mesh();
         let stored = mesh.membership().members.iter().filter(|member| member.roles.offers_relay);
         relays.extend(stored.map(|member| member.name.clone()));
     }
     relays
 }
 
-fn publish_addresses(app: &App) {
-    let addresses = &app.settings().config.fleet.data_addresses.0;
+fn publish_addresses(handle: &ClusterHandle) {
+    let addresses = &handle.node.settings().config.fleet.data_addresses.0;
     // Once there is a fact, an empty list replaces it, so that the other members do not keep the stored addresses.
-    if (!addresses.is_empty() || app.gossip.publishes(ADDRESSES_TOPIC))
-        && let Err(error) = app.gossip.publish(ADDRESSES_TOPIC, addresses)
+    if (!addresses.is_empty() || handle.gossip.publishes(ADDRESSES_TOPIC))
+        && let Err(error) = handle.gossip.publish(ADDRESSES_TOPIC, addresses)
     {
         tracing::debug!(component = "fleet", %error, "cannot publish fleet.data_addresses");
     }
@@ -102,26 +104,26 @@ fn publish_addresses(app: &App) {
 
 /// The further data addresses of each member. Gossip is not stored, and it stops if the link to a member's first
 /// address fails. The stored addresses therefore stay in use until the member is known to publish none.
-fn further_addresses(app: &App, started: Instant) -> BTreeMap<String, Vec<String>> {
-    let ages = app.gossip.ages();
+fn further_addresses(handle: &ClusterHandle, started: Instant) -> BTreeMap<String, Vec<String>> {
+    let ages = handle.gossip.ages();
     // A member that was never seen also has a low age at first.
     let has_settled = started.elapsed() >= GOSSIP_DELAY + SILENT_AFTER;
     let is_current =
         |member: &Member| has_settled && ages.get(&member.name).is_some_and(|age| *age < SILENT_AFTER);
-    let mesh = app.mesh();
+    let mesh = handle.node.mesh();
     let stored = mesh.membership().members.iter().filter(|member| !is_current(member));
     let mut addresses: BTreeMap<_, _> =
         stored.map(|member| (member.name.clone(), member.further_addresses.clone())).collect();
-    addresses.extend(app.gossip.facts(ADDRESSES_TOPIC).into_iter().map(|fact| (fact.member, fact.value)));
+    addresses.extend(handle.gossip.facts(ADDRESSES_TOPIC).into_iter().map(|fact| (fact.member, fact.value)));
     addresses.retain(|_, addresses| !addresses.is_empty());
     addresses
 }
 
-async fn apply(app: &Arc<App>, membership: Membership) {
-    if membership != *app.mesh().membership() {
-        let app = Arc::clone(app);
+async fn apply(handle: &Arc<ClusterHandle>, membership: Membership) {
+    if membership != *handle.node.mesh().membership() {
+        let handle = Arc::clone(handle);
         // The task fails only by a panic, which is logged.
-        drop(tokio::task::spawn_blocking(move || app.apply_membership(membership)).await);
+        drop(tokio::task::spawn_blocking(move || handle.node.apply_membership(membership)).await);
     }
 }
 

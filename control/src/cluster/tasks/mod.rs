@@ -9,23 +9,22 @@ mod gossip;
 mod mesh;
 mod protocol_switch;
 mod rejoin;
-mod validation;
 
 use std::sync::Arc;
 
-use crate::app::App;
+use crate::cluster::ClusterHandle;
 
-/// Joins the stored cluster again, and spawns the cluster's tasks.
-pub(crate) async fn start(app: &Arc<App>) {
-    rejoin::start(app).await;
-    tokio::spawn(protocol_switch::run(Arc::clone(app)));
-    tokio::spawn(config_sync::run(Arc::clone(app)));
-    tokio::spawn(address::run(Arc::clone(app)));
-    tokio::spawn(announce::run(Arc::clone(app)));
-    tokio::spawn(mesh::run(Arc::clone(app)));
-    tokio::spawn(audit::run(Arc::clone(app)));
-    tokio::spawn(expect::run(Arc::clone(app)));
-    tokio::spawn(auto_approve::run(Arc::clone(app)));
-    tokio::spawn(validation::run(Arc::clone(app)));
-    tokio::spawn(gossip::run(Arc::clone(app)));
+/// Joins the stored cluster again, and spawns the cluster's tasks. `is_busy` tells whether anything depends on how
+/// soon this node gets the facts of others.
+pub(crate) async fn start(handle: &Arc<ClusterHandle>, is_busy: impl Fn() -> bool + Send + Sync + 'static) {
+    rejoin::start(handle).await;
+    tokio::spawn(protocol_switch::run(Arc::clone(handle)));
+    tokio::spawn(config_sync::run(Arc::clone(handle)));
+    tokio::spawn(address::run(Arc::clone(handle)));
+    tokio::spawn(announce::run(Arc::clone(handle)));
+    tokio::spawn(mesh::run(Arc::clone(handle)));
+    tokio::spawn(audit::run(Arc::clone(handle)));
+    tokio::spawn(expect::run(Arc::clone(handle)));
+    tokio::spawn(auto_approve::run(Arc::clone(handle)));
+    tokio::spawn(gossip::run(Arc::clone(handle), is_busy));
 }

@@ -9,16 +9,16 @@ use dwcp_config::Mode;
 use dwcp_consensus::ProtocolKind;
 use dwcp_policy::{ClusterSample, FaultAssumption, ProtocolChoice, ProtocolLimits, ProtocolSelector};
 
-use crate::app::App;
+use crate::cluster::ClusterHandle;
 
 /// Evaluates the policy periodically until the process exits.
-pub(crate) async fn run(app: Arc<App>) {
+pub(crate) async fn run(handle: Arc<ClusterHandle>) {
     let start = Instant::now();
     let mut selector = ProtocolSelector::new(ProtocolLimits::default(), ProtocolChoice::Pbft);
     let mut before: Option<(Instant, u64)> = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(local) = app.cluster.member().ok().filter(|local| local.is_voter()) else {
+        let Some(local) = handle.cluster.member().ok().filter(|local| local.is_voter()) else {
             before = None;
             continue;
         };
@@ -26,11 +26,12 @@ pub(crate) async fn run(app: Arc<App>) {
         let applied = local.view().applied.iter().sum();
         let rate = before.map(|(at, count)| rate(now - at, count, applied));
         before = Some((now, applied));
-        let Some(commands_per_s) = rate.filter(|_| app.settings().config.consensus.adaptive_mode) else {
+        let Some(commands_per_s) = rate.filter(|_| handle.node.settings().config.consensus.adaptive_mode)
+        else {
             continue;
         };
-        if let Some(choice) = evaluate(&app, &local, &mut selector, commands_per_s, now - start) {
-            change(&app, &local, choice).await;
+        if let Some(choice) = evaluate(&handle, &local, &mut selector, commands_per_s, now - start) {
+            change(&handle, &local, choice).await;
         }
     }
 }
@@ -40,7 +41,7 @@ fn rate(elapsed: Duration, before: u64, now: u64) -> f64 {
 }
 
 fn evaluate(
-    app: &App,
+    handle: &ClusterHandle,
     local: &LocalMember,
     selector: &mut ProtocolSelector,
     commands_per_s: f64,
@@ -49,7 +50,7 @@ fn evaluate(
     let view = local.view();
     let epoch_config = view.epoch_config?;
     selector.handle_present(choice(epoch_config.protocol), now);
-    let faults = match app.settings().config.mode {
+    let faults = match handle.node.settings().config.mode {
         Mode::Datacenter => FaultAssumption::Crash,
         Mode::Hybrid | Mode::Internet => FaultAssumption::Byzantine,
     };
@@ -57,8 +58,8 @@ fn evaluate(
         .handle_sample(&ClusterSample { faults, members: epoch_config.members.len(), commands_per_s }, now)
 }
 
-async fn change(app: &App, local: &LocalMember, choice: ProtocolChoice) {
-    let settings = app.settings();
+async fn change(handle: &ClusterHandle, local: &LocalMember, choice: ProtocolChoice) {
+    let settings = handle.node.settings();
     let consensus = &settings.config.consensus;
     let protocol = match choice {
         ProtocolChoice::Pbft => ProtocolKind::Pbft,

@@ -14,7 +14,7 @@ use dwcp_fleet::quote::{Quote, Verdict, quote};
 use super::describe;
 use super::probe::{needs_probes, probe_links};
 use super::snapshot::{Snapshot, demand, remaining, remaining_at_worst};
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 
 /// An accepted quote, and the write that must be committed together with the terms.
@@ -40,49 +40,53 @@ enum Forecasts {
 
 /// Quotes a prepared order. It is refused if its deadline cannot be promised, unless it is best effort. If the verdict
 /// depends on unmeasured links, the order is admitted on [probation](super::probation).
-pub(crate) async fn admit(app: &Arc<App>, order: &Order) -> Result<Admission, OrderError> {
-    let local = app.cluster.member()?;
+pub(crate) async fn admit(fleet: &Arc<Fleet>, order: &Order) -> Result<Admission, OrderError> {
+    let local = fleet.cluster.member()?;
     let demand = demand(0, order, &order.terms);
     if demand.deadline_ms.is_none() && demand.is_worth_probing() {
         // These probes serve only the planner, which follows their results while the order runs.
-        let (app, local, demand) = (Arc::clone(app), Arc::clone(&local), demand.clone());
-        tokio::spawn(async move { probe_links(&app, &local, &demand).await });
+        let (fleet, local, demand) = (Arc::clone(fleet), Arc::clone(&local), demand.clone());
+        tokio::spawn(async move { probe_links(&fleet, &local, &demand).await });
     }
     // A refused `store` must leave no data set behind, so it gets its verdict before it starts.
-    if demand.deadline_ms.is_some() && order.purpose == Purpose::Copy && needs_probes(app, &demand) {
-        let offer = offer(app, &local, demand.clone(), Forecasts::Recent).await?;
+    if demand.deadline_ms.is_some() && order.purpose == Purpose::Copy && needs_probes(fleet, &demand) {
+        let offer = offer(fleet, &local, demand.clone(), Forecasts::Recent).await?;
         // Configured limits or an unreachable participant refuse an order whatever its links carry.
         let is_hopeless = offer.quote.verdict == Some(Verdict::Infeasible) || offer.unreachable.is_some();
         if !is_hopeless || order.terms.best_effort {
             return Ok(offer.admission(&local));
         }
     }
-    accept(app, demand, &order.terms).await
+    accept(fleet, demand, &order.terms).await
 }
 
 /// Quotes the rest of a running order under new terms.
-pub(crate) async fn requote(app: &Arc<App>, ledger: &Ledger, terms: Terms) -> Result<Admission, OrderError> {
-    let changed = Ledger { terms, ..orders::with_unrecorded_ends(app, ledger) };
+pub(crate) async fn requote(
+    fleet: &Arc<Fleet>,
+    ledger: &Ledger,
+    terms: Terms,
+) -> Result<Admission, OrderError> {
+    let changed = Ledger { terms, ..orders::with_unrecorded_ends(fleet, ledger) };
     let is_on_probation = terms.deadline_ms == ledger.terms.deadline_ms;
-    match if is_on_probation { remaining_at_worst(app, &changed) } else { remaining(app, &changed) } {
-        Some(demand) => accept(app, demand, &terms).await,
+    match if is_on_probation { remaining_at_worst(fleet, &changed) } else { remaining(fleet, &changed) } {
+        Some(demand) => accept(fleet, demand, &terms).await,
         None => Ok(Admission { quoted: Quoted::default(), write: RecordWrite::default() }),
     }
 }
 
 /// Whether the rest of an order on probation can be promised without a probe.
-pub(super) async fn can_promise(app: &Arc<App>, ledger: &Ledger) -> bool {
-    let (Ok(local), Some(demand)) = (app.cluster.member(), remaining_at_worst(app, ledger)) else {
+pub(super) async fn can_promise(fleet: &Arc<Fleet>, ledger: &Ledger) -> bool {
+    let (Ok(local), Some(demand)) = (fleet.cluster.member(), remaining_at_worst(fleet, ledger)) else {
         return false;
     };
-    offer(app, &local, demand, Forecasts::Recent).await.is_ok_and(|offer| offer.is_promised())
+    offer(fleet, &local, demand, Forecasts::Recent).await.is_ok_and(|offer| offer.is_promised())
 }
 
 /// Quotes a prepared order without submitting it. It sends no data that could measure its links, so they are probed.
-pub(crate) async fn dry_run(app: &Arc<App>, order: &Order) -> Result<OrderQuote, OrderError> {
-    let (local, demand) = (app.cluster.member()?, demand(0, order, &order.terms));
-    probe_links(app, &local, &demand).await;
-    let offer = offer(app, &local, demand, Forecasts::All).await?;
+pub(crate) async fn dry_run(fleet: &Arc<Fleet>, order: &Order) -> Result<OrderQuote, OrderError> {
+    let (local, demand) = (fleet.cluster.member()?, demand(0, order, &order.terms));
+    probe_links(fleet, &local, &demand).await;
+    let offer = offer(fleet, &local, demand, Forecasts::All).await?;
     let quote = &offer.quote;
     Ok(OrderQuote {
         schema: OrderQuote::SCHEMA,
@@ -90,7 +94,7 @@ pub(crate) async fn dry_run(app: &Arc<App>, order: &Order) -> Result<OrderQuote,
         bytes_total: order.bytes,
         entries_total: order.entries,
         receivers: order.receivers.clone(),
-        deletions: orders::deletions(app, order).await?,
+        deletions: orders::deletions(fleet, order).await?,
         deadline: order.terms.deadline_ms.map(Timestamp::from_unix_ms),
         verdict: quote.verdict.map(|verdict| match verdict {
             Verdict::Promised => QuoteVerdict::Promised,
@@ -109,38 +113,41 @@ pub(crate) async fn dry_run(app: &Arc<App>, order: &Order) -> Result<OrderQuote,
 }
 
 /// Probes the links only if what is known about them does not suffice for a promise.
-async fn accept(app: &Arc<App>, demand: Demand, terms: &Terms) -> Result<Admission, OrderError> {
-    let local = app.cluster.member()?;
+async fn accept(fleet: &Arc<Fleet>, demand: Demand, terms: &Terms) -> Result<Admission, OrderError> {
+    let local = fleet.cluster.member()?;
     if demand.deadline_ms.is_some() {
-        let recent = offer(app, &local, demand.clone(), Forecasts::Recent).await?;
+        let recent = offer(fleet, &local, demand.clone(), Forecasts::Recent).await?;
         if recent.is_promised() {
             return Ok(recent.admission(&local));
         }
-        probe_links(app, &local, &demand).await;
+        probe_links(fleet, &local, &demand).await;
     }
-    let offer = offer(app, &local, demand, Forecasts::All).await?;
+    let offer = offer(fleet, &local, demand, Forecasts::All).await?;
     if offer.quote.verdict.is_some() && !offer.is_promised() && !terms.best_effort {
-        return Err(OrderError::Deadline(offer.explain_refusal(app.now().unix_ms), offer.quote.bottleneck));
+        return Err(OrderError::Deadline(
+            offer.explain_refusal(fleet.node.now().unix_ms),
+            offer.quote.bottleneck,
+        ));
     }
     Ok(offer.admission(&local))
 }
 
 async fn offer(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     local: &LocalMember,
     demand: Demand,
     forecasts: Forecasts,
 ) -> Result<Offer, OrderError> {
     // The version is read first, so the ledgers include at least the promises that it counts.
     let reservations_version = local.records().table_version(RESERVATIONS);
-    if !orders::refresh(app, local).await {
+    if !orders::refresh(fleet, local).await {
         return Err(OrderError::Unavailable(
             "this member is still catching up with the cluster; retry".into(),
         ));
     }
-    let app = Arc::clone(app);
+    let fleet = Arc::clone(fleet);
     let quoting = tokio::task::spawn_blocking(move || {
-        let mut snapshot = Snapshot::take(&app);
+        let mut snapshot = Snapshot::take(&fleet);
         let links =
             snapshot.members.iter_mut().flat_map(|it| [&mut it.report.uplink, &mut it.report.downlink]);
         // A lower bound asks for a probe too, but is published only while it is recent.

@@ -7,13 +7,13 @@ use dwcp_fleet::order::{Intent, Ledger, OrderId, Outcome};
 use dwcp_fleet::quote::Eta;
 
 use super::probation::lacks_promise;
-use crate::app::App;
+use crate::fleet::Fleet;
 
 /// The outlook of an order whose ledger includes the unrecorded ends.
-pub(crate) fn outlook(app: &App, ledger: &Ledger) -> OrderOutlook {
-    let live = app.deadlines.lock().outlooks.get(&ledger.id).cloned();
+pub(crate) fn outlook(fleet: &Fleet, ledger: &Ledger) -> OrderOutlook {
+    let live = fleet.deadlines.lock().outlooks.get(&ledger.id).cloned();
     let live = live.filter(|_| !ledger.state().is_final()).unwrap_or_default();
-    let outcome = promise_outcome(ledger, app.now().unix_ms);
+    let outcome = promise_outcome(ledger, fleet.node.now().unix_ms);
     let is_open = ledger.terms.quote.is_promised && outcome.is_none() && !ledger.state().is_final();
     let risk = live.risk.filter(|_| is_open).map(|risk| risk.to_string());
     let open = if risk.is_some() { PromiseState::AtRisk } else { PromiseState::Promised };
@@ -30,8 +30,8 @@ pub(crate) fn outlook(app: &App, ledger: &Ledger) -> OrderOutlook {
 }
 
 /// The ETA of each receiver that has one.
-pub(crate) fn receiver_etas(app: &App, id: OrderId) -> BTreeMap<String, OrderEta> {
-    let board = app.deadlines.lock();
+pub(crate) fn receiver_etas(fleet: &Fleet, id: OrderId) -> BTreeMap<String, OrderEta> {
+    let board = fleet.deadlines.lock();
     let receivers = board.outlooks.get(&id).into_iter().flat_map(|outlook| &outlook.receivers);
     receivers.map(|(name, at)| (name.clone(), eta(*at))).collect()
 }

@@ -8,14 +8,14 @@ use dwcp_fleet::planner::{PARTNERS_MAX, PartnerPlan};
 
 use super::describe::outlook;
 use super::snapshot::Snapshot;
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 
 /// Explains an unfinished order. It blocks like [`Snapshot::take`].
-pub(crate) fn explain(app: &App, id: OrderId) -> Result<OrderExplanation, OrderError> {
+pub(crate) fn explain(fleet: &Fleet, id: OrderId) -> Result<OrderExplanation, OrderError> {
     let ledger =
-        orders::with_unrecorded_ends(app, app.orders.ledger(id).ok_or(OrderError::Unknown(id))?.as_ref());
-    let snapshot = Snapshot::take(app);
+        orders::with_unrecorded_ends(fleet, fleet.orders.ledger(id).ok_or(OrderError::Unknown(id))?.as_ref());
+    let snapshot = Snapshot::take(fleet);
     let Some(demand) = snapshot.demands.iter().find(|demand| demand.id == id) else {
         return Err(OrderError::Finished(format!(
             "order {id} has ended; `dwcp orders show {id}` has its outcome"
@@ -40,7 +40,7 @@ pub(crate) fn explain(app: &App, id: OrderId) -> Result<OrderExplanation, OrderE
     Ok(OrderExplanation {
         schema: OrderExplanation::SCHEMA,
         id,
-        outlook: outlook(app, &ledger),
+        outlook: outlook(fleet, &ledger),
         choices,
         participants: members.iter().map(participant).collect(),
     })

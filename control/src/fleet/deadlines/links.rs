@@ -7,16 +7,16 @@ use dwcp_fleet::calendar::{
     Forecast, INCOMING_MAX, Limit, LinkReport, Member, PromisedTransfer, TRANSFERS_MAX,
 };
 
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::peers::usage::PathUsage;
 use crate::prediction::ForecastLink;
 use crate::util::week_time;
 
 /// Builds this node's report, and publishes it as a fact.
-pub(crate) fn publish_report(app: &App) -> LinkReport {
-    let (settings, now) = (app.settings(), app.now());
+pub(crate) fn publish_report(fleet: &Fleet) -> LinkReport {
+    let (settings, now) = (fleet.node.settings(), fleet.node.now());
     let (jobs, is_draining) = {
-        let state = app.lock();
+        let state = fleet.node.lock();
         (state.jobs.outgoing(), state.jobs.is_draining())
     };
     let transfers = jobs.iter().filter(|job| job.is_promised).filter_map(|job| {
@@ -25,7 +25,7 @@ pub(crate) fn publish_report(app: &App) -> LinkReport {
         Some(PromisedTransfer { bytes_left: job.bytes_left as u64, deadline_ms })
     });
     let predicted = [ForecastLink::Uplink, ForecastLink::Downlink].map(|link| {
-        let forecast = app.predictions.measured_capacity(&link, HORIZON, now)?;
+        let forecast = fleet.predictions.measured_capacity(&link, HORIZON, now)?;
         (forecast.age_seconds <= PREDICTION_AGE_MAX_S).then_some(Forecast {
             low: forecast.low_bytes_per_s,
             median: forecast.bytes_per_s,
@@ -34,7 +34,7 @@ pub(crate) fn publish_report(app: &App) -> LinkReport {
         })
     });
     let [uplink, mut downlink] = {
-        let board = &mut *app.deadlines.lock();
+        let board = &mut *fleet.deadlines.lock();
         [0, 1].map(|direction| {
             let limits = board.limits[direction].clone();
             board.meters[direction].report(
@@ -46,24 +46,24 @@ pub(crate) fn publish_report(app: &App) -> LinkReport {
         })
     };
     let forwards = settings.config.fleet.forward && settings.config.enabled && !is_draining;
-    let board = app.deadlines.lock();
+    let board = fleet.deadlines.lock();
     downlink.subtract_cross_traffic(board.unscheduled_bytes_per_s as u64);
     let incoming = PromisedTransfer::merge(board.promised_incoming.clone(), INCOMING_MAX);
     drop(board);
     let transfers = PromisedTransfer::merge(transfers.collect(), TRANSFERS_MAX);
     let report = LinkReport { uplink, downlink, forwards, transfers, incoming };
-    if let Err(error) = app.gossip.publish(TOPIC, &report) {
+    if let Err(error) = fleet.gossip.publish(TOPIC, &report) {
         tracing::debug!(component = "fleet", %error, "cannot publish the capacities of this node's links");
     }
     report
 }
 
 /// All members, by name. One that has not reported yet counts as a forwarder with unknown links.
-pub(crate) fn members(app: &App) -> Vec<Member> {
-    let Ok(local) = app.cluster.member() else { return Vec::new() };
-    let facts = app.gossip.facts::<LinkReport>(TOPIC).into_iter();
+pub(crate) fn members(fleet: &Fleet) -> Vec<Member> {
+    let Ok(local) = fleet.cluster.member() else { return Vec::new() };
+    let facts = fleet.gossip.facts::<LinkReport>(TOPIC).into_iter();
     let mut reports: BTreeMap<String, LinkReport> = facts.map(|fact| (fact.member, fact.value)).collect();
-    app.deadlines.lock().probed.retain(|name, report| {
+    fleet.deadlines.lock().probed.retain(|name, report| {
         report.fresh().map(|report| reports.insert(name.clone(), report.clone())).is_some()
     });
     let member = |it: &dwcp_cluster::RosterMember| Member {

@@ -6,21 +6,20 @@ use dwcp_fleet::order::OrderId;
 use dwcp_fleet::quote::{Outlook, outlooks};
 
 use super::snapshot::Snapshot;
-use crate::app::App;
-use crate::fleet::orders;
+use crate::fleet::{Fleet, orders};
 use crate::util::lock;
 
 /// Updates the outlooks now, so that the response to a submission or a change has a current one.
-pub(crate) async fn refresh_outlooks(app: &Arc<App>) {
-    let app = Arc::clone(app);
+pub(crate) async fn refresh_outlooks(fleet: &Arc<Fleet>) {
+    let fleet = Arc::clone(fleet);
     // After a panic, which the panic hook has logged, the response lacks only the outlook.
-    drop(tokio::task::spawn_blocking(move || update_outlooks(&app)).await);
+    drop(tokio::task::spawn_blocking(move || update_outlooks(&fleet)).await);
 }
 
 /// Returns the snapshot that it used. It blocks for a time that grows with the orders.
-pub(crate) fn update_outlooks(app: &App) -> Snapshot {
-    let mut watches = lock(&app.deadlines.watches);
-    let snapshot = Snapshot::take(app);
+pub(crate) fn update_outlooks(fleet: &Fleet) -> Snapshot {
+    let mut watches = lock(&fleet.deadlines.watches);
+    let snapshot = Snapshot::take(fleet);
     let (calendar, mut before) = (snapshot.calendar(), std::mem::take(&mut *watches));
     let mut current = BTreeMap::new();
     for (demand, outlook) in snapshot.demands.iter().zip(outlooks(&calendar, &snapshot.demands)) {
@@ -30,12 +29,12 @@ pub(crate) fn update_outlooks(app: &App) -> Snapshot {
             watch.update(snapshot.now_ms, demand, outlook, |name| snapshot.silent.contains(name)),
         );
     }
-    let name = app.orders.lock().name.clone();
+    let name = fleet.orders.lock().name.clone();
     let reserved_bytes_per_s = calendar.reserved_uplink_bytes_per_s(&name, &snapshot.demands);
     let uplink_bytes = snapshot.demands.iter().map(|it| (it.id, calendar.uplink_bytes(&name, it))).collect();
     let booked_downlinks = snapshot.booked_downlinks();
     let previous = {
-        let mut board = app.deadlines.lock();
+        let mut board = fleet.deadlines.lock();
         board.booked_downlinks = booked_downlinks;
         board.uplink_bytes = uplink_bytes;
         board.reserved_bytes_per_s = reserved_bytes_per_s;
@@ -43,14 +42,14 @@ pub(crate) fn update_outlooks(app: &App) -> Snapshot {
     };
     for (id, outlook) in &current {
         if outlook.risk.is_some() != previous.get(id).is_some_and(|previous| previous.risk.is_some()) {
-            report(app, *id, outlook);
+            report(fleet, *id, outlook);
         }
     }
     snapshot
 }
 
-fn report(app: &App, id: OrderId, outlook: &Outlook) {
-    let Some(ledger) = app.orders.ledger(id) else { return };
+fn report(fleet: &Fleet, id: OrderId, outlook: &Outlook) {
+    let Some(ledger) = fleet.orders.ledger(id) else { return };
     let detail = match &outlook.risk {
         Some(reason) => {
             tracing::warn!(component = "fleet", order = id, %reason, "promise at risk");
@@ -61,5 +60,5 @@ fn report(app: &App, id: OrderId, outlook: &Outlook) {
             "promise no longer at risk".to_owned()
         }
     };
-    orders::audit(app, Some(id), &ledger.author, 200, &detail);
+    orders::audit(fleet, Some(id), &ledger.author, 200, &detail);
 }

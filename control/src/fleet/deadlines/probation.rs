@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use dwcp_fleet::order::{Intent, Ledger, OrderId, State};
 
 use super::admission::can_promise;
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 
 /// Waits until a submitted order has its verdict, and returns its refusal. An order that is best effort cannot be
 /// refused, so its probation continues after the return.
-pub(crate) async fn await_verdict(app: &Arc<App>, id: OrderId) -> Result<(), OrderError> {
-    let Some(ledger) = app.orders.ledger(id).filter(|ledger| lacks_promise(ledger)) else { return Ok(()) };
+pub(crate) async fn await_verdict(fleet: &Arc<Fleet>, id: OrderId) -> Result<(), OrderError> {
+    let Some(ledger) = fleet.orders.ledger(id).filter(|ledger| lacks_promise(ledger)) else { return Ok(()) };
     if ledger.terms.intent == Intent::Cancel && !ledger.terms.best_effort {
         return Err(OrderError::Deadline(
             format!(
@@ -22,7 +22,7 @@ pub(crate) async fn await_verdict(app: &Arc<App>, id: OrderId) -> Result<(), Ord
         ));
     }
     // A separate task ends the probation even if the client disconnects.
-    let probation = tokio::spawn(run(Arc::clone(app), id));
+    let probation = tokio::spawn(run(Arc::clone(fleet), id));
     if ledger.terms.best_effort {
         return Ok(());
     }
@@ -39,42 +39,42 @@ pub(super) fn lacks_promise(ledger: &Ledger) -> bool {
         && !terms.quote.is_promised
 }
 
-async fn run(app: Arc<App>, id: OrderId) -> Result<(), OrderError> {
+async fn run(fleet: Arc<Fleet>, id: OrderId) -> Result<(), OrderError> {
     let start = Instant::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(ledger) = app.orders.ledger(id) else { return Ok(()) };
-        let ledger = orders::with_unrecorded_ends(&app, &ledger);
+        let Some(ledger) = fleet.orders.ledger(id) else { return Ok(()) };
+        let ledger = orders::with_unrecorded_ends(&fleet, &ledger);
         if ledger.state().is_final() || !lacks_promise(&ledger) {
             return Ok(());
         }
         let is_best_effort = ledger.terms.best_effort;
-        let is_overdue = ledger.terms.deadline_ms.is_some_and(|at_ms| at_ms <= app.now().unix_ms);
+        let is_overdue = ledger.terms.deadline_ms.is_some_and(|at_ms| at_ms <= fleet.node.now().unix_ms);
         let is_over =
             is_overdue || start.elapsed() >= if is_best_effort { BEST_EFFORT_PROBATION } else { PROBATION };
         // A probe would take bandwidth from an order that runs whatever the verdict is.
         if is_over && is_best_effort {
             return Ok(());
         }
-        if !is_over && !can_promise(&app, &ledger).await {
+        if !is_over && !can_promise(&fleet, &ledger).await {
             continue;
         }
         // If the traffic does not suffice, the order may be limited by hashing or by a partner and not by the links. The
         // new quote then probes them.
-        match orders::change(&app, id, None, |terms| terms.quote.is_promised = true).await {
+        match orders::change(&fleet, id, None, |terms| terms.quote.is_promised = true).await {
             Ok(()) | Err(OrderError::Finished(_)) => return Ok(()),
             Err(_) if is_best_effort => return Ok(()),
-            Err(refusal) => return cancel(&app, id, refusal).await,
+            Err(refusal) => return cancel(&fleet, id, refusal).await,
         }
     }
 }
 
-async fn cancel(app: &Arc<App>, id: OrderId, refusal: OrderError) -> Result<(), OrderError> {
-    let is_done = |ledger: Arc<Ledger>| orders::with_unrecorded_ends(app, &ledger).state() == State::Done;
-    if app.orders.ledger(id).is_some_and(is_done) {
+async fn cancel(fleet: &Arc<Fleet>, id: OrderId, refusal: OrderError) -> Result<(), OrderError> {
+    let is_done = |ledger: Arc<Ledger>| orders::with_unrecorded_ends(fleet, &ledger).state() == State::Done;
+    if fleet.orders.ledger(id).is_some_and(is_done) {
         return Ok(());
     }
-    match orders::change(app, id, None, |terms| terms.intent = Intent::Cancel).await {
+    match orders::change(fleet, id, None, |terms| terms.intent = Intent::Cancel).await {
         Ok(()) => Err(match refusal {
             OrderError::Deadline(text, link) => OrderError::Deadline(
                 format!("{text}. Order {id} ran while its links were measured, and is cancelled"),

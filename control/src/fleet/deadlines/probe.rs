@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::links::publish_report;
 use super::snapshot::{Snapshot, order_rates};
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::state::deadlines::Dated;
 use crate::swarm::ProbeDirection;
 
@@ -25,17 +25,17 @@ struct Request {
 }
 
 /// Whether a link of `demand` has no recent measurement of its capacity.
-pub(super) fn needs_probes(app: &App, demand: &Demand) -> bool {
-    let members = Snapshot::without_orders(app).members;
+pub(super) fn needs_probes(fleet: &Fleet, demand: &Demand) -> bool {
+    let members = Snapshot::without_orders(fleet).members;
     let directions = [Direction::Uplink, Direction::Downlink];
     directions.into_iter().any(|direction| !probe_rounds(&members, demand, direction).is_empty())
 }
 
 /// Has the participants of `demand` probe the links that need it. A link whose probe fails stays unknown.
-pub(super) async fn probe_links(app: &App, local: &Arc<LocalMember>, demand: &Demand) {
+pub(super) async fn probe_links(fleet: &Fleet, local: &Arc<LocalMember>, demand: &Demand) {
     let mut reports = Vec::new();
     for direction in [Direction::Uplink, Direction::Downlink] {
-        let Snapshot { mut members, silent, .. } = Snapshot::without_orders(app);
+        let Snapshot { mut members, silent, .. } = Snapshot::without_orders(fleet);
         members.retain(|member| !silent.contains(&member.name));
         for round in probe_rounds(&members, demand, direction) {
             let calls: JoinSet<_> = round.into_iter().map(|probe| ask(Arc::clone(local), probe)).collect();
@@ -44,7 +44,7 @@ pub(super) async fn probe_links(app: &App, local: &Arc<LocalMember>, demand: &De
             let dated = reports
                 .iter()
                 .map(|(name, report)| (String::clone(name), Dated::new(LinkReport::clone(report))));
-            app.deadlines.lock().probed.extend(dated);
+            fleet.deadlines.lock().probed.extend(dated);
         }
     }
 }
@@ -61,29 +61,29 @@ async fn ask(local: Arc<LocalMember>, probe: LinkProbe) -> Option<(String, LinkR
 }
 
 /// Probes this node's link if it needs it, and returns its report. A malformed request gets the report too.
-pub(crate) async fn answer_probe(app: &Arc<App>, request: &[u8]) -> Vec<u8> {
+pub(crate) async fn answer_probe(fleet: &Arc<Fleet>, request: &[u8]) -> Vec<u8> {
     if let Ok(Request { direction, partners }) = serde_json::from_slice(request) {
-        let mut ended = app.deadlines.probing[direction as usize].lock().await;
-        if publish_report(app).link(direction).needs_probe
+        let mut ended = fleet.deadlines.probing[direction as usize].lock().await;
+        if publish_report(fleet).link(direction).needs_probe
             && ended.is_none_or(|at| at.elapsed() >= RETRY_PAUSE)
         {
-            measure(app, direction, &partners).await;
+            measure(fleet, direction, &partners).await;
             *ended = Some(Instant::now());
         }
     }
-    serde_json::to_vec(&publish_report(app)).unwrap_or_default()
+    serde_json::to_vec(&publish_report(fleet)).unwrap_or_default()
 }
 
 /// The link's capacity is the sum of the probes and of the orders' traffic next to them.
-async fn measure(app: &Arc<App>, direction: Direction, partners: &[String]) {
-    let mesh = app.mesh();
+async fn measure(fleet: &Arc<Fleet>, direction: Direction, partners: &[String]) {
+    let mesh = fleet.node.mesh();
     let peers = partners.iter().filter_map(|name| mesh.peer_name(&mesh.member_named(name)?.fingerprint));
     let way = if direction == Direction::Uplink { ProbeDirection::Send } else { ProbeDirection::Receive };
     let mut probes = JoinSet::new();
     for peer in peers.take(PROBE_PARTNERS_MAX).map(str::to_owned) {
-        let app = Arc::clone(app);
+        let fleet = Arc::clone(fleet);
         probes.spawn(async move {
-            let result = app.swarms.probe(&peer, way, DURATION).await;
+            let result = fleet.swarms.probe(&peer, way, DURATION).await;
             result
                 .inspect_err(|error| tracing::info!(component = "fleet", peer, %error, "a probe has failed"))
                 .ok()
@@ -91,15 +91,15 @@ async fn measure(app: &Arc<App>, direction: Direction, partners: &[String]) {
     }
     let traffic = async {
         tokio::time::sleep(DURATION).await;
-        order_rates(app)[direction as usize]
+        order_rates(fleet)[direction as usize]
     };
     let (probes, traffic) = tokio::join!(probes.join_all(), traffic);
     let rate: f64 = probes.into_iter().flatten().map(|probe| probe.bytes_per_s as f64).sum();
     if rate > 0.0 {
         let bytes_per_s = (rate + traffic) as u64;
         tracing::info!(component = "fleet", ?direction, bytes_per_s, "link probed");
-        app.deadlines.lock().meters[direction as usize]
-            .handle_probe(app.now().uptime.as_secs_f64(), rate + traffic);
+        fleet.deadlines.lock().meters[direction as usize]
+            .handle_probe(fleet.node.now().uptime.as_secs_f64(), rate + traffic);
     }
 }
 

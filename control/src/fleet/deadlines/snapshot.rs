@@ -6,9 +6,8 @@ use dwcp_fleet::order::{Intent, Ledger, Order, OrderId, Outcome, Terms};
 use dwcp_fleet::planner::{self, Node, PartnerPlan, Reach};
 use dwcp_fleet::quote::Direction;
 
-use crate::app::App;
 use crate::cluster::gossip::facts::SILENT_AFTER;
-use crate::fleet::orders;
+use crate::fleet::{Fleet, orders};
 
 /// The fleet as this node sees it. It rests on gossip, so it is advice.
 pub(crate) struct Snapshot {
@@ -25,28 +24,28 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     /// Its cost grows with the orders and their participants, so it must not run on the HTTP thread.
-    pub(crate) fn take(app: &App) -> Self {
-        let ledgers = app.orders.ledgers();
+    pub(crate) fn take(fleet: &Fleet) -> Self {
+        let ledgers = fleet.orders.ledgers();
         let unfinished = ledgers.values().filter(|ledger| !ledger.state().is_final());
         let demands =
-            unfinished.filter_map(|ledger| remaining(app, &orders::with_unrecorded_ends(app, ledger)));
-        Self { demands: demands.collect(), ..Self::without_orders(app) }
+            unfinished.filter_map(|ledger| remaining(fleet, &orders::with_unrecorded_ends(fleet, ledger)));
+        Self { demands: demands.collect(), ..Self::without_orders(fleet) }
     }
 
-    pub(super) fn without_orders(app: &App) -> Self {
-        let ages = app.gossip.ages().into_iter();
+    pub(super) fn without_orders(fleet: &Fleet) -> Self {
+        let ages = fleet.gossip.ages().into_iter();
         let silent: BTreeSet<String> =
             ages.filter(|(_, age)| *age >= SILENT_AFTER).map(|(name, _)| name).collect();
-        let mut members = super::links::members(app);
+        let mut members = super::links::members(fleet);
         members.iter_mut().for_each(|member| member.report.forwards &= !silent.contains(&member.name));
-        let roster = app.cluster.member().map(|local| local.roster()).unwrap_or_default();
+        let roster = fleet.cluster.member().map(|local| local.roster()).unwrap_or_default();
         let regions =
             roster.members.iter().map(|member| (member.name.clone(), member.region.clone())).collect();
-        let mesh = app.mesh();
+        let mesh = fleet.node.mesh();
         let reach = if mesh.membership().has_relay() { Reach::DialsOutWithRelay } else { Reach::DialsOut };
         let dialling_out = mesh.membership().members.iter().filter(|member| member.roles.dials_out);
         let reach = dialling_out.map(|member| (member.name.clone(), reach)).collect();
-        Self { now_ms: app.now().unix_ms, members, silent, demands: Vec::new(), regions, reach }
+        Self { now_ms: fleet.node.now().unix_ms, members, silent, demands: Vec::new(), regions, reach }
     }
 
     pub(super) fn calendar(&self) -> Calendar {
@@ -119,11 +118,11 @@ pub(super) fn demand(id: OrderId, order: &Order, terms: &Terms) -> Demand {
 }
 
 /// The work that remains of an order, unless it has ended.
-pub(super) fn remaining(app: &App, ledger: &Ledger) -> Option<Demand> {
+pub(super) fn remaining(fleet: &Fleet, ledger: &Ledger) -> Option<Demand> {
     if ledger.state().is_final() {
         return None;
     }
-    let (order, progress) = (&ledger.order, orders::progress(app, ledger.id));
+    let (order, progress) = (&ledger.order, orders::progress(fleet, ledger.id));
     // The data may have changed between the scan and the hashing.
     let hashed = order
         .sources
@@ -145,8 +144,8 @@ pub(super) fn remaining(app: &App, ledger: &Ledger) -> Option<Demand> {
 }
 
 /// Like [`remaining`], but the data that has arrived may have been the part that compresses best.
-pub(super) fn remaining_at_worst(app: &App, ledger: &Ledger) -> Option<Demand> {
-    let mut demand = remaining(app, ledger)?;
+pub(super) fn remaining_at_worst(fleet: &Fleet, ledger: &Ledger) -> Option<Demand> {
+    let mut demand = remaining(fleet, ledger)?;
     let whole = coded(&ledger.order, ledger.order.bytes);
     let thousandths = u64::from(ledger.order.coded_thousandths.clamp(1, 1000));
     for bytes in demand.bytes_left.values_mut() {
@@ -157,13 +156,13 @@ pub(super) fn remaining_at_worst(app: &App, ledger: &Ledger) -> Option<Demand> {
 }
 
 /// At least one byte, because only a receiver's end makes it complete.
-pub(super) fn coded(order: &Order, bytes: u64) -> u64 {
+pub(crate) fn coded(order: &Order, bytes: u64) -> u64 {
     ((bytes as f64 * f64::from(order.coded_thousandths.min(1000)) / 1000.0) as u64).max(1)
 }
 
 /// The rates at which orders send to and receive from other sites. If the fleet has only one site, all partners count.
-pub(crate) fn order_rates(app: &App) -> [f64; 2] {
-    let (mesh, statuses) = (app.mesh(), app.swarms.statuses());
+pub(crate) fn order_rates(fleet: &Fleet) -> [f64; 2] {
+    let (mesh, statuses) = (fleet.node.mesh(), fleet.swarms.statuses());
     let (members, site) = (&mesh.membership().members, mesh.local().map(|member| &member.site));
     let (near, far): (Vec<_>, Vec<_>) = members.iter().partition(|member| Some(&member.site) == site);
     let is_near = |peer: &str| near.iter().any(|member| mesh.peer_name(&member.fingerprint) == Some(peer));
@@ -177,8 +176,8 @@ pub(crate) fn order_rates(app: &App) -> [f64; 2] {
 }
 
 /// The rate at which orders send to each peer.
-pub(crate) fn order_sends(app: &App) -> BTreeMap<String, f64> {
-    let statuses = app.swarms.statuses();
+pub(crate) fn order_sends(fleet: &Fleet) -> BTreeMap<String, f64> {
+    let statuses = fleet.swarms.statuses();
     let recent = statuses.iter().filter(|(_, status)| status.age < SILENT_AFTER);
     let mut rates = BTreeMap::<String, f64>::new();
     for partner in recent.flat_map(|(_, status)| &status.partners) {

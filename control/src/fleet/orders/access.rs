@@ -4,10 +4,9 @@ use dwcp_fleet::order::{Location, Order, OrderId, Role};
 
 use super::options::part_options;
 use super::versions::{resolve_base, resolve_release};
-use crate::app::App;
-use crate::cluster::mesh::Member;
-use crate::fleet::placement;
 use crate::fleet::rights::{self, Grant, Operation};
+use crate::fleet::{Fleet, placement};
+use crate::mesh::Member;
 use crate::swarm::{LocalPath, PartOptions, Release, Stored};
 
 /// The local paths and the options of a part.
@@ -27,13 +26,13 @@ pub(crate) struct Access {
 /// # Errors
 /// The author lacks a right, and the text names the command that grants it. Or this node cannot honour an option.
 pub(crate) fn access(
-    app: &App,
+    fleet: &Fleet,
     author: &Member,
     id: Option<OrderId>,
     order: &Order,
     role: Role,
 ) -> Result<Access, String> {
-    let mesh = &app.mesh();
+    let mesh = &fleet.node.mesh();
     let options = part_options(order, role)?;
     let (location, operation) = match role {
         Role::Source => (&order.from, Operation::Read),
@@ -66,7 +65,7 @@ pub(crate) fn access(
             })
         }
         Location::Pool => {
-            let (data, stored) = placement::pool_access(app, &author.name, id, order, role)?;
+            let (data, stored) = placement::pool_access(fleet, &author.name, id, order, role)?;
             Ok(Access { data, stored: Some(stored), options, release: None })
         }
     }

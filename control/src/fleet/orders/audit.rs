@@ -2,17 +2,17 @@
 use dwcp_api::paths;
 use dwcp_fleet::order::{End, Ledger, OrderId, Outcome};
 
-use crate::app::App;
 use crate::auth::api_keys::AuditRecord;
+use crate::fleet::Fleet;
 use crate::util::clean;
 
 /// Records an event of an order, or of a submission that has no ID yet. `status` is the closest HTTP status.
-pub(crate) fn audit(app: &App, id: Option<OrderId>, author: &str, status: u16, detail: &str) {
+pub(crate) fn audit(fleet: &Fleet, id: Option<OrderId>, author: &str, status: u16, detail: &str) {
     let record = AuditRecord {
         number: 0,
-        at_ms: app.now().unix_ms,
+        at_ms: fleet.node.now().unix_ms,
         who: format!("member {}", clean(author.as_bytes())),
-        role: crate::transfers::incoming::AUDIT_ROLE.to_owned(),
+        role: crate::incoming::AUDIT_ROLE.to_owned(),
         method: "ORDER".to_owned(),
         path: id.map_or_else(|| paths::ORDERS.to_owned(), paths::order),
         status,
@@ -21,7 +21,7 @@ pub(crate) fn audit(app: &App, id: Option<OrderId>, author: &str, status: u16, d
     };
     let AuditRecord { who, path, detail, .. } = &record;
     tracing::info!(component = "audit", who, path, status, detail, "order");
-    app.store.audit(record, |result| {
+    fleet.node.store.audit(record, |result| {
         if let Err(error) = result {
             tracing::error!(component = "audit", %error, "cannot write the audit log");
         }
@@ -29,7 +29,7 @@ pub(crate) fn audit(app: &App, id: Option<OrderId>, author: &str, status: u16, d
 }
 
 /// Records the end of this node's part.
-pub(crate) fn audit_end(app: &App, ledger: &Ledger, end: &End) {
+pub(crate) fn audit_end(fleet: &Fleet, ledger: &Ledger, end: &End) {
     let status = match end.outcome {
         Outcome::Done => 200,
         Outcome::Denied => 403,
@@ -41,5 +41,5 @@ pub(crate) fn audit_end(app: &App, ledger: &Ledger, end: &End) {
     let (bytes, sent) = (end.bytes, end.bytes_sent);
     let result = end.error.as_deref().unwrap_or("done");
     let detail = format!("part ended with {bytes} bytes stored and {sent} sent: {result}");
-    audit(app, Some(ledger.id), &ledger.author, status, &detail);
+    audit(fleet, Some(ledger.id), &ledger.author, status, &detail);
 }

@@ -10,33 +10,33 @@ use super::options::check_deadline;
 use super::progress::{progress, with_unrecorded_ends};
 use super::records::{refresh, writable_member};
 use super::standing::is_in_force;
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::deadlines::{self, Admission};
 
 /// Applies `edit` to the order's terms. At any member but the author, this needs the owner key.
 pub(crate) async fn change(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     id: OrderId,
     owner_key: Option<&OwnerKey>,
     edit: impl Fn(&mut Terms),
 ) -> Result<(), OrderError> {
-    let local = writable_member(app).await?;
+    let local = writable_member(fleet).await?;
     for _ in 0..ATTEMPTS_MAX {
         let record = RecordId::new(PARTS, local.fingerprint(), change_key(id));
         let version =
             local.records().get(PARTS, &record.owner, &record.key).map_or(0, |record| record.version);
-        refresh(app, &local).await;
-        let ledger = unfinished(app, id)?;
+        refresh(fleet, &local).await;
+        let ledger = unfinished(fleet, id)?;
         let mut terms = ledger.terms;
         edit(&mut terms);
-        if owner_key.is_none() && ledger.author != app.orders.lock().name {
+        if owner_key.is_none() && ledger.author != fleet.orders.lock().name {
             return Err(OrderError::Denied(vec![needs_owner_key(&ledger)]));
         }
         let mut write = RecordWrite::default();
         let asks_for_promise = terms.quote.is_promised && !ledger.terms.quote.is_promised;
         if terms.deadline_ms != ledger.terms.deadline_ms || asks_for_promise {
             check_deadline(&ledger.order, &terms)?;
-            Admission { quoted: terms.quote, write } = deadlines::requote(app, &ledger, terms).await?;
+            Admission { quoted: terms.quote, write } = deadlines::requote(fleet, &ledger, terms).await?;
         }
         let change = Change::new(ledger.revision.saturating_add(1), terms);
         let change = match owner_key {
@@ -54,10 +54,10 @@ pub(crate) async fn change(
             Ok(_) | Err(WriteError::Conflict) => {}
             Err(error) => return Err(error.into()),
         }
-        refresh(app, &local).await;
+        refresh(fleet, &local).await;
         // A concurrent change with the same revision may have won.
-        if app.orders.ledger(id).is_some_and(|ledger| ledger.terms == terms) {
-            deadlines::refresh_outlooks(app).await;
+        if fleet.orders.ledger(id).is_some_and(|ledger| ledger.terms == terms) {
+            deadlines::refresh_outlooks(fleet).await;
             return Ok(());
         }
     }
@@ -73,15 +73,15 @@ fn needs_owner_key(ledger: &Ledger) -> String {
 }
 
 /// Ends this node's part. The end is stored locally first, so this needs no quorum.
-pub(crate) async fn withdraw(app: &App, id: OrderId) -> Result<(), OrderError> {
-    let ledger = unfinished(app, id)?;
-    let name = app.orders.lock().name.clone();
+pub(crate) async fn withdraw(fleet: &Fleet, id: OrderId) -> Result<(), OrderError> {
+    let ledger = unfinished(fleet, id)?;
+    let name = fleet.orders.lock().name.clone();
     if ledger.role(&name).is_none() {
         return Err(OrderError::Conflict(format!(
             "this node has no part in order {id}; run the command on a participant, or cancel the order"
         )));
     }
-    if with_unrecorded_ends(app, &ledger).ends.contains_key(&name) {
+    if with_unrecorded_ends(fleet, &ledger).ends.contains_key(&name) {
         return Err(OrderError::Finished(format!("this node's part of order {id} has ended already")));
     }
     if ledger.order.options.undone().is_some() && ledger.order.sources.contains(&name) {
@@ -89,19 +89,19 @@ pub(crate) async fn withdraw(app: &App, id: OrderId) -> Result<(), OrderError> {
             "order {id} is a rollback, which does not depend on its source; cancel it instead"
         )));
     }
-    let progress = progress(app, id).remove(&name).unwrap_or_default();
-    let end = End::new(Outcome::Withdrawn, app.now().unix_ms, "its operator withdrew it");
+    let progress = progress(fleet, id).remove(&name).unwrap_or_default();
+    let end = End::new(Outcome::Withdrawn, fleet.node.now().unix_ms, "its operator withdrew it");
     let end = End { bytes: progress.bytes_done, bytes_sent: progress.bytes_sent, ..end };
-    audit_end(app, &ledger, &end);
-    app.orders.lock().own.ends.insert(id, end);
-    app.orders.notify();
-    app.orders.save().await;
+    audit_end(fleet, &ledger, &end);
+    fleet.orders.lock().own.ends.insert(id, end);
+    fleet.orders.notify();
+    fleet.orders.save().await;
     Ok(())
 }
 
-fn unfinished(app: &App, id: OrderId) -> Result<Arc<Ledger>, OrderError> {
-    let ledger = app.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
-    if ledger.state().is_final() && !is_in_force(app, id) {
+fn unfinished(fleet: &Fleet, id: OrderId) -> Result<Arc<Ledger>, OrderError> {
+    let ledger = fleet.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
+    if ledger.state().is_final() && !is_in_force(fleet, id) {
         return Err(OrderError::Finished(format!("order {id} has ended already")));
     }
     Ok(ledger)

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::access::access;
 use super::audit::audit;
 use super::routes::older_partner;
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::swarm::{LocalPath, PartOptions, Release, SwarmError};
 use crate::util::clean;
 
@@ -38,7 +38,12 @@ pub(super) enum Answer {
 }
 
 /// Asks one participant. A member that does not answer is unavailable.
-pub(super) async fn ask(app: Arc<App>, local: Arc<LocalMember>, name: String, order: Arc<Order>) -> Answer {
+pub(super) async fn ask(
+    fleet: Arc<Fleet>,
+    local: Arc<LocalMember>,
+    name: String,
+    order: Arc<Order>,
+) -> Answer {
     let unavailable = |reason: &str| Answer::Unavailable(format!("{name} {reason}"));
     let Some(replica) = local.roster().by_name(&name).map(|member| member.replica) else {
         return Answer::Invalid(format!("{name} is not a member (`dwcp cluster list` lists them)"));
@@ -48,7 +53,7 @@ pub(super) async fn ask(app: Arc<App>, local: Arc<LocalMember>, name: String, or
     let reply = tokio::select! {
         biased;
         reply = local.call_idempotent(replica, CHECK_SERVICE, request, timeout) => reply,
-        () = silence(&app, &name) => return unavailable("is unreachable"),
+        () = silence(&fleet, &name) => return unavailable("is unreachable"),
     };
     let text = |text: String| clean(text.as_bytes());
     match reply.map(|reply| serde_json::from_slice(&reply)) {
@@ -62,18 +67,23 @@ pub(super) async fn ask(app: Arc<App>, local: Arc<LocalMember>, name: String, or
 }
 
 /// Returns when the member's heartbeats stop. A scan may take minutes, but nothing should wait that long for a dead node.
-pub(crate) async fn silence(app: &App, name: &str) {
+pub(crate) async fn silence(fleet: &Fleet, name: &str) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        if app.gossip.ages().get(name).is_some_and(|age| *age >= SILENCE_MAX) {
+        if fleet.gossip.ages().get(name).is_some_and(|age| *age >= SILENCE_MAX) {
             return;
         }
     }
 }
 
 /// Answers the request of the member `from`.
-pub(crate) async fn answer_check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Vec<u8> {
-    serde_json::to_vec(&check(app, local, from, request).await).unwrap_or_default()
+pub(crate) async fn answer_check(
+    fleet: &Fleet,
+    local: &LocalMember,
+    from: ReplicaId,
+    request: &[u8],
+) -> Vec<u8> {
+    serde_json::to_vec(&check(fleet, local, from, request).await).unwrap_or_default()
 }
 
 /// This node's part in an order that has not been submitted, and to which its author has the right.
@@ -90,12 +100,12 @@ pub(super) struct Admitted {
 
 /// Parses the order that the member `from` asks about, and checks its rights. The error is the refusal.
 pub(super) fn admit(
-    app: &App,
+    fleet: &Fleet,
     local: &LocalMember,
     from: ReplicaId,
     request: &[u8],
 ) -> Result<Admitted, Answer> {
-    let (mesh, roster) = (app.mesh(), local.roster());
+    let (mesh, roster) = (fleet.node.mesh(), local.roster());
     let author = roster.by_replica(from).and_then(|member| mesh.member(&member.fingerprint));
     let (Some(author), Some(node)) = (author, mesh.local().map(|member| &member.name)) else {
         return Err(Answer::Unavailable(
@@ -105,14 +115,14 @@ pub(super) fn admit(
     let order = Order::decode(request, &author.name)
         .map_err(|invalid| Answer::Invalid(format!("{node}: {invalid}")))?;
     let role = order.role(node).ok_or_else(|| Answer::Invalid(format!("{node} is not a participant")))?;
-    let access = access(app, author, None, &order, role).map_err(|reason| {
-        audit(app, None, &author.name, 403, &format!("refused: {reason}"));
+    let access = access(fleet, author, None, &order, role).map_err(|reason| {
+        audit(fleet, None, &author.name, 403, &format!("refused: {reason}"));
         Answer::Denied(reason)
     })?;
-    if let Some(reason) = older_partner(app, &roster, &order, role) {
+    if let Some(reason) = older_partner(fleet, &roster, &order, role) {
         return Err(Answer::Invalid(reason));
     }
-    if !mesh.config.enabled || app.lock().jobs.is_draining() {
+    if !mesh.config.enabled || fleet.node.lock().jobs.is_draining() {
         return Err(Answer::Unavailable(format!("{node} {DRAINING}")));
     }
     Ok(Admitted {
@@ -125,20 +135,20 @@ pub(super) fn admit(
     })
 }
 
-async fn check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Answer {
-    let Admitted { order, role, path, options, release, node } = match admit(app, local, from, request) {
+async fn check(fleet: &Fleet, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Answer {
+    let Admitted { order, role, path, options, release, node } = match admit(fleet, local, from, request) {
         Ok(admitted) => admitted,
         Err(refusal) => return refusal,
     };
     let location = if role == Role::Source { &order.from } else { &order.into };
     let result = match role {
         Role::Source if *location == Location::Pool => Ok(Answer::Holds),
-        Role::Source => app.swarms.scan(&path, &options).await.map(|scan| Answer::Scanned {
+        Role::Source => fleet.swarms.scan(&path, &options).await.map(|scan| Answer::Scanned {
             bytes: scan.bytes,
             files: scan.files,
             coded_thousandths: scan.coded_thousandths,
         }),
-        Role::Receiver => check_destination(app, &path, &options, release).await,
+        Role::Receiver => check_destination(fleet, &path, &options, release).await,
     };
     result.unwrap_or_else(|error: SwarmError| {
         let reason = format!("{node}:{}: {error}", location.path().unwrap_or("pool"));
@@ -151,19 +161,19 @@ async fn check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) 
 }
 
 async fn check_destination(
-    app: &App,
+    fleet: &Fleet,
     path: &LocalPath,
     options: &PartOptions,
     release: Option<Release>,
 ) -> Result<Answer, SwarmError> {
     if let Some(release) = release {
-        app.swarms.check_switch(&release.directory).await?;
+        fleet.swarms.check_switch(&release.directory).await?;
     }
     // Only the options with values depend on the destination.
     if !options.filters.is_empty() {
-        app.swarms.locate(path, options).await?;
+        fleet.swarms.locate(path, options).await?;
     }
-    Ok(Answer::Accepts { free_bytes: app.swarms.space(path).await?.free_bytes })
+    Ok(Answer::Accepts { free_bytes: fleet.swarms.space(path).await?.free_bytes })
 }
 
 /// The end of the answer of a participant that has read the order but takes no work. Release 0.2.0 has the same words.

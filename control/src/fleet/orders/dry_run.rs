@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use super::check::{Admitted, Answer, SCAN_TIMEOUT, admit, silence};
 use super::error::OrderError;
 use super::submit::random_key;
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::swarm::ListingPosition;
 use crate::util::clean;
 
@@ -35,16 +35,16 @@ struct Cursor {
 }
 
 /// What each receiver of a prepared order would delete.
-pub(crate) async fn deletions(app: &Arc<App>, order: &Order) -> Result<Vec<OrderDeletions>, OrderError> {
+pub(crate) async fn deletions(fleet: &Arc<Fleet>, order: &Order) -> Result<Vec<OrderDeletions>, OrderError> {
     let Some(source) = order.sources.first().filter(|_| order.delete) else { return Ok(Vec::new()) };
-    let local = app.cluster.member()?;
+    let local = fleet.cluster.member()?;
     let mut cursor = Cursor { run: random_key()?, offset: 0 };
     // Each receiver's latest answer. A receiver that has failed gets no more pages.
     let mut answers: BTreeMap<String, Result<Vec<u8>, String>> =
         order.receivers.iter().map(|name| (name.clone(), Ok(Vec::new()))).collect();
     while answers.values().any(Result::is_ok) {
         let page =
-            call(Arc::clone(app), Arc::clone(&local), source.clone(), request(&cursor, order, &[])).await;
+            call(Arc::clone(fleet), Arc::clone(&local), source.clone(), request(&cursor, order, &[])).await;
         let page = match page {
             Ok(page) => page,
             Err(reason) => {
@@ -55,7 +55,7 @@ pub(crate) async fn deletions(app: &Arc<App>, order: &Order) -> Result<Vec<Order
         let mut calls = JoinSet::new();
         for name in answers.iter().filter(|entry| entry.1.is_ok()).map(|entry| entry.0.clone()) {
             let call =
-                call(Arc::clone(app), Arc::clone(&local), name.clone(), request(&cursor, order, &page));
+                call(Arc::clone(fleet), Arc::clone(&local), name.clone(), request(&cursor, order, &page));
             calls.spawn(async move { (name, call.await) });
         }
         answers.extend(calls.join_all().await);
@@ -75,7 +75,7 @@ fn request(cursor: &Cursor, order: &Order, page: &[u8]) -> Vec<u8> {
 }
 
 async fn call(
-    app: Arc<App>,
+    fleet: Arc<Fleet>,
     local: Arc<LocalMember>,
     name: String,
     request: Vec<u8>,
@@ -85,7 +85,7 @@ async fn call(
     let reply = tokio::select! {
         biased;
         reply = local.call_idempotent(replica, DRY_RUN_SERVICE, request, SCAN_TIMEOUT) => reply,
-        () = silence(&app, &name) => Err(CallError::Unreachable),
+        () = silence(&fleet, &name) => Err(CallError::Unreachable),
     };
     match reply.as_deref() {
         Ok([SUCCESS, result @ ..]) => Ok(result.to_vec()),
@@ -115,24 +115,29 @@ fn describe(order: &Order, member: String, answer: Result<Vec<u8>, String>) -> O
 
 /// Answers the request of the member `from`.
 pub(crate) async fn answer_dry_run(
-    app: &App,
+    fleet: &Fleet,
     local: &LocalMember,
     from: ReplicaId,
     request: &[u8],
 ) -> Vec<u8> {
-    match handle(app, local, from, request).await {
+    match handle(fleet, local, from, request).await {
         Ok(result) => [&[SUCCESS], &result[..]].concat(),
         Err(reason) => [&[FAILURE], reason.as_bytes()].concat(),
     }
 }
 
-async fn handle(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Result<Vec<u8>, String> {
+async fn handle(
+    fleet: &Fleet,
+    local: &LocalMember,
+    from: ReplicaId,
+    request: &[u8],
+) -> Result<Vec<u8>, String> {
     let malformed = || "the request is malformed".to_owned();
     let fields: Vec<&[u8]> = request.splitn(3, |byte| *byte == b'\n').collect();
     let [cursor, order_json, page] = fields[..] else { return Err(malformed()) };
     let cursor: Cursor = serde_json::from_slice(cursor).map_err(|_| malformed())?;
     let Admitted { order, role, path, options, node, .. } =
-        admit(app, local, from, order_json).map_err(|refusal| match refusal {
+        admit(fleet, local, from, order_json).map_err(|refusal| match refusal {
             Answer::Denied(reason) | Answer::Invalid(reason) | Answer::Unavailable(reason) => reason,
             Answer::Scanned { .. } | Answer::Holds | Answer::Accepts { .. } => malformed(),
         })?;
@@ -145,8 +150,8 @@ async fn handle(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8])
     let mut position = ListingPosition { listing: [0; 16], offset: cursor.offset };
     hasher.finalize_xof().fill(&mut position.listing);
     let result = match role {
-        Role::Source => app.swarms.list(&path, &options, position).await,
-        Role::Receiver if path.may_read => app.swarms.dry_run(&path, &options, position, page).await,
+        Role::Source => fleet.swarms.list(&path, &options, position).await,
+        Role::Receiver if path.may_read => fleet.swarms.dry_run(&path, &options, position, page).await,
         Role::Receiver => {
             return Err(format!("the export at {node} is write-only; listing needs --access read-write"));
         }

@@ -1,14 +1,13 @@
 //! Runs the hook of the export that holds an order's destination.
 use dwcp_fleet::order::{End, Ledger, Outcome, Report};
 
-use crate::app::App;
-use crate::fleet::rights;
+use crate::fleet::Fleet;
 use crate::hooks::Hook;
 
-pub(crate) fn hook(app: &App, ledger: &Ledger) -> Option<Hook> {
-    let mesh = app.mesh();
+pub(crate) fn hook(fleet: &Fleet, ledger: &Ledger) -> Option<Hook> {
+    let mesh = fleet.node.mesh();
     let order = &ledger.order;
-    let (export, below) = rights::covering(&mesh, order.into.path()?.as_bytes())?;
+    let (export, below) = crate::mesh::covering(&mesh, order.into.path()?.as_bytes())?;
     let event = if order.options.undone().is_some() { "revert" } else { "order" };
     let hook = Hook::of(export, below, &mesh.config.exports)?;
     let hook = hook.with("EVENT", event).with("ID", ledger.id.to_string());
@@ -16,12 +15,12 @@ pub(crate) fn hook(app: &App, ledger: &Ledger) -> Option<Hook> {
 }
 
 /// Runs the hook if there is one, and returns the end of a part whose tree is in place, with the hook's result.
-pub(crate) async fn run_hook(app: &App, ledger: &Ledger, arrived: End) -> End {
-    let failure = match hook(app, ledger) {
+pub(crate) async fn run_hook(fleet: &Fleet, ledger: &Ledger, arrived: End) -> End {
+    let failure = match hook(fleet, ledger) {
         Some(hook) => hook.run().await.err(),
         None => None,
     };
-    let at_ms = app.now().unix_ms;
+    let at_ms = fleet.node.now().unix_ms;
     let mut report = Report { has_hook_failed: failure.is_some(), hook_output: None, ..arrived.report };
     let Some(failure) = failure else {
         return End { outcome: Outcome::Done, at_ms, error: report.describe_omissions(), report, ..arrived }

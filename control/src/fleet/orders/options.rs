@@ -11,8 +11,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::error::OrderError;
+use crate::jobs::{SyncRecord, join_filters, join_safeguards, tree_options};
 use crate::swarm::PartOptions;
-use crate::transfers::jobs::{SyncRecord, join_filters, join_safeguards, tree_options};
 use crate::util::{clean, week_time};
 
 /// Converts a request's options for the record, and refuses those that do not apply. The caller records `delete` in the

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::order::{END_DOMAIN, Ledger, OrderId, Progress, Report, SignedEnd};
 
-use crate::app::App;
+use crate::fleet::Fleet;
 
 /// Publishes this node's progress in an order.
-pub(crate) fn publish_progress(app: &App, local: &LocalMember, ledger: &Ledger, progress: Progress) {
+pub(crate) fn publish_progress(fleet: &Fleet, local: &LocalMember, ledger: &Ledger, progress: Progress) {
     let id = ledger.id;
     let progress = Progress { created_ms: Some(ledger.order.created_ms), ..progress }
         .signed(id, |bytes| local.sign(END_DOMAIN, bytes));
-    let publish = |progress: &Progress| app.gossip.publish(&topic(id), progress);
+    let publish = |progress: &Progress| fleet.gossip.publish(&topic(id), progress);
     // If the fact is too large, the report arrives only with the record.
     let published =
         publish(&progress).or_else(|_| publish(&Progress { report: Report::default(), ..progress }));
@@ -21,34 +21,34 @@ pub(crate) fn publish_progress(app: &App, local: &LocalMember, ledger: &Ledger, 
     }
 }
 
-pub(crate) fn retract_progress(app: &App, id: OrderId) {
-    app.gossip.retract(&topic(id));
+pub(crate) fn retract_progress(fleet: &Fleet, id: OrderId) {
+    fleet.gossip.retract(&topic(id));
 }
 
 /// What each member reports about its part, by name. The values are untrusted.
-pub(crate) fn progress(app: &App, id: OrderId) -> BTreeMap<String, Progress> {
-    let ledger = app.orders.ledger(id);
-    let facts = app.gossip.facts::<Progress>(&topic(id)).into_iter();
+pub(crate) fn progress(fleet: &Fleet, id: OrderId) -> BTreeMap<String, Progress> {
+    let ledger = fleet.orders.ledger(id);
+    let facts = fleet.gossip.facts::<Progress>(&topic(id)).into_iter();
     let facts =
         facts.filter(|fact| ledger.as_ref().is_none_or(|ledger| concerns(fact.value.created_ms, ledger)));
     facts.map(|fact| (fact.member, Progress { age_ms: fact.age.as_millis() as u64, ..fact.value })).collect()
 }
 
 /// The ledger with the ends that are not recorded yet: this node's own, and those that it has received by gossip.
-pub(crate) fn with_unrecorded_ends(app: &App, recorded: &Ledger) -> Ledger {
+pub(crate) fn with_unrecorded_ends(fleet: &Fleet, recorded: &Ledger) -> Ledger {
     let mut ledger = recorded.clone();
     let (name, own) = {
-        let book = app.orders.lock();
+        let book = fleet.orders.lock();
         (book.name.clone(), book.own.ends.get(&ledger.id).cloned())
     };
     if let Some(end) = own {
         ledger.add_end(&name, end);
     }
-    let Some(local) = app.cluster.member().ok().filter(|_| !recorded.state().is_final()) else {
+    let Some(local) = fleet.cluster.member().ok().filter(|_| !recorded.state().is_final()) else {
         return ledger;
     };
     let roster = local.roster();
-    for fact in app.gossip.facts::<SignedEnd>(&topic(ledger.id)) {
+    for fact in fleet.gossip.facts::<SignedEnd>(&topic(ledger.id)) {
         if ledger.ends.contains_key(&fact.member) || !concerns(fact.value.created_ms, recorded) {
             continue;
         }
@@ -56,7 +56,7 @@ pub(crate) fn with_unrecorded_ends(app: &App, recorded: &Ledger) -> Ledger {
         let is_signed = |bytes: &[u8], signature: &[u8; 64]| {
             roster.is_signed_by(&member.fingerprint, END_DOMAIN, bytes, signature)
         };
-        let deleted_ms = app.orders.lock().deleted_ends.get(&(ledger.id, fact.member.clone())).copied();
+        let deleted_ms = fleet.orders.lock().deleted_ends.get(&(ledger.id, fact.member.clone())).copied();
         if let Some(end) = fact.value.verify(ledger.id, is_signed).filter(|end| Some(end.at_ms) > deleted_ms)
         {
             ledger.add_end(&fact.member, end);

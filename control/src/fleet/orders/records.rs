@@ -9,17 +9,17 @@ use dwcp_fleet::order::{
 
 use super::audit::audit;
 use super::error::OrderError;
-use crate::app::App;
+use crate::fleet::Fleet;
 
 /// Reads the records, unless the member has not caught up since its start. They may then be older than the journal.
 /// Returns whether it read them.
-pub(crate) async fn refresh(app: &App, local: &LocalMember) -> bool {
-    let _reading = app.orders.reading.lock().await;
+pub(crate) async fn refresh(fleet: &Fleet, local: &LocalMember) -> bool {
+    let _reading = fleet.orders.reading.lock().await;
     let (name, ledgers, rejected) = loop {
         let (records, roster) = (local.records(), local.roster());
         let name = roster.by_replica(local.me).map(|member| member.name.clone());
         let Some(name) = name.filter(|_| records.is_caught_up() && roster.is_caught_up) else { return false };
-        let (previous, members) = (app.orders.all(), Arc::clone(&roster));
+        let (previous, members) = (fleet.orders.all(), Arc::clone(&roster));
         let reading = tokio::task::spawn_blocking(move || read(&records, &members, &previous));
         let Ok((ledgers, rejected)) = reading.await else { return false };
         // The member publishes its roster after its records. With an older roster, a new member's part would fail.
@@ -28,7 +28,7 @@ pub(crate) async fn refresh(app: &App, local: &LocalMember) -> bool {
         }
     };
     let known = {
-        let mut book = app.orders.lock();
+        let mut book = fleet.orders.lock();
         book.name = name;
         book.replace_ledgers(ledgers);
         std::mem::replace(&mut book.rejected, rejected.clone())
@@ -36,9 +36,9 @@ pub(crate) async fn refresh(app: &App, local: &LocalMember) -> bool {
     let newest = known.last().map_or(0, |rejected| rejected.id);
     for Rejected { id, author, reason } in rejected.iter().filter(|it| it.id > newest).take(AUDITS_MAX) {
         tracing::warn!(component = "fleet", order = id, author, %reason, "ignoring an invalid order");
-        audit(app, Some(*id), author, 422, &format!("ignored: {reason}"));
+        audit(fleet, Some(*id), author, 422, &format!("ignored: {reason}"));
     }
-    app.orders.notify();
+    fleet.orders.notify();
     true
 }
 
@@ -91,8 +91,8 @@ pub(crate) fn selected(roster: &Roster, selector: &str) -> BTreeSet<String> {
 }
 
 /// Whether the member has caught up, and the cluster can decide commands.
-pub(crate) fn has_quorum(app: &App, local: &LocalMember) -> bool {
-    let is_failing = matches!(app.cluster.health(), Some(ClusterHealth::Failing(_)));
+pub(crate) fn has_quorum(fleet: &Fleet, local: &LocalMember) -> bool {
+    let is_failing = matches!(fleet.cluster.health(), Some(ClusterHealth::Failing(_)));
     local.records().is_caught_up() && !is_failing && missing_quorum(local).is_none()
 }
 
@@ -108,8 +108,8 @@ fn missing_quorum(local: &LocalMember) -> Option<String> {
 }
 
 /// This node's member, if it can write records. It waits briefly for a member that has just started.
-pub(crate) async fn writable_member(app: &App) -> Result<Arc<LocalMember>, OrderError> {
-    let local = app.cluster.member()?;
+pub(crate) async fn writable_member(fleet: &Fleet) -> Result<Arc<LocalMember>, OrderError> {
+    let local = fleet.cluster.member()?;
     let mut records = local.watch_records();
     let mut roster = local.watch_roster();
     // The member publishes its roster after its records.
@@ -124,7 +124,7 @@ pub(crate) async fn writable_member(app: &App) -> Result<Arc<LocalMember>, Order
     if let Some(reason) = missing_quorum(&local) {
         return Err(OrderError::Unavailable(WriteError::NoQuorum(reason).to_string()));
     }
-    if !is_caught_up || !refresh(app, &local).await {
+    if !is_caught_up || !refresh(fleet, &local).await {
         return Err(OrderError::Unavailable(
             "this member is still catching up with the cluster; retry".into(),
         ));

@@ -4,11 +4,11 @@ use dwcp_fleet::order::{Ledger, OrderId};
 
 use super::progress::progress;
 use super::standing::is_in_force;
-use crate::app::App;
 use crate::cluster::gossip::facts::SILENT_AFTER;
+use crate::fleet::Fleet;
 use crate::util::clean;
 
-pub(crate) fn describe_release(app: &App, ledger: &Ledger) -> Release {
+pub(crate) fn describe_release(fleet: &Fleet, ledger: &Ledger) -> Release {
     let order = &ledger.order;
     // An end may be known by gossip before it is recorded.
     let digest =
@@ -20,18 +20,18 @@ pub(crate) fn describe_release(app: &App, ledger: &Ledger) -> Release {
         source: format!("{}:{}", order.sources.join(","), order.from.path().unwrap_or_default()),
         created_at: Timestamp::from_unix_ms(order.created_ms),
         restores: order.options.release.restores.as_ref().map(|target| target.order),
-        halted: ledger.is_halted() && is_in_force(app, ledger.id),
-        rolled_back_by: rolled_back_by(app, ledger),
+        halted: ledger.is_halted() && is_in_force(fleet, ledger.id),
+        rolled_back_by: rolled_back_by(fleet, ledger),
     }
 }
 
 /// Why the sites of a release do not switch, or how far its waves have come.
-pub(crate) fn wave_notice(app: &App, ledger: &Ledger) -> Option<String> {
+pub(crate) fn wave_notice(fleet: &Fleet, ledger: &Ledger) -> Option<String> {
     let id = ledger.id;
     let plan = &ledger.order.options.release;
     let path = ledger.release_path()?;
     let failed = listed(&ledger.failed_hooks().collect::<Vec<_>>());
-    if let Some(rollback) = rolled_back_by(app, ledger) {
+    if let Some(rollback) = rolled_back_by(fleet, ledger) {
         let cause =
             if failed.is_empty() { String::new() } else { format!("the hook has failed at {failed}, and ") };
         return Some(format!("{cause}order {rollback} has rolled the release back"));
@@ -40,7 +40,7 @@ pub(crate) fn wave_notice(app: &App, ledger: &Ledger) -> Option<String> {
         return None;
     }
     if ledger.is_halted() {
-        let next = match app.orders.lock().rollback_errors.get(&id) {
+        let next = match fleet.orders.lock().rollback_errors.get(&id) {
             Some(error) => format!("It cannot be rolled back: {error}"),
             None if plan.auto_rollback => format!("{} rolls it back", ledger.author),
             None => format!(
@@ -50,11 +50,11 @@ pub(crate) fn wave_notice(app: &App, ledger: &Ledger) -> Option<String> {
         };
         return Some(format!("the hook has failed at {failed}, so no further site switches. {next}"));
     }
-    if let Some(at_ms) = plan.switch_at_ms.filter(|at_ms| *at_ms > app.now().unix_ms) {
+    if let Some(at_ms) = plan.switch_at_ms.filter(|at_ms| *at_ms > fleet.node.now().unix_ms) {
         return Some(format!("the sites switch at {}", Timestamp::from_unix_ms(at_ms)));
     }
     let step = ledger.current_step().filter(|step| step.percent < 100 && !ledger.state().is_final())?;
-    let lost = lost_sites(app, ledger);
+    let lost = lost_sites(fleet, ledger);
     if lost.len() > ledger.terms.wave.accepted_losses.into() {
         return Some(format!(
             "the waves wait, because {} became unreachable while switching; `dwcp orders resume {id}` goes on",
@@ -72,8 +72,8 @@ pub(crate) fn wave_notice(app: &App, ledger: &Ledger) -> Option<String> {
 }
 
 /// The unfinished sites that became unreachable after they began to switch.
-pub(crate) fn lost_sites<'a>(app: &App, ledger: &'a Ledger) -> Vec<&'a str> {
-    let progress = progress(app, ledger.id);
+pub(crate) fn lost_sites<'a>(fleet: &Fleet, ledger: &'a Ledger) -> Vec<&'a str> {
+    let progress = progress(fleet, ledger.id);
     let is_lost = |name: &&str| {
         progress
             .get(*name)
@@ -83,8 +83,8 @@ pub(crate) fn lost_sites<'a>(app: &App, ledger: &'a Ledger) -> Vec<&'a str> {
 }
 
 /// Any member could name an order as undone, so that counts only once the order has ended.
-fn rolled_back_by(app: &App, ledger: &Ledger) -> Option<OrderId> {
-    let book = app.orders.lock();
+fn rolled_back_by(fleet: &Fleet, ledger: &Ledger) -> Option<OrderId> {
+    let book = fleet.orders.lock();
     let later = book.archive.range(ledger.id..).chain(book.ledgers.range(ledger.id..));
     let undoing = later.filter(|(_, later)| later.order.options.undone() == Some(ledger.id));
     undoing.map(|(id, _)| *id).min().filter(|_| !ledger.is_open())

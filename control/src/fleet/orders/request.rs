@@ -10,13 +10,13 @@ use dwcp_fleet::rollout::Step;
 use super::error::OrderError;
 use super::options::{recorded_options, recorded_safeguards};
 use super::records::selected;
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::util::clean;
 
 /// The order that a request asks for. Its size and time are filled in when it is prepared.
-pub(crate) fn resolve(app: &App, request: &SafeguardedOrderRequest) -> Result<Order, OrderError> {
-    let deadline_ms = request.by.as_deref().map(|text| parse_deadline(app, text)).transpose()?;
-    let roster = app.cluster.member()?.roster();
+pub(crate) fn resolve(fleet: &Fleet, request: &SafeguardedOrderRequest) -> Result<Order, OrderError> {
+    let deadline_ms = request.by.as_deref().map(|text| parse_deadline(fleet, text)).transpose()?;
+    let roster = fleet.cluster.member()?.roster();
     check_name(&roster, &request.source)?;
     let selector = parse_selector(&roster, &request.to)?;
     if request.ready_percent.is_some() && !request.atomic {
@@ -24,7 +24,7 @@ pub(crate) fn resolve(app: &App, request: &SafeguardedOrderRequest) -> Result<Or
     }
     let watched = request.watch.then(Watched::default);
     let receivers = receivers(&roster, &selector, &request.source)?;
-    let release = release_plan(app, &request.release, &roster, &receivers)?;
+    let release = release_plan(fleet, &request.release, &roster, &receivers)?;
     let options = Options {
         keep: (request.keep || request.watch || release.needs_keep())
             .then_some(Keep { to: selector, watched }),
@@ -61,7 +61,7 @@ pub(crate) fn resolve(app: &App, request: &SafeguardedOrderRequest) -> Result<Or
 }
 
 fn release_plan(
-    app: &App,
+    fleet: &Fleet,
     options: &ReleaseOptions,
     roster: &Roster,
     receivers: &[String],
@@ -80,7 +80,7 @@ fn release_plan(
         steps.extend(canaries.iter().map(|_| 1).chain([100]).map(|percent| Step { percent, soak_s: 0 }));
     }
     let switch_at_ms =
-        options.switch_at.as_deref().map(|text| local_clock(app).parse_deadline(text)).transpose();
+        options.switch_at.as_deref().map(|text| local_clock(fleet).parse_deadline(text)).transpose();
     Ok(ReleasePlan {
         name: options.name.clone(),
         steps,
@@ -134,12 +134,12 @@ fn catching_up() -> OrderError {
 }
 
 /// Parses a deadline in this node's time zone.
-pub(crate) fn parse_deadline(app: &App, text: &str) -> Result<u64, OrderError> {
-    local_clock(app).parse_deadline(text).map_err(|error| OrderError::Invalid(format!("by: {error}")))
+pub(crate) fn parse_deadline(fleet: &Fleet, text: &str) -> Result<u64, OrderError> {
+    local_clock(fleet).parse_deadline(text).map_err(|error| OrderError::Invalid(format!("by: {error}")))
 }
 
-fn local_clock(app: &App) -> LocalClock {
-    LocalClock { now_ms: app.now().unix_ms, utc_offset_s: dwcp_sys::clock::utc_offset_s }
+fn local_clock(fleet: &Fleet) -> LocalClock {
+    LocalClock { now_ms: fleet.node.now().unix_ms, utc_offset_s: dwcp_sys::clock::utc_offset_s }
 }
 
 pub(crate) fn priority(priority: dwcp_api::Priority) -> Priority {

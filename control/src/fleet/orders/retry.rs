@@ -5,25 +5,25 @@ use dwcp_fleet::order::{Ledger, Options, Order, OrderId, Purpose, Terms, retryab
 use super::error::OrderError;
 use super::progress::with_unrecorded_ends;
 use super::standing::is_in_force;
-use crate::app::App;
+use crate::fleet::Fleet;
 
 /// The order that repeats the order `id` for the receivers that lack its data.
-pub(crate) fn retry(app: &App, id: OrderId) -> Result<Order, OrderError> {
+pub(crate) fn retry(fleet: &Fleet, id: OrderId) -> Result<Order, OrderError> {
     // A standing order waits for an absent member indefinitely, so its failed receivers cannot wait for its end.
-    let is_standing = is_in_force(app, id);
-    let ledger = if is_standing { known(app, id)? } else { ended(app, id)? };
+    let is_standing = is_in_force(fleet, id);
+    let ledger = if is_standing { known(fleet, id)? } else { ended(fleet, id)? };
     if ledger.order.purpose != Purpose::Copy {
         let text = format!("order {id} moves a data set; repeat its command, or let the holders repair it");
         return Err(OrderError::Invalid(text));
     }
     // No export confines an author's own absolute paths, so a new author could gain rights that the first one lacked.
     let paths = [ledger.order.from.path(), ledger.order.into.path(), ledger.order.options.base.as_deref()];
-    let is_author = app.orders.lock().name == ledger.author;
+    let is_author = fleet.orders.lock().name == ledger.author;
     if !is_author && paths.into_iter().flatten().any(|path| path.starts_with('/')) {
         let text = format!("order {id} has an absolute path; retry it at its author, {}", ledger.author);
         return Err(OrderError::Invalid(text));
     }
-    let mut receivers = members(app, retryable_receivers(&ledger, &app.orders.all()))?;
+    let mut receivers = members(fleet, retryable_receivers(&ledger, &fleet.orders.all()))?;
     receivers.retain(|name| ledger.state().is_final() || ledger.ends.contains_key(name));
     if receivers.is_empty() {
         return Err(OrderError::Finished(format!(
@@ -39,13 +39,13 @@ pub(crate) fn retry(app: &App, id: OrderId) -> Result<Order, OrderError> {
     })
 }
 
-fn known(app: &App, id: OrderId) -> Result<Ledger, OrderError> {
-    let recorded = app.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
-    Ok(with_unrecorded_ends(app, &recorded))
+fn known(fleet: &Fleet, id: OrderId) -> Result<Ledger, OrderError> {
+    let recorded = fleet.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
+    Ok(with_unrecorded_ends(fleet, &recorded))
 }
 
-fn ended(app: &App, id: OrderId) -> Result<Ledger, OrderError> {
-    let ledger = known(app, id)?;
+fn ended(fleet: &Fleet, id: OrderId) -> Result<Ledger, OrderError> {
+    let ledger = known(fleet, id)?;
     if !ledger.state().is_final() {
         return Err(OrderError::Conflict(format!(
             "order {id} has not ended; wait for it, or `dwcp orders cancel {id}`"
@@ -55,8 +55,8 @@ fn ended(app: &App, id: OrderId) -> Result<Ledger, OrderError> {
 }
 
 /// The names that are still members.
-fn members(app: &App, mut names: Vec<String>) -> Result<Vec<String>, OrderError> {
-    let roster = app.cluster.member()?.roster();
+fn members(fleet: &Fleet, mut names: Vec<String>) -> Result<Vec<String>, OrderError> {
+    let roster = fleet.cluster.member()?.roster();
     names.retain(|name| roster.by_name(name).is_some());
     Ok(names)
 }

@@ -6,19 +6,18 @@ use dwcp_cluster::Roster;
 use dwcp_fleet::order::{Ledger, Order, Role};
 
 use super::error::OrderError;
-use crate::app::App;
 use crate::cluster::gossip::facts::SILENT_AFTER;
-use crate::fleet::deadlines;
+use crate::fleet::{Fleet, deadlines};
 
 /// Refuses an order if one of its receivers could never connect to a participant that has the data.
-pub(super) async fn check_routes(app: &App, order: &Order) -> Result<(), OrderError> {
+pub(super) async fn check_routes(fleet: &Fleet, order: &Order) -> Result<(), OrderError> {
     // Most sites of a rollback need no data.
     if order.options.undone().is_some() {
         return Ok(());
     }
     let deadline = Instant::now() + RELAY_DELAY_MAX;
     loop {
-        let Some(reason) = missing_relay(app, order) else { return Ok(()) };
+        let Some(reason) = missing_relay(fleet, order) else { return Ok(()) };
         // The operator may have just configured a relay, whose offer travels by gossip.
         if Instant::now() >= deadline {
             return Err(OrderError::Unsupported(reason));
@@ -29,8 +28,8 @@ pub(super) async fn check_routes(app: &App, order: &Order) -> Result<(), OrderEr
 
 /// Why this node cannot take `role` in an order. Release 0.2.0 does not accept a member without a data address as a peer.
 /// Each participant checks this for itself, because the author may run that release too.
-pub(super) fn older_partner(app: &App, roster: &Roster, order: &Order, role: Role) -> Option<String> {
-    let mesh = app.mesh();
+pub(super) fn older_partner(fleet: &Fleet, roster: &Roster, order: &Order, role: Role) -> Option<String> {
+    let mesh = fleet.node.mesh();
     let local = mesh.local().filter(|local| local.roles.dials_out)?;
     let partners = if role == Role::Source { &order.receivers } else { &order.sources };
     let mut members = partners.iter().filter_map(|name| roster.by_name(name));
@@ -42,37 +41,37 @@ pub(super) fn older_partner(app: &App, roster: &Roster, order: &Order, role: Rol
 }
 
 /// Why this node's part as a receiver has made no progress for `stalled`, if a route is the cause.
-pub(crate) fn route_error(app: &App, ledger: &Ledger, stalled: Duration) -> Option<String> {
+pub(crate) fn route_error(fleet: &Fleet, ledger: &Ledger, stalled: Duration) -> Option<String> {
     // A lost lane is usually replaced before that.
     if stalled < STALLED_MIN {
         return None;
     }
-    let mesh = app.mesh();
+    let mesh = fleet.node.mesh();
     // The relay may have been turned off since the submission.
     if mesh.local()?.roles.dials_out
-        && let Some(reason) = missing_relay(app, &ledger.order)
+        && let Some(reason) = missing_relay(fleet, &ledger.order)
     {
         return Some(reason);
     }
     // The order already shows a participant that is down.
-    let ages = app.gossip.ages();
+    let ages = fleet.gossip.ages();
     let running = ledger.swarm().filter(|name| ages.get(*name).is_some_and(|age| *age < SILENT_AFTER));
     let peers = running.filter_map(|name| mesh.peer_name(&mesh.member_named(name)?.fingerprint));
-    let since_ms = app.now().unix_ms.saturating_sub(stalled.min(ERROR_AGE_MAX).as_millis() as u64);
-    let state = app.lock();
+    let since_ms = fleet.node.now().unix_ms.saturating_sub(stalled.min(ERROR_AGE_MAX).as_millis() as u64);
+    let state = fleet.node.lock();
     let errors = peers.filter_map(|peer| Some((peer, state.peers.error_since(peer, since_ms)?)));
     errors.map(|(peer, error)| format!("no data arrives from {peer}: {error}")).next()
 }
 
 /// The message for an order in which a receiver and all participants that could serve it only dial out.
-fn missing_relay(app: &App, order: &Order) -> Option<String> {
-    let mesh = app.mesh();
+fn missing_relay(fleet: &Fleet, order: &Order) -> Option<String> {
+    let mesh = fleet.node.mesh();
     let dials_out = |name: &&String| mesh.member_named(name).is_some_and(|member| member.roles.dials_out);
     if mesh.membership().has_relay() || !order.sources.iter().all(|source| dials_out(&source)) {
         return None;
     }
     let (source, receiver) = (order.sources.first()?, order.receivers.iter().find(dials_out)?);
-    let mut forwarders = deadlines::members(app).into_iter().filter(|member| member.report.forwards);
+    let mut forwarders = deadlines::members(fleet).into_iter().filter(|member| member.report.forwards);
     if forwarders.any(|member| order.receivers.contains(&member.name) && !dials_out(&&member.name)) {
         return None;
     }

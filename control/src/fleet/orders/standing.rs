@@ -16,23 +16,23 @@ use super::error::OrderError;
 use super::options::parse;
 use super::records::{refresh, writable_member};
 use super::submit::{random_key, record};
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::swarm::Scan;
 
 /// Whether an order is in force. The archive may have a copy from before its cancellation, so only the records count.
-pub(crate) fn is_in_force(app: &App, id: OrderId) -> bool {
-    app.orders.ledgers().get(&id).is_some_and(|ledger| ledger.is_in_force())
+pub(crate) fn is_in_force(fleet: &Fleet, id: OrderId) -> bool {
+    fleet.orders.ledgers().get(&id).is_some_and(|ledger| ledger.is_in_force())
 }
 
 /// Explains a standing order whose state alone would mislead.
-pub(crate) fn standing_notice(app: &App, ledger: &Ledger) -> Option<String> {
+pub(crate) fn standing_notice(fleet: &Fleet, ledger: &Ledger) -> Option<String> {
     ledger.order.options.keep.as_ref()?;
-    if let Some(reason) = suspension(app, ledger) {
+    if let Some(reason) = suspension(fleet, ledger) {
         return Some(format!("its watch is suspended: {reason}"));
     }
     let state = ledger.state();
     // A pause changes the state only while a receiver is unfinished.
-    if state.is_final() && ledger.terms.intent == Intent::Pause && is_in_force(app, ledger.id) {
+    if state.is_final() && ledger.terms.intent == Intent::Pause && is_in_force(fleet, ledger.id) {
         return Some(format!(
             "it is paused, and sends nothing more until `dwcp orders resume {}`",
             ledger.id
@@ -41,14 +41,14 @@ pub(crate) fn standing_notice(app: &App, ledger: &Ledger) -> Option<String> {
     if state != State::Cancelled {
         return None;
     }
-    let ledgers = app.orders.ledgers();
+    let ledgers = fleet.orders.ledgers();
     Some(format!("order {} has replaced it", replacement(ledger, &ledgers)?.id))
 }
 
 /// Why the author no longer follows the changes of a watched source.
-fn suspension(app: &App, ledger: &Ledger) -> Option<String> {
-    let first = ledger.first_version().filter(|_| is_in_force(app, ledger.id))?;
-    let fact = app
+fn suspension(fleet: &Fleet, ledger: &Ledger) -> Option<String> {
+    let first = ledger.first_version().filter(|_| is_in_force(fleet, ledger.id))?;
+    let fact = fleet
         .gossip
         .facts::<String>(&suspension_topic(first))
         .into_iter()
@@ -57,9 +57,9 @@ fn suspension(app: &App, ledger: &Ledger) -> Option<String> {
 }
 
 /// Tells all members whether the watch whose first version is the order `first` is suspended, and why.
-pub(crate) fn publish_suspension(app: &App, first: OrderId, reason: Option<&str>) {
-    let Some(reason) = reason else { return app.gossip.retract(&suspension_topic(first)) };
-    if let Err(error) = app
+pub(crate) fn publish_suspension(fleet: &Fleet, first: OrderId, reason: Option<&str>) {
+    let Some(reason) = reason else { return fleet.gossip.retract(&suspension_topic(first)) };
+    if let Err(error) = fleet
         .gossip
         .publish(&suspension_topic(first), &&reason[..reason.floor_char_boundary(SUSPENSION_BYTES_MAX)])
     {
@@ -72,20 +72,20 @@ fn suspension_topic(first: OrderId) -> String {
 }
 
 /// The version in force of the watched source that the order `id` has sent, if there is one.
-pub(crate) fn current_version(app: &App, id: OrderId) -> Option<Arc<Ledger>> {
-    let known = app.orders.ledger(id);
+pub(crate) fn current_version(fleet: &Fleet, id: OrderId) -> Option<Arc<Ledger>> {
+    let known = fleet.orders.ledger(id);
     // The archive may have dropped the order. Later versions still name it if it was the first.
     let first = known.as_ref().map_or(Some(id), |known| known.first_version())?;
     // Any member could name that first version in an order of its own.
-    let author = known.map_or_else(|| app.orders.lock().name.clone(), |known| known.author.clone());
+    let author = known.map_or_else(|| fleet.orders.lock().name.clone(), |known| known.author.clone());
     let is_current =
         |it: &&Arc<Ledger>| it.is_in_force() && it.author == author && it.first_version() == Some(first);
-    app.orders.ledgers().values().rfind(is_current).cloned()
+    fleet.orders.ledgers().values().rfind(is_current).cloned()
 }
 
 /// Adds the cancellation of the orders that `order` replaces to the write of its record.
 pub(super) async fn cancel_replaced(
-    app: &App,
+    fleet: &Fleet,
     local: &LocalMember,
     order: &Order,
     write: &mut RecordWrite,
@@ -95,17 +95,17 @@ pub(super) async fn cancel_replaced(
     }
     // The ledgers must be at least as new as the versions in the conditions.
     let records = local.records();
-    refresh(app, local).await;
+    refresh(fleet, local).await;
     if let Some(first) = order.watched().and_then(|watched| watched.first) {
-        let current = current_version(app, first).ok_or_else(|| cancelled(first))?;
+        let current = current_version(fleet, first).ok_or_else(|| cancelled(first))?;
         if current.terms.intent == Intent::Pause {
             return Err(OrderError::Conflict(format!("order {} is paused", current.id)));
         }
         // A next version must not undo a cancellation, which the owner key may write to the record of any member.
         write.conditions.push(Condition::Table { table: PARTS, version: records.table_version(PARTS) });
     }
-    let name = app.orders.lock().name.clone();
-    let ledgers = app.orders.ledgers();
+    let name = fleet.orders.lock().name.clone();
+    let ledgers = fleet.orders.ledgers();
     for replaced in replaced_by(order, &name, &ledgers) {
         let id = RecordId::new(PARTS, local.fingerprint(), change_key(replaced.id));
         // A concurrent next version writes this record too, and must be replaced instead.
@@ -119,12 +119,12 @@ pub(super) async fn cancel_replaced(
 }
 
 /// Completes the first order of a watched source, and checks that the source can be watched.
-pub(super) async fn with_stamp(app: &App, mut order: Order) -> Result<Order, OrderError> {
+pub(super) async fn with_stamp(fleet: &Fleet, mut order: Order) -> Result<Order, OrderError> {
     if order.watched().is_none() {
         return Ok(order);
     }
-    watch_request(app, &order)?.check_watch().map_err(OrderError::Invalid)?;
-    let scan = scan(app, &order).await?;
+    watch_request(fleet, &order)?.check_watch().map_err(OrderError::Invalid)?;
+    let scan = scan(fleet, &order).await?;
     if !scan.is_directory {
         return Err(OrderError::Invalid(
             "--watch needs a directory; select a file in it with --include".into(),
@@ -137,10 +137,10 @@ pub(super) async fn with_stamp(app: &App, mut order: Order) -> Result<Order, Ord
 /// Submits the next version of a watched source, unless the version in force is current. Returns the new order's ID.
 ///
 /// The receivers are not asked, because one that refuses or cannot take part must not hold up the others.
-pub(crate) async fn next_version(app: &Arc<App>, first: OrderId) -> Result<Option<OrderId>, OrderError> {
-    let local = writable_member(app).await?;
-    let current = current_version(app, first).ok_or_else(|| cancelled(first))?;
-    let scan = scan(app, &current.order).await?;
+pub(crate) async fn next_version(fleet: &Arc<Fleet>, first: OrderId) -> Result<Option<OrderId>, OrderError> {
+    let local = writable_member(fleet).await?;
+    let current = current_version(fleet, first).ok_or_else(|| cancelled(first))?;
+    let scan = scan(fleet, &current.order).await?;
     let is_unchanged = current.order.watched().is_some_and(|watched| watched.stamp == scan.stamp);
     if is_unchanged && current.keeps_parts() {
         return Ok(None);
@@ -149,19 +149,19 @@ pub(crate) async fn next_version(app: &Arc<App>, first: OrderId) -> Result<Optio
         bytes: scan.bytes,
         entries: scan.files,
         coded_thousandths: scan.coded_thousandths,
-        created_ms: app.now().unix_ms,
+        created_ms: fleet.node.now().unix_ms,
         terms: Terms { priority: current.terms.priority, ..Terms::default() },
         ..current.order.clone()
     };
     set_version(&mut order, Watched { first: Some(first), stamp: scan.stamp });
     // The selector may match no member at present.
     order.check(&current.author)?;
-    Ok(Some(record(app, &local, &random_key()?, &order).await?.id))
+    Ok(Some(record(fleet, &local, &random_key()?, &order).await?.id))
 }
 
 /// The transfer whose source and filters are those of a watched order, for the watcher. It is never sent.
-pub(crate) fn watch_request(app: &App, order: &Order) -> Result<SafeguardedRequest, OrderError> {
-    let source = source_access(app, order)?.data;
+pub(crate) fn watch_request(fleet: &Fleet, order: &Order) -> Result<SafeguardedRequest, OrderError> {
+    let source = source_access(fleet, order)?.data;
     let absolute = source.export.unwrap_or_default().join(OsStr::from_bytes(&source.path));
     let path = |bytes: &[u8]| PathText::new(bytes).map_err(|error| OrderError::Invalid(error.to_string()));
     let recorded: TransferOptions = parse(&order.options.transfer).map_err(OrderError::Invalid)?;
@@ -179,22 +179,22 @@ pub(crate) fn watch_request(app: &App, order: &Order) -> Result<SafeguardedReque
     Ok(request)
 }
 
-async fn scan(app: &App, order: &Order) -> Result<Scan, OrderError> {
-    let access = source_access(app, order)?;
-    app.swarms.scan(&access.data, &access.options).await.map_err(|error| match error.code {
+async fn scan(fleet: &Fleet, order: &Order) -> Result<Scan, OrderError> {
+    let access = source_access(fleet, order)?;
+    fleet.swarms.scan(&access.data, &access.options).await.map_err(|error| match error.code {
         ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout => OrderError::Unavailable(error.text),
         _ => OrderError::Invalid(error.text),
     })
 }
 
 /// The source of a watched order, whose author is this node.
-fn source_access(app: &App, order: &Order) -> Result<Access, OrderError> {
-    let mesh = app.mesh();
+fn source_access(fleet: &Fleet, order: &Order) -> Result<Access, OrderError> {
+    let mesh = fleet.node.mesh();
     let unknown =
         || OrderError::Unavailable("this member is still catching up with the cluster; retry".into());
     let author = mesh.local().ok_or_else(unknown)?;
     // With an ID, the check is that of a running order. A path in an export does not depend on the ID's value.
-    access(app, author, Some(0), order, Role::Source).map_err(|refusal| OrderError::Denied(vec![refusal]))
+    access(fleet, author, Some(0), order, Role::Source).map_err(|refusal| OrderError::Denied(vec![refusal]))
 }
 
 fn set_version(order: &mut Order, version: Watched) {

@@ -16,38 +16,37 @@ use super::release_status::{describe_release, wave_notice};
 use super::standing::{is_in_force, standing_notice};
 use super::submit::RANDOM_KEY_PREFIX;
 use super::support::announcers;
-use crate::app::App;
 use crate::cluster::gossip::facts::SILENT_AFTER;
-use crate::fleet::deadlines;
+use crate::fleet::{Fleet, deadlines};
 use crate::util::clean;
 
 /// One order, from the records or the archive.
-pub(crate) fn status(app: &App, id: OrderId) -> Option<dwcp_api::Order> {
-    Some(describe(app, app.orders.ledger(id)?.as_ref(), &app.gossip.ages()))
+pub(crate) fn status(fleet: &Fleet, id: OrderId) -> Option<dwcp_api::Order> {
+    Some(describe(fleet, fleet.orders.ledger(id)?.as_ref(), &fleet.gossip.ages()))
 }
 
 /// All orders: the open ones, then the others, each group with the newest first. Orders are described as the
 /// iterator advances, so a caller that needs only the first few does not pay for the archive.
-pub(crate) fn list(app: &App) -> impl Iterator<Item = dwcp_api::Order> {
-    let mut ledgers: Vec<_> = app.orders.all().into_values().rev().collect();
-    ledgers.sort_by_cached_key(|ledger| ledger.state().is_final() && !is_in_force(app, ledger.id));
-    let ages = app.gossip.ages();
-    ledgers.into_iter().map(move |ledger| describe(app, &ledger, &ages))
+pub(crate) fn list(fleet: &Fleet) -> impl Iterator<Item = dwcp_api::Order> {
+    let mut ledgers: Vec<_> = fleet.orders.all().into_values().rev().collect();
+    ledgers.sort_by_cached_key(|ledger| ledger.state().is_final() && !is_in_force(fleet, ledger.id));
+    let ages = fleet.gossip.ages();
+    ledgers.into_iter().map(move |ledger| describe(fleet, &ledger, &ages))
 }
 
-fn describe(app: &App, recorded: &Ledger, ages: &BTreeMap<String, Duration>) -> dwcp_api::Order {
-    let ledger = with_unrecorded_ends(app, recorded);
-    let stale_s = app.orders.lock().stale_s();
-    let (progress, etas) = (&progress(app, ledger.id), &deadlines::receiver_etas(app, ledger.id));
-    let announcers = is_in_force(app, ledger.id).then(|| announcers(app));
+fn describe(fleet: &Fleet, recorded: &Ledger, ages: &BTreeMap<String, Duration>) -> dwcp_api::Order {
+    let ledger = with_unrecorded_ends(fleet, recorded);
+    let stale_s = fleet.orders.lock().stale_s();
+    let (progress, etas) = (&progress(fleet, ledger.id), &deadlines::receiver_etas(fleet, ledger.id));
+    let announcers = is_in_force(fleet, ledger.id).then(|| announcers(fleet));
     let order = View { state: ledger.state(), ledger: &ledger, recorded, progress, ages, etas, announcers }
-        .order(stale_s, deadlines::outlook(app, &ledger));
-    let obstacle = crate::fleet::placement::fetch_obstacle(app, &ledger);
+        .order(stale_s, deadlines::outlook(fleet, &ledger));
+    let obstacle = crate::fleet::placement::fetch_obstacle(fleet, &ledger);
     let notice = obstacle
         .map(|obstacle| obstacle.text)
-        .or_else(|| wave_notice(app, &ledger))
-        .or_else(|| standing_notice(app, &ledger));
-    let release = ledger.order.options.atomic.map(|_| describe_release(app, &ledger));
+        .or_else(|| wave_notice(fleet, &ledger))
+        .or_else(|| standing_notice(fleet, &ledger));
+    let release = ledger.order.options.atomic.map(|_| describe_release(fleet, &ledger));
     dwcp_api::Order { notice: notice.or(order.notice), release, ..order }
 }
 

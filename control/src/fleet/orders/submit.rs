@@ -12,7 +12,7 @@ use super::records::{refresh, writable_member};
 use super::routes::check_routes;
 use super::standing;
 use super::support::{announcers, check_understood};
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::deadlines::{self, Admission};
 
 /// A request to record an order.
@@ -33,41 +33,41 @@ pub(crate) struct Submitted {
 }
 
 /// Records an order. When this returns, `app.orders` has its ledger.
-pub(crate) async fn submit(app: &Arc<App>, submission: Submission) -> Result<Submitted, OrderError> {
+pub(crate) async fn submit(fleet: &Arc<Fleet>, submission: Submission) -> Result<Submitted, OrderError> {
     let Submission { order, key } = submission;
-    let local = writable_member(app).await?;
+    let local = writable_member(fleet).await?;
     let key = key.map_or_else(random_key, Ok)?;
-    if let Some(submitted) = replayed(app, &key, &order)? {
+    if let Some(submitted) = replayed(fleet, &key, &order)? {
         return Ok(submitted);
     }
-    check_limit(app)?;
-    let order = standing::with_stamp(app, prepare(app, order).await?).await?;
-    record(app, &local, &key, &order).await
+    check_limit(fleet)?;
+    let order = standing::with_stamp(fleet, prepare(fleet, order).await?).await?;
+    record(fleet, &local, &key, &order).await
 }
 
 /// Records an order that is already prepared. It retries if a concurrent write invalidates a condition.
 pub(super) async fn record(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     local: &LocalMember,
     key: &str,
     order: &Order,
 ) -> Result<Submitted, OrderError> {
     let mut attempts = 1;
     loop {
-        let Admission { quoted, mut write } = deadlines::admit(app, order).await?;
-        standing::cancel_replaced(app, local, order, &mut write).await?;
+        let Admission { quoted, mut write } = deadlines::admit(fleet, order).await?;
+        standing::cancel_replaced(fleet, local, order, &mut write).await?;
         let quoted = Order { terms: Terms { quote: quoted, ..order.terms }, ..order.as_recorded() };
         // Other submissions may have taken the last slots during the scan.
-        check_limit(app)?;
-        let was_in_doubt = mark_in_doubt(app, key).await;
+        check_limit(fleet)?;
+        let was_in_doubt = mark_in_doubt(fleet, key).await;
         let result = commit(local, key, &quoted, write).await;
         if !was_in_doubt && !matches!(result, Ok(_) | Err(WriteError::InDoubt(_))) {
-            app.orders.lock().own.in_doubt.remove(key);
+            fleet.orders.lock().own.in_doubt.remove(key);
         }
-        refresh(app, local).await;
-        deadlines::refresh_outlooks(app).await;
+        refresh(fleet, local).await;
+        deadlines::refresh_outlooks(fleet).await;
         match result {
-            Ok(id) if app.orders.ledger(id).is_some() => return Ok(Submitted { id, is_replay: false }),
+            Ok(id) if fleet.orders.ledger(id).is_some() => return Ok(Submitted { id, is_replay: false }),
             // A concurrent submission took the last free slot. The record becomes valid if another order ends before
             // this node has deleted it.
             Ok(id) => {
@@ -75,7 +75,7 @@ pub(super) async fn record(
                 return Err(OrderError::InDoubt(format!("order {id} is recorded but may not run: {reason}")));
             }
             Err(WriteError::Conflict) => {
-                if let Some(submitted) = replayed(app, key, order)? {
+                if let Some(submitted) = replayed(fleet, key, order)? {
                     return Ok(submitted);
                 }
                 if attempts == ATTEMPTS_MAX {
@@ -90,18 +90,19 @@ pub(super) async fn record(
 
 /// Stores a client's key before its order is written, so that a repeated request is not refused while that write may
 /// still be applied. Returns whether the key was in doubt already.
-async fn mark_in_doubt(app: &App, key: &str) -> bool {
+async fn mark_in_doubt(fleet: &Fleet, key: &str) -> bool {
     if key.starts_with(RANDOM_KEY_PREFIX) {
         return false;
     }
-    let was_in_doubt = app.orders.lock().own.mark_in_doubt(key, app.now().unix_ms);
-    app.orders.save().await;
+    let was_in_doubt = fleet.orders.lock().own.mark_in_doubt(key, fleet.node.now().unix_ms);
+    fleet.orders.save().await;
     was_in_doubt
 }
 
 /// Replaces the refusal of a request if an earlier request with the same key may still create the order.
-pub(crate) fn unless_in_doubt(app: &App, key: Option<&str>, error: OrderError) -> OrderError {
-    let is_in_doubt = key.is_some_and(|key| app.orders.lock().own.is_in_doubt(key, app.now().unix_ms));
+pub(crate) fn unless_in_doubt(fleet: &Fleet, key: Option<&str>, error: OrderError) -> OrderError {
+    let is_in_doubt =
+        key.is_some_and(|key| fleet.orders.lock().own.is_in_doubt(key, fleet.node.now().unix_ms));
     if !is_in_doubt || matches!(error, OrderError::InDoubt(_)) {
         return error;
     }
@@ -124,9 +125,9 @@ async fn commit(
 }
 
 /// The order that this node has already submitted with `key`, if any.
-pub(crate) fn replayed(app: &App, key: &str, order: &Order) -> Result<Option<Submitted>, OrderError> {
-    let name = app.orders.lock().name.clone();
-    let ledgers = app.orders.all();
+pub(crate) fn replayed(fleet: &Fleet, key: &str, order: &Order) -> Result<Option<Submitted>, OrderError> {
+    let name = fleet.orders.lock().name.clone();
+    let ledgers = fleet.orders.all();
     match ledgers.values().rfind(|ledger| ledger.author == name && ledger.key == key) {
         None => Ok(None),
         Some(first) if first.order.is_same_request(order) => {
@@ -139,8 +140,8 @@ pub(crate) fn replayed(app: &App, key: &str, order: &Order) -> Result<Option<Sub
     }
 }
 
-fn check_limit(app: &App) -> Result<(), OrderError> {
-    let book = app.orders.lock();
+fn check_limit(fleet: &Fleet) -> Result<(), OrderError> {
+    let book = fleet.orders.lock();
     let running = book.ledgers.values().filter(|it| it.author == book.name && it.is_open());
     if running.count() >= RUNNING_PER_AUTHOR_MAX {
         return Err(OrderError::Unavailable(format!("the order is refused: {}", Invalid::TooManyOrders)));
@@ -157,22 +158,22 @@ pub(super) fn random_key() -> Result<String, OrderError> {
 }
 
 /// Validates an order, asks all participants for rights and disk space, and fills in its size and time.
-async fn prepare(app: &Arc<App>, order: Order) -> Result<Order, OrderError> {
-    prepare_with_warnings(app, order).await.map(|(order, _)| order)
+async fn prepare(fleet: &Arc<Fleet>, order: Order) -> Result<Order, OrderError> {
+    prepare_with_warnings(fleet, order).await.map(|(order, _)| order)
 }
 
 /// As [`prepare`], and also returns what would make receivers wait.
 pub(crate) async fn prepare_with_warnings(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     order: Order,
 ) -> Result<(Order, Vec<String>), OrderError> {
-    let local = app.cluster.member()?;
+    let local = fleet.cluster.member()?;
     let roster = local.roster();
     check_support(&roster)?;
     order.check(roster.by_replica(local.me).map_or("", |member| &member.name))?;
     part_options(&order, Role::Receiver).map_err(OrderError::Invalid)?;
     check_deadline(&order, &order.terms)?;
-    check_routes(app, &order).await?;
+    check_routes(fleet, &order).await?;
     let shared = Arc::new(order.as_recorded());
     if serde_json::to_vec(&*shared).is_ok_and(|record| record.len() > RECORD_BYTES_MAX) {
         return Err(OrderError::Invalid(format!(
@@ -181,7 +182,7 @@ pub(crate) async fn prepare_with_warnings(
     }
     let mut calls = tokio::task::JoinSet::new();
     for (index, name) in shared.participants().enumerate() {
-        let call = ask(Arc::clone(app), Arc::clone(&local), name.to_owned(), Arc::clone(&shared));
+        let call = ask(Arc::clone(fleet), Arc::clone(&local), name.to_owned(), Arc::clone(&shared));
         // A rollback or a revert works while the source is down.
         let is_idle = shared.options.undone().is_some() && index < shared.sources.len();
         calls.spawn(async move { (index, if is_idle { Answer::Holds } else { call.await }) });
@@ -189,8 +190,8 @@ pub(crate) async fn prepare_with_warnings(
     let mut answers = calls.join_all().await;
     answers.sort_by_key(|answer| answer.0);
     let answers: Vec<Answer> = answers.into_iter().map(|answer| answer.1).collect();
-    check_understood(&shared, &answers, &announcers(app))?;
-    let order = evaluate(Order { created_ms: app.now().unix_ms, ..order }, &answers)?;
+    check_understood(&shared, &answers, &announcers(fleet))?;
+    let order = evaluate(Order { created_ms: fleet.node.now().unix_ms, ..order }, &answers)?;
     let warnings = warnings(&order, &answers[order.sources.len()..]);
     Ok((order, warnings))
 }

@@ -5,21 +5,21 @@ use dwcp_fleet::order::Order;
 use super::check::{Answer, DRAINING};
 use super::error::OrderError;
 use super::options::names;
-use crate::app::App;
+use crate::fleet::Fleet;
 
 /// Tells the other members that this node understands such orders. Version 0.3.0 relies on it.
-pub(crate) fn announce_support(app: &App) {
-    if let Err(error) = app.gossip.publish(TOPIC, &true) {
+pub(crate) fn announce_support(fleet: &Fleet) {
+    if let Err(error) = fleet.gossip.publish(TOPIC, &true) {
         tracing::warn!(component = "fleet", %error, "cannot announce the support for the options of orders");
     }
 }
 
 /// The sorted names of the members that understand such orders. A restart loses the gossip of absent members, but the roster
 /// records support for a restricted membership, which the same version has added.
-pub(crate) fn announcers(app: &App) -> Vec<String> {
+pub(crate) fn announcers(fleet: &Fleet) -> Vec<String> {
     let mut names: Vec<String> =
-        app.gossip.facts::<bool>(TOPIC).into_iter().map(|fact| fact.member).collect();
-    if let Ok(local) = app.cluster.member() {
+        fleet.gossip.facts::<bool>(TOPIC).into_iter().map(|fact| fact.member).collect();
+    if let Ok(local) = fleet.cluster.member() {
         let roster = local.roster();
         names.extend(
             roster

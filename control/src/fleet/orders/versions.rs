@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use dwcp_fleet::order::{Order, Role};
 
 use super::access::Access;
-use crate::cluster::mesh::{Member, Mesh};
 use crate::fleet::rights::{self, Grant, Operation};
+use crate::mesh::{Member, Mesh};
 use crate::swarm::{LocalPath, Release, Versions};
 
 /// Describes a part's versions for the dataplane. `base` is the result of [`dwcp_fleet::order::base_path`].

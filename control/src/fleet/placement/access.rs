@@ -5,8 +5,8 @@ use dwcp_fleet::placement::{DataSet, Denial, Transfer, View};
 
 use super::pool::{copy_path, local_pool, own_pool};
 use super::view::{set_of, view};
-use crate::app::App;
-use crate::cluster::mesh::Mesh;
+use crate::fleet::Fleet;
+use crate::mesh::Mesh;
 use crate::swarm::{LocalPath, Stored};
 
 /// Resolves this node's copy for an order of `author`. `id` is `None` while the order is being submitted.
@@ -14,21 +14,21 @@ use crate::swarm::{LocalPath, Stored};
 /// # Errors
 /// The text names this node and the reason.
 pub(crate) fn pool_access(
-    app: &App,
+    fleet: &Fleet,
     author: &str,
     id: Option<OrderId>,
     order: &Order,
     role: Role,
 ) -> Result<(LocalPath, Stored), String> {
-    let (mesh, local) = (app.mesh(), app.cluster.member().map_err(|error| error.to_string())?);
+    let (mesh, local) = (fleet.node.mesh(), fleet.cluster.member().map_err(|error| error.to_string())?);
     let node = mesh.local().map_or("this node", |member| &member.name);
     let pool = own_pool(&mesh).ok_or_else(|| no_pool(node))?;
-    let view = view(app, &local);
+    let view = view(fleet, &local);
     let set = set_of(&view.catalog, order).ok_or_else(|| format!("{node}: {}", Denial::Ended))?;
     let request = Request { view: &view, set, node, author, order };
     let result = match role {
         Role::Source => request.check_source(),
-        Role::Receiver => request.check_receiver(app, &mesh, id),
+        Role::Receiver => request.check_receiver(fleet, &mesh, id),
     };
     result.map_err(|reason| format!("{node}: data set {}: {reason}", set.rule.name))?;
     Ok((copy_path(&pool.path, &set.rule), Stored { rule: set.rule.to_bytes(), bytes_max: set.rule.bytes }))
@@ -59,7 +59,7 @@ impl Request<'_> {
         result.map_err(|denial| denial.to_string())
     }
 
-    fn check_receiver(&self, app: &App, mesh: &Mesh, id: Option<OrderId>) -> Result<(), String> {
+    fn check_receiver(&self, fleet: &Fleet, mesh: &Mesh, id: Option<OrderId>) -> Result<(), String> {
         let Self { view, set, node, author, order } = *self;
         // Only the author's own node can supply the first copies.
         if order.sources != [author] {
@@ -67,7 +67,7 @@ impl Request<'_> {
         }
         let is_first = order.from != Location::Pool;
         // A stalled order would otherwise keep every other holder from using this pool for the data set.
-        let is_stalled = id.is_some_and(|id| app.pools.lock().stalled.contains(&(id, node.to_owned())));
+        let is_stalled = id.is_some_and(|id| fleet.pools.lock().stalled.contains(&(id, node.to_owned())));
         if is_stalled && !is_first {
             return Err(format!("no data has arrived from {author} for too long"));
         }
@@ -80,7 +80,7 @@ impl Request<'_> {
             is_stalled,
         };
         let manifest = order.dataset.as_ref().and_then(|dataset| dataset.manifest.as_deref());
-        view.check_receive(set, &transfer, manifest, &local_pool(app, mesh))
+        view.check_receive(set, &transfer, manifest, &local_pool(fleet, mesh))
             .map_err(|denial| denial.to_string())
     }
 }

@@ -12,25 +12,25 @@ use dwcp_sys::fs::Durability;
 
 use super::datasets::replace_entry;
 use super::view::view;
-use crate::app::App;
+use crate::fleet::Fleet;
 
 /// Reads the remembered amendments. The holder must not act before this.
-pub(crate) async fn load_amendments(app: &App) -> io::Result<()> {
-    let path = file(app);
+pub(crate) async fn load_amendments(fleet: &Fleet) -> io::Result<()> {
+    let path = file(fleet);
     let amendments = match tokio::task::spawn_blocking(|| std::fs::read(path)).await? {
         Ok(bytes) => serde_json::from_slice(&bytes)?,
         Err(error) if error.kind() == ErrorKind::NotFound => BTreeMap::new(),
         Err(error) => return Err(error),
     };
-    let mut state = app.pools.lock();
+    let mut state = fleet.pools.lock();
     state.amendments = amendments;
     state.cached = None;
     Ok(())
 }
 
 /// Remembers the amendments in `catalog`, and forgets the data sets that were deleted since the `previous` one.
-pub(crate) async fn store_amendments(app: &App, previous: &Catalog, catalog: &Catalog) -> io::Result<()> {
-    let stored = app.pools.lock().amendments.clone();
+pub(crate) async fn store_amendments(fleet: &Fleet, previous: &Catalog, catalog: &Catalog) -> io::Result<()> {
+    let stored = fleet.pools.lock().amendments.clone();
     let mut amendments: BTreeMap<String, Policy> = stored.clone();
     // A data set that this cluster has never listed may still return with a rescan.
     let is_full = amendments.len() >= AMENDMENTS_MAX;
@@ -40,17 +40,17 @@ pub(crate) async fn store_amendments(app: &App, previous: &Catalog, catalog: &Ca
     if amendments == stored {
         return Ok(());
     }
-    let path = file(app);
+    let path = file(fleet);
     let bytes = serde_json::to_vec(&amendments)?;
     let write = move || dwcp_sys::fs::replace(&path, &bytes, 0o600, Durability::Synced);
     tokio::task::spawn_blocking(write).await??;
-    app.pools.lock().amendments = amendments;
+    fleet.pools.lock().amendments = amendments;
     Ok(())
 }
 
 /// Writes the remembered amendments to their entries, so that new members follow them too. Returns the failures.
-pub(super) async fn record_amendments(app: &App, local: &LocalMember) -> Vec<String> {
-    let view = view(app, local);
+pub(super) async fn record_amendments(fleet: &Fleet, local: &LocalMember) -> Vec<String> {
+    let view = view(fleet, local);
     let mut errors = Vec::new();
     for set in view.catalog.sets.values() {
         if set.is_amended || set.is_removed || set.policy == set.rule.policy() {
@@ -59,7 +59,7 @@ pub(super) async fn record_amendments(app: &App, local: &LocalMember) -> Vec<Str
         let amendment = Some(set.policy.clone());
         let entry =
             Entry { rule: set.rule.clone(), manifest: set.manifest.clone(), removed_ms: None, amendment };
-        if let Err(error) = replace_entry(app, local, set, &entry, None).await {
+        if let Err(error) = replace_entry(fleet, local, set, &entry, None).await {
             tracing::debug!(component = "itp", dataset = set.rule.name, %error, "cannot record an amendment");
             errors.push(format!(
                 "{}: new members do not know its changed rule yet; repeat the rescan on the member that stored it, \
@@ -71,8 +71,8 @@ pub(super) async fn record_amendments(app: &App, local: &LocalMember) -> Vec<Str
     errors
 }
 
-fn file(app: &App) -> PathBuf {
-    app.files.state_dir.join("amendments.json")
+fn file(fleet: &Fleet) -> PathBuf {
+    fleet.node.files.state_dir.join("amendments.json")
 }
 
 /// A member that was down misses deletions, so the file could otherwise grow without limit.

@@ -15,7 +15,7 @@ use super::access::{no_pool, pool_access};
 use super::pool::{admitted, free_bytes, own_pool};
 use super::view::view;
 use super::{moves, read_back, verify};
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::audit;
 use crate::util::clean;
 
@@ -95,21 +95,26 @@ pub(super) async fn call_for<T: DeserializeOwned>(
 }
 
 /// Answers the request of the member `from`.
-pub(crate) async fn answer(app: &Arc<App>, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Vec<u8> {
+pub(crate) async fn answer(
+    fleet: &Arc<Fleet>,
+    local: &LocalMember,
+    from: ReplicaId,
+    request: &[u8],
+) -> Vec<u8> {
     let result = match open(local, request).await {
-        Some(request) => dispatch(app, local, from, request).await,
+        Some(request) => dispatch(fleet, local, from, request).await,
         None => Err(NOT_UNDERSTOOD.to_owned()),
     };
     seal(local, result)
 }
 
 async fn dispatch(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     local: &LocalMember,
     from: ReplicaId,
     request: Request,
 ) -> Result<Reply, String> {
-    let (mesh, roster) = (app.mesh(), local.roster());
+    let (mesh, roster) = (fleet.node.mesh(), local.roster());
     let (Some(caller), Some(node)) = (roster.by_replica(from), roster.by_replica(local.me)) else {
         return Err("a member has not yet learned of the caller; retry".into());
     };
@@ -119,7 +124,7 @@ async fn dispatch(
     }
     let authorize = |action: &str| {
         let is_admitted = admitted(&mesh).contains(name);
-        audit(app, None, name, if is_admitted { 202 } else { 403 }, &format!("pool: {action}"));
+        audit(fleet, None, name, if is_admitted { 202 } else { 403 }, &format!("pool: {action}"));
         match own_pool(&mesh) {
             _ if is_admitted => Ok(()),
             None => Err(no_pool(node)),
@@ -130,27 +135,27 @@ async fn dispatch(
         }
     };
     let result = match request {
-        Request::Admit(order) => return admit(app, local, name, &order).await.map(|()| Reply::Number(0)),
+        Request::Admit(order) => return admit(fleet, local, name, &order).await.map(|()| Reply::Number(0)),
         Request::Verify { sets, nonce } => {
-            return Ok(Reply::Verifications(verify::serve(app, local, name, &sets, nonce).await));
+            return Ok(Reply::Verifications(verify::serve(fleet, local, name, &sets, nonce).await));
         }
-        Request::Clock => Ok(app.now().unix_ms),
+        Request::Clock => Ok(fleet.node.now().unix_ms),
         Request::OpenReadBack { set, nonce, asks_witnesses } => {
             let opened = async {
                 if !asks_witnesses {
-                    verify::verify_for_outdated_holder(app, local, name, &set).await?;
+                    verify::verify_for_outdated_holder(fleet, local, name, &set).await?;
                 }
-                read_back::serve(app, local, caller, &set, nonce).await
+                read_back::serve(fleet, local, caller, &set, nonce).await
             };
             opened.await.map(|()| 0)
         }
         Request::CloseReadBack { nonce } => {
-            read_back::close(app, read_back::key(&caller.fingerprint, nonce));
+            read_back::close(fleet, read_back::key(&caller.fingerprint, nonce));
             Ok(0)
         }
         Request::Move(targets) => {
             authorize(&format!("move {} copies", targets.len()))?;
-            moves::record_moves(app, local, &targets).await.map(|()| 0)
+            moves::record_moves(fleet, local, &targets).await.map(|()| 0)
         }
         Request::Evacuate => {
             authorize("evacuate")?;
@@ -162,21 +167,21 @@ async fn dispatch(
         }
         Request::Rescan => {
             authorize("rescan")?;
-            moves::list_again(app, local).await
+            moves::list_again(fleet, local).await
         }
     };
     result.map(Reply::Number).map_err(|reason| format!("{node}: {reason}"))
 }
 
 /// Applies the checks of the order, and those that apply only to new copies.
-async fn admit(app: &App, local: &LocalMember, author: &str, order: &Order) -> Result<(), String> {
-    let (path, stored) = pool_access(app, author, None, order, Role::Receiver)?;
-    let (mesh, view) = (app.mesh(), view(app, local));
+async fn admit(fleet: &Fleet, local: &LocalMember, author: &str, order: &Order) -> Result<(), String> {
+    let (path, stored) = pool_access(fleet, author, None, order, Role::Receiver)?;
+    let (mesh, view) = (fleet.node.mesh(), view(fleet, local));
     let node = mesh.local().map_or("", |member| &member.name);
     if !view.is_accepting(node) {
         return Err(format!("{node} takes no new copies at present (`dwcp datasets pools` shows why)"));
     }
-    let free = free_bytes(app, &path.export.unwrap_or_default())
+    let free = free_bytes(fleet, &path.export.unwrap_or_default())
         .await
         .map_err(|error| format!("{node}: {error}"))?;
     let (room, needed) = (free.saturating_sub(view.reserved_bytes(node)), stored.bytes_max);

@@ -10,31 +10,31 @@ use super::clocks::read_clocks;
 use super::datasets::replace_entry;
 use super::store::{LIFETIME_S_MAX, selector, spread};
 use super::view::view;
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 
 /// Applies a change as the data set's author, or with the owner key.
-pub(crate) async fn change(app: &App, set: &DataSet, change: &DatasetChange) -> Result<(), OrderError> {
-    let local = orders::writable_member(app).await?;
-    let view = view(app, &local);
+pub(crate) async fn change(fleet: &Fleet, set: &DataSet, change: &DatasetChange) -> Result<(), OrderError> {
+    let local = orders::writable_member(fleet).await?;
+    let view = view(fleet, &local);
     // The author still has to complete the entry, which would discard an amendment by the owner key.
     if set.manifest.is_none() || view.is_storing(set) {
         let text = format!("{} is still being stored; retry when its first copies exist", set.rule.name);
         return Err(OrderError::Conflict(text));
     }
-    let policy = changed_policy(app, &local, &set.policy, change).await?;
-    let selected = selected_members(app, &selector("where", &policy.holders)?);
-    check_support(app, set, &selected)?;
+    let policy = changed_policy(fleet, &local, &set.policy, change).await?;
+    let selected = selected_members(fleet, &selector("where", &policy.holders)?);
+    check_support(fleet, set, &selected)?;
     if change.holders.is_some() || change.copies.is_some() {
         check_pools(&view, &policy, &selected)?;
     }
     let amendment = Some(policy);
     let entry = Entry { rule: set.rule.clone(), manifest: set.manifest.clone(), removed_ms: None, amendment };
-    replace_entry(app, &local, set, &entry, change.owner_key.as_deref()).await
+    replace_entry(fleet, &local, set, &entry, change.owner_key.as_deref()).await
 }
 
 async fn changed_policy(
-    app: &App,
+    fleet: &Fleet,
     local: &Arc<LocalMember>,
     current: &Policy,
     change: &DatasetChange,
@@ -59,22 +59,22 @@ async fn changed_policy(
         Some(seconds @ ..=LIFETIME_S_MAX) => {
             // If this node's clock is behind, the other members would end the lifetime early.
             let median_ms = read_clocks(local).await.median_ms().unwrap_or(0);
-            policy.expires_ms = Some(median_ms.max(app.now().unix_ms).saturating_add(seconds * 1000));
+            policy.expires_ms = Some(median_ms.max(fleet.node.now().unix_ms).saturating_add(seconds * 1000));
         }
         Some(_) => return Err(OrderError::Invalid("the lifetime must be at most 100 years".into())),
     }
     Ok(policy)
 }
 
-fn selected_members(app: &App, selector: &MemberSelector) -> Vec<String> {
-    let mesh = app.mesh();
+fn selected_members(fleet: &Fleet, selector: &MemberSelector) -> Vec<String> {
+    let mesh = fleet.node.mesh();
     let selected = mesh.membership().members.iter().filter(|member| member.matches(selector));
     selected.map(|member| member.name.clone()).collect()
 }
 
 /// A holder of release 0.2.0 would keep serving, repairing and deleting its copy by the original rule.
-fn check_support(app: &App, set: &DataSet, selected: &[String]) -> Result<(), OrderError> {
-    let announcers = orders::announcers(app);
+fn check_support(fleet: &Fleet, set: &DataSet, selected: &[String]) -> Result<(), OrderError> {
+    let announcers = orders::announcers(fleet);
     let holders = set.copies.iter().map(|copy| &copy.holder);
     let Some(name) = holders.chain(selected).find(|name| !announcers.contains(name)) else { return Ok(()) };
     Err(OrderError::Unsupported(format!(

@@ -3,24 +3,24 @@ use std::time::Instant;
 
 use dwcp_fleet::placement::Damage;
 
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::audit;
 use crate::fleet::state::pools::FoundDamage;
 
 /// Notes the damage that the dataplane has found while it served copies.
-pub(crate) fn note_damage_of_parts(app: &App) {
-    for (directory, damage) in app.swarms.take_damage() {
+pub(crate) fn note_damage_of_parts(fleet: &Fleet) {
+    for (directory, damage) in fleet.swarms.take_damage() {
         let Some((_, id)) = directory.rsplit_once('.') else { continue };
         // A reader asks for each damaged piece again and again, and a new text would rewrite the record each time.
-        let known = app.pools.lock().damage.get(id).map(|found| found.damage.clone());
+        let known = fleet.pools.lock().damage.get(id).map(|found| found.damage.clone());
         let known = known.filter(|known| known.verified_ms == damage.verified_ms);
-        note_damage(app, id, known.unwrap_or(damage));
+        note_damage(fleet, id, known.unwrap_or(damage));
     }
 }
 
 /// Notes damage in the copy of the data set `id`.
-pub(crate) fn note_damage(app: &App, id: &str, damage: Damage) {
-    let mut state = app.pools.lock();
+pub(crate) fn note_damage(fleet: &Fleet, id: &str, damage: Damage) {
+    let mut state = fleet.pools.lock();
     let listed = state.listing.as_ref().and_then(|listing| listing.copies.get(id));
     // A read can fail because this node has just deleted the copy.
     let Some(dataset) = listed.map(|copy| copy.rule.name.clone()) else { return };
@@ -32,7 +32,7 @@ pub(crate) fn note_damage(app: &App, id: &str, damage: Damage) {
         return;
     }
     tracing::error!(component = "itp", dataset, damage = damage.text, "this node's copy is damaged");
-    let node = app.orders.lock().name.clone();
-    audit(app, None, &node, 500, &format!("pool: the copy of {dataset} is damaged: {}", damage.text));
-    app.pools.wake.notify_one();
+    let node = fleet.orders.lock().name.clone();
+    audit(fleet, None, &node, 500, &format!("pool: the copy of {dataset} is damaged: {}", damage.text));
+    fleet.pools.wake.notify_one();
 }

@@ -8,24 +8,24 @@ use dwcp_fleet::placement::{COPIES_MAX, DATASETS, DataSet, Entry, Node, Obstacle
 
 use super::pool::own_pool;
 use super::view::{set_of, view};
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError, Submission};
 use crate::util::clean;
 
 /// Submits an order that fetches a data set from all its holders to this node.
 pub(crate) async fn fetch(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     set: &DataSet,
     request: &ExtendedDatasetFetch,
 ) -> Result<OrderId, OrderError> {
-    let local = orders::writable_member(app).await?;
-    let view = view(app, &local);
-    let node = app.orders.lock().name.clone();
+    let local = orders::writable_member(fleet).await?;
+    let view = view(fleet, &local);
+    let node = fleet.orders.lock().name.clone();
     view.check_fetch(set, [node.as_str()]).map_err(|denial| OrderError::Denied(vec![denial.to_string()]))?;
     let holders = view.fetch_sources(set, &node);
     // The sources are sorted, so none is reachable if the first is not.
     if !holders.first().is_some_and(|holder| view.nodes.get(*holder).is_some_and(Node::is_reachable)) {
-        return Err(no_source(app, &view, set, &node));
+        return Err(no_source(fleet, &view, set, &node));
     }
     let sources = holders.into_iter().take(2 * usize::from(COPIES_MAX)).map(str::to_owned).collect();
     let terms = Terms { priority: orders::priority(request.priority), ..Terms::default() };
@@ -36,13 +36,13 @@ pub(crate) async fn fetch(
         options: orders::recorded_options(Purpose::Fetch, &request.options, &request.sync)?,
         ..dataset_order(set, Purpose::Fetch, sources, vec![node], terms)
     };
-    Ok(orders::submit(app, Submission { order, key: None }).await?.id)
+    Ok(orders::submit(fleet, Submission { order, key: None }).await?.id)
 }
 
 /// The error for a fetch when no other holder is reachable.
-fn no_source(app: &App, view: &View, set: &DataSet, node: &str) -> OrderError {
+fn no_source(fleet: &Fleet, view: &View, set: &DataSet, node: &str) -> OrderError {
     let name = &set.rule.name;
-    let mesh = app.mesh();
+    let mesh = fleet.node.mesh();
     if let Some(pool) = own_pool(&mesh).filter(|_| view.sources(set).contains(&node)) {
         return OrderError::Conflict(format!(
             "this node holds the only reachable copy of {name}; read it from {}",
@@ -59,12 +59,12 @@ fn no_source(app: &App, view: &View, set: &DataSet, node: &str) -> OrderError {
 }
 
 /// What keeps an unfinished fetch from completing; `None` if nothing does, or if the order is not such a fetch.
-pub(crate) fn fetch_obstacle(app: &App, ledger: &Ledger) -> Option<Obstacle> {
+pub(crate) fn fetch_obstacle(fleet: &Fleet, ledger: &Ledger) -> Option<Obstacle> {
     if ledger.order.purpose != Purpose::Fetch || ledger.state().is_final() {
         return None;
     }
-    let local = app.cluster.member().ok()?;
-    let view = view(app, &local);
+    let local = fleet.cluster.member().ok()?;
+    let view = view(fleet, &local);
     let set = set_of(&view.catalog, &ledger.order)?;
     let sources: Vec<&str> = ledger.active_sources().collect();
     let obstacle = view.fetch_obstacle(set, &ledger.author, &sources)?;
@@ -72,16 +72,16 @@ pub(crate) fn fetch_obstacle(app: &App, ledger: &Ledger) -> Option<Obstacle> {
 }
 
 /// Marks a data set as removed, as its author or with the owner key. Its holders then delete their copies.
-pub(crate) async fn remove(app: &App, set: &DataSet, owner_key: Option<&str>) -> Result<(), OrderError> {
-    let local = orders::writable_member(app).await?;
-    let removed_ms = Some(app.now().unix_ms);
+pub(crate) async fn remove(fleet: &Fleet, set: &DataSet, owner_key: Option<&str>) -> Result<(), OrderError> {
+    let local = orders::writable_member(fleet).await?;
+    let removed_ms = Some(fleet.node.now().unix_ms);
     let entry = Entry { rule: set.rule.clone(), manifest: set.manifest.clone(), removed_ms, amendment: None };
-    replace_entry(app, &local, set, &entry, owner_key).await
+    replace_entry(fleet, &local, set, &entry, owner_key).await
 }
 
 /// Replaces a data set's entry as its author, or else with the owner key.
 pub(super) async fn replace_entry(
-    app: &App,
+    fleet: &Fleet,
     local: &LocalMember,
     set: &DataSet,
     entry: &Entry,
@@ -98,7 +98,7 @@ pub(super) async fn replace_entry(
     if set.rule.author == hex(&local.fingerprint()) {
         return Ok(local.write_records(write(local.fingerprint())).await.map(drop)?);
     }
-    let key = app.cluster.owner_key(owner_key).map_err(|error| {
+    let key = fleet.cluster.owner_key(owner_key).map_err(|error| {
         let there = set.author.as_ref().map(|author| format!("run the command on {author}, or ")).unwrap_or_default();
         let cause = if owner_key.is_some() { format!(" ({error})") } else { String::new() };
         let verb = if is_removal { "remove" } else { "change" };

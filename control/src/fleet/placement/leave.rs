@@ -10,7 +10,7 @@ use super::datasets::put;
 use super::pool::own_pool;
 use super::view::view;
 use super::witnesses::{Testimony, ask_witnesses, end_inquiry};
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::OrderError;
 use crate::fleet::state::pools::Subject;
 use crate::util::clean;
@@ -28,15 +28,15 @@ type Rejections = BTreeMap<String, BTreeMap<String, String>>;
 
 /// Has another holder of each of this node's data sets verify its whole copy. It then marks this node as leaving, so
 /// that no other holder deletes a copy in reliance on it.
-pub(crate) async fn prepare_leave(app: &App, local: &Arc<LocalMember>) -> Result<Readiness, OrderError> {
-    let result = verify_and_mark(app, local).await;
+pub(crate) async fn prepare_leave(fleet: &Fleet, local: &Arc<LocalMember>) -> Result<Readiness, OrderError> {
+    let result = verify_and_mark(fleet, local).await;
     if !matches!(result, Ok(Readiness::Verifying(_))) {
-        end_inquiry(app, &Subject::Leave);
+        end_inquiry(fleet, &Subject::Leave);
     }
     result
 }
 
-async fn verify_and_mark(app: &App, local: &Arc<LocalMember>) -> Result<Readiness, OrderError> {
+async fn verify_and_mark(fleet: &Fleet, local: &Arc<LocalMember>) -> Result<Readiness, OrderError> {
     let roster = local.roster();
     let Some(name) = roster.by_replica(local.me).map(|member| &member.name) else {
         return Ok(Readiness::Ready);
@@ -46,15 +46,16 @@ async fn verify_and_mark(app: &App, local: &Arc<LocalMember>) -> Result<Readines
     let mut conflicts = 0;
     loop {
         let records = local.records();
-        let view = view(app, local);
-        let has_copies = app.pools.lock().listing.as_ref().is_some_and(|listing| !listing.copies.is_empty());
-        if !has_copies && (view.catalog.sets.is_empty() || own_pool(&app.mesh()).is_none()) {
+        let view = view(fleet, local);
+        let has_copies =
+            fleet.pools.lock().listing.as_ref().is_some_and(|listing| !listing.copies.is_empty());
+        if !has_copies && (view.catalog.sets.is_empty() || own_pool(&fleet.node.mesh()).is_none()) {
             return Ok(Readiness::Ready);
         }
         let wanted = choose_witnesses(&view, name, &rejections)?;
         let mut unverified = 0;
         for Testimony { holder, set, verification } in
-            ask_witnesses(app, local, &Subject::Leave, wanted).await
+            ask_witnesses(fleet, local, &Subject::Leave, wanted).await
         {
             let reason = match verification {
                 Verification::Intact => continue,
@@ -76,7 +77,7 @@ async fn verify_and_mark(app: &App, local: &Arc<LocalMember>) -> Result<Readines
         // The conditions fail if a witness has given up its copy, or has begun to leave, since `records` was read.
         let conditions =
             [COPIES, POOLS].map(|table| Condition::Table { table, version: records.table_version(table) });
-        let puts = vec![put(POOLS, local.fingerprint(), LEAVING_KEY, &app.now().unix_ms)];
+        let puts = vec![put(POOLS, local.fingerprint(), LEAVING_KEY, &fleet.node.now().unix_ms)];
         match local
             .write_records(RecordWrite { conditions: conditions.into(), puts, deletes: Vec::new() })
             .await

@@ -16,15 +16,15 @@ use super::calls::{Request, call};
 use super::datasets::put;
 use super::pool::{list_pool, own_pool};
 use super::view::view;
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 use crate::util::clean;
 
 /// Plans a rebalance and, unless it is a dry run, gives each holder its moves.
-pub(crate) async fn rebalance(app: &App, request: RebalanceRequest) -> Result<Rebalance, OrderError> {
+pub(crate) async fn rebalance(fleet: &Fleet, request: RebalanceRequest) -> Result<Rebalance, OrderError> {
     let RebalanceRequest { strategy, dry_run } = request;
-    let local = if dry_run { app.cluster.member()? } else { orders::writable_member(app).await? };
-    let (view, name) = (view(app, &local), app.orders.lock().name.clone());
+    let local = if dry_run { fleet.cluster.member()? } else { orders::writable_member(fleet).await? };
+    let (view, name) = (view(fleet, &local), fleet.orders.lock().name.clone());
     let objective = match strategy {
         RebalanceStrategy::LeastLoaded => Strategy::LeastLoaded,
         RebalanceStrategy::Spread => Strategy::Spread,
@@ -64,15 +64,15 @@ fn pool_change(view: &View, member: &str, moves: &[Move]) -> PoolChange {
 
 /// Records the targets of this node's copies. A move that has begun keeps its target; any other is replaced or dropped.
 pub(super) async fn record_moves(
-    app: &App,
+    fleet: &Fleet,
     local: &LocalMember,
     targets: &BTreeMap<String, String>,
 ) -> Result<(), String> {
-    let (name, mut conflicts) = (app.orders.lock().name.clone(), 0);
+    let (name, mut conflicts) = (fleet.orders.lock().name.clone(), 0);
     // The data sets up to this ID are done.
     let mut done = String::new();
     loop {
-        let (view, mut write, mut last) = (view(app, local), RecordWrite::default(), &done);
+        let (view, mut write, mut last) = (view(fleet, local), RecordWrite::default(), &done);
         for set in view.catalog.sets.values().filter(|set| set.id > done) {
             let Some(own) = set.copy_at(&name) else { continue };
             let has_begun = own.record.move_to.as_ref().is_some_and(|target| {
@@ -110,9 +110,9 @@ pub(crate) enum Evacuation {
 }
 
 /// Asks a member to move all its copies away, or to stop doing so.
-pub(crate) async fn evacuate(app: &App, member: &str, change: Evacuation) -> Result<(), OrderError> {
-    let local = orders::writable_member(app).await?;
-    let (view, name) = (view(app, &local), app.orders.lock().name.clone());
+pub(crate) async fn evacuate(fleet: &Fleet, member: &str, change: Evacuation) -> Result<(), OrderError> {
+    let local = orders::writable_member(fleet).await?;
+    let (view, name) = (view(fleet, &local), fleet.orders.lock().name.clone());
     let shown = clean(member.as_bytes());
     let Some(node) = view.nodes.get(member) else {
         return Err(OrderError::Invalid(format!(
@@ -158,9 +158,9 @@ pub(super) async fn end_evacuation(local: &LocalMember) -> Result<(), String> {
 }
 
 /// Has every pool list the data sets that the catalog lacks. This node goes first, so that it lists its own.
-pub(crate) async fn rescan(app: &App) -> Result<PoolRescan, OrderError> {
-    let local = orders::writable_member(app).await?;
-    let (view, name) = (view(app, &local), app.orders.lock().name.clone());
+pub(crate) async fn rescan(fleet: &Fleet) -> Result<PoolRescan, OrderError> {
+    let local = orders::writable_member(fleet).await?;
+    let (view, name) = (view(fleet, &local), fleet.orders.lock().name.clone());
     let mut members: Vec<&String> =
         view.nodes.iter().filter(|entry| entry.1.pool_bytes > 0).map(|entry| entry.0).collect();
     members.sort_by_key(|member| **member != name);
@@ -176,27 +176,27 @@ pub(crate) async fn rescan(app: &App) -> Result<PoolRescan, OrderError> {
         }
     }
     let listed = (view.catalog.sets.len() as u64).saturating_add(result.datasets_added);
-    await_listed(app, &local, listed).await;
-    result.errors.extend(record_amendments(app, &local).await);
+    await_listed(fleet, &local, listed).await;
+    result.errors.extend(record_amendments(fleet, &local).await);
     Ok(result)
 }
 
 /// Waits until this node knows `count` data sets, because its records may lag behind those of the pools' members.
-async fn await_listed(app: &App, local: &LocalMember, count: u64) {
+async fn await_listed(fleet: &Fleet, local: &LocalMember, count: u64) {
     let mut records = local.watch_records();
     let wait = async {
-        while (view(app, local).catalog.sets.len() as u64) < count && records.changed().await.is_ok() {}
+        while (view(fleet, local).catalog.sets.len() as u64) < count && records.changed().await.is_ok() {}
     };
     // The count is too high if a data set was deleted meanwhile.
     let _has_arrived = tokio::time::timeout(LAG_MAX, wait).await;
 }
 
 /// Lists the complete copies in this node's pool whose data sets the catalog lacks. Returns their number.
-pub(super) async fn list_again(app: &App, local: &LocalMember) -> Result<u64, String> {
-    let mesh = app.mesh();
+pub(super) async fn list_again(fleet: &Fleet, local: &LocalMember) -> Result<u64, String> {
+    let mesh = fleet.node.mesh();
     let Some(pool) = own_pool(&mesh) else { return Ok(0) };
-    let listing = list_pool(app, &pool.path).await.map_err(|error| error.text)?;
-    let view = view(app, local);
+    let listing = list_pool(fleet, &pool.path).await.map_err(|error| error.text)?;
+    let view = view(fleet, local);
     let unknown = listing
         .copies
         .iter()
@@ -216,7 +216,7 @@ pub(super) async fn list_again(app: &App, local: &LocalMember) -> Result<u64, St
             .map_err(|error| error.to_string())?;
         added += 1;
     }
-    app.pools.wake.notify_one();
+    fleet.pools.wake.notify_one();
     Ok(added)
 }
 

@@ -6,9 +6,9 @@ use dwcp_abi::wire::ErrorCode;
 use dwcp_config::Export;
 use dwcp_fleet::placement::{LocalPool, Names, Rule, hex};
 
-use crate::app::App;
-use crate::cluster::mesh::{Member, Mesh};
+use crate::fleet::Fleet;
 use crate::fleet::state::pools::{DiskCopy, Listing};
+use crate::mesh::{Member, Mesh};
 use crate::swarm::{LocalPath, SwarmError};
 
 /// The export that is this node's pool.
@@ -20,8 +20,8 @@ pub(crate) fn own_pool(mesh: &Mesh) -> Option<&Export> {
 ///
 /// # Errors
 /// The text names the other node and the fix.
-pub(crate) async fn check_new_pool(app: &App, directory: &Path) -> Result<(), String> {
-    match app.swarms.check_pool(directory).await {
+pub(crate) async fn check_new_pool(fleet: &Fleet, directory: &Path) -> Result<(), String> {
+    match fleet.swarms.check_pool(directory).await {
         Err(error) if error.code == ErrorCode::Changed => Err(format!("{}: {error}", directory.display())),
         // The directory may not be mounted yet. The dataplane checks its owner again before each use.
         Ok(()) | Err(_) => Ok(()),
@@ -39,8 +39,8 @@ pub(super) fn admitted(mesh: &Mesh) -> Names {
 }
 
 /// The pool's limit and content, for the checks of a new copy.
-pub(super) fn local_pool(app: &App, mesh: &Mesh) -> LocalPool {
-    let listing = app.pools.lock().listing.clone().unwrap_or_default();
+pub(super) fn local_pool(fleet: &Fleet, mesh: &Mesh) -> LocalPool {
+    let listing = fleet.pools.lock().listing.clone().unwrap_or_default();
     let complete = listing.copies.iter().filter(|entry| entry.1.manifest.is_some());
     LocalPool {
         bytes: own_pool(mesh).and_then(|pool| pool.pool).map_or(0, |size| size.0),
@@ -63,8 +63,8 @@ pub(crate) fn copy_path(pool: &Path, rule: &Rule) -> LocalPath {
 ///
 /// # Errors
 /// The dataplane is not running or cannot read the directory. With [`ErrorCode::Changed`], another node owns it.
-pub(crate) async fn list_pool(app: &App, directory: &Path) -> Result<Arc<Listing>, SwarmError> {
-    let found = app.swarms.list_copies(directory).await?;
+pub(crate) async fn list_pool(fleet: &Fleet, directory: &Path) -> Result<Arc<Listing>, SwarmError> {
+    let found = fleet.swarms.list_copies(directory).await?;
     let copies = found.into_iter().filter_map(|copy| {
         let rule = Rule::from_bytes(&copy.rule).filter(|rule| rule.directory() == copy.name)?;
         Some((
@@ -73,11 +73,11 @@ pub(crate) async fn list_pool(app: &App, directory: &Path) -> Result<Arc<Listing
         ))
     });
     let copies = copies.collect();
-    Ok(Arc::new(Listing { free_bytes: free_bytes(app, directory).await?, copies }))
+    Ok(Arc::new(Listing { free_bytes: free_bytes(fleet, directory).await?, copies }))
 }
 
-pub(super) async fn free_bytes(app: &App, directory: &Path) -> Result<u64, SwarmError> {
+pub(super) async fn free_bytes(fleet: &Fleet, directory: &Path) -> Result<u64, SwarmError> {
     let root =
         LocalPath { export: Some(directory.to_owned()), path: Vec::new(), privileged: false, may_read: true };
-    Ok(app.swarms.space(&root).await?.free_bytes)
+    Ok(fleet.swarms.space(&root).await?.free_bytes)
 }

@@ -8,13 +8,13 @@ use dwcp_fleet::placement::{DataSet, Outcome};
 use super::calls::{Request, call, random_nonce};
 use super::pool::{copy_path, own_pool};
 use super::view::view;
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::state::pools::ReadBack;
 use crate::swarm::{DeclaredPart, OrderKey, Origin, PartOptions, PartState, Role, Stored};
 
 /// Checks `pieces` pieces of `holder`'s copy against this node's manifest.
 pub(crate) async fn read_back(
-    app: &App,
+    fleet: &Fleet,
     local: &LocalMember,
     set: &DataSet,
     holder: &str,
@@ -22,12 +22,12 @@ pub(crate) async fn read_back(
 ) -> Outcome {
     let nonce = random_nonce();
     let (key, name) = (key(&local.fingerprint(), nonce), &set.rule.name);
-    let Some(part) = local.roster().by_name(holder).and_then(|member| part(app, set, key, member)) else {
+    let Some(part) = local.roster().by_name(holder).and_then(|member| part(fleet, set, key, member)) else {
         return Outcome::Refused(Vec::new());
     };
     let peer = part.participants[0].clone();
     // The other member has not shown yet that it has the data, so it must not get any.
-    if let Err(error) = open(app, DeclaredPart { forwards: false, ..part }, None).await {
+    if let Err(error) = open(fleet, DeclaredPart { forwards: false, ..part }, None).await {
         tracing::warn!(component = "itp", dataset = name, error, "cannot open this node's copy");
         return Outcome::Postponed;
     }
@@ -35,13 +35,14 @@ pub(crate) async fn read_back(
         match call(local, holder, Request::OpenReadBack { set: set.id.clone(), nonce, asks_witnesses: true })
             .await
         {
-            Ok(_) => match tokio::time::timeout(LIFETIME, app.swarms.verify_copy(key, &peer, pieces)).await {
+            Ok(_) => match tokio::time::timeout(LIFETIME, fleet.swarms.verify_copy(key, &peer, pieces)).await
+            {
                 Ok(result) => result.map_err(|error| (error.code, error.text)),
                 Err(_) => Err((ErrorCode::Timeout, "the pieces did not arrive in time".to_owned())),
             },
             Err(error) => Err((ErrorCode::Busy, error)),
         };
-    close(app, key);
+    close(fleet, key);
     // The other part expires if this call fails.
     drop(call(local, holder, Request::CloseReadBack { nonce }).await);
     match result {
@@ -59,16 +60,16 @@ pub(crate) async fn read_back(
 
 /// Opens this node's copy to another holder.
 pub(super) async fn serve(
-    app: &App,
+    fleet: &Fleet,
     local: &LocalMember,
     reader: &RosterMember,
     id: &str,
     nonce: u64,
 ) -> Result<(), String> {
-    let view = view(app, local);
+    let view = view(fleet, local);
     let set = view.catalog.sets.get(id).ok_or("it does not know the data set")?;
     {
-        let state = app.pools.lock();
+        let state = fleet.pools.lock();
         if !state.holder.as_ref().is_some_and(|holder| holder.may_read_back(set, &reader.name)) {
             return Err(format!("{} is not known as a holder", reader.name));
         }
@@ -79,8 +80,8 @@ pub(super) async fn serve(
             return Err("it serves as many read-backs as it can".into());
         }
     }
-    let part = part(app, set, key(&reader.fingerprint, nonce), reader).ok_or("it has no copy to serve")?;
-    open(app, part, Some(reader.name.clone())).await
+    let part = part(fleet, set, key(&reader.fingerprint, nonce), reader).ok_or("it has no copy to serve")?;
+    open(fleet, part, Some(reader.name.clone())).await
 }
 
 /// The key of a read-back's parts. A reader cannot choose the key of an order or of another reader.
@@ -91,13 +92,13 @@ pub(super) fn key(reader: &[u8; 32], nonce: u64) -> OrderKey {
     key
 }
 
-pub(super) fn close(app: &App, key: OrderKey) {
-    app.pools.lock().read_backs.remove(&key);
-    app.orders.wake.notify_one();
+pub(super) fn close(fleet: &Fleet, key: OrderKey) {
+    fleet.pools.lock().read_backs.remove(&key);
+    fleet.orders.wake.notify_one();
 }
 
-fn part(app: &App, set: &DataSet, key: OrderKey, other: &RosterMember) -> Option<DeclaredPart> {
-    let mesh = app.mesh();
+fn part(fleet: &Fleet, set: &DataSet, key: OrderKey, other: &RosterMember) -> Option<DeclaredPart> {
+    let mesh = fleet.node.mesh();
     let root = blake3::Hash::from_hex(&set.copy_at(&mesh.local()?.name)?.record.manifest).ok()?.into();
     Some(DeclaredPart {
         key,
@@ -119,16 +120,17 @@ fn part(app: &App, set: &DataSet, key: OrderKey, other: &RosterMember) -> Option
 }
 
 /// Declares a part and waits until the dataplane has opened it.
-async fn open(app: &App, part: DeclaredPart, reader: Option<String>) -> Result<(), String> {
-    let (key, mut changes) = (part.key, app.swarms.watch());
-    app.pools
+async fn open(fleet: &Fleet, part: DeclaredPart, reader: Option<String>) -> Result<(), String> {
+    let (key, mut changes) = (part.key, fleet.swarms.watch());
+    fleet
+        .pools
         .lock()
         .read_backs
         .insert(key, ReadBack { part, reader, expires_at: Instant::now() + OPEN_TIMEOUT + LIFETIME });
-    app.orders.wake.notify_one();
+    fleet.orders.wake.notify_one();
     let opened = async {
         loop {
-            match app.swarms.status(key) {
+            match fleet.swarms.status(key) {
                 Some(status) if status.state == PartState::Complete => return Ok(()),
                 Some(status) if status.state == PartState::Failed => {
                     return Err(status.failure.map(|failure| failure.text).unwrap_or_default());
@@ -141,7 +143,7 @@ async fn open(app: &App, part: DeclaredPart, reader: Option<String>) -> Result<(
     let result = tokio::time::timeout(OPEN_TIMEOUT, opened).await;
     result
         .unwrap_or_else(|_| Err("the dataplane did not open the copy in time".into()))
-        .inspect_err(|_| close(app, key))
+        .inspect_err(|_| close(fleet, key))
 }
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);

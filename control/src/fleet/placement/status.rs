@@ -6,22 +6,21 @@ use dwcp_fleet::order::Purpose;
 use dwcp_fleet::placement::{DataSet, Policy, RecordedCopy, Rule, SILENT_MS, Spread, View};
 
 use super::view::{set_of, view};
-use crate::app::App;
-use crate::fleet::orders;
+use crate::fleet::{Fleet, orders};
 use crate::util::clean;
 
 /// The current data sets, those that lack copies first. The list is empty outside a cluster.
-pub(crate) fn datasets(app: &App) -> DatasetList {
-    let view = app.cluster.member().map(|local| view(app, &local)).unwrap_or_default();
+pub(crate) fn datasets(fleet: &Fleet) -> DatasetList {
+    let view = fleet.cluster.member().map(|local| view(fleet, &local)).unwrap_or_default();
     let mut sets: Vec<&DataSet> =
         view.catalog.sets.values().filter(|set| !set.has_ended(view.agreed_ms)).collect();
     sets.sort_by_cached_key(|set| (view.missing(set, SILENT_MS) == 0, set.rule.name.clone()));
     let omitted = sets.len().saturating_sub(LISTED_MAX) as u64;
-    let datasets = sets.into_iter().take(LISTED_MAX).map(|set| dataset(app, &view, set)).collect();
-    DatasetList { schema: DatasetList::SCHEMA, datasets, omitted, stale_s: app.orders.lock().stale_s() }
+    let datasets = sets.into_iter().take(LISTED_MAX).map(|set| dataset(fleet, &view, set)).collect();
+    DatasetList { schema: DatasetList::SCHEMA, datasets, omitted, stale_s: fleet.orders.lock().stale_s() }
 }
 
-pub(crate) fn dataset(app: &App, view: &View, set: &DataSet) -> Dataset {
+pub(crate) fn dataset(fleet: &Fleet, view: &View, set: &DataSet) -> Dataset {
     let Rule { name, bytes, files, created_ms, .. } = set.rule.clone();
     let Policy { holders, readers, copies, spread, expires_ms } = set.policy.clone();
     let recorded = set.copies.iter().map(|copy| {
@@ -37,7 +36,7 @@ pub(crate) fn dataset(app: &App, view: &View, set: &DataSet) -> Dataset {
     let incoming = view.incoming(set).filter_map(|transfer| {
         let member = transfer.target.clone().filter(|target| set.copy_at(target).is_none())?;
         let bytes_done =
-            orders::progress(app, transfer.order).get(&member).map_or(0, |progress| progress.bytes_done);
+            orders::progress(fleet, transfer.order).get(&member).map_or(0, |progress| progress.bytes_done);
         Some(DatasetCopy {
             member,
             state: CopyState::Incoming,
@@ -46,7 +45,7 @@ pub(crate) fn dataset(app: &App, view: &View, set: &DataSet) -> Dataset {
             damage: None,
         })
     });
-    let ledgers = app.orders.ledgers();
+    let ledgers = fleet.orders.ledgers();
     let first = ledgers.values().find(|ledger| {
         ledger.order.purpose == Purpose::Store
             && set_of(&view.catalog, &ledger.order).is_some_and(|other| other.id == set.id)
@@ -101,8 +100,8 @@ fn is_moving(view: &View, copy: &RecordedCopy) -> bool {
 }
 
 /// The members that have a pool or hold copies. The list is empty outside a cluster.
-pub(crate) fn pools(app: &App) -> Vec<PoolStatus> {
-    let view = app.cluster.member().map(|local| view(app, &local)).unwrap_or_default();
+pub(crate) fn pools(fleet: &Fleet) -> Vec<PoolStatus> {
+    let view = fleet.cluster.member().map(|local| view(fleet, &local)).unwrap_or_default();
     let catalog = &view.catalog;
     let nodes = view
         .nodes

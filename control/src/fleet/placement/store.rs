@@ -14,7 +14,7 @@ use super::calls::{Request, call};
 use super::clocks::read_clocks;
 use super::datasets::{dataset_order, put};
 use super::view::view;
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError, Submission};
 use crate::fleet::rights::{self, Grant, Operation};
 use crate::fleet::state::pools::Choice;
@@ -22,25 +22,25 @@ use crate::swarm::LocalPath;
 use crate::util::clean;
 
 /// Lists a new data set and submits the order for its first copies. Returns the data set's ID.
-pub(crate) async fn store(app: &Arc<App>, request: &ExtendedStoreRequest) -> Result<String, OrderError> {
-    let mut rule = parse_rule(app, request)?;
+pub(crate) async fn store(fleet: &Arc<Fleet>, request: &ExtendedStoreRequest) -> Result<String, OrderError> {
+    let mut rule = parse_rule(fleet, request)?;
     let options = orders::recorded_options(Purpose::Store, &request.options, &request.sync)?;
-    let deadline_ms = request.by.as_deref().map(|text| orders::parse_deadline(app, text)).transpose()?;
+    let deadline_ms = request.by.as_deref().map(|text| orders::parse_deadline(fleet, text)).transpose()?;
     let priority = orders::priority(request.priority);
     let terms = Terms { priority, deadline_ms, best_effort: request.best_effort, ..Terms::default() };
-    let local = orders::writable_member(app).await?;
-    check_name_is_free(&view(app, &local), &rule.name)?;
+    let local = orders::writable_member(fleet).await?;
+    check_name_is_free(&view(fleet, &local), &rule.name)?;
     if let Some(expires_ms) = &mut rule.expires_ms {
         // If this node's clock is behind, the other members would end the lifetime early.
         let median_ms = read_clocks(&local).await.median_ms().unwrap_or(0);
-        *expires_ms = expires_ms.saturating_add(median_ms.saturating_sub(app.now().unix_ms));
+        *expires_ms = expires_ms.saturating_add(median_ms.saturating_sub(fleet.node.now().unix_ms));
     }
     if request.holders.is_none() {
-        rule.holders = current_pools(&view(app, &local))?;
+        rule.holders = current_pools(&view(fleet, &local))?;
     }
-    let rule = measure(app, &local, &request.path, &options, rule).await?;
-    let id = list(app, &local, &rule).await?;
-    let result = place_first_copies(app, &local, &id, &request.path, &options, terms).await;
+    let rule = measure(fleet, &local, &request.path, &options, rule).await?;
+    let id = list(fleet, &local, &rule).await?;
+    let result = place_first_copies(fleet, &local, &id, &request.path, &options, terms).await;
     // An order in doubt may still appear. The task deletes an entry that remains without one.
     if result.as_ref().is_err_and(|error| !matches!(error, OrderError::InDoubt(_))) {
         let deletes = vec![RecordId::new(DATASETS, local.fingerprint(), &id)];
@@ -50,7 +50,7 @@ pub(crate) async fn store(app: &Arc<App>, request: &ExtendedStoreRequest) -> Res
 }
 
 /// The rule that a request asks for, without its author and size.
-fn parse_rule(app: &App, request: &ExtendedStoreRequest) -> Result<Rule, OrderError> {
+fn parse_rule(fleet: &Fleet, request: &ExtendedStoreRequest) -> Result<Rule, OrderError> {
     let invalid = |text: &str| Err(OrderError::Invalid(text.to_owned()));
     let copies = request.copies.unwrap_or(2);
     if !is_valid_name(&request.name) {
@@ -69,7 +69,7 @@ fn parse_rule(app: &App, request: &ExtendedStoreRequest) -> Result<Rule, OrderEr
     }
     let holders = selector("where", request.holders.as_deref().unwrap_or("all"))?.to_string();
     let readers = request.readers.as_deref().map(|text| selector("readers", text)).transpose()?;
-    let created_ms = app.now().unix_ms;
+    let created_ms = fleet.node.now().unix_ms;
     Ok(Rule {
         name: request.name.clone(),
         holders,
@@ -109,13 +109,13 @@ pub(super) fn selector(field: &str, text: &str) -> Result<MemberSelector, OrderE
 
 /// Checks the right to the source, and completes the rule with its author and size.
 async fn measure(
-    app: &App,
+    fleet: &Fleet,
     local: &LocalMember,
     path: &str,
     options: &Options,
     rule: Rule,
 ) -> Result<Rule, OrderError> {
-    let (mesh, author) = (app.mesh(), local.fingerprint());
+    let (mesh, author) = (fleet.node.mesh(), local.fingerprint());
     let grant = rights::resolve(&mesh, &author, path.as_bytes(), Operation::Read);
     let grant = grant.map_err(|refusal| OrderError::Denied(vec![refusal.0]))?;
     // Later copies follow only the rule, so the rule itself must confine the data as its export does.
@@ -126,7 +126,7 @@ async fn measure(
         }
     }
     let Grant { root, path, may_read, privileged, .. } = grant;
-    let scan = app
+    let scan = fleet
         .swarms
         .scan(&LocalPath { export: root, path, privileged, may_read }, &orders::store_options(options)?)
         .await;
@@ -147,11 +147,11 @@ fn check_name_is_free(view: &View, name: &str) -> Result<(), OrderError> {
 }
 
 /// Writes the data set's record, which reserves its name.
-async fn list(app: &App, local: &LocalMember, rule: &Rule) -> Result<String, OrderError> {
+async fn list(fleet: &Fleet, local: &LocalMember, rule: &Rule) -> Result<String, OrderError> {
     let entry = Entry { rule: rule.clone(), manifest: None, removed_ms: None, amendment: None };
     for _ in 0..ATTEMPTS_MAX {
         let version = local.records().table_version(DATASETS);
-        check_name_is_free(&view(app, local), &rule.name)?;
+        check_name_is_free(&view(fleet, local), &rule.name)?;
         let puts = vec![put(DATASETS, local.fingerprint(), &rule.id(), &entry)];
         let conditions = vec![Condition::Table { table: DATASETS, version }];
         match local.write_records(RecordWrite { conditions, puts, deletes: Vec::new() }).await {
@@ -165,19 +165,19 @@ async fn list(app: &App, local: &LocalMember, rule: &Rule) -> Result<String, Ord
 
 /// Chooses the least loaded members, and replaces each one that refuses, or is too slow for the deadline, by the next.
 async fn place_first_copies(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     local: &Arc<LocalMember>,
     id: &str,
     path: &str,
     options: &Options,
     terms: Terms,
 ) -> Result<(), OrderError> {
-    let name = app.orders.lock().name.clone();
+    let name = fleet.orders.lock().name.clone();
     // An order cannot have its source as a receiver. If the rule needs this node's pool, a holder passes a copy back.
     let mut excluded = Names::from([name.clone()]);
     let (mut first, mut refusals, mut late) = (None::<Names>, Vec::new(), Vec::new());
     loop {
-        let view = view(app, local);
+        let view = view(fleet, local);
         let set = view
             .catalog
             .sets
@@ -191,7 +191,7 @@ async fn place_first_copies(
             if let Some(error) = late.pop() {
                 return Err(error);
             }
-            app.pools.lock().stats.placements.refused += u64::from(set.policy.copies);
+            fleet.pools.lock().stats.placements.refused += u64::from(set.policy.copies);
             return Err(OrderError::NoSpace(vec![too_few_pools(local, &view, set, &name, refusals.first())]));
         }
         let first = first.get_or_insert_with(|| targets.iter().cloned().collect());
@@ -203,9 +203,10 @@ async fn place_first_copies(
         let refused = ask_targets(local, &order).await;
         if refused.is_empty() {
             let receivers = order.receivers.clone();
-            let error = match submit(app, set, order, first).await {
+            let error = match submit(fleet, set, order, first).await {
                 Ok(_) => {
-                    app.pools.lock().stats.placements.refused += first.intersection(&excluded).count() as u64;
+                    fleet.pools.lock().stats.placements.refused +=
+                        first.intersection(&excluded).count() as u64;
                     return Ok(());
                 }
                 Err(error) => error,
@@ -284,7 +285,7 @@ fn too_few_pools(
 
 /// Submits an order that passes this node's copy on to `targets`.
 pub(crate) async fn pass_on(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     local: &Arc<LocalMember>,
     set: &DataSet,
     targets: &[String],
@@ -292,18 +293,18 @@ pub(crate) async fn pass_on(
     counted: &Names,
 ) -> Outcome {
     let priority = if purpose == Purpose::Repair { Priority::Normal } else { Priority::Low };
-    let sources = vec![app.orders.lock().name.clone()];
+    let sources = vec![fleet.orders.lock().name.clone()];
     let order =
         dataset_order(set, purpose, sources, targets.to_vec(), Terms { priority, ..Terms::default() });
     let (dataset, refused) = (&set.rule.name, ask_targets(local, &order).await);
     for (target, reason) in &refused {
         tracing::warn!(component = "itp", dataset, target, reason, "a member refuses a copy");
-        app.pools.lock().stats.placements.refused += u64::from(counted.contains(target));
+        fleet.pools.lock().stats.placements.refused += u64::from(counted.contains(target));
     }
     if !refused.is_empty() {
         return Outcome::Refused(refused.into_iter().map(|refusal| refusal.0).collect());
     }
-    match submit(app, set, order, counted).await {
+    match submit(fleet, set, order, counted).await {
         Ok(order) => {
             tracing::info!(
                 component = "itp",
@@ -334,14 +335,19 @@ async fn ask_targets(local: &Arc<LocalMember>, order: &Order) -> Vec<(String, St
     calls.join_all().await.into_iter().flatten().collect()
 }
 
-async fn submit(app: &Arc<App>, set: &DataSet, order: Order, counted: &Names) -> Result<OrderId, OrderError> {
+async fn submit(
+    fleet: &Arc<Fleet>,
+    set: &DataSet,
+    order: Order,
+    counted: &Names,
+) -> Result<OrderId, OrderError> {
     let choice = Choice {
         set: set.id.clone(),
         pending: order.receivers.iter().cloned().collect(),
         counted: counted.clone(),
     };
-    let id = orders::submit(app, Submission { order, key: None }).await?.id;
-    app.pools.lock().choices.insert(id, choice);
+    let id = orders::submit(fleet, Submission { order, key: None }).await?.id;
+    fleet.pools.lock().choices.insert(id, choice);
     Ok(id)
 }
 

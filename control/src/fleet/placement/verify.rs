@@ -11,17 +11,17 @@ use tokio::task::JoinSet;
 use super::calls::{NOT_UNDERSTOOD, Request, call_for, random_nonce};
 use super::pool::admitted;
 use super::view::view;
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::OrderError;
 use crate::util::clean;
 
 /// Starts a verification at every holder of a data set, or follows the verification `id`.
 pub(crate) async fn verify_dataset(
-    app: &App,
+    fleet: &Fleet,
     set: &DataSet,
     id: Option<u64>,
 ) -> Result<DatasetVerification, OrderError> {
-    let local = app.cluster.member()?;
+    let local = fleet.cluster.member()?;
     let id = id.unwrap_or_else(random_nonce);
     let mut calls = JoinSet::new();
     for copy in &set.copies {
@@ -70,14 +70,14 @@ pub(super) async fn ask(
 
 /// Answers [`ask`]. It waits a few seconds for the results, so that a small copy needs only one call.
 pub(super) async fn serve(
-    app: &App,
+    fleet: &Fleet,
     local: &LocalMember,
     caller: &str,
     sets: &[String],
     nonce: u64,
 ) -> Vec<Verification> {
-    let view = view(app, local);
-    let is_admitted = admitted(&app.mesh()).contains(caller);
+    let view = view(fleet, local);
+    let is_admitted = admitted(&fleet.node.mesh()).contains(caller);
     // A verification loads the disk, so only members with a stake in the copy or the pool may request one.
     let refusal = |id: &String| match view.catalog.sets.get(id) {
         None => Some("the holder does not know the data set".to_owned()),
@@ -92,17 +92,17 @@ pub(super) async fn serve(
     };
     let refusals: Vec<Option<String>> = sets.iter().map(refusal).collect();
     let poll = || -> Vec<Verification> {
-        let now_ms = app.now().uptime.as_millis() as u64;
-        let verifier = &mut app.pools.lock().verifier;
+        let now_ms = fleet.node.now().uptime.as_millis() as u64;
+        let verifier = &mut fleet.pools.lock().verifier;
         let answers = sets.iter().zip(&refusals).map(|(id, refusal)| match refusal {
             Some(refusal) => Verification::Failed(refusal.clone()),
             None => verifier.handle_request(caller, id, nonce, now_ms),
         });
         answers.collect()
     };
-    let mut changes = app.pools.verifier_changed.subscribe();
+    let mut changes = fleet.pools.verifier_changed.subscribe();
     let mut answers = poll();
-    app.pools.verifier_changed.send_replace(());
+    fleet.pools.verifier_changed.send_replace(());
     let deadline = tokio::time::Instant::now() + WAIT;
     while answers.iter().any(|answer| matches!(answer, Verification::Running(_)))
         && tokio::time::timeout_at(deadline, changes.changed()).await.is_ok()
@@ -111,7 +111,7 @@ pub(super) async fn serve(
     }
     // The cause of a failure may pass, so the caller's next request starts again.
     for (id, _) in sets.iter().zip(&answers).filter(|entry| matches!(entry.1, Verification::Failed(_))) {
-        app.pools.lock().verifier.forget(caller, id, nonce);
+        fleet.pools.lock().verifier.forget(caller, id, nonce);
     }
     answers
 }
@@ -122,17 +122,17 @@ pub(super) async fn serve(
 /// # Errors
 /// The copy is not known to be intact. The caller repeats its read-back later.
 pub(super) async fn verify_for_outdated_holder(
-    app: &App,
+    fleet: &Fleet,
     local: &LocalMember,
     caller: &str,
     id: &str,
 ) -> Result<(), String> {
-    let result = match serve(app, local, caller, &[id.to_owned()], OUTDATED_NONCE).await.remove(0) {
+    let result = match serve(fleet, local, caller, &[id.to_owned()], OUTDATED_NONCE).await.remove(0) {
         Verification::Running(_) => return Err("it is still verifying its copy".to_owned()),
         Verification::Intact => Ok(()),
         Verification::Damaged(reason) | Verification::Failed(reason) => Err(reason),
     };
-    app.pools.lock().verifier.forget(caller, id, OUTDATED_NONCE);
+    fleet.pools.lock().verifier.forget(caller, id, OUTDATED_NONCE);
     result
 }
 

@@ -12,7 +12,7 @@ use dwcp_fleet::placement::{
 use serde::{Deserialize, Serialize};
 
 use super::pool::{admitted, own_pool};
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::state::pools::CachedView;
 use crate::util::clean;
 
@@ -32,11 +32,11 @@ struct PoolFact {
 }
 
 /// The current view. Its catalog and orders are always up to date; the rest may be half a second old.
-pub(crate) fn view(app: &App, local: &LocalMember) -> Arc<View> {
-    let (records, roster, ledgers) = (local.records(), local.roster(), app.orders.ledgers());
+pub(crate) fn view(fleet: &Fleet, local: &LocalMember) -> Arc<View> {
+    let (records, roster, ledgers) = (local.records(), local.roster(), fleet.orders.ledgers());
     let versions = [DATASETS, COPIES, POOLS].map(|table| records.table_version(table));
     let catalog = {
-        let state = app.pools.lock();
+        let state = fleet.pools.lock();
         let cached =
             state.cached.as_ref().filter(|it| it.versions == versions && Arc::ptr_eq(&it.roster, &roster));
         if let Some(cached) =
@@ -46,13 +46,13 @@ pub(crate) fn view(app: &App, local: &LocalMember) -> Arc<View> {
         }
         cached.map(|cached| Arc::clone(&cached.view.catalog))
     };
-    let catalog = catalog.unwrap_or_else(|| Arc::new(read_catalog(app, &records, &roster)));
-    let unix_ms = app.now().unix_ms;
-    let (nodes, transfers) = (nodes(app, &roster), transfers(app, &catalog, &ledgers, unix_ms));
+    let catalog = catalog.unwrap_or_else(|| Arc::new(read_catalog(fleet, &records, &roster)));
+    let unix_ms = fleet.node.now().unix_ms;
+    let (nodes, transfers) = (nodes(fleet, &roster), transfers(fleet, &catalog, &ledgers, unix_ms));
     let agreed_ms = {
         // If clocks that were ahead have been corrected, their time must be forgotten. Otherwise it would later confirm
         // a forward step of this clock alone.
-        let mut state = app.pools.lock();
+        let mut state = fleet.pools.lock();
         state.agreed_ms = state.agreed_ms.min(unix_ms);
         state.agreed_ms
     };
@@ -64,7 +64,7 @@ pub(crate) fn view(app: &App, local: &LocalMember) -> Arc<View> {
         ledgers,
         expires_at: Instant::now() + AGE_MAX,
     };
-    app.pools.lock().cached = Some(cached);
+    fleet.pools.lock().cached = Some(cached);
     view
 }
 
@@ -75,14 +75,14 @@ pub(crate) fn set_of<'a>(catalog: &'a Catalog, order: &Order) -> Option<&'a Data
 }
 
 /// Announces this node's pool to the other members.
-pub(crate) fn publish_pool(app: &App, local: &LocalMember) {
-    let mesh = app.mesh();
-    let Some(pool) = own_pool(&mesh) else { return app.gossip.retract(TOPIC) };
+pub(crate) fn publish_pool(fleet: &Fleet, local: &LocalMember) {
+    let mesh = fleet.node.mesh();
+    let Some(pool) = own_pool(&mesh) else { return fleet.gossip.retract(TOPIC) };
     let (admitted, roster) = (admitted(&mesh), local.roster());
     let admits = roster.members.iter().filter(|member| admitted.contains(&member.name));
-    let is_draining = !mesh.config.enabled || app.lock().jobs.is_draining();
-    let error = app.pools.lock().pool_error.clone();
-    let listing = app.pools.lock().listing.clone();
+    let is_draining = !mesh.config.enabled || fleet.node.lock().jobs.is_draining();
+    let error = fleet.pools.lock().pool_error.clone();
+    let listing = fleet.pools.lock().listing.clone();
     let free_bytes = listing.filter(|_| error.is_none()).map(|listing| listing.free_bytes);
     let fact = PoolFact {
         bytes: pool.pool.map_or(0, |size| size.0),
@@ -92,16 +92,16 @@ pub(crate) fn publish_pool(app: &App, local: &LocalMember) {
         can_verify: true,
         error: error.map(|error| error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()),
     };
-    if let Err(error) = app.gossip.publish(TOPIC, &fact) {
+    if let Err(error) = fleet.gossip.publish(TOPIC, &fact) {
         tracing::debug!(component = "itp", %error, "cannot announce the pool");
     }
     // This node must not refuse a copy because it knows less about itself than the others do.
-    if let Some(cached) = &mut app.pools.lock().cached {
+    if let Some(cached) = &mut fleet.pools.lock().cached {
         cached.expires_at = Instant::now();
     }
 }
 
-fn read_catalog(app: &App, records: &Records, roster: &Roster) -> Catalog {
+fn read_catalog(fleet: &Fleet, records: &Records, roster: &Roster) -> Catalog {
     let names: BTreeMap<_, _> =
         roster.members.iter().map(|member| (member.fingerprint, member.name.as_str())).collect();
     let [datasets, copies, pools] = [DATASETS, COPIES, POOLS].map(|table| {
@@ -117,7 +117,7 @@ fn read_catalog(app: &App, records: &Records, roster: &Roster) -> Catalog {
         raw.collect()
     });
     let members = names.iter().map(|(fingerprint, name)| (hex(fingerprint), *name)).collect();
-    let remembered = app.pools.lock().amendments.clone();
+    let remembered = fleet.pools.lock().amendments.clone();
     Catalog::read(
         Tables { datasets, copies, pools, pools_version: records.table_version(POOLS), members, remembered },
         |text| {
@@ -128,11 +128,11 @@ fn read_catalog(app: &App, records: &Records, roster: &Roster) -> Catalog {
     )
 }
 
-fn nodes(app: &App, roster: &Roster) -> BTreeMap<String, Node> {
-    let facts = app.gossip.facts::<PoolFact>(TOPIC).into_iter();
+fn nodes(fleet: &Fleet, roster: &Roster) -> BTreeMap<String, Node> {
+    let facts = fleet.gossip.facts::<PoolFact>(TOPIC).into_iter();
     let (mut facts, ages): (BTreeMap<_, _>, _) =
-        (facts.map(|fact| (fact.member, fact.value)).collect(), app.gossip.ages());
-    let booked = app.deadlines.lock().booked_downlinks.clone();
+        (facts.map(|fact| (fact.member, fact.value)).collect(), fleet.gossip.ages());
+    let booked = fleet.deadlines.lock().booked_downlinks.clone();
     let nodes = roster.members.iter().map(|member| {
         let fact = facts.remove(&member.name).unwrap_or_default();
         let admits = roster.members.iter().filter(|other| fact.admits.contains(&other.replica.0));
@@ -153,8 +153,8 @@ fn nodes(app: &App, roster: &Roster) -> BTreeMap<String, Node> {
     nodes.collect()
 }
 
-fn transfers(app: &App, catalog: &Catalog, ledgers: &Ledgers, unix_ms: u64) -> Vec<Transfer> {
-    let (state, mut transfers) = (app.pools.lock(), Vec::new());
+fn transfers(fleet: &Fleet, catalog: &Catalog, ledgers: &Ledgers, unix_ms: u64) -> Vec<Transfer> {
+    let (state, mut transfers) = (fleet.pools.lock(), Vec::new());
     for ledger in ledgers.values() {
         let Ledger { id, author, order, .. } = &**ledger;
         let Some(set) = set_of(catalog, order) else { continue };

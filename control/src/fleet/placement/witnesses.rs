@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::calls::random_nonce;
 use super::verify::ask;
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::state::pools::{Inquiry, Subject};
 
 /// One witness's answer about one data set.
@@ -21,14 +21,14 @@ pub(super) struct Testimony {
 
 /// Whether every witness of a deletion has verified its whole copy. If not, the caller asks again later.
 pub(crate) async fn are_witnesses_intact(
-    app: &App,
+    fleet: &Fleet,
     local: &Arc<LocalMember>,
     set: &DataSet,
     witnesses: &[Witness],
 ) -> bool {
     let subject = Subject::Deletion(set.id.clone());
     let wanted = witnesses.iter().map(|witness| (witness.holder.clone(), vec![set.id.clone()])).collect();
-    let testimonies = ask_witnesses(app, local, &subject, wanted).await;
+    let testimonies = ask_witnesses(fleet, local, &subject, wanted).await;
     let dataset = &set.rule.name;
     for Testimony { holder, verification, .. } in &testimonies {
         match verification {
@@ -41,7 +41,7 @@ pub(crate) async fn are_witnesses_intact(
                     "keeping a copy, because its witness is damaged"
                 );
                 // The witness would repeat this answer after its repair.
-                end_inquiry(app, &subject);
+                end_inquiry(fleet, &subject);
             }
             Verification::Failed(reason) => {
                 tracing::debug!(
@@ -56,7 +56,7 @@ pub(crate) async fn are_witnesses_intact(
     }
     let is_intact = testimonies.iter().all(|testimony| testimony.verification == Verification::Intact);
     if is_intact {
-        end_inquiry(app, &subject);
+        end_inquiry(fleet, &subject);
     }
     is_intact
 }
@@ -64,13 +64,13 @@ pub(crate) async fn are_witnesses_intact(
 /// Asks each holder in `wanted` about the data sets that are listed for it. The calls for one subject continue the same
 /// verifications until [`end_inquiry`].
 pub(super) async fn ask_witnesses(
-    app: &App,
+    fleet: &Fleet,
     local: &Arc<LocalMember>,
     subject: &Subject,
     wanted: BTreeMap<String, Vec<String>>,
 ) -> Vec<Testimony> {
     let new = || Inquiry { nonce: random_nonce(), answered_at: Instant::now() };
-    let nonce = app.pools.lock().inquiries.entry(subject.clone()).or_insert_with(new).nonce;
+    let nonce = fleet.pools.lock().inquiries.entry(subject.clone()).or_insert_with(new).nonce;
     let mut calls = JoinSet::new();
     for (holder, sets) in wanted {
         for batch in sets.chunks(BATCH_MAX) {
@@ -87,7 +87,7 @@ pub(super) async fn ask_witnesses(
     let mut testimonies: Vec<Testimony> = calls.join_all().await.into_iter().flatten().collect();
     let has_failure =
         testimonies.iter().any(|testimony| matches!(testimony.verification, Verification::Failed(_)));
-    let mut state = app.pools.lock();
+    let mut state = fleet.pools.lock();
     let current =
         state.inquiries.get_mut(subject).filter(|inquiry| inquiry.answered_at.elapsed() < PAUSE_MAX);
     match current {
@@ -108,8 +108,8 @@ pub(super) async fn ask_witnesses(
 }
 
 /// Makes the next call for this subject start new verifications.
-pub(super) fn end_inquiry(app: &App, subject: &Subject) {
-    app.pools.lock().inquiries.remove(subject);
+pub(super) fn end_inquiry(fleet: &Fleet, subject: &Subject) {
+    fleet.pools.lock().inquiries.remove(subject);
 }
 
 /// The longest time between two rounds of answers for which earlier results stay valid.

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::site::{Checked, SiteRelease, restart_if_stuck};
 use super::view::{at_path, list};
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 use crate::util::clean;
 
@@ -37,8 +37,11 @@ enum Failure {
 }
 
 /// Asks the sites of a destination, and returns their new states.
-pub(crate) async fn repair(app: &Arc<App>, request: &RepairRequest) -> Result<Vec<ReleaseSite>, OrderError> {
-    let local = orders::writable_member(app).await?;
+pub(crate) async fn repair(
+    fleet: &Arc<Fleet>,
+    request: &RepairRequest,
+) -> Result<Vec<ReleaseSite>, OrderError> {
+    let local = orders::writable_member(fleet).await?;
     let selector =
         request.sites.as_deref().map(|text| orders::parse_selector(&local.roster(), text)).transpose()?;
     let selected = selector.map(|selector| orders::selected(&local.roster(), &selector));
@@ -47,7 +50,7 @@ pub(crate) async fn repair(app: &Arc<App>, request: &RepairRequest) -> Result<Ve
         None => request.action != RepairAction::Hook || site.state == ReleaseSiteState::HookFailed,
     };
     let mut requests = BTreeMap::new();
-    for destination in at_path(app, &request.path)? {
+    for destination in at_path(fleet, &request.path)? {
         let call = Request { order: destination.desired.order, action: request.action };
         requests.extend(destination.sites.iter().filter(is_meant).map(|site| (site.name.clone(), call)));
     }
@@ -56,8 +59,8 @@ pub(crate) async fn repair(app: &Arc<App>, request: &RepairRequest) -> Result<Ve
             "--sites selects no site of this destination; `dwcp releases --all` lists them".into(),
         ));
     }
-    let failures = ask_all(app, &local, &requests).await;
-    let sites = at_path(app, &request.path)?.into_iter().flat_map(|destination| destination.sites);
+    let failures = ask_all(fleet, &local, &requests).await;
+    let sites = at_path(fleet, &request.path)?.into_iter().flat_map(|destination| destination.sites);
     let with_failure = |site: ReleaseSite| match failures.get(&site.name) {
         None => site,
         Some(failure) => {
@@ -74,8 +77,8 @@ pub(crate) async fn repair(app: &Arc<App>, request: &RepairRequest) -> Result<Ve
 
 /// Has the failed sites of a release try again within the same order. Returns whether any has. Only a new order can retry the
 /// others: sites of version 0.3.0, and those that lack the data of an order that is not in force.
-pub(crate) async fn retry(app: &Arc<App>, id: OrderId) -> Result<bool, OrderError> {
-    let Some(destination) = list(app).destinations.into_iter().find(|it| it.desired.order == id) else {
+pub(crate) async fn retry(fleet: &Arc<Fleet>, id: OrderId) -> Result<bool, OrderError> {
+    let Some(destination) = list(fleet).destinations.into_iter().find(|it| it.desired.order == id) else {
         return Ok(false);
     };
     let request = |site: ReleaseSite| {
@@ -87,7 +90,7 @@ pub(crate) async fn retry(app: &Arc<App>, id: OrderId) -> Result<bool, OrderErro
         Some((site.name, Request { order: id, action }))
     };
     let requests: BTreeMap<_, _> = destination.sites.into_iter().filter_map(request).collect();
-    let failures = ask_all(app, &orders::writable_member(app).await?, &requests).await;
+    let failures = ask_all(fleet, &orders::writable_member(fleet).await?, &requests).await;
     if failures.len() < requests.len() {
         return Ok(true);
     }
@@ -101,12 +104,12 @@ pub(crate) async fn retry(app: &Arc<App>, id: OrderId) -> Result<bool, OrderErro
 
 /// Returns when this node knows the sites' new states.
 async fn ask_all(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     local: &Arc<LocalMember>,
     requests: &BTreeMap<String, Request>,
 ) -> BTreeMap<String, Failure> {
-    let ledgers = current_ledgers(app, requests);
-    let progress: BTreeMap<_, _> = ledgers.keys().map(|id| (*id, orders::progress(app, *id))).collect();
+    let ledgers = current_ledgers(fleet, requests);
+    let progress: BTreeMap<_, _> = ledgers.keys().map(|id| (*id, orders::progress(fleet, *id))).collect();
     let mut calls = JoinSet::new();
     for (name, request) in requests {
         // A site whose part has not ended is on its way already, unless it reports an obstacle.
@@ -117,7 +120,7 @@ async fn ask_all(
         if (has_obstacle && request.action == RepairAction::Repair)
             || ledgers.get(&request.order).is_some_and(|ledger| ledger.ends.contains_key(name))
         {
-            let call = ask(Arc::clone(app), Arc::clone(local), name.clone(), *request);
+            let call = ask(Arc::clone(fleet), Arc::clone(local), name.clone(), *request);
             let name = name.clone();
             calls.spawn(async move { (name, call.await) });
         }
@@ -125,7 +128,7 @@ async fn ask_all(
     let answers = calls.join_all().await;
     let deadline = Instant::now() + RECORD_DELAY_MAX;
     while Instant::now() < deadline {
-        let now = current_ledgers(app, requests);
+        let now = current_ledgers(fleet, requests);
         let is_known = answers.iter().all(|(name, answer)| {
             let [before, after] =
                 [&ledgers, &now].map(|ledgers| ledgers.get(&requests[name].order)?.ends.get(name));
@@ -143,14 +146,14 @@ async fn ask_all(
     answers.into_iter().filter_map(|(name, answer)| Some((name, answer.err()?))).collect()
 }
 
-fn current_ledgers(app: &App, requests: &BTreeMap<String, Request>) -> BTreeMap<OrderId, Ledger> {
-    let ledgers = app.orders.ledgers();
+fn current_ledgers(fleet: &Fleet, requests: &BTreeMap<String, Request>) -> BTreeMap<OrderId, Ledger> {
+    let ledgers = fleet.orders.ledgers();
     let asked = ledgers.values().filter(|ledger| requests.values().any(|request| request.order == ledger.id));
-    asked.map(|ledger| (ledger.id, orders::with_unrecorded_ends(app, ledger))).collect()
+    asked.map(|ledger| (ledger.id, orders::with_unrecorded_ends(fleet, ledger))).collect()
 }
 
 async fn ask(
-    app: Arc<App>,
+    fleet: Arc<Fleet>,
     local: Arc<LocalMember>,
     name: String,
     request: Request,
@@ -159,7 +162,7 @@ async fn ask(
     let reply = tokio::select! {
         biased;
         reply = local.call(replica, REPAIR_SERVICE, serde_json::to_vec(&request).unwrap_or_default(), CALL_TIMEOUT) => reply,
-        () = orders::silence(&app, &name) => Err(CallError::Unreachable),
+        () = orders::silence(&fleet, &name) => Err(CallError::Unreachable),
     };
     match reply.map(|reply| serde_json::from_slice::<Result<Checked, String>>(&reply)) {
         Ok(Ok(answer)) => answer.map_err(|refusal| Failure::Refused(clean(refusal.as_bytes()))),
@@ -170,14 +173,14 @@ async fn ask(
 
 /// Answers the request of the member `from`.
 pub(crate) async fn answer_repair(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     local: &LocalMember,
     from: ReplicaId,
     request: &[u8],
 ) -> Vec<u8> {
-    let answer = match admit(app, local, from, request) {
+    let answer = match admit(fleet, local, from, request) {
         // A hook must run to its end even if the caller goes away.
-        Ok(request) => tokio::spawn(perform(Arc::clone(app), request))
+        Ok(request) => tokio::spawn(perform(Arc::clone(fleet), request))
             .await
             .unwrap_or_else(|error| Err(error.to_string())),
         Err(refusal) => Err(refusal),
@@ -186,17 +189,17 @@ pub(crate) async fn answer_repair(
 }
 
 /// The caller needs the right with which it could send the release itself.
-fn admit(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Result<Request, String> {
+fn admit(fleet: &Fleet, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Result<Request, String> {
     let request: Request =
         serde_json::from_slice(request).map_err(|_| "it does not understand the request; upgrade it")?;
-    let mesh = app.mesh();
+    let mesh = fleet.node.mesh();
     let caller = local.roster().by_replica(from).and_then(|member| mesh.member(&member.fingerprint));
-    let (Some(caller), Some(ledger)) = (caller, app.orders.ledger(request.order)) else {
+    let (Some(caller), Some(ledger)) = (caller, fleet.orders.ledger(request.order)) else {
         return Err("it is still catching up with the cluster; retry".into());
     };
-    orders::access(app, caller, Some(ledger.id), &ledger.order, Role::Receiver)?;
+    orders::access(fleet, caller, Some(ledger.id), &ledger.order, Role::Receiver)?;
     orders::audit(
-        app,
+        fleet,
         Some(ledger.id),
         &caller.name,
         202,
@@ -205,33 +208,33 @@ fn admit(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Res
     Ok(request)
 }
 
-async fn perform(app: Arc<App>, request: Request) -> Result<Checked, String> {
+async fn perform(fleet: Arc<Fleet>, request: Request) -> Result<Checked, String> {
     let id = request.order;
     let trigger = match request.action {
-        RepairAction::Hook => return await_settled(&app, id).await?.rerun_hook(&app).await,
+        RepairAction::Hook => return await_settled(&fleet, id).await?.rerun_hook(&fleet).await,
         RepairAction::Verify => Trigger::Check,
         RepairAction::Repair => Trigger::Repair,
     };
     if trigger == Trigger::Repair
-        && let Some(checked) = restart_if_stuck(&app, id)
+        && let Some(checked) = restart_if_stuck(&fleet, id)
     {
         return Ok(checked);
     }
-    let release = await_settled(&app, id).await?;
+    let release = await_settled(&fleet, id).await?;
     let needs_hook = trigger == Trigger::Repair && release.has_hook_failed();
-    match release.check(&app, trigger, true).await {
-        Ok(Checked::Ended(_)) if needs_hook => await_settled(&app, id).await?.rerun_hook(&app).await,
+    match release.check(&fleet, trigger, true).await {
+        Ok(Checked::Ended(_)) if needs_hook => await_settled(&fleet, id).await?.rerun_hook(&fleet).await,
         // A periodic check has found the same difference.
-        Err(_) if app.orders.lock().reopened.contains_key(&id) => Ok(Checked::Reopened),
+        Err(_) if fleet.orders.lock().reopened.contains_key(&id) => Ok(Checked::Reopened),
         result => result,
     }
 }
 
 /// The caller may have learned of this node's end by gossip, before it was recorded.
-async fn await_settled(app: &App, id: OrderId) -> Result<SiteRelease, String> {
+async fn await_settled(fleet: &Fleet, id: OrderId) -> Result<SiteRelease, String> {
     let deadline = Instant::now() + RECORD_DELAY_MAX;
     loop {
-        match SiteRelease::settled(app, id) {
+        match SiteRelease::settled(fleet, id) {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
             result => return result,
         }

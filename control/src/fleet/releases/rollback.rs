@@ -11,18 +11,18 @@ use dwcp_fleet::order::{
 };
 
 use super::view::{at_path, list};
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError, Submission};
 use crate::util::clean;
 
 /// Rolls a destination back, and returns the new order.
 pub(crate) async fn roll_back(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     request: &RollbackRequest,
     owner_key: Option<&OwnerKey>,
 ) -> Result<OrderId, OrderError> {
-    orders::writable_member(app).await?;
-    let current = known_release(app, desired_order(app, request)?)?;
+    orders::writable_member(fleet).await?;
+    let current = known_release(fleet, desired_order(fleet, request)?)?;
     let path = orders::shell_word(&current.release_path().unwrap_or_default());
     let Some(wanted) = &request.release else {
         // A repeated command must go neither further back nor forward again.
@@ -32,9 +32,9 @@ pub(crate) async fn roll_back(
                 current.id
             )));
         }
-        return revert(app, current.id, owner_key).await;
+        return revert(fleet, current.id, owner_key).await;
     };
-    let known = app.orders.all();
+    let known = fleet.orders.all();
     let shown = clean(wanted.as_bytes());
     let target = find(&current, &known, wanted.trim()).ok_or_else(|| {
         OrderError::Invalid(format!(
@@ -47,36 +47,36 @@ pub(crate) async fn roll_back(
     let order = rollback_order(&current, target, &known).filter(has_valid_selector).ok_or_else(|| {
         OrderError::Unsupported(format!("'{shown}' has reached only sites of version 0.3.0, or more than 128 sites got the current release without --keep; send it again with --keep"))
     })?;
-    replace(app, &current, order, owner_key).await
+    replace(fleet, &current, order, owner_key).await
 }
 
 /// Rolls the order `id` back to the release before it, and returns the new order.
 pub(crate) async fn revert(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     id: OrderId,
     owner_key: Option<&OwnerKey>,
 ) -> Result<OrderId, OrderError> {
-    orders::writable_member(app).await?;
-    let current = latest_repeat(app, known_release(app, id)?);
-    let known = app.orders.all();
+    orders::writable_member(fleet).await?;
+    let current = latest_repeat(fleet, known_release(fleet, id)?);
+    let known = fleet.orders.all();
     let previous = previous_release(&current, &known).filter(|_| !is_outdated(&current, &known));
     if let Some(order) =
         previous.and_then(|target| rollback_order(&current, target, &known)).filter(has_valid_selector)
     {
-        match replace(app, &current, order, owner_key).await {
+        match replace(fleet, &current, order, owner_key).await {
             // A site of version 0.3.0 understands only the exchange.
             Err(OrderError::Unsupported(_)) => {}
             result => return result,
         }
     }
-    replace(app, &current, exchange_order(app, &current)?, owner_key).await
+    replace(fleet, &current, exchange_order(fleet, &current)?, owner_key).await
 }
 
 /// The order that has each site exchange the release for the tree that it has replaced there. It needs no manifest, so it
 /// also returns to a tree that version 0.3.0 or no release has delivered.
-fn exchange_order(app: &App, current: &Ledger) -> Result<Order, OrderError> {
+fn exchange_order(fleet: &Fleet, current: &Ledger) -> Result<Order, OrderError> {
     let id = current.id;
-    let progress = orders::progress(app, id);
+    let progress = orders::progress(fleet, id);
     // A site whose hook is still running has no end yet. Version 0.3.0 reports only that it is ready.
     let has_gate = current.order.options.ready_percent() > 0 || !current.order.options.release.is_empty();
     let is_switching =
@@ -94,31 +94,32 @@ fn exchange_order(app: &App, current: &Ledger) -> Result<Order, OrderError> {
 
 /// Records `order` before it cancels `current`, so that a refusal changes nothing.
 async fn replace(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     current: &Ledger,
     mut order: Order,
     owner_key: Option<&OwnerKey>,
 ) -> Result<OrderId, OrderError> {
     let is_open = || {
-        app.orders
+        fleet
+            .orders
             .ledgers()
             .get(&current.id)
-            .is_some_and(|it| orders::with_unrecorded_ends(app, it).is_open())
+            .is_some_and(|it| orders::with_unrecorded_ends(fleet, it).is_open())
     };
-    let is_author = current.author == app.orders.lock().name;
+    let is_author = current.author == fleet.orders.lock().name;
     if is_open() && !is_author && owner_key.is_none() {
         return Err(OrderError::Denied(vec![format!(
             "only the author of order {} can roll it back: run the command on {}, or as an administrator of a member that stores the owner key",
             current.id, current.author
         )]));
     }
-    let roster = app.cluster.member()?.roster();
+    let roster = fleet.cluster.member()?.roster();
     order.receivers.retain(|name| roster.by_name(name).is_some());
-    let id = orders::submit(app, Submission { order, key: None }).await?.id;
-    if !is_open() || has_failed_everywhere(app, id).await {
+    let id = orders::submit(fleet, Submission { order, key: None }).await?.id;
+    if !is_open() || has_failed_everywhere(fleet, id).await {
         return Ok(id);
     }
-    match orders::change(app, current.id, owner_key.filter(|_| !is_author), |terms| {
+    match orders::change(fleet, current.id, owner_key.filter(|_| !is_author), |terms| {
         terms.intent = Intent::Cancel
     })
     .await
@@ -132,10 +133,10 @@ async fn replace(
 }
 
 /// Whether an exchange has changed no site, as after a first release. That release then stays in force.
-async fn has_failed_everywhere(app: &App, id: OrderId) -> bool {
-    let mut changed = app.orders.watch();
+async fn has_failed_everywhere(fleet: &Fleet, id: OrderId) -> bool {
+    let mut changed = fleet.orders.watch();
     let result = async {
-        while let Some(exchange) = app
+        while let Some(exchange) = fleet
             .orders
             .ledger(id)
             .filter(|it| it.order.options.reverted().is_some() && it.done_receivers().next().is_none())
@@ -152,8 +153,8 @@ async fn has_failed_everywhere(app: &App, id: OrderId) -> bool {
     tokio::time::timeout(EXCHANGE_WAIT_MAX, result).await.unwrap_or(false)
 }
 
-fn desired_order(app: &App, request: &RollbackRequest) -> Result<OrderId, OrderError> {
-    let destinations = at_path(app, &request.path)?;
+fn desired_order(fleet: &Fleet, request: &RollbackRequest) -> Result<OrderId, OrderError> {
+    let destinations = at_path(fleet, &request.path)?;
     let selector =
         request.selector.as_ref().map(|text| text.parse::<MemberSelector>().map(|it| it.to_string()));
     let selector = selector.transpose().map_err(|error| OrderError::Invalid(clean(error.as_bytes())))?;
@@ -172,20 +173,20 @@ fn desired_order(app: &App, request: &RollbackRequest) -> Result<OrderId, OrderE
     )))
 }
 
-fn known_release(app: &App, id: OrderId) -> Result<Ledger, OrderError> {
-    let recorded = app.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
+fn known_release(fleet: &Fleet, id: OrderId) -> Result<Ledger, OrderError> {
+    let recorded = fleet.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
     if recorded.order.options.atomic.is_none() {
         return Err(OrderError::Invalid(format!(
             "order {id} has kept no previous release, because it had no --atomic"
         )));
     }
-    let mut ledger = orders::with_unrecorded_ends(app, &recorded);
+    let mut ledger = orders::with_unrecorded_ends(fleet, &recorded);
     ledger.update_delivered(recorded.delivered.as_ref());
     Ok(ledger)
 }
 
 /// The order that has repeated a release for the same sites stands for it.
-fn latest_repeat(app: &App, ledger: Ledger) -> Ledger {
+fn latest_repeat(fleet: &Fleet, ledger: Ledger) -> Ledger {
     let is_repeat = |later: &Ledger| {
         later.id > ledger.id
             && later.order.options.undone().is_none()
@@ -195,7 +196,7 @@ fn latest_repeat(app: &App, ledger: Ledger) -> Ledger {
             && later.order.receivers == ledger.order.receivers
     };
     let mut desired =
-        list(app).destinations.into_iter().filter_map(|it| known_release(app, it.desired.order).ok());
+        list(fleet).destinations.into_iter().filter_map(|it| known_release(fleet, it.desired.order).ok());
     desired.find(is_repeat).unwrap_or(ledger)
 }
 

@@ -9,16 +9,16 @@ use dwcp_fleet::order::{
     End, Ledger, Ledgers, OrderId, Outcome, Progress, desired, history, normalized, releases_by_path,
 };
 
-use crate::app::App;
 use crate::cluster::gossip::facts::SILENT_AFTER;
+use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 use crate::util::clean;
 
 /// All destinations. It may verify signatures, so prefer a blocking thread.
-pub(crate) fn list(app: &App) -> ReleaseList {
-    let ledgers = app.orders.ledgers();
-    let known = app.orders.all();
-    let mesh = app.mesh();
+pub(crate) fn list(fleet: &Fleet) -> ReleaseList {
+    let ledgers = fleet.orders.ledgers();
+    let known = fleet.orders.all();
+    let mesh = fleet.node.mesh();
     let mut destinations = Vec::new();
     for releases in releases_by_path(&ledgers).values() {
         let mut sites = BTreeMap::<OrderId, Vec<&str>>::new();
@@ -28,16 +28,16 @@ pub(crate) fn list(app: &App) -> ReleaseList {
             }
         }
         destinations
-            .extend(sites.iter().filter_map(|(id, names)| describe(app, &ledgers[id], names, &known)));
+            .extend(sites.iter().filter_map(|(id, names)| describe(fleet, &ledgers[id], names, &known)));
     }
     destinations.sort_by_key(|destination| destination.sites_current == destination.sites_total);
-    let stale_s = app.orders.lock().stale_s();
+    let stale_s = fleet.orders.lock().stale_s();
     ReleaseList { schema: ReleaseList::SCHEMA, destinations, stale_s }
 }
 
 /// The destinations at a path that an operator has typed. There is at least one.
-pub(super) fn at_path(app: &App, path: &str) -> Result<Vec<ReleaseDestination>, OrderError> {
-    let mut destinations = list(app).destinations;
+pub(super) fn at_path(fleet: &Fleet, path: &str) -> Result<Vec<ReleaseDestination>, OrderError> {
+    let mut destinations = list(fleet).destinations;
     destinations.retain(|destination| destination.path == normalized(path));
     if destinations.is_empty() {
         return Err(OrderError::Invalid(format!(
@@ -48,24 +48,25 @@ pub(super) fn at_path(app: &App, path: &str) -> Result<Vec<ReleaseDestination>, 
     Ok(destinations)
 }
 
-fn describe(app: &App, recorded: &Ledger, names: &[&str], known: &Ledgers) -> Option<ReleaseDestination> {
-    let order = orders::status(app, recorded.id)?;
-    let ledger = orders::with_unrecorded_ends(app, recorded);
+fn describe(fleet: &Fleet, recorded: &Ledger, names: &[&str], known: &Ledgers) -> Option<ReleaseDestination> {
+    let order = orders::status(fleet, recorded.id)?;
+    let ledger = orders::with_unrecorded_ends(fleet, recorded);
     let path = ledger.release_path()?;
     let view = View {
         ledger: &ledger,
         path: orders::shell_word(&path),
         history: history(&ledger, known).collect(),
-        progress: orders::progress(app, ledger.id),
-        ages: app.gossip.ages(),
-        duplicates: app.cluster.member().map(|local| local.duplicates()).unwrap_or_default(),
+        progress: orders::progress(fleet, ledger.id),
+        ages: fleet.gossip.ages(),
+        duplicates: fleet.cluster.member().map(|local| local.duplicates()).unwrap_or_default(),
     };
     let parts: BTreeMap<&str, &OrderPart> =
         order.receivers.iter().map(|part| (part.name.as_str(), part)).collect();
     let mut sites: Vec<ReleaseSite> =
         names.iter().filter_map(|name| Some(view.site(parts.get(name)?))).collect();
     sites.sort_by(|a, b| (a.state, &a.name).cmp(&(b.state, &b.name)));
-    let outdated = app.cluster.member().ok().and_then(|local| local.outdated()).map(|finding| finding.detail);
+    let outdated =
+        fleet.cluster.member().ok().and_then(|local| local.outdated()).map(|finding| finding.detail);
     let has_lapsed = ledger.order.selector().is_some() && !ledger.is_in_force();
     let lapse = has_lapsed.then(|| {
         "the order is no longer in force, because its source has failed or left; send the release again"
@@ -74,11 +75,11 @@ fn describe(app: &App, recorded: &Ledger, names: &[&str], known: &Ledgers) -> Op
     Some(ReleaseDestination {
         path,
         selector: order.in_force_for.as_ref().map(|selector| clean(selector.as_bytes())),
-        desired: orders::describe_release(app, &ledger),
+        desired: orders::describe_release(fleet, &ledger),
         notice: outdated
             .or(lapse)
-            .or_else(|| orders::standing_notice(app, &ledger))
-            .or_else(|| orders::wave_notice(app, &ledger)),
+            .or_else(|| orders::standing_notice(fleet, &ledger))
+            .or_else(|| orders::wave_notice(fleet, &ledger)),
         sites_total: sites.len() as u64,
         sites_current: sites.iter().filter(|site| site.state == SiteState::Current).count() as u64,
         sites,
@@ -86,7 +87,7 @@ fn describe(app: &App, recorded: &Ledger, names: &[&str], known: &Ledgers) -> Op
             .history
             .iter()
             .take(HISTORY_MAX)
-            .map(|earlier| orders::describe_release(app, earlier))
+            .map(|earlier| orders::describe_release(fleet, earlier))
             .collect(),
     })
 }

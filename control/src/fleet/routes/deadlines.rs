@@ -8,12 +8,8 @@ use axum::response::Response;
 use dwcp_api::{OrderExplanation, OrderQuote, Problem, SafeguardedOrderRequest, paths};
 
 use super::orders::parse_id;
-use crate::app::App;
-use crate::fleet::{deadlines, orders};
-use crate::http::audit::changed;
-use crate::http::body::read_json;
-use crate::http::problem::ApiError;
-use crate::http::status::json;
+use crate::fleet::{Fleet, deadlines, orders};
+use crate::http::{ApiError, changed, json, read_json};
 
 /// Quotes an order without submitting it. As for a submission, the participants check rights and disk space, and the
 /// source scans the data. Links without a recent measurement are probed, which takes about six seconds.
@@ -22,13 +18,14 @@ use crate::http::status::json;
         (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
         (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn quote(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: SafeguardedOrderRequest = read_json(&headers, body, "an order").await?;
-    let (order, warnings) = orders::prepare_with_warnings(&app, orders::resolve(&app, &request)?).await?;
-    let response = json(StatusCode::OK, &OrderQuote { warnings, ..deadlines::dry_run(&app, &order).await? });
+    let (order, warnings) = orders::prepare_with_warnings(&fleet, orders::resolve(&fleet, &request)?).await?;
+    let response =
+        json(StatusCode::OK, &OrderQuote { warnings, ..deadlines::dry_run(&fleet, &order).await? });
     Ok(changed(response, format!("quote for {}:{} to {}", request.source, request.path, request.to)))
 }
 
@@ -38,11 +35,11 @@ pub(crate) async fn quote(
     responses((status = 200, body = OrderExplanation), (status = 404, body = Problem), (status = 409, body = Problem),
         (status = 503, body = Problem)))]
 pub(crate) async fn explain(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    let explaining = tokio::task::spawn_blocking(move || deadlines::explain(&app, id));
+    let explaining = tokio::task::spawn_blocking(move || deadlines::explain(&fleet, id));
     let explanation = explaining.await.map_err(|error| ApiError::refused(error.to_string()))??;
     Ok(json(StatusCode::OK, &explanation))
 }

@@ -18,15 +18,9 @@ use dwcp_cluster::OwnerKey;
 use dwcp_fleet::order::{Intent, OrderId, Terms};
 use tokio::sync::mpsc;
 
-use crate::app::App;
 use crate::fleet::orders::{self, OrderError, Submission, Submitted};
-use crate::fleet::releases;
-use crate::http::audit::changed;
-use crate::http::authn::Caller;
-use crate::http::body::read_json;
-use crate::http::problem::ApiError;
-use crate::http::status::json;
-use crate::transfers::routes::jobs::idempotency_key;
+use crate::fleet::{Fleet, releases};
+use crate::http::{ApiError, Caller, changed, idempotency_key, json, read_json};
 use crate::util::clean;
 
 /// Submits an order with this node as its author. The response follows the participants' checks, the scan of the source
@@ -39,15 +33,15 @@ use crate::util::clean;
         (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
         (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn create(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let key = idempotency_key(&headers)?;
     let request: SafeguardedOrderRequest = read_json(&headers, body, "an order").await?;
-    let Submitted { id, is_replay } = submit(&app, &request, key.as_deref()).await?;
-    crate::fleet::deadlines::await_verdict(&app, id).await?;
-    let mut response = json(StatusCode::CREATED, &find(&app, id)?);
+    let Submitted { id, is_replay } = submit(&fleet, &request, key.as_deref()).await?;
+    crate::fleet::deadlines::await_verdict(&fleet, id).await?;
+    let mut response = json(StatusCode::CREATED, &find(&fleet, id)?);
     if let Ok(location) = HeaderValue::from_str(&paths::order(id)) {
         response.headers_mut().insert(header::LOCATION, location);
     }
@@ -60,7 +54,7 @@ pub(crate) async fn create(
 }
 
 async fn submit(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     request: &SafeguardedOrderRequest,
     key: Option<&str>,
 ) -> Result<Submitted, OrderError> {
@@ -70,21 +64,24 @@ async fn submit(
         let mut timeless = request.clone();
         timeless.by = None;
         timeless.release.switch_at = None;
-        orders::replayed(app, key, &orders::resolve(app, &timeless)?)
+        orders::replayed(fleet, key, &orders::resolve(fleet, &timeless)?)
     };
     let attempt = async {
         // A member that has just started may not know the labels yet. Only a new order needs the quorum, which is checked later.
-        if app.cluster.member().is_ok_and(|local| !local.roster().is_caught_up) {
-            drop(orders::writable_member(app).await);
+        if fleet.cluster.member().is_ok_and(|local| !local.roster().is_caught_up) {
+            drop(orders::writable_member(fleet).await);
         }
         if let Some(submitted) = replay()? {
             return Ok(submitted);
         }
-        orders::submit(app, Submission { order: orders::resolve(app, request)?, key: key.map(str::to_owned) })
-            .await
+        orders::submit(
+            fleet,
+            Submission { order: orders::resolve(fleet, request)?, key: key.map(str::to_owned) },
+        )
+        .await
     };
     attempt.await.or_else(|error| {
-        let error = orders::unless_in_doubt(app, key, error);
+        let error = orders::unless_in_doubt(fleet, key, error);
         // An earlier write with this key may have been applied during the attempt.
         replay().ok().flatten().ok_or(error)
     })
@@ -94,7 +91,7 @@ async fn submit(
 #[utoipa::path(get, path = paths::ORDERS, tag = "orders", operation_id = "list_orders", params(OrderQuery),
     responses((status = 200, body = OrderList), (status = 400, body = Problem)))]
 pub(crate) async fn list(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     query: Result<Query<OrderQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
@@ -103,10 +100,10 @@ pub(crate) async fn list(
         return Err(ApiError::invalid(format!("limit must be from 1 to {}", OrderQuery::LIMIT_MAX)));
     }
     let (local, stale_s) = {
-        let book = app.orders.lock();
+        let book = fleet.orders.lock();
         (query.local.unwrap_or(false).then(|| book.name.clone()), book.stale_s())
     };
-    let mut matching = orders::list(&app).filter(|order| {
+    let mut matching = orders::list(&fleet).filter(|order| {
         let has_part =
             |name: &String| order.sources.iter().chain(&order.receivers).any(|part| part.name == *name);
         query.state.is_none_or(|state| order.state == state)
@@ -121,8 +118,11 @@ pub(crate) async fn list(
 #[utoipa::path(get, path = paths::ORDER_PATTERN, tag = "orders", operation_id = "show_order",
     params(("id" = u64, Path, description = "Order ID")),
     responses((status = 200, body = Order), (status = 404, body = Problem)))]
-pub(crate) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
-    Ok(json(StatusCode::OK, &find(&app, parse_id(&id)?)?))
+pub(crate) async fn show(
+    State(fleet): State<Arc<Fleet>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    Ok(json(StatusCode::OK, &find(&fleet, parse_id(&id)?)?))
 }
 
 /// Changes an order's priority or deadline, or pauses, resumes or cancels it. At any member but its author, this needs
@@ -133,14 +133,14 @@ pub(crate) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) ->
         (status = 404, body = Problem), (status = 409, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn change(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let change: OrderChange = read_json(&headers, body, "a change of an order").await?;
-    apply(&app, &caller, parse_id(&id)?, change).await
+    apply(&fleet, &caller, parse_id(&id)?, change).await
 }
 
 /// Cancels an order. Receivers keep the files that are complete.
@@ -149,49 +149,50 @@ pub(crate) async fn change(
     responses((status = 200, body = Order), (status = 403, body = Problem), (status = 404, body = Problem),
         (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn cancel(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let change = OrderChange { action: Some(OrderAction::Cancel), ..OrderChange::default() };
-    apply(&app, &caller, parse_id(&id)?, change).await
+    apply(&fleet, &caller, parse_id(&id)?, change).await
 }
 
 async fn apply(
-    app: &Arc<App>,
+    fleet: &Arc<Fleet>,
     caller: &Caller,
     id: OrderId,
     mut change: OrderChange,
 ) -> Result<Response, ApiError> {
-    let current = |id| orders::current_version(app, id).map_or(id, |ledger| ledger.id);
+    let current = |id| orders::current_version(fleet, id).map_or(id, |ledger| ledger.id);
     let mut id = current(id);
-    let is_author = find(app, id)?.author == app.orders.lock().name;
+    let is_author = find(fleet, id)?.author == fleet.orders.lock().name;
     let owner_key = match change.owner_key.take() {
         Some(text) => Some(
-            app.cluster
+            fleet
+                .cluster
                 .owner_key(Some(&text))
                 .map_err(|error| OrderError::Denied(vec![error.to_string()]))?,
         ),
-        None if !is_author => stored_owner_key(app, caller),
+        None if !is_author => stored_owner_key(fleet, caller),
         None => None,
     };
     let deadline_ms = match change.by.as_deref() {
         None => None,
         Some("none") => Some(None),
-        Some(text) => Some(Some(orders::parse_deadline(app, text)?)),
+        Some(text) => Some(Some(orders::parse_deadline(fleet, text)?)),
     };
     let intent = change.action.map(|action| match action {
         OrderAction::Pause => Intent::Pause,
         OrderAction::Resume => Intent::Run,
         OrderAction::Cancel => Intent::Cancel,
     });
-    let ledger = app.orders.ledger(id).map(|ledger| orders::with_unrecorded_ends(app, &ledger));
+    let ledger = fleet.orders.ledger(id).map(|ledger| orders::with_unrecorded_ends(fleet, &ledger));
     let resumed = ledger.filter(|it| it.current_step().is_some() && intent == Some(Intent::Run));
     let edit = |terms: &mut Terms| {
         // Resuming a paused release only ends the pause. Its operator may not have seen the failures yet.
         if let Some(ledger) = resumed.as_ref().filter(|_| terms.intent == Intent::Run) {
             terms.wave.accepted_failures = ledger.failed_hooks().count() as u16;
-            terms.wave.accepted_losses = orders::lost_sites(app, ledger).len() as u16;
+            terms.wave.accepted_losses = orders::lost_sites(fleet, ledger).len() as u16;
         }
         *terms = Terms {
             priority: change.priority.map_or(terms.priority, orders::priority),
@@ -202,16 +203,16 @@ async fn apply(
             ..*terms
         };
     };
-    let mut result = orders::change(app, id, owner_key.as_ref(), edit).await;
+    let mut result = orders::change(fleet, id, owner_key.as_ref(), edit).await;
     // The next version of a watched source may have replaced the order meanwhile.
     while current(id) != id {
         id = current(id);
-        result = orders::change(app, id, owner_key.as_ref(), edit).await;
+        result = orders::change(fleet, id, owner_key.as_ref(), edit).await;
     }
     result?;
     let authority = if owner_key.is_some() { " with the owner key" } else { "" };
     let detail = format!("order {id}{authority}: {}", serde_json::to_string(&change).unwrap_or_default());
-    Ok(changed(json(StatusCode::OK, &find(app, id)?), detail))
+    Ok(changed(json(StatusCode::OK, &find(fleet, id)?), detail))
 }
 
 /// Ends this node's part of an order; the other participants continue. It needs no quorum.
@@ -219,12 +220,12 @@ async fn apply(
     params(("id" = u64, Path, description = "Order ID")),
     responses((status = 200, body = Order), (status = 404, body = Problem), (status = 409, body = Problem)))]
 pub(crate) async fn withdraw(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    orders::withdraw(&app, id).await?;
-    Ok(json(StatusCode::OK, &find(&app, id)?))
+    orders::withdraw(&fleet, id).await?;
+    Ok(json(StatusCode::OK, &find(&fleet, id)?))
 }
 
 /// Submits a new order, with this node as its author, for the receivers at which an ended order has failed. A receiver
@@ -234,15 +235,18 @@ pub(crate) async fn withdraw(
     params(("id" = u64, Path, description = "Order ID")),
     responses((status = 201, body = Order), (status = 403, body = Problem), (status = 404, body = Problem),
         (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
-pub(crate) async fn retry(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
+pub(crate) async fn retry(
+    State(fleet): State<Arc<Fleet>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    let has_retried = releases::retry(&app, id).await?;
-    let retry = match orders::retry(&app, id) {
-        _ if has_retried && orders::is_in_force(&app, id) => id,
+    let has_retried = releases::retry(&fleet, id).await?;
+    let retry = match orders::retry(&fleet, id) {
+        _ if has_retried && orders::is_in_force(&fleet, id) => id,
         Err(_) if has_retried => id,
-        order => orders::submit(&app, Submission { order: order?, key: None }).await?.id,
+        order => orders::submit(&fleet, Submission { order: order?, key: None }).await?.id,
     };
-    created(&app, retry, &format!("retry of order {id}"))
+    created(&fleet, retry, &format!("retry of order {id}"))
 }
 
 /// Submits a new order, with this node as its author, that rolls the receivers of an atomic order back to the previous
@@ -252,22 +256,22 @@ pub(crate) async fn retry(State(app): State<Arc<App>>, Path(id): Path<String>) -
     responses((status = 201, body = Order), (status = 403, body = Problem), (status = 404, body = Problem),
         (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn revert(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    let rollback = releases::revert(&app, id, stored_owner_key(&app, &caller).as_ref()).await?;
-    created(&app, rollback, &format!("revert of order {id}"))
+    let rollback = releases::revert(&fleet, id, stored_owner_key(&fleet, &caller).as_ref()).await?;
+    created(&fleet, rollback, &format!("revert of order {id}"))
 }
 
 /// The owner key that this node stores is for its administrators.
-pub(super) fn stored_owner_key(app: &App, caller: &Caller) -> Option<OwnerKey> {
-    if caller.role == Some(Role::Admin) { app.cluster.owner_key(None).ok() } else { None }
+pub(super) fn stored_owner_key(fleet: &Fleet, caller: &Caller) -> Option<OwnerKey> {
+    if caller.role == Some(Role::Admin) { fleet.cluster.owner_key(None).ok() } else { None }
 }
 
-pub(super) fn created(app: &App, id: OrderId, what: &str) -> Result<Response, ApiError> {
-    Ok(changed(json(StatusCode::CREATED, &find(app, id)?), format!("order {id}: {what}")))
+pub(super) fn created(fleet: &Fleet, id: OrderId, what: &str) -> Result<Response, ApiError> {
+    Ok(changed(json(StatusCode::CREATED, &find(fleet, id)?), format!("order {id}: {what}")))
 }
 
 /// Streams server-sent events for an order: `progress` whenever it changes and `finished` when it ends.
@@ -276,17 +280,17 @@ pub(super) fn created(app: &App, id: OrderId, what: &str) -> Result<Response, Ap
     responses((status = 200, content_type = "text/event-stream", body = String), (status = 404, body = Problem),
         (status = 503, body = Problem)))]
 pub(crate) async fn follow(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    find(&app, id)?;
-    crate::transfers::routes::events::stream(move |events| async move { send_all(&app, id, &events).await })
+    find(&fleet, id)?;
+    crate::http::events::stream(move |events| async move { send_all(&fleet, id, &events).await })
 }
 
-async fn send_all(app: &App, id: OrderId, events: &mpsc::Sender<Result<Event, Infallible>>) {
-    let (mut changed, mut last) = (app.orders.watch(), None);
-    while let Some(order) = orders::status(app, id) {
+async fn send_all(fleet: &Fleet, id: OrderId, events: &mpsc::Sender<Result<Event, Infallible>>) {
+    let (mut changed, mut last) = (fleet.orders.watch(), None);
+    while let Some(order) = orders::status(fleet, id) {
         if last.as_ref() != Some(&order) {
             let name = if order.state.is_final() { EVENT_FINISHED } else { EVENT_PROGRESS };
             let event = Event::default().event(name).data(serde_json::to_string(&order).unwrap_or_default());
@@ -309,12 +313,14 @@ pub(crate) fn parse_id(text: &str) -> Result<OrderId, ApiError> {
     text.parse().map_err(|_| unknown(format!("'{}' is not the number of an order", clean(text.as_bytes()))))
 }
 
-fn find(app: &App, id: OrderId) -> Result<Order, ApiError> {
-    orders::status(app, id).ok_or_else(|| match app.orders.lock().rejected.iter().find(|it| it.id == id) {
-        Some(rejected) => {
-            unknown(format!("order {id} is not valid, and no member runs it: {}", rejected.reason))
+fn find(fleet: &Fleet, id: OrderId) -> Result<Order, ApiError> {
+    orders::status(fleet, id).ok_or_else(|| {
+        match fleet.orders.lock().rejected.iter().find(|it| it.id == id) {
+            Some(rejected) => {
+                unknown(format!("order {id} is not valid, and no member runs it: {}", rejected.reason))
+            }
+            None => OrderError::Unknown(id).into(),
         }
-        None => OrderError::Unknown(id).into(),
     })
 }
 

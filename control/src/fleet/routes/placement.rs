@@ -13,13 +13,9 @@ use dwcp_api::{
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::placement::{DataSet, View};
 
-use crate::app::App;
 use crate::fleet::orders::{self, OrderError};
-use crate::fleet::placement;
-use crate::http::audit::changed;
-use crate::http::body::read_json;
-use crate::http::problem::ApiError;
-use crate::http::status::json;
+use crate::fleet::{Fleet, placement};
+use crate::http::{ApiError, changed, json, read_json};
 use crate::util::clean;
 
 /// Stores a file or directory of this node as a data set. The response follows the scan of the source and the
@@ -29,25 +25,25 @@ use crate::util::clean;
         (status = 404, body = Problem), (status = 409, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn store(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: ExtendedStoreRequest = read_json(&headers, body, "a request to store").await?;
     let detail = serde_json::to_string(&request).unwrap_or_default();
     // A client that disconnects must not leave a name reserved without an order.
-    let owner = Arc::clone(&app);
+    let owner = Arc::clone(&fleet);
     let stored = tokio::spawn(async move { placement::store(&owner, &request).await }).await;
     let id = stored.map_err(|_| ApiError::refused("the operation was aborted; see the log"))??;
-    let (view, set) = find(&app, &id)?;
-    Ok(changed(json(StatusCode::CREATED, &placement::dataset(&app, &view, &set)), detail))
+    let (view, set) = find(&fleet, &id)?;
+    Ok(changed(json(StatusCode::CREATED, &placement::dataset(&fleet, &view, &set)), detail))
 }
 
 /// Lists the cluster's data sets.
 #[utoipa::path(get, path = paths::DATASETS, tag = "placement", operation_id = "list_datasets",
     responses((status = 200, body = DatasetList)))]
-pub(crate) async fn list(State(app): State<Arc<App>>) -> Response {
-    json(StatusCode::OK, &placement::datasets(&app))
+pub(crate) async fn list(State(fleet): State<Arc<Fleet>>) -> Response {
+    json(StatusCode::OK, &placement::datasets(&fleet))
 }
 
 /// Returns one data set, with the state of each copy.
@@ -55,11 +51,11 @@ pub(crate) async fn list(State(app): State<Arc<App>>) -> Response {
     params(("name" = String, Path, description = "Name or ID of the data set")),
     responses((status = 200, body = Dataset), (status = 404, body = Problem)))]
 pub(crate) async fn show(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
-    let (view, set) = find(&app, &name)?;
-    Ok(json(StatusCode::OK, &placement::dataset(&app, &view, &set)))
+    let (view, set) = find(&fleet, &name)?;
+    Ok(json(StatusCode::OK, &placement::dataset(&fleet, &view, &set)))
 }
 
 /// Submits an order that fetches a data set from its holders to this node.
@@ -69,14 +65,14 @@ pub(crate) async fn show(
         (status = 404, body = Problem), (status = 409, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn fetch(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Path(name): Path<String>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: ExtendedDatasetFetch = read_json(&headers, body, "a request to fetch").await?;
-    let id = placement::fetch(&app, &find(&app, &name)?.1, &request).await?;
-    let order = orders::status(&app, id).ok_or(OrderError::Unknown(id))?;
+    let id = placement::fetch(&fleet, &find(&fleet, &name)?.1, &request).await?;
+    let order = orders::status(&fleet, id).ok_or(OrderError::Unknown(id))?;
     Ok(changed(json(StatusCode::CREATED, &order), format!("order {id} into {}", request.into)))
 }
 
@@ -88,18 +84,18 @@ pub(crate) async fn fetch(
         (status = 404, body = Problem), (status = 409, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn change(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Path(name): Path<String>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let mut change: DatasetChange = read_json(&headers, body, "a change of a data set").await?;
-    let (_, set) = find(&app, &name)?;
-    placement::change(&app, &set, &change).await?;
+    let (_, set) = find(&fleet, &name)?;
+    placement::change(&fleet, &set, &change).await?;
     change.owner_key = None;
     let detail = format!("data set {}: {}", set.id, serde_json::to_string(&change).unwrap_or_default());
-    let (view, set) = find(&app, &set.id)?;
-    Ok(changed(json(StatusCode::OK, &placement::dataset(&app, &view, &set)), detail))
+    let (view, set) = find(&fleet, &set.id)?;
+    Ok(changed(json(StatusCode::OK, &placement::dataset(&fleet, &view, &set)), detail))
 }
 
 /// Removes a data set, and returns it as it was. Its holders then delete their copies. At any member but the one that
@@ -110,15 +106,18 @@ pub(crate) async fn change(
         (status = 404, body = Problem), (status = 409, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn remove(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Path(name): Path<String>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: DatasetRemoval = read_json(&headers, body, "a request to remove").await?;
-    let (view, set) = find(&app, &name)?;
-    placement::remove(&app, &set, request.owner_key.as_deref()).await?;
-    Ok(changed(json(StatusCode::OK, &placement::dataset(&app, &view, &set)), format!("data set {}", set.id)))
+    let (view, set) = find(&fleet, &name)?;
+    placement::remove(&fleet, &set, request.owner_key.as_deref()).await?;
+    Ok(changed(
+        json(StatusCode::OK, &placement::dataset(&fleet, &view, &set)),
+        format!("data set {}", set.id),
+    ))
 }
 
 /// Has every holder verify its whole copy of a data set. The response follows within seconds. While a copy is
@@ -129,27 +128,27 @@ pub(crate) async fn remove(
         (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
         (status = 503, body = Problem)))]
 pub(crate) async fn verify(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Path(name): Path<String>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: DatasetVerifyRequest = read_json(&headers, body, "a request to verify").await?;
-    let (_, set) = find(&app, &name)?;
-    Ok(json(StatusCode::OK, &placement::verify_dataset(&app, &set, request.id).await?))
+    let (_, set) = find(&fleet, &name)?;
+    Ok(json(StatusCode::OK, &placement::verify_dataset(&fleet, &set, request.id).await?))
 }
 
 /// Lists the members' pools.
 #[utoipa::path(get, path = paths::POOLS, tag = "placement", operation_id = "list_pools", responses((status = 200, body = PoolList)))]
-pub(crate) async fn pools(State(app): State<Arc<App>>) -> Response {
-    json(StatusCode::OK, &PoolList { schema: PoolList::SCHEMA, pools: placement::pools(&app) })
+pub(crate) async fn pools(State(fleet): State<Arc<Fleet>>) -> Response {
+    json(StatusCode::OK, &PoolList { schema: PoolList::SCHEMA, pools: placement::pools(&fleet) })
 }
 
 /// Lists the data sets that pools hold but the cluster does not know, for example after its state was lost.
 #[utoipa::path(post, path = paths::POOLS_RESCAN, tag = "placement", operation_id = "rescan_pools",
     responses((status = 200, body = PoolRescan), (status = 409, body = Problem), (status = 503, body = Problem)))]
-pub(crate) async fn rescan(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    Ok(json(StatusCode::OK, &placement::rescan(&app).await?))
+pub(crate) async fn rescan(State(fleet): State<Arc<Fleet>>) -> Result<Response, ApiError> {
+    Ok(json(StatusCode::OK, &placement::rescan(&fleet).await?))
 }
 
 /// Starts to move all copies off a member, and keeps new ones away from it.
@@ -158,11 +157,11 @@ pub(crate) async fn rescan(State(app): State<Arc<App>>) -> Result<Response, ApiE
     responses((status = 200, body = PoolList), (status = 403, body = Problem), (status = 409, body = Problem),
         (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn evacuate(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
-    placement::evacuate(&app, &name, placement::Evacuation::Start).await?;
-    Ok(pools(State(app)).await)
+    placement::evacuate(&fleet, &name, placement::Evacuation::Start).await?;
+    Ok(pools(State(fleet)).await)
 }
 
 /// Ends an evacuation, so that the member's pool keeps and takes copies again.
@@ -171,11 +170,11 @@ pub(crate) async fn evacuate(
     responses((status = 200, body = PoolList), (status = 403, body = Problem), (status = 409, body = Problem),
         (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn cancel_evacuation(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
-    placement::evacuate(&app, &name, placement::Evacuation::Cancel).await?;
-    Ok(pools(State(app)).await)
+    placement::evacuate(&fleet, &name, placement::Evacuation::Cancel).await?;
+    Ok(pools(State(fleet)).await)
 }
 
 /// Plans moves between pools and, unless it is a dry run, starts them as orders of low priority.
@@ -183,20 +182,20 @@ pub(crate) async fn cancel_evacuation(
     responses((status = 200, body = Rebalance), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn rebalance(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: RebalanceRequest = read_json(&headers, body, "a request to rebalance").await?;
-    let plan = placement::rebalance(&app, request).await?;
+    let plan = placement::rebalance(&fleet, request).await?;
     let detail =
         format!("{} moves for {}", plan.moves.len(), serde_json::to_string(&request).unwrap_or_default());
     Ok(changed(json(StatusCode::OK, &plan), detail))
 }
 
 /// Succeeds once this node can leave the cluster without taking the last intact copy of a data set with it.
-pub(crate) async fn prepare_leave(app: &App, local: &Arc<LocalMember>) -> Result<(), ApiError> {
-    let placement::Readiness::Verifying(copies) = placement::prepare_leave(app, local).await? else {
+pub(crate) async fn prepare_leave(fleet: &Fleet, local: &Arc<LocalMember>) -> Result<(), ApiError> {
+    let placement::Readiness::Verifying(copies) = placement::prepare_leave(fleet, local).await? else {
         return Ok(());
     };
     let detail = format!(
@@ -206,17 +205,17 @@ pub(crate) async fn prepare_leave(app: &App, local: &Arc<LocalMember>) -> Result
 }
 
 /// Refuses an entry of `exports`, given in JSON, whose pool belongs to another node.
-pub(crate) async fn check_export(app: &App, entry: &str) -> Result<(), ApiError> {
+pub(crate) async fn check_export(fleet: &Fleet, entry: &str) -> Result<(), ApiError> {
     let entry: serde_json::Value = serde_json::from_str(entry).unwrap_or_default();
     let is_pool = !entry["pool"].is_null() && entry["pool"] != 0;
     let Some(path) = entry["path"].as_str().filter(|path| is_pool && path.starts_with('/')) else {
         return Ok(());
     };
-    Ok(placement::check_new_pool(app, path.as_ref()).await.map_err(OrderError::Conflict)?)
+    Ok(placement::check_new_pool(fleet, path.as_ref()).await.map_err(OrderError::Conflict)?)
 }
 
-fn find(app: &App, name: &str) -> Result<(Arc<View>, DataSet), ApiError> {
-    let view = app.cluster.member().map(|local| placement::view(app, &local)).unwrap_or_default();
+fn find(fleet: &Fleet, name: &str) -> Result<(Arc<View>, DataSet), ApiError> {
+    let view = fleet.cluster.member().map(|local| placement::view(fleet, &local)).unwrap_or_default();
     if let Some(set) = view.catalog.named(name, view.agreed_ms).cloned() {
         return Ok((view, set));
     }

@@ -9,19 +9,14 @@ use axum::response::Response;
 use dwcp_api::{Order, Problem, ReleaseList, RepairRequest, RepairResult, RollbackRequest, paths};
 
 use super::orders::{created, stored_owner_key};
-use crate::app::App;
-use crate::fleet::releases;
-use crate::http::audit::changed;
-use crate::http::authn::Caller;
-use crate::http::body::read_json;
-use crate::http::problem::ApiError;
-use crate::http::status::json;
+use crate::fleet::{Fleet, releases};
+use crate::http::{ApiError, Caller, changed, json, read_json};
 
 /// Lists each destination with its desired release, and what each site has there.
 #[utoipa::path(get, path = paths::RELEASES, tag = "orders", operation_id = "list_releases",
     responses((status = 200, body = ReleaseList), (status = 503, body = Problem)))]
-pub(crate) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    let list = tokio::task::spawn_blocking(move || releases::list(&app)).await;
+pub(crate) async fn list(State(fleet): State<Arc<Fleet>>) -> Result<Response, ApiError> {
+    let list = tokio::task::spawn_blocking(move || releases::list(&fleet)).await;
     Ok(json(StatusCode::OK, &list.map_err(|error| ApiError::refused(error.to_string()))?))
 }
 
@@ -33,14 +28,14 @@ pub(crate) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiErr
         (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
         (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn rollback(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: RollbackRequest = read_json(&headers, body, "a rollback").await?;
-    let id = releases::roll_back(&app, &request, stored_owner_key(&app, &caller).as_ref()).await?;
-    created(&app, id, &format!("rollback of {}", request.path))
+    let id = releases::roll_back(&fleet, &request, stored_owner_key(&fleet, &caller).as_ref()).await?;
+    created(&fleet, id, &format!("rollback of {}", request.path))
 }
 
 /// Has the sites of a destination verify their release, repair it, or run their hooks again. The response follows their
@@ -51,12 +46,12 @@ pub(crate) async fn rollback(
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem),
         (status = 503, body = Problem)))]
 pub(crate) async fn repair(
-    State(app): State<Arc<App>>,
+    State(fleet): State<Arc<Fleet>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: RepairRequest = read_json(&headers, body, "a repair").await?;
-    let sites = releases::repair(&app, &request).await?;
+    let sites = releases::repair(&fleet, &request).await?;
     let response = json(StatusCode::OK, &RepairResult { schema: RepairResult::SCHEMA, sites });
     Ok(changed(response, serde_json::to_string(&request).unwrap_or_default()))
 }

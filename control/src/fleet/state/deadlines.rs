@@ -8,7 +8,6 @@ use dwcp_fleet::calendar::{Limit, LinkReport, Meter, PromisedTransfer};
 use dwcp_fleet::order::OrderId;
 use dwcp_fleet::quote::{Outlook, Watch};
 
-use crate::scheduler::OrderLoad;
 use crate::util::lock;
 
 /// The fleet's deadlines. Arrays have the uplink and then the downlink.
@@ -60,11 +59,6 @@ pub(crate) struct Counts {
 impl Deadlines {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Board> {
         lock(&self.board)
-    }
-
-    /// What the orders leave for the scheduler of plain transfers.
-    pub(crate) fn order_load(&self) -> OrderLoad {
-        OrderLoad { reserved_bytes_per_s: self.lock().reserved_bytes_per_s }
     }
 }
 

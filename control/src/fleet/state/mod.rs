@@ -1,4 +1,4 @@
-//! The fleet's parts of the app. They do not use the app, unlike the rest of the fleet's code.
+//! The fleet's data and its locks. Unlike the rest of the fleet's code, these modules do not use its handle.
 pub(crate) mod audience;
 pub(crate) mod deadlines;
 pub(crate) mod orders;

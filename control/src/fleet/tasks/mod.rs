@@ -3,15 +3,17 @@ mod deadlines;
 mod orders;
 mod placement;
 mod swarm;
+mod traffic;
 
 use std::sync::Arc;
 
-use crate::app::App;
+use crate::fleet::Fleet;
 
 /// Spawns the fleet's tasks.
-pub(crate) fn start(app: &Arc<App>) {
-    tokio::spawn(swarm::run(Arc::clone(app)));
-    tokio::spawn(orders::run(Arc::clone(app)));
-    tokio::spawn(deadlines::run(Arc::clone(app)));
-    tokio::spawn(placement::run(Arc::clone(app)));
+pub(crate) fn start(fleet: &Arc<Fleet>) {
+    tokio::spawn(traffic::run(Arc::clone(fleet)));
+    tokio::spawn(swarm::run(Arc::clone(fleet)));
+    tokio::spawn(orders::run(Arc::clone(fleet)));
+    tokio::spawn(deadlines::run(Arc::clone(fleet)));
+    tokio::spawn(placement::run(Arc::clone(fleet)));
 }

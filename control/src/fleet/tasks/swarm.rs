@@ -1,10 +1,10 @@
 //! Runs control's connection to the dataplane's swarm thread.
 use std::sync::Arc;
 
-use crate::app::App;
+use crate::fleet::Fleet;
 
-pub(crate) async fn run(app: Arc<App>) {
-    if let Some(roots) = &app.files.roots {
-        app.swarms.run(&roots.runtime).await;
+pub(crate) async fn run(fleet: Arc<Fleet>) {
+    if let Some(roots) = &fleet.node.files.roots {
+        fleet.swarms.run(&roots.runtime).await;
     }
 }

@@ -10,8 +10,9 @@ use dwcp_api::{TrainingJob, TrainingResult};
 use dwcp_learn::model::Component;
 use dwcp_models::{Progress, TRAINER_NAME, Trained, Training};
 
-use crate::app::App;
-use crate::models::StartError;
+use crate::models::arrivals::{ARRIVALS_MAX, arrivals_csv};
+use crate::models::{ModelsHandle, StartError};
+use crate::store::PageQuery;
 
 /// The parameters of a job.
 pub(crate) struct Request {
@@ -36,9 +37,9 @@ pub(crate) fn trainer() -> Result<PathBuf, String> {
 }
 
 /// Stores a job and starts it. Blocks until it is stored.
-pub(crate) fn start(app: &Arc<App>, request: Request) -> Result<TrainingJob, StartError> {
-    let job = app.models.training.start(request.component)?;
-    let (id, owner) = (job.id, Arc::clone(app));
+pub(crate) fn start(handle: &Arc<ModelsHandle>, request: Request) -> Result<TrainingJob, StartError> {
+    let job = handle.models.training.start(request.component)?;
+    let (id, owner) = (job.id, Arc::clone(handle));
     tracing::info!(component = "ml", job = id, part = request.component.name(), "training started");
     // The trainer dies with the thread that starts it, so that thread cannot come from a pool.
     let spawned = std::thread::Builder::new().name("training".into()).spawn(move || {
@@ -46,21 +47,21 @@ pub(crate) fn start(app: &Arc<App>, request: Request) -> Result<TrainingJob, Sta
         owner.models.training.finish(id, outcome);
     });
     if let Err(error) = spawned {
-        app.models.training.finish(id, Err(format!("cannot start a thread: {error}")));
+        handle.models.training.finish(id, Err(format!("cannot start a thread: {error}")));
     }
     Ok(job)
 }
 
-fn run(app: &Arc<App>, request: &Request) -> anyhow::Result<TrainingResult> {
-    let (component, directory) = (request.component, &app.models.directory);
+fn run(handle: &Arc<ModelsHandle>, request: &Request) -> anyhow::Result<TrainingResult> {
+    let (component, directory) = (request.component, &handle.models.directory);
     let (data, scratch) = (directory.training_data(component), directory.path().join("scratch"));
     std::fs::create_dir_all(&data)
-        .and_then(|()| write_training_data(app, component, &data))
+        .and_then(|()| write_training_data(handle, component, &data))
         .with_context(|| format!("cannot write the training data to {}", data.display()))?;
     // A crash may have left files here. If they cannot be removed, the trainer overwrites them or fails.
     drop(std::fs::remove_dir_all(&scratch));
     std::fs::create_dir_all(&scratch).with_context(|| format!("cannot create {}", scratch.display()))?;
-    let present = app.models.active(component).model.ok();
+    let present = handle.models.active(component).model.ok();
     let training = Training {
         program: &request.program,
         component,
@@ -76,21 +77,31 @@ fn run(app: &Arc<App>, request: &Request) -> anyhow::Result<TrainingResult> {
     let Trained { model, mut result } = trained?;
     // If an operator changed the active model meanwhile, the new model was compared with an outdated one, so it is not
     // activated.
-    result.improved &= app.models.active(component).id() == present.map(|model| model.file().id());
+    result.improved &= handle.models.active(component).id() == present.map(|model| model.file().id());
     let stored = if result.improved { directory.activate(&model) } else { directory.propose(&model) };
-    app.models.reload(component);
+    handle.models.reload(component);
     stored.map_err(|error| anyhow::Error::msg(error.to_string()))?;
     Ok(result)
 }
 
 /// Writes the records that a component keeps in memory or in the store to `directory`.
-fn write_training_data(app: &App, component: Component, directory: &Path) -> io::Result<()> {
+fn write_training_data(handle: &ModelsHandle, component: Component, directory: &Path) -> io::Result<()> {
     match component {
         // The selector's log is already there.
         Component::Compression => Ok(()),
 
-        Component::Predictor => app.predictions.write_traces(directory).map(drop),
+        Component::Predictor => handle.predictions.write_traces(directory).map(drop),
 
-        Component::Allocator => crate::scheduler::tasks::write_training_data(app, directory),
+        Component::Allocator => write_workload(handle, directory),
     }
+}
+
+/// Writes the capacities of the node's links and the arrivals of its sends. It blocks, and needs no runtime.
+fn write_workload(handle: &ModelsHandle, directory: &Path) -> io::Result<()> {
+    handle.predictions.write_traces(directory)?;
+    let page =
+        handle.node.store.page(PageQuery { state: None, peer: None, below: None, limit: ARRIVALS_MAX });
+    let records =
+        tokio::runtime::Builder::new_current_thread().build()?.block_on(page).map_err(io::Error::other)?;
+    std::fs::write(directory.join("arrivals.csv"), arrivals_csv(&records))
 }

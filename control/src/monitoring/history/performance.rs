@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use dwcp_abi::shm::{LATENCY_BOUNDS_US, LATENCY_BUCKETS, WorkerCounter};
 
+use crate::jobs::FinishedCounts;
 use crate::monitoring::stats::DataplaneStats;
-use crate::transfers::jobs::FinishedCounts;
 use crate::util::Now;
 
 /// Activity during one interval.

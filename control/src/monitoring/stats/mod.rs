@@ -14,7 +14,7 @@ use dwcp_api::{Feature, FeatureState};
 pub(crate) use dwcp_sys::clock::monotonic_ns;
 use dwcp_sys::ipc::WorkerRegion;
 
-use crate::transfers::jobs::{FinishedCounts, RateMeter};
+use crate::jobs::{FinishedCounts, RateMeter};
 pub(crate) use host_limits::HostLimits;
 pub(crate) use http::{HttpStats, HttpTotals};
 

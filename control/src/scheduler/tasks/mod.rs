@@ -1,11 +1,10 @@
 //! Runs the scheduler every second, four times a second while claims compete, and whenever a job or a part begins,
 //! changes or ends. Once an hour it replays that hour's jobs under the heuristic and the model, which gives the gate its
 //! evidence.
+pub(crate) mod forecasts;
 pub(crate) mod yielding;
 
 use std::cmp::Reverse;
-use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,31 +15,28 @@ use dwcp_learn::model::Component;
 use dwcp_scheduler::steering::Share;
 use dwcp_scheduler::{History, Job, replay};
 
-use crate::app::App;
-use crate::fleet::deadlines::running_parts;
-use crate::prediction::ForecastLink;
-use crate::scheduler::{ARRIVALS_MAX, Decisions, Estimate, Links, PeerJob, Planner, Traffic, arrivals_csv};
-use crate::state::NodeState;
-use crate::store::PageQuery;
-use crate::transfers::jobs::Outgoing;
+use crate::jobs::Outgoing;
+use crate::node::state::NodeState;
+use crate::scheduler::order_parts::running_parts;
+use crate::scheduler::{Circumstances, Decisions, PeerJob, Planner, SchedulerHandle, Traffic};
 use crate::util::Now;
 use yielding::Yielding;
 
 /// Runs until the process ends.
-pub(crate) async fn run(app: Arc<App>) {
+pub(crate) async fn run(handle: Arc<SchedulerHandle>) {
     let mut rounds = Rounds::default();
-    let mut parts = app.swarms.watch();
+    let mut parts = handle.fleet.swarms.watch();
     loop {
         let tick = if rounds.is_busy { BUSY_TICK } else { TICK };
         tokio::select! {
             () = tokio::time::sleep(tick - ROUND_GAP) => {}
-            () = app.scheduler.wake.notified() => {}
+            () = handle.node.jobs_changed.notified() => {}
             // A new part needs its cap before it requests its first pieces.
             Ok(()) = parts.changed() => {}
         }
-        let app = Arc::clone(&app);
+        let handle = Arc::clone(&handle);
         let round = tokio::task::spawn_blocking(move || {
-            rounds.run(&app);
+            rounds.run(&handle);
             rounds
         });
         rounds = round.await.unwrap_or_else(|error| {
@@ -61,50 +57,37 @@ struct Rounds {
 }
 
 impl Rounds {
-    fn run(&mut self, app: &Arc<App>) {
-        let (settings, now) = (app.settings(), app.now());
-        let state = app.lock();
+    fn run(&mut self, handle: &Arc<SchedulerHandle>) {
+        let (settings, now) = (handle.node.settings(), handle.node.now());
+        let state = handle.node.lock();
         let jobs = state.jobs.outgoing();
         let mut fetches = state.jobs.due_fetches();
         let paths = state.peers.paths();
         let mut traffic = traffic(&state, now);
         drop(state);
-        traffic.parts = running_parts(app);
-        let forecast = |peer: Option<&str>, horizon| {
-            let link = peer.map_or(ForecastLink::Uplink, |peer| ForecastLink::ToPeer(peer.to_owned()));
-            app.predictions.forecast(&link, horizon, now).map(|forecast| Estimate {
-                low: forecast.low_bytes_per_s as f64,
-                median: forecast.bytes_per_s as f64,
-                is_lower_bound: forecast.lower_bound,
-            })
-        };
-        let links = Links {
-            config: &settings.config,
-            now,
-            orders: app.deadlines.order_load(),
-            usage: app.predictions.path_usage(),
-            forecast: &forecast,
-        };
-        let clock = || app.now().uptime;
-        let mut outlooks = self.planner.judge(&mut jobs.clone(), &links, &clock);
+        traffic.parts = running_parts(&handle.fleet);
+        let circumstances = Circumstances { now, ..handle.circumstances(&settings.config) };
+        let clock = || handle.node.now().uptime;
+        let mut outlooks = circumstances
+            .with_links(Direction::Send, |links| self.planner.judge(&mut jobs.clone(), links, &clock));
         if !fetches.is_empty() {
-            let circumstances = app.circumstances(&settings.config);
             let judge = &mut self.fetch_judge;
             outlooks.extend(
                 circumstances.with_links(Direction::Fetch, |links| judge.judge(&mut fetches, links, &clock)),
             );
         }
-        self.planner.set_path_caps(self.yielding.poll(app, &jobs, &paths));
+        self.planner.set_path_caps(self.yielding.poll(handle, &jobs, &paths));
         let start = Instant::now();
-        let decisions = self.planner.share(&jobs, &traffic, &links, outlooks);
+        let decisions = circumstances
+            .with_links(Direction::Send, |links| self.planner.share(&jobs, &traffic, links, outlooks));
         if !decisions.shares.is_empty() {
-            app.scheduler.allocation_times.observe(start.elapsed());
+            handle.scheduler.allocation_times.observe(start.elapsed());
         }
         self.is_busy = decisions.is_busy;
-        app.scheduler.publish(allocations(&jobs, &decisions), self.planner.sharing_peers());
-        apply(app, decisions, now);
+        handle.scheduler.publish(allocations(&jobs, &decisions), self.planner.sharing_peers());
+        apply(handle, decisions, now);
         if let Some(history) = self.planner.poll_history(now) {
-            score(app, &history);
+            score(handle, &history);
         }
     }
 }
@@ -140,45 +123,37 @@ fn allocations(jobs: &[Outgoing], decisions: &Decisions) -> Vec<TransferAllocati
     decisions.shares.iter().filter_map(allocation).collect()
 }
 
-fn apply(app: &Arc<App>, decisions: Decisions, now: Now) {
+fn apply(handle: &Arc<SchedulerHandle>, decisions: Decisions, now: Now) {
     let Decisions { outlooks, mut shares, statements, mut incoming_leases, part_leases, .. } = decisions;
     // If the caps of a path end, the first job to lose its cap fills the lanes, so that must be the heaviest.
     shares.sort_by_key(|(_, share)| Reverse(share.weight));
     incoming_leases.sort_by_key(|(_, lease)| Reverse(lease.share.weight));
-    app.change(|state, now| {
+    handle.node.change(|state, now| {
         outlooks.into_iter().for_each(|(id, outlook)| state.jobs.set_outlook(id, outlook));
         shares.into_iter().for_each(|(id, share)| state.jobs.lease(id, share, now));
         statements.into_iter().for_each(|statement| state.jobs.command_urgency(statement));
         incoming_leases.into_iter().for_each(|(job, lease)| state.jobs.command_lease_incoming(job, lease));
     });
-    part_leases.into_iter().for_each(|(key, lease)| app.swarms.set_lease(key, lease));
-    decisions.part_weights.into_iter().for_each(|(key, weight)| app.swarms.set_weight(key, weight));
-    app.scheduler.publish_backlogs(decisions.backlogs);
+    part_leases.into_iter().for_each(|(key, lease)| handle.fleet.swarms.set_lease(key, lease));
+    decisions.part_weights.into_iter().for_each(|(key, weight)| handle.fleet.swarms.set_weight(key, weight));
+    handle.scheduler.publish_backlogs(decisions.backlogs);
     let promised = |job: &Job| {
         let deadline_ms = now.unix_ms.saturating_add((job.deadline?.due_in_s * 1000.0) as u64);
         Some(PromisedTransfer { bytes_left: job.bytes_left as u64, deadline_ms })
     };
-    app.deadlines.lock().promised_incoming =
+    handle.fleet.deadlines.lock().promised_incoming =
         decisions.promised_incoming.iter().filter_map(promised).collect();
 }
 
-fn score(app: &App, history: &History) {
-    let choice = app.models.allocator();
+fn score(handle: &SchedulerHandle, history: &History) {
+    let choice = handle.models.allocator();
     let Some(loaded) = choice.loaded else { return };
     let Some(score) = replay(history, &loaded.model) else { return };
     let losses = Losses { heuristic: 1.0 - score.heuristic, model: 1.0 - score.model };
-    app.models.record(Component::Allocator, &loaded.file.id(), losses);
-    app.scheduler
+    handle.models.record(Component::Allocator, &loaded.file.id(), losses);
+    handle
+        .scheduler
         .record_replay(&score, if choice.source == Source::Model { score.model } else { score.heuristic });
-}
-
-/// Writes the capacities of the node's links and the arrivals of its sends. It blocks, and needs no runtime.
-pub(crate) fn write_training_data(app: &App, directory: &Path) -> io::Result<()> {
-    app.predictions.write_traces(directory)?;
-    let page = app.store.page(PageQuery { state: None, peer: None, below: None, limit: ARRIVALS_MAX });
-    let records =
-        tokio::runtime::Builder::new_current_thread().build()?.block_on(page).map_err(io::Error::other)?;
-    std::fs::write(directory.join("arrivals.csv"), arrivals_csv(&records))
 }
 
 const TICK: Duration = Duration::from_secs(1);

@@ -9,8 +9,8 @@ use dwcp_learn::gate::{Fallback, Source};
 use dwcp_learn::model::Component;
 use dwcp_scheduler::{DECISION_INTERVAL_S, Deadline, Job, Measurement, PathYield, Priority};
 
-use crate::app::App;
-use crate::transfers::jobs::Outgoing;
+use crate::jobs::Outgoing;
+use crate::scheduler::SchedulerHandle;
 use crate::util::{Clock, Now};
 
 /// The state of the path to each peer.
@@ -33,12 +33,14 @@ impl Yielding {
     /// Makes the decisions that are due, and returns the cap of each path that yields, in wire bytes per second.
     pub(crate) fn poll(
         &mut self,
-        app: &App,
+        handle: &SchedulerHandle,
         jobs: &[Outgoing],
         paths: &BTreeMap<String, PeerPath>,
     ) -> BTreeMap<String, f64> {
-        let clock = || app.now().uptime;
-        self.poll_at(app.now(), jobs, paths, |jobs, observation| factor(app, jobs, observation, &clock))
+        let clock = || handle.node.now().uptime;
+        self.poll_at(handle.node.now(), jobs, paths, |jobs, observation| {
+            factor(handle, jobs, observation, &clock)
+        })
     }
 
     fn poll_at(
@@ -115,19 +117,19 @@ impl PathState {
 
 /// The factor of the acting rule. The model also runs in shadow mode, so that its time and its fallbacks are known
 /// before it acts.
-fn factor(app: &App, jobs: &[&Outgoing], observation: &Observation, clock: Clock<'_>) -> f64 {
-    let choice = app.models.allocator().for_jobs(jobs.iter().map(|job| job.id));
+fn factor(handle: &SchedulerHandle, jobs: &[&Outgoing], observation: &Observation, clock: Clock<'_>) -> f64 {
+    let choice = handle.models.allocator().for_jobs(jobs.iter().map(|job| job.id));
     let learned = choice.loaded.and_then(|loaded| {
         let start = clock();
         let factor = loaded.model.factor(observation);
         let took = clock().saturating_sub(start);
-        app.scheduler.inference_times.observe(took);
+        handle.scheduler.inference_times.observe(took);
         let factor = if took > INFERENCE_TIME_MAX { Err(Fallback::Overrun) } else { factor };
-        factor.inspect_err(|reason| app.models.count_fallbacks(Component::Allocator, *reason, 1)).ok()
+        factor.inspect_err(|reason| handle.models.count_fallbacks(Component::Allocator, *reason, 1)).ok()
     });
     let learned = learned.filter(|_| choice.source == Source::Model);
     let acting = if learned.is_some() { Source::Model } else { Source::Heuristic };
-    app.models.count_decisions(Component::Allocator, acting, 1);
+    handle.models.count_decisions(Component::Allocator, acting, 1);
     learned.unwrap_or(1.0)
 }
 
@@ -190,15 +192,15 @@ mod tests {
     #[test]
     fn the_actor_acts_only_in_learned_mode_and_within_its_time_limit() {
         let state = tempfile::tempdir().unwrap();
-        let app = App::for_test(state.path());
+        let handle = crate::app::App::for_test(state.path()).scheduler;
         let without_deadline = [0.0, 0.0, 0.0, 0.0, 0.5, 0.1, 0.5, 1.0];
-        let factor_after = |took| factor(&app, &[], &without_deadline, &fake_clock(took));
+        let factor_after = |took| factor(&handle, &[], &without_deadline, &fake_clock(took));
         assert_eq!(factor_after(Duration::ZERO), 1.0);
         let mut config = dwcp_config::Config::default();
         config.ml.allocator = dwcp_config::MlMode::Learned;
-        app.models.configure(&config);
+        handle.models.configure(&config);
         let overruns =
-            || app.models.status(Component::Allocator).counters.fallbacks[Fallback::Overrun as usize];
+            || handle.models.status(Component::Allocator).counters.fallbacks[Fallback::Overrun as usize];
         assert!(factor_after(INFERENCE_TIME_MAX) < 0.5);
         assert_eq!(overruns(), 0);
         assert_eq!(factor_after(INFERENCE_TIME_MAX + Duration::from_nanos(1)), 1.0);

@@ -11,14 +11,13 @@ use dwcp_api::{DetailedReport, Problem, TransferReportQuery, paths};
 use dwcp_job::report::page;
 use dwcp_sys::roots::Attachments;
 
-use crate::app::App;
-use crate::http::problem::ApiError;
-use crate::http::status::json;
-use crate::transfers::jobs::SyncRecord;
+use crate::http::{ApiError, json};
+use crate::jobs::SyncRecord;
+use crate::node::Node;
 
 /// Stores a new job's lists, if it has any.
-pub(crate) async fn store(app: &App, sync: &SyncRecord, lists: Option<Vec<u8>>) -> Result<(), ApiError> {
-    app.store_lists(sync, lists).await.map_err(|error| {
+pub(crate) async fn store(node: &Node, sync: &SyncRecord, lists: Option<Vec<u8>>) -> Result<(), ApiError> {
+    node.store_lists(sync, lists).await.map_err(|error| {
         let detail =
             format!("nothing was started: the lists cannot be stored in the state directory: {error}");
         ApiError::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
@@ -30,7 +29,7 @@ pub(crate) async fn store(app: &App, sync: &SyncRecord, lists: Option<Vec<u8>>) 
     params(("id" = u64, Path, description = "Transfer ID"), TransferReportQuery),
     responses((status = 200, body = DetailedReport), (status = 400, body = Problem), (status = 404, body = Problem)))]
 pub(crate) async fn report(
-    State(app): State<Arc<App>>,
+    State(node): State<Arc<Node>>,
     Path(id): Path<String>,
     query: Result<Query<TransferReportQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
@@ -42,7 +41,7 @@ pub(crate) async fn report(
         ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_REPORT, "No report", detail)
     };
     let id = id.parse().map_err(|_| missing("the ID is not a number".to_owned()))?;
-    let path = Attachments::of(&app.files.state_dir).report(id);
+    let path = Attachments::of(&node.files.state_dir).report(id);
     let page = tokio::task::spawn_blocking(move || page(File::open(path)?, start)).await;
     let page = page.map_err(io::Error::other).flatten().map_err(|error| missing(error.to_string()))?;
     Ok(json(StatusCode::OK, &page))

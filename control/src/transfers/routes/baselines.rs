@@ -9,15 +9,14 @@ use axum::response::Response;
 use dwcp_abi::ipc::BaselinesQuery;
 use dwcp_api::{BaselineList, BaselineQuery, PathText, Problem, paths};
 
-use crate::app::App;
-use crate::http::problem::ApiError;
-use crate::http::status::json;
+use crate::http::{ApiError, json};
+use crate::node::Node;
 
 /// Lists the baselines: stored versions of sent files, against which later versions are delta-encoded.
 #[utoipa::path(get, path = paths::HDE_BASELINES, tag = "node",
     responses((status = 200, body = BaselineList), (status = 503, body = Problem)))]
-pub(crate) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    respond(&app, BaselinesQuery { token: 0, keep_bytes: u64::MAX, unused_s: 0, path: b"" }).await
+pub(crate) async fn list(State(node): State<Arc<Node>>) -> Result<Response, ApiError> {
+    respond(&node, BaselinesQuery { token: 0, keep_bytes: u64::MAX, unused_s: 0, path: b"" }).await
 }
 
 /// Deletes the baselines that match all given criteria, least recently used first, and lists the rest. At least one
@@ -26,7 +25,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiErr
     responses((status = 200, body = BaselineList), (status = 400, body = Problem), (status = 403, body = Problem),
         (status = 503, body = Problem)))]
 pub(crate) async fn prune(
-    State(app): State<Arc<App>>,
+    State(node): State<Arc<Node>>,
     query: Result<Query<BaselineQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
@@ -42,11 +41,11 @@ pub(crate) async fn prune(
         unused_s: query.unused_seconds.unwrap_or(0),
         path: path.as_ref().map_or(b"", PathText::as_bytes),
     };
-    respond(&app, baselines).await
+    respond(&node, baselines).await
 }
 
-async fn respond(app: &Arc<App>, baselines: BaselinesQuery<'_>) -> Result<Response, ApiError> {
-    let Some(response) = app.request_baselines(baselines) else {
+async fn respond(node: &Arc<Node>, baselines: BaselinesQuery<'_>) -> Result<Response, ApiError> {
+    let Some(response) = node.request_baselines(baselines) else {
         return Err(ApiError::refused(
             "the dataplane is not attached, or the limit of 16 concurrent baseline requests is reached; retry",
         ));

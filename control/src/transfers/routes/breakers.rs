@@ -9,18 +9,16 @@ use dwcp_api::{
     BreakerReset, BreakerResetQuery, BreakerState, BreakerStats, CircuitBreakers, PeerBreaker, Problem, paths,
 };
 
-use crate::app::App;
-use crate::health::Round;
-use crate::http::problem::ApiError;
-use crate::http::status::json;
+use crate::http::{ApiError, json};
+use crate::node::Node;
 use crate::util::FromPolicy;
 
 /// Returns the state of the node's circuit breaker as a JSON string, or as plain text with `Accept: text/plain`.
 #[utoipa::path(get, path = paths::BREAKER_STATE, tag = "circuit breakers",
     responses((status = 200, content((BreakerState = "application/json"), (String = "text/plain")))))]
-pub(crate) async fn state(State(app): State<Arc<App>>, headers: HeaderMap) -> Response {
-    let now = app.now();
-    let state = app.lock().jobs.breakers.node_stats(now).state.name();
+pub(crate) async fn state(State(node): State<Arc<Node>>, headers: HeaderMap) -> Response {
+    let now = node.now();
+    let state = node.lock().jobs.breakers.node_stats(now).state.name();
     let wants_text =
         headers.get(header::ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/plain"));
     if wants_text { format!("{state}\n").into_response() } else { json(StatusCode::OK, &state) }
@@ -28,9 +26,9 @@ pub(crate) async fn state(State(app): State<Arc<App>>, headers: HeaderMap) -> Re
 
 /// Lists all circuit breakers.
 #[utoipa::path(get, path = paths::BREAKERS, tag = "circuit breakers", responses((status = 200, body = CircuitBreakers)))]
-pub(crate) async fn list(State(app): State<Arc<App>>) -> Response {
-    let now = app.now();
-    let mut state = app.lock();
+pub(crate) async fn list(State(node): State<Arc<Node>>) -> Response {
+    let now = node.now();
+    let mut state = node.lock();
     let node = stats(&state.jobs.breakers.node_stats(now));
     let peers = state.jobs.breakers.peer_stats(now);
     drop(state);
@@ -39,7 +37,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &CircuitBreakers { schema: CircuitBreakers::SCHEMA, node, peers })
 }
 
-fn stats(breaker: &crate::transfers::jobs::BreakerStats) -> BreakerStats {
+fn stats(breaker: &crate::jobs::BreakerStats) -> BreakerStats {
     BreakerStats {
         state: BreakerState::from_policy(breaker.state),
         failures: breaker.failures_total,
@@ -51,12 +49,12 @@ fn stats(breaker: &crate::transfers::jobs::BreakerStats) -> BreakerStats {
 #[utoipa::path(post, path = paths::BREAKER_RESET, tag = "circuit breakers", params(BreakerResetQuery),
     responses((status = 200, body = BreakerReset), (status = 400, body = Problem), (status = 404, body = Problem)))]
 pub(crate) async fn reset(
-    State(app): State<Arc<App>>,
+    State(node): State<Arc<Node>>,
     query: Result<Query<BreakerResetQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let peer = query.peer.as_deref();
-    let previous = app.change(|state, now| {
+    let previous = node.change(|state, now| {
         let before = match peer {
             Some(peer) => state.jobs.breakers.peer_stats(now).remove(peer)?.state,
             None => state.jobs.breakers.node_stats(now).state,
@@ -70,7 +68,7 @@ pub(crate) async fn reset(
     });
     let Some(previous) = previous else {
         let name: String = peer.unwrap_or_default().chars().filter(|c| !c.is_control()).take(64).collect();
-        let near = app.lock().peers.nearest(&name);
+        let near = node.lock().peers.nearest(&name);
         let detail = format!("no peer is called '{name}'");
         let failure = ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown peer", detail);
         return Err(failure.with_nearest(near.as_deref()));
@@ -81,8 +79,7 @@ pub(crate) async fn reset(
         from = previous.name(),
         "circuit breaker reset by an operator"
     );
-    app.check_health(Round::Changed);
-    app.monitor_wake.notify_one();
+    node.condition.note_change();
     let previous = BreakerState::from_policy(previous);
     let document = BreakerReset { schema: BreakerReset::SCHEMA, previous, state: BreakerState::Closed };
     Ok(json(StatusCode::OK, &document))

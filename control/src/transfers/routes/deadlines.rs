@@ -13,18 +13,15 @@ use dwcp_api::{
 use dwcp_config::LocalClock;
 
 use super::jobs::{REQUEST_BYTES_MAX, check_send};
-use crate::app::App;
-use crate::http::audit::changed;
-use crate::http::body::read_json_up_to;
-use crate::http::problem::ApiError;
-use crate::http::status::json;
-use crate::transfers::jobs::{Deadline, JobRequest, Outgoing, SyncRecord, WireBytes};
+use crate::http::{ApiError, changed, json, read_json_up_to};
+use crate::jobs::{Deadline, JobRequest, Outgoing, SyncRecord, WireBytes};
+use crate::transfers::TransfersHandle;
 use crate::transfers::source_sample::sample;
 
 /// Returns the outcomes of deadlines, and the weights and caps by which the uplink is shared.
 #[utoipa::path(get, path = paths::PLACEMENT_STATS, tag = "node", responses((status = 200, body = PlacementStats)))]
-pub(crate) async fn stats(State(app): State<Arc<App>>) -> Response {
-    json(StatusCode::OK, &app.placement_stats())
+pub(crate) async fn stats(State(handle): State<Arc<TransfersHandle>>) -> Response {
+    json(StatusCode::OK, &handle.scheduler.placement_stats())
 }
 
 /// Returns the verdict that a transfer's deadline would get now, without creating the transfer. `expected_bytes` states
@@ -34,20 +31,20 @@ pub(crate) async fn stats(State(app): State<Arc<App>>) -> Response {
     responses((status = 200, body = TransferQuote), (status = 400, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem), (status = 422, body = Problem)))]
 pub(crate) async fn quote(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<TransfersHandle>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let mut request: SafeguardedRequest =
         read_json_up_to(REQUEST_BYTES_MAX, &headers, body, "a transfer request").await?;
     request.options.dry_run = false;
-    let deadline = parse(&request, app.now().unix_ms)?
+    let deadline = parse(&request, handle.node.now().unix_ms)?
         .ok_or_else(|| ApiError::unprocessable("a quote needs a deadline"))?;
-    let peer = check_send(&app, &request)?;
+    let peer = check_send(&handle, &request)?;
     let (sync, _) = SyncRecord::encode(&request.sync).map_err(ApiError::unprocessable)?;
     let request = Arc::new(JobRequest { deadline: Some(deadline), sync, peer, ..request.into() });
-    let settings = app.settings();
-    let source = match &app.files.roots {
+    let settings = handle.node.settings();
+    let source = match &handle.node.files.roots {
         Some(roots) if request.direction == Direction::Send => {
             sample(&roots.runtime, &settings.config, &request).await
         }
@@ -56,13 +53,13 @@ pub(crate) async fn quote(
     let counts = Counts { bytes_total: deadline.expected_bytes.unwrap_or(0), ..Counts::default() };
     let size = WireBytes::new(&request, &counts, deadline.expected_bytes.is_some(), source.as_ref());
     let others = match request.direction {
-        Direction::Send => app.lock().jobs.outgoing(),
-        Direction::Fetch => app.lock().jobs.due_fetches(),
+        Direction::Send => handle.node.lock().jobs.outgoing(),
+        Direction::Fetch => handle.node.lock().jobs.due_fetches(),
     };
     let detail = format!("quote for a transfer with {}", request.peer);
     // A dry run has no first bytes to wait for, so data without a sample counts as incompressible.
     let job = Outgoing::planned(request, WireBytes { is_ratio_known: true, ..size });
-    let outlook = app.circumstances(&settings.config).quote(&job, &others);
+    let outlook = handle.scheduler.circumstances(&settings.config).quote(&job, &others);
     let deadline = TransferDeadline {
         at: Timestamp::from_unix_ms(deadline.at_ms),
         state: outlook.state,
@@ -95,18 +92,18 @@ pub(crate) fn parse(request: &SafeguardedRequest, now_ms: u64) -> Result<Option<
 
 /// Waits briefly until the job's source is sampled and the scheduler has judged its deadline, so that the response can
 /// include the verdict.
-pub(crate) async fn await_outlook(app: &App, id: u64, deadline: Deadline) {
-    let Some(mut changed) = app.lock().jobs.watch(id) else { return };
-    app.sampler_wake.notify_one();
+pub(crate) async fn await_outlook(handle: &TransfersHandle, id: u64, deadline: Deadline) {
+    let Some(mut changed) = handle.node.lock().jobs.watch(id) else { return };
+    handle.sampler_wake.notify_one();
     let judged = async {
         let mut is_sized = deadline.expected_bytes.is_some();
         loop {
-            let Some((record, _)) = app.lock().jobs.show(id) else { return };
+            let Some((record, _)) = handle.node.lock().jobs.show(id) else { return };
             if record.outlook.as_ref().is_some_and(|outlook| outlook.is_size_known) {
                 return;
             }
             if record.is_scanned && !std::mem::replace(&mut is_sized, true) {
-                app.scheduler.wake.notify_one();
+                handle.node.jobs_changed.notify_one();
             }
             if changed.changed().await.is_err() {
                 return;

@@ -15,14 +15,12 @@ use dwcp_api::{
 use dwcp_job::check::{Invalid, check_limit, check_paths, check_request, check_size};
 use dwcp_policy::{Admission, Refusal};
 
-use crate::app::App;
-use crate::http::audit::changed;
-use crate::http::body::{read_json, read_json_up_to};
-use crate::http::problem::ApiError;
-use crate::http::status::json;
-use crate::state::NodeState;
+use crate::http::{ApiError, changed, idempotency_key, json, read_json, read_json_up_to};
+use crate::jobs::{CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord};
+use crate::node::Node;
+use crate::node::state::NodeState;
 use crate::store::PageQuery;
-use crate::transfers::jobs::{CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord};
+use crate::transfers::TransfersHandle;
 
 /// Submits a transfer. It is durable when the response is sent.
 #[utoipa::path(post, path = paths::TRANSFERS, tag = "transfers", request_body = SafeguardedRequest,
@@ -32,7 +30,7 @@ use crate::transfers::jobs::{CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveSta
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem),
         (status = 503, body = Problem), (status = 507, body = Problem)))]
 pub(crate) async fn create(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<TransfersHandle>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
@@ -41,25 +39,25 @@ pub(crate) async fn create(
         read_json_up_to(REQUEST_BYTES_MAX, &headers, body, "a transfer request").await?;
     request.check_sync().map_err(ApiError::unprocessable)?;
     let (sync, lists) = SyncRecord::encode(&request.sync).map_err(ApiError::unprocessable)?;
-    let parsed = super::deadlines::parse(&request, app.now().unix_ms);
+    let parsed = super::deadlines::parse(&request, handle.node.now().unix_ms);
     let deadline = parsed.as_ref().ok().copied().flatten();
     let (mut request, safeguards) = request.into_parts();
     check_request(&request, &safeguards)?;
-    request.peer = resolve_peer(&app, &request.peer)?;
+    request.peer = resolve_peer(&handle, &request.peer)?;
     let request = Arc::new(JobRequest { deadline, sync, ..request.with_safeguards(safeguards).into() });
     check_size(&request.parameters())?;
     if let Some(key) = &key
-        && let Some(response) = replay(&app, key, &request).await?
+        && let Some(response) = replay(&handle, key, &request).await?
     {
         return Ok(response);
     }
     // A repeated request gets its transfer even if the deadline has passed since.
     parsed?;
     if !request.sync.0.is_empty() {
-        super::attachments::store(&app, &request.sync, lists).await?;
+        super::attachments::store(&handle.node, &request.sync, lists).await?;
     }
-    let is_enabled = app.settings().config.enabled;
-    let admitted = app.change(|state, now| {
+    let is_enabled = handle.node.settings().config.enabled;
+    let admitted = handle.node.change(|state, now| {
         if !state.jobs.is_recovered() {
             return Err(not_stored(state));
         }
@@ -72,29 +70,29 @@ pub(crate) async fn create(
     });
     let (id, durable) = admitted?;
     if durable.await != Ok(true) {
-        return Err(not_stored(&app.lock()));
+        return Err(not_stored(&handle.node.lock()));
     }
-    if let Some(roots) = &app.files.roots {
+    if let Some(roots) = &handle.node.files.roots {
         roots.pin(id, &request).await;
-        if app.lock().jobs.watch(id).is_none() {
+        if handle.node.lock().jobs.watch(id).is_none() {
             // The job ended before its roots were pinned, so release them here.
             roots.release(id);
         }
     }
     if let Some(deadline) = deadline {
-        super::deadlines::await_outlook(&app, id, deadline).await;
+        super::deadlines::await_outlook(&handle, id, deadline).await;
     }
-    created(&app, id).await
+    created(&handle, id).await
 }
 
 /// Validates a transfer of files without creating it. Returns the peer's name in the dataplane.
-pub(crate) fn check_send(app: &App, request: &SafeguardedRequest) -> Result<String, ApiError> {
+pub(crate) fn check_send(handle: &TransfersHandle, request: &SafeguardedRequest) -> Result<String, ApiError> {
     request.check_sync().map_err(ApiError::unprocessable)?;
     let (sync, _) = SyncRecord::encode(&request.sync).map_err(ApiError::unprocessable)?;
     let (plain, safeguards) = request.clone().into_parts();
     check_request(&plain, &safeguards)?;
     check_paths(&plain)?;
-    let peer = resolve_peer(app, &plain.peer)?;
+    let peer = resolve_peer(handle, &plain.peer)?;
     let job = JobRequest { sync, peer: peer.clone(), ..plain.with_safeguards(safeguards).into() };
     check_size(&job.parameters())?;
     Ok(peer)
@@ -110,8 +108,8 @@ fn store_error_text(state: &NodeState) -> &str {
     state.faults.store_error().unwrap_or("the job store rejected the write; see /health?verbose=true")
 }
 
-async fn created(app: &App, id: u64) -> Result<Response, ApiError> {
-    let transfer = find(app, id).await?;
+async fn created(handle: &TransfersHandle, id: u64) -> Result<Response, ApiError> {
+    let transfer = find(&handle.node, id).await?;
     let mut response = json(StatusCode::CREATED, &transfer);
     if let Ok(location) = HeaderValue::from_str(&paths::transfer(TransferId(id))) {
         response.headers_mut().insert(header::LOCATION, location);
@@ -133,24 +131,16 @@ fn summary(transfer: &Transfer) -> String {
     }
 }
 
-/// Parses the `Idempotency-Key` header.
-pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
-    let Some(value) = headers.get("idempotency-key") else { return Ok(None) };
-    let usable = |key: &&str| {
-        (1..=64).contains(&key.len()) && key.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
-    };
-    match value.to_str().ok().filter(usable) {
-        Some(key) => Ok(Some(key.to_owned())),
-        None => Err(ApiError::invalid("Idempotency-Key must be 1 to 64 letters, digits, `-`, `_` or `.`")),
-    }
-}
-
 /// Replays the response to an earlier request with the same key.
-async fn replay(app: &App, key: &str, request: &JobRequest) -> Result<Option<Response>, ApiError> {
-    let active_job = app.lock().jobs.find_key(key);
+async fn replay(
+    handle: &TransfersHandle,
+    key: &str,
+    request: &JobRequest,
+) -> Result<Option<Response>, ApiError> {
+    let active_job = handle.node.lock().jobs.find_key(key);
     let found = match active_job {
         Some(found) => Some(found),
-        None => app.store.by_key(key.to_owned()).await.map_err(unreadable)?,
+        None => handle.node.store.by_key(key.to_owned()).await.map_err(unreadable)?,
     };
     let Some(record) = found else { return Ok(None) };
     // An operator may have changed the priority or the limit since the first request, so neither is compared.
@@ -166,10 +156,10 @@ async fn replay(app: &App, key: &str, request: &JobRequest) -> Result<Option<Res
     if first != *request {
         return Err(conflict("this Idempotency-Key was used for another transfer: use a new one"));
     }
-    if find(app, record.id).await.is_err() {
+    if find(&handle.node, record.id).await.is_err() {
         return Err(conflict("the first request with this Idempotency-Key is not durable yet; retry"));
     }
-    let mut response = created(app, record.id).await?;
+    let mut response = created(handle, record.id).await?;
     response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
     Ok(Some(response))
 }
@@ -188,9 +178,9 @@ impl From<Invalid> for ApiError {
 }
 
 /// The peer's name in the dataplane. A member that is also a configured peer can be given by either name.
-fn resolve_peer(app: &App, peer: &str) -> Result<String, ApiError> {
+fn resolve_peer(handle: &TransfersHandle, peer: &str) -> Result<String, ApiError> {
     // The members refuse a removed node, and adding it as their peer would be the wrong fix.
-    if app.has_lost_peer_by_removal(peer) {
+    if handle.cluster.has_lost_peer_by_removal(peer) {
         let detail = dwcp_cluster::SubmitError::Removed.to_string();
         return Err(ApiError::new(
             StatusCode::UNPROCESSABLE_ENTITY,
@@ -199,10 +189,10 @@ fn resolve_peer(app: &App, peer: &str) -> Result<String, ApiError> {
             detail,
         ));
     }
-    if let Some(name) = app.mesh().resolve_peer(peer) {
+    if let Some(name) = handle.node.mesh().resolve_peer(peer) {
         return Ok(name.to_owned());
     }
-    let state = app.lock();
+    let state = handle.node.lock();
     let nearest = dwcp_config::nearest(peer, state.peers.names());
     let name: String = peer.chars().filter(|c| !c.is_control()).take(64).collect();
     let detail = match state.peers.names().next() {
@@ -230,7 +220,7 @@ fn refused(refusal: Refusal) -> ApiError {
 #[utoipa::path(get, path = paths::TRANSFERS, tag = "transfers", params(TransferQuery),
     responses((status = 200, body = TransferList), (status = 400, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn list(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<TransfersHandle>>,
     query: Result<Query<TransferQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
@@ -250,10 +240,10 @@ pub(crate) async fn list(
     };
     // Fetch one extra record to detect whether another page follows.
     let more = usize::from(limit) + 1;
-    let mut transfers = stored(&app, &query, below, limit + 1).await?;
-    let now_ms = app.now().unix_ms;
+    let mut transfers = stored(&handle, &query, below, limit + 1).await?;
+    let now_ms = handle.node.now().unix_ms;
     let active_job: Vec<Transfer> =
-        app.lock().jobs.list().map(|(record, live)| record.document(live, now_ms)).collect();
+        handle.node.lock().jobs.list().map(|(record, live)| record.document(live, now_ms)).collect();
     transfers.retain(|stored| !active_job.iter().any(|active_job| active_job.id == stored.id));
     transfers.extend(active_job.into_iter().filter(wanted));
     transfers.sort_by_key(|transfer| std::cmp::Reverse(transfer.id));
@@ -266,7 +256,7 @@ pub(crate) async fn list(
 
 /// Reads a page from the store. The caller replaces unfinished jobs with their newer in-memory state.
 async fn stored(
-    app: &App,
+    handle: &TransfersHandle,
     query: &TransferQuery,
     below: Option<u64>,
     limit: u16,
@@ -275,15 +265,18 @@ async fn stored(
         return Ok(Vec::new());
     }
     let query = PageQuery { state: query.state, peer: query.peer.clone(), below, limit };
-    let page = app.store.page(query).await.map_err(unreadable)?;
-    Ok(page.iter().map(|record| record.document(LiveStats::default(), app.now().unix_ms)).collect())
+    let page = handle.node.store.page(query).await.map_err(unreadable)?;
+    Ok(page.iter().map(|record| record.document(LiveStats::default(), handle.node.now().unix_ms)).collect())
 }
 
 /// Returns one transfer.
 #[utoipa::path(get, path = paths::TRANSFER_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 200, body = Transfer), (status = 404, body = Problem), (status = 503, body = Problem)))]
-pub(crate) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
-    let document = find(&app, parse_id(&id)?).await?;
+pub(crate) async fn show(
+    State(handle): State<Arc<TransfersHandle>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let document = find(&handle.node, parse_id(&id)?).await?;
     Ok(json(StatusCode::OK, &document))
 }
 
@@ -291,12 +284,12 @@ pub(crate) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) ->
 #[utoipa::path(delete, path = paths::TRANSFER_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 202, body = Transfer), (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn cancel(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<TransfersHandle>>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    let outcome = app.change(|state, now| state.jobs.cancel(id, now));
-    respond_when_durable(&app, id, outcome).await
+    let outcome = handle.node.change(|state, now| state.jobs.cancel(id, now));
+    respond_when_durable(&handle, id, outcome).await
 }
 
 /// Changes a transfer's priority or bandwidth limit, even while it runs.
@@ -306,7 +299,7 @@ pub(crate) async fn cancel(
         (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
         (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn change(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<TransfersHandle>>,
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Body,
@@ -317,37 +310,44 @@ pub(crate) async fn change(
     let priority = change.priority.map(|priority| format!("priority: {}", priority.name()));
     let limit = change.bandwidth_limit.as_ref().map(|limit| format!("bandwidth_limit: {limit}"));
     let detail = priority.into_iter().chain(limit).collect::<Vec<_>>().join("; ");
-    let outcome = app.change(|state, _| state.jobs.change(id, change));
-    Ok(changed(respond_when_durable(&app, id, outcome).await?, detail))
+    let outcome = handle.node.change(|state, _| state.jobs.change(id, change));
+    Ok(changed(respond_when_durable(&handle, id, outcome).await?, detail))
 }
 
 /// Pauses a transfer. Its state changes once the dataplane has ended the attempt.
 #[utoipa::path(post, path = paths::TRANSFER_PAUSE_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 202, body = Transfer), (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
-pub(crate) async fn pause(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
+pub(crate) async fn pause(
+    State(handle): State<Arc<TransfersHandle>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    let outcome = app.change(|state, _| state.jobs.pause(id));
-    respond_when_durable(&app, id, outcome).await
+    let outcome = handle.node.change(|state, _| state.jobs.pause(id));
+    respond_when_durable(&handle, id, outcome).await
 }
 
 /// Resumes a paused transfer, reusing the data already transferred.
 #[utoipa::path(post, path = paths::TRANSFER_RESUME_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 202, body = Transfer), (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn resume(
-    State(app): State<Arc<App>>,
+    State(handle): State<Arc<TransfersHandle>>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    let outcome = app.change(|state, _| state.jobs.resume(id));
-    respond_when_durable(&app, id, outcome).await
+    let outcome = handle.node.change(|state, _| state.jobs.resume(id));
+    respond_when_durable(&handle, id, outcome).await
 }
 
 /// Waits until a command is durable, then builds the response.
-async fn respond_when_durable(app: &App, id: u64, outcome: CommandResult) -> Result<Response, ApiError> {
+async fn respond_when_durable(
+    handle: &TransfersHandle,
+    id: u64,
+    outcome: CommandResult,
+) -> Result<Response, ApiError> {
     match outcome {
         CommandResult::Accepted(durable) => {
             if durable.await != Ok(true) {
-                return Err(ApiError::refused(store_error_text(&app.lock())));
+                return Err(ApiError::refused(store_error_text(&handle.node.lock())));
             }
         }
         CommandResult::Already => {}
@@ -361,12 +361,12 @@ async fn respond_when_durable(app: &App, id: u64, outcome: CommandResult) -> Res
             return Err(conflict(&detail));
         }
         CommandResult::Unknown => {
-            let document = find(app, id).await?;
+            let document = find(&handle.node, id).await?;
             let detail = format!("transfer {id} has ended already: {}", document.state.name());
             return Err(ApiError::new(StatusCode::CONFLICT, Problem::FINISHED, "Finished", detail));
         }
     }
-    Ok(json(StatusCode::ACCEPTED, &find(app, id).await?))
+    Ok(json(StatusCode::ACCEPTED, &find(&handle.node, id).await?))
 }
 
 /// An ID that is not a number is reported as an unknown transfer.
@@ -377,17 +377,14 @@ pub(crate) fn parse_id(text: &str) -> Result<u64, ApiError> {
 }
 
 /// One transfer, from memory or from the store.
-pub(crate) async fn find(app: &App, id: u64) -> Result<Transfer, ApiError> {
-    if let Some((record, live)) = active_job(app, id) {
-        return Ok(record.document(live, app.now().unix_ms));
+pub(crate) async fn find(node: &Node, id: u64) -> Result<Transfer, ApiError> {
+    let active = node.lock().jobs.show(id);
+    if let Some((record, live)) = active {
+        return Ok(record.document(live, node.now().unix_ms));
     }
-    let stored = app.store.one(id).await.map_err(unreadable)?;
+    let stored = node.store.one(id).await.map_err(unreadable)?;
     let record = stored.ok_or_else(|| ApiError::unknown_transfer(&id.to_string()))?;
-    Ok(record.document(LiveStats::default(), app.now().unix_ms))
-}
-
-fn active_job(app: &App, id: u64) -> Option<(crate::transfers::jobs::JobRecord, LiveStats)> {
-    app.lock().jobs.show(id)
+    Ok(record.document(LiveStats::default(), node.now().unix_ms))
 }
 
 fn unreadable(error: crate::store::StoreError) -> ApiError {

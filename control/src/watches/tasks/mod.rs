@@ -13,38 +13,38 @@ use dwcp_api::watcher::{BatchOutcome, Event, Watcher, destination_change};
 use dwcp_api::{ChangeBatch, Timestamp, TransferId, TransferState, WatchState};
 use dwcp_policy::{Admission, Refusal};
 
-use crate::app::App;
+use crate::jobs::{JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord};
+use crate::node::roots::Roots;
 use crate::store::StoredWatch;
-use crate::transfers::jobs::{JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord};
-use crate::transfers::roots::Roots;
 use crate::util::{lock, unix_ms};
-use crate::watches::{ActiveWatch, KeyFile};
+use crate::watches::{ActiveWatch, KeyFile, WatchesHandle};
 
 /// Starts a task for each watch.
-pub(crate) async fn run(app: Arc<App>) {
+pub(crate) async fn run(handle: Arc<WatchesHandle>) {
+    tokio::spawn(standing::publish_suspensions(Arc::clone(&handle)));
     let mut started: BTreeMap<u64, Arc<ActiveWatch>> = BTreeMap::new();
-    let mut orders = app.orders.watch();
+    let mut orders = handle.fleet.orders.watch();
     loop {
         orders.mark_unchanged();
-        let is_reconciled = standing::reconcile(&app).await;
+        let is_reconciled = standing::reconcile(&handle).await;
         // A watch must find the jobs that it has left behind.
-        let is_recovered = app.lock().jobs.is_recovered();
-        let table = if is_recovered { app.watches.table(&app.store).await.ok() } else { None };
+        let is_recovered = handle.node.lock().jobs.is_recovered();
+        let table = if is_recovered { handle.watches.table(&handle.node.store).await.ok() } else { None };
         let Some(table) = table.map(|table| table.clone()) else {
             tokio::time::sleep(RECONNECT_PAUSE).await;
             continue;
         };
         for (id, watch) in &table {
             if !started.get(id).is_some_and(|known| Arc::ptr_eq(known, watch)) {
-                let (app, watch) = (Arc::clone(&app), Arc::clone(watch));
+                let (handle, watch) = (Arc::clone(&handle), Arc::clone(watch));
                 tokio::spawn(
-                    WatchTask { app, watch, last_full: None, last_done: None, last_failed: None }.run(),
+                    WatchTask { handle, watch, last_full: None, last_done: None, last_failed: None }.run(),
                 );
             }
         }
         started = table;
         tokio::select! {
-            () = app.watches.added.notified() => {}
+            () = handle.watches.added.notified() => {}
             Ok(()) = orders.changed() => {}
             () = tokio::time::sleep(RECONNECT_PAUSE), if !is_reconciled => {}
         }
@@ -52,7 +52,7 @@ pub(crate) async fn run(app: Arc<App>) {
 }
 
 struct WatchTask {
-    app: Arc<App>,
+    handle: Arc<WatchesHandle>,
     watch: Arc<ActiveWatch>,
     /// The history keeps only the last successful full comparison, successful batch of changes and failed transfer.
     last_full: Option<u64>,
@@ -77,9 +77,9 @@ impl WatchTask {
         }
         let Some(TransferId(job)) = watch.status().transfer else { return };
         // A job cannot be cancelled until its creation is durable, which signals a change.
-        let Some(mut changed) = self.app.lock().jobs.watch(job) else { return };
+        let Some(mut changed) = self.handle.node.lock().jobs.watch(job) else { return };
         loop {
-            self.app.change(|state, now| drop(state.jobs.cancel(job, now)));
+            self.handle.node.change(|state, now| drop(state.jobs.cancel(job, now)));
             if tokio::time::timeout(RECONNECT_PAUSE, changed.changed()).await.is_ok_and(|open| open.is_err())
             {
                 return;
@@ -88,10 +88,11 @@ impl WatchTask {
     }
 
     async fn keep_running(&mut self) {
-        let Some(roots) = self.app.files.roots.clone() else { return };
+        let Some(roots) = self.handle.node.files.roots.clone() else { return };
         // Cancelling the job of the previous control process would discard its partial files.
         let prefix = self.key_prefix();
-        let jobs: Vec<_> = self.app.lock().jobs.list().map(|(record, _)| (record.id, record.key)).collect();
+        let jobs: Vec<_> =
+            self.handle.node.lock().jobs.list().map(|(record, _)| (record.id, record.key)).collect();
         for (job, _) in
             jobs.iter().filter(|(_, key)| key.as_ref().is_some_and(|key| key.starts_with(&prefix)))
         {
@@ -101,7 +102,7 @@ impl WatchTask {
             self.await_end(*job).await;
         }
         if let Some(first) = self.watch.first_order {
-            standing::await_delivery(&self.app, &self.watch, first).await;
+            standing::await_delivery(&self.handle, &self.watch, first).await;
         }
         loop {
             let Err(error) = self.follow_watcher(&roots).await;
@@ -179,11 +180,13 @@ impl WatchTask {
     }
 
     async fn store_pins(&self, pins: Vec<u8>) -> anyhow::Result<()> {
-        let Self { app, watch, .. } = self;
+        let Self { handle, watch, .. } = self;
         // The lock keeps this write from restoring a watch that is being removed.
-        let table = app.watches.table(&app.store).await?;
+        let table = handle.watches.table(&handle.node.store).await?;
         ensure!(table.get(&watch.id).is_some_and(|known| Arc::ptr_eq(known, watch)), "the watch was removed");
-        app.store
+        handle
+            .node
+            .store
             .write_watch(StoredWatch {
                 id: watch.id,
                 request: watch.request.clone(),
@@ -197,13 +200,14 @@ impl WatchTask {
 
     async fn run_batch(&mut self, batch: &ChangeBatch, key: u64) -> anyhow::Result<Ended> {
         if let Some(first) = self.watch.first_order {
-            return standing::send_version(&self.app, &self.watch, first)
+            return standing::send_version(&self.handle, &self.watch, first)
                 .await
                 .map(|()| Ended::With(BatchOutcome::Done));
         }
         let job = self.submit(batch, key).await?;
         self.await_end(job).await;
-        let record = self.app.store.one(job).await?.context("the transfer is missing from the history")?;
+        let record =
+            self.handle.node.store.one(job).await?.context("the transfer is missing from the history")?;
         let transfer = record.document(LiveStats::default(), unix_ms());
         let outcome = match transfer.state {
             TransferState::Done => BatchOutcome::Done,
@@ -223,7 +227,7 @@ impl WatchTask {
             BatchOutcome::Partial | BatchOutcome::Failed => self.last_failed.replace(job),
         };
         if let Some(previous) = previous
-            && let Err(error) = self.app.store.delete_batch(previous).await
+            && let Err(error) = self.handle.node.store.delete_batch(previous).await
         {
             tracing::debug!(component = "watches", job = previous, %error, "a batch stays in the history");
         }
@@ -234,7 +238,7 @@ impl WatchTask {
 
     /// Creates the job of a batch.
     async fn submit(&self, batch: &ChangeBatch, watch_key: u64) -> anyhow::Result<u64> {
-        let Self { app, watch, .. } = self;
+        let Self { handle, watch, .. } = self;
         let encode = |batch: &ChangeBatch| {
             let request = watch.request.for_batch(batch).in_watch(watch_key);
             let (sync, lists) = SyncRecord::encode(&request.sync).ok()?;
@@ -245,11 +249,15 @@ impl WatchTask {
         let encoded = encode(batch).or_else(|| encode(&ChangeBatch::EVERYTHING));
         let (request, lists) = encoded.context("the sources and filters are too long for one transfer")?;
         if lists.is_some() {
-            app.store_lists(&request.sync, lists).await.context("cannot store the lists of a transfer")?;
+            handle
+                .node
+                .store_lists(&request.sync, lists)
+                .await
+                .context("cannot store the lists of a transfer")?;
         }
-        let (request, is_enabled) = (Arc::new(request), app.settings().config.enabled);
+        let (request, is_enabled) = (Arc::new(request), handle.node.settings().config.enabled);
         let key = format!("{}{}:{}", self.key_prefix(), unix_ms(), watch.status().transfers);
-        let admitted = app.change(|state, now| {
+        let admitted = handle.node.change(|state, now| {
             let admission = Admission { active_max: JOBS_ACTIVE_MAX };
             let admitted = admission.admit(is_enabled, state.jobs.is_draining(), state.jobs.active());
             admitted.map(|()| state.jobs.create(Arc::clone(&request), Some(key), now))
@@ -267,9 +275,9 @@ impl WatchTask {
             status.full_comparisons += u64::from(*batch == ChangeBatch::EVERYTHING);
         });
         ensure!(durable.await == Ok(true), "the job store rejected a transfer; see `dwcp status`");
-        if let Some(roots) = &app.files.roots {
+        if let Some(roots) = &handle.node.files.roots {
             roots.pin(job, &request).await;
-            if app.lock().jobs.watch(job).is_none() {
+            if handle.node.lock().jobs.watch(job).is_none() {
                 // The job ended before its roots were pinned, so release them here.
                 roots.release(job);
             }
@@ -278,7 +286,7 @@ impl WatchTask {
     }
 
     async fn await_end(&self, job: u64) {
-        let changed = self.app.lock().jobs.watch(job);
+        let changed = self.handle.node.lock().jobs.watch(job);
         if let Some(mut changed) = changed {
             while changed.changed().await.is_ok() {}
         }

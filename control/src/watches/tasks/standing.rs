@@ -7,26 +7,25 @@ use anyhow::{bail, ensure};
 use dwcp_api::{OrderPartState, OrderState, Timestamp, WatchState};
 use dwcp_fleet::order::{Ledger, OrderId};
 
-use crate::app::App;
 use crate::fleet::orders;
 use crate::store::StoredWatch;
 use crate::util::unix_ms;
-use crate::watches::{ActiveWatch, KeyFile};
+use crate::watches::{ActiveWatch, WatchesHandle, remove_key};
 
 /// Stores a watch for each watched order of this node that is in force, and removes the other watches of orders.
 /// Returns false if it must be called again although no order changes.
-pub(super) async fn reconcile(app: &App) -> bool {
-    let result = try_reconcile(app).await;
+pub(super) async fn reconcile(handle: &WatchesHandle) -> bool {
+    let result = try_reconcile(handle).await;
     if let Err(error) = &result {
         tracing::debug!(component = "watches", %error, "cannot update the watches of standing orders");
     }
     result.is_ok()
 }
 
-async fn try_reconcile(app: &App) -> anyhow::Result<()> {
-    let mut table = app.watches.table(&app.store).await?;
+async fn try_reconcile(handle: &WatchesHandle) -> anyhow::Result<()> {
+    let mut table = handle.watches.table(&handle.node.store).await?;
     let (name, ledgers, is_stale) = {
-        let book = app.orders.lock();
+        let book = handle.fleet.orders.lock();
         (book.name.clone(), Arc::clone(&book.ledgers), book.stale_since.is_some())
     };
     let own = ledgers.values().filter(|ledger| ledger.author == name && ledger.is_in_force());
@@ -36,38 +35,38 @@ async fn try_reconcile(app: &App) -> anyhow::Result<()> {
         table.values().filter(|it| it.first_order.is_some_and(is_unwanted)).cloned().collect();
     for watch in unwanted {
         // A watch that is removed by mistake would lose its pins, and adopt the mount point of an unmounted source.
-        let is_known = !app.cluster.has_records() || (!name.is_empty() && !is_stale);
+        let is_known = !handle.fleet.cluster.has_records() || (!name.is_empty() && !is_stale);
         ensure!(is_known, "the cluster's records may be out of date");
-        app.store.delete_watch(watch.id).await?;
+        handle.node.store.delete_watch(watch.id).await?;
         table.remove(&watch.id);
         watch.removed.notify_one();
-        remove_key(app, watch.id)?;
+        remove_key(handle, watch.id)?;
     }
     for (first, ledger) in wanted {
         if table.values().any(|watch| watch.first_order == Some(first)) {
             continue;
         }
-        let request = orders::watch_request(app, &ledger.order)?;
+        let request = orders::watch_request(&handle.fleet, &ledger.order)?;
         let id = table.keys().next_back().map_or(1, |last| last + 1);
         // IDs are reused, and a crash may have left the file of another watch.
-        remove_key(app, id)?;
+        remove_key(handle, id)?;
         let stored = StoredWatch { id, request, first_order: Some(first), pins: Vec::new() };
-        app.store.write_watch(stored.clone()).await?;
+        handle.node.store.write_watch(stored.clone()).await?;
         table.insert(id, ActiveWatch::new(stored));
     }
     Ok(())
 }
 
-fn remove_key(app: &App, id: u64) -> std::io::Result<()> {
-    app.files.roots.as_ref().map_or(Ok(()), |roots| KeyFile::remove(&roots.state, id))
-}
-
 /// Sends the source if it has changed. An error makes the watcher repeat its batch.
-pub(super) async fn send_version(app: &Arc<App>, watch: &ActiveWatch, first: OrderId) -> anyhow::Result<()> {
-    let Some(id) = orders::next_version(app, first).await? else { return Ok(()) };
+pub(super) async fn send_version(
+    handle: &Arc<WatchesHandle>,
+    watch: &ActiveWatch,
+    first: OrderId,
+) -> anyhow::Result<()> {
+    let Some(id) = orders::next_version(&handle.fleet, first).await? else { return Ok(()) };
     watch.update(|status| status.transfers += 1);
-    await_delivery(app, watch, first).await;
-    let Some(order) = orders::status(app, id) else { return Ok(()) };
+    await_delivery(handle, watch, first).await;
+    let Some(order) = orders::status(&handle.fleet, id) else { return Ok(()) };
     let notice = order.notice.map(|notice| format!("order {id}: {notice}"));
     if order.sources.iter().any(|source| source.state == OrderPartState::Failed) {
         bail!(notice.unwrap_or_default());
@@ -82,26 +81,45 @@ pub(super) async fn send_version(app: &Arc<App>, watch: &ActiveWatch, first: Ord
 
 /// Waits until no receiver is busy with the version in force. A source that changes continuously would otherwise cancel
 /// every version before it has arrived.
-pub(super) async fn await_delivery(app: &App, watch: &ActiveWatch, first: OrderId) {
-    let mut changed = app.orders.watch();
-    while orders::current_version(app, first).is_some_and(|current| is_being_delivered(app, current.id)) {
+pub(super) async fn await_delivery(handle: &WatchesHandle, watch: &ActiveWatch, first: OrderId) {
+    let mut changed = handle.fleet.orders.watch();
+    while orders::current_version(&handle.fleet, first)
+        .is_some_and(|current| is_being_delivered(handle, current.id))
+    {
         watch.update(|status| status.state = WatchState::Sending);
         // Gossip changes the progress without a notification.
         let _has_changed = tokio::time::timeout(POLL_INTERVAL, changed.changed()).await;
     }
 }
 
-fn is_being_delivered(app: &App, id: OrderId) -> bool {
-    let Some(order) = orders::status(app, id) else { return false };
+fn is_being_delivered(handle: &WatchesHandle, id: OrderId) -> bool {
+    let Some(order) = orders::status(&handle.fleet, id) else { return false };
     // Only a next version can get past a halted one.
     if order.release.is_some_and(|release| release.halted) {
         return false;
     }
-    let progress = orders::progress(app, id);
+    let progress = orders::progress(&handle.fleet, id);
     // A receiver that waits for the others to be ready is about to switch.
     let mut waiting = order.receivers.iter().filter(|part| part.state == OrderPartState::Waiting);
     order.state == OrderState::Running
         || waiting.any(|part| progress.get(&part.name).is_some_and(|it| it.is_ready))
+}
+
+/// Lets every member show a watched order whose watch is suspended.
+pub(super) async fn publish_suspensions(handle: Arc<WatchesHandle>) {
+    let mut published = Vec::new();
+    loop {
+        let suspensions = handle.watches.suspensions().await;
+        for first in published.iter().chain(suspensions.keys()) {
+            orders::publish_suspension(
+                &handle.fleet,
+                *first,
+                suspensions.get(first).and_then(Option::as_deref),
+            );
+        }
+        published = suspensions.into_keys().collect();
+        crate::util::ticks::until_next(std::time::Duration::from_secs(1)).await;
+    }
 }
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

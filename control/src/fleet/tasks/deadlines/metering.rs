@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use dwcp_api::IncomingDirection;
 
-use crate::app::App;
-use crate::cluster::mesh::Mesh;
+use crate::fleet::Fleet;
 use crate::fleet::deadlines::{limits, order_rates, publish_report};
+use crate::mesh::Mesh;
 use crate::util::Now;
 
 /// The state that lasts from round to round.
@@ -23,43 +23,43 @@ pub(super) struct Metering {
 }
 
 impl Metering {
-    pub(super) fn run(&mut self, app: &App) {
-        let (mesh, now) = (app.mesh(), app.now());
+    pub(super) fn run(&mut self, fleet: &Fleet) {
+        let (mesh, now) = (fleet.node.mesh(), fleet.node.now());
         let elapsed_s =
             self.last_round.replace(now.uptime).map_or(1.0, |last| (now.uptime - last).as_secs_f64());
-        self.update_limits(app, &mesh, now);
-        let traffic = order_rates(app);
-        let unscheduled = self.unscheduled_bytes(app, now) / elapsed_s.max(f64::EPSILON);
+        self.update_limits(fleet, &mesh, now);
+        let traffic = order_rates(fleet);
+        let unscheduled = self.unscheduled_bytes(fleet, now) / elapsed_s.max(f64::EPSILON);
         {
-            let mut board = app.deadlines.lock();
+            let mut board = fleet.deadlines.lock();
             // Chunks arrive in bursts, so one round is too short to give a rate.
             board.unscheduled_bytes_per_s = f64::midpoint(board.unscheduled_bytes_per_s, unscheduled).floor();
             for (meter, rate) in board.meters.iter_mut().zip(traffic) {
                 meter.handle_traffic(now.uptime.as_secs_f64(), rate * elapsed_s);
             }
         }
-        publish_report(app);
+        publish_report(fleet);
     }
 
-    fn update_limits(&mut self, app: &App, mesh: &Arc<Mesh>, now: Now) {
-        let usage = app.predictions.path_usage();
+    fn update_limits(&mut self, fleet: &Fleet, mesh: &Arc<Mesh>, now: Now) {
+        let usage = fleet.predictions.path_usage();
         if usage.uplinks != self.uplinks {
             // Traffic never lowers a meter, so it would keep the capacity of a failed uplink until the next probe.
-            app.deadlines.lock().meters = Default::default();
+            fleet.deadlines.lock().meters = Default::default();
             self.uplinks.clone_from(&usage.uplinks);
             self.limits_of = None;
         }
         let hour = now.unix_ms / 3_600_000;
         if !self.limits_of.as_ref().is_some_and(|of| Arc::ptr_eq(&of.0, mesh) && of.1 == hour) {
             let limits = limits(&mesh.config, &usage, now.unix_ms / 1000);
-            app.deadlines.lock().limits = limits;
+            fleet.deadlines.lock().limits = limits;
             self.limits_of = Some((Arc::clone(mesh), hour));
         }
     }
 
     /// The wire bytes that senders without a scheduler have delivered since the last round.
-    fn unscheduled_bytes(&mut self, app: &App, now: Now) -> f64 {
-        let state = app.lock();
+    fn unscheduled_bytes(&mut self, fleet: &Fleet, now: Now) -> f64 {
+        let state = fleet.node.lock();
         let unscheduled = state.incoming.moving().filter(|(serial, transfer)| {
             transfer.direction == IncomingDirection::Receive
                 && state.peer_messages.urgency(*serial, now).is_none()

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use dwcp_api::PromiseState;
 use dwcp_fleet::order::{Ledger, OrderId, State};
 
-use crate::app::App;
 use crate::fleet::deadlines::{Snapshot, promise_outcome, update_outlooks};
-use crate::fleet::orders;
+use crate::fleet::{Fleet, orders};
 
 /// The state that lasts from round to round.
 #[derive(Default)]
@@ -24,35 +23,35 @@ struct Counted {
 }
 
 impl Watcher {
-    pub(super) fn run(&mut self, app: &App) {
-        set_partners(app, &update_outlooks(app));
-        let (before, now) = (std::mem::take(&mut self.counted), app.now());
+    pub(super) fn run(&mut self, fleet: &Fleet) {
+        set_partners(fleet, &update_outlooks(fleet));
+        let (before, now) = (std::mem::take(&mut self.counted), fleet.node.now());
         let start_ms = now.unix_ms.saturating_sub(now.uptime.as_millis() as u64);
-        for (&id, ledger) in app.orders.ledgers().iter() {
+        for (&id, ledger) in fleet.orders.ledgers().iter() {
             // An earlier process has counted the orders that ended before this one started.
             let is_old = ledger.state().is_final() && ledger.last_end_ms().unwrap_or(0) < start_ms;
             let mut counted = before.get(&id).copied().unwrap_or(Counted { promise_ms: None, end: is_old });
             if !counted.end {
-                count(app, &orders::with_unrecorded_ends(app, ledger), &mut counted, now.unix_ms);
+                count(fleet, &orders::with_unrecorded_ends(fleet, ledger), &mut counted, now.unix_ms);
             }
             self.counted.insert(id, counted);
         }
     }
 }
 
-fn set_partners(app: &App, snapshot: &Snapshot) {
-    let (mesh, name) = (app.mesh(), app.orders.lock().name.clone());
+fn set_partners(fleet: &Fleet, snapshot: &Snapshot) {
+    let (mesh, name) = (fleet.node.mesh(), fleet.orders.lock().name.clone());
     let peer = |name: &String| Some(mesh.peer_name(&mesh.member_named(name)?.fingerprint)?.to_owned());
     for demand in
         snapshot.demands.iter().filter(|it| it.bytes_left.get(&name).is_some_and(|&bytes| bytes > 0))
     {
-        let Some(ledger) = app.orders.ledger(demand.id) else { continue };
+        let Some(ledger) = fleet.orders.ledger(demand.id) else { continue };
         let upstream = snapshot.plan(demand).partners(&name).upstream;
-        app.swarms.set_partners(ledger.swarm_key(), upstream.iter().filter_map(peer).collect());
+        fleet.swarms.set_partners(ledger.swarm_key(), upstream.iter().filter_map(peer).collect());
     }
 }
 
-fn count(app: &App, ledger: &Ledger, counted: &mut Counted, now_ms: u64) {
+fn count(fleet: &Fleet, ledger: &Ledger, counted: &mut Counted, now_ms: u64) {
     let outcome = promise_outcome(ledger, now_ms).filter(|_| counted.promise_ms != ledger.terms.deadline_ms);
     match outcome {
         Some(PromiseState::Kept) => tracing::info!(component = "fleet", order = ledger.id, "promise kept"),
@@ -66,7 +65,7 @@ fn count(app: &App, ledger: &Ledger, counted: &mut Counted, now_ms: u64) {
         ledger.order.terms.quote.eta.filter(|_| ledger.state() == State::Done && ledger.revision == 0);
     let is_covered =
         first_eta.zip(ledger.last_end_ms()).map(|(eta, end_ms)| (eta.low_ms..=eta.high_ms).contains(&end_ms));
-    let counts = &mut app.deadlines.lock().counts;
+    let counts = &mut fleet.deadlines.lock().counts;
     counts.promises_kept += u64::from(outcome == Some(PromiseState::Kept));
     counts.promises_broken += u64::from(outcome == Some(PromiseState::Broken));
     counts.etas_covered += u64::from(is_covered == Some(true));

@@ -10,7 +10,7 @@ use dwcp_abi::wire::ErrorCode;
 use dwcp_fleet::order::{Clearance, End, Ledger, Observation, Outcome, Readiness, State, readiness};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::orders::{self, Access};
 use crate::swarm::{Release, ReleaseReport, SwarmError};
 
@@ -34,7 +34,7 @@ impl Arrival {
     /// Takes the next step for the receiver `name`, and returns the result of its part once there is one.
     pub(super) fn advance(
         &mut self,
-        app: &Arc<App>,
+        fleet: &Arc<Fleet>,
         ledger: &Ledger,
         name: &str,
         access: Option<&Access>,
@@ -65,8 +65,8 @@ impl Arrival {
             return observation.result.clone();
         }
         if options.atomic.is_none() {
-            let has_hook = access.is_some() && orders::hook(app, ledger).is_some();
-            return if has_hook { self.start(app, ledger, None) } else { observation.result.clone() };
+            let has_hook = access.is_some() && orders::hook(fleet, ledger).is_some();
+            return if has_hook { self.start(fleet, ledger, None) } else { observation.result.clone() };
         }
         let announced_at = match std::mem::replace(self, Self::Ready) {
             Self::Announced(at) => at,
@@ -75,8 +75,9 @@ impl Arrival {
         // A cancelled, paused or denied order leaves the current release in place.
         let may_switch = ledger.state() == State::Running && observation.clearance == Clearance::Granted;
         let release =
-            access?.release.clone().filter(|_| may_switch && is_due(app, ledger, name, observation))?;
-        let reports = orders::progress(app, ledger.id).into_iter().filter(|(_, progress)| progress.is_ready);
+            access?.release.clone().filter(|_| may_switch && is_due(fleet, ledger, name, observation))?;
+        let reports =
+            orders::progress(fleet, ledger.id).into_iter().filter(|(_, progress)| progress.is_ready);
         let ready: BTreeSet<String> = reports.map(|(member, _)| member).chain([name.to_owned()]).collect();
         match readiness(ledger, &ready) {
             Readiness::Pending => None,
@@ -92,7 +93,7 @@ impl Arrival {
                 *self = Self::Announced(announced_at);
                 None
             }
-            Readiness::Reached => self.start(app, ledger, Some(release)),
+            Readiness::Reached => self.start(fleet, ledger, Some(release)),
         }
     }
 
@@ -111,13 +112,13 @@ impl Arrival {
         matches!(self, Self::Running(_))
     }
 
-    fn start(&mut self, app: &Arc<App>, ledger: &Ledger, release: Option<Release>) -> Option<End> {
+    fn start(&mut self, fleet: &Arc<Fleet>, ledger: &Ledger, release: Option<Release>) -> Option<End> {
         let ledger = ledger.clone();
         let (sender, receiver) = oneshot::channel();
-        let app = Arc::clone(app);
+        let fleet = Arc::clone(fleet);
         tokio::spawn(async move {
-            if sender.send(run_steps(&app, &ledger, release).await).is_ok() {
-                app.orders.wake.notify_one();
+            if sender.send(run_steps(&fleet, &ledger, release).await).is_ok() {
+                fleet.orders.wake.notify_one();
             }
         });
         *self = Self::Running(receiver);
@@ -126,48 +127,48 @@ impl Arrival {
 }
 
 /// Whether the order's waves and time let this site switch.
-fn is_due(app: &App, ledger: &Ledger, name: &str, observation: &Observation) -> bool {
+fn is_due(fleet: &Fleet, ledger: &Ledger, name: &str, observation: &Observation) -> bool {
     let options = &ledger.order.options;
     // After a restart, the journal may have a release that has been halted or replaced since.
-    let is_caught_up = app.orders.lock().is_caught_up;
+    let is_caught_up = fleet.orders.lock().is_caught_up;
     if options.keep.is_some() && (!is_caught_up || observation.replaced_by.is_some()) {
         return false;
     }
     // The same holds for a site that was cut off while it waited for its wave.
-    if ledger.current_step().is_some() && app.orders.lock().stale_since.is_some() {
+    if ledger.current_step().is_some() && fleet.orders.lock().stale_since.is_some() {
         return false;
     }
     let canaries = options.release.canaries.as_ref().and_then(|selector| selector.parse().ok());
-    let is_canary =
-        canaries.is_some_and(|selector| app.mesh().local().is_some_and(|local| local.matches(&selector)));
+    let is_canary = canaries
+        .is_some_and(|selector| fleet.node.mesh().local().is_some_and(|local| local.matches(&selector)));
     ledger.lets_switch(name, is_canary, observation.now_ms)
 }
 
-async fn run_steps(app: &App, ledger: &Ledger, release: Option<Release>) -> Option<End> {
-    let mut end = End::done(app.now().unix_ms);
-    let Some(release) = release else { return Some(orders::run_hook(app, ledger, end).await) };
-    let previous_releases = app.mesh().config.fleet.previous_releases;
+async fn run_steps(fleet: &Fleet, ledger: &Ledger, release: Option<Release>) -> Option<End> {
+    let mut end = End::done(fleet.node.now().unix_ms);
+    let Some(release) = release else { return Some(orders::run_hook(fleet, ledger, end).await) };
+    let previous_releases = fleet.node.mesh().config.fleet.previous_releases;
     let ReleaseReport { digest, is_repeat, warning } =
-        match app.swarms.switch(&release, ledger, previous_releases).await {
+        match fleet.swarms.switch(&release, ledger, previous_releases).await {
             Ok(report) => report,
             Err(SwarmError {
                 code: ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout | ErrorCode::NoSpace,
                 ..
             }) => return None,
-            Err(error) => return Some(End::new(Outcome::Failed, app.now().unix_ms, error.text)),
+            Err(error) => return Some(End::new(Outcome::Failed, fleet.node.now().unix_ms, error.text)),
         };
     end.report.digest = digest;
     end.report.notes.extend(warning);
-    if is_repeat && has_run_hook(app, ledger, &end) {
+    if is_repeat && has_run_hook(fleet, ledger, &end) {
         return Some(end);
     }
-    Some(orders::run_hook(app, ledger, end).await)
+    Some(orders::run_hook(fleet, ledger, end).await)
 }
 
 /// Whether this site's last release at the order's path had the same digest, and its hook has succeeded.
-fn has_run_hook(app: &App, ledger: &Ledger, end: &End) -> bool {
-    let known = app.orders.all();
-    let book = app.orders.lock();
+fn has_run_hook(fleet: &Fleet, ledger: &Ledger, end: &End) -> bool {
+    let known = fleet.orders.all();
+    let book = fleet.orders.lock();
     let earlier = known
         .range(..ledger.id)
         .rev()

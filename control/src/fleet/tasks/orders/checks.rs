@@ -6,40 +6,40 @@ use std::time::{Duration, Instant};
 use dwcp_fleet::order::{OrderId, Trigger};
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::app::App;
+use crate::fleet::Fleet;
 use crate::fleet::releases::{self, Checked, SiteRelease};
 use crate::util::ticks;
 
 /// Each release has its own task, so that one stalled file system delays no other check.
-pub(super) async fn run(app: &Arc<App>) {
+pub(super) async fn run(fleet: &Arc<Fleet>) {
     let mut tasks = JoinSet::new();
     let mut monitors = BTreeMap::<OrderId, AbortHandle>::new();
     loop {
         let desired: Vec<OrderId> =
-            releases::desired_here(app, &app.orders.ledgers()).into_values().collect();
+            releases::desired_here(fleet, &fleet.orders.ledgers()).into_values().collect();
         monitors.extract_if(.., |id, _| !desired.contains(id)).for_each(|(_, monitor)| monitor.abort());
         for id in desired {
-            monitors.entry(id).or_insert_with(|| tasks.spawn(monitor(Arc::clone(app), id)));
+            monitors.entry(id).or_insert_with(|| tasks.spawn(monitor(Arc::clone(fleet), id)));
         }
         while tasks.try_join_next().is_some() {}
         ticks::until_next(super::TICK).await;
     }
 }
 
-async fn monitor(app: Arc<App>, id: OrderId) {
+async fn monitor(fleet: Arc<Fleet>, id: OrderId) {
     let mut retry_delay = INTERVAL_MIN;
     let mut retry_at = None;
     loop {
         ticks::until_next(super::TICK).await;
         // The part is still running, or the records are not current.
-        let Ok(release) = SiteRelease::settled(&app, id) else { continue };
+        let Ok(release) = SiteRelease::settled(&fleet, id) else { continue };
         let started = Instant::now();
         let trigger = if started >= *retry_at.get_or_insert(started + retry_delay) {
             Trigger::Retry
         } else {
             Trigger::Check
         };
-        match release.check(&app, trigger, false).await {
+        match release.check(&fleet, trigger, false).await {
             Ok(Checked::Reopened) => {
                 retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
                 retry_at = None;

@@ -7,9 +7,8 @@ use dwcp_abi::wire::ErrorCode;
 use dwcp_fleet::order::{Claim, Footprint, Ledger, Ledgers, Location, OrderId, Outcome, Role, Stage};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use crate::app::App;
-use crate::cluster::mesh::Mesh;
-use crate::fleet::orders;
+use crate::fleet::{Fleet, orders};
+use crate::mesh::Mesh;
 use crate::swarm::{LocalPath, PartOptions, SwarmError};
 
 /// The lookups of the destinations of this node's unfinished parts.
@@ -36,13 +35,13 @@ impl Claims {
     /// in `arriving` are switching or running their hooks, even if their orders have ended.
     pub(super) fn update(
         &mut self,
-        app: &Arc<App>,
+        fleet: &Arc<Fleet>,
         mesh: &Mesh,
         ledgers: &Ledgers,
         arriving: &BTreeSet<OrderId>,
     ) -> Vec<Claim> {
         let (name, started) = {
-            let book = app.orders.lock();
+            let book = fleet.orders.lock();
             (book.name.clone(), book.own.started.clone())
         };
         // Each copy in a pool has its own directory, and never changes.
@@ -52,7 +51,7 @@ impl Claims {
             if arriving.contains(&ledger.id) {
                 return Some((ledger, Stage::Started));
             }
-            Some((ledger, stage(&orders::with_unrecorded_ends(app, ledger), &name, &started)?))
+            Some((ledger, stage(&orders::with_unrecorded_ends(fleet, ledger), &name, &started)?))
         });
         let staged: Vec<_> = staged.skip_while(|entry| entry.1 == Stage::Done).collect();
         let mut previous = std::mem::take(&mut self.lookups);
@@ -67,7 +66,7 @@ impl Claims {
             // Without the right, the part ends soon, or waits until the member has caught up.
             let access = mesh
                 .member_named(author)
-                .map(|author| orders::access(app, author, Some(*id), order, Role::Receiver));
+                .map(|author| orders::access(fleet, author, Some(*id), order, Role::Receiver));
             // A standing order may wait for the right indefinitely, and must not hold up the later orders meanwhile.
             if ledger.keeps_parts() && matches!(access, Some(Err(_))) {
                 continue;
@@ -77,7 +76,7 @@ impl Claims {
                 claim.footprint.add(order, author, &spelled);
                 if stage != Stage::Done {
                     let known = previous.remove(id).filter(|lookup| lookup.path == path);
-                    let lookup = known.unwrap_or_else(|| Lookup::start(app, path)).poll();
+                    let lookup = known.unwrap_or_else(|| Lookup::start(fleet, path)).poll();
                     if let Some(LookupState::Ended(resolved)) = lookup.as_ref().map(|lookup| &lookup.state) {
                         claim.is_resolved = true;
                         let slash = if spelled.ends_with('/') { "/" } else { "" };
@@ -95,16 +94,16 @@ impl Claims {
 }
 
 impl Lookup {
-    fn start(app: &Arc<App>, path: LocalPath) -> Self {
+    fn start(fleet: &Arc<Fleet>, path: LocalPath) -> Self {
         let (sender, receiver) = oneshot::channel();
-        let app = Arc::clone(app);
+        let fleet = Arc::clone(fleet);
         let destination = path.clone();
         tokio::spawn(async move {
-            let result = app.swarms.locate(&destination, &PartOptions::default()).await;
+            let result = fleet.swarms.locate(&destination, &PartOptions::default()).await;
             // A transient failure is retried at the next tick, and not in a tight loop.
             let is_final = !result.as_ref().is_err_and(is_transient);
             if sender.send(result).is_ok() && is_final {
-                app.orders.wake.notify_one();
+                fleet.orders.wake.notify_one();
             }
         });
         Self { path, state: LookupState::Running(receiver) }

@@ -3,14 +3,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dwcp_fleet::order::{Ledger, Location, Restored, Role, State};
 
-use crate::app::App;
-use crate::cluster::mesh::Mesh;
+use crate::fleet::Fleet;
 use crate::fleet::orders::{self, Access};
+use crate::mesh::Mesh;
 use crate::swarm::{self, DeclaredPart, Origin, Versions};
 
 /// The inputs of one declaration.
 pub(super) struct Declaration<'a> {
-    pub(super) app: &'a App,
+    pub(super) fleet: &'a Fleet,
     pub(super) mesh: &'a Mesh,
     /// This node's name.
     pub(super) name: &'a str,
@@ -44,7 +44,7 @@ impl Declaration<'_> {
             rank: rank.unwrap_or(0) as u16,
             stored: access.stored,
             forwards: rank.is_none() || (self.mesh.config.fleet.forward && !self.is_held),
-            rate_limit: orders::rate_limit(order, self.app.now().unix_ms),
+            rate_limit: orders::rate_limit(order, self.fleet.node.now().unix_ms),
             paused: ledger.state() == State::Paused,
             weight: ledger.terms.priority.weight(),
             versions,
@@ -76,7 +76,8 @@ impl Declaration<'_> {
     /// The author of a rollback needs only the right to write. A site therefore serves the release only to the members for
     /// which the original order was meant, and only if it has taken part in that order itself.
     fn confine_rollback(&self, mut part: DeclaredPart, target: &Restored) -> Option<DeclaredPart> {
-        let original = self.app.orders.ledger(target.order).filter(|it| it.order.options.undone().is_none());
+        let original =
+            self.fleet.orders.ledger(target.order).filter(|it| it.order.options.undone().is_none());
         if self.role == Role::Source {
             // The author's right to read this path has been checked.
             let original = original.filter(|it| it.order.from == self.ledger.order.from)?;

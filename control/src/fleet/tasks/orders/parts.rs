@@ -13,14 +13,13 @@ use super::claims::Claims;
 use super::declaration::Declaration;
 use super::run::Run;
 use super::standby::KEPT_PARTS_MAX;
-use crate::app::App;
-use crate::cluster::mesh::Mesh;
-use crate::fleet::{orders, releases};
+use crate::fleet::{Fleet, orders, releases};
+use crate::mesh::Mesh;
 use crate::swarm::{DeclaredPart, PARTS_MAX};
 
 /// This node's parts.
 pub(super) struct Parts<'a> {
-    app: &'a Arc<App>,
+    fleet: &'a Arc<Fleet>,
     /// The parts that are declared to the dataplane.
     runs: BTreeMap<OrderId, Run>,
     claims: Claims,
@@ -52,9 +51,9 @@ struct Round<'a> {
 }
 
 impl<'a> Parts<'a> {
-    pub(super) fn new(app: &'a Arc<App>) -> Self {
+    pub(super) fn new(fleet: &'a Arc<Fleet>) -> Self {
         Self {
-            app,
+            fleet,
             runs: BTreeMap::new(),
             claims: Claims::default(),
             has_waiting_part: false,
@@ -66,24 +65,24 @@ impl<'a> Parts<'a> {
     }
 
     pub(super) fn update(&mut self, local: &LocalMember) {
-        let app = self.app;
-        let (mesh, now) = (app.mesh(), Instant::now());
-        let is_held = !mesh.config.enabled || app.lock().jobs.is_draining();
+        let fleet = self.fleet;
+        let (mesh, now) = (fleet.node.mesh(), Instant::now());
+        let is_held = !mesh.config.enabled || fleet.node.lock().jobs.is_draining();
         self.held_since = is_held.then(|| self.held_since.unwrap_or(now));
         let (name, ledgers, own) = {
-            let book = app.orders.lock();
+            let book = fleet.orders.lock();
             (book.name.clone(), Arc::clone(&book.ledgers), book.own.clone())
         };
-        let mut arriving = app.orders.lock().rerun_hooks.clone();
+        let mut arriving = fleet.orders.lock().rerun_hooks.clone();
         arriving.extend(self.runs.iter().filter(|(_, run)| run.arrival.is_running()).map(|(id, _)| id));
-        let reopened = still_reopened(app);
+        let reopened = still_reopened(fleet);
         let round = Round {
             mesh: &mesh,
             name: &name,
-            claims: self.claims.update(app, &mesh, &ledgers, &arriving),
-            desired: releases::desired_here(app, &ledgers),
+            claims: self.claims.update(fleet, &mesh, &ledgers, &arriving),
+            desired: releases::desired_here(fleet, &ledgers),
             now,
-            now_ms: app.now().unix_ms,
+            now_ms: fleet.node.now().unix_ms,
             is_held,
             is_caught_up: local.records().is_caught_up(),
         };
@@ -100,7 +99,7 @@ impl<'a> Parts<'a> {
             let Some(role) = ledger.role(&name).filter(|_| !reopened.contains(&ledger.id)) else {
                 // If this node ran the standing order again, the end in a lingering fact would count.
                 if self.published.remove(&ledger.id).is_some() {
-                    orders::retract_progress(app, ledger.id);
+                    orders::retract_progress(fleet, ledger.id);
                 }
                 continue;
             };
@@ -112,17 +111,17 @@ impl<'a> Parts<'a> {
             if ledger.keeps_parts() && ledger.ends.contains_key(&name) && ledger.state().is_final() {
                 continue;
             }
-            orders::publish_progress(app, local, ledger, progress);
+            orders::publish_progress(fleet, local, ledger, progress);
             self.published.insert(ledger.id, now);
         }
-        declared.extend(app.pools.read_back_parts());
+        declared.extend(fleet.pools.read_back_parts());
         if !std::mem::take(&mut self.is_undecided) {
-            app.swarms.set_parts(declared);
+            fleet.swarms.set_parts(declared);
         }
         self.published.retain(|id, needed_at| {
             let is_kept = now.duration_since(*needed_at) < FACT_LINGER;
             if !is_kept {
-                orders::retract_progress(app, *id);
+                orders::retract_progress(fleet, *id);
             }
             is_kept
         });
@@ -136,8 +135,8 @@ impl<'a> Parts<'a> {
         mut run: Option<Run>,
         declared: &mut Vec<DeclaredPart>,
     ) -> Progress {
-        let (app, id) = (self.app, recorded.id);
-        let mut ledger = orders::with_unrecorded_ends(app, recorded);
+        let (fleet, id) = (self.fleet, recorded.id);
+        let mut ledger = orders::with_unrecorded_ends(fleet, recorded);
         let (Some(role), Some(author)) = (ledger.role(round.name), round.mesh.member_named(&ledger.author))
         else {
             // The mesh follows the roster with a short delay, so this is not a denial.
@@ -148,7 +147,7 @@ impl<'a> Parts<'a> {
         if is_revert && role == Role::Source {
             return Progress { phase: Phase::Running, ..Progress::default() };
         }
-        let access = orders::access(app, author, Some(id), &ledger.order, role);
+        let access = orders::access(fleet, author, Some(id), &ledger.order, role);
         if access.is_err() && ledger.order.dataset.is_some() && !round.is_caught_up {
             // The data set's record may not have been read yet.
             self.is_undecided |= run.is_some() && !round.is_caught_up;
@@ -161,14 +160,14 @@ impl<'a> Parts<'a> {
             observation.stalled_ms = age_ms.min(round.now.duration_since(since).as_millis() as u64);
         }
         if let Some(run) = &mut run {
-            run.handle_status(app.swarms.status(ledger.swarm_key()), round.now);
+            run.handle_status(fleet.swarms.status(ledger.swarm_key()), round.now);
             if std::mem::replace(&mut run.terms, ledger.terms) != ledger.terms {
-                orders::audit(app, Some(id), &ledger.author, 200, &describe_terms(&ledger));
+                orders::audit(fleet, Some(id), &ledger.author, 200, &describe_terms(&ledger));
             }
             while let Some(partner) = run.poll_banned() {
                 let detail =
                     format!("{partner} served a piece that failed verification, and is no longer used");
-                orders::audit(app, Some(id), &ledger.author, 502, &detail);
+                orders::audit(fleet, Some(id), &ledger.author, 502, &detail);
             }
             observation = run.observe(round.now, round.now_ms);
         }
@@ -179,7 +178,7 @@ impl<'a> Parts<'a> {
         let is_receiving = role == Role::Receiver && !ledger.ends.contains_key(round.name);
         if let Some(run) = run.as_mut().filter(|_| is_receiving) {
             observation.result =
-                run.arrival.advance(app, &ledger, round.name, access.as_ref().ok(), &observation);
+                run.arrival.advance(fleet, &ledger, round.name, access.as_ref().ok(), &observation);
             observation.is_ready = run.arrival.is_ready();
         }
         let mut action = next_action(&ledger, round.name, &observation);
@@ -196,10 +195,10 @@ impl<'a> Parts<'a> {
                 Some(run) => run.complete(&ledger, *end),
                 None => *end,
             };
-            orders::audit_end(app, &ledger, &end);
+            orders::audit_end(fleet, &ledger, &end);
             ledger.add_end(round.name, end.clone());
-            app.orders.lock().own.ends.insert(id, end);
-            app.orders.notify();
+            fleet.orders.lock().own.ends.insert(id, end);
+            fleet.orders.notify();
             action = next_action(&ledger, round.name, &observation);
         }
         let mut progress = run.as_ref().map(|run| run.progress(&ledger, round.now)).unwrap_or_default();
@@ -211,11 +210,11 @@ impl<'a> Parts<'a> {
             let obstacle =
                 || run.as_ref().filter(|_| ledger.order.options.atomic.is_some())?.obstacle(starved);
             progress.route_error =
-                orders::route_error(app, &ledger, stalled).or_else(obstacle).filter(|_| !progress.is_ready);
+                orders::route_error(fleet, &ledger, stalled).or_else(obstacle).filter(|_| !progress.is_ready);
         }
         if action == Action::Wait {
             // A part that has started is left out too. It must examine the files that the earlier order leaves.
-            app.orders.lock().own.started.remove(&id);
+            fleet.orders.lock().own.started.remove(&id);
             if observation.denial.is_some() {
                 return Progress { phase: Phase::Queued, refusal: observation.denial, ..Progress::default() };
             }
@@ -230,7 +229,7 @@ impl<'a> Parts<'a> {
             }
         }
         let (Action::Run | Action::Pause | Action::Forward, Ok(access)) = (action, access) else {
-            app.orders.lock().own.started.remove(&id);
+            fleet.orders.lock().own.started.remove(&id);
             return progress;
         };
         // Later orders must leave a slot for a waiting part, because their receivers elsewhere may wait for its order.
@@ -239,19 +238,19 @@ impl<'a> Parts<'a> {
             return Progress { phase: if round.is_held { Phase::Held } else { Phase::Queued }, ..progress };
         }
         let mut run = run.unwrap_or_else(|| {
-            app.orders.lock().own.started.insert(id);
-            orders::audit(app, Some(id), &ledger.author, 202, &describe_part(&ledger, role));
+            fleet.orders.lock().own.started.insert(id);
+            orders::audit(fleet, Some(id), &ledger.author, 202, &describe_part(&ledger, role));
             Run::new(role, ledger.terms, round.now)
         });
         if ledger.state() == State::Paused {
             run.handle_pause(round.now);
         }
         if !is_revert {
-            let base = run.base.get_or_init(|| base_path(&ledger, &app.orders.all()));
+            let base = run.base.get_or_init(|| base_path(&ledger, &fleet.orders.all()));
             let versions =
                 orders::part_versions(round.mesh, author, &ledger.order, role, base.as_deref(), &access);
             let part = Declaration {
-                app,
+                fleet,
                 mesh: round.mesh,
                 name: round.name,
                 ledger: &ledger,
@@ -260,7 +259,8 @@ impl<'a> Parts<'a> {
             }
             .part(access, versions);
             let part = part.map(|part| DeclaredPart { attempt: run.attempt, ..part });
-            declared.extend(part.map(|part| run.standby.adapt(app, &ledger, round.name, &observation, part)));
+            declared
+                .extend(part.map(|part| run.standby.adapt(fleet, &ledger, round.name, &observation, part)));
         }
         progress.bytes_sent = run.standby.total_sent(progress.bytes_sent);
         self.runs.insert(id, run);
@@ -282,8 +282,8 @@ impl Round<'_> {
 
 /// The reopened orders whose parts cannot start yet. The end must be gone from the records, and the dataplane must have
 /// deleted the finished part.
-fn still_reopened(app: &App) -> BTreeSet<OrderId> {
-    let book = &mut *app.orders.lock();
+fn still_reopened(fleet: &Fleet) -> BTreeSet<OrderId> {
+    let book = &mut *fleet.orders.lock();
     book.reopened.retain(|id, since| {
         let is_pending = |ledger: &Arc<Ledger>| {
             ledger.keeps_parts() && (ledger.ends.contains_key(&book.name) || since.elapsed() < super::TICK)
@@ -296,7 +296,7 @@ fn still_reopened(app: &App) -> BTreeSet<OrderId> {
 impl Drop for Parts<'_> {
     /// The facts would otherwise reach the next cluster that this node joins.
     fn drop(&mut self) {
-        self.published.keys().for_each(|id| orders::retract_progress(self.app, *id));
+        self.published.keys().for_each(|id| orders::retract_progress(self.fleet, *id));
     }
 }
 

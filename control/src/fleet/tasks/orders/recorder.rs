@@ -9,21 +9,21 @@ use dwcp_fleet::order::{
     skipped_receivers,
 };
 
-use crate::app::App;
 use crate::cluster::gossip::facts::SILENT_AFTER;
+use crate::fleet::Fleet;
 use crate::util::ticks;
 
-pub(super) async fn run(app: &App, local: &LocalMember) {
-    let (mut changed, mut quorum_since) = (app.orders.watch(), None);
+pub(super) async fn run(fleet: &Fleet, local: &LocalMember) {
+    let (mut changed, mut quorum_since) = (fleet.orders.watch(), None);
     let mut ended_at = BTreeMap::new();
     loop {
         changed.mark_unchanged();
-        let has_quorum = app.orders.lock().stale_since.is_none();
+        let has_quorum = fleet.orders.lock().stale_since.is_none();
         quorum_since = has_quorum.then(|| quorum_since.unwrap_or_else(Instant::now));
         if let Some(since) = quorum_since {
-            let (records, ledgers) = (local.records(), app.orders.ledgers());
-            let puts = puts(app, local, &records, since.elapsed() >= SETTLE_TIME);
-            let deletes = deletes(app, local, &records, &archivable_ids(app, &ledgers, &mut ended_at));
+            let (records, ledgers) = (local.records(), fleet.orders.ledgers());
+            let puts = puts(fleet, local, &records, since.elapsed() >= SETTLE_TIME);
+            let deletes = deletes(fleet, local, &records, &archivable_ids(fleet, &ledgers, &mut ended_at));
             if (!puts.is_empty() || !deletes.is_empty())
                 && let Err(error) =
                     local.write_records(RecordWrite { conditions: Vec::new(), puts, deletes }).await
@@ -41,9 +41,9 @@ pub(super) async fn run(app: &App, local: &LocalMember) {
 
 /// The records of this node's parts that are out of date. A node that has only just reached the quorum cannot tell yet
 /// which members are unreachable, so it expires none until `is_settled`.
-fn puts(app: &App, local: &LocalMember, records: &Records, is_settled: bool) -> Vec<RecordPut> {
-    let (now_ms, ages) = (app.now().unix_ms, app.gossip.ages());
-    let mut book = app.orders.lock();
+fn puts(fleet: &Fleet, local: &LocalMember, records: &Records, is_settled: bool) -> Vec<RecordPut> {
+    let (now_ms, ages) = (fleet.node.now().unix_ms, fleet.gossip.ages());
+    let mut book = fleet.orders.lock();
     let ledgers = std::sync::Arc::clone(&book.ledgers);
     if is_settled {
         let running = ledgers.values().filter(|ledger| !ledger.state().is_final());
@@ -86,7 +86,7 @@ fn puts(app: &App, local: &LocalMember, records: &Records, is_settled: bool) -> 
 
 /// This node's orders whose records should go. `ended_at` has the time at which it saw each order end.
 fn archivable_ids(
-    app: &App,
+    fleet: &Fleet,
     ledgers: &Ledgers,
     ended_at: &mut BTreeMap<OrderId, Instant>,
 ) -> BTreeSet<OrderId> {
@@ -96,7 +96,7 @@ fn archivable_ids(
     }
     let ended_for_ms =
         |ledger: &Ledger| ended_at.get(&ledger.id).map_or(0, |at| at.elapsed().as_millis() as u64);
-    let book = app.orders.lock();
+    let book = fleet.orders.lock();
     let invalid =
         book.rejected.iter().filter(|rejected| rejected.author == book.name).map(|rejected| rejected.id);
     archivable(ledgers, &book.name, ended_for_ms).iter().map(|ledger| ledger.id).chain(invalid).collect()
@@ -105,9 +105,14 @@ fn archivable_ids(
 /// This node's archived orders, and its records about orders that no longer exist, no longer select it or that it
 /// has reopened. Any member may
 /// delete the records of a member that has left; the first member in the roster does so.
-fn deletes(app: &App, local: &LocalMember, records: &Records, archived: &BTreeSet<OrderId>) -> Vec<RecordId> {
+fn deletes(
+    fleet: &Fleet,
+    local: &LocalMember,
+    records: &Records,
+    archived: &BTreeSet<OrderId>,
+) -> Vec<RecordId> {
     let (roster, me) = (local.roster(), local.fingerprint());
-    let ages = app.gossip.ages();
+    let ages = fleet.gossip.ages();
     let mut present =
         roster.members.iter().filter(|it| ages.get(&it.name).is_none_or(|age| *age < SILENT_AFTER));
     let is_first = present.next().is_some_and(|member| member.fingerprint == me);
@@ -121,9 +126,9 @@ fn deletes(app: &App, local: &LocalMember, records: &Records, archived: &BTreeSe
     let parts = records.table(PARTS).filter(|it| !has_order(it) && (it.owner == me || is_orphan(it)));
     let orders = orders.map(|record| RecordId::new(ORDERS, record.owner, record.key.clone()));
     let parts = parts.map(|record| RecordId::new(PARTS, record.owner, record.key.clone()));
-    let name = app.orders.lock().name.clone();
-    let ledgers = app.orders.ledgers();
-    let reopened = app.orders.lock().reopened.clone();
+    let name = fleet.orders.lock().name.clone();
+    let ledgers = fleet.orders.ledgers();
+    let reopened = fleet.orders.lock().reopened.clone();
     let excluding = ledgers
         .values()
         .filter(|it| ids.contains(&it.id) && (it.excludes(&name) || reopened.contains_key(&it.id)));

@@ -4,9 +4,8 @@ use std::time::{Duration, Instant};
 
 use dwcp_fleet::order::{Ledger, Observation, Phase, Progress, Role};
 
-use crate::app::App;
 use crate::cluster::gossip::facts::SILENT_AFTER;
-use crate::fleet::orders;
+use crate::fleet::{Fleet, orders};
 use crate::swarm::{self, DeclaredPart, Origin, PARTS_MAX};
 
 /// The most finished parts that a receiver keeps. The other slots stay free for orders that run.
@@ -31,7 +30,7 @@ impl Standby {
     /// Returns the part that the member `name` declares in place of `part`.
     pub(super) fn adapt(
         &mut self,
-        app: &App,
+        fleet: &Fleet,
         ledger: &Ledger,
         name: &str,
         observation: &Observation,
@@ -43,10 +42,10 @@ impl Standby {
         let is_source = ledger.role(name) == Some(Role::Source);
         if !is_source && !ledger.ends.contains_key(name) {
             self.needed_at = Some(Instant::now());
-            return self.receiving(app, ledger, observation, part);
+            return self.receiving(fleet, ledger, observation, part);
         }
         // The source must hash the tree whether or not a receiver asks for it yet.
-        if ledger.done_receivers().next().is_none() || has_pulling_receiver(app, ledger) {
+        if ledger.done_receivers().next().is_none() || has_pulling_receiver(fleet, ledger) {
             self.needed_at = Some(Instant::now());
         }
         let is_needed = self.needed_at.is_some_and(|at| at.elapsed() < LINGER);
@@ -75,14 +74,14 @@ impl Standby {
     /// withdrawal would fail a file that the others still have.
     fn receiving(
         &mut self,
-        app: &App,
+        fleet: &Fleet,
         ledger: &Ledger,
         observation: &Observation,
         mut part: DeclaredPart,
     ) -> DeclaredPart {
         let uses_source = self.uses_source.get_or_insert_with(|| {
-            let ages = app.gossip.ages();
-            let mesh = app.mesh();
+            let ages = fleet.gossip.ages();
+            let mesh = fleet.node.mesh();
             // Two members that only dial out need a relay.
             let reaches_all =
                 mesh.membership().has_relay() || mesh.local().is_some_and(|local| !local.roles.dials_out);
@@ -103,12 +102,12 @@ impl Standby {
 }
 
 /// Whether an unfinished receiver is reachable, and has started its part.
-fn has_pulling_receiver(app: &App, ledger: &Ledger) -> bool {
+fn has_pulling_receiver(fleet: &Fleet, ledger: &Ledger) -> bool {
     let is_pulling = |progress: &Progress| {
         u128::from(progress.age_ms) < SILENT_AFTER.as_millis()
             && !matches!(progress.phase, Phase::Queued | Phase::Held)
     };
-    let progress = orders::progress(app, ledger.id);
+    let progress = orders::progress(fleet, ledger.id);
     ledger.active_receivers().any(|name| progress.get(name).is_some_and(is_pulling))
 }
 

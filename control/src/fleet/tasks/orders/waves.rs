@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::order::{Activity, Intent, Ledger, OrderId, Phase, Wave, WaveAction, WaveSite, next_wave};
 
-use crate::app::App;
 use crate::cluster::gossip::facts::SILENT_AFTER;
-use crate::fleet::{orders, releases};
+use crate::fleet::{Fleet, orders, releases};
 use crate::util::ticks;
 
 /// The timers of one release. They start again if control restarts or loses the quorum.
@@ -18,12 +17,12 @@ struct Timers {
     rollback_at: Instant,
 }
 
-pub(super) async fn run(app: &Arc<App>, local: &LocalMember) {
+pub(super) async fn run(fleet: &Arc<Fleet>, local: &LocalMember) {
     let mut timers = BTreeMap::<OrderId, Timers>::new();
     loop {
-        let name = app.orders.lock().name.clone();
-        let has_quorum = app.orders.lock().stale_since.is_none();
-        let ledgers = app.orders.ledgers();
+        let name = fleet.orders.lock().name.clone();
+        let has_quorum = fleet.orders.lock().stale_since.is_none();
+        let ledgers = fleet.orders.ledgers();
         let mut previous = std::mem::take(&mut timers);
         let is_staged = |it: &&Arc<Ledger>| {
             has_quorum && it.author == name && it.is_in_force() && it.current_step().is_some()
@@ -36,9 +35,9 @@ pub(super) async fn run(app: &Arc<App>, local: &LocalMember) {
                 rollback_at: now,
             });
             if ledger.is_halted() && ledger.order.options.release.auto_rollback {
-                own.roll_back(app, ledger).await;
+                own.roll_back(fleet, ledger).await;
             } else {
-                own.advance(app, local, ledger).await;
+                own.advance(fleet, local, ledger).await;
             }
             timers.insert(ledger.id, own);
         }
@@ -47,24 +46,25 @@ pub(super) async fn run(app: &Arc<App>, local: &LocalMember) {
 }
 
 impl Timers {
-    async fn roll_back(&mut self, app: &Arc<App>, ledger: &Ledger) {
+    async fn roll_back(&mut self, fleet: &Arc<Fleet>, ledger: &Ledger) {
         self.soaking_since = None;
         if Instant::now() < self.rollback_at {
             return;
         }
         // The release is still in force, so that attempt has failed at every site, and another would too.
-        if let Some(failed) = app.orders.ledgers().values().find(|it| {
+        if let Some(failed) = fleet.orders.ledgers().values().find(|it| {
             it.author == ledger.author && it.order.options.reverted().is_some_and(|it| it.id == ledger.id)
         }) {
-            app.orders
+            fleet
+                .orders
                 .lock()
                 .rollback_errors
                 .insert(ledger.id, format!("see `dwcp orders show {}`", failed.id));
             return;
         }
-        match releases::revert(app, ledger.id, None).await {
+        match releases::revert(fleet, ledger.id, None).await {
             Ok(rollback) => orders::audit(
-                app,
+                fleet,
                 Some(rollback),
                 &ledger.author,
                 201,
@@ -72,25 +72,25 @@ impl Timers {
             ),
             Err(error) => {
                 tracing::warn!(component = "fleet", order = ledger.id, %error, "cannot roll a halted release back");
-                app.orders.lock().rollback_errors.insert(ledger.id, error.to_string());
+                fleet.orders.lock().rollback_errors.insert(ledger.id, error.to_string());
             }
         }
         self.rollback_at = Instant::now() + ROLLBACK_DELAY;
     }
 
-    async fn advance(&mut self, app: &Arc<App>, local: &LocalMember, ledger: &Ledger) {
+    async fn advance(&mut self, fleet: &Arc<Fleet>, local: &LocalMember, ledger: &Ledger) {
         let soaking_since = self.soaking_since.take().unwrap_or_else(Instant::now);
         // The first wave consists of sites that are present at the time of the switch.
         let is_early =
-            ledger.order.options.release.switch_at_ms.is_some_and(|at_ms| app.now().unix_ms < at_ms);
+            ledger.order.options.release.switch_at_ms.is_some_and(|at_ms| fleet.node.now().unix_ms < at_ms);
         if is_early || ledger.terms.intent == Intent::Pause {
             return;
         }
-        match next_wave(ledger, &self.sites(app, local, ledger), soaking_since.elapsed()) {
+        match next_wave(ledger, &self.sites(fleet, local, ledger), soaking_since.elapsed()) {
             WaveAction::Wait => {}
             WaveAction::Soak => self.soaking_since = Some(soaking_since),
             WaveAction::Record(Wave { step, rank_max, .. }) => {
-                let changed = orders::change(app, ledger.id, None, |terms| {
+                let changed = orders::change(fleet, ledger.id, None, |terms| {
                     terms.wave = Wave { step, rank_max, ..terms.wave }
                 });
                 if let Err(error) = changed.await {
@@ -100,10 +100,10 @@ impl Timers {
         }
     }
 
-    fn sites<'a>(&self, app: &App, local: &LocalMember, ledger: &'a Ledger) -> Vec<WaveSite<'a>> {
-        let progress = orders::progress(app, ledger.id);
-        let ages = app.gossip.ages();
-        let lost = orders::lost_sites(app, ledger);
+    fn sites<'a>(&self, fleet: &Fleet, local: &LocalMember, ledger: &'a Ledger) -> Vec<WaveSite<'a>> {
+        let progress = orders::progress(fleet, ledger.id);
+        let ages = fleet.gossip.ages();
+        let lost = orders::lost_sites(fleet, ledger);
         let canaries = ledger
             .order
             .options

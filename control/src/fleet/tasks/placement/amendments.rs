@@ -5,23 +5,22 @@ use std::time::Duration;
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::placement::Catalog;
 
-use crate::app::App;
-use crate::fleet::placement;
+use crate::fleet::{Fleet, placement};
 
 /// The records have the amendments too, unless the cluster's state is lost, so an unreadable file stops nothing.
-pub(super) async fn load(app: &App) {
-    if let Err(error) = placement::load_amendments(app).await {
+pub(super) async fn load(fleet: &Fleet) {
+    if let Err(error) = placement::load_amendments(fleet).await {
         tracing::error!(component = "itp", %error, "cannot read amendments.json in the state directory");
     }
 }
 
-pub(super) async fn run(app: &App, local: &LocalMember) {
+pub(super) async fn run(fleet: &Fleet, local: &LocalMember) {
     let mut records = local.watch_records();
     let mut previous = Arc::<Catalog>::default();
     loop {
         records.mark_unchanged();
-        let catalog = Arc::clone(&placement::view(app, local).catalog);
-        if let Err(error) = placement::store_amendments(app, &previous, &catalog).await {
+        let catalog = Arc::clone(&placement::view(fleet, local).catalog);
+        if let Err(error) = placement::store_amendments(fleet, &previous, &catalog).await {
             tracing::error!(component = "itp", %error, "cannot store the changed rules of data sets; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
             continue;

@@ -12,25 +12,24 @@ use dwcp_fleet::placement::{
 };
 use tokio::task::JoinSet;
 
-use crate::app::App;
 use crate::fleet::state::pools::{DiskCopy, PoolsState, Subject};
-use crate::fleet::{orders, placement};
+use crate::fleet::{Fleet, orders, placement};
 use crate::util::ticks;
 
-pub(super) async fn run(app: &Arc<App>, local: &Arc<LocalMember>) {
-    let (mut records, mut ledgers) = (local.watch_records(), app.orders.watch());
+pub(super) async fn run(fleet: &Arc<Fleet>, local: &Arc<LocalMember>) {
+    let (mut records, mut ledgers) = (local.watch_records(), fleet.orders.watch());
     let (mut lister, mut steps) = (Lister::default(), JoinSet::<(Step, Outcome)>::new());
     loop {
-        let name = app.orders.lock().name.clone();
-        placement::note_damage_of_parts(app);
-        let disk = lister.update(app, &name).await;
+        let name = fleet.orders.lock().name.clone();
+        placement::note_damage_of_parts(fleet);
+        let disk = lister.update(fleet, &name).await;
         // Without a quorum the records may be out of date, and no step could be committed.
-        if let Some(disk) = disk.filter(|_| !name.is_empty() && orders::has_quorum(app, local)) {
-            let view = placement::view(app, local);
-            for step in poll(app, &name, &view, &disk) {
-                let (app, local, view) = (Arc::clone(app), Arc::clone(local), Arc::clone(&view));
+        if let Some(disk) = disk.filter(|_| !name.is_empty() && orders::has_quorum(fleet, local)) {
+            let view = placement::view(fleet, local);
+            for step in poll(fleet, &name, &view, &disk) {
+                let (fleet, local, view) = (Arc::clone(fleet), Arc::clone(local), Arc::clone(&view));
                 steps.spawn(async move {
-                    let outcome = perform(&app, &local, &view.catalog.sets[&step.set], &step.action).await;
+                    let outcome = perform(&fleet, &local, &view.catalog.sets[&step.set], &step.action).await;
                     (step, outcome)
                 });
             }
@@ -39,7 +38,7 @@ pub(super) async fn run(app: &Arc<App>, local: &Arc<LocalMember>) {
             finished = steps.join_next(), if !steps.is_empty() => finished,
             Ok(()) = records.changed() => None,
             Ok(()) = ledgers.changed() => None,
-            () = app.pools.wake.notified() => {
+            () = fleet.pools.wake.notified() => {
                 lister.invalidate();
                 None
             }
@@ -53,19 +52,19 @@ pub(super) async fn run(app: &Arc<App>, local: &Arc<LocalMember>) {
             if matches!(step.action, Action::Delete { .. }) {
                 lister.invalidate();
             }
-            if let Some(holder) = &mut app.pools.lock().holder {
-                holder.handle_outcome(&step, &outcome, app.now().uptime.as_millis() as u64);
+            if let Some(holder) = &mut fleet.pools.lock().holder {
+                holder.handle_outcome(&step, &outcome, fleet.node.now().uptime.as_millis() as u64);
             }
         }
     }
 }
 
-fn poll(app: &App, name: &str, view: &View, disk: &Disk) -> Vec<Step> {
-    let repair_after_ms = app.settings().config.fleet.repair_after.as_millis() as u64;
-    let mut state = app.pools.lock();
+fn poll(fleet: &Fleet, name: &str, view: &View, disk: &Disk) -> Vec<Step> {
+    let repair_after_ms = fleet.node.settings().config.fleet.repair_after.as_millis() as u64;
+    let mut state = fleet.pools.lock();
     let holder = state.holder.get_or_insert_with(|| Holder::new(name, repair_after_ms));
     holder.set_repair_after(repair_after_ms);
-    holder.poll(view, disk, app.now().uptime.as_millis() as u64)
+    holder.poll(view, disk, fleet.node.now().uptime.as_millis() as u64)
 }
 
 /// Decides when the pool is listed.
@@ -87,10 +86,10 @@ impl Lister {
     }
 
     /// The pool's content, or `None` if it is not known at present.
-    async fn update(&mut self, app: &App, name: &str) -> Option<Disk> {
-        let mesh = app.mesh();
+    async fn update(&mut self, fleet: &Fleet, name: &str) -> Option<Disk> {
+        let mesh = fleet.node.mesh();
         let directory = placement::own_pool(&mesh).map(|pool| pool.path.clone());
-        let ledgers = app.orders.ledgers();
+        let ledgers = fleet.orders.ledgers();
         let received = ledgers.values().filter(|ledger| {
             ledger.order.into == Location::Pool
                 && ledger.ends.get(name).is_some_and(|end| end.outcome == order::Outcome::Done)
@@ -98,17 +97,17 @@ impl Lister {
         let received: BTreeSet<OrderId> = received.map(|ledger| ledger.id).collect();
         if directory != self.directory {
             *self = Self { directory, ..Self::default() };
-            let mut state = app.pools.lock();
+            let mut state = fleet.pools.lock();
             (state.listing, state.pool_error) = (None, None);
         }
         let Some(directory) = &self.directory else { return Some(Disk::new()) };
         if self.due.is_none_or(|due| due <= Instant::now()) || !received.is_subset(&self.received) {
-            let result = placement::list_pool(app, directory).await;
+            let result = placement::list_pool(fleet, directory).await;
             self.received = received;
             self.due = Some(Instant::now() + if result.is_ok() { LIST_INTERVAL } else { LIST_RETRY });
             self.failing_since = result.is_err().then(|| self.failing_since.unwrap_or_else(Instant::now));
             self.is_foreign = result.as_ref().is_err_and(|error| error.code == ErrorCode::Changed);
-            let mut state = app.pools.lock();
+            let mut state = fleet.pools.lock();
             match result {
                 Ok(listing) => {
                     state.damage.retain(|id, _| listing.copies.contains_key(id));
@@ -136,7 +135,7 @@ impl Lister {
         if let Some(since) = self.failing_since {
             return (since.elapsed() >= mesh.config.fleet.repair_after).then(Disk::new);
         }
-        let state = app.pools.lock();
+        let state = fleet.pools.lock();
         let copies = state.listing.as_ref()?.copies.iter();
         Some(copies.map(|(id, copy)| (id.clone(), on_disk(&state, id, copy))).collect())
     }
@@ -147,7 +146,7 @@ fn on_disk(state: &PoolsState, id: &str, copy: &DiskCopy) -> OnDisk {
     OnDisk { manifest: copy.manifest.clone(), verified_ms: copy.verified_ms, damage }
 }
 
-async fn perform(app: &Arc<App>, local: &Arc<LocalMember>, set: &DataSet, action: &Action) -> Outcome {
+async fn perform(fleet: &Arc<Fleet>, local: &Arc<LocalMember>, set: &DataSet, action: &Action) -> Outcome {
     let (own, dataset) = (RecordId::new(COPIES, local.fingerprint(), &set.id), &set.rule.name);
     let write = match action {
         Action::Record { record, version } => RecordWrite {
@@ -156,22 +155,22 @@ async fn perform(app: &Arc<App>, local: &Arc<LocalMember>, set: &DataSet, action
             deletes: Vec::new(),
         },
         Action::Withdraw => {
-            let node = app.orders.lock().name.clone();
+            let node = fleet.orders.lock().name.clone();
             if !set.is_damaged_at(&node) {
                 tracing::warn!(component = "itp", dataset, "this node's copy is not in its pool any more");
             }
             RecordWrite { deletes: vec![own], ..RecordWrite::default() }
         }
         Action::Delete { witnesses, pools_version } => {
-            return delete(app, local, set, witnesses, *pools_version).await;
+            return delete(fleet, local, set, witnesses, *pools_version).await;
         }
         Action::Transfer { targets, is_repair, is_retry } => {
             let purpose = if *is_repair { Purpose::Repair } else { Purpose::Move };
             let counted: Names = targets.iter().filter(|_| !is_retry).cloned().collect();
-            return placement::pass_on(app, local, set, targets, purpose, &counted).await;
+            return placement::pass_on(fleet, local, set, targets, purpose, &counted).await;
         }
         Action::ReadBack { holder, pieces, .. } => {
-            return placement::read_back(app, local, set, holder, *pieces).await;
+            return placement::read_back(fleet, local, set, holder, *pieces).await;
         }
     };
     commit(local, dataset, write).await
@@ -181,13 +180,13 @@ async fn perform(app: &Arc<App>, local: &Arc<LocalMember>, set: &DataSet, action
 /// write then shows that this node has a quorum, that the policy is unchanged, and that no witness has given up its
 /// copy or reported damage since.
 async fn delete(
-    app: &App,
+    fleet: &Fleet,
     local: &Arc<LocalMember>,
     set: &DataSet,
     witnesses: &[Witness],
     pools_version: u64,
 ) -> Outcome {
-    if !placement::are_witnesses_intact(app, local, set, witnesses).await {
+    if !placement::are_witnesses_intact(fleet, local, set, witnesses).await {
         return Outcome::Postponed;
     }
     let (roster, dataset) = (local.roster(), &set.rule.name);
@@ -202,9 +201,9 @@ async fn delete(
     if commit(local, dataset, RecordWrite { conditions, puts: Vec::new(), deletes }).await != Outcome::Done {
         return Outcome::Postponed;
     }
-    let mesh = app.mesh();
+    let mesh = fleet.node.mesh();
     let Some(pool) = placement::own_pool(&mesh) else { return Outcome::Postponed };
-    if let Err(error) = app.swarms.remove_copy(&placement::copy_path(&pool.path, &set.rule)).await {
+    if let Err(error) = fleet.swarms.remove_copy(&placement::copy_path(&pool.path, &set.rule)).await {
         tracing::error!(component = "itp", dataset, %error, "cannot delete a copy");
         return Outcome::Postponed;
     }
@@ -214,8 +213,8 @@ async fn delete(
         holders => format!("copies were verified on {holders}"),
     };
     let node = mesh.local().map_or("", |member| &member.name);
-    orders::audit(app, None, node, 200, &format!("pool: deleted the copy of {dataset}, because {reason}"));
-    app.pools.lock().stats.copies_deleted += 1;
+    orders::audit(fleet, None, node, 200, &format!("pool: deleted the copy of {dataset}, because {reason}"));
+    fleet.pools.lock().stats.copies_deleted += 1;
     Outcome::Done
 }
 

@@ -5,22 +5,21 @@ use std::time::Duration;
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::placement::{DataSet, View};
 
-use crate::app::App;
-use crate::fleet::placement;
+use crate::fleet::{Fleet, placement};
 use crate::util::ticks;
 
-pub(super) async fn run(app: &App, local: &Arc<LocalMember>) {
+pub(super) async fn run(fleet: &Fleet, local: &Arc<LocalMember>) {
     let mut pause = TICK;
     loop {
         ticks::until_next(pause).await;
-        let view = placement::view(app, local);
-        let Some(due) = first_due(&view, app.now().unix_ms) else {
+        let view = placement::view(fleet, local);
+        let Some(due) = first_due(&view, fleet.node.now().unix_ms) else {
             pause = TICK;
             continue;
         };
         let agreed_ms = placement::read_clocks(local).await.agreed_ms();
         if let Some(agreed_ms) = agreed_ms {
-            app.pools.lock().agreed_ms = agreed_ms;
+            fleet.pools.lock().agreed_ms = agreed_ms;
         }
         if agreed_ms.is_some_and(|agreed_ms| due.has_ended(agreed_ms)) {
             pause = TICK;

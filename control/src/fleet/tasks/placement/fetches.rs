@@ -4,8 +4,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_fleet::order::{End, Ledger, OrderId, Outcome, State};
 
-use crate::app::App;
-use crate::fleet::{orders, placement};
+use crate::fleet::{Fleet, orders, placement};
 use crate::util::ticks;
 
 /// A fetch for which no source has the whole data set.
@@ -15,16 +14,16 @@ struct Doomed {
     progressed_at: Instant,
 }
 
-pub(super) async fn run(app: &App) {
+pub(super) async fn run(fleet: &Fleet) {
     let mut doomed = BTreeMap::<OrderId, Doomed>::new();
     loop {
         ticks::until_next(TICK).await;
-        let name = app.orders.lock().name.clone();
-        let ledgers = app.orders.ledgers();
+        let name = fleet.orders.lock().name.clone();
+        let ledgers = fleet.orders.ledgers();
         let mut previous = std::mem::take(&mut doomed);
         for ledger in ledgers.values().filter(|it| it.author == name && it.state() == State::Running) {
-            let Some(obstacle) = placement::fetch_obstacle(app, ledger) else { continue };
-            let Some(status) = app.swarms.status(ledger.swarm_key()) else { continue };
+            let Some(obstacle) = placement::fetch_obstacle(fleet, ledger) else { continue };
+            let Some(status) = fleet.swarms.status(ledger.swarm_key()) else { continue };
             // A part that has all pieces is only finishing. An old status says nothing about the progress.
             let has_all_pieces = status.root.is_some() && status.verified_bytes >= status.total_bytes;
             if obstacle.is_temporary || has_all_pieces || status.age >= PATIENCE {
@@ -37,22 +36,22 @@ pub(super) async fn run(app: &App) {
             if fetch.progressed_at.elapsed() < PATIENCE {
                 doomed.insert(ledger.id, fetch);
             } else {
-                fail(app, ledger, &obstacle.text, status.verified_bytes).await;
+                fail(fleet, ledger, &obstacle.text, status.verified_bytes).await;
             }
         }
     }
 }
 
-async fn fail(app: &App, ledger: &Ledger, reason: &str, bytes: u64) {
-    if app.orders.lock().own.ends.contains_key(&ledger.id) {
+async fn fail(fleet: &Fleet, ledger: &Ledger, reason: &str, bytes: u64) {
+    if fleet.orders.lock().own.ends.contains_key(&ledger.id) {
         return;
     }
     let error = format!("the data set is incomplete: {reason}");
-    let end = End { bytes, ..End::new(Outcome::Failed, app.now().unix_ms, error) };
-    orders::audit_end(app, ledger, &end);
-    app.orders.lock().own.ends.insert(ledger.id, end);
-    app.orders.notify();
-    app.orders.save().await;
+    let end = End { bytes, ..End::new(Outcome::Failed, fleet.node.now().unix_ms, error) };
+    orders::audit_end(fleet, ledger, &end);
+    fleet.orders.lock().own.ends.insert(ledger.id, end);
+    fleet.orders.notify();
+    fleet.orders.save().await;
 }
 
 const TICK: Duration = Duration::from_secs(1);

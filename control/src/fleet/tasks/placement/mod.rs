@@ -13,33 +13,32 @@ use std::sync::Arc;
 use dwcp_cluster::LocalMember;
 use tokio::task::JoinSet;
 
-use crate::app::App;
-use crate::fleet::placement;
 use crate::fleet::state::pools::PoolsState;
+use crate::fleet::{Fleet, placement};
 
-pub(crate) async fn run(app: Arc<App>) {
-    let mut membership = app.cluster.watch_member();
+pub(crate) async fn run(fleet: Arc<Fleet>) {
+    let mut membership = fleet.cluster.watch_member();
     loop {
         membership.mark_unchanged();
-        if let Ok(local) = app.cluster.member() {
+        if let Ok(local) = fleet.cluster.member() {
             let loops = async {
-                amendments::load(&app).await;
+                amendments::load(&fleet).await;
                 tokio::join!(
-                    amendments::run(&app, &local),
-                    copies::run(&app, &local),
-                    monitor::run(&app, &local),
-                    records::run(&app, &local),
-                    expiry::run(&app, &local),
-                    fetches::run(&app),
-                    scrub::run(&app, &local),
-                    serve(&app, &local)
+                    amendments::run(&fleet, &local),
+                    copies::run(&fleet, &local),
+                    monitor::run(&fleet, &local),
+                    records::run(&fleet, &local),
+                    expiry::run(&fleet, &local),
+                    fetches::run(&fleet),
+                    scrub::run(&fleet, &local),
+                    serve(&fleet, &local)
                 )
             };
             tokio::select! {
                 _ = membership.changed() => {}
                 _ = loops => {}
             }
-            reset(&app);
+            reset(&fleet);
         } else if membership.changed().await.is_err() {
             return;
         }
@@ -47,9 +46,9 @@ pub(crate) async fn run(app: Arc<App>) {
 }
 
 /// Forgets everything about the cluster except the counters.
-fn reset(app: &App) {
-    app.lock().faults.set_placement_error(None);
-    let mut state = app.pools.lock();
+fn reset(fleet: &Fleet) {
+    fleet.node.lock().faults.set_placement_error(None);
+    let mut state = fleet.pools.lock();
     let dwcp_api::CopyStats { placements, copies_deleted, .. } = state.stats;
     *state = PoolsState {
         stats: dwcp_api::CopyStats { placements, copies_deleted, ..Default::default() },
@@ -58,14 +57,14 @@ fn reset(app: &App) {
 }
 
 /// Answers other members. The cluster limits the number of unanswered calls of each.
-async fn serve(app: &Arc<App>, local: &Arc<LocalMember>) {
+async fn serve(fleet: &Arc<Fleet>, local: &Arc<LocalMember>) {
     let (mut calls, mut answers) = (local.serve(placement::SERVICE), JoinSet::new());
     while let Some(call) = calls.recv().await {
         while answers.try_join_next().is_some() {}
-        let (app, local) = (Arc::clone(app), Arc::clone(local));
+        let (fleet, local) = (Arc::clone(fleet), Arc::clone(local));
         answers.spawn(async move {
             // The caller may have timed out.
-            drop(call.reply.send(placement::answer(&app, &local, call.from, &call.request).await));
+            drop(call.reply.send(placement::answer(&fleet, &local, call.from, &call.request).await));
         });
     }
 }

@@ -6,48 +6,51 @@ use dwcp_cluster::LocalMember;
 use dwcp_fleet::order::{Ledgers, OrderId, Outcome, State};
 use dwcp_fleet::placement::{DataSet, SILENT_MS, View};
 
-use crate::app::App;
 use crate::fleet::state::pools::PoolsState;
-use crate::fleet::{orders, placement};
+use crate::fleet::{Fleet, orders, placement};
 use crate::util::ticks;
 
 /// The most bytes that each receiver has reported, and when it reached them.
 type Progress = BTreeMap<(OrderId, String), (u64, Instant)>;
 
-pub(super) async fn run(app: &App, local: &LocalMember) {
+pub(super) async fn run(fleet: &Fleet, local: &LocalMember) {
     let mut progress = Progress::new();
     loop {
-        placement::publish_pool(app, local);
+        placement::publish_pool(fleet, local);
         if local.records().is_caught_up() {
-            let (view, ledgers) = (placement::view(app, local), app.orders.ledgers());
-            let repair_after = app.settings().config.fleet.repair_after;
-            let name = app.orders.lock().name.clone();
-            progress = follow(app, &view, &ledgers, &progress);
+            let (view, ledgers) = (placement::view(fleet, local), fleet.orders.ledgers());
+            let repair_after = fleet.node.settings().config.fleet.repair_after;
+            let name = fleet.orders.lock().name.clone();
+            progress = follow(fleet, &view, &ledgers, &progress);
             let is_stalled = |entry: &(&(OrderId, String), &(u64, Instant))| {
                 // An order from a damaged copy may never complete, and must not delay a repair from an intact one.
                 let is_doubtful = has_damaged_source(&view, entry.0.0);
                 entry.1.1.elapsed() >= if is_doubtful { STALL_MIN } else { repair_after.max(STALL_MIN) }
             };
             let stalled = progress.iter().filter(is_stalled).map(|entry| entry.0.clone()).collect();
-            let mut state = app.pools.lock();
+            let mut state = fleet.pools.lock();
             state.stalled = stalled;
             note_recorded(&mut state, &view, &ledgers);
-            count_results(&mut state, &ledgers, app.now().uptime.as_millis() as u64);
+            count_results(&mut state, &ledgers, fleet.node.now().uptime.as_millis() as u64);
             update_gauges(&mut state, &view, &name);
             let pool_error = state.pool_error.clone();
             drop(state);
             let error = pool_error.map(|error| format!("the pool cannot be used: {error}"));
-            app.lock().faults.set_placement_error(error.or_else(|| lost_copies(&view, &name, repair_after)));
+            fleet
+                .node
+                .lock()
+                .faults
+                .set_placement_error(error.or_else(|| lost_copies(&view, &name, repair_after)));
         }
         ticks::until_next(TICK).await;
     }
 }
 
-fn follow(app: &App, view: &View, ledgers: &Ledgers, previous: &Progress) -> Progress {
+fn follow(fleet: &Fleet, view: &View, ledgers: &Ledgers, previous: &Progress) -> Progress {
     let (mut progress, now) = (Progress::new(), Instant::now());
     let running = ledgers.values().filter(|ledger| ledger.state() == State::Running);
     for ledger in running.filter(|ledger| placement::set_of(&view.catalog, &ledger.order).is_some()) {
-        let reports = orders::progress(app, ledger.id);
+        let reports = orders::progress(fleet, ledger.id);
         for receiver in ledger.active_receivers() {
             let (key, bytes) = (
                 (ledger.id, receiver.to_owned()),

@@ -7,22 +7,23 @@ use dwcp_cluster::{Condition, LocalMember, RecordId, RecordWrite};
 use dwcp_fleet::order::{Intent, Ledger, Ledgers, Location, OrderId, Outcome, Purpose, State};
 use dwcp_fleet::placement::{COPIES, DATASETS, DataSet, Entry, LEAVING_KEY, POOLS, View, hex};
 
-use crate::app::App;
-use crate::fleet::{orders, placement};
+use crate::fleet::{Fleet, orders, placement};
 use crate::util::ticks;
 
-pub(super) async fn run(app: &Arc<App>, local: &LocalMember) {
-    let mut parts = app.swarms.watch();
+pub(super) async fn run(fleet: &Arc<Fleet>, local: &LocalMember) {
+    let mut parts = fleet.swarms.watch();
     loop {
-        if orders::has_quorum(app, local) {
+        if orders::has_quorum(fleet, local) {
             // The ledgers may lag behind the records, but never the other way round.
-            let (ledgers, name) = (app.orders.ledgers(), app.orders.lock().name.clone());
-            let view = placement::view(app, local);
-            let mut write =
-                RecordWrite { deletes: unneeded(local, &view, app.now().unix_ms), ..RecordWrite::default() };
+            let (ledgers, name) = (fleet.orders.ledgers(), fleet.orders.lock().name.clone());
+            let view = placement::view(fleet, local);
+            let mut write = RecordWrite {
+                deletes: unneeded(local, &view, fleet.node.now().unix_ms),
+                ..RecordWrite::default()
+            };
             for set in view.catalog.sets.values().filter(|set| set.sponsor.as_ref() == Some(&name)) {
                 if write.conditions.len() < CHANGES_MAX {
-                    update_entry(app, local, &view, set, first_order(&view, &ledgers, set), &mut write);
+                    update_entry(fleet, local, &view, set, first_order(&view, &ledgers, set), &mut write);
                 }
             }
             if !(write.puts.is_empty() && write.deletes.is_empty())
@@ -31,7 +32,7 @@ pub(super) async fn run(app: &Arc<App>, local: &LocalMember) {
                 tracing::debug!(component = "itp", %error, "cannot update the records of data sets");
             }
             for order in stalled_orders(&view, &ledgers, &name) {
-                let result = orders::change(app, order, None, |terms| terms.intent = Intent::Cancel).await;
+                let result = orders::change(fleet, order, None, |terms| terms.intent = Intent::Cancel).await;
                 let error = result.err().map(|error| error.to_string());
                 tracing::warn!(component = "itp", order, error, "cancelling a stalled order for a copy");
             }
@@ -57,7 +58,7 @@ fn first_order<'a>(view: &View, ledgers: &'a Ledgers, set: &DataSet) -> Option<&
 
 /// Records the manifest's digest, or deletes the entry of a data set that was never stored or is gone.
 fn update_entry(
-    app: &App,
+    fleet: &Fleet,
     local: &LocalMember,
     view: &View,
     set: &DataSet,
@@ -66,7 +67,7 @@ fn update_entry(
 ) {
     let Some((entry, version)) = placement::own_entry(local, &set.id) else { return };
     let id = RecordId::new(DATASETS, local.fingerprint(), &set.id);
-    let has_waited = |since_ms: u64| app.now().unix_ms >= since_ms.saturating_add(LINGER_MS);
+    let has_waited = |since_ms: u64| fleet.node.now().unix_ms >= since_ms.saturating_add(LINGER_MS);
     let is_over = match first {
         _ if set.has_ended(view.agreed_ms) => {
             has_waited(entry.removed_ms.or(set.policy.expires_ms).unwrap_or(0))
@@ -80,7 +81,7 @@ fn update_entry(
     if is_over && set.copies.is_empty() && view.incoming(set).next().is_none() {
         write.deletes.push(id.clone());
     } else {
-        let hashed = first.and_then(|first| app.swarms.status(first.swarm_key())?.root).as_ref().map(hex);
+        let hashed = first.and_then(|first| fleet.swarms.status(first.swarm_key())?.root).as_ref().map(hex);
         let manifest = hashed.or_else(|| set.manifest.clone().filter(|_| !view.is_storing(set)));
         // Rewriting a record would drop the owner key's signature from a removal.
         if entry.manifest.is_some() || manifest.is_none() || set.is_removed {

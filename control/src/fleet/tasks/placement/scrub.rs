@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::placement::Verification;
 
-use crate::app::App;
-use crate::fleet::placement;
 use crate::fleet::state::pools::Listing;
+use crate::fleet::{Fleet, placement};
 use crate::swarm::{VerifyResult, VerifyStep};
 use crate::util::ticks;
 
-pub(super) async fn run(app: &App, local: &LocalMember) {
-    tokio::join!(answer_requests(app, local), check_entries(app), scrub(app, local));
+pub(super) async fn run(fleet: &Fleet, local: &LocalMember) {
+    tokio::join!(answer_requests(fleet, local), check_entries(fleet), scrub(fleet, local));
 }
 
 /// How much of a copy is read, and how fast.
@@ -28,52 +27,53 @@ enum Depth {
     Full,
 }
 
-async fn answer_requests(app: &App, local: &LocalMember) {
-    let mut changes = app.pools.verifier_changed.subscribe();
-    let now_ms = || app.now().uptime.as_millis() as u64;
+async fn answer_requests(fleet: &Fleet, local: &LocalMember) {
+    let mut changes = fleet.pools.verifier_changed.subscribe();
+    let now_ms = || fleet.node.now().uptime.as_millis() as u64;
     loop {
-        let next = app.pools.lock().verifier.poll_start();
+        let next = fleet.pools.lock().verifier.poll_start();
         let Some(id) = next else {
             // The app owns the sender, so the channel stays open.
             drop(tokio::time::timeout(EXPIRY_TICK, changes.changed()).await);
-            app.pools.lock().verifier.handle_tick(now_ms());
+            fleet.pools.lock().verifier.handle_tick(now_ms());
             continue;
         };
         let report =
-            |progress: &Verification| app.pools.lock().verifier.handle_progress(&id, progress, now_ms());
-        let expected = placement::view(app, local).catalog.sets.get(&id).and_then(|set| set.manifest.clone());
-        let stored = listing(app).copies.get(&id).and_then(|copy| copy.manifest.clone());
+            |progress: &Verification| fleet.pools.lock().verifier.handle_progress(&id, progress, now_ms());
+        let expected =
+            placement::view(fleet, local).catalog.sets.get(&id).and_then(|set| set.manifest.clone());
+        let stored = listing(fleet).copies.get(&id).and_then(|copy| copy.manifest.clone());
         let result = if stored == expected {
-            verify(app, &id, Depth::Full, |bytes| report(&Verification::Running(bytes))).await
+            verify(fleet, &id, Depth::Full, |bytes| report(&Verification::Running(bytes))).await
         } else {
             Verification::Failed("the pool has no complete copy with the data set's manifest".to_owned())
         };
         report(&result);
-        app.pools.verifier_changed.send_replace(());
+        fleet.pools.verifier_changed.send_replace(());
     }
 }
 
 /// The first check follows the start, because a crash and a file system check are a common cause of lost files.
-async fn check_entries(app: &App) {
+async fn check_entries(fleet: &Fleet) {
     let mut schedule = Schedule::default();
     loop {
         ticks::until_next(TICK).await;
-        let listing = listing(app);
+        let listing = listing(fleet);
         for id in schedule.ready(&listing, DAY) {
-            let result = verify(app, id, Depth::Entries, |_| ()).await;
+            let result = verify(fleet, id, Depth::Entries, |_| ()).await;
             schedule.note(id, &result);
         }
     }
 }
 
-async fn scrub(app: &App, local: &LocalMember) {
+async fn scrub(fleet: &Fleet, local: &LocalMember) {
     let mut schedule = Schedule::default();
     loop {
-        let interval = app.settings().config.fleet.scrub_interval;
-        let listing = listing(app);
-        let view = placement::view(app, local);
-        let name = app.orders.lock().name.clone();
-        let unix_ms = app.now().unix_ms;
+        let interval = fleet.node.settings().config.fleet.scrub_interval;
+        let listing = listing(fleet);
+        let view = placement::view(fleet, local);
+        let name = fleet.orders.lock().name.clone();
+        let unix_ms = fleet.node.now().unix_ms;
         let is_due = |id: &&str| {
             // A time in the future comes from a wrong clock, and must not suspend the scrub.
             let age_ms = listing.copies[*id].verified_ms.abs_diff(unix_ms);
@@ -84,7 +84,7 @@ async fn scrub(app: &App, local: &LocalMember) {
         let due = schedule.ready(&listing, interval.min(DAY)).into_iter().filter(is_due);
         match due.min_by_key(|id| listing.copies[*id].verified_ms) {
             Some(id) => {
-                let result = verify(app, id, Depth::Scrub, |_| ()).await;
+                let result = verify(fleet, id, Depth::Scrub, |_| ()).await;
                 schedule.note(id, &result);
             }
             None => ticks::until_next(TICK).await,
@@ -119,8 +119,8 @@ impl Schedule {
 }
 
 /// Verifies one copy, and notes its damage or the time of its verification. `on_progress` gets the bytes read so far.
-async fn verify(app: &App, id: &str, depth: Depth, on_progress: impl Fn(u64)) -> Verification {
-    let Some(mut step) = first_step(app, id, depth) else {
+async fn verify(fleet: &Fleet, id: &str, depth: Depth, on_progress: impl Fn(u64)) -> Verification {
+    let Some(mut step) = first_step(fleet, id, depth) else {
         return Verification::Failed("the pool has no complete copy".to_owned());
     };
     let started = Instant::now();
@@ -128,17 +128,17 @@ async fn verify(app: &App, id: &str, depth: Depth, on_progress: impl Fn(u64)) ->
     loop {
         // The setting is read for each step, so that a change applies to a running scrub.
         step.bytes_per_s =
-            (depth == Depth::Scrub).then(|| app.settings().config.fleet.scrub_rate.bits_per_s / 8);
-        let verified = match app.swarms.verify_own_copy(&step).await {
+            (depth == Depth::Scrub).then(|| fleet.node.settings().config.fleet.scrub_rate.bits_per_s / 8);
+        let verified = match fleet.swarms.verify_own_copy(&step).await {
             Ok(VerifyResult::Intact(verified)) => verified,
             Ok(VerifyResult::Damaged(damage)) => {
-                placement::note_damage(app, id, damage.clone());
+                placement::note_damage(fleet, id, damage.clone());
                 return Verification::Damaged(damage.text);
             }
             Err(error) => {
                 tracing::warn!(component = "itp", id, %error, "cannot verify a copy");
                 // The copy may be gone, which only a listing can show.
-                app.pools.wake.notify_one();
+                fleet.pools.wake.notify_one();
                 return Verification::Failed(error.text);
             }
         };
@@ -146,7 +146,7 @@ async fn verify(app: &App, id: &str, depth: Depth, on_progress: impl Fn(u64)) ->
             return Verification::Intact;
         }
         if verified.is_complete {
-            return conclude(app, id, &step, started).await;
+            return conclude(fleet, id, &step, started).await;
         }
         step.first_piece = verified.next_piece;
         bytes += verified.bytes;
@@ -154,10 +154,10 @@ async fn verify(app: &App, id: &str, depth: Depth, on_progress: impl Fn(u64)) ->
     }
 }
 
-fn first_step(app: &App, id: &str, depth: Depth) -> Option<VerifyStep> {
-    let listing = listing(app);
+fn first_step(fleet: &Fleet, id: &str, depth: Depth) -> Option<VerifyStep> {
+    let listing = listing(fleet);
     let copy = listing.copies.get(id)?;
-    let mesh = app.mesh();
+    let mesh = fleet.node.mesh();
     Some(VerifyStep {
         copy: placement::copy_path(&placement::own_pool(&mesh)?.path, &copy.rule),
         rule: copy.rule.to_bytes(),
@@ -169,21 +169,21 @@ fn first_step(app: &App, id: &str, depth: Depth) -> Option<VerifyStep> {
 }
 
 /// Ends a verification that has read every piece.
-async fn conclude(app: &App, id: &str, step: &VerifyStep, started: Instant) -> Verification {
-    placement::note_damage_of_parts(app);
+async fn conclude(fleet: &Fleet, id: &str, step: &VerifyStep, started: Instant) -> Verification {
+    placement::note_damage_of_parts(fleet);
     // A piece may have been damaged after this verification had read it.
-    if let Some(found) = app.pools.lock().damage.get(id).filter(|found| found.seen_at >= started) {
+    if let Some(found) = fleet.pools.lock().damage.get(id).filter(|found| found.seen_at >= started) {
         return Verification::Damaged(found.damage.text.clone());
     }
-    if let Err(error) = app.swarms.mark_verified(&step.copy).await {
+    if let Err(error) = fleet.swarms.mark_verified(&step.copy).await {
         tracing::warn!(component = "itp", id, %error, "cannot record the verification of a copy");
     }
-    app.pools.wake.notify_one();
+    fleet.pools.wake.notify_one();
     Verification::Intact
 }
 
-fn listing(app: &App) -> Arc<Listing> {
-    app.pools.lock().listing.clone().unwrap_or_default()
+fn listing(fleet: &Fleet) -> Arc<Listing> {
+    fleet.pools.lock().listing.clone().unwrap_or_default()
 }
 
 const TICK: Duration = Duration::from_secs(1);

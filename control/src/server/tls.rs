@@ -1,0 +1,112 @@
+//! TLS 1.3 configuration of the HTTPS listener. The files are loaded as soon as they exist and reloaded when they
+//! change. Invalid files leave the previous certificate in use and affect nothing else.
+use std::path::Path;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::{Duration, SystemTime};
+
+use tokio_rustls::TlsAcceptor;
+
+use crate::auth::certificates::{Files, Loaded, LoadedCertificate};
+use crate::http::ServerHandle;
+
+/// The active TLS configuration.
+pub(super) struct Tls {
+    files: Files,
+    inner: RwLock<(Loaded, Vec<Stamp>)>,
+}
+
+/// A file's mtime and size.
+type Stamp = Option<(SystemTime, u64)>;
+
+/// Certificate files that are not usable yet.
+pub(super) struct PendingTls {
+    files: Files,
+    /// The stamps at the last poll.
+    last_stamps: Option<Vec<Stamp>>,
+}
+
+impl PendingTls {
+    pub(super) fn new(files: Files) -> Self {
+        Self { files, last_stamps: None }
+    }
+
+    /// Loads the files if they are now usable. Logs an error once per change of the files.
+    pub(super) fn poll(&mut self, server: &ServerHandle) -> Option<Tls> {
+        let stamps = stamps(&self.files);
+        if self.last_stamps.as_ref() == Some(&stamps) {
+            return None;
+        }
+        self.last_stamps = Some(stamps.clone());
+        if !self.files.certificate.exists() {
+            let file = self.files.certificate.display().to_string();
+            tracing::info!(component = "http", file, "HTTPS is off: there is no certificate");
+            return None;
+        }
+        match self.files.read() {
+            Ok(loaded) => Some(Tls { files: self.files.clone(), inner: RwLock::new((loaded, stamps)) }),
+            Err(error) => {
+                server.node.note_error("control", "certificate", &error.to_string());
+                tracing::error!(component = "http", %error, "HTTPS is off until its certificate files are valid");
+                None
+            }
+        }
+    }
+
+    /// Polls until the files are usable.
+    pub(super) async fn wait(mut self, server: &ServerHandle) -> Tls {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if let Some(tls) = self.poll(server) {
+                return tls;
+            }
+        }
+    }
+}
+
+impl Tls {
+    /// The certificates in use.
+    pub(super) fn in_use(&self) -> Vec<LoadedCertificate> {
+        self.inner.read().unwrap_or_else(PoisonError::into_inner).0.in_use.clone()
+    }
+
+    /// An acceptor with the current configuration.
+    pub(super) fn acceptor(&self) -> TlsAcceptor {
+        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        TlsAcceptor::from(Arc::clone(&inner.0.config))
+    }
+
+    /// Polls the files and reloads them when they change.
+    pub(super) async fn follow(self: Arc<Self>, server: Arc<ServerHandle>) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let stamps = stamps(&self.files);
+            if stamps == self.inner.read().unwrap_or_else(PoisonError::into_inner).1 {
+                continue;
+            }
+            match self.files.read() {
+                Ok(loaded) => {
+                    let expires_s = loaded.in_use.first().map(|first| first.expires_s);
+                    server.listeners.set_certificates(loaded.in_use.clone());
+                    *self.inner.write().unwrap_or_else(PoisonError::into_inner) = (loaded, stamps);
+                    tracing::info!(component = "http", expires_s, "certificates reloaded");
+                }
+                Err(error) => {
+                    // Remember the stamps, so that the error is logged once per change.
+                    self.inner.write().unwrap_or_else(PoisonError::into_inner).1 = stamps;
+                    server.node.note_error("control", "certificate", &error.to_string());
+                    tracing::error!(component = "http", %error, "cannot load the new certificate; keeping the previous one");
+                }
+            }
+        }
+    }
+}
+
+fn stamps(files: &Files) -> Vec<Stamp> {
+    let stamp = |file: &Path| {
+        let metadata = std::fs::metadata(file).ok()?;
+        Some((metadata.modified().ok()?, metadata.len()))
+    };
+    files.all().map(stamp).collect()
+}
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
