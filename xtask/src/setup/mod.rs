@@ -98,6 +98,9 @@ impl Group {
                 "exfat-fuse",
                 "exfatprogs",
                 "mergerfs",
+                // The recipes use them.
+                "btrfs-progs",
+                "qemu-utils",
                 // Gives one node of a test a wrong clock.
                 "faketime",
                 // Imitates a kernel without a system call.

@@ -16,6 +16,7 @@ const EXPECTED: &[&str] = &[
     "it needs root and the backup programs",
     // The kernel of a CI machine cannot be changed.
     "this kernel has no XFS",
+    "this kernel has no btrfs",
     // The virtual machine has D-Bus only if its host has it installed.
     "this machine has no D-Bus",
     // CI runs as root. The scanner's test of unreadable files drops its privileges and does run.

@@ -142,19 +142,20 @@ pub(super) const STORAGE: &str = "tests/storage";
 const LONG_TESTS: [(&str, &str); 2] =
     [("crates/consensus/simulation", "mutants::"), ("crates/consensus/simulation", "performance::")];
 
-const END_TO_END: [&str; 7] = [
+const END_TO_END: [&str; 8] = [
     "tests/appliance",
     "control/control",
     "dataplane/pair",
     "tests/compat",
     "cli/cli",
+    "tests/recipes",
     "tests/acceptance",
     "tests/differential",
 ];
 
 /// These suites are long and wait for timers most of the time, so they run more than one test per core. The
 /// permits of `dwcp-testkit` limit their total load.
-const MOSTLY_IDLE: [&str; 3] = ["tests/appliance", "control/control", "dataplane/pair"];
+const MOSTLY_IDLE: [&str; 4] = ["tests/appliance", "control/control", "dataplane/pair", "tests/recipes"];
 const EXTRA_THREADS: usize = 2;
 
 /// Prefixes of the names of suites that run in virtual time or do not use a clock.
@@ -174,13 +175,14 @@ const SIMULATIONS: [&str; 12] = [
 ];
 
 /// The largest suites start first, so that none of them runs alone at the end. The runner prints each suite's duration.
-const LONGEST_FIRST: [&str; 10] = [
+const LONGEST_FIRST: [&str; 11] = [
     "tests/appliance",
     "control/control",
     "dataplane/pair",
     "dataplane/bpf",
     "tests/compat",
     "cli/cli",
+    "tests/recipes",
     "tests/acceptance",
     "tests/differential",
     "crates/consensus/simulation",

@@ -1,0 +1,51 @@
+//! Runs the pages in `docs/recipes`, the filter guide and the installation without root, with the commands that they
+//! print. Each recipe has a module of its name, which prepares the hosts, injects faults and checks the results.
+mod btrfs_send;
+mod container;
+mod filters;
+mod migration;
+mod nightly_backup;
+mod page;
+mod shop_releases;
+mod snapshots;
+mod stuck_or_slow;
+mod two_uplinks;
+mod user_install;
+mod vm_disk;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(repository().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+/// Prints a skip message if the program is missing.
+fn is_installed(program: &str) -> bool {
+    let is_found = std::env::split_paths(container::PATH).any(|directory| directory.join(program).exists());
+    if !is_found {
+        println!("skipped: {program} is not installed");
+    }
+    is_found
+}
+
+#[track_caller]
+fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "'{part}' is missing from:\n{text}");
+}
+
+#[test]
+fn every_recipe_has_a_test_and_a_link_in_the_readme() {
+    for entry in fs::read_dir(repository().join("docs/recipes")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        let module = name.trim_end_matches(".md").replace('-', "_");
+        assert!(include_str!("main.rs").contains(&format!("\nmod {module};")), "{name} has no test");
+        let test = read(&format!("tests/tests/recipes/{module}.rs"));
+        assert_contains(&test, &format!("Recipe::open(\"{name}\""));
+        assert_contains(&read("README.md"), &format!("(docs/recipes/{name})"));
+    }
+}
