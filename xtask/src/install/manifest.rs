@@ -79,7 +79,7 @@ pub(super) enum Content {
 
 /// One file of the installation.
 #[derive(Debug)]
-pub(super) struct Piece {
+pub(super) struct Item {
     pub(super) content: Content,
     /// The absolute path of the installed file, without [`Layout::root`].
     pub(super) target: PathBuf,
@@ -87,38 +87,34 @@ pub(super) struct Piece {
 }
 
 /// Every file except the manual pages, whose names `dwcp` generates.
-pub(super) fn pieces(layout: &Layout) -> Vec<Piece> {
+pub(super) fn items(layout: &Layout) -> Vec<Item> {
     let share = layout.share();
     let units = layout.system("systemd/system");
-    let piece = |content, target, mode| Piece { content, target, mode };
-    let mut pieces = vec![
-        piece(Content::Built("dwcp"), layout.prefix.join("bin/dwcp"), 0o755),
-        piece(Content::Built("dwcp-control"), layout.libexec().join("dwcp-control"), 0o755),
-        piece(Content::Built("dwcp-dataplane"), layout.libexec().join("dwcp-dataplane"), 0o755),
+    let item = |content, target, mode| Item { content, target, mode };
+    let mut items = vec![
+        item(Content::Built("dwcp"), layout.prefix.join("bin/dwcp"), 0o755),
+        item(Content::Built("dwcp-control"), layout.libexec().join("dwcp-control"), 0o755),
+        item(Content::Built("dwcp-dataplane"), layout.libexec().join("dwcp-dataplane"), 0o755),
         // `install` and `dist` always build the trainer. The package test does not.
-        piece(Content::Optional("dwcp-train"), layout.libexec().join("dwcp-train"), 0o755),
-        piece(Content::Optional("dwcp-ebpf.o"), layout.libexec().join("dwcp-ebpf.o"), 0o644),
-        piece(Content::Generated("bash"), share.join("bash-completion/completions/dwcp"), 0o644),
-        piece(Content::Generated("zsh"), layout.zsh_completions().join("_dwcp"), 0o644),
-        piece(Content::Generated("fish"), share.join("fish/vendor_completions.d/dwcp.fish"), 0o644),
-        piece(Content::Default("configs/dwcp.yaml"), PathBuf::from("/etc/dwcp/config.yaml"), 0o640),
-        piece(Content::Template("systemd/owners.conf"), share.join("doc/dwcp/examples/owners.conf"), 0o644),
-        piece(
+        item(Content::Optional("dwcp-train"), layout.libexec().join("dwcp-train"), 0o755),
+        item(Content::Optional("dwcp-ebpf.o"), layout.libexec().join("dwcp-ebpf.o"), 0o644),
+        item(Content::Generated("bash"), share.join("bash-completion/completions/dwcp"), 0o644),
+        item(Content::Generated("zsh"), layout.zsh_completions().join("_dwcp"), 0o644),
+        item(Content::Generated("fish"), share.join("fish/vendor_completions.d/dwcp.fish"), 0o644),
+        item(Content::Default("configs/dwcp.yaml"), PathBuf::from("/etc/dwcp/config.yaml"), 0o640),
+        item(Content::Template("systemd/owners.conf"), share.join("doc/dwcp/examples/owners.conf"), 0o644),
+        item(
             Content::Template("systemd/dwcp.sysusers"),
             layout.system("sysusers.d").join("dwcp.conf"),
             0o644,
         ),
-        piece(
+        item(
             Content::Template("systemd/dwcp.tmpfiles"),
             layout.system("tmpfiles.d").join("dwcp.conf"),
             0o644,
         ),
-        piece(
-            Content::Template("systemd/dwcp.sysctl"),
-            layout.system("sysctl.d").join("60-dwcp.conf"),
-            0o644,
-        ),
-        piece(
+        item(Content::Template("systemd/dwcp.sysctl"), layout.system("sysctl.d").join("60-dwcp.conf"), 0o644),
+        item(
             Content::Template("systemd/dwcp.modules"),
             layout.system("modules-load.d").join("dwcp.conf"),
             0o644,
@@ -126,32 +122,32 @@ pub(super) fn pieces(layout: &Layout) -> Vec<Piece> {
     ];
     // Only `dist` builds these.
     for (_, name) in remote::PROGRAMS {
-        pieces.push(piece(Content::Optional(name), layout.libexec().join(name), 0o755));
+        items.push(item(Content::Optional(name), layout.libexec().join(name), 0o755));
     }
     for name in LEGACY_NAMES {
-        pieces.push(piece(Content::Link("dwcp"), layout.prefix.join("bin").join(name), 0o777));
+        items.push(item(Content::Link("dwcp"), layout.prefix.join("bin").join(name), 0o777));
     }
     for &source in DOCUMENTS {
-        pieces.push(piece(Content::Template(source), share.join("doc/dwcp").join(source), 0o644));
+        items.push(item(Content::Template(source), share.join("doc/dwcp").join(source), 0o644));
     }
     for (source, name) in UNITS {
-        pieces.push(piece(Content::Template(source), units.join(name), 0o644));
+        items.push(item(Content::Template(source), units.join(name), 0o644));
     }
     for source in SAMPLES {
-        pieces.push(piece(Content::Template(source), share.join("dwcp").join(source), 0o644));
+        items.push(item(Content::Template(source), share.join("dwcp").join(source), 0o644));
     }
     for name in dashboards::NAMES {
         for form in Form::ALL {
             let target = share.join("dwcp").join(form.directory()).join(name);
-            pieces.push(piece(Content::Dashboard(name, form), target, 0o644));
+            items.push(item(Content::Dashboard(name, form), target, 0o644));
         }
     }
-    pieces
+    items
 }
 
 /// The files of the tarball. Their targets are relative to its top directory, and `layout` is where they are meant to be
 /// copied.
-pub(super) fn tarball_pieces(layout: &Layout) -> Vec<Piece> {
+pub(super) fn tarball_items(layout: &Layout) -> Vec<Item> {
     let moves = [
         (layout.prefix.join("bin"), "bin"),
         (layout.share().join("dwcp"), ""),
@@ -162,18 +158,17 @@ pub(super) fn tarball_pieces(layout: &Layout) -> Vec<Piece> {
         (PathBuf::from("/etc/sysctl.d"), "sysctl.d"),
         (PathBuf::from("/etc/modules-load.d"), "modules-load.d"),
     ];
-    let moved = |piece: Piece| {
-        let below = |entry: &(PathBuf, &str)| {
-            Some(Path::new(entry.1).join(piece.target.strip_prefix(&entry.0).ok()?))
-        };
-        Some(Piece { target: moves.iter().find_map(below)?, ..piece })
+    let moved = |item: Item| {
+        let below =
+            |entry: &(PathBuf, &str)| Some(Path::new(entry.1).join(item.target.strip_prefix(&entry.0).ok()?));
+        Some(Item { target: moves.iter().find_map(below)?, ..item })
     };
-    let production = Piece {
+    let production = Item {
         content: Content::Template("configs/dwcp.production.yaml"),
         target: "configs/production.yaml".into(),
         mode: 0o644,
     };
-    pieces(layout).into_iter().filter_map(moved).chain([production]).collect()
+    items(layout).into_iter().filter_map(moved).chain([production]).collect()
 }
 
 /// The sample configurations. Only `/etc/dwcp/config.yaml` is active, so the search order is never ambiguous.

@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use manifest::{Content, Layout, Piece};
+use manifest::{Content, Item, Layout};
 
 use crate::{Outcome, build, dashboards, shell, suggest};
 
@@ -92,17 +92,17 @@ pub(crate) fn stage(root: &Path, built: &Path) -> Result<()> {
 /// A program is missing, or a file cannot be written.
 pub(crate) fn stage_tarball(top: &Path, built: &Path) -> Result<()> {
     let layout = Layout { is_flat: true, ..Layout::new(top, "/usr/local") };
-    for piece in manifest::tarball_pieces(&layout) {
-        place(&piece, built, built, &layout, &top.join(&piece.target))?;
+    for item in manifest::tarball_items(&layout) {
+        place(&item, built, built, &layout, &top.join(&item.target))?;
     }
     Ok(())
 }
 
 fn install(layout: &Layout, built: &Path) -> Result<()> {
     let generated = generate(built)?;
-    for piece in manifest::pieces(layout) {
-        let target = layout.on_disk(&piece.target);
-        match place(&piece, built, &generated, layout, &target)? {
+    for item in manifest::items(layout) {
+        let target = layout.on_disk(&item.target);
+        match place(&item, built, &generated, layout, &target)? {
             Placed::Written => println!("install: {}", target.display()),
             Placed::Kept => println!("install: {} kept as it is", target.display()),
             Placed::Absent => println!("install: {} skipped: not built here", target.display()),
@@ -123,10 +123,10 @@ fn install(layout: &Layout, built: &Path) -> Result<()> {
 
 fn uninstall(layout: &Layout) -> Result<()> {
     let mut removed = 0;
-    for piece in
-        manifest::pieces(layout).into_iter().filter(|piece| !matches!(piece.content, Content::Default(_)))
+    for item in
+        manifest::items(layout).into_iter().filter(|item| !matches!(item.content, Content::Default(_)))
     {
-        removed += remove(&layout.on_disk(&piece.target))?;
+        removed += remove(&layout.on_disk(&item.target))?;
     }
     let pages = layout.on_disk(&layout.manual_pages());
     if pages.is_dir() {
@@ -169,17 +169,17 @@ enum Placed {
     Absent,
 }
 
-fn place(piece: &Piece, built: &Path, generated: &Path, layout: &Layout, target: &Path) -> Result<Placed> {
-    match piece.content {
-        Content::Built(name) => copy(&built.join(name), target, piece.mode)?,
+fn place(item: &Item, built: &Path, generated: &Path, layout: &Layout, target: &Path) -> Result<Placed> {
+    match item.content {
+        Content::Built(name) => copy(&built.join(name), target, item.mode)?,
         Content::Optional(name) if !built.join(name).is_file() => return Ok(Placed::Absent),
-        Content::Optional(name) => copy(&built.join(name), target, piece.mode)?,
-        Content::Generated(name) => copy(&generated.join(name), target, piece.mode)?,
+        Content::Optional(name) => copy(&built.join(name), target, item.mode)?,
+        Content::Generated(name) => copy(&generated.join(name), target, item.mode)?,
         Content::Link(name) => link(Path::new(name), target)?,
         Content::Default(_) if target.exists() => return Ok(Placed::Kept),
-        Content::Default(path) => copy(&shell::root().join(path), target, piece.mode)?,
+        Content::Default(path) => copy(&shell::root().join(path), target, item.mode)?,
         Content::Dashboard(name, form) => {
-            write(target, dashboards::render(name, form)?.as_bytes(), piece.mode)?;
+            write(target, dashboards::render(name, form)?.as_bytes(), item.mode)?;
         }
         Content::Template(path) => {
             let source = shell::root().join(path);
@@ -190,7 +190,7 @@ fn place(piece: &Piece, built: &Path, generated: &Path, layout: &Layout, target:
                     .replace("@bin@", &layout.prefix.join("bin").display().to_string())
                     .replace("@share@", &layout.share().display().to_string())
                     .as_bytes(),
-                piece.mode,
+                item.mode,
             )?;
         }
     }
@@ -284,13 +284,13 @@ mod tests {
     fn a_configuration_is_never_overwritten() {
         let directory = std::env::temp_dir().join(format!("dwcp-xtask-install-{}", std::process::id()));
         let layout = Layout::new(&directory, "/usr");
-        let pieces = manifest::pieces(&layout);
-        let piece = pieces.iter().find(|piece| matches!(piece.content, Content::Default(_))).unwrap();
-        let target = layout.on_disk(&piece.target);
+        let items = manifest::items(&layout);
+        let item = items.iter().find(|item| matches!(item.content, Content::Default(_))).unwrap();
+        let target = layout.on_disk(&item.target);
         let none = Path::new("/nonexistent");
-        assert!(matches!(place(piece, none, none, &layout, &target).unwrap(), Placed::Written));
+        assert!(matches!(place(item, none, none, &layout, &target).unwrap(), Placed::Written));
         fs::write(&target, "mine").unwrap();
-        assert!(matches!(place(piece, none, none, &layout, &target).unwrap(), Placed::Kept));
+        assert!(matches!(place(item, none, none, &layout, &target).unwrap(), Placed::Kept));
         assert_eq!(fs::read_to_string(&target).unwrap(), "mine");
         fs::remove_dir_all(&directory).unwrap();
     }
@@ -303,9 +303,9 @@ mod tests {
         fs::write(directory.join("usr/bin/dwcp"), "the command").unwrap();
         let none = Path::new("/nonexistent");
         for _ in 0..2 {
-            for piece in manifest::pieces(&layout) {
-                if matches!(piece.content, Content::Link(_)) {
-                    place(&piece, none, none, &layout, &layout.on_disk(&piece.target)).unwrap();
+            for item in manifest::items(&layout) {
+                if matches!(item.content, Content::Link(_)) {
+                    place(&item, none, none, &layout, &layout.on_disk(&item.target)).unwrap();
                 }
             }
         }
@@ -343,14 +343,14 @@ mod tests {
         ] {
             let layout = Layout::new("/", prefix);
             let target = Path::new(directory).join("_dwcp");
-            assert!(manifest::pieces(&layout).iter().any(|piece| piece.target == target), "{directory}");
+            assert!(manifest::items(&layout).iter().any(|item| item.target == target), "{directory}");
         }
     }
 
     #[test]
     fn documents_that_installed_files_name_are_installed() {
         let layout = Layout::new("/", "/usr");
-        let pieces = manifest::pieces(&layout);
+        let items = manifest::items(&layout);
         for file in ["configs/dwcp.yaml", "configs/prometheus/dwcp.rules.yml"] {
             let text = fs::read_to_string(shell::root().join(file)).unwrap();
             let named: Vec<&str> =
@@ -358,7 +358,7 @@ mod tests {
             assert!(!named.is_empty(), "{file}");
             for name in named {
                 let target = Path::new("/usr/share/doc/dwcp").join(name);
-                assert!(pieces.iter().any(|piece| piece.target == target), "{file} names {name}");
+                assert!(items.iter().any(|item| item.target == target), "{file} names {name}");
             }
         }
     }
@@ -368,11 +368,11 @@ mod tests {
         let directory = std::env::temp_dir().join(format!("dwcp-xtask-units-{}", std::process::id()));
         let layout = Layout::new(&directory, "/opt/dwcp");
         let none = Path::new("/nonexistent");
-        for piece in
-            manifest::pieces(&layout).iter().filter(|piece| matches!(piece.content, Content::Template(_)))
+        for item in
+            manifest::items(&layout).iter().filter(|item| matches!(item.content, Content::Template(_)))
         {
-            let target = layout.on_disk(&piece.target);
-            place(piece, none, none, &layout, &target).unwrap();
+            let target = layout.on_disk(&item.target);
+            place(item, none, none, &layout, &target).unwrap();
             let text = fs::read_to_string(&target).unwrap();
             let left = ["@libexec@", "@bin@", "@share@"].into_iter().find(|place| text.contains(place));
             assert_eq!(left, None, "{}", target.display());
