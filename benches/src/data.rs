@@ -1,12 +1,14 @@
-//! The data set in `../shared/data/hde`: version pairs and single objects, unpacked once into the build directory. The
-//! `hde` benchmarks use it. `DWCP_BENCH_DATA` selects another directory with a manifest in the same format.
+//! The data set in the directory `DWCP_BENCH_DATA`: version pairs and single objects. docs/benchmarks/delta.md
+//! describes its manifest.
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
 use crate::disk;
+
+/// Why a benchmark that needs the data set is skipped.
+pub const MISSING: &str = "set DWCP_BENCH_DATA to a data set; docs/benchmarks/delta.md has its format";
 
 /// A target and the baseline that the other end has.
 #[derive(Debug)]
@@ -23,7 +25,7 @@ pub struct Pair {
 /// pairs are the files `NAME.a.EXT` (old) and `NAME.b.EXT` (new) in that directory.
 ///
 /// # Errors
-/// Fails if the data cannot be unpacked or a file is missing.
+/// Fails if the manifest or a file is missing.
 pub fn pairs(only: &str) -> Result<Option<Vec<Pair>>> {
     if let Some(directory) = std::env::var_os("DWCP_BENCH_PAIRS") {
         return pairs_in(Path::new(&directory), only).map(Some);
@@ -38,7 +40,7 @@ pub fn pairs(only: &str) -> Result<Option<Vec<Pair>>> {
         pairs.push(Pair { target: set.read(&name)?, name, baseline });
     }
     if disk::NAME.contains(only)
-        && let Some([target, baseline]) = disk::images(&set.unpacked)?
+        && let Some([target, baseline]) = disk::images(&set.directory)?
     {
         pairs.push(Pair { name: disk::NAME.to_owned(), target, baseline });
     }
@@ -86,21 +88,17 @@ fn of_roles(only: &str, roles: &[&str]) -> Result<Option<Vec<Object>>> {
 }
 
 struct Set {
-    unpacked: PathBuf,
+    directory: PathBuf,
     manifest: String,
 }
 
 impl Set {
     fn open() -> Result<Option<Self>> {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let given = std::env::var_os("DWCP_BENCH_DATA").map(PathBuf::from);
-        let packed = given.unwrap_or_else(|| root.join("../shared/data/hde"));
-        if !packed.join("MANIFEST.tsv").is_file() {
-            return Ok(None);
-        }
-        let unpacked = root.join("target/bench-data");
-        unpack(&packed, &unpacked)?;
-        Ok(Some(Self { unpacked, manifest: fs::read_to_string(packed.join("MANIFEST.tsv"))? }))
+        let Some(directory) = std::env::var_os("DWCP_BENCH_DATA").map(PathBuf::from) else { return Ok(None) };
+        let path = directory.join("MANIFEST.tsv");
+        let manifest =
+            fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        Ok(Some(Self { directory, manifest }))
     }
 
     /// Names and baselines of the files with a role.
@@ -116,24 +114,6 @@ impl Set {
     }
 
     fn read(&self, name: &str) -> Result<Vec<u8>> {
-        fs::read(self.unpacked.join(name)).with_context(|| format!("{name} is missing"))
+        fs::read(self.directory.join(name)).with_context(|| format!("{name} is missing"))
     }
-}
-
-fn unpack(packed: &Path, unpacked: &Path) -> Result<()> {
-    let done = unpacked.join("done");
-    if done.is_file() {
-        return Ok(());
-    }
-    fs::create_dir_all(unpacked)?;
-    for entry in fs::read_dir(packed)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "zst") {
-            let mut tar = Command::new("tar");
-            tar.arg("-I").arg("zstd -d --long=31").arg("-C").arg(unpacked).arg("-xf").arg(&path);
-            ensure!(tar.status()?.success(), "cannot unpack {}", path.display());
-        }
-    }
-    fs::write(done, "")?;
-    Ok(())
 }

@@ -1,4 +1,4 @@
-//! `bench codecs`: compresses every object of `../shared/data/hde` in 512 KiB blocks with each codec. It prints each
+//! `bench codecs`: compresses every object of the data set in 512 KiB blocks with each codec. It prints each
 //! codec's time relative to the selector's reference table, and the overhead on incompressible data. It measures one
 //! thread's CPU time and takes a minute on an idle machine. An argument selects the objects whose name contains it;
 //! `DWCP_BENCH_LEVEL_MAX` skips the slower Zstandard levels.
@@ -22,7 +22,7 @@ const BLOCK_BYTES: usize = 512 * 1024;
 fn main() -> Result<()> {
     let only = std::env::args().nth(1).unwrap_or_default();
     let Some(objects) = data::objects(&only)? else {
-        println!("bench codecs: skipped: there is no ../shared/data/hde");
+        println!("bench codecs: skipped: {}", data::MISSING);
         return Ok(());
     };
     let blocks: Vec<&[u8]> = objects.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK_BYTES)).collect();

@@ -1,4 +1,4 @@
-//! `bench first`: sends the objects of `../shared/data/hde` for the first time over an emulated 200 Mbit/s, 50 ms link
+//! `bench first`: sends the objects of the data set for the first time over an emulated 200 Mbit/s, 50 ms link
 //! between connected nodes, timed from submission to completion. It compares the default adaptive codec selection with
 //! each fixed codec. An argument selects the objects whose name contains it. It then sends incompressible data over 1
 //! Gbit/s and 20 ms, and compares that with compression turned off.
@@ -40,7 +40,7 @@ fn main() -> Result<()> {
     }
     let only = std::env::args().nth(1).unwrap_or_default();
     let Some(objects) = data::objects(&only)? else {
-        println!("bench first: skipped: there is no ../shared/data/hde");
+        println!("bench first: skipped: {}", data::MISSING);
         return Ok(());
     };
     let scratch = Scratch::new()?;

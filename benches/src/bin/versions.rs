@@ -42,7 +42,7 @@ fn main() -> Result<()> {
     }
     let only = std::env::args().nth(1).unwrap_or_default();
     let Some(pairs) = data::pairs(&only)? else {
-        println!("bench versions: skipped: there is no ../shared/data/hde");
+        println!("bench versions: skipped: {}", data::MISSING);
         return Ok(());
     };
     let rounds = setting("DWCP_BENCH_ROUNDS", 3).max(1);

@@ -1,4 +1,4 @@
-//! `bench delta`: encodes the version pairs of `../shared/data/hde` against their baselines, and compares the result
+//! `bench delta`: encodes the version pairs of the data set against their baselines, and compares the result
 //! with `zstd --patch-from` in the same process. It measures one thread's CPU time, so machine load has little effect.
 //! An argument selects the pairs whose name contains it. `DWCP_BENCH_SLOW=1` adds one run each of `zstd -19
 //! --patch-from` and, if installed, xdelta3; these take minutes for the whole set.
@@ -68,7 +68,7 @@ fn main() -> Result<()> {
     let level = u8::try_from(setting("DWCP_BENCH_LEVEL", 3))?;
     let rounds = setting("DWCP_BENCH_ROUNDS", 3);
     let Some(pairs) = data::pairs(&only)? else {
-        println!("bench delta: skipped: there is no ../shared/data/hde");
+        println!("bench delta: skipped: {}", data::MISSING);
         return Ok(());
     };
     heading();
