@@ -216,7 +216,6 @@ fn the_guides_show_what_is_printed() {
     );
     for shown in [
         include_str!("golden/flows.txt"),
-        include_str!("golden/debug-ebpf.txt"),
         include_str!("golden/debug-rdma.txt"),
         include_str!("golden/debug-latency.txt"),
         include_str!("golden/path.txt"),

@@ -185,12 +185,12 @@ fn maps(text: &str) -> BTreeSet<(&str, &str)> {
 }
 
 #[test]
-fn guide_lists_the_actual_maps() {
+fn the_sample_of_the_command_lists_the_actual_maps() {
     let Some(object) = object_or_skip() else { return };
     let mut load = options(object, Vec::new());
     load.interfaces = Interfaces::Named(Vec::new());
     let report = Programs::load(load).unwrap().report();
-    assert_eq!(maps(include_str!("../../../docs/guide/bandwidth.md")), maps(report.text()));
+    assert_eq!(maps(include_str!("../../../cli/tests/golden/debug-ebpf.txt")), maps(report.text()));
 }
 
 #[test]
