@@ -42,6 +42,7 @@ fn the_commands_name_each_cause_and_the_transfer_finishes() {
     berlin.ok("mount -o remount,size=64M /srv; ! cat /dev/zero > /srv/filler");
     wait_for_message(STUCK, no_space);
     berlin.ok("rm /srv/filler");
+    recipe.ok("Resume it");
 
     recipe.ok("Remove a limit");
     assert_eq!(berlin.ok("cksum < /srv/backups/large.img"), paris.ok("cksum < /srv/large.img"));
