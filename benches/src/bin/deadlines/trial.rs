@@ -161,7 +161,8 @@ impl Trial<'_> {
 
     /// Puts incompressible data into the source's export.
     fn create(&self, site: usize, name: &str, bytes: u64) -> Result<()> {
-        self.scratch.file(&format!("{}/export/{name}", NAMES[self.ends(site).0]), bytes).map(drop)
+        let path = self.nodes[self.ends(site).0].incoming().join(name);
+        self.scratch.file(&path.to_string_lossy(), bytes).map(drop)
     }
 
     fn submit_send(&self, site: usize, name: &str, options: &str) -> Result<u64> {
