@@ -10,6 +10,7 @@ extern crate alloc;
 
 mod counters;
 mod digest;
+mod invariant;
 mod io;
 pub mod paths;
 mod range;

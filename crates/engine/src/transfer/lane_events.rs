@@ -3,6 +3,7 @@ use dwcp_abi::wire::ErrorCode;
 
 use super::Engine;
 use super::lanes::{NewLane, Sending};
+use crate::invariant::Invariant as _;
 use crate::io::{LaneEnd, LaneId, PathId, PeerId, WorkerMessage};
 
 /// The content of [`WorkerMessage::Lanes`].
@@ -50,7 +51,7 @@ impl Engine {
     /// Something was received on a lane.
     pub(super) fn on_lane_activity(&mut self, id: LaneId) {
         let now = self.cx.now;
-        let Some(lane) = self.cx.lanes.get_mut(id) else { return };
+        let Some(lane) = self.cx.lanes.get_mut(id).asserted() else { return };
         lane.last_seen = now;
         if core::mem::replace(&mut lane.silent, false) {
             let peer = lane.peer;
@@ -61,7 +62,7 @@ impl Engine {
     }
 
     pub(super) fn lane_down(&mut self, id: LaneId) {
-        let Some(lane) = self.cx.lanes.remove(id) else { return };
+        let Some(lane) = self.cx.lanes.remove(id).asserted() else { return };
         // The driver may reuse the ID before it executes the queued outputs for this lane.
         self.cx.outputs.discard_for(id);
         self.receive.remove_lane(&mut self.cx, id, &lane);

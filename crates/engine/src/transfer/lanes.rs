@@ -5,6 +5,7 @@ use core::cmp::Reverse;
 
 use dwcp_abi::wire::{Ack, FLAG_OWNER, FrameHeader};
 
+use crate::invariant::Invariant as _;
 use crate::io::{BufferId, JobKey, LaneEnd, LaneId, Owner, PathId, PeerId, TaskId, Time};
 
 /// This worker's lanes, indexed by their IDs.
@@ -100,7 +101,7 @@ impl LaneTable {
 
     /// Moves a lane's queued small frames into `bytes` and returns their length.
     pub(super) fn drain_outbox(&mut self, lane: LaneId, bytes: &mut [u8]) -> usize {
-        let Some(lane) = self.get_mut(lane) else { return 0 };
+        let Some(lane) = self.get_mut(lane).asserted() else { return 0 };
         let length = lane.outbox.len().min(bytes.len());
         bytes[..length].copy_from_slice(&lane.outbox[..length]);
         lane.outbox.drain(..length);

@@ -10,6 +10,7 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use crate::invariant::Invariant as _;
 use crate::io::{JobKey, Output, PeerId, TaskId, Time};
 
 /// The storage operations that use one set of buffers.
@@ -83,7 +84,7 @@ impl StorageQueue {
     }
 
     pub(super) fn completed(&mut self, job: JobKey, now: Time) {
-        let Some(state) = self.jobs.iter_mut().find(|state| state.job == job) else { return };
+        let Some(state) = self.jobs.iter_mut().find(|state| state.job == job).asserted() else { return };
         state.started = state.started.saturating_sub(1);
         state.completed = state.completed.saturating_add(1);
         (state.last_progress, state.stalled) = (now, false);

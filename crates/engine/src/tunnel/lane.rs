@@ -3,6 +3,7 @@ use alloc::collections::VecDeque;
 
 use super::connection::{Connection, Opening};
 use super::{ConnectionKey, Mux, Opener, Reset, TunnelLane};
+use crate::invariant::Invariant as _;
 use crate::io::{LaneEnd, Time};
 
 /// The frames that a lane carries.
@@ -94,7 +95,7 @@ impl Mux {
         let load = |lane: &Lane| (lane.fresh.len() + lane.busy.len(), lane.pinned);
         let lane: Option<TunnelLane> =
             self.usable_lanes().min_by_key(|(_, lane)| load(lane)).map(|(lane, _)| *lane);
-        let Some(connection) = self.connections.get_mut(&key) else { return };
+        let Some(connection) = self.connections.get_mut(&key).asserted() else { return };
         connection.lane = lane;
         (connection.queued.data, connection.queued.control) = (false, false);
         connection.out.rewind();

@@ -24,6 +24,7 @@ use alloc::vec::Vec;
 
 use dwcp_abi::wire::{ErrorCode, TUNNEL_INITIAL_WINDOW, TUNNEL_TARGET_MAX, TUNNEL_TEXT_MAX};
 
+use crate::invariant::Invariant as _;
 use crate::io::{LaneEnd, Time};
 use connection::{Connection, Opening};
 pub use events::{ConnectionKey, Opener, Striping, TunnelEvent, TunnelLane, TunnelLimits, Violation};
@@ -403,7 +404,7 @@ impl Mux {
 
     /// Removes a connection and notifies the driver.
     fn end(&mut self, key: ConnectionKey, code: ErrorCode, text: &str) {
-        let Some(connection) = self.remove(key) else { return };
+        let Some(connection) = self.remove(key).asserted() else { return };
         let text = String::from(text);
         self.events.push_back(match connection.opening {
             Opening::Requesting { .. } => TunnelEvent::Refused { key, code, text },
@@ -441,14 +442,14 @@ impl Mux {
     }
 
     fn notify_readable(&mut self, key: ConnectionKey) {
-        let Some(connection) = self.connections.get_mut(&key) else { return };
+        let Some(connection) = self.connections.get_mut(&key).asserted() else { return };
         if !core::mem::replace(&mut connection.readable_notified, true) {
             self.events.push_back(TunnelEvent::Readable { key });
         }
     }
 
     fn notify_writable(&mut self, key: ConnectionKey) {
-        let Some(connection) = self.connections.get_mut(&key) else { return };
+        let Some(connection) = self.connections.get_mut(&key).asserted() else { return };
         if !core::mem::replace(&mut connection.writable_notified, true) {
             self.events.push_back(TunnelEvent::Writable { key });
         }

@@ -12,6 +12,7 @@ use dwcp_abi::wire::{
 use super::connection::{Connection, Opening};
 use super::lane::LaneKind;
 use super::{ConnectionKey, Mux, Opener, TunnelEvent, TunnelLane, Violation};
+use crate::invariant::Invariant as _;
 use crate::io::Time;
 
 impl Mux {
@@ -43,7 +44,7 @@ impl Mux {
             LaneKind::Stripe if is_first => self.select_stripes(),
             LaneKind::Home | LaneKind::Stripe => {}
         }
-        let Some(state) = self.lanes.get_mut(&lane) else { return Ok(()) };
+        let Some(state) = self.lanes.get_mut(&lane).asserted() else { return Ok(()) };
         // The flag is set by the side that opened the connection, which here is the peer.
         let opener = if header.flags & TUNNEL_FLAG_OPENER != 0 { Opener::Peer } else { Opener::Local };
         let key = ConnectionKey { opener, number: header.connection };
@@ -146,7 +147,7 @@ impl Mux {
     /// Doubles the window of a peer that signalled at `offset` that it is blocked, provided that the local reader keeps
     /// up. Data that waits behind a gap does not count against the reader.
     fn grow_window(&mut self, key: ConnectionKey, offset: u64) {
-        let Some(connection) = self.connections.get_mut(&key) else { return };
+        let Some(connection) = self.connections.get_mut(&key).asserted() else { return };
         let (incoming, limits) = (&mut connection.incoming, &self.limits);
         let (window_max, total) = if incoming.is_striped && incoming.window >= limits.window_max {
             (limits.striped_window_max, &mut self.striped_total)
@@ -181,7 +182,7 @@ impl Mux {
 
     /// Ends the incoming stream if its FIN and all of its data have arrived.
     fn end_if_complete(&mut self, key: ConnectionKey) {
-        let Some(connection) = self.connections.get_mut(&key) else { return };
+        let Some(connection) = self.connections.get_mut(&key).asserted() else { return };
         let incoming = &mut connection.incoming;
         let received = incoming.buffer.received();
         if incoming.final_offset != Some(received) {

@@ -13,6 +13,7 @@ use super::connection::Connection;
 use super::lane::{Lane, LaneKind};
 use super::transmit::data_frame;
 use super::{ConnectionKey, Mux, Striping, TunnelLane};
+use crate::invariant::Invariant as _;
 use crate::io::{LaneEnd, Time};
 
 /// The striping state of a multiplexer.
@@ -170,7 +171,7 @@ impl Mux {
     ) -> Option<Result<usize, CodecError>> {
         loop {
             let key = self.stripes.queue.pop_front()?;
-            let Some(connection) = self.connections.get_mut(&key) else { continue };
+            let Some(connection) = self.connections.get_mut(&key).asserted() else { continue };
             connection.queued.stripe = false;
             // The home lane may have taken the data since the connection was queued.
             if !connection.has_stripe_data() {

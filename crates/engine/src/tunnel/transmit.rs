@@ -12,6 +12,7 @@ use super::connection::{Connection, Opening, Outgoing, UNSENT_BYTES_MAX};
 use super::lane::LaneKind;
 use super::stripes::FRAME_BYTES;
 use super::{ConnectionKey, Mux, Opener, TunnelLane};
+use crate::invariant::Invariant as _;
 use crate::io::Time;
 
 impl Mux {
@@ -120,7 +121,7 @@ impl Mux {
 
     /// Asks for more data if sending the offsets in `sent` has reduced the unsent data to half of its limit.
     pub(super) fn notify_if_drained(&mut self, key: ConnectionKey, sent: Range<u64>) {
-        let Some(connection) = self.connections.get(&key) else { return };
+        let Some(connection) = self.connections.get(&key).asserted() else { return };
         if sent.contains(&connection.out.written().wrapping_sub(UNSENT_BYTES_MAX / 2)) {
             self.notify_writable(key);
         }

@@ -3,6 +3,7 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{Ack, ErrorCode, FrameHeader, FrameKind};
 
 use super::Context;
+use crate::invariant::Invariant as _;
 use crate::io::{LaneId, TaskId};
 use crate::transfer::lanes::LaneRef;
 use crate::transfer::task::{Origin, Task};
@@ -30,7 +31,7 @@ impl Context {
     pub(crate) fn send_ack(&mut self, id: LaneId) {
         let Some(ack) = self.lanes.get_mut(id).and_then(|lane| lane.ack.take()) else { return };
         let mut payload = [0; 512];
-        let Ok(length) = ack.encode(&mut payload) else { return };
+        let Some(length) = ack.encode(&mut payload).ok().asserted() else { return };
         self.append_frame(id, FrameKind::Ack, 0, 0, &payload[..length]);
     }
 
@@ -70,7 +71,7 @@ impl Context {
     }
 
     pub(crate) fn can_defer(&self, task: TaskId) -> bool {
-        let Some(Origin { lane: from, .. }) = self.tasks.get(task.0).and_then(Task::origin) else {
+        let Some(Origin { lane: from, .. }) = self.tasks.get(task.0).and_then(Task::origin).asserted() else {
             return false;
         };
         self.lanes.reference(from.id) != Some(from)

@@ -2,6 +2,7 @@
 use alloc::vec::Vec;
 
 use super::Context;
+use crate::invariant::Invariant as _;
 use crate::io::{JobKey, LaneId, Output, PathId, PathRole, PeerId};
 use crate::transfer::peers::Peer;
 
@@ -58,7 +59,7 @@ impl Context {
         // least they can send.
         let used = if lanes.iter().take(used).all(is_late) { here } else { used };
         for (rank, id) in lanes.into_iter().enumerate() {
-            let Some(lane) = self.lanes.get_mut(id) else { continue };
+            let Some(lane) = self.lanes.get_mut(id).asserted() else { continue };
             lane.held = is_held;
             lane.standby = is_held || rank >= used;
             self.mark_idle(id);

@@ -7,6 +7,7 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{Close, ErrorCode, FrameKind};
 
 use super::Context;
+use crate::invariant::Invariant as _;
 use crate::io::LaneId;
 use crate::transfer::lanes::Retirement;
 use crate::transfer::task::Task;
@@ -38,7 +39,7 @@ impl Context {
         self.send_ack(id);
         let mut payload = [0; 64];
         let close = Close { code: ErrorCode::Ok, text: b"its key is retired" };
-        let Ok(length) = close.encode(&mut payload) else { return };
+        let Some(length) = close.encode(&mut payload).ok().asserted() else { return };
         self.append_frame(id, FrameKind::Close, 0, 0, &payload[..length]);
         if let Some(lane) = self.lanes.get_mut(id) {
             lane.retirement = Some(Retirement::CloseSent(now));

@@ -3,6 +3,7 @@ use dwcp_abi::wire::{ChunkHead, Codec, ErrorCode, FLAG_SPECULATIVE, PackHead};
 
 use super::Context;
 use super::outbox::flags_of;
+use crate::invariant::Invariant as _;
 use crate::io::{BufferId, LaneId, Output, PathId, PeerId, Source, TaskId, Time, WorkerMessage};
 use crate::transfer::lanes::{Lane, LaneRef, Sending, TAIL_PINGS, UnackedTask};
 use crate::transfer::task::Task;
@@ -31,7 +32,7 @@ impl Context {
     /// Starts the next send on an idle lane: small frames first, then tasks.
     pub(crate) fn send_next(&mut self, id: LaneId) {
         let since = self.now;
-        let Some(lane) = self.lanes.get_mut(id) else { return };
+        let Some(lane) = self.lanes.get_mut(id).asserted() else { return };
         if lane.closing || lane.silent || lane.sending != Sending::Nothing {
             return;
         }
@@ -119,7 +120,7 @@ impl Context {
     }
 
     pub(crate) fn broadcast_lanes(&mut self, peer: PeerId, lost: bool) {
-        let Some(state) = self.peers.get(peer) else { return };
+        let Some(state) = self.peers.get(peer).asserted() else { return };
         let (lanes, instance) = (state.lanes.len() as u16, state.instance.unwrap_or(0));
         let has_left = state.has_left;
         self.outputs.broadcast(&WorkerMessage::Lanes { peer, instance, lanes, lost, has_left });
@@ -147,7 +148,7 @@ impl Context {
     /// Small frames are not acknowledged, so while a job is active, each lane that has sent something is pinged. If no
     /// pong arrives, the frames that may be lost are retransmitted on other lanes.
     pub(crate) fn ping_lanes(&mut self, peer: PeerId) {
-        let Some(state) = self.peers.get(peer) else { return };
+        let Some(state) = self.peers.get(peer).asserted() else { return };
         let (now, mut lost) = (self.now, false);
         for id in state.lanes.clone() {
             let Some(lane) = self.lanes.get_mut(id).filter(|lane| !lane.silent && !lane.closing) else {

@@ -7,6 +7,7 @@ use dwcp_abi::wire::{CHUNK_HEAD_BYTES, ChunkHead, Codec, ErrorCode, FLAG_SPECULA
 use super::ReceiveSide;
 use super::packs::wire_bytes;
 use crate::digest::{is_long_hole, is_slice};
+use crate::invariant::Invariant as _;
 use crate::io::{
     AttemptId, BufferId, Digest, FileId, FileRange, Hash, JobKey, LaneId, MissingInput, Output, Source,
     TaskId, WorkerMessage,
@@ -42,7 +43,7 @@ impl ReceiveSide {
         head: ChunkHead,
         buffer: BufferId,
     ) {
-        let Some(state) = cx.lanes.get_mut(lane) else { return };
+        let Some(state) = cx.lanes.get_mut(lane).asserted() else { return };
         state.incoming = Incoming::Nothing;
         if self.discard_if_retiring(cx, lane, buffer) {
             return;
@@ -106,7 +107,7 @@ impl ReceiveSide {
         buffer: BufferId,
         missing: MissingInput,
     ) {
-        let Some(state) = cx.lanes.get_mut(lane) else { return };
+        let Some(state) = cx.lanes.get_mut(lane).asserted() else { return };
         state.incoming = Incoming::Nothing;
         if self.discard_if_retiring(cx, lane, buffer) {
             return;
@@ -145,7 +146,7 @@ impl ReceiveSide {
         text: &str,
     ) {
         let Some(Task::Write { job, attempt, object, offset, length, from, buffer, wire }) =
-            cx.tasks.remove(task.0)
+            cx.tasks.remove(task.0).asserted()
         else {
             return;
         };
@@ -178,7 +179,7 @@ impl ReceiveSide {
     /// Discards a received task if its lane is about to close, and reports whether it did. The task stays
     /// unacknowledged.
     pub(super) fn discard_if_retiring(&mut self, cx: &mut Context, id: LaneId, buffer: BufferId) -> bool {
-        let Some(lane) = cx.lanes.get(id) else { return false };
+        let Some(lane) = cx.lanes.get(id).asserted() else { return false };
         if matches!(lane.retirement, None | Some(Retirement::Draining)) {
             return false;
         }

@@ -12,6 +12,7 @@ use dwcp_abi::wire::{
 
 use super::ReceiveSide;
 use super::object::ReceiveObject;
+use crate::invariant::Invariant as _;
 use crate::io::{
     AttemptId, FetchSpec, JobKey, Output, Owner, PartialFilePolicy, SendSpec, Time, WorkerMessage,
 };
@@ -99,7 +100,7 @@ impl ReceiveSide {
     }
 
     pub(super) fn send_fetch(&mut self, cx: &mut Context, job: JobKey) {
-        let Some(receive) = self.jobs.get(&job) else { return };
+        let Some(receive) = self.jobs.get(&job).asserted() else { return };
         let FetchSpec { sources, filters } = receive.fetch_spec.clone();
         let (attempt, options) = (receive.attempt, receive.options);
         let fetch = FetchRequest { attempt, options, sources: &sources, filters: &filters };
@@ -176,7 +177,7 @@ impl ReceiveSide {
 
     /// Handles a `JobOpen` that answers a fetch or is a retransmission.
     fn job_open_known(&mut self, cx: &mut Context, job: JobKey, open: &JobOpen<'_>) {
-        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        let Some(receive) = self.jobs.get_mut(&job).asserted() else { return };
         receive.last_seen = cx.now;
         let (attempt, options) = (receive.attempt, receive.options);
         match receive.stage {
@@ -232,7 +233,7 @@ impl ReceiveSide {
 
     /// Handles the sender's liveness query or reply.
     pub(crate) fn job_accepted(&mut self, cx: &mut Context, job: JobKey, accept: JobAccept) {
-        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        let Some(receive) = self.jobs.get_mut(&job).asserted() else { return };
         receive.last_seen = cx.now;
         let attempt = receive.attempt;
         match receive.stage {
@@ -336,7 +337,7 @@ impl ReceiveSide {
     }
 
     fn end_with(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, text: String, changes: Vec<u8>) {
-        let Some(receive) = self.jobs.remove(&job) else { return };
+        let Some(receive) = self.jobs.remove(&job).asserted() else { return };
         cx.jobs.remove(job);
         self.forget_job(cx, job);
         cx.outputs.broadcast(&WorkerMessage::JobEnded { job });
@@ -378,7 +379,7 @@ impl ReceiveSide {
 
     /// Sends a fetch's share to the peer, once the peer knows the job.
     pub(super) fn send_share(&mut self, cx: &mut Context, job: JobKey) {
-        let Some(receive) = self.jobs.get(&job) else { return };
+        let Some(receive) = self.jobs.get(&job).asserted() else { return };
         let is_known = job.owner == Owner::Local && receive.stage != Stage::Requesting;
         if let (Some(share), true, attempt) = (receive.share, is_known, receive.attempt) {
             cx.send_frame(AttemptId { job, attempt }, FrameKind::JobShare, &share);

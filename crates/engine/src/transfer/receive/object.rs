@@ -13,6 +13,7 @@ use super::comparison::PendingComparison;
 use super::job::ReceiveJob;
 use super::recent_writes::Write;
 use crate::digest::SubtreeDigests;
+use crate::invariant::Invariant as _;
 use crate::io::{
     AttemptId, Digest, FileRange, Hash, JobKey, OpenedObject, Output, TargetState, WorkerMessage,
 };
@@ -105,8 +106,8 @@ impl ReceiveSide {
 
     /// Repeats the request for undecodable chunks that have not arrived since.
     fn request_undecoded(&mut self, cx: &mut Context, job: JobKey, object: u64) {
-        let Some(receive) = self.jobs.get(&job) else { return };
-        let Some(state) = receive.objects.get(&object) else { return };
+        let Some(receive) = self.jobs.get(&job).asserted() else { return };
+        let Some(state) = receive.objects.get(&object).asserted() else { return };
         let attempt = receive.attempt;
         let chunk = u64::from(CHUNK_BYTES);
         let ranges = state.undecoded.iter().flat_map(|(start, end)| {
@@ -231,7 +232,7 @@ impl ReceiveSide {
 
     /// The sender has abandoned an object.
     pub(crate) fn object_abandoned(&mut self, cx: &mut Context, job: JobKey, done: ObjectDone<'_>) {
-        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        let Some(receive) = self.jobs.get_mut(&job).asserted() else { return };
         receive.last_seen = cx.now;
         match receive.objects.get(&done.object) {
             // The object is complete and about to be committed.
@@ -249,7 +250,7 @@ impl ReceiveSide {
 
     /// The sender has not received an object's `ObjectOpened`, or proposes an original as its baseline.
     pub(crate) fn object_queried(&mut self, cx: &mut Context, job: JobKey, query: ObjectOpened) {
-        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        let Some(receive) = self.jobs.get_mut(&job).asserted() else { return };
         receive.last_seen = cx.now;
         let (attempt, object) = (receive.attempt, query.object);
         if let Some(state) = receive.objects.get_mut(&object) {
@@ -271,8 +272,8 @@ impl ReceiveSide {
 
     /// Sends `ObjectOpened` with the chunks that the target already contains.
     fn send_opened(&mut self, cx: &mut Context, job: JobKey, object: u64) {
-        let Some(receive) = self.jobs.get(&job) else { return };
-        let Some(state) = receive.objects.get(&object) else { return };
+        let Some(receive) = self.jobs.get(&job).asserted() else { return };
+        let Some(state) = receive.objects.get(&object).asserted() else { return };
         let chunks = ChunkRanges::of_bytes(state.written.iter(), state.size);
         let attempt = receive.attempt;
         let opened = ObjectOpened { object, held: false, chunks, baseline: state.baseline };
@@ -290,7 +291,7 @@ impl ReceiveSide {
 
     /// Retransmits an object's `ObjectDone`.
     fn resend_object_done(&mut self, cx: &mut Context, job: JobKey, object: u64) {
-        let Some(receive) = self.jobs.get(&job) else { return };
+        let Some(receive) = self.jobs.get(&job).asserted() else { return };
         let done = if receive.failed.contains(object) {
             ObjectDone { object, code: ErrorCode::Io, text: b"it could not be stored; see the job's result" }
         } else {
@@ -302,9 +303,9 @@ impl ReceiveSide {
 
     /// Commits an object once every byte is written and the digest matches the sender's.
     pub(super) fn check_object(&mut self, cx: &mut Context, job: JobKey, object: u64) {
-        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        let Some(receive) = self.jobs.get_mut(&job).asserted() else { return };
         let attempt = receive.attempt;
-        let Some(state) = receive.objects.get_mut(&object) else { return };
+        let Some(state) = receive.objects.get_mut(&object).asserted() else { return };
         let (Some(expected), false) = (state.end, state.committing) else { return };
         // A comparison in progress may still write into the file.
         if state.written.covered() < state.size || !state.comparing.is_empty() {
@@ -358,7 +359,7 @@ impl ReceiveSide {
     }
 
     fn refuse_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: ErrorCode, text: &[u8]) {
-        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        let Some(receive) = self.jobs.get_mut(&job).asserted() else { return };
         if receive.objects.contains_key(&object) {
             let text = String::from_utf8_lossy(&text[..text.len().min(OBJECT_TEXT_MAX)]).into_owned();
             // Only the sender reports `NotFound`.

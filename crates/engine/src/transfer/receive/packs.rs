@@ -9,6 +9,7 @@ use dwcp_abi::wire::{
 
 use super::ReceiveSide;
 use super::job::Stage;
+use crate::invariant::Invariant as _;
 use crate::io::{AttemptId, BufferId, Files, JobKey, LaneId, Output, TaskId, WorkerMessage};
 use crate::transfer::context::Context;
 use crate::transfer::lanes::Incoming;
@@ -25,7 +26,7 @@ impl ReceiveSide {
         head: PackHead,
         buffer: BufferId,
     ) {
-        let Some(state) = cx.lanes.get_mut(lane) else { return };
+        let Some(state) = cx.lanes.get_mut(lane).asserted() else { return };
         state.incoming = Incoming::Nothing;
         if self.discard_if_retiring(cx, lane, buffer) {
             return;
@@ -45,7 +46,9 @@ impl ReceiveSide {
     }
 
     pub(crate) fn unpacked(&mut self, cx: &mut Context, task: TaskId, result: UnpackResult<'_>) {
-        let Some(Task::Unpack { job, head, from, buffer, wire }) = cx.tasks.remove(task.0) else { return };
+        let Some(Task::Unpack { job, head, from, buffer, wire }) = cx.tasks.remove(task.0).asserted() else {
+            return;
+        };
         self.stores.completed(job, cx.now);
         self.start_stores(cx);
         self.release_buffer(cx, job.peer, buffer);
@@ -62,7 +65,7 @@ impl ReceiveSide {
 
     /// The job of an early pack never arrived. Closing the lane makes the sender retransmit the pack.
     pub(crate) fn pack_unclaimed(&mut self, cx: &mut Context, task: TaskId) {
-        let Some(Task::Unpack { job, from, buffer, .. }) = cx.tasks.remove(task.0) else { return };
+        let Some(Task::Unpack { job, from, buffer, .. }) = cx.tasks.remove(task.0).asserted() else { return };
         self.stores.completed(job, cx.now);
         self.start_stores(cx);
         self.release_buffer(cx, job.peer, buffer);
@@ -160,7 +163,7 @@ impl ReceiveSide {
     }
 
     fn send_offer_reply(&mut self, cx: &mut Context, job: JobKey, offer_id: u64) {
-        let Some(receive) = self.jobs.get(&job) else { return };
+        let Some(receive) = self.jobs.get(&job).asserted() else { return };
         let reply = receive.offer_replies.iter().find(|(answered_offers, _)| *answered_offers == offer_id);
         // The pack has not arrived yet, and will be answered when it does.
         let Some((_, missing)) = reply.cloned() else { return };

@@ -8,6 +8,7 @@ use dwcp_abi::wire::TreeOptions;
 
 use super::ReceiveSide;
 use super::job::Stage;
+use crate::invariant::Invariant as _;
 use crate::io::{AttemptId, JobKey, Output, Owner, PeerId};
 use crate::transfer::context::Context;
 use crate::transfer::outcome::{PEER_RESTARTED, QUERIES_PER_TIMEOUT, job_timeout};
@@ -24,7 +25,7 @@ impl ReceiveSide {
     }
 
     fn resync(&mut self, cx: &mut Context, job: JobKey) {
-        let Some(receive) = self.jobs.get(&job) else { return };
+        let Some(receive) = self.jobs.get(&job).asserted() else { return };
         match receive.stage {
             Stage::Requesting => self.send_fetch(cx, job),
             Stage::Opening => {}
@@ -64,7 +65,7 @@ impl ReceiveSide {
             let lanes = cx.peers.lanes_of(job.peer);
             let (now, timeout) = (cx.now, cx.config.timeout);
             let (alive, has_left) = (cx.peers.last_activity(job.peer), cx.peers.has_left(job.peer));
-            let Some(receive) = self.jobs.get_mut(&job) else { continue };
+            let Some(receive) = self.jobs.get_mut(&job).asserted() else { continue };
             receive.lanes_peak = receive.lanes_peak.max(lanes);
             // The job is waiting for local storage, not for the peer.
             if receive.stage == Stage::Opening || receive.can_finish_alone(job) {

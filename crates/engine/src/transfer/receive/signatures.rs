@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use dwcp_abi::wire::{BaselineRef, FrameKind, SIGNATURE_PART_BYTES, Signature, SignatureRequest};
 
 use super::ReceiveSide;
+use crate::invariant::Invariant as _;
 use crate::io::{AttemptId, JobKey, Output};
 use crate::transfer::context::Context;
 
@@ -58,7 +59,7 @@ impl ReceiveSide {
     /// Sends as much of the queued signatures as the lanes accept now.
     pub(crate) fn send_signatures(&mut self, cx: &mut Context) {
         for _ in 0..self.signature_replies.len() {
-            let Some(mut reply) = self.signature_replies.pop_front() else { return };
+            let Some(mut reply) = self.signature_replies.pop_front().asserted() else { return };
             let current = self.jobs.get(&reply.job).map(|receive| receive.attempt);
             if current == Some(reply.attempt) && !send_signature(cx, &mut reply) {
                 self.signature_replies.push_back(reply);

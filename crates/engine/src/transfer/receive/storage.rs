@@ -3,6 +3,7 @@
 use dwcp_abi::wire::{ErrorCode, FrameHeader};
 
 use super::ReceiveSide;
+use crate::invariant::Invariant as _;
 use crate::io::{BufferId, JobKey, LaneId, Output, PeerId, TaskId};
 use crate::transfer::buffers::BUFFER_HOGGED;
 use crate::transfer::context::Context;
@@ -16,7 +17,7 @@ impl ReceiveSide {
         if self.holds_back(cx, id, header) {
             return;
         }
-        let Some(lane) = cx.lanes.get_mut(id) else { return };
+        let Some(lane) = cx.lanes.get_mut(id).asserted() else { return };
         lane.incoming = Incoming::AwaitingBuffer;
         self.awaiting_buffer.push_back(id);
         self.grant_buffers(cx);
@@ -33,11 +34,11 @@ impl ReceiveSide {
         let now = cx.now;
         while !self.buffers.is_exhausted() {
             let Some(id) = self.next_awaiting_buffer(cx) else { return };
-            let Some(lane) = cx.lanes.get_mut(id) else { continue };
+            let Some(lane) = cx.lanes.get_mut(id).asserted() else { continue };
             if lane.closing || lane.incoming != Incoming::AwaitingBuffer {
                 continue;
             }
-            let Some(buffer) = self.buffers.take(lane.peer) else { return };
+            let Some(buffer) = self.buffers.take(lane.peer).asserted() else { return };
             // The lane was waiting for us until now, so restart its idle timer.
             (lane.incoming, lane.last_seen) = (Incoming::Into(buffer), now);
             cx.outputs.push(Output::Receive { lane: id, buffer });

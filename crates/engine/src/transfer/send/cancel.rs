@@ -11,6 +11,7 @@ use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::{ErrorCode, FrameKind, JobAbort};
 
 use super::SendSide;
+use crate::invariant::Invariant as _;
 use crate::io::{AttemptId, JobKey, PeerId};
 use crate::transfer::context::Context;
 use crate::transfer::outcome::CANCELLED;
@@ -38,7 +39,7 @@ impl SendSide {
     /// Ends a cancelled job that the peer has not answered in time, even if the peer is otherwise active.
     pub(super) fn abort_unanswered(&mut self, cx: &mut Context, job: JobKey) {
         let (now, timeout) = (cx.now, cx.config.timeout);
-        let Some(send) = self.jobs.get(&job) else { return };
+        let Some(send) = self.jobs.get(&job).asserted() else { return };
         if send.is_cancelled && now.saturating_sub(send.last_seen) > timeout {
             self.abort(cx, job, ErrorCode::Cancelled, CANCELLED);
         }

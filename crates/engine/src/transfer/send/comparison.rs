@@ -20,6 +20,7 @@ use dwcp_abi::wire::{
 use super::SendSide;
 use super::job::SendJob;
 use super::object::End;
+use crate::invariant::Invariant as _;
 use crate::io::{
     AttemptId, Digest, FileRange, JobKey, Output, SegmentHashes, SegmentRange, SegmentTag, Source, Time,
     UnchangedPages,
@@ -79,7 +80,7 @@ impl SendSide {
         let comparing = self.jobs.iter().filter(|(_, send)| !send.comparisons.is_empty());
         let jobs: Vec<JobKey> = comparing.map(|(&job, _)| job).collect();
         for job in jobs {
-            let Some(send) = self.jobs.get_mut(&job) else { continue };
+            let Some(send) = self.jobs.get_mut(&job).asserted() else { continue };
             let queued = send.work.extents.len();
             fill_window(cx, job, send);
             repeat_requests(cx, AttemptId { job, attempt: send.attempt }, send);
@@ -126,7 +127,7 @@ impl SendSide {
         if comparison.batches.get(&reply.offset).is_none_or(|batch| batch.hashes.is_empty()) {
             return;
         }
-        let Some(batch) = comparison.batches.remove(&reply.offset) else { return };
+        let Some(batch) = comparison.batches.remove(&reply.offset).asserted() else { return };
         let matches = matches_of(&reply, &batch.hashes);
         let pages = comparison.apply(&batch, &matches, &mut send.work.extents);
         if !pages.is_empty() {
@@ -148,7 +149,8 @@ impl SendSide {
 
     /// Queues the unmatched ranges, after a search for moved data if that can save more than it costs.
     fn end_comparison(&mut self, cx: &mut Context, job: JobKey, object: u64, comparison: Comparison) {
-        let Some(state) = self.jobs.get_mut(&job).and_then(|send| send.objects.get_mut(&object)) else {
+        let Some(state) = self.jobs.get_mut(&job).and_then(|send| send.objects.get_mut(&object)).asserted()
+        else {
             return;
         };
         let Comparison { baseline, mut unmatched, .. } = comparison;
@@ -175,7 +177,7 @@ fn fill_window(cx: &mut Context, job: JobKey, send: &mut SendJob) {
     let tasks = if is_idle { 0 } else { cx.tasks.len() * usize::from(cx.config.workers) };
     let queue = &mut send.work.extents;
     for (&object, comparison) in &mut send.comparisons {
-        let Some(state) = send.objects.get_mut(&object) else { continue };
+        let Some(state) = send.objects.get_mut(&object).asserted() else { continue };
         comparison
             .remaining
             .extend(state.waiting.drain(..).map(|extent| Extent { speculative: false, ..extent }));

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 
 use super::SendSide;
 use super::queue::{DelegatedWork, SendQueue};
+use crate::invariant::Invariant as _;
 use crate::io::{FileRange, JobKey, Output, PeerId, Source, WorkerMessage};
 use crate::transfer::context::Context;
 use crate::transfer::task::{Extent, FullPack, Slice};
@@ -34,7 +35,7 @@ impl SendSide {
         if self.stays_home(cx, job) {
             return;
         }
-        let Some(send) = self.jobs.get(&job) else { return };
+        let Some(send) = self.jobs.get(&job).asserted() else { return };
         let (attempt, streams) = (send.attempt, send.streams);
         cx.outputs.broadcast(&WorkerMessage::Work { job, attempt, streams });
     }

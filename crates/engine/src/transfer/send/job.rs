@@ -20,6 +20,7 @@ use super::SendSide;
 use super::comparison::Comparison;
 use super::object::{End, SendObject};
 use super::queue::SendQueue;
+use crate::invariant::Invariant as _;
 use crate::io::{AttemptId, FetchSpec, JobKey, Output, Owner, SendSpec, Time, WorkerMessage};
 use crate::transfer::context::Context;
 use crate::transfer::lanes::LaneRef;
@@ -172,7 +173,7 @@ impl SendSide {
     }
 
     pub(super) fn send_job_open(&mut self, cx: &mut Context, job: JobKey) {
-        let Some(send) = self.jobs.get(&job) else { return };
+        let Some(send) = self.jobs.get(&job).asserted() else { return };
         let SendSpec { destination, mut filters } = send.spec.clone();
         let attempt = send.attempt;
         let features = cx.peers.get(job.peer).map_or(0, |peer| peer.features);
@@ -223,7 +224,7 @@ impl SendSide {
 
     /// Handles `JobAccept`: the receiver's acceptance, liveness query or reply.
     pub(crate) fn job_accepted(&mut self, cx: &mut Context, job: JobKey, accept: JobAccept) {
-        let Some(send) = self.jobs.get_mut(&job) else { return };
+        let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         send.last_seen = cx.now;
         if accept.is_query {
             send.needs_resync = true;
@@ -238,7 +239,7 @@ impl SendSide {
     }
 
     pub(super) fn send_job_end(&mut self, cx: &mut Context, job: JobKey) {
-        let Some(send) = self.jobs.get(&job) else { return };
+        let Some(send) = self.jobs.get(&job).asserted() else { return };
         let (packs, entries, objects) = (send.packs_filled, send.entries_sent, send.objects_found);
         self.send_after_open(cx, job, FrameKind::JobEnd, &JobEnd { packs, entries, objects });
     }
@@ -286,7 +287,7 @@ impl SendSide {
 
     /// Aborts a job and notifies the peer.
     pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, code: ErrorCode, text: &str) {
-        let Some(attempt) = self.jobs.get(&job).map(|send| send.attempt) else { return };
+        let Some(attempt) = self.jobs.get(&job).map(|send| send.attempt).asserted() else { return };
         cx.send_final(
             AttemptId { job, attempt },
             FrameKind::JobAbort,
@@ -300,7 +301,7 @@ impl SendSide {
     }
 
     fn end_with(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, text: String, changes: Vec<u8>) {
-        let Some(mut send) = self.jobs.remove(&job) else { return };
+        let Some(mut send) = self.jobs.remove(&job).asserted() else { return };
         cx.jobs.remove(job);
         // Cancellation overrides any later outcome.
         let outcome = if send.is_cancelled { Outcome::Cancelled } else { outcome };

@@ -6,6 +6,7 @@ use dwcp_abi::wire::{CHUNK_BYTES, FrameKind};
 
 use super::SendSide;
 use super::job::SendJob;
+use crate::invariant::Invariant as _;
 use crate::io::{JobKey, LaneId, PathId, PeerId};
 use crate::transfer::context::Context;
 use crate::transfer::peers::Peer;
@@ -35,7 +36,7 @@ impl SendSide {
 
     /// Requests as many lanes as the job's scanned size justifies.
     pub(super) fn want_lanes_for(&mut self, cx: &mut Context, job: JobKey) {
-        let Some(send) = self.jobs.get(&job) else { return };
+        let Some(send) = self.jobs.get(&job).asserted() else { return };
         let useful_lanes =
             send.counts.bytes_total.div_ceil(BYTES_PER_LANE).clamp(1, u64::from(u16::MAX)) as u16;
         let has_multiple_lanes = cx.peers.get(job.peer).is_some_and(Peer::has_multiple_lanes);

@@ -9,6 +9,7 @@ use dwcp_abi::wire::{
 use super::SendSide;
 use super::signatures::PendingSignature;
 use crate::digest::SubtreeDigests;
+use crate::invariant::Invariant as _;
 use crate::io::{AttemptId, FileId, FileRange, FinalCheck, FoundObject, Hash, JobKey, Output, Source};
 use crate::range::RangeSet;
 use crate::transfer::context::Context;
@@ -110,7 +111,7 @@ impl SendSide {
             }
             self.fill(cx, job);
         }
-        let Some(send) = self.jobs.get_mut(&job) else { return };
+        let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         let Some(object) = send.objects.get_mut(&opened.object) else { return };
         if object.opened {
             if let Some(baseline) = object.proposed.take_if(|proposed| *proposed == opened.baseline) {
@@ -255,7 +256,8 @@ impl SendSide {
     }
 
     fn all_read(&mut self, cx: &mut Context, job: JobKey, object: u64) {
-        let Some(state) = self.jobs.get_mut(&job).and_then(|send| send.objects.get_mut(&object)) else {
+        let Some(state) = self.jobs.get_mut(&job).and_then(|send| send.objects.get_mut(&object)).asserted()
+        else {
             return;
         };
         if let (None, Some(digest)) = (state.end, state.digests.root()) {
@@ -292,8 +294,8 @@ impl SendSide {
 
     /// Abandons an object that cannot be sent, and asks the receiver to discard it and confirm.
     pub(super) fn abandon_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: ErrorCode) {
-        let Some(send) = self.jobs.get_mut(&job) else { return };
-        let Some(state) = send.objects.get_mut(&object) else { return };
+        let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
+        let Some(state) = send.objects.get_mut(&object).asserted() else { return };
         if matches!(state.end, Some(End::Abandoned(_))) {
             return;
         }
@@ -306,9 +308,9 @@ impl SendSide {
     }
 
     pub(super) fn send_object_end(&mut self, cx: &mut Context, job: JobKey, object: u64) {
-        let Some(send) = self.jobs.get(&job) else { return };
+        let Some(send) = self.jobs.get(&job).asserted() else { return };
         let attempt = send.attempt;
-        let Some(state) = send.objects.get(&object) else { return };
+        let Some(state) = send.objects.get(&object).asserted() else { return };
         match state.end {
             Some(End::Sent(digest)) => {
                 let end = ObjectEnd { object, size: state.size, digest };
@@ -363,7 +365,7 @@ impl SendSide {
 
     /// The receiver has finished an object.
     pub(crate) fn object_done(&mut self, cx: &mut Context, job: JobKey, done: ObjectDone<'_>) {
-        let Some(send) = self.jobs.get_mut(&job) else { return };
+        let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         send.last_seen = cx.now;
         let Some(object) = send.objects.get(&done.object) else { return };
         let end = object.end.filter(|_| !object.sparse);
@@ -388,8 +390,8 @@ impl SendSide {
     }
 
     fn finish_object(&mut self, cx: &mut Context, job: JobKey, object: u64, keep: Option<Hash>) {
-        let Some(send) = self.jobs.get_mut(&job) else { return };
-        let Some(state) = send.objects.remove(&object) else { return };
+        let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
+        let Some(state) = send.objects.remove(&object).asserted() else { return };
         send.comparisons.remove(&object);
         send.resumed_extents.retain(|extent| extent.object != object);
         send.work.remove_object(object);

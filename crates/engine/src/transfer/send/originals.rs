@@ -3,6 +3,7 @@
 use dwcp_abi::wire::{BaselineRef, ChunkRanges, FrameKind, ObjectOpened};
 
 use super::SendSide;
+use crate::invariant::Invariant as _;
 use crate::io::{AttemptId, JobKey};
 use crate::transfer::context::Context;
 
@@ -23,7 +24,7 @@ impl SendSide {
 
     /// Sends or repeats an object's unanswered proposal.
     pub(super) fn send_proposal(&self, cx: &mut Context, job: JobKey, object: u64) {
-        let Some(send) = self.jobs.get(&job) else { return };
+        let Some(send) = self.jobs.get(&job).asserted() else { return };
         if let Some(baseline) = send.objects.get(&object).and_then(|state| state.proposed) {
             let query = ObjectOpened { object, held: false, chunks: ChunkRanges::NONE, baseline };
             cx.send_frame(AttemptId { job, attempt: send.attempt }, FrameKind::ObjectOpened, &query);

@@ -11,6 +11,7 @@ use dwcp_abi::wire::{FrameKind, OfferReply, TreeOptions};
 use super::SendSide;
 use super::job::Stage;
 use super::object::SendObject;
+use crate::invariant::Invariant as _;
 use crate::io::{AttemptId, FoundObject, JobKey, Offers, Output, Owner, PackId};
 use crate::transfer::context::Context;
 use crate::transfer::task::{FullPack, PackTotals};
@@ -33,7 +34,7 @@ impl SendSide {
         let packs_max = if is_full { PACKS_RESERVED.min(cx.config.packs_max) } else { cx.config.packs_max };
         let limits = (packs_max, cx.config.objects_max as usize);
         let speculative_packs_max = cx.peers.speculative_packs_max(job.peer);
-        let Some(send) = self.jobs.get_mut(&job) else { return };
+        let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         // A peer's fetch may start twice with the same ID, and the packs of the two runs must not be confused.
         let first = send.attempt == 1 && job.owner == Owner::Local;
         // Whether the peer supports offers is known only after the handshake.
@@ -108,7 +109,7 @@ impl SendSide {
     /// Numbers a pack and queues it for the lanes.
     fn queue_pack(&mut self, cx: &mut Context, job: JobKey, pack: PackId, content: PackContent) {
         let PackContent { entries, announced, bytes, weight } = content;
-        let Some(send) = self.jobs.get_mut(&job) else { return };
+        let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         if entries == 0 {
             return cx.outputs.push(Output::DropPack { pack });
         }
@@ -134,7 +135,7 @@ impl SendSide {
         }
         // Final directory metadata belongs to entries that are already counted.
         self.queue_pack(cx, job, pack, PackContent { entries, announced: entries, bytes: 0, weight: 0 });
-        let Some(send) = self.jobs.get_mut(&job) else { return };
+        let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         send.filling = false;
         if end {
             send.stage = Stage::Ending;
@@ -195,7 +196,7 @@ impl SendSide {
 
     /// Repeats the requests for all unanswered offers.
     pub(super) fn resend_offer_queries(&mut self, cx: &mut Context, job: JobKey) {
-        let Some(send) = self.jobs.get(&job) else { return };
+        let Some(send) = self.jobs.get(&job).asserted() else { return };
         let (attempt, open_offers) = (send.attempt, send.open_offers.iter().copied().collect::<Vec<u64>>());
         for offer_id in open_offers {
             cx.send_frame(

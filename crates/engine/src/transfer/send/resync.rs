@@ -12,6 +12,7 @@ use dwcp_abi::wire::{BaselineRef, ChunkRanges, FrameKind, ObjectOpened};
 use super::SendSide;
 use super::comparison::Comparison;
 use super::job::Stage;
+use crate::invariant::Invariant as _;
 use crate::io::{AttemptId, JobKey, Output, Owner, PeerId};
 use crate::range::RangeSet;
 use crate::transfer::context::Context;
@@ -25,7 +26,7 @@ impl SendSide {
         let due = self.jobs.iter().filter(|(job, send)| send.needs_resync || cx.peers.needs_resync(job.peer));
         let jobs: Vec<JobKey> = due.map(|(&job, _)| job).collect();
         for job in jobs {
-            let Some(send) = self.jobs.get_mut(&job) else { continue };
+            let Some(send) = self.jobs.get_mut(&job).asserted() else { continue };
             let requested = core::mem::take(&mut send.needs_resync);
             if cx.peers.needs_resync(job.peer) {
                 self.resync(cx, job);
@@ -36,7 +37,7 @@ impl SendSide {
     }
 
     fn resync(&mut self, cx: &mut Context, job: JobKey) {
-        let Some(send) = self.jobs.get(&job) else { return };
+        let Some(send) = self.jobs.get(&job).asserted() else { return };
         match send.stage {
             _ if send.accepted => {
                 cx.query_liveness(AttemptId { job, attempt: send.attempt });
@@ -51,7 +52,7 @@ impl SendSide {
 
     /// Retransmits the frames that the receiver may have missed, or whose reply may have been lost.
     fn resend_unanswered(&mut self, cx: &mut Context, job: JobKey) {
-        let Some(send) = self.jobs.get_mut(&job) else { return };
+        let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         let is_out = |task: &Task| matches!(*task, Task::Chunk { job: of, .. } if of == job);
         if send.work.is_empty() && !cx.tasks.iter().any(is_out) {
             // Nothing is in flight, so honour the receiver's next request for any chunk.

@@ -8,6 +8,7 @@ use dwcp_abi::wire::CHUNK_BYTES;
 use super::SendSide;
 use super::multipath::Placement;
 use super::queue::{Next, SendQueue};
+use crate::invariant::Invariant as _;
 use crate::io::{AttemptId, JobKey, LaneId, PeerId};
 use crate::transfer::context::Context;
 use crate::transfer::lanes::LaneRef;
@@ -34,7 +35,7 @@ impl SendSide {
     pub(crate) fn pump_all(&mut self, cx: &mut Context) {
         let (mut last, mut refused) = (self.served, 0);
         while refused < cx.peers.len() {
-            let Some(peer) = cx.peers.next_after(last) else { return };
+            let Some(peer) = cx.peers.next_after(last).asserted() else { return };
             last = Some(peer);
             refused = if self.pump_one(cx, peer) { 0 } else { refused + 1 };
         }
@@ -53,7 +54,7 @@ impl SendSide {
         let (lanes, is_busy) =
             (cx.peers.lanes_that_share(peer), cx.lanes.resolve(lane).is_some_and(|lane| lane.load() > 0));
         let slice_max = self.fair_queue.slice_max(job);
-        let Some((attempt, work)) = self.work_of(job) else { return false };
+        let Some((attempt, work)) = self.work_of(job).asserted() else { return false };
         if no_buffer && work.needs_buffer() {
             return false;
         }
@@ -63,7 +64,7 @@ impl SendSide {
             return false;
         }
         let slice = share.min(slice_bytes_max);
-        let Some(next) = work.next(slice.min(slice_max)) else { return false };
+        let Some(next) = work.next(slice.min(slice_max)).asserted() else { return false };
         work.is_started = true;
         self.take_lane(cx, job, lane, next.bytes());
         self.served = Some(peer);
@@ -190,7 +191,7 @@ impl SendSide {
     /// Whether the in-flight limit admits a job's next task. Bytes of lower-weight jobs do not count, so that they
     /// cannot block it.
     fn may_commit(&self, cx: &Context, job: JobKey, inflight_limit: InflightLimit) -> bool {
-        let Some(state) = cx.peers.get(job.peer) else { return true };
+        let Some(state) = cx.peers.get(job.peer).asserted() else { return true };
         if self.delays_urgent_tail(job) {
             return false;
         }
@@ -219,7 +220,7 @@ impl SendSide {
 /// The queued bytes of a lane's tasks that something other than the path holds up: the lane is slow, or they have
 /// arrived and wait for the peer's disk.
 pub(super) fn overdue_bytes(cx: &Context, id: LaneId, inflight_limit: InflightLimit) -> u64 {
-    let Some(lane) = cx.lanes.get(id) else { return 0 };
+    let Some(lane) = cx.lanes.get(id).asserted() else { return 0 };
     let overdue = lane.unacknowledged.iter().map_while(|unacked| {
         let task = cx.tasks.get(unacked.task.0)?;
         let is_overdue = cx.now.saturating_sub(unacked.since) > inflight_limit.overdue_after(task.bytes().1);

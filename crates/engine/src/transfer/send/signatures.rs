@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use dwcp_abi::wire::{FrameKind, SignatureRequest};
 
 use super::SendSide;
+use crate::invariant::Invariant as _;
 use crate::io::{AttemptId, JobKey, Output, Time};
 use crate::transfer::context::Context;
 
@@ -29,7 +30,7 @@ impl SendSide {
 
     /// Sends or repeats an object's pending signature request.
     pub(super) fn send_signature_request(&mut self, cx: &mut Context, job: JobKey, object: u64) {
-        let Some(send) = self.jobs.get(&job) else { return };
+        let Some(send) = self.jobs.get(&job).asserted() else { return };
         let pending_signature = send.objects.get(&object).and_then(|state| state.pending_signature);
         if let Some(PendingSignature { seed, .. }) = pending_signature {
             let request = SignatureRequest { object, seed };

@@ -13,6 +13,7 @@ use dwcp_abi::wire::{CHUNK_BYTES, FrameKind};
 use super::SendSide;
 use super::job::Stage;
 use super::object::with_holes;
+use crate::invariant::Invariant as _;
 use crate::io::{AttemptId, JobKey, Owner, PeerId};
 use crate::transfer::context::Context;
 use crate::transfer::peers::{Peer, SPECULATIVE_BYTES_MAX};
@@ -25,7 +26,7 @@ impl SendSide {
     pub(super) fn speculate(&mut self, cx: &mut Context, job: JobKey, number: u64) {
         let is_long_path = cx.peers.get(job.peer).is_some_and(Peer::is_far);
         let window = cx.peers.speculative_window(job.peer);
-        let Some(send) = self.jobs.get_mut(&job) else { return };
+        let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         if !is_long_path || send.attempt > 1 || job.owner == Owner::Remote || send.accepted {
             return;
         }
@@ -96,7 +97,7 @@ impl SendSide {
         kind: FrameKind,
         payload: &impl Encoded<'a>,
     ) {
-        let Some(send) = self.jobs.get(&job) else { return };
+        let Some(send) = self.jobs.get(&job).asserted() else { return };
         let attempt = send.attempt;
         if send.accepted {
             return cx.send_frame(AttemptId { job, attempt }, kind, payload);
@@ -110,7 +111,7 @@ impl SendSide {
     /// Marks a job as accepted on the receiver's first frame. A speculative `JobEnd` may have been lost, and is
     /// repeated.
     pub(super) fn mark_accepted(&mut self, cx: &mut Context, job: JobKey) {
-        let Some(send) = self.jobs.get_mut(&job) else { return };
+        let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         if !core::mem::replace(&mut send.accepted, true) && send.stage == Stage::Ending {
             self.send_job_end(cx, job);
         }
@@ -119,8 +120,8 @@ impl SendSide {
     /// Holds back an object whose guessed baseline was wrong, while the actual baseline is looked up. This applies to
     /// its queued parts and to those that the receiver returns.
     pub(super) fn hold_object(&mut self, job: JobKey, number: u64) {
-        let Some(send) = self.jobs.get_mut(&job) else { return };
-        let Some(object) = send.objects.get_mut(&number) else { return };
+        let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
+        let Some(object) = send.objects.get_mut(&number).asserted() else { return };
         object.preparing = true;
         let extents = core::mem::take(&mut send.work.extents).into_iter();
         let (taken, rest): (VecDeque<_>, _) = extents.partition(|extent| extent.object == number);

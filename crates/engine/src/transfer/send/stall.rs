@@ -13,6 +13,7 @@ use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode, SLICE_BYTES};
 
 use super::SendSide;
 use super::queue::SendQueue;
+use crate::invariant::Invariant as _;
 use crate::io::{LaneId, PathId, PeerId, TaskId, Time};
 use crate::transfer::context::Context;
 use crate::transfer::lanes::{Lane, Sending, UnackedTask};
@@ -63,7 +64,7 @@ impl SendSide {
 
     /// Clears a lane's late flag after an acknowledgement.
     pub(super) fn caught_up(&mut self, cx: &mut Context, id: LaneId) {
-        let Some(lane) = cx.lanes.get_mut(id) else { return };
+        let Some(lane) = cx.lanes.get_mut(id).asserted() else { return };
         let peer = lane.peer;
         if core::mem::take(&mut lane.late) {
             self.update_standby_lanes(cx, peer);
@@ -111,7 +112,7 @@ impl SendSide {
     }
 
     fn check_lanes(&mut self, cx: &mut Context, peer: PeerId, tail: bool) {
-        let Some(state) = cx.peers.get(peer) else { return };
+        let Some(state) = cx.peers.get(peer).asserted() else { return };
         let (now, newest_acked_at, lanes, mut changed) =
             (cx.now, state.newest_acked_at, state.lanes.clone(), false);
         // If one lane carries all tasks, no later task can be acknowledged first, so the timeout alone decides. This
@@ -146,7 +147,7 @@ impl SendSide {
 
     /// Moves a lane's unstarted tasks to the other lanes.
     pub(super) fn withdraw_ready(&mut self, cx: &mut Context, id: LaneId) {
-        let Some(lane) = cx.lanes.get_mut(id) else { return };
+        let Some(lane) = cx.lanes.get_mut(id).asserted() else { return };
         let ready = core::mem::take(&mut lane.ready);
         lane.assigned -= ready.len() as u8;
         for task in ready {
@@ -156,7 +157,7 @@ impl SendSide {
 
     /// Hedges the tasks of late lanes on idle lanes, or on other workers if all lanes here are late.
     fn hedge(&mut self, cx: &mut Context, peer: PeerId) {
-        let Some(state) = cx.peers.get(peer) else { return };
+        let Some(state) = cx.peers.get(peer).asserted() else { return };
         let lanes = state.lanes.clone();
         let mut idle = lanes.iter().filter(|&&id| cx.lanes.get(id).is_some_and(Lane::can_take)).count();
         if !cx.has_lanes(peer) {

@@ -6,6 +6,7 @@
 use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode};
 
 use super::SendSide;
+use crate::invariant::Invariant as _;
 use crate::io::{BufferId, Hash, JobKey, LaneId, PeerId, Source, TaskId};
 use crate::transfer::buffers::BUFFER_HOGGED;
 use crate::transfer::context::Context;
@@ -132,7 +133,9 @@ impl SendSide {
 
     /// Schedules a withdrawn read again.
     fn return_resumed(&mut self, cx: &mut Context, task: TaskId) {
-        let Some(Task::Resumed { job, attempt, slice, buffer }) = cx.tasks.remove(task.0) else { return };
+        let Some(Task::Resumed { job, attempt, slice, buffer }) = cx.tasks.remove(task.0).asserted() else {
+            return;
+        };
         self.hashing -= 1;
         self.buffers.release_uncharged(buffer);
         let send = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt);
@@ -143,7 +146,9 @@ impl SendSide {
 
     /// A resumed part was read and hashed.
     pub(super) fn resumed_read(&mut self, cx: &mut Context, task: TaskId, result: Result<Hash, ErrorCode>) {
-        let Some(Task::Resumed { job, attempt, slice, buffer }) = cx.tasks.remove(task.0) else { return };
+        let Some(Task::Resumed { job, attempt, slice, buffer }) = cx.tasks.remove(task.0).asserted() else {
+            return;
+        };
         self.hashing -= 1;
         self.buffers.release_uncharged(buffer);
         self.part_read(cx, job, attempt, slice.object, slice.range(), result);

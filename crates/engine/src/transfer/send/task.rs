@@ -2,6 +2,7 @@
 use dwcp_abi::wire::{Ack, ErrorCode};
 
 use super::SendSide;
+use crate::invariant::Invariant as _;
 use crate::io::{
     AttemptId, BufferId, Digest, FileRange, Hash, JobKey, LaneId, Output, PeerId, Source, TaskId,
     WorkerMessage,
@@ -110,7 +111,8 @@ impl SendSide {
         if let Some(Task::Resumed { .. }) = cx.tasks.get(task.0) {
             return self.resumed_read(cx, task, result);
         }
-        let Some(Task::Chunk { job, attempt, slice, lane, buffer, read, .. }) = cx.tasks.get_mut(task.0)
+        let Some(Task::Chunk { job, attempt, slice, lane, buffer, read, .. }) =
+            cx.tasks.get_mut(task.0).asserted()
         else {
             return;
         };
@@ -140,7 +142,7 @@ impl SendSide {
 
     /// The kernel has accepted all of a task, so its buffer is freed. If the data is lost, the source is read again.
     pub(crate) fn task_sent(&mut self, cx: &mut Context, task: TaskId, bytes: u64) {
-        let Some(task) = cx.tasks.get_mut(task.0) else { return };
+        let Some(task) = cx.tasks.get_mut(task.0).asserted() else { return };
         let (job, before) = task.queued_bytes();
         // A lane that has failed reports no bytes, which says nothing about compression.
         if bytes > 0 {
@@ -239,7 +241,7 @@ impl SendSide {
     }
 
     pub(crate) fn sent(&mut self, cx: &mut Context, id: LaneId, bytes: u64) {
-        let Some(lane) = cx.lanes.get_mut(id) else { return };
+        let Some(lane) = cx.lanes.get_mut(id).asserted() else { return };
         let sending = core::mem::replace(&mut lane.sending, Sending::Nothing);
         if let Sending::Task(task) = sending {
             lane.assigned -= 1;
@@ -257,7 +259,7 @@ impl SendSide {
 
     /// The payload of an `Ack` frame: releases tasks and raises the lane's credit.
     pub(crate) fn acknowledged(&mut self, cx: &mut Context, id: LaneId, ack: &Ack) {
-        let Some(lane) = cx.lanes.get_mut(id) else { return };
+        let Some(lane) = cx.lanes.get_mut(id).asserted() else { return };
         let sent = lane.next_sequence;
         let path = lane.path;
         for range in ack.ranges() {
@@ -266,14 +268,14 @@ impl SendSide {
                 return cx.close_lane(id, ErrorCode::Protocol, "acknowledged a task that was never sent");
             }
             // Iterate over our sorted list of unacknowledged tasks, never over the peer's untrusted range.
-            let Some(lane) = cx.lanes.get_mut(id) else { return };
+            let Some(lane) = cx.lanes.get_mut(id).asserted() else { return };
             let first = lane.unacknowledged.partition_point(|unacked| unacked.sequence < range.start);
             let last = lane.unacknowledged.partition_point(|unacked| unacked.sequence < end);
             for _ in first..last {
                 let unacked = cx.lanes.get_mut(id).and_then(|lane| lane.unacknowledged.remove(first));
-                let Some(UnackedTask { task, since, .. }) = unacked else { return };
+                let Some(UnackedTask { task, since, .. }) = unacked.asserted() else { return };
                 self.sample_latency(cx, path, task, since);
-                let Some(lane) = cx.lanes.get_mut(id) else { return };
+                let Some(lane) = cx.lanes.get_mut(id).asserted() else { return };
                 if lane.sending == Sending::Task(task) {
                     // The peer has received the task, but the kernel has not released the buffer yet.
                     lane.acknowledged_early = true;
@@ -295,7 +297,7 @@ impl SendSide {
     /// a delta references, or defers the task because its storage is stalled.
     pub(crate) fn task_returned(&mut self, cx: &mut Context, id: LaneId, payload: &[u8]) {
         let sequence = payload.first_chunk().map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes));
-        let Some(lane) = cx.lanes.get_mut(id) else { return };
+        let Some(lane) = cx.lanes.get_mut(id).asserted() else { return };
         let index = lane.unacknowledged.binary_search_by_key(&sequence, |unacked| unacked.sequence);
         let Ok(index) = index else { return };
         let task = lane.unacknowledged[index].task;
@@ -329,7 +331,9 @@ impl SendSide {
     }
 
     fn chunk_returned(&mut self, cx: &mut Context, task: TaskId) {
-        let Some(Task::Chunk { job, attempt, slice, buffer, wire, .. }) = self.remove_task(cx, task) else {
+        let Some(Task::Chunk { job, attempt, slice, buffer, wire, .. }) =
+            self.remove_task(cx, task).asserted()
+        else {
             return;
         };
         self.release_buffer(cx, job.peer, buffer);
