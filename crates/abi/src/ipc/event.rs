@@ -267,6 +267,7 @@ records! {
     }
 
     /// A job's progress counters.
+    #[derive(Default)]
     pub struct Counts {
         /// Files, directories, links that are complete at the receiver.
         pub entries_done: u64,

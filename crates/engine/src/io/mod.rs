@@ -3,6 +3,7 @@
 mod comparison;
 mod input;
 mod output;
+mod work;
 mod worker_message;
 
 use alloc::vec::Vec;
@@ -12,6 +13,7 @@ use dwcp_abi::wire::{BaselineRef, ErrorCode};
 pub use comparison::{ComparedSegment, SegmentHashes, SegmentRange, SegmentTag, UnchangedPages};
 pub use input::{Input, MissingInput};
 pub use output::Output;
+pub(crate) use work::{Extent, FullPack, ObjectRange, PackTotals, Slice, floor_power_of_two};
 pub use worker_message::WorkerMessage;
 
 /// Nanoseconds of a monotonic clock.
@@ -115,20 +117,6 @@ impl JobKey {
 pub(crate) struct AttemptId {
     pub(crate) job: JobKey,
     pub(crate) attempt: u32,
-}
-
-/// A range of bytes in a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FileRange {
-    pub(crate) offset: u64,
-    pub(crate) length: u64,
-}
-
-impl FileRange {
-    /// The offset after the last byte. It saturates, because a peer may have chosen the range.
-    pub(crate) fn end(self) -> u64 {
-        self.offset.saturating_add(self.length)
-    }
 }
 
 /// Which end of a lane this node is.

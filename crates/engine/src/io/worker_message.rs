@@ -3,7 +3,9 @@ use alloc::{string::String, vec::Vec};
 
 use dwcp_abi::wire::{ErrorCode, FrameHeader, JobShare, PackHead};
 
-use super::{FileId, Hash, JobKey, OpenedObject, PackId, PeerId, Source};
+use super::{
+    Digest, Extent, FileId, FullPack, Hash, JobKey, ObjectRange, OpenedObject, PackTotals, PeerId, Source,
+};
 
 /// A message between workers. A job's state lives on its home worker, `id % workers`. The other workers, called
 /// carriers, transfer chunks for it on their lanes.
@@ -28,83 +30,43 @@ pub enum WorkerMessage {
     /// From a carrier: idle lanes request work.
     RequestWork { job: JobKey, attempt: u32 },
     /// From the home: send this part.
-    Part {
-        job: JobKey,
-        attempt: u32,
-        /// The part must not be split into slices smaller than a chunk.
-        whole: bool,
-        /// The part is speculative: the receiver may not have opened its target yet.
-        speculative: bool,
-        /// The object has a sparse digest.
-        sparse: bool,
-        object: u64,
-        file: FileId,
-        size: u64,
-        start: u64,
-        end: u64,
-        source: Source,
-    },
+    Part { job: JobKey, attempt: u32, extent: Extent },
     /// From the home: send this pack.
-    Pack { job: JobKey, attempt: u32, pack: PackId, number: u64, entries: u64, bytes: u64, weight: u64 },
+    Pack { job: JobKey, attempt: u32, pack: FullPack },
     /// From the home: no work is left. `Work` follows when there is more.
     NoWork { job: JobKey, attempt: u32 },
     /// From a carrier: the part was read and is being sent.
-    PartRead {
-        job: JobKey,
-        attempt: u32,
-        object: u64,
-        offset: u64,
-        length: u64,
-        result: Result<Hash, ErrorCode>,
-    },
+    PartRead { part: ObjectRange, result: Result<Hash, ErrorCode> },
     /// From a carrier: the part was acknowledged. It took `wire` bytes on the wire.
-    PartDone { job: JobKey, attempt: u32, object: u64, length: u64, wire: u64 },
+    PartDone { part: ObjectRange, wire: u64 },
     /// From a carrier: the pack was acknowledged. It took `wire` bytes on the wire.
-    PackDone { job: JobKey, attempt: u32, entries: u64, bytes: u64, wire: u64 },
+    PackDone { job: JobKey, attempt: u32, pack: FullPack, wire: u64 },
     /// From a carrier: `wire` bytes were wasted and must be retransmitted.
     Resent { job: JobKey, attempt: u32, wire: u64 },
     /// From a carrier whose lanes failed: returns a part to the home.
-    PartReturned { job: JobKey, attempt: u32, object: u64, offset: u64, length: u64, source: Source },
+    PartReturned { part: ObjectRange, source: Source },
     /// From a carrier whose lanes failed: returns a pack to the home.
-    PackReturned {
-        job: JobKey,
-        attempt: u32,
-        pack: PackId,
-        number: u64,
-        entries: u64,
-        bytes: u64,
-        weight: u64,
-    },
+    PackReturned { job: JobKey, attempt: u32, pack: FullPack },
     /// From the home: the job has ended.
     JobEnded { job: JobKey },
 
     /// From the receiving home: write chunks of this object to this file.
-    Object { job: JobKey, attempt: u32, object: u64, file: FileId, size: u64, sparse: bool },
+    Object { job: JobKey, attempt: u32, object: u64, file: FileId, digest: Digest },
     /// From the receiving home: accept no more chunks of this object.
     ObjectClosed { job: JobKey, attempt: u32, object: u64 },
     /// The worker that sends this message has no more writes of the object in flight.
     ObjectDrained { job: JobKey, attempt: u32, object: u64 },
     /// From the worker that received a chunk: the result of writing it. It took `wire` bytes on the wire.
-    Written {
-        job: JobKey,
-        attempt: u32,
-        object: u64,
-        offset: u64,
-        length: u64,
-        wire: u64,
-        result: Result<Hash, (ErrorCode, String)>,
-    },
+    Written { part: ObjectRange, wire: u64, result: Result<Hash, (ErrorCode, String)> },
     /// From the worker that received a chunk: it could not be decoded.
-    DecodeFailed { job: JobKey, attempt: u32, object: u64, offset: u64, length: u64 },
+    DecodeFailed { part: ObjectRange },
     /// From the worker that received a pack: it is unpacked. It took `wire` bytes on the wire.
     Unpacked {
         job: JobKey,
         head: PackHead,
         wire: u64,
-        entries: u64,
-        bytes: u64,
+        totals: PackTotals,
         opened: Vec<OpenedObject>,
-        failures: u64,
         fatal: Option<(ErrorCode, String)>,
     },
 }

@@ -33,13 +33,15 @@ use alloc::vec::Vec;
 use dwcp_abi::wire::{ErrorCode, FrameHeader};
 
 use crate::counters::ErrorCounters;
-use crate::io::{BufferId, FetchSpec, FileId, Input, JobKey, LaneId, Output, Owner, PeerId, SendSpec, Time};
+use crate::io::{
+    BufferId, FetchSpec, FileId, Input, JobKey, LaneId, Output, Owner, PackTotals, PeerId, SendSpec, Time,
+};
 pub use config::Config;
 use context::Context;
 use receive::ReceiveSide;
 use send::SendSide;
 pub use send::{BURST_BYTES_PER_S, JobWait, LONG_RTT_NS, LaneWait};
-use task::{PackTotals, UnpackResult};
+use task::UnpackResult;
 
 /// The transfer state machine of one worker.
 #[derive(Debug)]

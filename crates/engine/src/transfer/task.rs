@@ -1,24 +1,16 @@
-//! Tasks in flight, and the parts of objects and the packs that they carry.
+//! Tasks in flight.
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode, HOLE_BYTES_MAX, PackHead, SLICE_BYTES};
+use dwcp_abi::wire::{ErrorCode, PackHead, SLICE_BYTES};
 
 use super::lanes::LaneRef;
-use crate::io::{BufferId, FileId, FileRange, JobKey, OpenedObject, PackId, Source};
+use crate::io::{BufferId, FullPack, JobKey, ObjectRange, OpenedObject, PackTotals, Slice};
 
 /// The lane and sequence number of a received task.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Origin {
     pub(super) lane: LaneRef,
     pub(super) sequence: u64,
-}
-
-/// The totals of a pack's entries.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct PackTotals {
-    pub(super) entries: u64,
-    pub(super) bytes: u64,
-    pub(super) failures: u64,
 }
 
 /// The result of unpacking a pack.
@@ -61,11 +53,7 @@ pub(super) enum Task {
         wire: u64,
     },
     Write {
-        job: JobKey,
-        attempt: u32,
-        object: u64,
-        offset: u64,
-        length: u64,
+        part: ObjectRange,
         from: Origin,
         buffer: BufferId,
         wire: u64,
@@ -85,7 +73,8 @@ impl Task {
         match self {
             Self::Chunk { job, slice, .. } => (*job, slice.bytes()),
             Self::Pack { job, pack, .. } => (*job, pack.weight),
-            Self::Resumed { job, .. } | Self::Write { job, .. } | Self::Unpack { job, .. } => (*job, 0),
+            Self::Write { part, .. } => (part.job, 0),
+            Self::Resumed { job, .. } | Self::Unpack { job, .. } => (*job, 0),
         }
     }
 
@@ -120,107 +109,4 @@ impl Task {
             _ => self.bytes(),
         }
     }
-}
-
-/// A part of an object that has not been split into slices yet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Extent {
-    pub(super) whole: bool,
-    pub(super) speculative: bool,
-    pub(super) sparse: bool,
-    pub(super) object: u64,
-    pub(super) file: FileId,
-    pub(super) size: u64,
-    pub(super) start: u64,
-    pub(super) end: u64,
-    pub(super) source: Source,
-}
-
-impl Extent {
-    /// Splits off the first slice: a complete subtree of the object's digest, of at most `bytes_max` bytes (a power of
-    /// two). A hole in a sparse object is split only if it is too long for one task.
-    pub(super) fn cut(&mut self, bytes_max: u64) -> Slice {
-        let aligned = if self.start == 0 { u64::MAX } else { 1 << self.start.trailing_zeros() };
-        let most = aligned.min(if self.whole { u64::from(CHUNK_BYTES) } else { bytes_max });
-        let left = self.end - self.start;
-        let is_last = self.end == self.size;
-        let is_long_hole = self.sparse && self.source == Source::Hole;
-        let length = if is_long_hole {
-            left.min(u64::from(HOLE_BYTES_MAX))
-        } else if left >= most {
-            most
-        } else if is_last {
-            left
-        } else {
-            floor_power_of_two(left)
-        };
-        let end = self.start + length;
-        let slice = Slice {
-            whole: self.whole,
-            speculative: self.speculative,
-            sparse: self.sparse,
-            object: self.object,
-            file: self.file,
-            size: self.size,
-            offset: self.start,
-            length: end - self.start,
-            source: self.source,
-        };
-        self.start = end;
-        slice
-    }
-}
-
-/// The part of an object that one task carries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Slice {
-    /// The object is not split into slices smaller than a chunk.
-    pub(super) whole: bool,
-    /// The slice is speculative: the receiver may not have opened its target yet.
-    pub(super) speculative: bool,
-    /// The object has a sparse digest.
-    pub(super) sparse: bool,
-    pub(super) object: u64,
-    pub(super) file: FileId,
-    pub(super) size: u64,
-    pub(super) offset: u64,
-    pub(super) length: u64,
-    pub(super) source: Source,
-}
-
-impl Slice {
-    pub(super) fn range(&self) -> FileRange {
-        FileRange { offset: self.offset, length: self.length }
-    }
-
-    /// The estimated size on the wire.
-    pub(super) fn bytes(&self) -> u64 {
-        match self.source {
-            Source::File => self.length,
-            Source::Hole => 0,
-        }
-    }
-}
-
-impl From<Slice> for Extent {
-    fn from(slice: Slice) -> Self {
-        let Slice { whole, speculative, sparse, object, file, size, offset: start, length, source } = slice;
-        Self { whole, speculative, sparse, object, file, size, start, end: start + length, source }
-    }
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) struct FullPack {
-    pub(super) pack: PackId,
-    pub(super) number: u64,
-    /// Entries that are complete once the pack is unpacked: all but announced objects.
-    pub(super) entries: u64,
-    /// The total size of the pack's files.
-    pub(super) bytes: u64,
-    /// The pack's own size as far as it is known: an upper bound of its size on the wire.
-    pub(super) weight: u64,
-}
-
-pub(super) fn floor_power_of_two(value: u64) -> u64 {
-    value.checked_ilog2().map_or(0, |exponent| 1 << exponent)
 }

@@ -3,8 +3,8 @@
 use super::Engine;
 use super::lane_events::LaneReport;
 use super::receive::chunks::Target;
-use super::task::{Extent, FullPack, PackTotals, UnpackResult};
-use crate::io::{AttemptId, Digest, FileRange, WorkerMessage};
+use super::task::UnpackResult;
+use crate::io::{AttemptId, WorkerMessage};
 
 impl Engine {
     pub(super) fn handle_worker_message(&mut self, worker: u16, message: WorkerMessage) {
@@ -24,52 +24,23 @@ impl Engine {
             WorkerMessage::Work { job, attempt, streams } => send.work_announced(cx, job, attempt, streams),
             WorkerMessage::Share { job, share } => send.apply_home_share(cx, job, share),
             WorkerMessage::RequestWork { job, attempt } => send.delegate(cx, worker, job, attempt),
-            WorkerMessage::Part {
-                job,
-                attempt,
-                whole,
-                speculative,
-                sparse,
-                object,
-                file,
-                size,
-                start,
-                end,
-                source,
-            } => {
-                let extent = Extent { whole, speculative, sparse, object, file, size, start, end, source };
-                send.part_delegated(cx, job, attempt, extent);
-            }
-            WorkerMessage::Pack { job, attempt, pack, number, entries, bytes, weight } => {
-                send.pack_delegated(cx, job, attempt, FullPack { pack, number, entries, bytes, weight });
-            }
+            WorkerMessage::Part { job, attempt, extent } => send.part_delegated(cx, job, attempt, extent),
+            WorkerMessage::Pack { job, attempt, pack } => send.pack_delegated(cx, job, attempt, pack),
             WorkerMessage::NoWork { job, attempt } => send.no_work_left(job, attempt),
-            WorkerMessage::PartRead { job, attempt, object, offset, length, result } => {
-                send.part_read(cx, job, attempt, object, FileRange { offset, length }, result);
-            }
-            WorkerMessage::PartDone { job, attempt, object, length, wire } => {
-                send.part_done(cx, job, attempt, object, length, wire);
-            }
-            WorkerMessage::PackDone { job, attempt, entries, bytes, wire } => {
-                send.pack_counted(cx, AttemptId { job, attempt }, entries, bytes, wire);
+            WorkerMessage::PartRead { part, result } => send.part_read(cx, part, result),
+            WorkerMessage::PartDone { part, wire } => send.part_done(cx, part, wire),
+            WorkerMessage::PackDone { job, attempt, pack, wire } => {
+                send.pack_counted(cx, AttemptId { job, attempt }, pack, wire)
             }
             WorkerMessage::Resent { job, attempt, wire } => send.count_resent(job, attempt, wire),
-            WorkerMessage::PartReturned { job, attempt, object, offset, length, source } => {
-                send.part_returned(cx, job, attempt, object, FileRange { offset, length }, source);
-            }
-            WorkerMessage::PackReturned { job, attempt, pack, number, entries, bytes, weight } => {
-                send.return_pack(cx, job, attempt, FullPack { pack, number, entries, bytes, weight });
-            }
+            WorkerMessage::PartReturned { part, source } => send.part_returned(cx, part, source),
+            WorkerMessage::PackReturned { job, attempt, pack } => send.return_pack(cx, job, attempt, pack),
             WorkerMessage::JobEnded { job } => {
                 send.drop_delegated(cx, job);
                 receive.forget_job(cx, job);
             }
-            WorkerMessage::Object { job, attempt, object, file, size, sparse } => {
-                receive.open_target(
-                    job,
-                    object,
-                    Target::new(attempt, file, Digest { object_size: size, is_sparse: sparse }),
-                );
+            WorkerMessage::Object { job, attempt, object, file, digest } => {
+                receive.open_target(job, object, Target::new(attempt, file, digest));
                 receive.resume_lanes(cx, job);
             }
             WorkerMessage::ObjectClosed { job, attempt, object } => {
@@ -79,23 +50,13 @@ impl Engine {
             WorkerMessage::ObjectDrained { job, attempt, object } => {
                 receive.object_drained(cx, job, attempt, object)
             }
-            WorkerMessage::Written { job, attempt, object, offset, length, wire, result } => match result {
-                Ok(hash) => receive.chunk_written(
-                    cx,
-                    AttemptId { job, attempt },
-                    object,
-                    FileRange { offset, length },
-                    wire,
-                    hash,
-                ),
-                Err((code, text)) => receive.write_failed(cx, job, attempt, object, code, &text),
+            WorkerMessage::Written { part, wire, result } => match result {
+                Ok(hash) => receive.chunk_written(cx, part, wire, hash),
+                Err((code, text)) => receive.write_failed(cx, part, code, &text),
             },
-            WorkerMessage::DecodeFailed { job, attempt, object, offset, length } => {
-                receive.chunk_undecodable(cx, job, attempt, object, FileRange { offset, length });
-            }
-            WorkerMessage::Unpacked { job, head, wire, entries, bytes, opened, failures, fatal } => {
+            WorkerMessage::DecodeFailed { part } => receive.chunk_undecodable(cx, part),
+            WorkerMessage::Unpacked { job, head, wire, totals, opened, fatal } => {
                 let fatal = fatal.as_ref().map(|(code, text)| (*code, text.as_str()));
-                let totals = PackTotals { entries, bytes, failures };
                 receive.pack_unpacked(cx, job, head, wire, UnpackResult { totals, opened, fatal });
             }
         }

@@ -9,6 +9,7 @@ use super::Context;
 use super::transmit::OUTBOX_BYTES_FREE;
 use crate::io::{AttemptId, JobKey, LaneId, Owner, PeerId, Time, WorkerMessage};
 use crate::transfer::lanes::{Lane, LaneRef, Sending, TAIL_PINGS};
+use crate::transfer::outcome::bounded;
 use crate::transfer::peers::Path;
 
 impl Context {
@@ -16,6 +17,16 @@ impl Context {
     /// retransmits it.
     pub(crate) fn send_frame<'a>(&mut self, id: AttemptId, kind: FrameKind, payload: &impl Encoded<'a>) {
         self.send_on_any_lane(id, kind, payload);
+    }
+
+    /// Confirms that this side runs the attempt.
+    pub(crate) fn send_accept(&mut self, id: AttemptId) {
+        self.send_frame(id, FrameKind::JobAccept, &JobAccept { is_query: false });
+    }
+
+    /// Sends `JobAbort` as the attempt's final frame.
+    pub(crate) fn send_abort(&mut self, id: AttemptId, code: ErrorCode, text: &str) {
+        self.send_final(id, FrameKind::JobAbort, &JobAbort { code, text: bounded(text) });
     }
 
     /// Like `send_frame`, but returns the lane if it belongs to this worker.

@@ -9,9 +9,8 @@ use dwcp_abi::wire::{CHUNK_BYTES, SLICE_BYTES};
 
 use super::ack_window::AckWindow;
 use crate::LONG_RTT_NS;
-use crate::io::Time;
+use crate::io::{Time, floor_power_of_two};
 use crate::transfer::lanes::LANE_TASKS_MAX;
-use crate::transfer::task::floor_power_of_two;
 
 /// What the driver has last reported about a path, and the lanes that it had then.
 #[derive(Debug, Clone, Copy, Default)]

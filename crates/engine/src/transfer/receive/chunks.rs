@@ -9,8 +9,8 @@ use super::packs::wire_bytes;
 use crate::digest::{is_long_hole, is_slice};
 use crate::invariant::Invariant as _;
 use crate::io::{
-    AttemptId, BufferId, Digest, FileId, FileRange, Hash, JobKey, LaneId, MissingInput, Output, Source,
-    TaskId, WorkerMessage,
+    BufferId, Digest, FileId, Hash, JobKey, LaneId, MissingInput, ObjectRange, Output, Source, TaskId,
+    WorkerMessage,
 };
 use crate::transfer::context::Context;
 use crate::transfer::lanes::{Incoming, Retirement};
@@ -43,24 +43,17 @@ impl ReceiveSide {
         head: ChunkHead,
         buffer: BufferId,
     ) {
-        let Some(state) = cx.lanes.get_mut(lane).asserted() else { return };
-        state.incoming = Incoming::Nothing;
-        if self.discard_if_retiring(cx, lane, buffer) {
-            return;
-        }
-        let (Some(from), Some(job)) = (cx.lanes.reference(lane), cx.lanes.key_of(lane, &header)) else {
-            return;
-        };
+        let Some((from, job)) = self.take_incoming(cx, lane, &header, buffer) else { return };
         let target = self.targets.get(&(job, head.object));
         let wanted = target.filter(|target| !target.closed && target.attempt == head.attempt);
         let Some(&Target { attempt, file, digest, writes, .. }) = wanted else {
             self.release_buffer(cx, job.peer, buffer);
-            return self.handle_missing_target(cx, from, job, &header, &head);
+            return self.handle_missing_target(cx, from.lane, job, &header, &head);
         };
-        let from = Origin { lane: from, sequence: header.sequence };
-        let part = FileRange { offset: head.offset, length: head.length };
-        let duplicate_of = if writes > 0 { write_covering(cx, job, &head, part) } else { None };
-        if self.is_written(job, head.object, part) || duplicate_of.is_some() {
+        let ChunkHead { object, offset, length, .. } = head;
+        let part = ObjectRange { job, attempt, object, offset, length };
+        let duplicate_of = if writes > 0 { write_covering(cx, part) } else { None };
+        if self.is_written(part) || duplicate_of.is_some() {
             if let Some(original) = duplicate_of {
                 self.stores.pin(original);
             }
@@ -86,12 +79,11 @@ impl ReceiveSide {
             self.release_buffer(cx, job.peer, buffer);
             return cx.close_lane(lane, ErrorCode::Protocol, "sent a chunk whose length is wrong");
         }
-        let (object, offset, length) = (head.object, head.offset, head.length);
         if let Some(target) = self.targets.get_mut(&(job, object)) {
             target.writes += 1;
         }
         let wire = wire_bytes(&header);
-        let task = cx.tasks.insert(Task::Write { job, attempt, object, offset, length, from, buffer, wire });
+        let task = cx.tasks.insert(Task::Write { part, from, buffer, wire });
         let write =
             Output::Write { task: TaskId(task), file, offset, length: length as u32, source, buffer, digest };
         self.store(cx, job, TaskId(task), write);
@@ -107,34 +99,28 @@ impl ReceiveSide {
         buffer: BufferId,
         missing: MissingInput,
     ) {
-        let Some(state) = cx.lanes.get_mut(lane).asserted() else { return };
-        state.incoming = Incoming::Nothing;
-        if self.discard_if_retiring(cx, lane, buffer) {
-            return;
-        }
-        let (Some(from), Some(job)) = (cx.lanes.reference(lane), cx.lanes.key_of(lane, &header)) else {
-            return;
-        };
+        let Some((from, job)) = self.take_incoming(cx, lane, &header, buffer) else { return };
         self.release_buffer(cx, job.peer, buffer);
         let ChunkHead { object, offset, length, attempt, .. } = head;
         let target = self.targets.get(&(job, object)).filter(|target| !target.closed);
         if target.is_none_or(|target| target.attempt != attempt) {
-            return self.handle_missing_target(cx, from, job, &header, &head);
+            return self.handle_missing_target(cx, from.lane, job, &header, &head);
         }
         if missing == MissingInput::Stalled {
-            return cx.defer(from, header.sequence);
+            return cx.defer(from.lane, header.sequence);
         }
         if missing == MissingInput::Parts
             || missing == MissingInput::Baseline && header.flags & FLAG_SPECULATIVE != 0
         {
             // The sender retransmits it as a delta against the actual baseline.
-            return cx.return_chunk(from, header.sequence);
+            return cx.return_chunk(from.lane, header.sequence);
         }
-        cx.acknowledge(Origin { lane: from, sequence: header.sequence });
+        cx.acknowledge(from);
+        let part = ObjectRange { job, attempt, object, offset, length };
         if cx.config.is_home(job) {
-            self.chunk_undecodable(cx, job, attempt, object, FileRange { offset, length });
+            self.chunk_undecodable(cx, part);
         } else {
-            cx.outputs.send_home(job, WorkerMessage::DecodeFailed { job, attempt, object, offset, length });
+            cx.outputs.send_home(job, WorkerMessage::DecodeFailed { part });
         }
     }
 
@@ -145,46 +131,43 @@ impl ReceiveSide {
         result: Result<Hash, ErrorCode>,
         text: &str,
     ) {
-        let Some(Task::Write { job, attempt, object, offset, length, from, buffer, wire }) =
-            cx.tasks.remove(task.0).asserted()
-        else {
+        let Some(Task::Write { part, from, buffer, wire }) = cx.tasks.remove(task.0).asserted() else {
             return;
         };
+        let ObjectRange { job, attempt, object, .. } = part;
         self.stores.completed(job, cx.now);
         self.start_stores(cx);
         self.release_buffer(cx, job.peer, buffer);
         cx.acknowledge(from);
         if !cx.config.is_home(job) {
             let result = result.map_err(|code| (code, String::from(text)));
-            cx.outputs.send_home(
-                job,
-                WorkerMessage::Written { job, attempt, object, offset, length, wire, result },
-            );
+            cx.outputs.send_home(job, WorkerMessage::Written { part, wire, result });
         } else {
             match result {
-                Ok(hash) => self.chunk_written(
-                    cx,
-                    AttemptId { job, attempt },
-                    object,
-                    FileRange { offset, length },
-                    wire,
-                    hash,
-                ),
-                Err(code) => self.write_failed(cx, job, attempt, object, code, text),
+                Ok(hash) => self.chunk_written(cx, part, wire, hash),
+                Err(code) => self.write_failed(cx, part, code, text),
             }
         }
         self.write_finished(cx, job, attempt, object);
     }
 
-    /// Discards a received task if its lane is about to close, and reports whether it did. The task stays
-    /// unacknowledged.
-    pub(super) fn discard_if_retiring(&mut self, cx: &mut Context, id: LaneId, buffer: BufferId) -> bool {
-        let Some(lane) = cx.lanes.get(id).asserted() else { return false };
-        if matches!(lane.retirement, None | Some(Retirement::Draining)) {
-            return false;
+    /// Ends the reception of a task, and returns its origin and its job. If its lane is about to close, the task is
+    /// discarded and stays unacknowledged.
+    pub(super) fn take_incoming(
+        &mut self,
+        cx: &mut Context,
+        id: LaneId,
+        header: &FrameHeader,
+        buffer: BufferId,
+    ) -> Option<(Origin, JobKey)> {
+        let job = cx.lanes.key_of(id, header).asserted()?;
+        let lane = cx.lanes.get_mut(id)?;
+        lane.incoming = Incoming::Nothing;
+        if !matches!(lane.retirement, None | Some(Retirement::Draining)) {
+            self.release_buffer(cx, job.peer, buffer);
+            return None;
         }
-        self.release_buffer(cx, lane.peer, buffer);
-        true
+        Some((Origin { lane: cx.lanes.reference(id)?, sequence: header.sequence }, job))
     }
 
     /// Accepts the chunks of an object that its home worker has opened.
@@ -236,12 +219,12 @@ impl ReceiveSide {
 
 /// The pending write that covers this range, if two lanes brought the same chunk. Writing it twice would force a
 /// second read of the whole file.
-fn write_covering(cx: &Context, job: JobKey, head: &ChunkHead, part: FileRange) -> Option<TaskId> {
+fn write_covering(cx: &Context, part: ObjectRange) -> Option<TaskId> {
     let covers = |(_, task): &(u32, &Task)| match **task {
-        Task::Write { job: of, attempt, object: part_of, offset, length, .. } => {
-            (of, part_of, attempt) == (job, head.object, head.attempt)
-                && offset <= part.offset
-                && part.end() <= offset + length
+        Task::Write { part: other, .. } => {
+            (other.job, other.attempt, other.object) == (part.job, part.attempt, part.object)
+                && other.offset <= part.offset
+                && part.end() <= other.end()
         }
         _ => false,
     };

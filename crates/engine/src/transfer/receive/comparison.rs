@@ -8,7 +8,7 @@ use dwcp_abi::wire::{
 };
 
 use super::ReceiveSide;
-use crate::io::{AttemptId, ComparedSegment, Digest, FileRange, JobKey, Output, SegmentRange, SegmentTag};
+use crate::io::{AttemptId, ComparedSegment, Digest, JobKey, ObjectRange, Output, SegmentRange, SegmentTag};
 use crate::transfer::context::Context;
 use crate::transfer::outcome::{COMPARE_WINDOW_SEGMENTS, window_share};
 
@@ -89,17 +89,19 @@ impl ReceiveSide {
         if receive.objects.get(&object).is_none_or(|state| !state.comparing.contains_key(&range.start)) {
             return;
         }
+        let length = range.end - range.start;
+        let compared = ObjectRange { job, attempt: id.attempt, object, offset: range.start, length };
         let segments = match result {
             Ok(segments) => segments,
-            Err((code, text)) => return self.write_failed(cx, job, id.attempt, object, code, text),
+            Err((code, text)) => return self.write_failed(cx, compared, code, text),
         };
         let mut present = 0;
         for (index, ((offset, length), segment)) in range.segments().zip(&segments).enumerate() {
-            let part = FileRange { offset, length: u64::from(length) };
+            let part = ObjectRange { offset, length: u64::from(length), ..compared };
             if let ComparedSegment::Copied(hash) = *segment {
-                self.chunk_written(cx, id, object, part, 0, hash);
+                self.chunk_written(cx, part, 0, hash);
             }
-            present |= u128::from(self.is_written(job, object, part)) << index;
+            present |= u128::from(self.is_written(part)) << index;
         }
         let state = self.jobs.get_mut(&job).and_then(|receive| receive.objects.get_mut(&object));
         let Some(pending) = state.and_then(|state| state.comparing.remove(&range.start)) else { return };

@@ -6,8 +6,7 @@ use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{Counts, Outcome};
 use dwcp_abi::wire::{
-    ErrorCode, FetchRequest, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectEnd,
-    TreeOptions,
+    ErrorCode, FetchRequest, FrameKind, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectEnd, TreeOptions,
 };
 
 use super::ReceiveSide;
@@ -20,7 +19,7 @@ use crate::range::RangeSet;
 use crate::transfer::context::Context;
 use crate::transfer::outcome::{CANCELLED, UNNAMED_FAILURES, bounded, outcome_of};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ReceiveJob {
     pub(super) attempt: u32,
     pub(super) stage: Stage,
@@ -70,11 +69,12 @@ impl ReceiveJob {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Stage {
     /// A fetch that the peer has not answered.
     Requesting,
     /// The destination tree is being opened.
+    #[default]
     Opening,
     Running,
     Finishing,
@@ -123,19 +123,9 @@ impl ReceiveSide {
             last_seen: cx.now,
             last_query: cx.now,
             options,
-            share: None,
             fetch_spec,
-            packs: RangeSet::new(),
-            offer_replies: VecDeque::new(),
-            answered_offers: RangeSet::new(),
-            ends: BTreeMap::new(),
-            objects: BTreeMap::new(),
-            finished_objects: RangeSet::new(),
-            failed: RangeSet::new(),
-            first_error: String::new(),
-            end: None,
-            counts: Counts::NOTHING,
-            lanes_peak: 0,
+
+            ..ReceiveJob::default()
         };
         self.jobs.insert(job, receive);
         cx.jobs.insert(job);
@@ -190,11 +180,7 @@ impl ReceiveSide {
             }
             Stage::Opening => {}
             Stage::Running | Stage::Finishing => {
-                cx.send_frame(
-                    AttemptId { job, attempt },
-                    FrameKind::JobAccept,
-                    &JobAccept { is_query: false },
-                );
+                cx.send_accept(AttemptId { job, attempt });
             }
         }
     }
@@ -206,7 +192,7 @@ impl ReceiveSide {
         self.forget_job(cx, job);
         cx.outputs.broadcast(&WorkerMessage::JobEnded { job });
         cx.outputs.push(Output::CloseReceiver { job, partial_files: PartialFilePolicy::Keep });
-        cx.send_final(id, FrameKind::JobAbort, &JobAbort { code, text: text.as_bytes() });
+        cx.send_abort(id, code, text);
     }
 
     pub(crate) fn receiver_opened(
@@ -220,11 +206,7 @@ impl ReceiveSide {
             Ok(()) => {
                 receive.stage = Stage::Running;
                 let attempt = receive.attempt;
-                cx.send_frame(
-                    AttemptId { job, attempt },
-                    FrameKind::JobAccept,
-                    &JobAccept { is_query: false },
-                );
+                cx.send_accept(AttemptId { job, attempt });
                 self.maybe_finish(cx, job);
             }
             Err((code, text)) => self.abort(cx, job, code, text),
@@ -240,11 +222,7 @@ impl ReceiveSide {
             Stage::Requesting | Stage::Opening => {}
             Stage::Running | Stage::Finishing => {
                 if accept.is_query {
-                    cx.send_frame(
-                        AttemptId { job, attempt },
-                        FrameKind::JobAccept,
-                        &JobAccept { is_query: false },
-                    );
+                    cx.send_accept(AttemptId { job, attempt });
                 }
             }
         }
@@ -303,11 +281,7 @@ impl ReceiveSide {
 
     pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, code: ErrorCode, text: &str) {
         let Some(attempt) = self.jobs.get(&job).map(|receive| receive.attempt) else { return };
-        cx.send_final(
-            AttemptId { job, attempt },
-            FrameKind::JobAbort,
-            &JobAbort { code, text: bounded(text) },
-        );
+        cx.send_abort(AttemptId { job, attempt }, code, text);
         let outcome = outcome_of(code);
         self.close_receiver(cx, job, outcome);
         self.end(cx, job, outcome, String::from(text));

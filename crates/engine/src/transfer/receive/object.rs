@@ -15,7 +15,7 @@ use super::recent_writes::Write;
 use crate::digest::SubtreeDigests;
 use crate::invariant::Invariant as _;
 use crate::io::{
-    AttemptId, Digest, FileRange, Hash, JobKey, OpenedObject, Output, TargetState, WorkerMessage,
+    AttemptId, Digest, Hash, JobKey, ObjectRange, OpenedObject, Output, TargetState, WorkerMessage,
 };
 use crate::range::RangeSet;
 use crate::transfer::context::Context;
@@ -75,14 +75,8 @@ impl ReceiveObject {
 }
 
 impl ReceiveSide {
-    pub(crate) fn chunk_undecodable(
-        &mut self,
-        cx: &mut Context,
-        job: JobKey,
-        attempt: u32,
-        object: u64,
-        part: FileRange,
-    ) {
+    pub(crate) fn chunk_undecodable(&mut self, cx: &mut Context, part: ObjectRange) {
+        let ObjectRange { job, attempt, object, .. } = part;
         let Some(receive) = self.receive_of(job, attempt) else { return };
         let Some(state) = receive.objects.get_mut(&object) else { return };
         let (start, end) = (part.offset, part.end().min(state.size));
@@ -125,8 +119,8 @@ impl ReceiveSide {
         }
     }
 
-    pub(super) fn is_written(&self, job: JobKey, object: u64, part: FileRange) -> bool {
-        let object = self.jobs.get(&job).and_then(|receive| receive.objects.get(&object));
+    pub(super) fn is_written(&self, part: ObjectRange) -> bool {
+        let object = self.jobs.get(&part.job).and_then(|receive| receive.objects.get(&part.object));
         object.is_some_and(|object| object.written.covers(part.offset, part.end()))
     }
 
@@ -147,21 +141,12 @@ impl ReceiveSide {
         }
     }
 
-    pub(crate) fn chunk_written(
-        &mut self,
-        cx: &mut Context,
-        id: AttemptId,
-        object: u64,
-        range: FileRange,
-        wire: u64,
-        hash: Hash,
-    ) {
-        let (AttemptId { job, attempt }, FileRange { offset, length }) = (id, range);
-        let now = cx.now;
+    pub(crate) fn chunk_written(&mut self, cx: &mut Context, part: ObjectRange, wire: u64, hash: Hash) {
+        let ObjectRange { job, attempt, object, offset, length } = part;
         let Some(receive) = self.jobs.get_mut(&job).filter(|receive| receive.attempt == attempt) else {
             return;
         };
-        receive.last_seen = now;
+        receive.last_seen = cx.now;
         let Some(state) = receive.objects.get_mut(&object) else { return };
         let new = state.written.insert(offset, offset + length);
         if state.written.fragments() > FRAGMENTS_MAX {
@@ -169,7 +154,7 @@ impl ReceiveSide {
         }
         receive.counts.bytes_done = receive.counts.bytes_done.saturating_add(new);
         receive.counts.bytes_wire = receive.counts.bytes_wire.saturating_add(wire);
-        let write = Write { range, object, id, hash };
+        let write = Write { part, hash };
         if new == length {
             state.digests.insert(offset, length, hash);
             self.recent_writes.add(write);
@@ -180,15 +165,8 @@ impl ReceiveSide {
         self.check_object(cx, job, object);
     }
 
-    pub(crate) fn write_failed(
-        &mut self,
-        cx: &mut Context,
-        job: JobKey,
-        attempt: u32,
-        object: u64,
-        code: ErrorCode,
-        text: &str,
-    ) {
+    pub(crate) fn write_failed(&mut self, cx: &mut Context, part: ObjectRange, code: ErrorCode, text: &str) {
+        let ObjectRange { job, attempt, object, .. } = part;
         if self.receive_of(job, attempt).is_none() {
             return;
         }
@@ -431,7 +409,7 @@ impl ReceiveSide {
                     receive.objects.insert(object, state);
                     let digest = Digest { object_size: size, is_sparse: sparse };
                     self.targets.insert((job, object), Target::new(attempt, file, digest));
-                    cx.outputs.broadcast(&WorkerMessage::Object { job, attempt, object, file, size, sparse });
+                    cx.outputs.broadcast(&WorkerMessage::Object { job, attempt, object, file, digest });
                 }
                 self.send_opened(cx, job, object);
             }

@@ -10,11 +10,10 @@ use dwcp_abi::wire::{
 use super::ReceiveSide;
 use super::job::Stage;
 use crate::invariant::Invariant as _;
-use crate::io::{AttemptId, BufferId, Files, JobKey, LaneId, Output, TaskId, WorkerMessage};
+use crate::io::{AttemptId, BufferId, Files, JobKey, LaneId, Output, PackTotals, TaskId, WorkerMessage};
 use crate::transfer::context::Context;
-use crate::transfer::lanes::Incoming;
 use crate::transfer::outcome::FRAGMENTS_MAX;
-use crate::transfer::task::{Origin, PackTotals, Task, UnpackResult};
+use crate::transfer::task::{Task, UnpackResult};
 
 impl ReceiveSide {
     /// A pack is in its buffer.
@@ -26,15 +25,7 @@ impl ReceiveSide {
         head: PackHead,
         buffer: BufferId,
     ) {
-        let Some(state) = cx.lanes.get_mut(lane).asserted() else { return };
-        state.incoming = Incoming::Nothing;
-        if self.discard_if_retiring(cx, lane, buffer) {
-            return;
-        }
-        let (Some(lane), Some(job)) = (cx.lanes.reference(lane), cx.lanes.key_of(lane, &header)) else {
-            return;
-        };
-        let from = Origin { lane, sequence: header.sequence };
+        let Some((from, job)) = self.take_incoming(cx, lane, &header, buffer) else { return };
         let length = match head.plain_length {
             0 => header.length - PACK_HEAD_BYTES as u32,
             plain => plain,
@@ -57,9 +48,9 @@ impl ReceiveSide {
         if cx.config.is_home(job) {
             return self.pack_unpacked(cx, job, head, wire, result);
         }
-        let UnpackResult { totals: PackTotals { entries, bytes, failures }, opened, fatal } = result;
+        let UnpackResult { totals, opened, fatal } = result;
         let fatal = fatal.map(|(code, text)| (code, String::from(text)));
-        let message = WorkerMessage::Unpacked { job, head, wire, entries, bytes, opened, failures, fatal };
+        let message = WorkerMessage::Unpacked { job, head, wire, totals, opened, fatal };
         cx.outputs.send_home(job, message);
     }
 

@@ -2,13 +2,11 @@
 //! need not be read back. The end of a job on several paths has such copies regularly.
 use alloc::collections::VecDeque;
 
-use crate::io::{AttemptId, FileRange, Hash};
+use crate::io::{Hash, ObjectRange};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Write {
-    pub(super) range: FileRange,
-    pub(super) object: u64,
-    pub(super) id: AttemptId,
+    pub(super) part: ObjectRange,
     pub(super) hash: Hash,
 }
 
@@ -27,10 +25,13 @@ impl RecentWrites {
 
     /// Whether the latest write at this place had the same content. A restarted peer may reuse the IDs of earlier ones.
     pub(super) fn repeats(&self, write: &Write) -> bool {
-        let overlaps =
-            |other: &&Write| other.range.offset < write.range.end() && write.range.offset < other.range.end();
-        self.0.iter().filter(|other| other.id == write.id && other.object == write.object).find(overlaps)
-            == Some(write)
+        let new = write.part;
+        let overlaps = |old: ObjectRange| {
+            (old.job, old.attempt, old.object) == (new.job, new.attempt, new.object)
+                && old.offset < new.end()
+                && new.offset < old.end()
+        };
+        self.0.iter().find(|other| overlaps(other.part)) == Some(write)
     }
 }
 

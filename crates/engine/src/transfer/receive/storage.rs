@@ -4,7 +4,7 @@ use dwcp_abi::wire::{ErrorCode, FrameHeader};
 
 use super::ReceiveSide;
 use crate::invariant::Invariant as _;
-use crate::io::{BufferId, JobKey, LaneId, Output, PeerId, TaskId};
+use crate::io::{BufferId, JobKey, LaneId, ObjectRange, Output, PeerId, TaskId};
 use crate::transfer::buffers::BUFFER_HOGGED;
 use crate::transfer::context::Context;
 use crate::transfer::lanes::{Incoming, Lane};
@@ -94,7 +94,7 @@ impl ReceiveSide {
     pub(crate) fn stalled_jobs<'a>(&'a self, cx: &'a Context) -> impl Iterator<Item = JobKey> {
         let has_write = move |&job: &JobKey| {
             cx.tasks.entries().any(|(index, task)| {
-                matches!(*task, Task::Write { job: of, .. } if of == job)
+                matches!(*task, Task::Write { part, .. } if part.job == job)
                     && !self.stores.is_waiting(TaskId(index))
             })
         };
@@ -128,8 +128,8 @@ impl ReceiveSide {
 
     /// Whether a chunk's object or attempt ended while the chunk waited.
     fn is_obsolete(&self, cx: &Context, task: TaskId) -> bool {
-        let Some(&Task::Write { job, attempt, object, .. }) = cx.tasks.get(task.0) else { return false };
-        self.targets.get(&(job, object)).is_none_or(|target| target.attempt != attempt)
+        let Some(&Task::Write { part, .. }) = cx.tasks.get(task.0) else { return false };
+        self.targets.get(&(part.job, part.object)).is_none_or(|target| target.attempt != part.attempt)
     }
 
     /// Returns the waiting tasks of stalled jobs to their senders. The task of a lost lane is retransmitted anyway.
@@ -162,7 +162,7 @@ impl ReceiveSide {
     fn discard_store(&mut self, cx: &mut Context, task: TaskId) -> Option<Origin> {
         self.stores.withdraw(task);
         match cx.tasks.remove(task.0)? {
-            Task::Write { job, attempt, object, from, buffer, .. } => {
+            Task::Write { part: ObjectRange { job, attempt, object, .. }, from, buffer, .. } => {
                 self.release_buffer(cx, job.peer, buffer);
                 self.write_finished(cx, job, attempt, object);
                 Some(from)

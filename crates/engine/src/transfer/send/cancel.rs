@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::ipc::Outcome;
-use dwcp_abi::wire::{ErrorCode, FrameKind, JobAbort};
+use dwcp_abi::wire::ErrorCode;
 
 use super::SendSide;
 use crate::invariant::Invariant as _;
@@ -24,13 +24,8 @@ impl SendSide {
         }
         let is_cut_off = cx.peers.get(job.peer).is_none_or(|peer| peer.total_lanes() == 0);
         if let Some(send) = self.jobs.get(&job).filter(|send| send.accepted && is_cut_off) {
-            let (attempt, text) = (send.attempt, CANCELLED.as_bytes());
             // Store the abort for a receiver that reconnects and asks about the job.
-            cx.send_final(
-                AttemptId { job, attempt },
-                FrameKind::JobAbort,
-                &JobAbort { code: ErrorCode::Cancelled, text },
-            );
+            cx.send_abort(AttemptId { job, attempt: send.attempt }, ErrorCode::Cancelled, CANCELLED);
             return self.end(cx, job, Outcome::Interrupted, String::from(CANCELLED));
         }
         self.abort(cx, job, ErrorCode::Cancelled, CANCELLED);

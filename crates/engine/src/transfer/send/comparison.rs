@@ -22,12 +22,11 @@ use super::job::SendJob;
 use super::object::End;
 use crate::invariant::Invariant as _;
 use crate::io::{
-    AttemptId, Digest, FileRange, JobKey, Output, SegmentHashes, SegmentRange, SegmentTag, Source, Time,
-    UnchangedPages,
+    AttemptId, Digest, Extent, JobKey, ObjectRange, Output, SegmentHashes, SegmentRange, SegmentTag, Source,
+    Time, UnchangedPages,
 };
 use crate::transfer::context::Context;
 use crate::transfer::outcome::{COMPARE_WINDOW_SEGMENTS, window_share};
-use crate::transfer::task::Extent;
 
 /// The state of one object's comparison.
 #[derive(Debug)]
@@ -137,9 +136,10 @@ impl SendSide {
         for ((segment, hashes), _) in
             batch.segments().zip(&matches).filter(|(_, found)| **found == Match::Present)
         {
-            let range = FileRange { offset: segment.start, length: segment.end - segment.start };
-            self.part_done(cx, job, attempt, object, range.length, 0);
-            self.part_read(cx, job, attempt, object, range, Ok(hashes.leaf));
+            let length = segment.end - segment.start;
+            let part = ObjectRange { job, attempt, object, offset: segment.start, length };
+            self.part_done(cx, part, 0);
+            self.part_read(cx, part, Ok(hashes.leaf));
         }
         if self.jobs.get(&job).is_some_and(|send| !send.work.is_empty()) {
             self.schedule(cx, job);

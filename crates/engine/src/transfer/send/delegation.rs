@@ -5,9 +5,8 @@ use alloc::vec::Vec;
 use super::SendSide;
 use super::queue::{DelegatedWork, SendQueue};
 use crate::invariant::Invariant as _;
-use crate::io::{FileRange, JobKey, Output, PeerId, Source, WorkerMessage};
+use crate::io::{Extent, FullPack, JobKey, ObjectRange, Output, PeerId, Source, WorkerMessage};
 use crate::transfer::context::Context;
-use crate::transfer::task::{Extent, FullPack, Slice};
 
 /// The work that this worker carries for a job with another home.
 #[derive(Debug, Default)]
@@ -104,32 +103,8 @@ impl SendSide {
             given
         });
         let message = match given {
-            Some(DelegatedWork::Part(Extent {
-                whole,
-                speculative,
-                sparse,
-                object,
-                file,
-                size,
-                start,
-                end,
-                source,
-            })) => WorkerMessage::Part {
-                job,
-                attempt,
-                whole,
-                speculative,
-                sparse,
-                object,
-                file,
-                size,
-                start,
-                end,
-                source,
-            },
-            Some(DelegatedWork::Pack(FullPack { pack, number, entries, bytes, weight })) => {
-                WorkerMessage::Pack { job, attempt, pack, number, entries, bytes, weight }
-            }
+            Some(DelegatedWork::Part(extent)) => WorkerMessage::Part { job, attempt, extent },
+            Some(DelegatedWork::Pack(pack)) => WorkerMessage::Pack { job, attempt, pack },
             None => WorkerMessage::NoWork { job, attempt },
         };
         cx.outputs.send_to(worker, message);
@@ -164,30 +139,11 @@ impl SendSide {
         }
     }
 
-    pub(crate) fn part_returned(
-        &mut self,
-        cx: &mut Context,
-        job: JobKey,
-        attempt: u32,
-        object: u64,
-        range: FileRange,
-        source: Source,
-    ) {
-        let FileRange { offset: start, length } = range;
+    pub(crate) fn part_returned(&mut self, cx: &mut Context, part: ObjectRange, source: Source) {
+        let ObjectRange { job, attempt, object, .. } = part;
         let Some(send) = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt) else { return };
         let Some(known) = send.objects.get_mut(&object) else { return };
-        let (whole, file, size, end) = (known.whole, known.file, known.size, start + length);
-        let extent = Extent {
-            whole,
-            speculative: false,
-            sparse: known.sparse,
-            object,
-            file,
-            size,
-            start,
-            end,
-            source,
-        };
+        let extent = known.extent(object, part.offset..part.end(), source);
         if !known.opened || known.preparing {
             // A returned speculative part waits until the object is open and prepared.
             return known.waiting.push(extent);
@@ -206,22 +162,16 @@ impl SendSide {
     }
 
     pub(super) fn return_to_home(&mut self, cx: &mut Context, job: JobKey) {
+        // A job's share reaches every worker, also one that has none of its work.
         let Some(delegated) = self.delegated.get_mut(&job) else { return };
         let (attempt, work) = (delegated.attempt, core::mem::take(&mut delegated.work));
-        for Slice { object, offset, length, source, .. } in work.returned.into_iter().chain(work.hedged) {
-            cx.outputs
-                .send_home(job, WorkerMessage::PartReturned { job, attempt, object, offset, length, source });
+        let slices = work.returned.into_iter().chain(work.hedged);
+        for Extent { object, start, end, source, .. } in slices.map(Extent::from).chain(work.extents) {
+            let part = ObjectRange { job, attempt, object, offset: start, length: end - start };
+            cx.outputs.send_home(job, WorkerMessage::PartReturned { part, source });
         }
-        for Extent { object, start, end, source, .. } in work.extents {
-            let (offset, length) = (start, end - start);
-            cx.outputs
-                .send_home(job, WorkerMessage::PartReturned { job, attempt, object, offset, length, source });
-        }
-        for FullPack { pack, number, entries, bytes, weight } in work.packs {
-            cx.outputs.send_home(
-                job,
-                WorkerMessage::PackReturned { job, attempt, pack, number, entries, bytes, weight },
-            );
+        for pack in work.packs {
+            cx.outputs.send_home(job, WorkerMessage::PackReturned { job, attempt, pack });
         }
     }
 

@@ -8,8 +8,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 use dwcp_abi::wire::{CHUNK_BYTES, JobShare, SLICE_BYTES};
 
-use crate::io::{JobKey, Owner, PeerId, Time};
-use crate::transfer::task::floor_power_of_two;
+use crate::io::{JobKey, Owner, PeerId, Time, floor_power_of_two};
 
 /// The run queues of all peers, and the scheduling state of the jobs in them.
 #[derive(Debug, Default)]

@@ -21,13 +21,13 @@ use super::comparison::Comparison;
 use super::object::{End, SendObject};
 use super::queue::SendQueue;
 use crate::invariant::Invariant as _;
-use crate::io::{AttemptId, FetchSpec, JobKey, Output, Owner, SendSpec, Time, WorkerMessage};
+use crate::io::{AttemptId, Extent, FetchSpec, JobKey, Output, Owner, SendSpec, Time, WorkerMessage};
 use crate::transfer::context::Context;
 use crate::transfer::lanes::LaneRef;
-use crate::transfer::outcome::{UNNAMED_FAILURES, bounded, outcome_of};
-use crate::transfer::task::{Extent, Task};
+use crate::transfer::outcome::{UNNAMED_FAILURES, outcome_of};
+use crate::transfer::task::Task;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SendJob {
     pub(super) attempt: u32,
     spec: SendSpec,
@@ -71,8 +71,9 @@ pub(super) struct SendJob {
     pub(super) lanes_peak: u16,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Stage {
+    #[default]
     Opening,
     Running,
     DirMetadata,
@@ -145,27 +146,9 @@ impl SendSide {
             started: cx.now,
             last_seen: cx.now,
             last_query: cx.now,
-            needs_resync: false,
             stage: Stage::Opening,
-            accepted: false,
-            is_cancelled: false,
-            opening: None,
-            speculative_bytes: 0,
-            work: SendQueue::default(),
-            resumed_extents: VecDeque::new(),
-            filling: false,
-            scanned: false,
-            packs_filled: 0,
-            packs_open: 0,
-            entries_sent: 0,
-            objects_found: 0,
-            open_offers: BTreeSet::new(),
-            only_offered: 0,
-            pack_bytes: 0,
-            objects: BTreeMap::new(),
-            comparisons: BTreeMap::new(),
-            counts: Counts::NOTHING,
-            lanes_peak: 0,
+
+            ..SendJob::default()
         };
         self.jobs.insert(job, send);
         cx.jobs.insert(job);
@@ -229,7 +212,7 @@ impl SendSide {
         if accept.is_query {
             send.needs_resync = true;
             let attempt = send.attempt;
-            cx.send_frame(AttemptId { job, attempt }, FrameKind::JobAccept, &JobAccept { is_query: false });
+            cx.send_accept(AttemptId { job, attempt });
         }
         self.mark_accepted(cx, job);
         if self.jobs.get(&job).is_some_and(|send| send.is_cancelled) {
@@ -288,11 +271,7 @@ impl SendSide {
     /// Aborts a job and notifies the peer.
     pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, code: ErrorCode, text: &str) {
         let Some(attempt) = self.jobs.get(&job).map(|send| send.attempt).asserted() else { return };
-        cx.send_final(
-            AttemptId { job, attempt },
-            FrameKind::JobAbort,
-            &JobAbort { code, text: bounded(text) },
-        );
+        cx.send_abort(AttemptId { job, attempt }, code, text);
         self.end(cx, job, outcome_of(code), String::from(text));
     }
 
@@ -339,11 +318,10 @@ const INITIAL_LANES: u16 = 4;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::{Input, PackId, PeerId};
+    use crate::io::{FullPack, Input, PackId, PeerId};
     use crate::transfer::Engine;
     use crate::transfer::config::Config;
     use crate::transfer::lanes::LaneRef;
-    use crate::transfer::task::FullPack;
 
     /// The job's counts must match those that the node records when the acknowledgements arrive.
     #[test]

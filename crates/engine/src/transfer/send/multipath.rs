@@ -3,12 +3,11 @@
 //! (Lim, Nahum, Towsley and Gibbens 2017, doi:10.1145/3143361.3143376). [`super::reinjection`] corrects wrong estimates.
 use super::SendSide;
 use super::scheduler::overdue_bytes;
-use crate::io::{JobKey, PathId, PathRole, PathUse, Time};
+use crate::io::{JobKey, PathId, PathRole, PathUse, Time, floor_power_of_two};
 use crate::transfer::context::Context;
 use crate::transfer::lanes::LaneRef;
 use crate::transfer::peers::inflight_limit::{CHUNK, SLICE};
 use crate::transfer::peers::{Path, Peer};
-use crate::transfer::task::floor_power_of_two;
 
 /// The lane for a task. It is at the front of the idle list.
 pub(super) struct Placement {

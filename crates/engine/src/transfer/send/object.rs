@@ -1,6 +1,7 @@
 //! The sender's side of an object, from the receiver's `ObjectOpened` to its `ObjectDone`.
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use dwcp_abi::wire::{
     BaselineRef, ErrorCode, FrameKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, TreeOptions,
@@ -10,11 +11,12 @@ use super::SendSide;
 use super::signatures::PendingSignature;
 use crate::digest::SubtreeDigests;
 use crate::invariant::Invariant as _;
-use crate::io::{AttemptId, FileId, FileRange, FinalCheck, FoundObject, Hash, JobKey, Output, Source};
+use crate::io::{
+    AttemptId, Extent, FileId, FinalCheck, FoundObject, Hash, JobKey, ObjectRange, Output, Source,
+};
 use crate::range::RangeSet;
 use crate::transfer::context::Context;
 use crate::transfer::outcome::FRAGMENTS_MAX;
-use crate::transfer::task::Extent;
 
 #[derive(Debug)]
 pub(super) struct SendObject {
@@ -79,6 +81,13 @@ impl SendObject {
             end: None,
         }
     }
+
+    /// A range of this object, which has the number `object`.
+    pub(super) fn extent(&self, object: u64, range: Range<u64>, source: Source) -> Extent {
+        let Self { whole, sparse, file, size, .. } = *self;
+        let Range { start, end } = range;
+        Extent { whole, speculative: false, sparse, object, file, size, start, end, source }
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -130,9 +139,7 @@ impl SendSide {
             // A speculative read failed, so nothing more is read.
             return self.send_object_end(cx, job, opened.object);
         }
-        let (whole, sparse, file, size, speculated_to) =
-            (object.whole, object.sparse, object.file, object.size, object.speculated_to);
-        let (number, speculative, expected) = (opened.object, false, object.expected_baseline);
+        let SendObject { file, size, speculated_to, expected_baseline: expected, .. } = *object;
         let extents = core::mem::take(&mut object.extents);
         let needs_preparation =
             if opened.baseline.length > 0 { expected != Some(opened.baseline) } else { object.may_be_copy };
@@ -149,8 +156,7 @@ impl SendSide {
         for (start, end, source) in behind.map(|(start, end, source)| (start.max(speculated_to), end, source))
         {
             for (start, end, is_held) in cut(start, end, &held) {
-                let extent =
-                    Extent { whole, speculative, sparse, object: number, file, size, start, end, source };
+                let extent = object.extent(opened.object, start..end, source);
                 if is_held { send.resumed_extents.push_back(extent) } else { object.waiting.push(extent) }
             }
         }
@@ -192,8 +198,8 @@ impl SendSide {
         if !state.opened || matches!(state.end, Some(End::Abandoned(_))) {
             return;
         }
-        let (object, file, size, source) = (plain.object, state.file, state.size, Source::File);
-        let (whole, speculative, sparse) = (true, false, state.sparse);
+        let SendObject { file, size, .. } = *state;
+        let entire = state.extent(plain.object, 0..size, Source::File);
         cx.outputs.push(Output::SendPlain { file });
         let SendObject { read, plain: again, done, .. } = state;
         // Skip chunks that are not fully read yet or that exceed the queue's capacity. The receiver requests them again
@@ -207,33 +213,15 @@ impl SendSide {
             let wasted = (end - start).min(*done);
             *done -= wasted;
             send.counts.bytes_done = send.counts.bytes_done.saturating_sub(wasted);
-            send.work.extents.push_front(Extent {
-                whole,
-                speculative,
-                sparse,
-                object,
-                file,
-                size,
-                start,
-                end,
-                source,
-            });
+            send.work.extents.push_front(Extent { whole: true, start, end, ..entire });
         }
         self.schedule(cx, job);
         self.announce_work(cx, job);
     }
 
     /// A chunk was read here or by a carrier.
-    pub(crate) fn part_read(
-        &mut self,
-        cx: &mut Context,
-        job: JobKey,
-        attempt: u32,
-        object: u64,
-        range: FileRange,
-        result: Result<Hash, ErrorCode>,
-    ) {
-        let FileRange { offset, length } = range;
+    pub(crate) fn part_read(&mut self, cx: &mut Context, part: ObjectRange, result: Result<Hash, ErrorCode>) {
+        let ObjectRange { job, attempt, object, offset, length } = part;
         let Some(send) = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt) else { return };
         let Some(state) = send.objects.get_mut(&object) else { return };
         match result {
@@ -337,15 +325,8 @@ impl SendSide {
     }
 
     /// The receiver has written a chunk.
-    pub(crate) fn part_done(
-        &mut self,
-        cx: &Context,
-        job: JobKey,
-        attempt: u32,
-        object: u64,
-        length: u64,
-        wire: u64,
-    ) {
+    pub(crate) fn part_done(&mut self, cx: &Context, part: ObjectRange, wire: u64) {
+        let ObjectRange { job, attempt, object, length, .. } = part;
         let Some(send) = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt) else { return };
         send.last_seen = cx.now;
         send.counts.bytes_wire += wire;

@@ -12,9 +12,8 @@ use super::SendSide;
 use super::job::Stage;
 use super::object::SendObject;
 use crate::invariant::Invariant as _;
-use crate::io::{AttemptId, FoundObject, JobKey, Offers, Output, Owner, PackId};
+use crate::io::{AttemptId, FoundObject, FullPack, JobKey, Offers, Output, Owner, PackId, PackTotals};
 use crate::transfer::context::Context;
-use crate::transfer::task::{FullPack, PackTotals};
 
 /// The content of a filled pack.
 #[derive(Debug, Clone, Copy)]
@@ -146,20 +145,13 @@ impl SendSide {
     }
 
     /// The receiver has unpacked a pack that any worker sent.
-    pub(crate) fn pack_counted(
-        &mut self,
-        cx: &mut Context,
-        id: AttemptId,
-        entries: u64,
-        bytes: u64,
-        wire: u64,
-    ) {
+    pub(crate) fn pack_counted(&mut self, cx: &mut Context, id: AttemptId, pack: FullPack, wire: u64) {
         let AttemptId { job, attempt } = id;
         let Some(send) = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt) else { return };
         send.last_seen = cx.now;
         send.packs_open -= 1;
-        send.counts.bytes_done += bytes;
-        send.counts.entries_done += entries;
+        send.counts.bytes_done += pack.bytes;
+        send.counts.entries_done += pack.entries;
         send.counts.bytes_wire += wire;
         self.fill(cx, job);
     }

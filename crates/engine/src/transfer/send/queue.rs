@@ -4,8 +4,7 @@ use alloc::collections::VecDeque;
 
 use dwcp_abi::wire::{CHUNK_BYTES, SLICE_BYTES};
 
-use crate::io::Source;
-use crate::transfer::task::{Extent, FullPack, Slice, floor_power_of_two};
+use crate::io::{Extent, FullPack, Slice, Source, floor_power_of_two};
 
 /// A job's queued work.
 #[derive(Debug, Default)]

@@ -132,10 +132,9 @@ mod tests {
     use dwcp_abi::wire::TreeOptions;
 
     use super::*;
-    use crate::io::{Input, LaneEnd, LaneId, Output, Owner, PackId};
+    use crate::io::{FullPack, Input, LaneEnd, LaneId, Output, Owner, PackId};
     use crate::transfer::Engine;
     use crate::transfer::config::Config;
-    use crate::transfer::task::FullPack;
 
     const MS: Time = 1_000_000;
     const PEER: PeerId = PeerId(1);

@@ -9,12 +9,11 @@ use super::SendSide;
 use super::multipath::Placement;
 use super::queue::{Next, SendQueue};
 use crate::invariant::Invariant as _;
-use crate::io::{AttemptId, JobKey, LaneId, PeerId};
+use crate::io::{AttemptId, FullPack, JobKey, LaneId, PeerId};
 use crate::transfer::context::Context;
 use crate::transfer::lanes::LaneRef;
 use crate::transfer::peers::Peer;
 use crate::transfer::peers::inflight_limit::InflightLimit;
-use crate::transfer::task::FullPack;
 
 impl SendSide {
     /// Adds a job to the run queue, and hands its work to other workers if there is no lane here.

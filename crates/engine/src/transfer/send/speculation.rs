@@ -14,10 +14,9 @@ use super::SendSide;
 use super::job::Stage;
 use super::object::with_holes;
 use crate::invariant::Invariant as _;
-use crate::io::{AttemptId, JobKey, Owner, PeerId};
+use crate::io::{AttemptId, Extent, JobKey, Owner, PeerId};
 use crate::transfer::context::Context;
 use crate::transfer::peers::{Peer, SPECULATIVE_BYTES_MAX};
-use crate::transfer::task::Extent;
 
 impl SendSide {
     /// Queues the first parts of an object, if the driver has guessed the receiver's baseline. Full content may turn
@@ -41,25 +40,15 @@ impl SendSide {
             _ => SPECULATIVE_BYTES_MAX,
         };
         let left = allowed.saturating_sub(send.speculative_bytes);
-        let (whole, file, size) = (object.whole, object.file, object.size);
+        let size = object.size;
         let chunk = u64::from(CHUNK_BYTES);
         let most = if size <= left { size } else { left / chunk * chunk };
         (object.speculated_to, send.speculative_bytes) = (most, send.speculative_bytes + most);
         for (start, end, source) in with_holes(&object.extents, size) {
-            let (speculative, end) = (true, end.min(most));
+            let end = end.min(most);
             if start < end {
-                let extent = Extent {
-                    whole,
-                    speculative,
-                    sparse: false,
-                    object: number,
-                    file,
-                    size,
-                    start,
-                    end,
-                    source,
-                };
-                send.work.extents.push_back(extent);
+                let extent = object.extent(number, start..end, source);
+                send.work.extents.push_back(Extent { speculative: true, sparse: false, ..extent });
             }
         }
         if most > 0 {

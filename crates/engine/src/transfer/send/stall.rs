@@ -227,12 +227,11 @@ const BEHIND_MIN: Time = 3_000_000_000;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::{BufferId, Input, JobKey, LaneEnd, Output, Owner, PackId};
+    use crate::io::{BufferId, FullPack, Input, JobKey, LaneEnd, Output, Owner, PackId};
     use crate::transfer::Engine;
     use crate::transfer::config::Config;
     use crate::transfer::peers::latency::SEEN_MIN;
     use crate::transfer::send::delegation::DelegatedJob;
-    use crate::transfer::task::FullPack;
 
     const MS: Time = 1_000_000;
     const PEER: PeerId = PeerId(1);

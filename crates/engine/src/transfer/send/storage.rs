@@ -7,12 +7,12 @@ use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode};
 
 use super::SendSide;
 use crate::invariant::Invariant as _;
-use crate::io::{BufferId, Hash, JobKey, LaneId, PeerId, Source, TaskId};
+use crate::io::{BufferId, Hash, JobKey, LaneId, PeerId, Slice, Source, TaskId};
 use crate::transfer::buffers::BUFFER_HOGGED;
 use crate::transfer::context::Context;
 use crate::transfer::lanes::{Lane, LaneRef, Sending};
 use crate::transfer::storage_queue::Waiting;
-use crate::transfer::task::{Slice, Task};
+use crate::transfer::task::Task;
 
 impl SendSide {
     /// Whether a send buffer is available for a peer.
@@ -151,7 +151,7 @@ impl SendSide {
         };
         self.hashing -= 1;
         self.buffers.release_uncharged(buffer);
-        self.part_read(cx, job, attempt, slice.object, slice.range(), result);
+        self.part_read(cx, slice.range(job, attempt), result);
         self.hash_resumed(cx);
         self.pump_all(cx);
     }

@@ -4,13 +4,13 @@ use dwcp_abi::wire::{Ack, ErrorCode};
 use super::SendSide;
 use crate::invariant::Invariant as _;
 use crate::io::{
-    AttemptId, BufferId, Digest, FileRange, Hash, JobKey, LaneId, Output, PeerId, Source, TaskId,
-    WorkerMessage,
+    AttemptId, BufferId, Digest, FullPack, Hash, JobKey, LaneId, ObjectRange, Output, PeerId, Slice, Source,
+    TaskId, WorkerMessage,
 };
 use crate::transfer::context::Context;
 use crate::transfer::context::credit::DEFERRED;
 use crate::transfer::lanes::{LaneRef, Sending, UnackedTask};
-use crate::transfer::task::{FullPack, Slice, Task};
+use crate::transfer::task::Task;
 
 impl SendSide {
     /// Registers an outgoing task and counts its queued bytes.
@@ -120,7 +120,7 @@ impl SendSide {
             return;
         }
         let (job, attempt, slice, lane, buffer) = (*job, *attempt, *slice, *lane, *buffer);
-        self.report_read(cx, job, attempt, slice.object, slice.range(), result);
+        self.report_read(cx, slice.range(job, attempt), result);
         let still_wanted = result.is_ok() && self.is_wanted(job, attempt);
         if still_wanted
             && let Some(state) = cx.lanes.resolve(lane).filter(|state| !state.closing && !state.late)
@@ -171,11 +171,11 @@ impl SendSide {
         }
         match self.remove_task(cx, task) {
             Some(Task::Chunk { job, attempt, slice, wire, .. }) => {
-                let Slice { object, length, .. } = slice;
+                let part = slice.range(job, attempt);
                 if cx.config.is_home(job) {
-                    self.part_done(cx, job, attempt, object, length, wire);
+                    self.part_done(cx, part, wire);
                 } else {
-                    cx.outputs.send_home(job, WorkerMessage::PartDone { job, attempt, object, length, wire });
+                    cx.outputs.send_home(job, WorkerMessage::PartDone { part, wire });
                 }
             }
             Some(Task::Pack { job, attempt, pack, wire, .. }) => {
@@ -189,10 +189,9 @@ impl SendSide {
                 if hedged == Some(true) {
                     self.report_resent(cx, job, attempt, wire);
                 } else if cx.config.is_home(job) {
-                    self.pack_counted(cx, AttemptId { job, attempt }, pack.entries, pack.bytes, wire);
+                    self.pack_counted(cx, AttemptId { job, attempt }, pack, wire);
                 } else {
-                    let FullPack { entries, bytes, .. } = pack;
-                    cx.outputs.send_home(job, WorkerMessage::PackDone { job, attempt, entries, bytes, wire });
+                    cx.outputs.send_home(job, WorkerMessage::PackDone { job, attempt, pack, wire });
                 }
             }
             Some(Task::Resumed { .. } | Task::Write { .. } | Task::Unpack { .. }) | None => {}
@@ -338,30 +337,19 @@ impl SendSide {
         };
         self.release_buffer(cx, job.peer, buffer);
         self.report_resent(cx, job, attempt, wire);
-        let (object, offset, length, source) = (slice.object, slice.offset, slice.length, slice.source);
+        let part = slice.range(job, attempt);
         if cx.config.is_home(job) {
-            self.part_returned(cx, job, attempt, object, slice.range(), source);
+            self.part_returned(cx, part, slice.source);
         } else {
-            cx.outputs
-                .send_home(job, WorkerMessage::PartReturned { job, attempt, object, offset, length, source });
+            cx.outputs.send_home(job, WorkerMessage::PartReturned { part, source: slice.source });
         }
     }
 
-    fn report_read(
-        &mut self,
-        cx: &mut Context,
-        job: JobKey,
-        attempt: u32,
-        object: u64,
-        range: FileRange,
-        result: Result<Hash, ErrorCode>,
-    ) {
-        if cx.config.is_home(job) {
-            self.part_read(cx, job, attempt, object, range, result);
+    fn report_read(&mut self, cx: &mut Context, part: ObjectRange, result: Result<Hash, ErrorCode>) {
+        if cx.config.is_home(part.job) {
+            self.part_read(cx, part, result);
         } else {
-            let FileRange { offset, length } = range;
-            cx.outputs
-                .send_home(job, WorkerMessage::PartRead { job, attempt, object, offset, length, result });
+            cx.outputs.send_home(part.job, WorkerMessage::PartRead { part, result });
         }
     }
 
