@@ -164,7 +164,7 @@ impl Scratch {
         self.equal_files_of(name, (0..files).map(|_| incompressible.bytes(bytes as usize)))
     }
 
-    /// Creates a tree of equal-size files from pieces of the files under `/usr/share`.
+    /// Creates a tree of equal-size files from fragments of the files under `/usr/share`.
     ///
     /// # Errors
     /// Fails if there are too few such files or not enough memory.

@@ -11,10 +11,10 @@ use crate::rsync_options::{Settings, Switch};
 
 /// A parsed format.
 #[derive(Debug)]
-pub(super) struct Format(Vec<Piece>);
+pub(super) struct Format(Vec<Token>);
 
 #[derive(Debug)]
-enum Piece {
+enum Token {
     Text(String),
     Escape(Escape),
 }
@@ -32,43 +32,43 @@ struct Escape {
 impl Format {
     /// Parses the value of `option`. As in rsync, an unknown escape stands for itself.
     pub(super) fn parse(option: &str, mut text: &str) -> Result<Self, CliError> {
-        let mut pieces = Vec::new();
+        let mut tokens = Vec::new();
         while let Some((before, after)) = text.split_once('%') {
-            pieces.push(Piece::Text(before.to_owned()));
+            tokens.push(Token::Text(before.to_owned()));
             let rest = after.trim_start_matches(|c: char| c.is_ascii_digit() || "'-".contains(c));
             let modifiers = &after[..after.len() - rest.len()];
             if modifiers.len() > MODIFIERS_MAX {
-                pieces.push(Piece::Text("%".to_owned()));
+                tokens.push(Token::Text("%".to_owned()));
                 text = after;
                 continue;
             }
             let mut characters = rest.chars();
-            pieces.push(match characters.next() {
-                Some('%') => Piece::Text("%".to_owned()),
-                Some(letter) if KNOWN.contains(letter) => Piece::Escape(Escape::new(letter, modifiers)),
+            tokens.push(match characters.next() {
+                Some('%') => Token::Text("%".to_owned()),
+                Some(letter) if KNOWN.contains(letter) => Token::Escape(Escape::new(letter, modifiers)),
                 Some(letter) if UNAVAILABLE.contains(letter) => {
                     return Err(CliError::usage(format!(
                         "--{option}: %{letter} is not supported, because the receiver reports no owners"
                     )));
                 }
-                other => Piece::Text(format!("%{modifiers}{}", String::from_iter(other))),
+                other => Token::Text(format!("%{modifiers}{}", String::from_iter(other))),
             });
             text = characters.as_str();
         }
-        pieces.push(Piece::Text(text.to_owned()));
-        Ok(Self(pieces))
+        tokens.push(Token::Text(text.to_owned()));
+        Ok(Self(tokens))
     }
 
     /// Whether the format has the escape with this letter.
     pub(super) fn has(&self, letter: char) -> bool {
-        self.0.iter().any(|piece| matches!(piece, Piece::Escape(escape) if escape.letter == letter))
+        self.0.iter().any(|token| matches!(token, Token::Escape(escape) if escape.letter == letter))
     }
 
     /// `checksum` is the value of `%C`.
     pub(super) fn render(&self, item: &ReportItem, flow: Flow, checksum: &str) -> String {
-        let render = |piece: &Piece| match piece {
-            Piece::Text(text) => text.clone(),
-            Piece::Escape(escape) => escape.render(item, flow, checksum),
+        let render = |token: &Token| match token {
+            Token::Text(text) => text.clone(),
+            Token::Escape(escape) => escape.render(item, flow, checksum),
         };
         self.0.iter().map(render).collect()
     }

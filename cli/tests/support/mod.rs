@@ -163,9 +163,9 @@ fn read_request(stream: &mut UnixStream) -> Option<Request> {
         if let Some(at) = bytes.windows(4).position(|window| window == b"\r\n\r\n") {
             break at + 4;
         }
-        let mut piece = [0; 4096];
-        let length = stream.read(&mut piece).ok().filter(|&length| length > 0)?;
-        bytes.extend_from_slice(&piece[..length]);
+        let mut buffer = [0; 4096];
+        let length = stream.read(&mut buffer).ok().filter(|&length| length > 0)?;
+        bytes.extend_from_slice(&buffer[..length]);
     };
     let head = String::from_utf8(bytes[..head_end].to_vec()).ok()?.to_ascii_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));

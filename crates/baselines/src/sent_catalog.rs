@@ -70,12 +70,12 @@ const FEATURES: u64 = 512;
 /// Hard limit on features per file, whatever its content.
 const FEATURES_MAX: usize = 1024;
 
-/// A new file is sketched from this many evenly spaced pieces.
-const PIECES: u64 = 8;
-/// The pieces cover 1/N of the file, within the bounds below. The bounds matter because sending waits for the sketch.
-const PIECES_SHARE: u64 = 128;
-const PIECES_BYTES_MIN: u64 = 2 << 20;
-const PIECES_BYTES_MAX: u64 = 64 << 20;
+/// A new file is sketched from this many evenly spaced windows.
+const WINDOWS: u64 = 8;
+/// The windows cover 1/N of the file, within the bounds below. The bounds matter because sending waits for the sketch.
+const WINDOWS_SHARE: u64 = 128;
+const WINDOWS_BYTES_MIN: u64 = 2 << 20;
+const WINDOWS_BYTES_MAX: u64 = 64 << 20;
 
 impl SentCatalog {
     /// Loads the catalog from the state directory.
@@ -170,7 +170,7 @@ impl SimilarityIndex for SentTo {
             return SimilarFiles { previous_version: latest, like, parts: Vec::new() };
         }
         // The worker that reads the chunks will report the error.
-        let features = read_pieces(file, length).unwrap_or_default();
+        let features = read_windows(file, length).unwrap_or_default();
         if latest.is_none() {
             like = self.sent.lock().like(self.peer, &features);
         }
@@ -225,17 +225,17 @@ fn node_of(file: &OwnedFd) -> Tag {
     Tag::of([found.ino(), born].map(u64::to_le_bytes).as_flattened())
 }
 
-/// Sketches evenly spaced pieces of a file, or all of a small one.
-fn read_pieces(file: &OwnedFd, length: u64) -> io::Result<Features> {
+/// Sketches evenly spaced windows of a file, or all of a small one.
+fn read_windows(file: &OwnedFd, length: u64) -> io::Result<Features> {
     let file = File::from(file.try_clone()?);
-    let bytes = (length / PIECES_SHARE).clamp(PIECES_BYTES_MIN, PIECES_BYTES_MAX).min(length);
-    let (mut piece, mut features) = (vec![0; (bytes / PIECES) as usize], Features::default());
+    let bytes = (length / WINDOWS_SHARE).clamp(WINDOWS_BYTES_MIN, WINDOWS_BYTES_MAX).min(length);
+    let (mut window, mut features) = (vec![0; (bytes / WINDOWS) as usize], Features::default());
     let pages = DropBehind::new(&file);
-    for number in 0..PIECES {
-        let offset = length / PIECES * number;
-        pages.prepare(offset, piece.len());
-        file.read_exact_at(&mut piece, offset)?;
-        features.add(&piece);
+    for number in 0..WINDOWS {
+        let offset = length / WINDOWS * number;
+        pages.prepare(offset, window.len());
+        file.read_exact_at(&mut window, offset)?;
+        features.add(&window);
     }
     Ok(features)
 }

@@ -48,8 +48,8 @@ pub struct Config {
     pub heartbeat_interval: Option<Time>,
     /// ProBFT's sample and quorum sizes, and the minimum committee size for sampling.
     pub sampling: SamplingRule,
-    /// How long a ProBFT leader collects pieces (parts of a block that a sampled quorum has decided) before it proposes
-    /// them as one PBFT block.
+    /// How long a ProBFT leader collects subblocks (parts of a block that a sampled quorum has decided) before it
+    /// proposes them as one PBFT block.
     pub seal_delay: Time,
     /// Interval between DAG rounds while idle.
     pub idle_delay: Time,

@@ -162,8 +162,8 @@ impl Apply {
     }
 }
 
-/// A piece decided by a sampled quorum. It can be wrong with low probability, or if the leader and the network collude.
-/// Only certain results are applied ([`Output::Apply`]).
+/// A subblock decided by a sampled quorum. It can be wrong with low probability, or if the leader and the network
+/// collude. Only certain results are applied ([`Output::Apply`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probable {
     /// Its expected position.

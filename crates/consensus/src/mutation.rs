@@ -36,15 +36,15 @@ pub enum Mutation {
     ElectsAnybody,
     /// Entries are appended without the log consistency check.
     AppendsBlindly,
-    /// Votes for pieces are not persisted.
-    PieceUnpersisted,
+    /// Votes for subblocks are not persisted.
+    SubblockUnpersisted,
     /// Neither the VRF proof nor the sample is verified.
     RandomProofUnchecked,
     /// A vote counts even if the recipient is not in its sample.
     SampleUnchecked,
     /// The sampled quorum is one vote too small.
     SampledQuorumSmall,
-    /// A report omits the prepared pieces.
+    /// A report omits the prepared subblocks.
     ReportsNothing,
     /// A replica's own header is not persisted.
     HeaderUnpersisted,

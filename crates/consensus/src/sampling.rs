@@ -67,7 +67,7 @@ impl Sampling {
     }
 }
 
-/// The VRF input, which is unique to a phase, view and piece.
+/// The VRF input, which is unique to a phase, view and subblock.
 pub(crate) fn input(statement: &[u8; 81]) -> Digest {
     Digest::of(domain::SAMPLE, statement)
 }

@@ -61,11 +61,11 @@ mod vectors {
         let (first, rest) = streams.split_at(STREAM_BYTES);
         let (second, third) = rest.split_at(STREAM_BYTES);
         let [first, second, third] = [first, second, third].map(|stream| stream.as_chunks::<32>().0);
-        let pieces = folded.as_chunks::<128>().0.iter().zip(first.iter().zip(second).zip(third));
+        let groups = folded.as_chunks::<128>().0.iter().zip(first.iter().zip(second).zip(third));
         let mut lanes = [_mm256_set_epi64x(0, 0, 0, 0); 4];
         let mut sums = [0; 3];
-        for (piece, ((first, second), third)) in pieces {
-            for (lane, data) in lanes.iter_mut().zip(piece.as_chunks::<32>().0) {
+        for (group, ((first, second), third)) in groups {
+            for (lane, data) in lanes.iter_mut().zip(group.as_chunks::<32>().0) {
                 *lane = fold(*lane, load(data));
             }
             for word in 0..4 {
@@ -89,8 +89,8 @@ mod vectors {
     }
 
     #[inline]
-    fn word_of(piece: &[u8; 32], index: usize) -> u64 {
-        u64::from_le_bytes(piece.as_chunks().0[index])
+    fn word_of(group: &[u8; 32], index: usize) -> u64 {
+        u64::from_le_bytes(group.as_chunks().0[index])
     }
 
     /// Folds `lane` forward by the 128 bytes of one round and adds `data`.

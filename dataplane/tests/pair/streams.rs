@@ -26,9 +26,9 @@ pub(crate) fn connect(node: &Node, direction: StreamDirection, job: u64) -> Unix
 }
 
 pub(crate) fn send_bytes(program: &mut UnixStream, bytes: &[u8]) {
-    for piece in bytes.chunks(100_000) {
-        program.write_all(&(piece.len() as u32).to_le_bytes()).unwrap();
-        program.write_all(piece).unwrap();
+    for payload in bytes.chunks(100_000) {
+        program.write_all(&(payload.len() as u32).to_le_bytes()).unwrap();
+        program.write_all(payload).unwrap();
     }
 }
 

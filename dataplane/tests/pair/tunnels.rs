@@ -110,8 +110,8 @@ pub(crate) fn exchange(stream: TcpStream, length: usize, seed: u64) {
         reader.read_to_end(&mut received).map(|_| received)
     });
     let mut stream = stream;
-    for piece in sent.chunks(1 + (seed as usize * 7919) % 50_000) {
-        stream.write_all(piece).unwrap();
+    for block in sent.chunks(1 + (seed as usize * 7919) % 50_000) {
+        stream.write_all(block).unwrap();
     }
     stream.shutdown(Shutdown::Write).unwrap();
     let received = reading.join().unwrap().unwrap_or_else(|error| panic!("connection {seed}: {error}"));
@@ -412,9 +412,9 @@ fn idle_readers_block_no_others_and_use_little_memory() {
     let target = serve(|mut stream| {
         let mut asked = [0];
         if stream.read_exact(&mut asked).is_ok() {
-            let piece = [asked[0]; 64 * 1024];
+            let block = [asked[0]; 64 * 1024];
             for _ in 0..1024 {
-                if stream.write_all(&piece).is_err() {
+                if stream.write_all(&block).is_err() {
                     return;
                 }
             }

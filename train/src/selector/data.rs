@@ -70,7 +70,7 @@ impl Collector {
         Ok(())
     }
 
-    /// Moves the probe's pieces, so that the trees do not fit the noise of one sample. This needs no further encoding.
+    /// Moves the probe's windows, so that the trees do not fit the noise of one sample. This needs no further encoding.
     fn resample(&mut self, chunk: &Chunk, plain: &[u8]) -> Chunk {
         let [start, end] = [(); 2].map(|()| self.rng.random_range(0..=plain.len() / 16));
         let features = self.probe.features(&plain[start..plain.len() - end]).with_length(plain.len());

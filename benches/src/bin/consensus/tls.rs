@@ -21,17 +21,17 @@ impl TlsWriter {
     pub(super) fn new(mut connection: ClientConnection, mut stream: TcpStream) -> Result<Self> {
         rustls::Stream::new(&mut connection, &mut stream).read_exact(&mut [0])?;
         let secrets = LaneSecrets::from_extracted(connection.dangerous_extract_secrets()?)?;
-        let sealed = vec![0; sealed_length(PIECE_BYTES)];
+        let sealed = vec![0; sealed_length(BATCH_BYTES)];
         Ok(Self { stream, sealer: Sealer::new(&secrets.send)?, sealed })
     }
 }
 
 impl Write for TlsWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(PIECE_BYTES)];
-        let length = self.sealer.seal(piece, &mut self.sealed).map_err(io::Error::other)?;
+        let batch = &bytes[..bytes.len().min(BATCH_BYTES)];
+        let length = self.sealer.seal(batch, &mut self.sealed).map_err(io::Error::other)?;
         self.stream.write_all(&self.sealed[..length])?;
-        Ok(piece.len())
+        Ok(batch.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -58,7 +58,7 @@ impl TlsReader {
         rustls::Stream::new(&mut connection, &mut stream).write_all(&[0]).context("greet")?;
         let secrets = LaneSecrets::from_extracted(connection.dangerous_extract_secrets()?)?;
         let opener = Opener::new(&secrets.receive)?;
-        let (sealed, plain) = (vec![0; PIECE_BYTES], vec![0; PLAIN_MAX + 256]);
+        let (sealed, plain) = (vec![0; BATCH_BYTES], vec![0; PLAIN_MAX + 256]);
         Ok(Self { stream, opener, sealed, begin: 0, end: 0, plain, read: 0, held: 0 })
     }
 
@@ -110,4 +110,4 @@ impl Read for TlsReader {
 }
 
 /// Bytes that are sealed, or read, at a time.
-const PIECE_BYTES: usize = 256 << 10;
+const BATCH_BYTES: usize = 256 << 10;

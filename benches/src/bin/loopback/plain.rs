@@ -10,10 +10,10 @@ use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_sys::checksum::crc32c;
 
 pub(crate) fn send(mut socket: TcpStream, memory: &[u8], bytes: u64) -> Result<()> {
-    let pieces = memory.chunks(CHUNK_BYTES as usize).cycle();
+    let chunks = memory.chunks(CHUNK_BYTES as usize).cycle();
     let count = bytes.div_ceil(u64::from(CHUNK_BYTES)) as usize;
-    for piece in pieces.take(count) {
-        socket.write_all(piece)?;
+    for chunk in chunks.take(count) {
+        socket.write_all(chunk)?;
     }
     Ok(())
 }

@@ -56,13 +56,13 @@ pub(crate) fn run(scratch: &Scratch, bytes: u64, rounds: u64) -> Result<Value> {
 
 /// Sends `bytes`, waits for the reply, and returns the rate in Gbit/s.
 fn copy(listen_address: &str, bytes: u64) -> Result<f64> {
-    let piece = vec![5; 128 * 1024];
+    let block = vec![5; 128 * 1024];
     let mut stream = connect(listen_address)?;
     let begun = Instant::now();
     let mut left = bytes;
     while left > 0 {
-        let count = left.min(piece.len() as u64) as usize;
-        stream.write_all(&piece[..count])?;
+        let count = left.min(block.len() as u64) as usize;
+        stream.write_all(&block[..count])?;
         left -= count as u64;
     }
     stream.shutdown(Shutdown::Write)?;

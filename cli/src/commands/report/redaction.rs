@@ -179,7 +179,7 @@ impl Names {
                 if text.starts_with('/') {
                     self.add("path", Some(text));
                 } else if HOST_KEYS.contains(&key.as_str()) {
-                    text.split([' ', ',', '=', '@', '/']).for_each(|piece| self.add("host", host(piece)));
+                    text.split([' ', ',', '=', '@', '/']).for_each(|field| self.add("host", host(field)));
                     plain_hosts(text).into_iter().for_each(|name| self.add("host", Some(name)));
                 }
             }

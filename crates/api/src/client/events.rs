@@ -160,10 +160,10 @@ const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 mod tests {
     use super::*;
 
-    fn messages(pieces: &[&[u8]]) -> Vec<(String, String)> {
+    fn messages(fragments: &[&[u8]]) -> Vec<(String, String)> {
         let mut lines = Lines::default();
-        for piece in pieces {
-            lines.feed(piece).unwrap();
+        for fragment in fragments {
+            lines.feed(fragment).unwrap();
         }
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
         lines.messages.into_iter().map(|message| (text(message.event), text(message.data))).collect()

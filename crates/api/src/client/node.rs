@@ -336,9 +336,9 @@ impl Client {
         let mut body = response.into_body();
         let mut total = 0;
         while let Some(frame) = body.frame().await {
-            let Ok(piece) = frame.map_err(ClientError::Lost)?.into_data() else { continue };
-            target.write_all(&piece).map_err(ClientError::Output)?;
-            total += piece.len() as u64;
+            let Ok(fragment) = frame.map_err(ClientError::Lost)?.into_data() else { continue };
+            target.write_all(&fragment).map_err(ClientError::Output)?;
+            total += fragment.len() as u64;
         }
         target.flush().map_err(ClientError::Output)?;
         Ok(total)

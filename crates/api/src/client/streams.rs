@@ -218,10 +218,10 @@ fn drain(mut connection: &UnixStream, mut writer: impl Write) -> Result<u64, Bro
             writer.flush().map_err(Broken::Program)?;
             return Ok(all);
         }
-        let piece = buffer.get_mut(..length);
-        let piece = piece.ok_or_else(|| Broken::Dataplane(io::ErrorKind::InvalidData.into()))?;
-        connection.read_exact(piece).map_err(Broken::Dataplane)?;
-        writer.write_all(piece).map_err(Broken::Program)?;
+        let payload = buffer.get_mut(..length);
+        let payload = payload.ok_or_else(|| Broken::Dataplane(io::ErrorKind::InvalidData.into()))?;
+        connection.read_exact(payload).map_err(Broken::Dataplane)?;
+        writer.write_all(payload).map_err(Broken::Program)?;
         all += length as u64;
     }
 }

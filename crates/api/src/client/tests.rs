@@ -16,10 +16,10 @@ async fn serve_once(socket: &Path, answer: String) -> String {
     let (mut stream, _) = listener.accept().await.unwrap();
     let mut request = Vec::new();
     while !request.windows(4).any(|window| window == b"\r\n\r\n") {
-        let mut piece = [0; 4096];
-        let length = stream.read(&mut piece).await.unwrap();
+        let mut buffer = [0; 4096];
+        let length = stream.read(&mut buffer).await.unwrap();
         assert_ne!(length, 0, "the client hung up");
-        request.extend_from_slice(&piece[..length]);
+        request.extend_from_slice(&buffer[..length]);
     }
     stream.write_all(answer.as_bytes()).await.unwrap();
     String::from_utf8(request).unwrap()

@@ -3,7 +3,7 @@ use dwcp_abi::wire::{EntryKind, Pack, open_pack};
 
 use dwcp_sys::identity::Fingerprint;
 
-/// One class of small files sent to one peer. Peers never share a dictionary, because it contains pieces of its
+/// One class of small files sent to one peer. Peers never share a dictionary, because it contains fragments of its
 /// training data. For the same reason the peer is identified by its certificate: its name may be reassigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct DictionaryKey {

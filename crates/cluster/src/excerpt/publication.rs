@@ -206,9 +206,9 @@ fn cluster_section(state: &State, fleet: &FleetState, anchor: &Anchor) -> Sectio
     let entries = [(ANCHOR_KEY, anchor.encoded()), (b"head", head), (b"counters", counters)];
     let mut entries: BTreeMap<_, _> =
         entries.iter().map(|(key, value)| (key.to_vec(), Entry::new(value))).collect();
-    // The settings can exceed the size of a frame. Their pieces are joined again in the order of the keys.
-    for (index, piece) in (0_u32..).zip(settings.chunks(FRAME_BYTES)) {
-        entries.insert([&b"settings/"[..], &index.to_be_bytes()].concat(), Entry::new(piece));
+    // The settings can exceed the size of a frame. Their fragments are joined again in the order of the keys.
+    for (index, fragment) in (0_u32..).zip(settings.chunks(FRAME_BYTES)) {
+        entries.insert([&b"settings/"[..], &index.to_be_bytes()].concat(), Entry::new(fragment));
     }
     // After a restore from this excerpt, a removed member must not be able to use its invitation again. Release 0.3.0
     // omits these entries, so the signatures of several voters might not match with them.

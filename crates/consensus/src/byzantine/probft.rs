@@ -1,4 +1,4 @@
-//! Byzantine behaviour for ProBFT: PBFT's behaviour for PBFT messages, plus forged pieces, votes and VRF proofs.
+//! Byzantine behaviour for ProBFT: PBFT's behaviour for PBFT messages, plus forged subblocks, votes and VRF proofs.
 use alloc::vec::Vec;
 
 use super::ByzantineMessages;
@@ -6,7 +6,7 @@ use crate::core::{Core, Kind};
 use crate::pbft::Pbft;
 use crate::pbft::messages::{Block, Message as PbftMessage};
 use crate::probft::ProBft;
-use crate::probft::messages::{Announce, Message, OwnMessage, PieceVote};
+use crate::probft::messages::{Announce, Message, OwnMessage, SubblockVote};
 use crate::types::Digest;
 
 fn own(message: OwnMessage) -> Message {
@@ -14,13 +14,13 @@ fn own(message: OwnMessage) -> Message {
 }
 
 /// A vote with a valid VRF proof, to be sent whether or not the recipient is in the sample.
-fn vote(core: &Core, kind: Kind, to: &PieceVote) -> Message {
-    let numbers = [to.view, to.piece_id.number()];
-    let input = crate::probft::random_input(core, kind, to.view, to.piece_id);
+fn vote(core: &Core, kind: Kind, to: &SubblockVote) -> Message {
+    let numbers = [to.view, to.subblock_id.number()];
+    let input = crate::probft::random_input(core, kind, to.view, to.subblock_id);
     let (_, proof) = core.crypto.random(&input.0);
     let signature = core.crypto.sign(&core.statement(kind, numbers, &to.digest));
-    let vote = PieceVote { proof, signature, ..*to };
-    own(if kind == Kind::PiecePrepare { OwnMessage::Prepare(vote) } else { OwnMessage::Commit(vote) })
+    let vote = SubblockVote { proof, signature, ..*to };
+    own(if kind == Kind::SubblockPrepare { OwnMessage::Prepare(vote) } else { OwnMessage::Commit(vote) })
 }
 
 impl ByzantineMessages for ProBft {
@@ -34,8 +34,8 @@ impl ByzantineMessages for ProBft {
                 } else {
                     block.batches = core.mempool.some_ready();
                 }
-                let numbers = [announce.view, announce.piece_id.number()];
-                let signature = core.crypto.sign(&core.statement(Kind::Piece, numbers, &block.digest()));
+                let numbers = [announce.view, announce.subblock_id.number()];
+                let signature = core.crypto.sign(&core.statement(Kind::Subblock, numbers, &block.digest()));
                 Some(own(OwnMessage::Announce(Announce { block, signature, ..announce.clone() })))
             }
             Message::Own(_) => None,
@@ -67,9 +67,9 @@ impl ByzantineMessages for ProBft {
                     .map(Message::Pbft)
                     .collect();
             }
-            Message::Own(OwnMessage::Announce(announce)) => PieceVote {
+            Message::Own(OwnMessage::Announce(announce)) => SubblockVote {
                 view: announce.view,
-                piece_id: announce.piece_id,
+                subblock_id: announce.subblock_id,
                 digest: announce.block.digest(),
                 leader: announce.signature,
                 proof: crate::crypto::RandomProof([0; 80]),
@@ -78,10 +78,10 @@ impl ByzantineMessages for ProBft {
             Message::Own(OwnMessage::Prepare(vote) | OwnMessage::Commit(vote)) => *vote,
             Message::Own(_) => return Vec::new(),
         };
-        alloc::vec![vote(core, Kind::PiecePrepare, &to), vote(core, Kind::PieceCommit, &to)]
+        alloc::vec![vote(core, Kind::SubblockPrepare, &to), vote(core, Kind::SubblockCommit, &to)]
     }
 
-    /// Fabricates votes with invalid VRF proofs, forged prepared certificates, and blocks that omit pieces.
+    /// Fabricates votes with invalid VRF proofs, forged prepared certificates, and blocks that omit subblocks.
     fn fabricated(core: &Core, message: &Message, random: u64) -> Option<Message> {
         match message {
             Message::Pbft(PbftMessage::Prepare(prepare)) if random.is_multiple_of(2) => {
@@ -104,14 +104,15 @@ impl ByzantineMessages for ProBft {
                 if random.is_multiple_of(3) {
                     seen.digest = Digest([7; 32]);
                 }
-                let kind = if random.is_multiple_of(2) { Kind::PiecePrepare } else { Kind::PieceCommit };
+                let kind =
+                    if random.is_multiple_of(2) { Kind::SubblockPrepare } else { Kind::SubblockCommit };
                 let Message::Own(OwnMessage::Prepare(mut vote) | OwnMessage::Commit(mut vote)) =
                     vote(core, kind, &seen)
                 else {
                     return None;
                 };
                 vote.proof.0[0] ^= 1;
-                Some(own(if kind == Kind::PiecePrepare {
+                Some(own(if kind == Kind::SubblockPrepare {
                     OwnMessage::Prepare(vote)
                 } else {
                     OwnMessage::Commit(vote)

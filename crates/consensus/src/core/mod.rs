@@ -127,11 +127,11 @@ pub(crate) enum Kind {
     ViewChange = 5,
     NewView = 6,
     Header = 7,
-    /// A ProBFT leader's piece of a range.
-    Piece = 8,
-    PiecePrepare = 9,
-    PieceCommit = 10,
-    /// A ProBFT report of prepared pieces at a view change.
+    /// A ProBFT leader's subblock of a range.
+    Subblock = 8,
+    SubblockPrepare = 9,
+    SubblockCommit = 10,
+    /// A ProBFT report of prepared subblocks at a view change.
     Report = 11,
     Resume = 12,
 }

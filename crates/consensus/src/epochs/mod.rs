@@ -120,7 +120,7 @@ impl Epochs {
     /// [`Corrupt`] if a record is corrupt. Start the replica again with [`Start::Lost`].
     pub fn start(parts: EpochParts, now: Time) -> Result<Self, Corrupt> {
         let EpochParts { me, maker, anchor, start } = parts;
-        let (stored, inner) = records::sort(start)?;
+        let (stored, inner) = records::split_by_layer(start)?;
         let anchor = stored.record.map_or(anchor, |record| record.anchor);
         let binding = anchor.epoch_config.binding(&anchor.origin);
         let config = maker.config(&anchor.epoch_config, binding).ok_or(Corrupt)?;

@@ -27,7 +27,7 @@ pub(super) struct EpochRecords {
 }
 
 /// Splits the records into those of the epoch layer and those of the current epoch's replica.
-pub(super) fn sort(start: Start) -> Result<(EpochRecords, Start), Corrupt> {
+pub(super) fn split_by_layer(start: Start) -> Result<(EpochRecords, Start), Corrupt> {
     let records = match start {
         Start::Fresh => return Ok((EpochRecords { is_new: true, ..EpochRecords::default() }, Start::Fresh)),
         Start::Lost => {

@@ -1,9 +1,9 @@
-//! Finalizes a range: the leader combines its pieces into a PBFT block, and the other members validate that block.
+//! Finalizes a range: the leader combines its subblocks into a PBFT block, and the other members validate that block.
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::ProBft;
-use super::proposals::pieces_max;
+use super::proposals::subblocks_max;
 use crate::batch::BatchId;
 use crate::core::Core;
 use crate::pbft::messages::{Block, Message as PbftMessage, Propose};
@@ -20,18 +20,18 @@ impl ProBft {
         if range != self.pbft.delivered() + 1 || !self.pbft.is_open(core, range) {
             return None;
         }
-        let piece_ids: Vec<_> = self.range(range).map(|(piece_id, _)| piece_id).collect();
-        let pieces = || piece_ids.iter().filter_map(|piece_id| self.pieces.get(piece_id));
-        let Some(since) = pieces().map(|piece| piece.since).min() else {
-            // The carried-over pieces are in a later range, so propose this one as an empty block.
+        let subblock_ids: Vec<_> = self.range(range).map(|(subblock_id, _)| subblock_id).collect();
+        let subblocks = || subblock_ids.iter().filter_map(|subblock_id| self.subblocks.get(subblock_id));
+        let Some(since) = subblocks().map(|subblock| subblock.since).min() else {
+            // The carried-over subblocks are in a later range, so propose this one as an empty block.
             return (!self.queue.is_empty()).then_some(core.now);
         };
-        let full = piece_ids.len() == usize::from(pieces_max(core));
-        let decided = pieces().all(|piece| piece.decided.is_some());
+        let full = subblock_ids.len() == usize::from(subblocks_max(core));
+        let decided = subblocks().all(|subblock| subblock.decided.is_some());
         Some(match (decided, full) {
             (true, true) => since,
             (true, false) => since + core.config.seal_delay,
-            // A piece might never get a sampled quorum, so limit the wait.
+            // A subblock might never get a sampled quorum, so limit the wait.
             (false, _) => since + 2 * core.config.seal_delay,
         })
     }
@@ -42,19 +42,20 @@ impl ProBft {
             let range = self.pbft.next_slot();
             let batches = self.range(range).flat_map(|(_, block)| &block.batches);
             let mut seen = BTreeSet::new();
-            // A batch can appear in pieces from two views. Keep its first occurrence.
+            // A batch can appear in subblocks from two views. Keep its first occurrence.
             let batches = batches.filter(|batch| seen.insert(batch.name.key())).cloned().collect();
             self.pbft.propose_block(core, Block { batches });
         } else if self.pbft.leads(core)
             && self.is_open()
-            && self.pieces.is_empty()
+            && self.subblocks.is_empty()
             && self.pbft.take_filler(core)
         {
             self.pbft.propose_block(core, Block::default());
         }
     }
 
-    /// Passes the leader's block to PBFT once the previous slot is delivered, if it includes every piece accepted here.
+    /// Passes the leader's block to PBFT once the previous slot is delivered, if it includes every subblock accepted
+    /// here.
     pub(super) fn handle_block(&mut self, core: &mut Core, from: ReplicaId, propose: Propose) {
         let follows = propose.slot == self.pbft.delivered() + 1;
         let is_now = propose.view == self.pbft.view() && self.pbft.is_active();
@@ -68,25 +69,26 @@ impl ProBft {
             }
             return;
         }
-        if !self.includes_accepted_pieces(&propose) {
+        if !self.includes_accepted_subblocks(&propose) {
             return core.count_rejected();
         }
         self.pbft.handle_message(core, from, PbftMessage::Propose(propose));
     }
 
-    /// Whether a block contains all pieces accepted in its range. Their order is checked up to the first piece that
-    /// this replica missed.
-    fn includes_accepted_pieces(&self, propose: &Propose) -> bool {
+    /// Whether a block contains all subblocks accepted in its range. Their order is checked up to the first subblock
+    /// that this replica missed.
+    fn includes_accepted_subblocks(&self, propose: &Propose) -> bool {
         let names = |block: &Block| block.batches.iter().map(|batch| batch.name).collect::<Vec<BatchId>>();
         let sealed = names(&propose.block);
-        let pieces: Vec<_> =
-            self.range(propose.slot).map(|(piece_id, block)| (piece_id, names(block))).collect();
-        let seen = pieces.iter().zip(0..).take_while(|((piece_id, _), index)| piece_id.index == *index);
+        let subblocks: Vec<_> =
+            self.range(propose.slot).map(|(subblock_id, block)| (subblock_id, names(block))).collect();
+        let seen =
+            subblocks.iter().zip(0..).take_while(|((subblock_id, _), index)| subblock_id.index == *index);
         let mut known = BTreeSet::new();
         let ordered = seen.flat_map(|((_, names), _)| names).filter(|name| known.insert(name.key()));
         let mut rest = sealed.iter();
         let in_order = ordered.into_iter().all(|name| rest.any(|other| other == name));
-        in_order && pieces.iter().flat_map(|(_, names)| names).all(|name| sealed.contains(name))
+        in_order && subblocks.iter().flat_map(|(_, names)| names).all(|name| sealed.contains(name))
     }
 
     /// Retries the deferred messages.

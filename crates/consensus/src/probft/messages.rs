@@ -19,8 +19,8 @@ wire_enum! {
     #[derive(Debug, Clone)]
     pub(crate) enum OwnMessage {
         16 => Announce(Announce),
-        17 => Prepare(PieceVote),
-        18 => Commit(PieceVote),
+        17 => Prepare(SubblockVote),
+        18 => Commit(SubblockVote),
         19 => Report(Report),
         20 => Resume(Resume),
         21 => Equivocation(Equivocation),
@@ -47,30 +47,30 @@ impl Wire for Message {
 }
 
 wire_struct! {
-    /// Identifies a piece by its range (the PBFT slot that will commit it) and its index in that range.
+    /// Identifies a subblock by its range (the PBFT slot that will commit it) and its index in that range.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-    pub(crate) struct PieceId {
+    pub(crate) struct SubblockId {
         pub(crate) range: u64,
         pub(crate) index: u16,
     }
 }
 
-/// Maximum number of pieces in a range.
-pub(crate) const PIECES_MAX: u16 = 16;
+/// Maximum number of subblocks in a range.
+pub(crate) const SUBBLOCKS_MAX: u16 = 16;
 
-impl PieceId {
+impl SubblockId {
     /// Combines the range and the index into one number.
     pub(crate) fn number(self) -> u64 {
-        self.range.saturating_mul(u64::from(PIECES_MAX)).saturating_add(u64::from(self.index))
+        self.range.saturating_mul(u64::from(SUBBLOCKS_MAX)).saturating_add(u64::from(self.index))
     }
 }
 
 wire_struct! {
-    /// The leader's next piece.
+    /// The leader's next subblock.
     #[derive(Debug, Clone)]
     pub(crate) struct Announce {
         pub(crate) view: u64,
-        pub(crate) piece_id: PieceId,
+        pub(crate) subblock_id: SubblockId,
         pub(crate) block: Block,
         pub(crate) signature: Signature,
     }
@@ -79,9 +79,9 @@ wire_struct! {
 wire_struct! {
     /// A vote, sent to each member of the voter's sample.
     #[derive(Debug, Clone, Copy)]
-    pub(crate) struct PieceVote {
+    pub(crate) struct SubblockVote {
         pub(crate) view: u64,
-        pub(crate) piece_id: PieceId,
+        pub(crate) subblock_id: SubblockId,
         pub(crate) digest: Digest,
         /// The leader's signature of this digest. Signatures of two different digests prove equivocation.
         pub(crate) leader: Signature,
@@ -91,10 +91,10 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// The claim that a piece was prepared.
+    /// The claim that a subblock was prepared.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(crate) struct Claim list 64 {
-        pub(crate) piece_id: PieceId,
+        pub(crate) subblock_id: SubblockId,
         pub(crate) view: u64,
         pub(crate) digest: Digest,
     }
@@ -129,7 +129,7 @@ impl Claims {
 }
 
 wire_struct! {
-    /// Sent to a new leader: the claims, their proofs and the pieces.
+    /// Sent to a new leader: the claims, their proofs and the subblocks.
     #[derive(Debug, Clone)]
     pub(crate) struct Report {
         pub(crate) view: u64,
@@ -140,7 +140,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// The new leader's proof of which pieces carry over: a quorum's claims, and the proofs of the winning ones.
+    /// The new leader's proof of which subblocks carry over: a quorum's claims, and the proofs of the winning ones.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct Resume {
         pub(crate) view: u64,
@@ -159,11 +159,11 @@ impl Resume {
 }
 
 wire_struct! {
-    /// Two different pieces that a leader signed with the same piece ID.
+    /// Two different subblocks that a leader signed with the same subblock ID.
     #[derive(Debug, Clone, Copy)]
     pub(crate) struct Equivocation {
         pub(crate) view: u64,
-        pub(crate) piece_id: PieceId,
+        pub(crate) subblock_id: SubblockId,
         pub(crate) first: (Digest, Signature),
         pub(crate) second: (Digest, Signature),
     }
@@ -180,10 +180,10 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// A piece's on-disk record. It is persisted before any vote for the piece is sent.
+    /// A subblock's on-disk record. It is persisted before any vote for the subblock is sent.
     #[derive(Debug, Clone)]
-    pub(crate) struct PieceRecord {
-        pub(crate) piece_id: PieceId,
+    pub(crate) struct SubblockRecord {
+        pub(crate) subblock_id: SubblockId,
         pub(crate) accepted: Option<Accepted>,
         pub(crate) block: Option<Block>,
         pub(crate) prepared: Option<Proven>,

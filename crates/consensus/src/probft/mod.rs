@@ -1,21 +1,21 @@
 //! ProBFT (Avelãs, Heydari, Alchieri, Distler and Bessani, PODC 2024, arXiv 2405.04606) over the shared mempool, with
 //! two levels of finality.
 //!
-//! The leader announces each block in pieces. A vote for a piece goes to a sample of members drawn by a verifiable
-//! random function (VRF), and `l * sqrt(n)` votes make the piece *probable*. That is not enough for irreversible
-//! actions: if the leader and the network collude, two groups can decide different pieces. The pieces of one time
-//! interval (a *range*) are therefore combined into one PBFT block. Committing that block makes them *certain*, and
-//! only the block is applied. PBFT itself is unchanged, so a sampling failure can make a probable result wrong but
-//! cannot affect the order.
+//! The leader announces each block in subblocks. A vote for a subblock goes to a sample of members drawn by a
+//! verifiable random function (VRF), and `l * sqrt(n)` votes make the subblock *probable*. That is not enough for
+//! irreversible actions: if the leader and the network collude, two groups can decide different subblocks. The
+//! subblocks of one time interval (a *range*) are therefore combined into one PBFT block. Committing that block makes
+//! them *certain*, and only the block is applied. PBFT itself is unchanged, so a sampling failure can make a probable
+//! result wrong but cannot affect the order.
 //!
 //! Below [`SamplingRule::members_min`] members, ProBFT uses full quorums and is the same as PBFT.
 //!
 //! Invariants for probable results, and the modules that enforce them:
-//! - A correct member votes for one piece per piece ID and view, even across restarts: [`proposals`] persists before it
-//!   votes.
-//! - Prepared pieces are announced again in the next view: in [`view_change`], the new leader presents a full quorum's
-//!   claims, from which every member computes the pieces that it must announce.
-//! - A range's block contains, in order, the pieces that a member voted for: [`finalize`] rejects any other block.
+//! - A correct member votes for one subblock per subblock ID and view, even across restarts: [`proposals`] persists
+//!   before it votes.
+//! - Prepared subblocks are announced again in the next view: in [`view_change`], the new leader presents a full
+//!   quorum's claims, from which every member computes the subblocks that it must announce.
+//! - A range's block contains, in order, the subblocks that a member voted for: [`finalize`] rejects any other block.
 //! - A member that sees the leader equivocate starts a view change. Every vote carries the leader's signature, so
 //!   conflicting votes are proof.
 mod finalize;
@@ -35,8 +35,8 @@ use crate::replica::Protocol;
 use crate::sampling::Sampling;
 use crate::types::{Digest, ReplicaId, Time};
 use crate::wire::Wire;
-use messages::{Announce, Message, OwnMessage, PieceId, PieceRecord, Report, Resume};
-use proposals::Piece;
+use messages::{Announce, Message, OwnMessage, Report, Resume, SubblockId, SubblockRecord};
+use proposals::Subblock;
 
 /// ProBFT protocol state.
 #[derive(Debug)]
@@ -44,19 +44,19 @@ pub(crate) struct ProBft {
     pbft: Pbft,
     /// `None` disables sampling, leaving plain PBFT.
     sampling: Option<Sampling>,
-    pieces: BTreeMap<PieceId, Piece>,
-    /// The numbers of the pieces that have on-disk records.
+    subblocks: BTreeMap<SubblockId, Subblock>,
+    /// The numbers of the subblocks that have on-disk records.
     persisted: BTreeSet<u64>,
-    /// The view of the piece state, which tracks PBFT's view.
+    /// The view of the subblock state, which tracks PBFT's view.
     view: u64,
-    /// The pieces carried over into this view, once they are known.
-    carried: Option<BTreeMap<PieceId, Digest>>,
+    /// The subblocks carried over into this view, once they are known.
+    carried: Option<BTreeMap<SubblockId, Digest>>,
     /// On the leader: the proof of `carried`.
     resume: Option<Resume>,
     /// On the leader: the members' reports for a new view.
     reports: BTreeMap<ReplicaId, Report>,
-    /// On the leader: carried-over pieces that it has not announced yet.
-    queue: BTreeMap<PieceId, Block>,
+    /// On the leader: carried-over subblocks that it has not announced yet.
+    queue: BTreeMap<SubblockId, Block>,
     /// This view's leader has equivocated.
     blocked: bool,
     /// Announcements for a future view or range.
@@ -64,13 +64,13 @@ pub(crate) struct ProBft {
     early_resume: Option<Resume>,
     /// A PBFT proposal that is waiting for the previous slot.
     held: Option<(ReplicaId, Propose)>,
-    /// The next piece to emit as probable.
-    next_probable: PieceId,
+    /// The next subblock to emit as probable.
+    next_probable: SubblockId,
 }
 
-/// The record kind for pieces, distinct from PBFT's kinds.
-const RECORD_PIECE: u8 = 3;
-/// The number of ranges above the last delivered slot for which pieces are accepted.
+/// The record kind for subblocks, distinct from PBFT's kinds.
+const RECORD_SUBBLOCK: u8 = 3;
+/// The number of ranges above the last delivered slot for which subblocks are accepted.
 const RANGES_MAX: u64 = 4;
 /// Maximum number of deferred announcements.
 const EARLY_MAX: usize = 32;
@@ -85,7 +85,7 @@ impl Protocol for ProBft {
         let mut probft = Self {
             pbft,
             sampling,
-            pieces: BTreeMap::new(),
+            subblocks: BTreeMap::new(),
             persisted: BTreeSet::new(),
             view,
             carried: (view == 0).then(BTreeMap::new),
@@ -96,13 +96,13 @@ impl Protocol for ProBft {
             early: VecDeque::new(),
             early_resume: None,
             held: None,
-            next_probable: PieceId { range: 0, index: 0 },
+            next_probable: SubblockId { range: 0, index: 0 },
         };
         for (key, value) in records {
-            if let Key::Protocol { kind: RECORD_PIECE, number } = key {
-                let record = PieceRecord::decoded(value)?;
+            if let Key::Protocol { kind: RECORD_SUBBLOCK, number } = key {
+                let record = SubblockRecord::decoded(value)?;
                 probft.persisted.insert(*number);
-                probft.pieces.insert(record.piece_id, Piece::resumed(record));
+                probft.subblocks.insert(record.subblock_id, Subblock::resumed(record));
             }
         }
         Ok(probft)
@@ -147,9 +147,9 @@ impl Protocol for ProBft {
 
     fn handle_stable(&mut self, core: &mut Core, position: u64) {
         self.pbft.handle_stable(core, position);
-        let later = self.persisted.split_off(&PieceId { range: position + 1, index: 0 }.number());
+        let later = self.persisted.split_off(&SubblockId { range: position + 1, index: 0 }.number());
         for number in core::mem::replace(&mut self.persisted, later) {
-            core.put(Output::Forget { key: Key::Protocol { kind: RECORD_PIECE, number } });
+            core.put(Output::Forget { key: Key::Protocol { kind: RECORD_SUBBLOCK, number } });
         }
     }
 
@@ -168,7 +168,7 @@ impl Protocol for ProBft {
     }
 
     fn is_busy(&self, core: &Core) -> bool {
-        self.pbft.is_busy(core) || !self.pieces.is_empty()
+        self.pbft.is_busy(core) || !self.subblocks.is_empty()
     }
 
     fn timeout(&self, core: &Core) -> Time {
@@ -196,34 +196,34 @@ impl ProBft {
         }
     }
 
-    /// Whether pieces of this view can be voted for.
+    /// Whether subblocks of this view can be voted for.
     fn is_open(&self) -> bool {
         self.pbft.is_active() && self.carried.is_some() && !self.blocked
     }
 
-    fn is_in_reach(&self, core: &Core, piece_id: PieceId) -> bool {
+    fn is_in_reach(&self, core: &Core, subblock_id: SubblockId) -> bool {
         let delivered = self.pbft.delivered();
-        piece_id.index < proposals::pieces_max(core)
-            && piece_id.range > delivered
-            && piece_id.range <= delivered + RANGES_MAX
-            && self.pbft.is_open(core, piece_id.range)
+        subblock_id.index < proposals::subblocks_max(core)
+            && subblock_id.range > delivered
+            && subblock_id.range <= delivered + RANGES_MAX
+            && self.pbft.is_open(core, subblock_id.range)
     }
 
-    /// Drops the pieces of delivered ranges from memory. Their records stay, because a restart needs them.
+    /// Drops the subblocks of delivered ranges from memory. Their records stay, because a restart needs them.
     fn forget_certain(&mut self) {
-        let first = PieceId { range: self.pbft.delivered() + 1, index: 0 };
-        if self.pieces.first_key_value().is_some_and(|(piece_id, _)| *piece_id < first) {
-            self.pieces = self.pieces.split_off(&first);
+        let first = SubblockId { range: self.pbft.delivered() + 1, index: 0 };
+        if self.subblocks.first_key_value().is_some_and(|(subblock_id, _)| *subblock_id < first) {
+            self.subblocks = self.subblocks.split_off(&first);
         }
         self.queue = self.queue.split_off(&first);
         self.next_probable = self.next_probable.max(first);
     }
 
-    /// Returns the batches that are in no block or piece to the proposal queue.
+    /// Returns the batches that are in no block or subblock to the proposal queue.
     fn requeue_unproposed_batches(&self, core: &mut Core) {
         let view = self.view;
-        let pieces = self.pieces.values().filter(|piece| piece.accepted_in(view).is_some());
-        let blocks = pieces.filter_map(|piece| piece.block.as_ref()).chain(self.queue.values());
+        let subblocks = self.subblocks.values().filter(|subblock| subblock.accepted_in(view).is_some());
+        let blocks = subblocks.filter_map(|subblock| subblock.block.as_ref()).chain(self.queue.values());
         let names = blocks.flat_map(|block| block.batches.iter().map(|batch| batch.name));
         let proposed: BTreeSet<_> = names.chain(self.pbft.proposed()).collect();
         core.mempool.requeue_unless(|name| proposed.contains(name));
@@ -232,8 +232,13 @@ impl ProBft {
 
 /// The VRF input for a vote.
 #[cfg(feature = "mutations")]
-pub(crate) fn random_input(core: &Core, kind: crate::core::Kind, view: u64, piece_id: PieceId) -> Digest {
-    crate::sampling::input(&core.statement(kind, [view, piece_id.number()], &Digest::default()))
+pub(crate) fn random_input(
+    core: &Core,
+    kind: crate::core::Kind,
+    view: u64,
+    subblock_id: SubblockId,
+) -> Digest {
+    crate::sampling::input(&core.statement(kind, [view, subblock_id.number()], &Digest::default()))
 }
 
 /// Verifies a probable result: it must carry a quorum of valid votes whose samples include `owner`. Needs only keys and
@@ -251,7 +256,7 @@ pub fn is_probable(
     };
     let core = Core::new(config.clone(), crypto, None);
     let Ok(proven) = messages::Proven::decoded(&probable.proof) else { return false };
-    let kind = crate::core::Kind::PieceCommit;
+    let kind = crate::core::Kind::SubblockCommit;
     proven.owner == owner
         && sampled_votes::verifies(&core, &sampling, kind, &proven.claim, owner, &proven.votes)
 }

@@ -1,11 +1,12 @@
-//! The life cycle of a piece: announcement, prepare votes and commit votes.
+//! The life cycle of a subblock: announcement, prepare votes and commit votes.
 use alloc::vec::Vec;
 
 use super::messages::{
-    Accepted, Announce, Claim, Equivocation, OwnMessage, PIECES_MAX, PieceId, PieceRecord, PieceVote, Proven,
+    Accepted, Announce, Claim, Equivocation, OwnMessage, Proven, SUBBLOCKS_MAX, SubblockId, SubblockRecord,
+    SubblockVote,
 };
 use super::sampled_votes::{SampledVotes, Subject};
-use super::{EARLY_MAX, ProBft, RECORD_PIECE};
+use super::{EARLY_MAX, ProBft, RECORD_SUBBLOCK};
 use crate::core::{Core, Kind, mutant};
 use crate::crypto::Signature;
 use crate::io::{Key, Output, Probable, Reached, Stage};
@@ -15,7 +16,7 @@ use crate::types::{Digest, ReplicaId, Time};
 use crate::wire::Wire;
 
 #[derive(Debug, Default)]
-pub(super) struct Piece {
+pub(super) struct Subblock {
     /// The most recently accepted announcement.
     pub(super) accepted: Option<Accepted>,
     pub(super) block: Option<Block>,
@@ -29,8 +30,8 @@ pub(super) struct Piece {
     pub(super) since: Time,
 }
 
-impl Piece {
-    pub(super) fn resumed(record: PieceRecord) -> Self {
+impl Subblock {
+    pub(super) fn resumed(record: SubblockRecord) -> Self {
         Self {
             accepted: record.accepted,
             block: record.block,
@@ -52,7 +53,7 @@ impl Piece {
 }
 
 impl ProBft {
-    /// As leader, announces the carried-over pieces, then new pieces of waiting batches.
+    /// As leader, announces the carried-over subblocks, then new subblocks of waiting batches.
     pub(super) fn announce(&mut self, core: &mut Core) {
         if !self.pbft.leads(core) || !self.is_open() {
             return;
@@ -64,239 +65,262 @@ impl ProBft {
         while let Some(entry) = self.queue.first_entry()
             && entry.key().range <= range
         {
-            let (piece_id, block) = entry.remove_entry();
-            self.announce_piece(core, piece_id, block);
+            let (subblock_id, block) = entry.remove_entry();
+            self.announce_subblock(core, subblock_id, block);
         }
         while let Some(index) = self.next_index(core, range) {
-            let batches = core.take_unproposed(piece_batches_max(core));
+            let batches = core.take_unproposed(subblock_batches_max(core));
             if batches.is_empty() {
                 return;
             }
-            self.announce_piece(core, PieceId { range, index }, Block { batches });
+            self.announce_subblock(core, SubblockId { range, index }, Block { batches });
         }
     }
 
     /// The next free index of a range in this view, or `None` if the range is full.
     fn next_index(&self, core: &Core, range: u64) -> Option<u16> {
-        let last = self.range(range).map(|(piece_id, _)| piece_id.index).last();
-        Some(last.map_or(0, |last| last + 1)).filter(|index| *index < pieces_max(core))
+        let last = self.range(range).map(|(subblock_id, _)| subblock_id.index).last();
+        Some(last.map_or(0, |last| last + 1)).filter(|index| *index < subblocks_max(core))
     }
 
-    /// Pieces of a range that were accepted in this view.
-    pub(super) fn range(&self, range: u64) -> impl Iterator<Item = (PieceId, &Block)> {
-        let piece_ids = PieceId { range, index: 0 }..PieceId { range: range + 1, index: 0 };
-        let accepted =
-            self.pieces.range(piece_ids).filter(|(_, piece)| piece.accepted_in(self.view).is_some());
-        accepted.filter_map(|(piece_id, piece)| Some((*piece_id, piece.block.as_ref()?)))
+    /// Subblocks of a range that were accepted in this view.
+    pub(super) fn range(&self, range: u64) -> impl Iterator<Item = (SubblockId, &Block)> {
+        let subblock_ids = SubblockId { range, index: 0 }..SubblockId { range: range + 1, index: 0 };
+        let accepted = self
+            .subblocks
+            .range(subblock_ids)
+            .filter(|(_, subblock)| subblock.accepted_in(self.view).is_some());
+        accepted.filter_map(|(subblock_id, subblock)| Some((*subblock_id, subblock.block.as_ref()?)))
     }
 
-    fn announce_piece(&mut self, core: &mut Core, piece_id: PieceId, block: Block) {
+    fn announce_subblock(&mut self, core: &mut Core, subblock_id: SubblockId, block: Block) {
         let (view, digest) = (self.view, block.digest());
-        if self.pieces.get(&piece_id).is_some_and(|piece| piece.accepted_in(view).is_some()) {
+        if self.subblocks.get(&subblock_id).is_some_and(|subblock| subblock.accepted_in(view).is_some()) {
             return;
         }
-        let signature = core.crypto.sign(&core.statement(Kind::Piece, [view, piece_id.number()], &digest));
-        // `accept` persists the piece before it is sent.
-        self.accept(core, piece_id, Accepted { view, digest, signature }, block.clone());
-        core.broadcast_protocol(&OwnMessage::Announce(Announce { view, piece_id, block, signature }));
-        self.check(core, piece_id);
+        let signature =
+            core.crypto.sign(&core.statement(Kind::Subblock, [view, subblock_id.number()], &digest));
+        // `accept` persists the subblock before it is sent.
+        self.accept(core, subblock_id, Accepted { view, digest, signature }, block.clone());
+        core.broadcast_protocol(&OwnMessage::Announce(Announce { view, subblock_id, block, signature }));
+        self.check(core, subblock_id);
     }
 
     pub(super) fn handle_announce(&mut self, core: &mut Core, from: ReplicaId, announce: Announce) {
-        let Announce { view, piece_id, .. } = announce;
-        if from != core.config.committee.leader(view) || piece_id.index >= pieces_max(core) {
+        let Announce { view, subblock_id, .. } = announce;
+        if from != core.config.committee.leader(view) || subblock_id.index >= subblocks_max(core) {
             return core.count_rejected();
         }
         let is_early = view > self.view
             || (view == self.view && self.carried.is_none())
-            || piece_id.range > self.pbft.delivered() + super::RANGES_MAX;
-        if is_early && piece_id.range > self.pbft.delivered() {
+            || subblock_id.range > self.pbft.delivered() + super::RANGES_MAX;
+        if is_early && subblock_id.range > self.pbft.delivered() {
             if self.early.len() >= EARLY_MAX {
                 self.early.pop_front();
             }
             return self.early.push_back(announce);
         }
-        if view == self.view && self.is_open() && self.is_in_reach(core, piece_id) {
+        if view == self.view && self.is_open() && self.is_in_reach(core, subblock_id) {
             self.take_announcement(core, from, announce);
         }
     }
 
     fn take_announcement(&mut self, core: &mut Core, leader: ReplicaId, announce: Announce) {
-        let Announce { view, piece_id, block, signature } = announce;
+        let Announce { view, subblock_id, block, signature } = announce;
         let digest = block.digest();
-        if let Some(known) = self.pieces.get(&piece_id).and_then(|piece| piece.accepted_in(view)).copied() {
-            return self.compare(core, piece_id, &known, (digest, signature));
+        if let Some(known) =
+            self.subblocks.get(&subblock_id).and_then(|subblock| subblock.accepted_in(view)).copied()
+        {
+            return self.compare(core, subblock_id, &known, (digest, signature));
         }
-        let statement = core.statement(Kind::Piece, [view, piece_id.number()], &digest);
+        let statement = core.statement(Kind::Subblock, [view, subblock_id.number()], &digest);
         let sound = !block.batches.is_empty()
-            && block.batches.len() <= piece_batches_max(core)
+            && block.batches.len() <= subblock_batches_max(core)
             && is_valid(core, &block)
-            && self.continues(piece_id, &digest)
+            && self.continues(subblock_id, &digest)
             && core.verify(leader, &statement, &signature);
         if !sound {
             return core.count_rejected();
         }
-        self.accept(core, piece_id, Accepted { view, digest, signature }, block);
-        self.check(core, piece_id);
+        self.accept(core, subblock_id, Accepted { view, digest, signature }, block);
+        self.check(core, subblock_id);
     }
 
-    /// Whether a piece matches the carried-over piece with its ID, or comes after all carried-over pieces of its range.
-    fn continues(&self, piece_id: PieceId, digest: &Digest) -> bool {
+    /// Whether a subblock matches the carried-over subblock with its ID, or comes after all carried-over subblocks of
+    /// its range.
+    fn continues(&self, subblock_id: SubblockId, digest: &Digest) -> bool {
         let Some(carried) = &self.carried else { return false };
-        let rest = piece_id..PieceId { range: piece_id.range + 1, index: 0 };
-        match carried.get(&piece_id) {
+        let rest = subblock_id..SubblockId { range: subblock_id.range + 1, index: 0 };
+        match carried.get(&subblock_id) {
             Some(wanted) => wanted == digest,
             None => carried.range(rest).next().is_none(),
         }
     }
 
-    fn accept(&mut self, core: &mut Core, piece_id: PieceId, accepted: Accepted, block: Block) {
-        let piece = self.pieces.entry(piece_id).or_default();
-        piece.accepted = Some(accepted);
-        piece.block = Some(block);
-        piece.since = core.now;
+    fn accept(&mut self, core: &mut Core, subblock_id: SubblockId, accepted: Accepted, block: Block) {
+        let subblock = self.subblocks.entry(subblock_id).or_default();
+        subblock.accepted = Some(accepted);
+        subblock.block = Some(block);
+        subblock.since = core.now;
         if self.pbft.votes(core) {
-            if !mutant!(core, PieceUnpersisted) {
-                self.persist(core, piece_id);
+            if !mutant!(core, SubblockUnpersisted) {
+                self.persist(core, subblock_id);
             }
-            self.vote(core, Kind::PiecePrepare, piece_id, &accepted);
+            self.vote(core, Kind::SubblockPrepare, subblock_id, &accepted);
         }
     }
 
-    fn persist(&mut self, core: &mut Core, piece_id: PieceId) {
-        let Some(piece) = self.pieces.get(&piece_id) else { return };
-        let record = PieceRecord {
-            piece_id,
-            accepted: piece.accepted,
-            block: piece.block.clone(),
-            prepared: piece.prepared.clone(),
-            prepared_block: piece.prepared_block.clone(),
+    fn persist(&mut self, core: &mut Core, subblock_id: SubblockId) {
+        let Some(subblock) = self.subblocks.get(&subblock_id) else { return };
+        let record = SubblockRecord {
+            subblock_id,
+            accepted: subblock.accepted,
+            block: subblock.block.clone(),
+            prepared: subblock.prepared.clone(),
+            prepared_block: subblock.prepared_block.clone(),
         };
-        let number = piece_id.number();
+        let number = subblock_id.number();
         self.persisted.insert(number);
         core.put(Output::Persist {
-            key: Key::Protocol { kind: RECORD_PIECE, number },
+            key: Key::Protocol { kind: RECORD_SUBBLOCK, number },
             value: record.encoded().into(),
         });
     }
 
     /// Sends a vote to the sample drawn by this replica's VRF output.
-    fn vote(&mut self, core: &mut Core, kind: Kind, piece_id: PieceId, accepted: &Accepted) {
+    fn vote(&mut self, core: &mut Core, kind: Kind, subblock_id: SubblockId, accepted: &Accepted) {
         let Some(sampling) = self.sampling else { return };
         let Accepted { view, digest, signature: leader } = *accepted;
-        let (own, recipients) = Subject { kind, view, piece_id }.cast(core, &sampling, &digest);
-        let vote = PieceVote { view, piece_id, digest, leader, proof: own.proof, signature: own.signature };
+        let (own, recipients) = Subject { kind, view, subblock_id }.cast(core, &sampling, &digest);
+        let vote =
+            SubblockVote { view, subblock_id, digest, leader, proof: own.proof, signature: own.signature };
         let message =
-            if kind == Kind::PiecePrepare { OwnMessage::Prepare(vote) } else { OwnMessage::Commit(vote) };
+            if kind == Kind::SubblockPrepare { OwnMessage::Prepare(vote) } else { OwnMessage::Commit(vote) };
         for recipient in recipients {
             if recipient != core.config.me {
                 core.send_protocol(recipient, &message);
-            } else if let Some(piece) = self.pieces.get_mut(&piece_id) {
-                let votes = if kind == Kind::PiecePrepare { &mut piece.prepares } else { &mut piece.commits };
+            } else if let Some(subblock) = self.subblocks.get_mut(&subblock_id) {
+                let votes = if kind == Kind::SubblockPrepare {
+                    &mut subblock.prepares
+                } else {
+                    &mut subblock.commits
+                };
                 votes.add_own(digest, own);
             }
         }
     }
 
-    pub(super) fn handle_prepare(&mut self, core: &mut Core, from: ReplicaId, vote: &PieceVote) {
+    pub(super) fn handle_prepare(&mut self, core: &mut Core, from: ReplicaId, vote: &SubblockVote) {
         if self.should_count_vote(core, vote) {
-            self.pieces.entry(vote.piece_id).or_default().prepares.add(from, vote);
-            self.check(core, vote.piece_id);
+            self.subblocks.entry(vote.subblock_id).or_default().prepares.add(from, vote);
+            self.check(core, vote.subblock_id);
         }
     }
 
-    pub(super) fn handle_commit(&mut self, core: &mut Core, from: ReplicaId, vote: &PieceVote) {
+    pub(super) fn handle_commit(&mut self, core: &mut Core, from: ReplicaId, vote: &SubblockVote) {
         if self.should_count_vote(core, vote) {
-            self.pieces.entry(vote.piece_id).or_default().commits.add(from, vote);
-            self.check(core, vote.piece_id);
+            self.subblocks.entry(vote.subblock_id).or_default().commits.add(from, vote);
+            self.check(core, vote.subblock_id);
         }
     }
 
     /// Whether to count a vote. A vote for a digest other than the accepted one is checked for leader equivocation.
-    fn should_count_vote(&mut self, core: &mut Core, vote: &PieceVote) -> bool {
-        if vote.view != self.view || self.blocked || !self.is_in_reach(core, vote.piece_id) {
+    fn should_count_vote(&mut self, core: &mut Core, vote: &SubblockVote) -> bool {
+        if vote.view != self.view || self.blocked || !self.is_in_reach(core, vote.subblock_id) {
             return false;
         }
-        let known = self.pieces.get(&vote.piece_id).and_then(|piece| piece.accepted_in(vote.view)).copied();
+        let known = self
+            .subblocks
+            .get(&vote.subblock_id)
+            .and_then(|subblock| subblock.accepted_in(vote.view))
+            .copied();
         if let Some(known) = known
             && known.digest != vote.digest
         {
-            self.compare(core, vote.piece_id, &known, (vote.digest, vote.leader));
+            self.compare(core, vote.subblock_id, &known, (vote.digest, vote.leader));
             return false;
         }
         true
     }
 
-    fn compare(&mut self, core: &mut Core, piece_id: PieceId, known: &Accepted, other: (Digest, Signature)) {
+    fn compare(
+        &mut self,
+        core: &mut Core,
+        subblock_id: SubblockId,
+        known: &Accepted,
+        other: (Digest, Signature),
+    ) {
         if known.digest != other.0 {
             let first = (known.digest, known.signature);
             self.handle_equivocation(
                 core,
-                &Equivocation { view: known.view, piece_id, first, second: other },
+                &Equivocation { view: known.view, subblock_id, first, second: other },
             );
         }
     }
 
-    /// Verifies a proof of leader equivocation, then stops accepting pieces in this view, broadcasts the proof and
+    /// Verifies a proof of leader equivocation, then stops accepting subblocks in this view, broadcasts the proof and
     /// starts a view change.
     pub(super) fn handle_equivocation(&mut self, core: &mut Core, shown: &Equivocation) {
-        let Equivocation { view, piece_id, first, second } = *shown;
+        let Equivocation { view, subblock_id, first, second } = *shown;
         if view != self.view || self.blocked || first.0 == second.0 {
             return;
         }
         let leader = core.config.committee.leader(view);
-        let numbers = [view, piece_id.number()];
+        let numbers = [view, subblock_id.number()];
         let signed = |(digest, signature): &(Digest, Signature)| {
-            core.verify(leader, &core.statement(Kind::Piece, numbers, digest), signature)
+            core.verify(leader, &core.statement(Kind::Subblock, numbers, digest), signature)
         };
         if !signed(&first) || !signed(&second) {
             return core.count_rejected();
         }
         self.blocked = true;
-        core.accuse(leader, Kind::Piece, numbers, [first, second]);
+        core.accuse(leader, Kind::Subblock, numbers, [first, second]);
         core.broadcast_protocol(&OwnMessage::Equivocation(*shown));
         self.pbft.suspect_leader(core);
     }
 
-    /// Checks whether the piece has a sampled quorum of prepare votes, and then of commit votes.
-    pub(super) fn check(&mut self, core: &mut Core, piece_id: PieceId) {
+    /// Checks whether the subblock has a sampled quorum of prepare votes, and then of commit votes.
+    pub(super) fn check(&mut self, core: &mut Core, subblock_id: SubblockId) {
         let (Some(sampling), view) = (self.sampling, self.view) else { return };
         if !self.is_open() {
             return;
         }
-        let Some(piece) = self.pieces.get_mut(&piece_id) else { return };
-        let Some(accepted) = piece.accepted_in(view).copied() else { return };
-        let claim = Claim { piece_id, view, digest: accepted.digest };
+        let Some(subblock) = self.subblocks.get_mut(&subblock_id) else { return };
+        let Some(accepted) = subblock.accepted_in(view).copied() else { return };
+        let claim = Claim { subblock_id, view, digest: accepted.digest };
         let owner = core.config.me;
-        if piece.prepared.as_ref().is_none_or(|prepared| prepared.claim.view < view) {
-            let subject = Subject { kind: Kind::PiecePrepare, view, piece_id };
-            if let Some(votes) = piece.prepares.quorum(core, &sampling, subject, &claim.digest) {
-                piece.prepared = Some(Proven { claim, owner, votes });
-                piece.prepared_block.clone_from(&piece.block);
-                let took = core.now - piece.since;
+        if subblock.prepared.as_ref().is_none_or(|prepared| prepared.claim.view < view) {
+            let subject = Subject { kind: Kind::SubblockPrepare, view, subblock_id };
+            if let Some(votes) = subblock.prepares.quorum(core, &sampling, subject, &claim.digest) {
+                subblock.prepared = Some(Proven { claim, owner, votes });
+                subblock.prepared_block.clone_from(&subblock.block);
+                let took = core.now - subblock.since;
                 core.put(Output::Reached(Reached { stage: Stage::Quorum, took }));
                 if self.pbft.votes(core) {
-                    self.persist(core, piece_id);
-                    self.vote(core, Kind::PieceCommit, piece_id, &accepted);
+                    self.persist(core, subblock_id);
+                    self.vote(core, Kind::SubblockCommit, subblock_id, &accepted);
                 }
             }
         }
-        let Some(piece) = self.pieces.get_mut(&piece_id).filter(|piece| piece.decided.is_none()) else {
+        let Some(subblock) =
+            self.subblocks.get_mut(&subblock_id).filter(|subblock| subblock.decided.is_none())
+        else {
             return;
         };
-        let subject = Subject { kind: Kind::PieceCommit, view, piece_id };
-        if let Some(votes) = piece.commits.quorum(core, &sampling, subject, &claim.digest) {
-            piece.decided = Some(Proven { claim, owner, votes });
-            let took = core.now - piece.since;
+        let subject = Subject { kind: Kind::SubblockCommit, view, subblock_id };
+        if let Some(votes) = subblock.commits.quorum(core, &sampling, subject, &claim.digest) {
+            subblock.decided = Some(Proven { claim, owner, votes });
+            let took = core.now - subblock.since;
             core.put(Output::Reached(Reached { stage: Stage::Probable, took }));
         }
     }
 
-    /// Emits decided pieces as probable, in order and without gaps.
+    /// Emits decided subblocks as probable, in order and without gaps.
     pub(super) fn emit_probable(&mut self, core: &mut Core) {
         while self.next_probable.range == self.pbft.delivered() + 1
-            && let Some(piece) = self.pieces.get(&self.next_probable)
-            && let (Some(decided), Some(block)) = (&piece.decided, &piece.block)
+            && let Some(subblock) = self.subblocks.get(&self.next_probable)
+            && let (Some(decided), Some(block)) = (&subblock.decided, &subblock.block)
         {
             let batches: Vec<_> = block.batches.iter().map(|batch| batch.name).collect();
             let here = batches.iter().filter_map(|name| core.mempool.payload(&name.digest));
@@ -308,13 +332,13 @@ impl ProBft {
     }
 }
 
-/// Maximum number of pieces in a range. With [`piece_batches_max`], it keeps a range within the block size limit, even
-/// if its pieces come from different views.
-pub(super) fn pieces_max(core: &Core) -> u16 {
-    core.config.block_batches_max.min(usize::from(PIECES_MAX)) as u16
+/// Maximum number of subblocks in a range. With [`subblock_batches_max`], it keeps a range within the block size limit,
+/// even if its subblocks come from different views.
+pub(super) fn subblocks_max(core: &Core) -> u16 {
+    core.config.block_batches_max.min(usize::from(SUBBLOCKS_MAX)) as u16
 }
 
-/// Maximum number of batches in a piece.
-fn piece_batches_max(core: &Core) -> usize {
-    (core.config.block_batches_max / usize::from(PIECES_MAX)).max(1)
+/// Maximum number of batches in a subblock.
+fn subblock_batches_max(core: &Core) -> usize {
+    (core.config.block_batches_max / usize::from(SUBBLOCKS_MAX)).max(1)
 }

@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::messages::{Claim, PieceId, PieceVote};
+use super::messages::{Claim, SubblockId, SubblockVote};
 use crate::core::{Core, Kind, mutant};
 use crate::crypto::{RandomProof, Signature};
 use crate::sampling::{Sampling, input};
@@ -20,23 +20,23 @@ wire_struct! {
     }
 }
 
-/// The votes of one phase for one piece in one view.
+/// The votes of one phase for one subblock in one view.
 #[derive(Debug, Default)]
 pub(super) struct SampledVotes {
     votes: BTreeMap<ReplicaId, (Digest, SampledVote, bool)>,
 }
 
-/// The phase, view and piece of a vote.
+/// The phase, view and subblock of a vote.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Subject {
     pub(super) kind: Kind,
     pub(super) view: u64,
-    pub(super) piece_id: PieceId,
+    pub(super) subblock_id: SubblockId,
 }
 
 impl Subject {
     fn statement(&self, core: &Core, digest: &Digest) -> [u8; 81] {
-        core.statement(self.kind, [self.view, self.piece_id.number()], digest)
+        core.statement(self.kind, [self.view, self.subblock_id.number()], digest)
     }
 
     /// The sample for a member's vote, which does not depend on the digest. `None` if the VRF proof is invalid.
@@ -85,7 +85,7 @@ impl Subject {
 impl SampledVotes {
     /// Stores a peer's first vote, unverified, and ignores later ones. An invalid vote occupies only its sender's
     /// entry.
-    pub(super) fn add(&mut self, from: ReplicaId, vote: &PieceVote) {
+    pub(super) fn add(&mut self, from: ReplicaId, vote: &SubblockVote) {
         let sampled = SampledVote { signer: from, proof: vote.proof, signature: vote.signature };
         self.votes.entry(from).or_insert((vote.digest, sampled, false));
     }
@@ -134,7 +134,7 @@ pub(super) fn verifies(
     owner: ReplicaId,
     votes: &[SampledVote],
 ) -> bool {
-    let subject = Subject { kind, view: claim.view, piece_id: claim.piece_id };
+    let subject = Subject { kind, view: claim.view, subblock_id: claim.subblock_id };
     let rising = votes.windows(2).all(|pair| pair[0].signer < pair[1].signer);
     let good = |vote: &SampledVote| {
         core.config.committee.contains(vote.signer)

@@ -1,17 +1,17 @@
-//! Carries pieces across a view change. Members report their prepared pieces, and the new leader broadcasts a full
-//! quorum's reports. Every member derives from them the pieces that the leader must announce again.
+//! Carries subblocks across a view change. Members report their prepared subblocks, and the new leader broadcasts a
+//! full quorum's reports. Every member derives from them the subblocks that the leader must announce again.
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::ProBft;
-use super::messages::{Claim, Claims, OwnMessage, PieceId, Proven, Report, Resume};
+use super::messages::{Claim, Claims, OwnMessage, Proven, Report, Resume, SubblockId};
 use super::sampled_votes::verifies;
 use crate::core::{Core, Kind, mutant};
 use crate::pbft::messages::Block;
 use crate::types::{Digest, ReplicaId};
 
 impl ProBft {
-    /// Resets the piece state if PBFT's view has changed.
+    /// Resets the subblock state if PBFT's view has changed.
     pub(super) fn follow_view(&mut self, core: &mut Core) {
         let view = self.pbft.view();
         if self.sampling.is_none() || view == self.view {
@@ -21,12 +21,12 @@ impl ProBft {
         (self.carried, self.resume, self.blocked) = (None, None, false);
         self.queue.clear();
         self.reports.retain(|_, report| report.view >= view);
-        self.pieces.values_mut().for_each(super::proposals::Piece::clear_votes);
-        self.pieces.retain(|_, piece| piece.accepted.is_some());
+        self.subblocks.values_mut().for_each(super::proposals::Subblock::clear_votes);
+        self.subblocks.retain(|_, subblock| subblock.accepted.is_some());
         self.report(core);
     }
 
-    /// Reports the prepared pieces to the view's leader.
+    /// Reports the prepared subblocks to the view's leader.
     pub(super) fn report(&mut self, core: &mut Core) {
         let leader = core.config.committee.leader(self.view);
         if !self.pbft.votes(core) {
@@ -42,13 +42,13 @@ impl ProBft {
 
     fn own_report(&self, core: &Core) -> Report {
         let delivered = self.pbft.delivered();
-        let reach = PieceId { range: delivered + 1, index: 0 }..PieceId {
+        let reach = SubblockId { range: delivered + 1, index: 0 }..SubblockId {
             range: delivered + 1 + super::RANGES_MAX,
             index: 0,
         };
-        let pieces = self.pieces.range(reach);
-        let prepared =
-            pieces.filter_map(|(_, piece)| Some((piece.prepared.clone()?, piece.prepared_block.clone()?)));
+        let subblocks = self.subblocks.range(reach);
+        let prepared = subblocks
+            .filter_map(|(_, subblock)| Some((subblock.prepared.clone()?, subblock.prepared_block.clone()?)));
         let prepared = prepared.filter(|(proven, _)| proven.claim.view < self.view);
         let (proven, blocks): (Vec<Proven>, Vec<Block>) =
             if mutant!(core, ReportsNothing) { (Vec::new(), Vec::new()) } else { prepared.unzip() };
@@ -94,10 +94,10 @@ impl ProBft {
     fn is_proven(&self, core: &Core, proven: &Proven) -> bool {
         let Proven { claim, owner, votes } = proven;
         self.sampling
-            .is_some_and(|sampling| verifies(core, &sampling, Kind::PiecePrepare, claim, *owner, votes))
+            .is_some_and(|sampling| verifies(core, &sampling, Kind::SubblockPrepare, claim, *owner, votes))
     }
 
-    /// As the new leader, broadcasts the carried-over pieces and their proof once a quorum has reported.
+    /// As the new leader, broadcasts the carried-over subblocks and their proof once a quorum has reported.
     pub(super) fn begin_view(&mut self, core: &mut Core) {
         if self.carried.is_some() || !self.pbft.leads(core) {
             return;
@@ -108,22 +108,23 @@ impl ProBft {
         let claims: Vec<_> = reports.iter().map(|report| report.claims.clone()).collect();
         let mut proven = Vec::new();
         let mut queue = BTreeMap::new();
-        for (piece_id, (view, digest)) in winners(&claims) {
-            let claim = Claim { piece_id, view, digest };
+        for (subblock_id, (view, digest)) in winners(&claims) {
+            let claim = Claim { subblock_id, view, digest };
             let pairs = reports.iter().flat_map(|report| report.proven.iter().zip(&report.blocks));
             let Some((proof, block)) = pairs.clone().find(|(proof, _)| proof.claim == claim) else {
                 continue;
             };
             proven.push(proof.clone());
-            queue.insert(piece_id, block.clone());
+            queue.insert(subblock_id, block.clone());
         }
         let digest = Resume::digest(&claims, &proven);
         let signature = core.crypto.sign(&core.statement(Kind::Resume, [self.view, 0], &digest));
         let resume = Resume { view: self.view, claims, proven, signature };
         core.broadcast_protocol(&OwnMessage::Resume(resume.clone()));
-        self.carried = Some(queue.iter().map(|(piece_id, block)| (*piece_id, block.digest())).collect());
+        self.carried =
+            Some(queue.iter().map(|(subblock_id, block)| (*subblock_id, block.digest())).collect());
         self.resume = Some(resume);
-        let first = PieceId { range: self.pbft.next_slot(), index: 0 };
+        let first = SubblockId { range: self.pbft.next_slot(), index: 0 };
         self.queue = queue.split_off(&first);
         self.requeue_unproposed_batches(core);
     }
@@ -144,8 +145,8 @@ impl ProBft {
         }
     }
 
-    /// Verifies the leader's proof and returns the carried-over pieces, or `None` if the proof is invalid.
-    fn verify_resume(&self, core: &Core, resume: &Resume) -> Option<BTreeMap<PieceId, Digest>> {
+    /// Verifies the leader's proof and returns the carried-over subblocks, or `None` if the proof is invalid.
+    fn verify_resume(&self, core: &Core, resume: &Resume) -> Option<BTreeMap<SubblockId, Digest>> {
         let Resume { view, claims, proven, signature } = resume;
         let rising = claims.windows(2).all(|pair| pair[0].sender < pair[1].sender);
         let leader = core.config.committee.leader(*view);
@@ -159,35 +160,35 @@ impl ProBft {
         }
         let carried: BTreeMap<_, _> = winners(claims);
         let same = carried.len() == proven.len()
-            && carried.iter().zip(proven).all(|((piece_id, (view, digest)), proven)| {
-                proven.claim == Claim { piece_id: *piece_id, view: *view, digest: *digest }
+            && carried.iter().zip(proven).all(|((subblock_id, (view, digest)), proven)| {
+                proven.claim == Claim { subblock_id: *subblock_id, view: *view, digest: *digest }
                     && self.is_proven(core, proven)
             });
-        same.then(|| carried.into_iter().map(|(piece_id, (_, digest))| (piece_id, digest)).collect())
+        same.then(|| carried.into_iter().map(|(subblock_id, (_, digest))| (subblock_id, digest)).collect())
     }
 }
 
 fn are_signed(core: &Core, view: u64, claims: &Claims) -> bool {
     let digest = Claims::digest(claims.sender, &claims.claims);
-    let rising = claims.claims.windows(2).all(|pair| pair[0].piece_id < pair[1].piece_id);
+    let rising = claims.claims.windows(2).all(|pair| pair[0].subblock_id < pair[1].subblock_id);
     rising
         && core.config.committee.contains(claims.sender)
         && claims.claims.iter().all(|claim| claim.view < view)
         && core.verify(claims.sender, &core.statement(Kind::Report, [view, 0], &digest), &claims.signature)
 }
 
-/// For each piece ID, the digest prepared in the highest view. If two were prepared in that view, the one with more
+/// For each subblock ID, the digest prepared in the highest view. If two were prepared in that view, the one with more
 /// claims wins.
-fn winners(claims: &[Claims]) -> BTreeMap<PieceId, (u64, Digest)> {
-    let mut counts: BTreeMap<(PieceId, u64, Digest), usize> = BTreeMap::new();
+fn winners(claims: &[Claims]) -> BTreeMap<SubblockId, (u64, Digest)> {
+    let mut counts: BTreeMap<(SubblockId, u64, Digest), usize> = BTreeMap::new();
     for claim in claims.iter().flat_map(|claims| &claims.claims) {
-        *counts.entry((claim.piece_id, claim.view, claim.digest)).or_default() += 1;
+        *counts.entry((claim.subblock_id, claim.view, claim.digest)).or_default() += 1;
     }
-    let mut best: BTreeMap<PieceId, (u64, usize, Digest)> = BTreeMap::new();
-    for ((piece_id, view, digest), count) in counts {
+    let mut best: BTreeMap<SubblockId, (u64, usize, Digest)> = BTreeMap::new();
+    for ((subblock_id, view, digest), count) in counts {
         let candidate = (view, count, digest);
-        let entry = best.entry(piece_id).or_insert(candidate);
+        let entry = best.entry(subblock_id).or_insert(candidate);
         *entry = candidate.max(*entry);
     }
-    best.into_iter().map(|(piece_id, (view, _, digest))| (piece_id, (view, digest))).collect()
+    best.into_iter().map(|(subblock_id, (view, _, digest))| (subblock_id, (view, digest))).collect()
 }

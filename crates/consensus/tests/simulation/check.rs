@@ -36,7 +36,7 @@ pub(crate) struct Check {
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Application {
     position: u64,
-    pieces: usize,
+    subblocks: usize,
     hash: [u8; 32],
     count: u64,
     registers: Registers,
@@ -65,8 +65,8 @@ impl Application {
     }
 }
 
-/// Statement kinds that a replica may sign only once per pair of numbers: checkpoint, prepare, commit, header, piece,
-/// piece prepare and piece commit.
+/// Statement kinds that a replica may sign only once per pair of numbers: checkpoint, prepare, commit, header,
+/// subblock, subblock prepare and subblock commit.
 const EXCLUSIVE: [u8; 7] = [2, 3, 4, 7, 8, 9, 10];
 
 impl Check {
@@ -113,20 +113,20 @@ impl Check {
         apply: &Apply,
     ) -> Vec<(TransactionId, u64)> {
         self.leave(application, apply.position);
-        let pieces = self.order.entry(apply.position).or_default();
-        let piece = (apply.batch.name().digest, apply.skipped.clone());
-        let first = pieces.len() == application.pieces;
+        let subblocks = self.order.entry(apply.position).or_default();
+        let subblock = (apply.batch.name().digest, apply.skipped.clone());
+        let first = subblocks.len() == application.subblocks;
         if first {
             assert!(
                 !self.lengths.contains_key(&apply.position),
                 "more at {} than others had",
                 apply.position
             );
-            pieces.push(piece);
+            subblocks.push(subblock);
         } else {
-            assert_eq!(pieces[application.pieces], piece, "two orders at {}", apply.position);
+            assert_eq!(subblocks[application.subblocks], subblock, "two orders at {}", apply.position);
         }
-        application.pieces += 1;
+        application.subblocks += 1;
         let mut new = Vec::new();
         for (transaction, bytes) in apply.transactions() {
             assert_eq!(bytes, payload(transaction), "the payload differs from the submitted one");
@@ -170,7 +170,7 @@ impl Check {
         let broken = self.probable.iter().filter(|(position, forecast)| {
             let Some(order) = self.order.get(position) else { return false };
             let digests: Vec<_> = order.iter().map(|(digest, _)| *digest).collect();
-            // A batch that appears in two pieces counts at its first occurrence.
+            // A batch that appears in two subblocks counts at its first occurrence.
             let mut kept: Vec<Digest> = Vec::new();
             for name in forecast.iter().filter(|name| digests.contains(&name.digest)) {
                 if !kept.contains(&name.digest) {
@@ -190,13 +190,13 @@ impl Check {
     fn leave(&mut self, application: &mut Application, position: u64) {
         assert!(position >= application.position, "{position} after {}", application.position);
         while application.position < position {
-            let pieces = application.pieces;
+            let subblocks = application.subblocks;
             if application.position > 0 {
-                let length = *self.lengths.entry(application.position).or_insert(pieces);
-                assert_eq!(length, pieces, "{} is left incomplete", application.position);
+                let length = *self.lengths.entry(application.position).or_insert(subblocks);
+                assert_eq!(length, subblocks, "{} is left incomplete", application.position);
             }
             application.position += 1;
-            application.pieces = 0;
+            application.subblocks = 0;
         }
     }
 
@@ -215,7 +215,7 @@ impl Check {
         assert_eq!(known, state, "a state at {position} that no correct replica had");
         application.restore(position, state);
         // The snapshot includes every batch of its position.
-        application.pieces = self.order.get(&position).map_or(0, Vec::len);
+        application.subblocks = self.order.get(&position).map_or(0, Vec::len);
     }
 
     pub(crate) fn is_applied(&self, transaction: TransactionId) -> bool {

@@ -100,7 +100,7 @@ fn bugs_in_t_pbft_are_found() {
 #[test]
 fn bugs_in_probft_are_found() {
     let bugs = [
-        (Mutation::PieceUnpersisted, 112),
+        (Mutation::SubblockUnpersisted, 112),
         (Mutation::RandomProofUnchecked, 0),
         (Mutation::SampleUnchecked, 0),
         (Mutation::SampledQuorumSmall, 0),

@@ -77,13 +77,13 @@ fn samples_decide_within_the_chernoff_bound() {
     }
 }
 
-/// The outcome of views in which the leader sends conflicting pieces to the two halves of the correct members. The
+/// The outcome of views in which the leader sends conflicting subblocks to the two halves of the correct members. The
 /// other Byzantine members vote for both, and cannot predict the samples.
 #[derive(Default)]
 struct EquivocationOutcome {
     /// Correct members that did not detect the equivocation, because no vote from the other half reached them.
     deceived: usize,
-    /// Views in which both pieces were decided.
+    /// Views in which both subblocks were decided.
     split: usize,
 }
 
@@ -139,7 +139,7 @@ fn undetected_equivocation_stays_within_the_bound() {
             sampling.quorum, sampling.sample, outcome.split
         );
         assert!(measured <= bound, "{members}: {measured} of the members are deceived, the bound is {bound}");
-        assert!(rule != usual || outcome.split == 0, "conflicting pieces were decided in one view");
+        assert!(rule != usual || outcome.split == 0, "conflicting subblocks were decided in one view");
     }
 }
 

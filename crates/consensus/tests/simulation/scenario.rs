@@ -216,7 +216,7 @@ impl Scenario {
         self
     }
 
-    /// Uses enough members for sampling, no Byzantine replicas, and leaders that crash before their pieces are
+    /// Uses enough members for sampling, no Byzantine replicas, and leaders that crash before their subblocks are
     /// committed.
     pub(crate) fn with_crashing_leaders(mut self, rng: &mut Rng) -> Self {
         self.replicas = rng.pick(&[25, 28, 31]);

@@ -200,7 +200,7 @@ pub(crate) fn starts_with(file: &OwnedFd, content: &[u8]) -> bool {
     read_range(file, 0, content.len() as u64, |at, bytes| content[at as usize..].starts_with(bytes))
 }
 
-/// Passes a range of a file to `accept` piece by piece, with each offset. False if a piece is rejected or unreadable.
+/// Passes a range of a file to `accept` block by block, with each offset. False if a block is rejected or unreadable.
 fn read_range(file: &OwnedFd, start: u64, length: u64, mut accept: impl FnMut(u64, &[u8]) -> bool) -> bool {
     let (mut buffer, mut at, end) = ([0; BUFFER_BYTES], start, start + length);
     while at < end {

@@ -76,7 +76,7 @@ impl Appender {
             return bytes
                 .chunks(SLICE_BYTES as usize)
                 .zip(offsets)
-                .try_for_each(|(piece, at)| state.postpone(piece, at));
+                .try_for_each(|(slice, at)| state.postpone(slice, at));
         }
         state.write(&self.file, bytes, offset)?;
         let mut buffer = Vec::new();
@@ -136,16 +136,16 @@ impl State {
         Ok(())
     }
 
-    fn postpone(&mut self, piece: &[u8], offset: u64) -> Result<(), Errno> {
+    fn postpone(&mut self, slice: &[u8], offset: u64) -> Result<(), Errno> {
         if self.waiting.len() >= SLOTS_MAX {
             return Err(Errno::ENOBUFS);
         }
         // If no slot is free, the slots in use are contiguous.
         let position =
             self.free.last().copied().unwrap_or(self.waiting.len() as u64 * u64::from(SLICE_BYTES));
-        write_all(&self.scratch, piece, position)?;
+        write_all(&self.scratch, slice, position)?;
         self.free.pop();
-        let duplicate = self.waiting.insert(offset, Slot { position, length: piece.len() });
+        let duplicate = self.waiting.insert(offset, Slot { position, length: slice.len() });
         self.free.extend(duplicate.map(|slot| slot.position));
         Ok(())
     }
@@ -160,17 +160,17 @@ mod tests {
 
     #[test]
     fn the_file_is_a_shorter_prefix_until_it_is_complete() {
-        const PIECE: usize = SLICE_BYTES as usize;
-        let source: Vec<u8> = (0..7 * PIECE + 5).map(|at| (at % 251) as u8).collect();
+        const SLICE: usize = SLICE_BYTES as usize;
+        let source: Vec<u8> = (0..7 * SLICE + 5).map(|at| (at % 251) as u8).collect();
         let target = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&target, &source[..10]).unwrap();
         let file = Arc::new(OwnedFd::from(target.reopen().unwrap()));
         let old = nix::sys::stat::fstat(&file).unwrap();
         let appender = Appender::new(file, old, source.len() as u64, tempfile::tempfile().unwrap().into());
         for index in [7, 1, 2, 2, 5, 0, 6, 4, 1, 3] {
-            appender.write(source.chunks(PIECE).nth(index).unwrap(), (index * PIECE) as u64).unwrap();
+            appender.write(source.chunks(SLICE).nth(index).unwrap(), (index * SLICE) as u64).unwrap();
             let content = std::fs::read(&target).unwrap();
-            assert!(content.len() < source.len() && source.starts_with(&content), "after piece {index}");
+            assert!(content.len() < source.len() && source.starts_with(&content), "after slice {index}");
         }
         appender.complete().unwrap();
         assert!(std::fs::read(&target).unwrap() == source);

@@ -131,7 +131,7 @@ impl Pool {
         self.wake(state)
     }
 
-    /// Wakes or starts a thread for each piece of work that may run. Returns whether the pool has a thread.
+    /// Wakes or starts a thread for each work item that may run. Returns whether the pool has a thread.
     fn wake(self: &Arc<Self>, mut state: MutexGuard<'_, State>) -> bool {
         let wanted: usize = state.queues.iter().map(|queue| queue.serving + queue.runnable()).sum();
         let woken = wanted.saturating_sub(state.threads - state.sleeping).min(state.sleeping);

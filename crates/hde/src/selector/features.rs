@@ -1,5 +1,5 @@
 //! The features of a chunk: the inputs of the cost model and of the trees. They come from an 8 KiB sample, gathered
-//! from sixteen evenly spaced pieces, so their cost does not depend on the chunk's length.
+//! from sixteen evenly spaced windows, so their cost does not depend on the chunk's length.
 //!
 //! A trained model depends on the order and the definition of these features. Changing either needs a new model schema.
 use crate::codec::lz4::{Lz4Encoder, scratch_length};
@@ -107,8 +107,8 @@ impl FeatureProbe {
         let sequences = Sequences::parse(&self.scratch[..lz4]);
         let bytes = Histogram::of(sample);
         let of_matches = |count: usize| count as f32 / sequences.matches.max(1) as f32;
-        let pieces = &sequences.literals[..sample.len().div_ceil(PIECE_BYTES)];
-        let spread = pieces.iter().max().zip(pieces.iter().min()).map_or(0, |(most, least)| most - least);
+        let windows = &sequences.literals[..sample.len().div_ceil(WINDOW_BYTES)];
+        let spread = windows.iter().max().zip(windows.iter().min()).map_or(0, |(most, least)| most - least);
         let features = Features([
             0.0,
             fraction(lz4),
@@ -117,11 +117,11 @@ impl FeatureProbe {
             bytes.fraction(0x20..0x7f),
             bytes.distinct(),
             fraction(4 * sequences.matches),
-            fraction(pieces.iter().sum()),
-            fraction(2 * pieces[pieces.len() / 2..].iter().sum::<usize>()),
+            fraction(windows.iter().sum()),
+            fraction(2 * windows[windows.len() / 2..].iter().sum::<usize>()),
             of_matches(sequences.short),
             of_matches(sequences.far),
-            spread as f32 / PIECE_BYTES as f32,
+            spread as f32 / WINDOW_BYTES as f32,
         ]);
         features.with_length(plain.len())
     }
@@ -133,15 +133,15 @@ impl Default for FeatureProbe {
     }
 }
 
-/// Returns a short chunk in full, and otherwise copies its pieces to `sample`.
+/// Returns a short chunk in full, and otherwise copies its windows to `sample`.
 fn gather<'a>(plain: &'a [u8], sample: &'a mut [u8]) -> &'a [u8] {
     if plain.len() <= SAMPLE_BYTES {
         return plain;
     }
-    // This step is not a power of two for a full chunk, so the pieces start at different offsets of database pages.
-    let step = (plain.len() - PIECE_BYTES) / (PIECES - 1);
-    for (index, piece) in sample.chunks_exact_mut(PIECE_BYTES).enumerate() {
-        piece.copy_from_slice(&plain[index * step..][..PIECE_BYTES]);
+    // This step is not a power of two for a full chunk, so the windows start at different offsets of database pages.
+    let step = (plain.len() - WINDOW_BYTES) / (WINDOWS - 1);
+    for (index, window) in sample.chunks_exact_mut(WINDOW_BYTES).enumerate() {
+        window.copy_from_slice(&plain[index * step..][..WINDOW_BYTES]);
     }
     sample
 }
@@ -152,10 +152,10 @@ struct Sequences {
     matches: usize,
     /// Matches of fewer than eight bytes.
     short: usize,
-    /// Matches whose source is at least one piece away.
+    /// Matches whose source is at least one window away.
     far: usize,
-    /// Literal bytes in each piece of the sample.
-    literals: [usize; PIECES],
+    /// Literal bytes in each window of the sample.
+    literals: [usize; WINDOWS],
 }
 
 impl Sequences {
@@ -170,16 +170,16 @@ impl Sequences {
             position += literals + length;
             sequences.matches += 1;
             sequences.short += usize::from(length < 8);
-            sequences.far += usize::from(usize::from(u16::from_le_bytes([*low, *high])) >= PIECE_BYTES);
+            sequences.far += usize::from(usize::from(u16::from_le_bytes([*low, *high])) >= WINDOW_BYTES);
         }
         sequences
     }
 
     fn count_literals(&mut self, mut run: std::ops::Range<usize>) {
         while !run.is_empty() {
-            let piece = run.start / PIECE_BYTES;
-            let end = run.end.min((piece + 1) * PIECE_BYTES);
-            self.literals[piece.min(PIECES - 1)] += end - run.start;
+            let window = run.start / WINDOW_BYTES;
+            let end = run.end.min((window + 1) * WINDOW_BYTES);
+            self.literals[window.min(WINDOWS - 1)] += end - run.start;
             run.start = end;
         }
     }
@@ -227,9 +227,9 @@ impl Histogram {
     }
 }
 
-const PIECES: usize = 16;
-const PIECE_BYTES: usize = 512;
-const SAMPLE_BYTES: usize = PIECES * PIECE_BYTES;
+const WINDOWS: usize = 16;
+const WINDOW_BYTES: usize = 512;
+const SAMPLE_BYTES: usize = WINDOWS * WINDOW_BYTES;
 
 #[cfg(test)]
 mod tests {

@@ -266,7 +266,7 @@ fn needs_ranking(queue: &Queue) -> bool {
     queue.jobs.iter().any(|job| job.due_in_s().is_some() || Some(job.priority) != highest)
 }
 
-/// The lowest cap that a node applies. At this rate a job still sends a piece every 8 s, so nothing times out.
+/// The lowest cap that a node applies. At this rate a job still sends a slice every 8 s, so nothing times out.
 pub const CAP_MIN_BYTES_PER_S: u64 = 8 * 1024;
 
 /// The time that a change of caps needs to take effect and to be measured.

@@ -1,6 +1,6 @@
 //! RDMA streams: socket-style send and receive operations, implemented with RDMA writes over a queue pair.
 //!
-//! A send is written from its buffer, piece by piece, into the peer's free slots. It completes, and releases its
+//! A send is written from its buffer, fragment by fragment, into the peer's free slots. It completes, and releases its
 //! buffer, when the peer's device has acknowledged all of it. A receive copies out of the local slots. Completion
 //! queues are checked on every poll and armed only before sleeping, so a busy thread takes no interrupts. A
 //! rate-limited stream paces its writes. The TCP connection on which the queue pair was negotiated carries no more
@@ -19,7 +19,7 @@ use nix::sys::socket::{MsgFlags, recv};
 use super::op_table::{OpTable, PairEvent, Request, Ring};
 use super::operations::{Key, Kind, Stage};
 use super::rdma_pacer::Pacer;
-use crate::rdma::slots::{Inbox, Piece, Window};
+use crate::rdma::slots::{Fragment, Inbox, Window};
 use crate::rdma::{MemoryRegion, QueuePair, Shape, Verbs, WorkCompletion, Write};
 
 /// The streams of one proactor, by slot of the handle.
@@ -327,7 +327,7 @@ impl Stream {
         if self.in_flight.len() < self.writes_max
             && let Some(total) = self.inbox.pending_credit()
         {
-            self.begin(0, Piece { slot: 0, length: 0 }, Immediate::Returned { total }, false)?;
+            self.begin(0, Fragment { slot: 0, length: 0 }, Immediate::Returned { total }, false)?;
             self.inbox.announce();
         }
         for index in 0..self.sending.len() {
@@ -343,12 +343,12 @@ impl Stream {
                         break;
                     }
                 };
-                let Some(piece) = self.window.take(room.min(length - written)) else { break };
-                self.pace.on_write(piece.length, now);
-                let immediate = Immediate::Data { slot: piece.slot, length: piece.length };
-                let is_last = written + piece.length == length;
-                self.begin(start + written as usize, piece, immediate, is_last)?;
-                written += piece.length;
+                let Some(fragment) = self.window.take(room.min(length - written)) else { break };
+                self.pace.on_write(fragment.length, now);
+                let immediate = Immediate::Data { slot: fragment.slot, length: fragment.length };
+                let is_last = written + fragment.length == length;
+                self.begin(start + written as usize, fragment, immediate, is_last)?;
+                written += fragment.length;
             }
             self.sending[index].written = written;
             if written < length {
@@ -363,7 +363,7 @@ impl Stream {
     fn begin(
         &mut self,
         offset: usize,
-        piece: Piece,
+        fragment: Fragment,
         immediate: Immediate,
         is_last: bool,
     ) -> Result<(), Errno> {
@@ -373,7 +373,7 @@ impl Stream {
         if signalled {
             self.unsignalled = 0;
         }
-        let Piece { slot, length } = piece;
+        let Fragment { slot, length } = fragment;
         verbs.write(Write { offset, length, slot, immediate: immediate.to_bits(), signalled })?;
         self.in_flight.push_back(InFlight { bytes: length, signalled });
         Ok(())

@@ -331,8 +331,8 @@ fn a_stream_keeps_its_rate_and_wakes_itself() {
         one.proactor.send_all(one.handle, span(0, BYTES), 1);
         assert_eq!(one.wait(), [ok(1, BYTES)]);
         let took = start.elapsed().as_secs_f64();
-        // The last piece is due after the earlier ones have used their time. Without a timer wakeup it would never be
-        // sent.
+        // The last fragment is due after the earlier ones have used their time. Without a timer wakeup it would never
+        // be sent.
         assert!(took > 0.17, "{took} s for a fifth of a second's bytes");
         receiver.join().unwrap();
     }

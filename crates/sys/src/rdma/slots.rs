@@ -53,7 +53,7 @@ pub(crate) struct Window {
 
 /// The destination of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct Fragment {
     /// The peer's slot.
     pub(crate) slot: u16,
     /// Bytes to write, at least one.
@@ -72,13 +72,13 @@ impl Window {
     }
 
     /// Takes the next slot for up to `bytes` bytes. Returns `None` if no slot is free or `bytes` is 0.
-    pub(crate) fn take(&mut self, bytes: u32) -> Option<Piece> {
+    pub(crate) fn take(&mut self, bytes: u32) -> Option<Fragment> {
         if self.free() == 0 || bytes == 0 {
             return None;
         }
         let slot = (self.filled % u32::from(self.slots)) as u16;
         self.filled = wrapped(self.filled + 1);
-        Some(Piece { slot, length: bytes.min(self.slot_bytes) })
+        Some(Fragment { slot, length: bytes.min(self.slot_bytes) })
     }
 
     /// Records that the peer has consumed `total` slots, modulo 2^31.
@@ -199,12 +199,12 @@ mod tests {
     #[test]
     fn slots_are_filled_in_order_and_only_while_they_are_free() {
         let mut window = Window::new(4, 100);
-        let pieces: Vec<_> = std::iter::from_fn(|| window.take(250)).collect();
-        assert_eq!(pieces, [0, 1, 2, 3].map(|slot| Piece { slot, length: 100 }));
+        let fragments: Vec<_> = std::iter::from_fn(|| window.take(250)).collect();
+        assert_eq!(fragments, [0, 1, 2, 3].map(|slot| Fragment { slot, length: 100 }));
         assert_eq!(window.give_back(2), Ok(()));
-        assert_eq!(window.take(7), Some(Piece { slot: 0, length: 7 }));
+        assert_eq!(window.take(7), Some(Fragment { slot: 0, length: 7 }));
         assert_eq!(window.take(0), None);
-        assert_eq!((window.free(), window.take(1)), (1, Some(Piece { slot: 1, length: 1 })));
+        assert_eq!((window.free(), window.take(1)), (1, Some(Fragment { slot: 1, length: 1 })));
         assert_eq!(window.take(1), None);
     }
 
@@ -269,9 +269,9 @@ mod tests {
                 state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
                 match state >> 30 {
                     0 | 1 => {
-                        if let Some(piece) = window.take(1 + state % 8) {
-                            inbox.arrived(piece.slot, piece.length, piece.length).unwrap();
-                            sent += piece.length;
+                        if let Some(fragment) = window.take(1 + state % 8) {
+                            inbox.arrived(fragment.slot, fragment.length, fragment.length).unwrap();
+                            sent += fragment.length;
                         }
                     }
                     2 => {
