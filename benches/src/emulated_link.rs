@@ -70,10 +70,6 @@ pub const SHARED_LINK: LinkProfile = LinkProfile {
     loss: 0.0,
 };
 
-/// A link within one site.
-pub const LOCAL_LINK: LinkProfile =
-    LinkProfile { name: "1 Gbit/s 2 ms 0%", rate_bits_per_s: GBIT, delay_ms: 1, jitter_ms: 0, loss: 0.0 };
-
 /// Each bottleneck has a buffer of one BDP.
 pub const LINKS: &[LinkProfile] = &[
     LinkProfile { name: "1 Gbit/s 20 ms 0%", rate_bits_per_s: GBIT, delay_ms: 10, jitter_ms: 0, loss: 0.0 },

@@ -375,3 +375,14 @@ macro_rules! messages {
 }
 
 pub(crate) use {codes, messages, records};
+
+/// Iterates over the records that fill `list`. The first error ends the iteration, because the next record cannot be found.
+pub(crate) fn read_each<'a, T>(
+    list: &'a [u8],
+    mut read: impl FnMut(&mut Reader<'a>) -> Result<T, CodecError>,
+) -> impl Iterator<Item = Result<T, CodecError>> {
+    let mut reader = Reader::new(list);
+    core::iter::from_fn(move || {
+        (reader.remaining() > 0).then(|| read(&mut reader).inspect_err(|_| reader = Reader::new(&[])))
+    })
+}

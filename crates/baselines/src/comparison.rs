@@ -11,8 +11,7 @@ use dwcp_abi::wire::{ErrorCode, SEGMENT_BYTES};
 use dwcp_engine::{Hash, SegmentHashes, SegmentRange};
 use dwcp_fstree::{DigestKind, DropBehind};
 use dwcp_hde::PageHasher;
-use nix::errno::Errno;
-use nix::sys::uio::pread;
+use dwcp_sys::fs::read_full;
 
 pub use copier::{SegmentCopier, SegmentTarget};
 pub use ranges::ComparedRanges;
@@ -32,7 +31,8 @@ pub fn hash_segments(file: &OwnedFd, range: SegmentRange) -> Result<Vec<SegmentH
     let hash = |(offset, length): (u64, u32)| {
         let segment = &mut buffer[..length as usize];
         pages.prepare(offset, segment.len());
-        read_padded(file, segment, offset)?;
+        let count = read_full(file, segment, offset).map_err(|_| ErrorCode::Io)?;
+        segment[count..].fill(0);
         Ok(SegmentHashes {
             leaf: leaf(segment, offset, range),
             pages: hasher.sums(segment),
@@ -45,20 +45,4 @@ pub fn hash_segments(file: &OwnedFd, range: SegmentRange) -> Result<Vec<SegmentH
 /// A segment's node in the digest tree. A job with CRC-32C digests has no such nodes, and compares nothing.
 fn leaf(segment: &[u8], offset: u64, range: SegmentRange) -> Hash {
     DigestKind::Blake3.of_object(range.digest.is_sparse).of_chunk(segment, offset, range.digest.object_size)
-}
-
-fn read_padded(file: &OwnedFd, buffer: &mut [u8], offset: u64) -> Result<(), ErrorCode> {
-    let mut done = 0;
-    while done < buffer.len() {
-        match pread(file, &mut buffer[done..], (offset + done as u64) as i64) {
-            Ok(0) => {
-                buffer[done..].fill(0);
-                break;
-            }
-            Ok(count) => done += count,
-            Err(Errno::EINTR) => {}
-            Err(_) => return Err(ErrorCode::Io),
-        }
-    }
-    Ok(())
 }

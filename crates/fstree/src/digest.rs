@@ -1,7 +1,6 @@
 //! Digests that verify received data: BLAKE3, or CRC-32C if the job requests it.
 use nix::errno::Errno;
 use nix::sys::stat::fstat;
-use nix::sys::uio::pread;
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 
@@ -10,6 +9,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_engine::{SubtreeDigests, ZERO_CHUNK, ZEROS};
 use dwcp_sys::checksum::crc32c;
+use dwcp_sys::fs::read_full;
 
 use crate::storage::drop_behind::DropBehind;
 use crate::storage::extents::{Extent, holes};
@@ -187,16 +187,7 @@ struct Leaf {
 
 /// Fills the buffer. Returns false if the file ends first.
 fn fill(file: &OwnedFd, buffer: &mut [u8], offset: u64) -> Result<bool, Errno> {
-    let mut done = 0;
-    while done < buffer.len() {
-        match pread(file, &mut buffer[done..], (offset + done as u64) as i64) {
-            Ok(0) => return Ok(false),
-            Ok(count) => done += count,
-            Err(Errno::EINTR) => {}
-            Err(errno) => return Err(errno),
-        }
-    }
-    Ok(true)
+    Ok(read_full(file, buffer, offset)? == buffer.len())
 }
 
 /// The scanner itself evicts the cold pages of a file that fits into a pack, with fewer calls.

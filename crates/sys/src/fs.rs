@@ -1,12 +1,16 @@
-//! File operations that the daemons and the CLI share: atomic replacement, unnamed temporary files, and the free space
-//! that is reserved on the state directory's file system. All of them block.
+//! File operations that the daemons and the CLI share, such as atomic replacement, unnamed temporary files, and the
+//! free space that is reserved on the state directory's file system. All of them block.
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use nix::errno::Errno;
 use nix::sys::statvfs::Statvfs;
+use nix::sys::uio::pread;
 
 /// Whether a replacement must survive a power failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,10 +49,7 @@ impl Replacement {
     /// The system's error.
     pub fn create(target: &Path, temporary: PathBuf, mode: u32) -> io::Result<Self> {
         // An existing entry is never opened: it may have looser permissions, or be a symlink that redirects the write.
-        match fs::remove_file(&temporary) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        remove_if_present(&temporary)?;
         let file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
         Ok(Self { file, target: target.to_owned(), temporary, is_renamed: false })
     }
@@ -89,6 +90,36 @@ impl Drop for Replacement {
 #[must_use]
 pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Removes a file. A missing file is not an error.
+pub fn remove_if_present(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+/// Listens on a Unix socket to which only its owner may connect. It replaces the socket of an earlier process.
+pub fn listen_private(path: &Path) -> io::Result<UnixListener> {
+    remove_if_present(path)?;
+    let listener = UnixListener::bind(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(PRIVATE))?;
+    Ok(listener)
+}
+
+/// Reads from `offset` until the buffer is full or the file ends. Returns the number of bytes read.
+pub fn read_full(file: impl AsFd, buffer: &mut [u8], offset: u64) -> Result<usize, Errno> {
+    let mut done = 0;
+    while done < buffer.len() {
+        match pread(&file, &mut buffer[done..], (offset + done as u64) as i64) {
+            Ok(0) => break,
+            Ok(count) => done += count,
+            Err(Errno::EINTR) => {}
+            Err(errno) => return Err(errno),
+        }
+    }
+    Ok(done)
 }
 
 /// Creates a readable and writable file without a name in `directory`. The kernel frees it when it is closed.

@@ -255,12 +255,7 @@ fn read_guarded(path: &Path) -> Result<Vec<u8>, IdentityError> {
 /// first, that file wins.
 fn store(directory: &Path, path: &Path, pem: &[u8]) -> Result<(), IdentityError> {
     let temporary = directory.join(format!("{FILE_NAME}.{}.new", std::process::id()));
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(failed("remove", &temporary)(error));
-        }
-        _ => {}
-    }
+    crate::fs::remove_if_present(&temporary).map_err(failed("remove", &temporary))?;
     let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary);
     let mut file = created.map_err(failed("create", &temporary))?;
     file.write_all(pem).map_err(failed("write", &temporary))?;

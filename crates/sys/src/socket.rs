@@ -5,15 +5,12 @@ pub mod listen;
 
 use std::ffi::OsString;
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::IpAddr;
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::sys::socket::{
-    AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, getsockopt, listen, setsockopt,
-    socket, sockopt,
-};
+use nix::sys::socket::{SockaddrStorage, getsockopt, setsockopt, sockopt};
 
 /// Disables Nagle's algorithm (TCP_NODELAY).
 ///
@@ -152,22 +149,6 @@ pub fn set_user_timeout(socket: &impl AsFd, timeout: Duration) -> io::Result<()>
     Ok(setsockopt(socket, sockopt::TcpUserTimeout, &timeout_ms)?)
 }
 
-/// Listens with SO_REUSEADDR and SO_REUSEPORT, so that several workers may listen on one address. Close-on-exec,
-/// blocking.
-///
-/// # Errors
-/// The system's error.
-pub fn listen_shared(address: SocketAddr, backlog: u16) -> io::Result<TcpListener> {
-    let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-    let listener = socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
-    setsockopt(&listener, sockopt::ReuseAddr, &true)?;
-    setsockopt(&listener, sockopt::ReusePort, &true)?;
-    bind(listener.as_raw_fd(), &SockaddrStorage::from(address))?;
-    let backlog = Backlog::new(i32::from(backlog)).unwrap_or(Backlog::MAXCONN);
-    listen(&listener, backlog)?;
-    Ok(listener.into())
-}
-
 /// Statistics of a connection (TCP_INFO, include/uapi/linux/tcp.h). Fields that an older kernel lacks are zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TcpStats {
@@ -300,24 +281,12 @@ const BUFFER_BYTES_MAX: usize = i32::MAX as usize / 2;
 mod tests {
     use super::*;
     use std::io::{Read, Write};
-    use std::net::{Ipv4Addr, Ipv6Addr, TcpStream};
+    use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
     fn pair() -> (TcpStream, TcpStream) {
-        let listener = listen_shared((Ipv4Addr::LOCALHOST, 0).into(), 8).unwrap();
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let dialled = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         (dialled, listener.accept().unwrap().0)
-    }
-
-    #[test]
-    fn two_listeners_share_an_address() {
-        for host in [SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), (Ipv6Addr::LOCALHOST, 0).into()] {
-            let first = match listen_shared(host, 1) {
-                Err(error) if host.is_ipv6() && error.kind() == io::ErrorKind::AddrNotAvailable => continue,
-                first => first.unwrap(),
-            };
-            let second = listen_shared(first.local_addr().unwrap(), 1).unwrap();
-            assert_eq!(first.local_addr().unwrap(), second.local_addr().unwrap());
-        }
     }
 
     #[test]

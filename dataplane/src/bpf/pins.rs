@@ -2,8 +2,11 @@
 //!
 //! ```text
 //! /sys/fs/bpf/dwcp/NODE/v1/maps/DWCP_POLICY …   maps, by name
-//!                         /links/egress-7 …      attachments: program and interface index, or `socket`\n```\n
-//! A policy with nothing to persist has no pins. A new dataplane adopts the maps unchanged and replaces the programs behind the links. Pins of another layout are removed once the new programs work.
+//!                         /links/egress-7 …      attachments: program and interface index, or `socket`
+//! ```
+//!
+//! A policy with nothing to persist has no pins. A new dataplane adopts the maps unchanged and replaces the programs
+//! behind the links. Pins of another layout are removed once the new programs work.
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -137,9 +140,7 @@ fn remove_tree(path: &Path) {
 }
 
 fn remove_pin(path: &Path) {
-    if let Err(error) = fs::remove_file(path)
-        && error.kind() != io::ErrorKind::NotFound
-    {
+    if let Err(error) = dwcp_sys::fs::remove_if_present(path) {
         tracing::warn!(pin = %path.display(), %error, "cannot remove a pin");
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::signalling::{Refused, Request, Signal, Ticket};
+use dwcp_engine::paths::Backoff;
 
 use super::Direction;
 use super::config::PeerEntry;
@@ -12,7 +13,6 @@ use super::dial::Goal;
 use super::event_loop::EventLoop;
 use super::signalling::SignallingConnection;
 use crate::identity::Fingerprint;
-use crate::network::backoff::Backoff;
 use crate::network::peer::PeerName;
 
 /// This node's signalling connections.
@@ -82,8 +82,7 @@ impl EventLoop {
         let mut missing = Vec::new();
         for (member, backoff) in kept {
             let is_connected = connections.contains_key(&(member.clone(), Direction::Dialled));
-            if !is_connected && !dialling.contains(member) && !backoff.is_active(now) {
-                backoff.begin(now);
+            if !is_connected && !dialling.contains(member) && backoff.begin(dwcp_sys::clock::monotonic_ns()) {
                 missing.push(member.clone());
             }
         }

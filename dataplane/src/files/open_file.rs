@@ -4,13 +4,14 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::CHUNK_BYTES;
+use dwcp_sys::fs::read_full;
 use dwcp_sys::proactor::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::{SFlag, fstat};
 use nix::sys::statfs::{
     BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, HUGETLBFS_MAGIC, TMPFS_MAGIC, XFS_SUPER_MAGIC,
 };
-use nix::sys::uio::{pread, pwrite};
+use nix::sys::uio::pwrite;
 
 use crate::tree::{
     Appender, BulkWriter, DigestKind, DropBehind, FileSystem, Partial, Zeros, changed_pages, next_data,
@@ -128,18 +129,10 @@ impl OpenFile {
         if let Some(pages) = &self.pages {
             pages.prepare(offset, buffer.len());
         }
-        let mut done = 0;
-        while done < buffer.len() {
-            match pread(&*self.fd, &mut buffer[done..], (offset + done as u64) as i64) {
-                Ok(0) if self.may_shrink => {
-                    buffer[done..].fill(0);
-                    done = buffer.len();
-                }
-                Ok(0) => break,
-                Ok(count) => done += count,
-                Err(Errno::EINTR) => {}
-                Err(errno) => return Err(errno),
-            }
+        let mut done = read_full(&*self.fd, buffer, offset)?;
+        if self.may_shrink {
+            buffer[done..].fill(0);
+            done = buffer.len();
         }
         Ok(done as u32)
     }

@@ -1,11 +1,10 @@
 //! The dataplane's main loop, which serves control on the setup socket.
+use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
-use std::{fs, io};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Attached, IPC_VERSION, STREAM_SOCKET, Setup};
@@ -399,15 +398,7 @@ fn lock_runtime_dir(runtime: &Path) -> Result<Option<DirLock>, ServeError> {
 
 fn listen(paths: &Paths) -> Result<UnixListener, ServeError> {
     let path = paths.runtime.join("dataplane.sock");
-    let failed = |source| ServeError::Socket { path: path.clone(), source };
-    match fs::remove_file(&path) {
-        Ok(()) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(failed(error)),
-    }
-    let listener = UnixListener::bind(&path).map_err(failed)?;
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).map_err(failed)?;
-    Ok(listener)
+    dwcp_sys::fs::listen_private(&path).map_err(|source| ServeError::Socket { path, source })
 }
 
 /// A random ID, by which peers and control detect a restart.

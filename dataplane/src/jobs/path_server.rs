@@ -5,8 +5,8 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -24,14 +24,8 @@ use nix::errno::Errno;
 /// # Errors
 /// The system's error if the socket or the thread cannot be created.
 pub fn serve_paths(runtime: &Path, state: &Path) -> io::Result<()> {
-    let path = runtime.join(PATHS_SOCKET);
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
-    let listener = UnixListener::bind(&path)?;
     // Only users who may start transfers may probe paths with the dataplane's rights.
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
+    let listener = dwcp_sys::fs::listen_private(&runtime.join(PATHS_SOCKET))?;
     let state: Arc<Path> = state.into();
     thread::Builder::new().name("paths".to_owned()).spawn(move || {
         for connection in listener.incoming() {

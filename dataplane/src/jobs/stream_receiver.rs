@@ -12,8 +12,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, after, never, select, unbounded};
 use dwcp_abi::wire::{BaselineRef, EntryHeader, ErrorCode, Pack, STREAM_CHECKPOINT, StreamPart, open_pack};
 use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
-use nix::errno::Errno;
-use nix::sys::uio::pread;
+use dwcp_sys::fs::read_full;
 
 use super::failure_log::FailureLog;
 use super::stream_checkpoint::{CheckpointVerifier, CommittedParts, StreamCheckpoint};
@@ -477,16 +476,8 @@ const LOST: &str = "the stream's fsync thread crashed; see the log of the peer's
 /// Fills `bytes` from `offset`. It must not duplicate the descriptor: closing the duplicate would consume a late write
 /// error that the final `close` has to report.
 pub(super) fn read_at(file: &OwnedFd, bytes: &mut [u8], offset: u64) -> std::io::Result<()> {
-    let mut filled = 0;
-    while filled < bytes.len() {
-        match pread(file, &mut bytes[filled..], (offset + filled as u64) as i64) {
-            Ok(0) => return Err(std::io::ErrorKind::UnexpectedEof.into()),
-            Ok(count) => filled += count,
-            Err(Errno::EINTR) => {}
-            Err(errno) => return Err(errno.into()),
-        }
-    }
-    Ok(())
+    let count = read_full(file, bytes, offset)?;
+    if count == bytes.len() { Ok(()) } else { Err(std::io::ErrorKind::UnexpectedEof.into()) }
 }
 
 fn damaged(error: dwcp_abi::codec::CodecError) -> Refusal {

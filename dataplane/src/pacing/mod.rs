@@ -11,6 +11,7 @@ mod shared_bottleneck;
 mod siblings;
 mod starvation;
 mod stripes;
+pub(crate) mod token_bucket;
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};

@@ -6,11 +6,9 @@ mod spool;
 mod writer;
 
 use std::collections::HashMap;
-use std::fs;
 use std::io::{self, Read};
 use std::os::fd::AsFd;
-use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -52,15 +50,9 @@ impl Streams {
     /// # Errors
     /// Fails if the socket or the thread cannot be created.
     pub fn listen(self: &Arc<Self>, runtime: &Path) -> io::Result<()> {
-        let path = runtime.join(STREAM_SOCKET);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
-        let listener = UnixListener::bind(&path)?;
         // The first client to specify a transfer gets its data, so only the owner may connect. Control's socket gives a
         // group read-only access, which must not extend to payload.
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
+        let listener = dwcp_sys::fs::listen_private(&runtime.join(STREAM_SOCKET))?;
         let streams = Arc::clone(self);
         thread::Builder::new().name("streams".to_owned()).spawn(move || {
             for connection in listener.incoming() {

@@ -1,9 +1,8 @@
 //! The swarm socket and the connection to control on it. A new connection replaces the previous one.
+use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
-use std::{fs, io};
 
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::pool::Damaged;
@@ -28,13 +27,7 @@ pub(super) struct Control {
 
 impl Control {
     pub(super) fn listen(runtime: &Path) -> io::Result<Self> {
-        let path = runtime.join(SOCKET);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
-        let listener = UnixListener::bind(&path)?;
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
+        let listener = dwcp_sys::fs::listen_private(&runtime.join(SOCKET))?;
         listener.set_nonblocking(true)?;
         Ok(Self { listener, has_connection_waiting: false, stream: None, has_version: false })
     }

@@ -1,6 +1,5 @@
 //! This node's part in one order. It connects the core to its links and its storage, and keeps the state that control
 //! sees.
-mod bucket;
 mod partner;
 mod pulling;
 mod serving;
@@ -198,11 +197,13 @@ impl RunningPart {
     }
 
     pub(super) fn refill(&mut self, elapsed: Duration) {
-        self.pulling.lease.refill(elapsed);
+        // The swarm thread may learn of received bytes only at its next tick, so the bucket holds more than that interval.
+        const BURST: Duration = Duration::from_millis(150);
+        self.pulling.lease.refill(elapsed, BURST);
     }
 
     pub(super) fn is_waiting_for_lease(&self) -> bool {
-        !self.pulling.lease.is_open()
+        self.pulling.lease.balance() < 0.0
     }
 
     /// The memory that one piece may need.

@@ -15,6 +15,7 @@ use nix::sys::socket::{MsgFlags, recv};
 use super::poller::{Poller, Source};
 use crate::connector::RelayLegs;
 use crate::network::peer::PeerName;
+use crate::pacing::token_bucket::TokenBucket;
 use crate::runtime_config::RuntimeConfig;
 
 /// All relayed connections.
@@ -22,9 +23,7 @@ pub(super) struct Relay {
     connections: BTreeMap<u64, Connection>,
     /// The connections that may be able to copy, in round-robin order.
     active: VecDeque<u64>,
-    bytes_per_s: u64,
-    /// The token bucket, in bytes.
-    tokens: f64,
+    bucket: TokenBucket,
     refilled_at: Instant,
     /// The total since the start.
     pub(super) copied_bytes: u64,
@@ -44,8 +43,7 @@ impl Relay {
         Self {
             connections: BTreeMap::new(),
             active: VecDeque::new(),
-            bytes_per_s: 0,
-            tokens: 0.0,
+            bucket: TokenBucket::default(),
             refilled_at: now,
             copied_bytes: 0,
         }
@@ -57,7 +55,7 @@ impl Relay {
 
     /// Applies the rate, and closes the connections that are no longer allowed.
     pub(super) fn configure(&mut self, config: &RuntimeConfig, poller: &mut Poller) {
-        self.bytes_per_s = config.routing.relay_bytes_per_s;
+        self.bucket.bytes_per_s = Some(config.routing.relay_bytes_per_s);
         let outdated =
             self.connections.iter().filter(|(_, connection)| !is_allowed(&connection.legs, config));
         for id in outdated.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -110,18 +108,18 @@ impl Relay {
 
     /// How long the event loop may sleep; `None` means until a socket is ready.
     pub(super) fn timeout_ms(&self) -> Option<u16> {
-        self.active.front().map(|_| if self.tokens > 0.0 { 0 } else { THROTTLED_MS })
+        self.active.front().map(|_| if self.bucket.balance() > 0.0 { 0 } else { THROTTLED_MS })
     }
 
     /// Gives a bounded number of connections one turn each.
     pub(super) fn work(&mut self, scratch: &mut [u8], poller: &mut Poller, now: Instant) {
-        let rate = self.bytes_per_s as f64;
+        let rate = self.bucket.bytes_per_s.unwrap_or(0);
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.refilled_at, now));
-        self.tokens = (self.tokens + rate * elapsed.as_secs_f64()).min(rate * BURST.as_secs_f64());
+        self.bucket.refill(elapsed, BURST);
         // A turn takes about a millisecond of the rate, so that acknowledgements do not wait long behind bulk data.
-        let quantum = ((self.bytes_per_s / 1000) as usize).clamp(QUANTUM_BYTES_MIN, scratch.len());
+        let quantum = ((rate / 1000) as usize).clamp(QUANTUM_BYTES_MIN, scratch.len());
         for _ in 0..TURNS_PER_ITERATION {
-            if self.tokens <= 0.0 {
+            if self.bucket.balance() <= 0.0 {
                 return;
             }
             let Some(id) = self.active.pop_front() else { return };
@@ -131,7 +129,7 @@ impl Relay {
                 // Both directions would block, so the edge-triggered poller reports the next change.
                 Ok(0) => connection.is_active = false,
                 Ok(bytes) => {
-                    self.tokens -= bytes as f64;
+                    self.bucket.charge(bytes);
                     self.copied_bytes += bytes as u64;
                     self.active.push_back(id);
                 }

@@ -1,5 +1,5 @@
-//! Length-prefixed frames over TCP, in plaintext or TLS 1.3. Both ends are this benchmark, so certificates are not
-//! verified; only the cost of TLS matters.
+//! Length-prefixed frames over TCP, in plaintext or TLS 1.3. Both ends are this benchmark, so any certificate is
+//! accepted; only the cost of TLS matters.
 use std::io::{self, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -7,13 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use dwcp_consensus::{Buffers, Bytes};
-use dwcp_sys::identity::Identity;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use dwcp_sys::cert_pinning::{Accept, PinnedVerifier};
+use dwcp_sys::identity::{Fingerprint, Identity};
+use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
-use rustls::{
-    ClientConfig, ClientConnection, DigitallySignedStruct, ServerConfig, ServerConnection, SignatureScheme,
-};
+use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 
 use super::tls::{TlsReader, TlsWriter};
 
@@ -42,10 +40,11 @@ pub(super) fn client(stream: TcpStream, tls: bool) -> Result<Box<dyn Write + Sen
         return Ok(Box::new(stream));
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let verifier = PinnedVerifier::new(AcceptAnyCertificate, provider.signature_verification_algorithms);
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
+        .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
     config.enable_secret_extraction = true;
     let name = ServerName::IpAddress(stream.peer_addr()?.ip().into());
@@ -91,37 +90,8 @@ pub(super) fn read_frame(input: &mut impl Read, buffers: &mut Buffers) -> io::Re
 #[derive(Debug)]
 struct AcceptAnyCertificate;
 
-impl ServerCertVerifier for AcceptAnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ED25519]
+impl Accept for AcceptAnyCertificate {
+    fn accepts(&self, _shown: &Fingerprint) -> bool {
+        true
     }
 }

@@ -11,7 +11,7 @@
 //!            ConfigEnd ────────────────────────► dataplane   the full configuration; applied at ConfigEnd
 //! ```
 use super::{ModelEnd, ModelPart, PeerAddress, Uplink};
-use crate::codec::{CodecError, Encoded, Reader, codes, messages, records};
+use crate::codec::{CodecError, Encoded, Reader, codes, messages, read_each, records};
 
 messages! {
     /// A message from control on the setup socket.
@@ -417,15 +417,5 @@ pub fn envelope(bytes: &[u8]) -> Result<usize, CodecError> {
 
 /// Iterates over a list of byte strings, each prefixed with a `u16` length.
 pub fn strings(list: &[u8]) -> impl Iterator<Item = Result<&[u8], CodecError>> {
-    let mut reader = Reader::new(list);
-    core::iter::from_fn(move || {
-        if reader.remaining() == 0 {
-            return None;
-        }
-        let item = <&[u8]>::read(&mut reader);
-        if item.is_err() {
-            reader = Reader::new(&[]);
-        }
-        Some(item)
-    })
+    read_each(list, <&[u8]>::read)
 }

@@ -1,6 +1,6 @@
 //! The changes that a job made, or would make, at its receiver. The receiver reports them when the job ends, and the
 //! sender's dataplane and control forward them unchanged.
-use crate::codec::{CodecError, Encoded, Reader, SHORT_BYTES_MAX, Writer, codes, records};
+use crate::codec::{CodecError, Encoded, Reader, SHORT_BYTES_MAX, Writer, codes, read_each, records};
 
 codes! {
     /// The change to one destination entry.
@@ -146,17 +146,7 @@ pub const CHANGED_NAMES_BYTES_MAX: usize = 8 * 1024 - 64 - NUMBER_BYTES;
 /// # Errors
 /// An item is a [`CodecError`] if the list is malformed.
 pub fn changed_names(list: &[u8]) -> impl Iterator<Item = Result<ChangedName<'_>, CodecError>> {
-    let mut reader = Reader::new(list);
-    core::iter::from_fn(move || {
-        if reader.remaining() == 0 {
-            return None;
-        }
-        let name = ChangedName::read(&mut reader);
-        if name.is_err() {
-            reader = Reader::new(&[]);
-        }
-        Some(name)
-    })
+    read_each(list, ChangedName::read)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The extension records of an entry with [`super::FLAG_EXTENSIONS`]: a list of tagged values, at most
 //! [`EXTENSIONS_BYTES_MAX`] bytes in total. Most entries have none.
 use super::ContentId;
-use crate::codec::{CodecError, Encoded, Reader, codes, messages, records};
+use crate::codec::{CodecError, Encoded, codes, messages, read_each, records};
 
 messages! {
     /// One extension record.
@@ -126,15 +126,5 @@ pub const OWNER_NAME_BYTES_MAX: usize = 32;
 /// # Errors
 /// An item is a [`CodecError`] if the list is malformed.
 pub fn extension_records(list: &[u8]) -> impl Iterator<Item = Result<EntryExtension<'_>, CodecError>> {
-    let mut reader = Reader::new(list);
-    core::iter::from_fn(move || {
-        if reader.remaining() == 0 {
-            return None;
-        }
-        let extra = EntryExtension::read(&mut reader);
-        if extra.is_err() {
-            reader = Reader::new(&[]);
-        }
-        Some(extra)
-    })
+    read_each(list, EntryExtension::read)
 }

@@ -8,7 +8,7 @@
 //!  └────────┴───────────────┴─────────┴──
 //! ```
 //! The scanner interprets the patterns.
-use crate::codec::{CodecError, Encoded, Reader, codes, records};
+use crate::codec::{CodecError, Encoded, codes, read_each, records};
 
 codes! {
     /// The action of the first rule that matches a name.
@@ -45,22 +45,13 @@ pub const FILTER_LIST_BYTES_MAX: usize = 8 * 1024;
 /// An item is [`CodecError::TooLarge`] if the list, the rule count or a pattern exceeds its limit, or another error if
 /// the list is malformed.
 pub fn filter_rules(list: &[u8]) -> impl Iterator<Item = Result<FilterRule<'_>, CodecError>> {
-    let (mut reader, mut rules) = (Reader::new(list), 0);
-    core::iter::from_fn(move || {
-        if reader.remaining() == 0 {
-            return None;
-        }
+    let mut rules = 0;
+    read_each(list, move |reader| {
         rules += 1;
-        let rule = bounded("bytes of filters", list.len(), FILTER_LIST_BYTES_MAX)
-            .and_then(|()| bounded("filters", rules, FILTERS_MAX))
-            .and_then(|()| FilterRule::read(&mut reader))
-            .and_then(|rule| {
-                bounded("bytes of a pattern", rule.pattern.len(), FILTER_PATTERN_BYTES_MAX).map(|()| rule)
-            });
-        if rule.is_err() {
-            reader = Reader::new(&[]);
-        }
-        Some(rule)
+        bounded("bytes of filters", list.len(), FILTER_LIST_BYTES_MAX)?;
+        bounded("filters", rules, FILTERS_MAX)?;
+        let rule = FilterRule::read(reader)?;
+        bounded("bytes of a pattern", rule.pattern.len(), FILTER_PATTERN_BYTES_MAX).map(|()| rule)
     })
 }
 

@@ -10,9 +10,8 @@
 //!
 //! The dataplane's scanner writes packs with [`PackWriter`], and its receiver reads them with [`open_pack`] and
 //! [`Pack`]. This module does not compute digests.
-use super::entry::{check, write_extensions};
-use super::{ENTRY_HEADER_BYTES, Entry, EntryHeader, FLAG_EXTENSIONS, NAME_BYTES_MAX};
-use crate::codec::{CodecError, Encoded, Reader, Writer};
+use super::{Entry, EntryHeader, FLAG_EXTENSIONS, NAME_BYTES_MAX};
+use crate::codec::{CodecError, Encoded, Reader};
 
 /// Bytes of the digest that a pack begins with.
 pub const PACK_DIGEST_BYTES: usize = 32;
@@ -110,47 +109,11 @@ impl<'a> PackWriter<'a> {
         Ok(())
     }
 
-    /// The space for the content of an entry with this name and these records, so that it can be read in place. Returns
-    /// `None` if not even the name fits.
-    #[must_use]
-    pub fn content_buffer(&mut self, name: &[u8], extra: &[u8]) -> Option<&mut [u8]> {
-        self.bytes.get_mut(self.at + ENTRY_HEADER_BYTES + name.len() + extensions_bytes(extra)..)
-    }
-
-    /// Appends an entry whose content is already in [`PackWriter::content_buffer`].
-    ///
-    /// # Errors
-    /// As [`PackWriter::append`].
-    pub fn append_in_place(
-        &mut self,
-        header: EntryHeader,
-        name: &[u8],
-        extra: &[u8],
-        length: usize,
-    ) -> Result<(), CodecError> {
-        let header = with_lengths(header, name, extra, length)?;
-        check(&header, name)?;
-        let end = self.at + ENTRY_HEADER_BYTES + name.len() + extensions_bytes(extra) + length;
-        let space = self.bytes.get_mut(self.at..end).ok_or(CodecError::BufferTooSmall)?;
-        let mut writer = Writer::new(space);
-        header.write(&mut writer)?;
-        writer.bytes(name)?;
-        write_extensions(header, extra, &mut writer)?;
-        self.at = end;
-        self.entries += 1;
-        Ok(())
-    }
-
     /// Entries written.
     #[must_use]
     pub fn entries(&self) -> u32 {
         self.entries
     }
-}
-
-/// The size of extension records in a pack, including their length prefix.
-fn extensions_bytes(extra: &[u8]) -> usize {
-    if extra.is_empty() { 0 } else { 4 + extra.len() }
 }
 
 fn with_lengths(
@@ -173,6 +136,7 @@ fn with_lengths(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::Writer;
     use crate::wire::{COMPONENTS_MAX, EntryKind, check_name};
 
     fn header(kind: EntryKind) -> EntryHeader {
@@ -194,8 +158,7 @@ mod tests {
         writer.append(header(EntryKind::Directory), b"", b"").unwrap();
         writer.append(header(EntryKind::Directory), b"a", b"").unwrap();
         let (name, extra) = (&b"a/\xff"[..], &b"more"[..]);
-        writer.content_buffer(name, extra).unwrap()[..5].copy_from_slice(b"hello");
-        writer.append_in_place(header(EntryKind::InlineFile), name, extra, 5).unwrap();
+        writer.append_with(header(EntryKind::InlineFile), name, extra, b"hello").unwrap();
         let object = EntryHeader { size: 1 << 40, ..header(EntryKind::Object) };
         writer.append(object, b"a/large", b"").unwrap();
         writer.append(header(EntryKind::Symlink), b"a/link", b"../../etc").unwrap();

@@ -6,7 +6,7 @@
 //! understand that. The job's *lists* are a sequence of [`ListRecord`]s. Short lists are part of the record, and
 //! longer ones travel as an [attachment](super::AttachmentMessage).
 use super::TreeOptions;
-use crate::codec::{CodecError, Encoded, Reader, Writer, codes, messages, records};
+use crate::codec::{CodecError, Encoded, Reader, Writer, codes, messages, read_each, records};
 
 codes! {
     /// An option without a value. Its number is its bit in [`SyncFlags`]. The flags from 32 on need
@@ -323,21 +323,14 @@ impl<'a> SyncOptions<'a> {
 /// # Errors
 /// An item is a [`CodecError`] if the lists are malformed or have more than [`LIST_RECORDS_MAX`] records.
 pub fn list_records(lists: &[u8]) -> impl Iterator<Item = Result<ListRecord<'_>, CodecError>> {
-    let (mut reader, mut count) = (Reader::new(lists), 0);
-    core::iter::from_fn(move || {
-        if reader.remaining() == 0 {
-            return None;
-        }
+    let mut count = 0;
+    read_each(lists, move |reader| {
         count += 1;
         let max = LIST_RECORDS_MAX as u64;
-        let record = match count > max {
-            true => Err(CodecError::TooLarge { field: "patterns and paths", value: count, max }),
-            false => ListRecord::read(&mut reader),
-        };
-        if record.is_err() {
-            reader = Reader::new(&[]);
+        if count > max {
+            return Err(CodecError::TooLarge { field: "patterns and paths", value: count, max });
         }
-        Some(record)
+        ListRecord::read(reader)
     })
 }
 

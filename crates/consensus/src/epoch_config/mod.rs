@@ -148,12 +148,6 @@ impl EpochConfig {
         Some(if self.protocol == ProtocolKind::Raft { committee.with_crash_faults_only() } else { committee })
     }
 
-    /// The highest replica ID plus one.
-    #[must_use]
-    pub fn id_bound(&self) -> u16 {
-        self.members.last().map_or(0, |member| member.replica.0 + 1)
-    }
-
     /// Digest of this configuration and the epoch's initial state. Every signature of the epoch is bound to it.
     #[must_use]
     pub fn binding(&self, origin: &Digest) -> Digest {

@@ -1,23 +1,25 @@
-//! Exponential backoff between dials.
+//! Exponential backoff between dials, and between requests that a peer has not met.
 use super::{MS, SECOND};
 use crate::io::Time;
 
 /// A delay that doubles each time that a failure recurs soon.
 #[derive(Debug, Default, Clone, Copy)]
-pub(super) struct Backoff {
+pub struct Backoff {
     until: Time,
     length: Time,
 }
 
 impl Backoff {
     /// Records a failure. Lanes that are dialled together fail together, so failures during the delay are ignored.
-    pub(super) fn begin(&mut self, now: Time) {
+    /// Returns whether a new delay has begun.
+    pub fn begin(&mut self, now: Time) -> bool {
         if self.is_active(now) {
-            return;
+            return false;
         }
         let previous = if self.is_remembered(now) { self.length } else { 0 };
         self.length = (2 * previous).clamp(DELAY_MIN, DELAY_MAX);
         self.until = now + self.length;
+        true
     }
 
     /// Ends the delay early. If the failure recurs soon, the next delay still doubles.

@@ -20,6 +20,7 @@ use core::net::IpAddr;
 use dwcp_abi::wire::PathLabel;
 
 use crate::io::{LaneEnd, PathId, PeerId, Time};
+pub use backoff::Backoff;
 pub use io::{
     Arrival, Change, Ending, FailedDials, LaneDecision, PathOutput, PathSummary, PeerPlan, Requester, Route,
     Ticket, Uplink, Usage,

@@ -193,7 +193,7 @@ impl Path {
         lanes.open -= 1;
         lanes.replace_at = now + REPLACEMENT_DELAY;
         match ending {
-            Ending::Refused => lanes.full.begin(now),
+            Ending::Refused => _ = lanes.full.begin(now),
             // The lane has freed a slot for another one.
             Ending::Closed | Ending::Lost => lanes.full.end(now),
         }

@@ -160,7 +160,8 @@ impl Peer {
         let lanes = path.end_dials(now, usage, lanes);
         // The path has such lanes, so the peer is only short of resources for more.
         if is_working && kind == PathFault::Unreachable {
-            return lanes.full.begin(now);
+            lanes.full.begin(now);
+            return;
         }
         // The peer has answered, so another path would not help.
         if kind == PathFault::None {

@@ -348,33 +348,18 @@ impl Receiver {
             return Err(TreeError::Entry(failure));
         };
         let pending = self.tally.take_object(object);
-        let errors = self.errors_against_deletion(0);
-        let Self {
-            destination,
-            directories,
-            sent,
-            protection,
-            names,
-            options,
-            totals,
-            waiting,
-            backups,
-            planned,
-            ..
-        } = self;
-        let (root, changes) = (destination.opened(), &mut totals.changes);
         let mut replacing = RenameContext {
-            root,
-            directories,
-            sent,
-            protection,
-            names,
-            options,
-            errors,
-            changes,
-            waiting,
-            backups,
-            planned,
+            errors: self.errors_against_deletion(0),
+            root: self.destination.opened(),
+            directories: &mut self.directories,
+            sent: &mut self.sent,
+            protection: &self.protection,
+            names: &self.names,
+            options: &self.options,
+            changes: &mut self.totals.changes,
+            waiting: &mut self.waiting,
+            backups: &mut self.backups,
+            planned: &mut self.planned,
         };
         match open.commit(self.policy, &self.attributes, &mut replacing) {
             Ok(size) => {
@@ -496,33 +481,18 @@ impl Receiver {
 
     /// `before` is the number of failures that are not yet in `errors`.
     fn publish_staged(&mut self, before: u64, failures: &mut Vec<Failure>) -> Result<(), TreeError> {
-        let errors = self.errors_against_deletion(before);
-        let Self {
-            destination,
-            directories,
-            sent,
-            protection,
-            names,
-            options,
-            totals,
-            waiting,
-            backups,
-            planned,
-            ..
-        } = self;
-        let (root, changes) = (destination.opened(), &mut totals.changes);
         let mut replacing = RenameContext {
-            root,
-            directories,
-            sent,
-            protection,
-            names,
-            options,
-            errors,
-            changes,
-            waiting,
-            backups,
-            planned,
+            errors: self.errors_against_deletion(before),
+            root: self.destination.opened(),
+            directories: &mut self.directories,
+            sent: &mut self.sent,
+            protection: &self.protection,
+            names: &self.names,
+            options: &self.options,
+            changes: &mut self.totals.changes,
+            waiting: &mut self.waiting,
+            backups: &mut self.backups,
+            planned: &mut self.planned,
         };
         let flushed = self.staged.publish(&mut replacing, failures);
         if flushed.is_ok() {

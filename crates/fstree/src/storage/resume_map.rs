@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use dwcp_abi::disk::{CHUNK_WRITTEN, PARTIAL_HEADER_BYTES, PartialHeader, PartialLayout, written_runs};
 use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, SLICE_BYTES};
+use dwcp_sys::fs::read_full;
 use nix::errno::Errno;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::stat::{SFlag, fstat, futimens};
-use nix::sys::uio::{pread, pwrite};
+use nix::sys::uio::pwrite;
 use nix::unistd::{fdatasync, ftruncate};
 
 use crate::metadata;
@@ -500,16 +501,8 @@ pub(crate) fn write_all(file: impl AsFd, mut bytes: &[u8], mut at: u64) -> Resul
     Ok(())
 }
 
-fn read_all(file: impl AsFd, mut bytes: &mut [u8], mut at: u64) -> Result<(), Errno> {
-    while !bytes.is_empty() {
-        match pread(&file, bytes, at as i64) {
-            Ok(0) => return Err(Errno::EIO),
-            Ok(count) => (bytes, at) = (&mut bytes[count..], at + count as u64),
-            Err(Errno::EINTR) => {}
-            Err(errno) => return Err(errno),
-        }
-    }
-    Ok(())
+fn read_all(file: impl AsFd, bytes: &mut [u8], at: u64) -> Result<(), Errno> {
+    if read_full(file, bytes, at)? == bytes.len() { Ok(()) } else { Err(Errno::EIO) }
 }
 
 #[cfg(test)]

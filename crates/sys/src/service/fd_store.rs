@@ -44,10 +44,7 @@ impl Store {
         if UnixDatagram::unbound()?.connect(path).is_ok() {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        match std::fs::remove_file(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
+        crate::fs::remove_if_present(path)?;
         let socket = UnixDatagram::bind(path)?;
         let store = Self { socket, path: path.to_owned(), kept: Vec::new() };
         std::fs::set_permissions(path, PermissionsExt::from_mode(0o600))?;

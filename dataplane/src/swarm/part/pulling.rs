@@ -5,8 +5,8 @@ use dwcp_abi::wire::swarm::{Frame, Item, LinkKind, Notice, Request, RequestFrame
 use dwcp_pieces::{Encoding, PIECE_BYTES_MAX};
 use dwcp_swarm::{Input, Member, PARTNERS_MAX, Swarm, Time};
 
-use super::bucket::Bucket;
 use super::partner::Partners;
+use crate::pacing::token_bucket::TokenBucket;
 use crate::shared::PieceBuffer;
 use crate::swarm::context::Context;
 use crate::swarm::link::{LinkError, PeerLink};
@@ -23,7 +23,7 @@ pub(super) struct Pulling {
     last_fresh: u32,
     /// Recent pieces that were requested again without a delta.
     retried: BTreeSet<u32>,
-    pub(super) lease: Bucket,
+    pub(super) lease: TokenBucket,
     pub(super) piece_bytes: usize,
     window: Option<u32>,
     pub(super) has_one_partner: bool,
@@ -55,7 +55,7 @@ impl Pulling {
             arrived: Vec::new(),
             last_fresh: 0,
             retried: BTreeSet::new(),
-            lease: Bucket::default(),
+            lease: TokenBucket::default(),
             piece_bytes: PIECE_BYTES_MAX as usize,
             window: None,
             has_one_partner: false,
@@ -154,8 +154,8 @@ impl Pulling {
     /// Returns the window for the core if it has changed. Under a lease the window is small, so that bursts stay short.
     pub(super) fn update_window(&mut self, bytes: usize) -> Option<u32> {
         let leased = self.lease.bytes_per_s.map_or(usize::MAX, |rate| rate as usize / 2);
-        let window =
-            if self.lease.is_open() { (bytes.min(leased) / self.piece_bytes).max(WINDOW_MIN) } else { 0 };
+        let is_open = self.lease.balance() >= 0.0;
+        let window = if is_open { (bytes.min(leased) / self.piece_bytes).max(WINDOW_MIN) } else { 0 };
         let window = window.min(WINDOW_MAX) as u32;
         (self.window.replace(window) != Some(window)).then_some(window)
     }

@@ -8,11 +8,11 @@
 use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::CONGESTION_AUTO;
+use dwcp_engine::paths::Backoff;
 use dwcp_engine::{LaneWait, PathConfig, PathMode, Striping, TunnelLane};
 use dwcp_sys::socket::{TcpStats, congestion_control, tcp_stats};
 
 use super::Peer;
-use crate::network::backoff::Backoff;
 use crate::network::paths::LaneRequest;
 use crate::network::tcp_control::{spare_thousandths, window_bytes};
 use crate::pacing::{Measurement, PacingDecision};
@@ -65,8 +65,7 @@ impl Peer {
         let open = self.stripe_lanes();
         // The side that has dialled a home lane is known to reach the other.
         if !self.dialled.iter().any(|id| self.lanes.get(id).is_some_and(|lane| !lane.is_stripe)) {
-            if own > open && !self.stripes.requests.is_active(cx.now) {
-                self.stripes.requests.begin(cx.now);
+            if own > open && self.stripes.requests.begin(cx.time) {
                 self.mux.request_stripes(own);
             }
             self.stripes.lanes.set(0);

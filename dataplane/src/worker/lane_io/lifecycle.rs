@@ -61,8 +61,7 @@ impl LaneIo {
         let keys = ready.secrets.as_ref().map(Keys::new).transpose();
         let keys = keys.inspect_err(|error| tracing::error!(%error, "a lane's keys are unusable")).ok()?;
         let Some(slot) = self.allocate(cx, &ready) else {
-            if !self.limit_warnings.is_active(cx.now) && ready.purpose == Purpose::Jobs {
-                self.limit_warnings.begin(cx.now);
+            if ready.purpose == Purpose::Jobs && self.limit_warnings.begin(cx.clock.nanoseconds(cx.now)) {
                 tracing::warn!(peer = %ready.peer, "lane limit reached for this peer: see transport.max_streams");
             }
             return None;

@@ -19,6 +19,7 @@ use std::time::Instant;
 
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_abi::wire::{Codec as ChunkCodec, ErrorCode};
+use dwcp_engine::paths::Backoff;
 use dwcp_engine::{BufferId as Large, FileId, LaneId};
 use dwcp_sys::proactor::{BufferId, Errno};
 
@@ -27,7 +28,6 @@ pub use socket::UNSENT_BYTES;
 use super::codec::{Codec, CodecPolicy, Decode, DecodedChunk, Encode, EncodedChunk};
 use super::context::Context;
 use super::frame::{OutgoingChunk, OutgoingPack};
-use crate::network::backoff::Backoff;
 use lane::{CloseReason, Lane, LaneResult, LaneTable};
 use pacing::Pacer;
 use pieces::SendQueue;
