@@ -389,10 +389,9 @@ fn block_seeds() -> Vec<Vec<u8>> {
                 unpacked(&mut encoder, &deflated(5), &mut out).expect("the archives are similar")
             }
             BlockCodec::Reference => {
-                let encoded = encoder
-                    .encode_reference(&plain, &baseline, 3, &mut out)
-                    .expect("the buffer is large enough");
-                encoded.map_or(0, |encoded| encoded.length)
+                let choice = dwcp_hde::Choice::new(BlockCodec::Zstd, 3).expect("it has that level");
+                let encoded = encoder.encode_after(&plain, &baseline, choice, &mut out);
+                encoded.expect("the buffer is large enough").length
             }
             BlockCodec::Zstd if names == BlockReference::Dictionary => {
                 let prepared = PreparedDictionary::new(&DICTIONARY, 3).expect("allocation succeeds");

@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use dwcp_hde::{
-    ArchiveBaseline, ArchiveIndex, Auto, Baseline, BlockCodec, Choice, Decoder, Encoded, Encoder, Index,
-    Limits, MatchContext, MemoryBaseline, ObjectHistory, Repeats, SEGMENT_BYTES_MAX, Span,
-    encoded_length_max,
+    ArchiveBaseline, ArchiveIndex, BlockCodec, Choice, Decoder, Encoder, Index, Limits, MatchContext,
+    MemoryBaseline, ObjectHistory, Repeats, SingleBaseline, encoded_length_max,
 };
 use serde::Serialize;
 
@@ -167,7 +166,7 @@ fn plain(sample: &Sample, choice: Choice) -> Result<Row, CliError> {
 }
 
 /// Encodes the start of a file as a delta in up to three ways. It is encoded chunk by chunk (as in a transfer), with
-/// archives unpacked (as on a slow path), and in one piece.
+/// archives unpacked (as on a slow path), and in long blocks (the codec's best case).
 fn delta(arguments: &Analyze, baseline: &Path) -> Result<Vec<Row>, CliError> {
     let target = head(&arguments.path)?;
     let bytes = head(baseline)?;
@@ -176,38 +175,43 @@ fn delta(arguments: &Analyze, baseline: &Path) -> Result<Vec<Row>, CliError> {
     let Some(against) = MatchContext::whole(&known, &index) else {
         return Err(CliError::general("the baseline is empty"));
     };
-    let mut encoder = Encoder::new(limits(dwcp_hde::BLOCK_PLAIN_MAX as usize)?);
-    let mut rows = vec![measure_delta("delta", &target, known, |out| {
-        in_chunks(&mut encoder, &target, &against, None, out)
-    })?];
+    let measure = |name, method| measure_delta(name, &target, &against, method);
+    let mut rows = vec![measure("delta", Method::Chunks)?];
     if ArchiveIndex::is_archive(&known) {
-        rows.push(measure_delta("delta, unpacked", &target, known, |out| {
-            let map = ArchiveIndex::build(&known).map_err(failed)?;
-            in_chunks(&mut encoder, &target, &against, Some(&map), out)
-        })?);
+        rows.push(measure("delta, unpacked", Method::Unpacked)?);
     }
-    let mut auto = Auto::new(LEVEL);
-    rows.push(measure_delta("delta, whole", &target, known, |(blocks, spans)| {
-        let mut segments = target.chunks(SEGMENT_BYTES_MAX);
-        segments.try_for_each(|part| auto.encode(&mut encoder, part, &against, blocks, spans)).map_err(failed)
-    })?);
+    rows.push(measure("delta, whole", Method::LongBlocks)?);
     Ok(rows)
 }
 
-/// Concatenated blocks and their spans.
-type Blocks = (Vec<u8>, Vec<Span>);
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Method {
+    Chunks,
+    Unpacked,
+    LongBlocks,
+}
 
-fn in_chunks(
-    encoder: &mut Encoder,
+/// Times the delta encoder and the decoder.
+fn measure_delta(
+    name: &str,
     target: &[u8],
     against: &MatchContext<'_>,
-    map: Option<&ArchiveIndex>,
-    out: &mut Blocks,
-) -> Result<(), CliError> {
-    let (blocks, spans) = out;
-    let (mut hint, mut repeats, mut block) =
-        (0, Repeats::default(), vec![0; encoded_length_max(BLOCK_BYTES)]);
-    for (offset, chunk) in (0..).step_by(BLOCK_BYTES).zip(target.chunks(BLOCK_BYTES)) {
+    method: Method,
+) -> Result<Row, CliError> {
+    let block_bytes = if method == Method::LongBlocks { LONG_BLOCK_BYTES } else { BLOCK_BYTES };
+    let limits = limits(dwcp_hde::BLOCK_PLAIN_MAX as usize)?;
+    let mut encoder = Encoder::new(limits);
+    let mut decoder = Decoder::new(limits);
+    let mut block = vec![0; encoded_length_max(block_bytes)];
+    let mut plain = vec![0; block_bytes];
+    let mut repeats = Repeats::default();
+    let mut hint = 0;
+    let mut coded_bytes = 0;
+    let mut decode_s = 0.0;
+    let start = Instant::now();
+    let map = (method == Method::Unpacked).then(|| ArchiveIndex::build(against.baseline));
+    let map = map.transpose().map_err(failed)?;
+    for (offset, chunk) in (0..).step_by(block_bytes).zip(target.chunks(block_bytes)) {
         let before = MemoryBaseline::with_id(against.baseline.id(), &target[..offset]);
         let mut own = ObjectHistory { before: &before, repeats: &mut repeats };
         let coded = encoder
@@ -218,56 +222,16 @@ fn in_chunks(
             let archive = ArchiveBaseline { baseline: against.baseline, index };
             encoder.encode_archive(chunk, Some(&before), archive, LEVEL, coded.encoded.length, &mut block)
         };
-        let unpacked = map.map(unpack).transpose().map_err(failed)?.flatten();
-        let Encoded { length, codec } = unpacked.unwrap_or(coded.encoded);
-        blocks.extend_from_slice(&block[..length]);
-        spans.push(Span { plain_length: chunk.len(), length, codec });
+        let unpacked = map.as_ref().map(unpack).transpose().map_err(failed)?.flatten();
+        let length = unpacked.unwrap_or(coded.encoded).length;
+        coded_bytes += length as u64;
+        let known = SingleBaseline(Some(against.baseline), Some(&before));
+        let decode_start = Instant::now();
+        decoder.decode_with(&block[..length], chunk.len() as u32, &known, &mut plain).map_err(failed)?;
+        decode_s += decode_start.elapsed().as_secs_f64();
     }
-    Ok(())
-}
-
-/// Times a delta encoder and the matching decoder.
-fn measure_delta(
-    name: &str,
-    target: &[u8],
-    baseline: MemoryBaseline<'_>,
-    encode: impl FnOnce(&mut Blocks) -> Result<(), CliError>,
-) -> Result<Row, CliError> {
-    let mut coded = Blocks::default();
-    let start = Instant::now();
-    encode(&mut coded)?;
-    let (encode_s, (blocks, spans)) = (start.elapsed().as_secs_f64(), coded);
-    let mut decoder = Decoder::new(limits(dwcp_hde::BLOCK_PLAIN_MAX as usize)?);
-    let mut plain = vec![0; target.len()];
-    let start = Instant::now();
-    let (mut at, mut out) = (0, 0);
-    for span in spans {
-        let block = &blocks[at..at + span.length];
-        let (before, rest) = plain.split_at_mut(out);
-        let known = Only(baseline, MemoryBaseline::with_id(baseline.id(), before));
-        decoder.decode_with(block, span.plain_length as u32, &known, rest).map_err(failed)?;
-        (at, out) = (at + span.length, out + span.plain_length);
-    }
-    let decode_s = start.elapsed().as_secs_f64();
-    Ok(Row::new(name.to_owned(), target.len() as u64, blocks.len() as u64, encode_s, decode_s))
-}
-
-/// The only known baseline, and the output that precedes the current block.
-struct Only<'a>(MemoryBaseline<'a>, MemoryBaseline<'a>);
-
-impl dwcp_hde::Resolver for Only<'_> {
-    fn baseline(&self, id: dwcp_hde::ContentId) -> Option<&dyn Baseline> {
-        let known: &dyn Baseline = &self.0;
-        (known.id() == id).then_some(known)
-    }
-
-    fn dictionary(&self, _id: dwcp_hde::ContentId) -> Option<&dwcp_hde::Dictionary> {
-        None
-    }
-
-    fn before(&self) -> Option<&dyn Baseline> {
-        Some(&self.1)
-    }
+    let encode_s = start.elapsed().as_secs_f64() - decode_s;
+    Ok(Row::new(name.to_owned(), target.len() as u64, coded_bytes, encode_s, decode_s))
 }
 
 fn head(path: &Path) -> Result<Vec<u8>, CliError> {
@@ -330,6 +294,7 @@ const ENTRIES_MAX: usize = 10_000;
 
 /// The size of a chunk on the wire.
 const BLOCK_BYTES: usize = 512 * 1024;
+const LONG_BLOCK_BYTES: usize = 4 << 20;
 
 /// Zstandard level for literals that are not in the baseline.
 const LEVEL: u8 = 3;

@@ -2,10 +2,12 @@
 use std::io::{self, Read, Write};
 
 use dwcp_abi::wire::CHUNK_BYTES;
-use dwcp_hde::{Baseline, Choice, Decoder, Encoder, Limits, WINDOW_BYTES, encoded_length_max};
+use dwcp_hde::{
+    Baseline, Choice, Decoder, Encoder, Limits, SingleBaseline, WINDOW_BYTES, encoded_length_max,
+};
 
 use crate::prepared::Chunk;
-use crate::{FileBaseline, PreparedBaseline, SearchCursor, SingleBaseline};
+use crate::{FileBaseline, PreparedBaseline, SearchCursor};
 
 /// A delta larger than 1/N of its version is not worthwhile.
 const PART_MAX: u64 = 2;

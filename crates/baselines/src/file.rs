@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dwcp_abi::wire::{BaselineHint, BaselineRef, ContentId};
-use dwcp_hde::{Baseline, BaselineError, Dictionary, Resolver, compound, id_of_digest};
+use dwcp_hde::{Baseline, BaselineError, compound, id_of_digest};
 use nix::sys::uio::pread;
 
 use dwcp_fstree::{DropBehind, FileStamp};
@@ -221,23 +221,6 @@ impl Baseline for FilePrefix<'_> {
         let failed = BaselineError { offset, length: out.len() };
         let read = i64::try_from(offset).ok().and_then(|offset| pread(self.file, out, offset).ok());
         if read == Some(out.len()) { Ok(()) } else { Err(failed) }
-    }
-}
-
-/// The only baseline that a block may reference, and the file prefix before the block.
-pub struct SingleBaseline<'a>(pub Option<&'a FileBaseline>, pub Option<FilePrefix<'a>>);
-
-impl Resolver for SingleBaseline<'_> {
-    fn baseline(&self, id: ContentId) -> Option<&dyn Baseline> {
-        self.0.filter(|baseline| baseline.id() == id).map(|baseline| baseline as &dyn Baseline)
-    }
-
-    fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
-        None
-    }
-
-    fn before(&self) -> Option<&dyn Baseline> {
-        self.1.as_ref().map(|front| front as &dyn Baseline)
     }
 }
 

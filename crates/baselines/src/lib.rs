@@ -7,7 +7,7 @@
 //! If both sides have the same content, `prepared` prepares it for searching. If only the receiver has it, its
 //! signature shows which ranges of the new file match (`signature`). Large files are first compared at equal
 //! offsets (`comparison`).
-//! `delta_search` chooses the encoding of each chunk.
+//! `delta_search` chooses the encoding of each chunk. [`orders`] has the history of earlier orders.
 mod admin;
 mod comparison;
 mod delta_file;
@@ -19,6 +19,7 @@ mod hash_cache;
 mod index_cache;
 mod memory_cache;
 mod metadata;
+pub mod orders;
 mod originals;
 mod prepared;
 mod received_catalog;
@@ -37,7 +38,7 @@ pub use admin::{PruneRequest, PruneResult};
 pub use comparison::{COMPARED_BYTES_MIN, ComparedRanges, SegmentCopier, SegmentTarget, hash_segments};
 pub use delta_search::{DeltaOptions, Search};
 pub use estimate::{DeltaEstimate, estimate_delta};
-pub use file::{FileBaseline, FilePrefix, SingleBaseline};
+pub use file::{FileBaseline, FilePrefix};
 pub use hash_cache::{BaselineParts, HashCache, PendingHash};
 pub use originals::{Originals, Traits};
 pub use prepared::{BaselineIndex, Chunk, PreparedBaseline, SearchCursor};

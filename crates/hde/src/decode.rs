@@ -21,10 +21,14 @@ pub struct Decoder {
 /// Resolves the content IDs that a block references.
 pub trait Resolver {
     /// Returns a baseline that has been verified against its ID.
-    fn baseline(&self, id: ContentId) -> Option<&dyn Baseline>;
+    fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
+        None
+    }
 
     /// Returns a dictionary.
-    fn dictionary(&self, id: ContentId) -> Option<&Dictionary>;
+    fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
+        None
+    }
 
     /// The part of the block's own object that precedes it. Some of it may not have been received yet.
     fn before(&self) -> Option<&dyn Baseline> {
@@ -36,13 +40,18 @@ pub trait Resolver {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct EmptyResolver;
 
-impl Resolver for EmptyResolver {
-    fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
-        None
+impl Resolver for EmptyResolver {}
+
+/// The only baseline that a block may reference, and the part of the block's object that precedes it.
+pub struct SingleBaseline<'a>(pub Option<&'a dyn Baseline>, pub Option<&'a dyn Baseline>);
+
+impl Resolver for SingleBaseline<'_> {
+    fn baseline(&self, id: ContentId) -> Option<&dyn Baseline> {
+        self.0.filter(|baseline| baseline.id() == id)
     }
 
-    fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
-        None
+    fn before(&self) -> Option<&dyn Baseline> {
+        self.1
     }
 }
 

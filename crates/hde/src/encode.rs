@@ -295,36 +295,6 @@ impl Encoder {
         Ok(Encoded { length: finish(plain, coded, level, baseline, out), codec: coded.codec })
     }
 
-    /// Returns the literals of the last [`Self::encode_delta`] call, which must have been for `plain`: the unmatched
-    /// bytes and any runs stored verbatim.
-    pub(crate) fn delta_literals(&mut self, plain: &[u8]) -> &[u8] {
-        self.delta.literals(plain)
-    }
-
-    /// Writes a [`BlockCodec::Reference`] block of up to [`dwcp_abi::wire::REFERENCE_PLAIN_MAX`] bytes, regardless of
-    /// the normal size limit. Returns `None` if it misses the minimum ratio, or if the baseline is too long or not in
-    /// memory.
-    ///
-    /// # Errors
-    /// As [`Self::encode`].
-    pub fn encode_reference(
-        &mut self,
-        plain: &[u8],
-        baseline: &dyn Baseline,
-        level: u8,
-        out: &mut [u8],
-    ) -> Result<Option<Encoded>, EncodeError> {
-        self.check(plain, out, dwcp_abi::wire::REFERENCE_PLAIN_MAX as usize)?;
-        let level = level.clamp(1, dwcp_abi::wire::ZSTD_LEVEL_MAX);
-        let Some(bytes) = baseline.bytes() else { return Ok(None) };
-        let Some(length) = zstd_patch::encode(bytes, plain, level, self.payload_area(plain, out)) else {
-            return Ok(None);
-        };
-        let codec = BlockCodec::Reference;
-        let coded = Coded { codec, length, hint_next: 0, literals: 0 };
-        Ok(Some(Encoded { length: finish(plain, coded, level, baseline.id(), out), codec }))
-    }
-
     /// Writes a [`BlockCodec::Reference`] block against `past`, up to 1 MiB of stream history that both sides retain.
     /// Falls back to [`Self::encode`] with `choice` if the history does not help.
     ///

@@ -13,7 +13,6 @@ mod concat_baseline;
 mod decode;
 mod decode_error;
 mod delta;
-mod delta_method;
 mod dictionary;
 mod encode;
 mod limits;
@@ -31,14 +30,13 @@ pub use baseline::{Baseline, BaselineError, MemoryBaseline, content_id, id_of_di
 pub use codec_params::{Choice, ChoiceError};
 pub use compressibility::{CompressibilityProbe, Estimate};
 pub use concat_baseline::{PARTS_MAX, compound, parts_of};
-pub use decode::{Decoder, EmptyResolver, Resolver};
+pub use decode::{Decoder, EmptyResolver, Resolver, SingleBaseline};
 pub use decode_error::DecodeError;
 pub use delta::{CoarseIndex, Index, MatchContext, ObjectHistory, Repeats, WINDOW_BYTES, Window, features};
-pub use delta_method::{Auto, DELTA_BLOCK_BYTES, Method, SEGMENT_BYTES_MAX, Span};
 pub use dictionary::{
     DICTIONARY_BYTES_MAX, Dictionary, DictionaryError, PreparedDictionary, SAMPLE_BYTES_MAX, train,
 };
-pub use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BLOCK_PLAIN_MAX, BlockCodec, ContentId, REFERENCE_PLAIN_MAX};
+pub use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BLOCK_PLAIN_MAX, BlockCodec, ContentId};
 pub use encode::{EncodeError, Encoded, EncodedDelta, Encoder, RemoteBaseline, encoded_length_max};
 pub use limits::{Limits, LimitsError};
 pub use page_sums::PageHasher;

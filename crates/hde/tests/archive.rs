@@ -1,7 +1,7 @@
 //! Archive deltas with different compression levels, arbitrary chunk boundaries, and input that is not an archive.
 use dwcp_hde::{
     ArchiveIndex, ArchiveMembers, BLOCK_HEADER_BYTES, Baseline, ChangedMembers, ContentId, DecodeError,
-    Decoder, Dictionary, Encoder, MemoryBaseline, Resolver, encoded_length_max,
+    Decoder, Encoder, MemoryBaseline, Resolver, encoded_length_max,
 };
 use miniz_oxide::deflate::compress_to_vec;
 use proptest::prelude::*;
@@ -15,10 +15,6 @@ struct Only<'a>(MemoryBaseline<'a>);
 impl Resolver for Only<'_> {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         Some(&self.0)
-    }
-
-    fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
-        None
     }
 }
 

@@ -5,28 +5,12 @@ use dwcp_abi::wire::{
     BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, CONTENT_ID_BYTES, checksum,
 };
 use dwcp_hde::{
-    Auto, Baseline, BaselineError, CoarseIndex, ContentId, Copied, DecodeError, Decoder, Dictionary, Encoder,
-    Index, Limits, MatchContext, MemoryBaseline, Resolver, Window, encoded_length_max,
+    Baseline, BaselineError, Choice, CoarseIndex, ContentId, Copied, DecodeError, Decoder, Encoder, Index,
+    MatchContext, MemoryBaseline, SingleBaseline, Window, encoded_length_max,
 };
 use proptest::prelude::*;
 
 use crate::data::{limits, mixed, next, text};
-
-/// A resolver with one baseline, whose content may not match its ID.
-struct One<'a> {
-    id: ContentId,
-    baseline: &'a dyn Baseline,
-}
-
-impl Resolver for One<'_> {
-    fn baseline(&self, id: ContentId) -> Option<&dyn Baseline> {
-        (self.id == id).then_some(self.baseline)
-    }
-
-    fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
-        None
-    }
-}
 
 fn encode(plain: &[u8], baseline: &[u8], hint: u64) -> (BlockCodec, Vec<u8>) {
     let mut encoder = Encoder::new(limits());
@@ -42,7 +26,9 @@ fn encode(plain: &[u8], baseline: &[u8], hint: u64) -> (BlockCodec, Vec<u8>) {
 fn encode_reference(plain: &[u8], baseline: &[u8]) -> Vec<u8> {
     let mut block = vec![0xee; encoded_length_max(plain.len())];
     let known = MemoryBaseline::new(baseline);
-    let encoded = Encoder::new(limits()).encode_reference(plain, &known, 3, &mut block).unwrap().unwrap();
+    let choice = Choice::new(BlockCodec::Zstd, 3).unwrap();
+    let encoded = Encoder::new(limits()).encode_after(plain, &known, choice, &mut block).unwrap();
+    assert_eq!(encoded.codec, BlockCodec::Reference);
     block.truncate(encoded.length);
     block
 }
@@ -59,7 +45,7 @@ fn decode_named(
 ) -> Result<Vec<u8>, DecodeError> {
     let baseline = MemoryBaseline::with_id(id, baseline);
     let mut out = vec![0xcd; expected + 64];
-    let known = One { id, baseline: &baseline };
+    let known = SingleBaseline(Some(&baseline), None);
     let result = Decoder::new(limits()).decode_with(block, expected as u32, &known, &mut out);
     assert!(out[expected..].iter().all(|byte| *byte == 0xcd), "wrote past the block");
     out.truncate(result?);
@@ -276,7 +262,7 @@ fn a_baseline_that_cannot_be_read_is_an_error() {
     let baseline: &'static [u8] = text(50_000).leak();
     let broken = Broken(MemoryBaseline::new(baseline));
     for (block, plain) in blocks(baseline) {
-        let known = One { id: broken.id(), baseline: &broken };
+        let known = SingleBaseline(Some(&broken), None);
         let result =
             Decoder::new(limits()).decode_with(&block, plain.len() as u32, &known, &mut vec![0; plain.len()]);
         assert!(
@@ -328,7 +314,7 @@ fn baseline_reads_are_coalesced_and_limited() {
         let encoded = Encoder::new(limits()).encode_copies(0, &plain, None, known, 3, &mut block).unwrap();
         assert_eq!(encoded.codec, BlockCodec::Delta);
         let (block, mut out) = (&block[..encoded.length], vec![0; plain.len()]);
-        let known = One { id: counting.id(), baseline: &counting };
+        let known = SingleBaseline(Some(&counting), None);
         let result = Decoder::new(limits()).decode_with(block, plain.len() as u32, &known, &mut out);
         assert!(result.is_err() || out == plain, "decoded to wrong data");
         (result, counting.reads.get())
@@ -369,7 +355,7 @@ fn windowed_baseline_round_trips() {
     let coarse = CoarseIndex::new(&baseline).unwrap();
     let mut window = Window::default();
     let mut encoder = Encoder::new(limits());
-    let known = One { id: baseline.id(), baseline: &baseline };
+    let known = SingleBaseline(Some(&baseline), None);
     for start in [23 << 20, 0, 12 << 20] {
         let plain = edited(&bytes[start..start + (1 << 19)], start as u64, 30);
         let place = coarse.locate(&plain, 0);
@@ -383,28 +369,6 @@ fn windowed_baseline_round_trips() {
         assert!(out == plain);
     }
     assert!(window.memory_bytes() + coarse.memory_bytes() < 20 << 20);
-}
-
-#[test]
-fn new_content_that_repeats_itself_far_away_becomes_one_frame() {
-    let baseline = mixed(1 << 20, 61);
-    let fresh: Vec<u8> = {
-        let mut state = 8;
-        (0..2 << 20).map(|_| next(&mut state) as u8).collect()
-    };
-    let target = [&fresh[..], &mixed(6 << 20, 62), &fresh, &mixed(2 << 20, 63), &fresh].concat();
-    let whole = MemoryBaseline::new(&baseline);
-    let index = Index::new(&baseline);
-    let against = MatchContext::whole(&whole, &index).unwrap();
-    let limits = Limits::new(8 << 20, 1000).unwrap();
-    let (mut out, mut spans) = (Vec::new(), Vec::new());
-    let mut auto = Auto::new(3);
-    auto.encode(&mut Encoder::new(limits), &target, &against, &mut out, &mut spans).unwrap();
-    assert_eq!(spans.iter().map(|span| span.codec).collect::<Vec<_>>(), [BlockCodec::Reference]);
-    let mut plain = vec![0; target.len()];
-    let known = One { id: whole.id(), baseline: &whole };
-    Decoder::new(limits).decode_with(&out, target.len() as u32, &known, &mut plain).unwrap();
-    assert!(plain == target);
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use dwcp_hde::{
     Baseline, ChainError, Chunker, ContentId, Copies, DICTIONARY_BYTES_MAX, DecodeError, Decoder, Dictionary,
-    DictionaryError, Discard, Encoder, Eviction, MemoryBaseline, PreparedDictionary, Resolver, VersionRecord,
-    VersionRules, Versions, encoded_length_max, train,
+    DictionaryError, Discard, Encoder, Eviction, MemoryBaseline, PreparedDictionary, Resolver,
+    SingleBaseline, VersionRecord, VersionRules, Versions, encoded_length_max, train,
 };
 use proptest::prelude::*;
 
@@ -39,24 +39,12 @@ fn by_signature(old: &[u8], new: &[u8], block_bytes: usize) -> (usize, usize) {
         let encoded = encoder.encode_copies(offset, plain, None, known, 3, &mut block).unwrap();
         sent += encoded.length;
         let mut out = vec![0; plain.len()];
-        let known = Baselines(&baseline);
+        let known = SingleBaseline(Some(&baseline), None);
         let length = plain.len() as u32;
         assert_eq!(decoder.decode_with(&block[..encoded.length], length, &known, &mut out), Ok(plain.len()));
         assert!(out == plain, "block {at}");
     }
     (signature.len(), sent)
-}
-
-struct Baselines<'a>(&'a dyn Baseline);
-
-impl Resolver for Baselines<'_> {
-    fn baseline(&self, id: ContentId) -> Option<&dyn Baseline> {
-        Some(self.0).filter(|baseline| baseline.id() == id)
-    }
-
-    fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
-        None
-    }
 }
 
 #[test]
@@ -251,7 +239,7 @@ fn history_shrinks_similar_messages() {
                 encoder.encode_after(plain, &baseline, dwcp_hde::Choice::ZSTD_3, &mut block).unwrap().length;
             after += length;
             let mut out = vec![0; plain.len()];
-            let known = Baselines(&baseline);
+            let known = SingleBaseline(Some(&baseline), None);
             decoder.decode_with(&block[..length], plain.len() as u32, &known, &mut out).unwrap();
             assert_eq!(&out, plain);
         }
@@ -263,10 +251,6 @@ fn history_shrinks_similar_messages() {
 struct Dictionaries(Option<Dictionary>);
 
 impl Resolver for Dictionaries {
-    fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
-        None
-    }
-
     fn dictionary(&self, id: ContentId) -> Option<&Dictionary> {
         self.0.as_ref().filter(|dictionary| dictionary.id() == id)
     }

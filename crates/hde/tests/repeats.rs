@@ -1,29 +1,13 @@
 //! Blocks that repeat earlier content of their own object.
 use dwcp_hde::{
-    Baseline, ContentId, DecodeError, Decoder, Dictionary, Encoder, Index, MatchContext, MemoryBaseline,
-    ObjectHistory, Repeats, Resolver, encoded_length_max,
+    Baseline, ContentId, DecodeError, Decoder, Encoder, Index, MatchContext, MemoryBaseline, ObjectHistory,
+    Repeats, SingleBaseline, encoded_length_max,
 };
 
 use crate::data::{limits, next};
 
 const CHUNK: usize = 64 << 10;
 const UNNAMED: ContentId = ContentId([0; 16]);
-
-struct FixedResolver<'a>(MemoryBaseline<'a>, Option<MemoryBaseline<'a>>);
-
-impl Resolver for FixedResolver<'_> {
-    fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
-        Some(&self.0)
-    }
-
-    fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
-        None
-    }
-
-    fn before(&self) -> Option<&dyn Baseline> {
-        self.1.as_ref().map(|before| before as &dyn Baseline)
-    }
-}
 
 fn noise(length: usize, mut seed: u64) -> Vec<u8> {
     (0..length).map(|_| (next(&mut seed) >> 32) as u8).collect()
@@ -47,8 +31,10 @@ fn blocks(object: &[u8], baseline: &[u8], order: &[usize]) -> Vec<Vec<u8>> {
 }
 
 fn decode(block: &[u8], baseline: &[u8], before: Option<&[u8]>) -> Result<Vec<u8>, DecodeError> {
-    let named = |bytes| MemoryBaseline::with_id(UNNAMED, bytes);
-    let (resolver, mut plain) = (FixedResolver(named(baseline), before.map(named)), vec![0; CHUNK]);
+    let baseline = MemoryBaseline::new(baseline);
+    let before = before.map(|bytes| MemoryBaseline::with_id(UNNAMED, bytes));
+    let resolver = SingleBaseline(Some(&baseline), before.as_ref().map(|before| before as &dyn Baseline));
+    let mut plain = vec![0; CHUNK];
     Decoder::new(limits()).decode_with(block, CHUNK as u32, &resolver, &mut plain).map(|_| plain)
 }
 

@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::manifest::PIECE_BYTES_MAX;
 use dwcp_hde::{
-    Baseline, Choice, CompressibilityProbe, ContentId, Decoder, Dictionary, EmptyResolver, Encoder, Limits,
-    Resolver, encoded_length_max,
+    Baseline, Choice, CompressibilityProbe, ContentId, Decoder, EmptyResolver, Encoder, Limits, Resolver,
+    encoded_length_max,
 };
 
 /// A block stays compressed only if that saves 2 %.
@@ -69,10 +69,6 @@ struct AnyId<'a>(&'a dyn Baseline);
 impl Resolver for AnyId<'_> {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         Some(self.0)
-    }
-
-    fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
-        None
     }
 }
 

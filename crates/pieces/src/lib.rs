@@ -16,7 +16,6 @@ mod options;
 mod pool;
 mod receiver;
 mod release;
-mod retention;
 mod runs;
 mod source;
 #[cfg(test)]
@@ -26,13 +25,14 @@ pub use block::{BLOCK_PREFIX, block_bytes, content_bytes, uncompressed_content};
 pub use dwcp_abi::wire::manifest::{
     BLOCK_BYTES_MAX, PIECE_BYTES_MAX, PIECES_MAX, SEGMENT_BYTES_MAX, SEGMENTS_MAX,
 };
+pub use dwcp_baselines::orders::Deltas;
 pub use error::Error;
 pub use holder::{Encoding, Holder, ManifestId, Status};
 pub use listing::LISTING_BYTES_MAX;
 pub use pool::{CopyInfo, Damage, Fault, Pool, RULE_BYTES_MAX, StoredCopy};
 pub use receiver::{Accepted, Base, Block, Destination, DryRun, Receipts, Sink, SinkSpec, Summary, dry_run};
 pub use release::{Depth, Inspection, Release, ReleaseSpec, SwitchSpec, Switched};
-pub use source::{Deltas, Estimate, Origin, OriginSpec, Tree, estimate, estimate_all, list};
+pub use source::{Estimate, Origin, OriginSpec, Tree, estimate, estimate_all, list};
 
 /// Locks a mutex. A panic ends the process, so a poisoned lock can occur only in tests.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

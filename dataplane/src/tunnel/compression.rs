@@ -7,11 +7,11 @@ use std::collections::HashMap;
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::ipc::Transport;
 use dwcp_abi::wire::{
-    BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, ContentId, TUNNEL_FLAG_COMPRESSED, TUNNEL_FLAG_OPENER,
+    BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, TUNNEL_FLAG_COMPRESSED, TUNNEL_FLAG_OPENER,
     TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame, TunnelHeader, TunnelKind, write_tunnel_header,
 };
 use dwcp_hde::{
-    Baseline, Choice, DecodeError, Decoder, Dictionary, Encoded, Encoder, Limits, MemoryBaseline, Resolver,
+    Baseline, Choice, DecodeError, Decoder, Encoded, Encoder, Limits, MemoryBaseline, SingleBaseline,
     encoded_length_max,
 };
 
@@ -147,7 +147,8 @@ impl Compressor {
         let BlockHeader { plain_length, codec, .. } = BlockHeader::from_bytes(head)?;
         let key = (frame.header.flags & TUNNEL_FLAG_OPENER, frame.header.connection);
         let referenced = context.as_ref().filter(|_| codec == BlockCodec::Reference);
-        let known = SingleBaseline(referenced.map(|context| MemoryBaseline::new(context.received.of(key))));
+        let history = referenced.map(|context| MemoryBaseline::new(context.received.of(key)));
+        let known = SingleBaseline(history.as_ref().map(|history| history as &dyn Baseline), None);
         let count = self.decoder.decode_with(frame.payload, plain_length, &known, &mut self.plain)?;
         if let Some(context) = context {
             context.received.append(key, &self.plain[..count]);
@@ -156,19 +157,6 @@ impl Compressor {
         // The decoder's limits keep the length within a `u16`.
         let header = TunnelHeader { flags, length: count as u16, ..frame.header };
         Ok(TunnelFrame { header, payload: &self.plain[..count] })
-    }
-}
-
-/// The one baseline that a frame may reference.
-struct SingleBaseline<'a>(Option<MemoryBaseline<'a>>);
-
-impl Resolver for SingleBaseline<'_> {
-    fn baseline(&self, id: ContentId) -> Option<&dyn Baseline> {
-        self.0.as_ref().filter(|history| history.id() == id).map(|history| history as &dyn Baseline)
-    }
-
-    fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
-        None
     }
 }
 

@@ -7,12 +7,11 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use dwcp_abi::wire::{CHUNK_BYTES, CHUNK_HEAD_BYTES, FRAME_HEADER_BYTES};
-use dwcp_baselines::{
-    BaselineIndex, DeltaOptions, FileBaseline, FilePrefix, PreparedBaseline, Search, SingleBaseline,
-};
+use dwcp_baselines::{BaselineIndex, DeltaOptions, FileBaseline, FilePrefix, PreparedBaseline, Search};
 use dwcp_hde::selector::{CodecSelector, Conditions, Configured, ObjectState, Outcome};
 use dwcp_hde::{
-    BlockCodec, Choice, Decoder, Encoded, Encoder, Limits, WINDOW_BYTES, content_id, encoded_length_max,
+    BlockCodec, Choice, Decoder, Encoded, Encoder, Limits, SingleBaseline, WINDOW_BYTES, content_id,
+    encoded_length_max,
 };
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
@@ -150,7 +149,8 @@ impl Sent {
             let (bytes, rest) = data.split_at(chunk.length);
             data = rest;
             if chunk.is_block {
-                let known = SingleBaseline(Some(baseline), Some(FilePrefix { file: target, length }));
+                let before = FilePrefix { file: target, length };
+                let known = SingleBaseline(Some(baseline), Some(&before));
                 decoder.decode_with(bytes, plain.len() as u32, &known, plain)?;
             } else {
                 plain.copy_from_slice(bytes);

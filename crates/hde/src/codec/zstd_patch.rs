@@ -2,27 +2,12 @@
 //! [`crate::Encoder`] and [`crate::Decoder`].
 //!
 //! This finds even short matches anywhere in the baseline and the block, but reads the whole baseline for every block.
-//! It therefore suits large blocks whose baseline is not much longer. The baseline is passed as a prefix and not as a
-//! `CDict`, which silently stops finding matches at 64 MiB.
+//! It therefore suits a short baseline, such as the history of a tunnelled connection.
 use dwcp_abi::wire::{REFERENCE_PLAIN_MAX, ZSTD_LEVEL_MAX};
-use zstd_safe::{CCtx, CParameter, DCtx, DParameter};
+use zstd_safe::{CCtx, DCtx, DParameter};
 
 use super::zstd::check_frame;
 use crate::DecodeError;
-
-/// Encodes into `coded`. Returns `None` if the result does not fit.
-pub(crate) fn encode(baseline: &[u8], plain: &[u8], level: u8, coded: &mut [u8]) -> Option<usize> {
-    if baseline.len() > REFERENCE_BASELINE_MAX {
-        return None;
-    }
-    let mut context = CCtx::create();
-    let mut set = |parameter| context.set_parameter(parameter).ok();
-    set(CParameter::CompressionLevel(i32::from(level)))?;
-    set(CParameter::WindowLog(window_log(baseline.len().max(plain.len()))))?;
-    set(CParameter::EnableLongDistanceMatching(true))?;
-    context.ref_prefix(baseline).ok()?;
-    context.compress2(coded, plain).ok()
-}
 
 /// Fills `plain`, or fails.
 pub(crate) fn decode(baseline: &[u8], coded: &[u8], plain: &mut [u8]) -> Result<(), DecodeError> {
@@ -40,7 +25,7 @@ pub(crate) fn decode(baseline: &[u8], coded: &[u8], plain: &mut [u8]) -> Result<
     }
 }
 
-/// Encodes with a short history as the prefix, reusing `context`. The format is the same, so [`decode`] reads it.
+/// Encodes with a short history as the prefix, reusing `context`. Returns `None` if the result does not fit.
 pub(crate) fn encode_after(
     context: &mut CCtx<'static>,
     past: &[u8],
@@ -53,12 +38,6 @@ pub(crate) fn encode_after(
         return None;
     }
     context.compress_using_dict(coded, plain, past, i32::from(level)).ok()
-}
-
-/// The window size that the `zstd` command would choose.
-const fn window_log(length: usize) -> u32 {
-    let log = usize::BITS - length.leading_zeros();
-    if log < 10 { 10 } else { log }
 }
 
 /// Longest baseline. Every Zstandard decoder accepts windows of up to 2^27 bytes.

@@ -70,8 +70,6 @@ pub(crate) struct DeltaEncoder {
     places: Vec<CopyRange>,
     runs: Vec<Run>,
     tables: Tables,
-    /// The table pass improved on the anchor-based matches.
-    is_improved: bool,
     streams: Streams,
     near: Vec<u8>,
     pages: Pages,
@@ -100,7 +98,7 @@ impl DeltaEncoder {
         find_runs(plain, window, &self.segments, &mut self.runs);
         self.streams.clear();
         let covered = self.segments.iter().map(|segment| segment.length).sum();
-        self.is_improved = self.tables.improve(plain, window, start, &mut self.segments, &mut self.runs);
+        self.tables.improve(plain, window, start, &mut self.segments, &mut self.runs);
         let last = self.segments.last();
         let hint_next = last.map_or(hint.saturating_add(plain.len() as u64), |last| {
             window_offset + (last.base_end() + plain.len() - last.target_end()) as u64
@@ -293,15 +291,6 @@ impl DeltaEncoder {
             stream_frames::write_literals(context, literals, near, level, &mut out)?;
         }
         Some(out.written())
-    }
-
-    /// Returns the bytes that anchors did not match in `plain`, which must be the block encoded last.
-    pub(crate) fn literals(&mut self, plain: &[u8]) -> &[u8] {
-        if self.is_improved {
-            self.streams.literals.clear();
-            self.streams.write_literals(plain, DeltaKind::Difference, self.tables.replaced(), &[]);
-        }
-        &self.streams.literals
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {

@@ -24,8 +24,8 @@ pub(crate) struct Tables {
 type Slot = [u32; 2];
 
 impl Tables {
-    /// Replaces poor segments and their runs with better ones, and returns whether it found any. `hint` is the expected
-    /// baseline offset of the target's first byte.
+    /// Replaces poor segments and their runs with better ones. `hint` is the expected baseline offset of the target's
+    /// first byte.
     pub(crate) fn improve(
         &mut self,
         target: &[u8],
@@ -33,10 +33,10 @@ impl Tables {
         hint: usize,
         segments: &mut Vec<Segment>,
         runs: &mut Vec<Run>,
-    ) -> bool {
+    ) {
         let covered: usize = segments.iter().map(|segment| segment.length).sum();
         if target.len() - covered < LITERALS_MIN {
-            return false;
+            return;
         }
         self.segments.clear();
         self.runs.clear();
@@ -63,7 +63,6 @@ impl Tables {
             std::mem::swap(segments, &mut self.segments);
             std::mem::swap(runs, &mut self.runs);
         }
-        pass.is_better
     }
 
     /// Keeps the better of the old and new segments for the region between two reliable segments.
@@ -94,11 +93,6 @@ impl Tables {
         }
         self.segments.extend_from_slice(segments);
         self.runs.extend_from_slice(runs);
-    }
-
-    /// The segments from before the last improvement.
-    pub(crate) fn replaced(&self) -> &[Segment] {
-        &self.segments
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {

@@ -5,6 +5,7 @@ use dwcp_abi::wire::manifest::{
     SEGMENT_DOMAIN,
 };
 use dwcp_abi::wire::{ErrorCode, check_name};
+use dwcp_baselines::orders::{split_top, without_digits};
 use dwcp_sys::identity::{Fingerprint, Identity, has_signed};
 
 use super::segment::{Piece, Signed, malformed};
@@ -113,14 +114,4 @@ pub(crate) fn sign(
 
 fn message(domain: &[u8], order: &[u8; 16], bytes: &[u8]) -> Vec<u8> {
     [domain, order, blake3::hash(bytes).as_bytes()].concat()
-}
-
-/// Splits a path before its first slash.
-pub(crate) fn split_top(path: &[u8]) -> (&[u8], &[u8]) {
-    path.split_at(path.iter().position(|byte| *byte == b'/').unwrap_or(path.len()))
-}
-
-/// The part of a name that numbered versions have in common.
-pub(crate) fn without_digits(name: &[u8]) -> Vec<u8> {
-    name.iter().copied().filter(|byte| !byte.is_ascii_digit()).collect()
 }

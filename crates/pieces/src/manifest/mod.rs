@@ -13,7 +13,7 @@ use dwcp_abi::disk::MANIFEST_MAGIC;
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::manifest::{SEGMENT_BYTES_MAX, SEGMENT_DOMAIN, SEGMENTS_MAX};
 
-pub(crate) use head::{Head, sign, split_top, without_digits};
+pub(crate) use head::{Head, sign};
 pub(crate) use segment::{Extent, Piece, Position, Segment, has_pieces};
 use segment::{Signed, malformed};
 

@@ -3,11 +3,11 @@
 use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::Entry;
+use dwcp_baselines::orders::split_top;
 use dwcp_fstree::{Root, TreeReader};
 
 use super::receipt::{Delivered, Receipts};
 use crate::error::Error;
-use crate::manifest::split_top;
 
 /// The previous version of a tree, if it is not at the order's destination.
 #[derive(Debug)]

@@ -11,12 +11,12 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use dwcp_abi::wire::EntryKind;
+use dwcp_baselines::orders::evict;
 use dwcp_fstree::TreeReader;
 use nix::sys::stat::fstat;
 
 use crate::content::has_size_and_time;
 use crate::manifest::Manifest;
-use crate::retention::evict;
 
 /// The receipts that concern one order. Their names must differ for each author and source.
 #[derive(Debug, Clone)]

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use dwcp_abi::disk::HistorySlot;
 use dwcp_abi::wire::manifest::OLD_FILE_SHIFT;
 use dwcp_abi::wire::{BaselineRef, BlockCodec, ContentId};
+use dwcp_baselines::orders::{History, Record, Search, Signer, find_copies};
 use dwcp_baselines::{Chunk, PreparedBaseline, SearchCursor, SenderCache};
 use dwcp_fstree::FileStamp;
 use dwcp_hde::{Copied, Encoded, RemoteBaseline, WINDOW_BYTES, encoded_length_max};
 
 use super::baselines::PendingBaselines;
-use super::history::{History, Record};
-use super::signature::{Search, Signer, find_copies};
 use crate::codec::with_encoder;
 
 /// The result of comparing a piece with the previous version.

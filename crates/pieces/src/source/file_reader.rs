@@ -2,15 +2,14 @@
 use std::os::fd::OwnedFd;
 
 use dwcp_abi::wire::{EntryHeader, EntryKind, FLAG_ONLY_ENTRY};
+use dwcp_baselines::orders::{Record, Signer};
 use dwcp_fstree::{Escaped, FileStamp, SmallRead, TreeReader, Window, read_small_file, refusal};
 use dwcp_hde::{ContentId, content_id};
 use nix::errno::Errno;
 
 use super::delta::{Shared, Version, Versions};
-use super::history::Record;
 use super::large_file::LargeFile;
 use super::scan::Listed;
-use super::signature::Signer;
 use crate::buffers::Buffers;
 
 /// The settings and resources with which an order's files are read.

@@ -2,11 +2,11 @@
 use std::sync::Arc;
 
 use dwcp_abi::wire::manifest::{OLD_FILE_SHIFT, PIECE_FILES_MAX};
+use dwcp_baselines::orders::{History, Record};
 use dwcp_hde::Copied;
 
 use super::builder::{Builder, End, NewPiece};
 use super::file_reader::{FileReader, Opened, SmallFile};
-use super::history::{History, Record};
 use super::large_file::LargeFile;
 use super::read_ahead::ReadAhead;
 use super::scan::{Listed, Listing};

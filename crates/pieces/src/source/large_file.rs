@@ -4,6 +4,7 @@ use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use dwcp_baselines::orders::{Record, Signer};
 use dwcp_engine::FinalCheck;
 use dwcp_fstree::{DigestKind, DropBehind, FileStamp, OpenedVersion, Operation, may_report_false_holes};
 use nix::errno::Errno;
@@ -13,9 +14,7 @@ use super::builder::{BATCH_BYTES, NewPiece};
 use super::delta::{Matcher, Version, Versions, nanoseconds};
 use super::file_hash::{FileHash, Numbering};
 use super::file_reader::FileReader;
-use super::history::Record;
 use super::scan::{Listed, data_bytes};
-use super::signature::Signer;
 use super::stage::Stage;
 use crate::buffers::Buffer;
 use crate::codec::is_zero;

@@ -1,7 +1,6 @@
 //! The source of an order. It lists the tree, then hashes it and publishes the manifest segment by segment, and serves
 //! pieces from the source files. Its state in the part's directory survives a restart.
 mod baselines;
-mod block_signature;
 mod builder;
 mod checksums;
 mod delta;
@@ -9,13 +8,11 @@ mod estimate;
 mod file_hash;
 mod file_reader;
 mod hasher;
-mod history;
 mod large_file;
 mod list;
 mod pack_cache;
 mod read_ahead;
 mod scan;
-mod signature;
 mod stage;
 
 use std::fs::{self, DirBuilder, File};
@@ -27,13 +24,13 @@ use std::time::Instant;
 
 use dwcp_abi::wire::SyncFlag;
 use dwcp_abi::wire::manifest::{MANIFEST_VERSION, ManifestHead, PIECE_BYTES_MAX, PIECE_BYTES_MIN};
+use dwcp_baselines::orders::{Deltas, Lineage, evict};
 use dwcp_fstree::{TreeReader, Window, without_caching};
 use dwcp_hde::content_id;
 use dwcp_sys::identity::Identity;
 use nix::errno::Errno;
 
 pub use estimate::{Estimate, estimate, estimate_all};
-pub use history::Deltas;
 pub use list::list;
 pub use scan::Tree;
 
@@ -43,7 +40,6 @@ use self::checksums::Checksums;
 use self::delta::Versions;
 use self::file_reader::FileReader;
 use self::hasher::Hasher;
-use self::history::Lineage;
 use self::pack_cache::PackCache;
 use self::scan::{Listing, Scan, Totals};
 use crate::block::{self, Withdrawn};
@@ -53,7 +49,7 @@ use crate::error::Error;
 use crate::holder::{Encoding, Holder, ManifestId, Status};
 use crate::manifest::{Extent, Manifest, open_state_file, remove_state, sign};
 use crate::options::ParsedOptions;
-use crate::{content, lock, retention, runs};
+use crate::{content, lock, runs};
 
 /// The parameters of an [`Origin`].
 pub struct OriginSpec {
@@ -260,7 +256,10 @@ impl Origin {
         written.and_then(|()| directory.sync_all()).map_err(Error::state)?;
         let OriginSpec { order, identity, .. } = &self.spec;
         let Totals { files, bytes, data_bytes, .. } = scan.totals;
-        let previous_name = self.lineage.as_ref().and_then(|lineage| lineage.begin(scan.totals));
+        let previous_name = self
+            .lineage
+            .as_ref()
+            .and_then(|lineage| lineage.begin(scan.totals.files, scan.totals.data_bytes));
         let piece_bytes_min =
             if previous_name.is_some() { NEXT_VERSION_PIECE_BYTES_MIN } else { PIECE_BYTES_MIN };
         let name = self.spec.tree.source.arrives_as();
@@ -309,7 +308,7 @@ impl Origin {
         let Some(archive) = &self.archive else { return Ok(()) };
         DirBuilder::new().recursive(true).mode(0o700).create(archive)?;
         fs::copy(self.spec.directory.join("manifest"), archived_manifest(archive, self.spec.order))?;
-        retention::evict(archive)
+        evict(archive)
     }
 
     fn file_reader(&self) -> Result<FileReader, Error> {

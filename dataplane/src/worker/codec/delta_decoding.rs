@@ -11,12 +11,12 @@ use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::hello::FEATURE_DEFERRAL;
 use dwcp_abi::wire::{BlockCodec, BlockHeader, CONTENT_ID_BYTES, DeltaHead, FLAG_OWNER, Stream};
 use dwcp_engine::{FileId, JobKey, LaneId, MissingInput, Owner};
-use dwcp_hde::{DecodeError, Decoder, Limits};
+use dwcp_hde::{DecodeError, Decoder, Limits, SingleBaseline};
 
 use super::deferred_chunks::DeferredChunks;
 use super::delta_queue::{DeltaQueue, Request};
 use super::{BASELINE_IDLE_MAX, count_failed_delta};
-use crate::baselines::{FileBaseline, FilePrefix, SingleBaseline};
+use crate::baselines::{FileBaseline, FilePrefix};
 use crate::worker::buffer_layout;
 use crate::worker::context::Context;
 use crate::worker::frame::IncomingChunk;
@@ -73,9 +73,10 @@ impl Decode {
     pub(in crate::worker) fn run(&mut self) {
         let baseline = self.baseline.as_ref().and_then(Weak::upgrade);
         let partial_file = self.partial_file.take();
+        let before = partial_file.as_deref().map(|file| FilePrefix { file, length: self.offset });
         let resolver = SingleBaseline(
-            baseline.as_deref(),
-            partial_file.as_deref().map(|file| FilePrefix { file, length: self.offset }),
+            baseline.as_deref().map(|baseline| baseline as _),
+            before.as_ref().map(|before| before as _),
         );
         let Workspace { decoder, block, plain, .. } = &mut self.workspace;
         self.result = decoder.decode_with(block, plain.len() as u32, &resolver, plain).map(drop);

@@ -7,7 +7,7 @@ use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::shm::Algorithm;
 use dwcp_abi::wire::{CONTENT_ID_BYTES, ContentId, DictionaryMessage, FrameKind};
 use dwcp_engine::Input;
-use dwcp_hde::{Baseline, Dictionary, Encoder, Resolver};
+use dwcp_hde::{Dictionary, Encoder, Resolver};
 use dwcp_sys::proactor::Span;
 
 use super::{Block, LaneInfo};
@@ -88,10 +88,6 @@ impl PeerDictionaries {
 }
 
 impl Resolver for PeerDictionaries {
-    fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
-        None
-    }
-
     fn dictionary(&self, id: ContentId) -> Option<&Dictionary> {
         let find = || self.node.dictionaries.received_from(self.holder?, id);
         self.found.get_or_init(find).as_deref()

@@ -18,7 +18,7 @@ use dwcp_abi::ipc::Transport;
 use dwcp_abi::shm::{Algorithm, AlgorithmStats, WorkerCounter as Counter};
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, CHUNK_BYTES};
 use dwcp_engine::{BufferId, FileId, JobKey, LaneId, MissingInput, PeerId, UnchangedPages};
-use dwcp_hde::{DecodeError, Decoder, Encoded, Encoder, Limits, Resolver};
+use dwcp_hde::{DecodeError, Decoder, EmptyResolver, Encoded, Encoder, Limits, Resolver};
 
 pub(super) use delta_decoding::{Decode, DecodedChunk};
 pub(super) use delta_encoding::Encode;
@@ -28,7 +28,6 @@ pub(super) use policy::CodecPolicy;
 use super::buffer_layout;
 use super::context::Context;
 use super::frame::{CHUNK_START, IncomingChunk, OutgoingChunk, PACK_START, PackContents};
-use crate::baselines::SingleBaseline;
 use crate::dictionaries::Holder;
 use crate::runtime_config::RuntimeConfig;
 use delta_decoding::DeltaDecoding;
@@ -247,7 +246,7 @@ impl Codec {
         }
         let block =
             ReceivedBlock { buffer, length: chunk.payload().length, plain_length: head.length as u32 };
-        match self.decode_in_place(cx, block, &SingleBaseline(None, None)) {
+        match self.decode_in_place(cx, block, &EmptyResolver) {
             Ok(()) => Ok(Decoding::Done(Ok(()))),
             Err(error) if is_delta => Ok(Decoding::Done(Err(count_failed_delta(cx, &error)))),
             Err(error) => {

@@ -1,5 +1,5 @@
 //! Signatures of files for the history, and the search for a signed version's data in a new version. A small file has
-//! the block checksums of a transfer, and a large file those of a [`BlockSigner`]. The histories of release 0.3.0 and
+//! the block checksums of a transfer, and a large file those of a `BlockSigner`. The histories of release 0.3.0 and
 //! earlier have the hashes of content-defined chunks instead, which are still searched.
 use std::fs::File;
 use std::ops::Range;
@@ -9,18 +9,21 @@ use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{PATCHED_BYTES_MAX, PatchHead, PatchStep};
 use dwcp_hde::{Chunker, Copied, Copies, block_sums, make_patch};
 
-use super::block_signature::{BlockSearch, BlockSigner};
+use super::block_signature::{BlockSearch, BlockSigner, append};
 
 /// Computes a file's signature.
-pub(super) enum Signer {
+pub enum Signer {
+    /// The file gets no signature.
     Tiny,
     /// The content so far.
     Small(Vec<u8>),
+    /// The signature so far.
     Large(BlockSigner),
 }
 
 impl Signer {
-    pub(super) fn new(length: u64) -> Self {
+    /// Starts the signature of a file of this length.
+    pub fn new(length: u64) -> Self {
         match length {
             ..SIGNED_BYTES_MIN => Self::Tiny,
             SIGNED_BYTES_MIN..=SMALL_BYTES_MAX => Self::Small(Vec::new()),
@@ -28,7 +31,8 @@ impl Signer {
         }
     }
 
-    pub(super) fn push(&mut self, bytes: &[u8]) {
+    /// Consumes the file's next bytes.
+    pub fn push(&mut self, bytes: &[u8]) {
         match self {
             Self::Tiny => {}
             Self::Small(content) => content.extend_from_slice(bytes),
@@ -36,7 +40,8 @@ impl Signer {
         }
     }
 
-    pub(super) fn finish(self) -> Vec<u8> {
+    /// Returns the signature.
+    pub fn finish(self) -> Vec<u8> {
         match self {
             Self::Tiny => Vec::new(),
             Self::Small(content) => block_sums(&content, SEED),
@@ -46,7 +51,7 @@ impl Signer {
 }
 
 /// Returns the ranges of `bytes` that a signed version of `old_length` bytes has, in order.
-pub(super) fn find_copies(bytes: &[u8], signature: &[u8], old_length: u64) -> Vec<Copied> {
+pub fn find_copies(bytes: &[u8], signature: &[u8], old_length: u64) -> Vec<Copied> {
     if old_length <= SMALL_BYTES_MAX {
         let patch = make_patch(bytes, SEED, old_length as u32, signature);
         return patch.and_then(|patch| copies_of_patch(&patch)).unwrap_or_default();
@@ -72,7 +77,7 @@ fn copies_of_patch(patch: &[u8]) -> Option<Vec<Copied>> {
 }
 
 /// As [`find_copies`], for a file that is read piece by piece.
-pub(super) struct Search {
+pub struct Search {
     /// `None` once the file has been searched.
     method: Option<Method>,
     old_length: u64,
@@ -89,7 +94,7 @@ enum Method {
 
 impl Search {
     /// Starts the search in a file of `size` bytes.
-    pub(super) fn new(signature: Vec<u8>, old_length: u64, size: u64) -> Self {
+    pub fn new(signature: Vec<u8>, old_length: u64, size: u64) -> Self {
         let method = match old_length {
             ..=SMALL_BYTES_MAX => Method::BlockSums(signature),
             _ => match BlockSearch::new(&signature, old_length) {
@@ -101,7 +106,7 @@ impl Search {
     }
 
     /// Returns at least the copies that overlap a range. The ranges of successive calls must ascend.
-    pub(super) fn copies(&mut self, file: &File, range: Range<u64>) -> Option<&[Copied]> {
+    pub fn copies(&mut self, file: &File, range: Range<u64>) -> Option<&[Copied]> {
         self.copied.retain(|copy| copy.target + copy.length > range.start);
         match self.method.take() {
             Some(Method::BlockSums(signature)) => {
@@ -143,18 +148,8 @@ impl Search {
         Some(bytes)
     }
 
-    /// Appends copies, and joins those that continue each other.
     fn extend(&mut self, copies: Vec<Copied>) {
-        for copy in copies {
-            match self.copied.last_mut() {
-                Some(last)
-                    if (last.target + last.length, last.base + last.length) == (copy.target, copy.base) =>
-                {
-                    last.length += copy.length;
-                }
-                _ => self.copied.push(copy),
-            }
-        }
+        copies.into_iter().for_each(|copy| append(&mut self.copied, copy));
     }
 }
 

@@ -4,16 +4,14 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-pub(crate) fn remove(path: &Path) {
-    if let Err(error) = fs::remove_file(path)
-        && error.kind() != io::ErrorKind::NotFound
-    {
+pub(super) fn remove(path: &Path) {
+    if let Err(error) = dwcp_sys::fs::remove_if_present(path) {
         tracing::debug!(%error, "cannot remove the record of an earlier order");
     }
 }
 
 /// Removes the oldest files beyond the limits. The newest file always stays.
-pub(crate) fn evict(directory: &Path) -> io::Result<()> {
+pub fn evict(directory: &Path) -> io::Result<()> {
     let listed = fs::read_dir(directory)?.filter_map(|entry| {
         let entry = entry.ok()?;
         Some((entry.metadata().ok()?, entry.path()))

@@ -11,15 +11,12 @@ use std::sync::Arc;
 
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::disk::{HISTORY_MAGIC, HISTORY_SLOT_BYTES, HISTORY_TABLE_AT, HistoryHeader, HistorySlot};
-use dwcp_baselines::SenderCache;
 use dwcp_fstree::Source;
-use dwcp_hde::SIGNATURE_BYTES_MAX;
+use dwcp_hde::{SIGNATURE_BYTES_MAX, content_id};
 use nix::sys::statvfs::statvfs;
 
-use super::scan::Totals;
-use crate::codec::{append_record, half};
-use crate::manifest::{split_top, without_digits};
-use crate::retention::{evict, remove};
+use super::retention::{evict, remove};
+use crate::SenderCache;
 
 /// What a source needs to send next versions as deltas.
 #[derive(Clone)]
@@ -38,7 +35,7 @@ pub struct Deltas {
 
 /// The history files of one order.
 #[derive(Debug, Clone)]
-pub(super) struct Lineage {
+pub struct Lineage {
     directory: PathBuf,
     /// Paths in `directory` for the same source name, the same name without digits, any name, and this version.
     keys: Vec<PathBuf>,
@@ -53,7 +50,8 @@ pub(super) struct Lineage {
 }
 
 impl Lineage {
-    pub(super) fn new(deltas: &Deltas, source: &Source, part: &Path) -> Self {
+    /// Locates the files. `part` is the directory of the order's state.
+    pub fn new(deltas: &Deltas, source: &Source, part: &Path) -> Self {
         let (name, is_named) = (source.name(), !source.arrives_as().is_empty());
         let key = |kind: u8, name: &[u8]| {
             let hash = blake3::hash(&[&[kind, u8::from(is_named)], name, b"/", &deltas.destination].concat());
@@ -70,10 +68,10 @@ impl Lineage {
 
     /// Chooses the previous version, and creates this order's file. Returns the previous version's name if it differs from
     /// this version's name at most in its digits.
-    pub(super) fn begin(&self, totals: Totals) -> Option<Vec<u8>> {
+    pub fn begin(&self, files: u64, data_bytes: u64) -> Option<Vec<u8>> {
         remove(&self.previous);
         remove(&self.next);
-        if let Err(error) = self.create(totals) {
+        if let Err(error) = self.create(files, data_bytes) {
             tracing::warn!(%error, "cannot record an order's files; its next version may send more data");
             remove(&self.next);
         }
@@ -81,16 +79,18 @@ impl Lineage {
         Some(self.previous()?.name).filter(|name| without_digits(name) == without_digits(&self.name))
     }
 
-    pub(super) fn previous(&self) -> Option<History> {
+    /// Opens the previous version's file.
+    pub fn previous(&self) -> Option<History> {
         History::open(File::open(&self.previous).ok()?, self.is_named)
     }
 
-    pub(super) fn next(&self) -> Option<History> {
+    /// Opens this order's file.
+    pub fn next(&self) -> Option<History> {
         History::open(File::options().read(true).write(true).open(&self.next).ok()?, self.is_named)
     }
 
     /// Makes this order the previous version of later orders.
-    pub(super) fn commit(&self) {
+    pub fn commit(&self) {
         let linked = DirBuilder::new().recursive(true).mode(0o700).create(&self.directory);
         let linked = linked.and_then(|()| self.keys.iter().try_for_each(|key| relink(&self.next, key)));
         if let Err(error) = linked.and_then(|()| evict(&self.directory)) {
@@ -99,7 +99,7 @@ impl Lineage {
     }
 
     /// Reverts [`Lineage::commit`], because the receivers still have the previous version.
-    pub(super) fn revert(&self) {
+    pub fn revert(&self) {
         let inode = |path: &Path| fs::metadata(path).ok().map(|found| found.ino());
         let Some(own) = inode(&self.next) else { return };
         for key in self.keys.iter().filter(|key| inode(key) == Some(own)) {
@@ -109,28 +109,25 @@ impl Lineage {
         }
     }
 
-    fn create(&self, totals: Totals) -> io::Result<()> {
-        let slots = totals.files * 2 + 1;
+    fn create(&self, files: u64, data_bytes: u64) -> io::Result<()> {
+        let slots = files * 2 + 1;
         let table_end = HISTORY_TABLE_AT + slots * SLOT_BYTES;
-        let signatures = (totals.data_bytes / 100).min(totals.files * SIGNATURE_BYTES_MAX as u64);
+        let signatures = (data_bytes / 100).min(files * SIGNATURE_BYTES_MAX as u64);
         if !dwcp_sys::fs::has_room(&statvfs(dwcp_sys::fs::parent(&self.next))?, table_end + signatures) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let mut header = Vec::new();
-        append_record(
-            &mut header,
-            &HistoryHeader { magic: HISTORY_MAGIC, slots, name: &self.name },
-            self.name.len(),
-        );
+        let header = HistoryHeader { magic: HISTORY_MAGIC, slots, name: &self.name };
+        let mut bytes = [0; HISTORY_TABLE_AT as usize];
+        header.encode(&mut bytes).map_err(io::Error::other)?;
         let file = File::create_new(&self.next)?;
-        file.write_all_at(&header, 0)?;
+        file.write_all_at(&bytes, 0)?;
         file.set_len(table_end)
     }
 }
 
 /// One order's history file.
 #[derive(Debug)]
-pub(super) struct History {
+pub struct History {
     file: File,
     slots: u64,
     name: Vec<u8>,
@@ -139,10 +136,13 @@ pub(super) struct History {
 }
 
 /// One file for [`History::insert`].
-pub(super) struct Record {
-    pub(super) name: Vec<u8>,
-    pub(super) slot: HistorySlot,
-    pub(super) signature: Vec<u8>,
+pub struct Record {
+    /// The entry's name.
+    pub name: Vec<u8>,
+    /// The file's content ID and length.
+    pub slot: HistorySlot,
+    /// The result of a [`super::Signer`].
+    pub signature: Vec<u8>,
 }
 
 impl History {
@@ -156,25 +156,25 @@ impl History {
     }
 
     /// Looks up a file by its entry's name.
-    pub(super) fn find(&self, name: &[u8]) -> Option<HistorySlot> {
+    pub fn find(&self, name: &[u8]) -> Option<HistorySlot> {
         let find = |key| self.probe(key, None).map(|(_, slot)| slot).filter(|slot| slot.key == key);
         // One version may have been sent as a directory, and the other as a directory's contents.
         find(self.key(name)).or_else(|| find(self.key_of_other_form(name)))
     }
 
     /// Reads a file's signature, if it has one.
-    pub(super) fn signature(&self, slot: &HistorySlot) -> Option<Vec<u8>> {
+    pub fn signature(&self, slot: &HistorySlot) -> Option<Vec<u8>> {
         let mut signature = vec![0; (slot.signature_bytes as usize).min(SIGNATURE_BYTES_MAX)];
         self.file.read_exact_at(&mut signature, slot.signature_at).ok()?;
         (!signature.is_empty()).then_some(signature)
     }
 
     /// Records files. The slots' key and signature fields are set here.
-    pub(super) fn insert(&mut self, records: &[Record]) -> io::Result<()> {
+    pub fn insert(&mut self, records: &[Record]) -> io::Result<()> {
         let signatures: Vec<&[u8]> = records.iter().map(|record| &record.signature[..]).collect();
         self.file.write_all_at(&signatures.concat(), self.length)?;
         let mut table = self.load_table_for(records.len())?;
-        let mut bytes = Vec::new();
+        let mut bytes = [0; HISTORY_SLOT_BYTES];
         for Record { name, slot, signature } in records {
             let key = self.key(name);
             let slot = HistorySlot {
@@ -185,8 +185,7 @@ impl History {
             };
             self.length += signature.len() as u64;
             let Some((at, _)) = self.probe(key, table.as_deref()) else { continue };
-            bytes.clear();
-            append_record(&mut bytes, &slot, 0);
+            slot.encode(&mut bytes).map_err(io::Error::other)?;
             match &mut table {
                 Some(table) => table[at as usize..][..bytes.len()].copy_from_slice(&bytes),
                 None => self.file.write_all_at(&bytes, at)?,
@@ -208,7 +207,7 @@ impl History {
 
     /// The key omits the source's own name, which may differ between versions.
     fn key(&self, name: &[u8]) -> [u8; 16] {
-        half(blake3::hash(if self.is_named { split_top(name).1 } else { name }))
+        content_id(if self.is_named { split_top(name).1 } else { name }).0
     }
 
     fn key_of_other_form(&self, name: &[u8]) -> [u8; 16] {
@@ -217,7 +216,7 @@ impl History {
         } else {
             [b"/", name].concat()
         };
-        half(blake3::hash(&path))
+        content_id(&path).0
     }
 
     /// Returns the offset and content of the slot that has this key, or of the first free slot.
@@ -236,6 +235,16 @@ impl History {
                 .map(|slot| (at, slot))
         })
     }
+}
+
+/// Splits a path before its first slash.
+pub fn split_top(path: &[u8]) -> (&[u8], &[u8]) {
+    path.split_at(path.iter().position(|byte| *byte == b'/').unwrap_or(path.len()))
+}
+
+/// The part of a name that numbered versions have in common.
+pub fn without_digits(name: &[u8]) -> Vec<u8> {
+    name.iter().copied().filter(|byte| !byte.is_ascii_digit()).collect()
 }
 
 /// Makes `key` a link to `file`. The key is briefly missing, which only hides it from a concurrent order.

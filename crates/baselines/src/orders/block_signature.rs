@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use dwcp_hde::{Chunker, Copied, SIGNATURE_BYTES_MAX};
 
 /// Computes a signature incrementally.
-pub(super) struct BlockSigner {
+pub struct BlockSigner {
     block_bytes: usize,
     /// The start of a block that continues in the next bytes.
     pending: Vec<u8>,
@@ -46,6 +46,7 @@ impl BlockSigner {
 }
 
 /// Finds the blocks of a signed file at any offset of another file, incrementally.
+#[derive(Default)]
 pub(super) struct BlockSearch {
     block_bytes: usize,
     hashes: Vec<u64>,
@@ -76,17 +77,7 @@ impl BlockSearch {
         }
         let first = hashes.iter().enumerate().rev().map(|(block, &hash)| (hash, block)).collect();
         let block_bytes = Chunker::mean_bytes(signed_length) as usize;
-        Some(Self {
-            block_bytes,
-            hashes,
-            first,
-            filter,
-            next: 0,
-            pending: Vec::new(),
-            offset: 0,
-            position: 0,
-            misses: 0,
-        })
+        Some(Self { block_bytes, hashes, first, filter, ..Self::default() })
     }
 
     /// A copy is reported at the latest when this many bytes from its start have been pushed.
@@ -100,15 +91,7 @@ impl BlockSearch {
         let mut copies: Vec<Copied> = Vec::new();
         let mut done = 0;
         while let Some(block) = self.advance() {
-            let copy = self.extend_backwards(block, done);
-            match copies.last_mut() {
-                Some(last)
-                    if (last.target + last.length, last.base + last.length) == (copy.target, copy.base) =>
-                {
-                    last.length += copy.length
-                }
-                Some(_) | None => copies.push(copy),
-            }
+            append(&mut copies, self.extend_backwards(block, done));
             self.position += self.block_bytes;
             self.next = block + 1;
             self.misses = 0;
@@ -192,6 +175,16 @@ impl BlockSearch {
         } else {
             self.first.get(&hash).copied()
         }
+    }
+}
+
+/// Appends a copy, or joins it with the last one if it continues that.
+pub(super) fn append(copies: &mut Vec<Copied>, copy: Copied) {
+    match copies.last_mut() {
+        Some(last) if (last.target + last.length, last.base + last.length) == (copy.target, copy.base) => {
+            last.length += copy.length;
+        }
+        Some(_) | None => copies.push(copy),
     }
 }
 
