@@ -20,6 +20,7 @@ const CHUNKS: u64 = 100_000;
 /// The size of a lane's socket buffer.
 const SOCKET: u64 = 128 << 10;
 
+#[derive(Default)]
 struct World {
     engines: Vec<Engine>,
     now: u64,
@@ -64,16 +65,7 @@ impl World {
                 timeout: 60_000 * MS,
             })
         };
-        let mut world = Self {
-            engines: (0..workers).map(engine).collect(),
-            now: MS,
-            sending: Vec::new(),
-            sent: BTreeMap::new(),
-            link: None,
-            carried: 0,
-            arrived: BTreeSet::new(),
-            packs: BTreeMap::new(),
-        };
+        let mut world = Self { engines: (0..workers).map(engine).collect(), now: MS, ..Self::default() };
         for worker in 0..usize::from(workers) {
             for lane in (0..lanes).map(LaneId) {
                 let up =

@@ -7,7 +7,7 @@ use dwcp_abi::wire::swarm::LINK_LANES_MAX;
 use crate::bitmap::Bitmap;
 use crate::{Local, MILLISECOND, Member, PIPELINE_MAX, Request, SECOND, Time};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct UpstreamLink {
     pub(crate) member: Member,
     pub(crate) is_source: bool,
@@ -52,24 +52,11 @@ impl UpstreamLink {
             member,
             is_source,
             rtt: rtt.min(RTT_MAX),
-            arriving: 0,
-            has: Bitmap::default(),
-            segments: 0,
-            late_segments: 0,
-            first_word: 0,
-            pending: VecDeque::new(),
-            declined: VecDeque::new(),
-            fresh_pending: 0,
             has_fresh: is_source,
-            is_draining: false,
-            progress_at: 0,
-            suspended_until: 0,
-            head_since: 0,
             timeout: TIMEOUT_MIN,
-            first_request_at: None,
-            pieces_received: 0,
             received: 1.0,
             waited: INITIAL_INTERVAL as f64,
+            ..Self::default()
         }
     }
 

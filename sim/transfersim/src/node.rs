@@ -23,6 +23,7 @@ pub(crate) struct Dial {
 }
 
 /// One node of a run.
+#[derive(Default)]
 pub(super) struct Node {
     pub(super) up: bool,
     /// Counts the node's crashes. Events of an earlier epoch are dropped.
@@ -151,22 +152,7 @@ pub(super) struct TreeObject {
 
 impl Node {
     pub(super) fn new() -> Self {
-        Self {
-            up: false,
-            epoch: 0,
-            instance: 0,
-            workers: Vec::new(),
-            files: BTreeMap::new(),
-            packs: BTreeMap::new(),
-            scanners: BTreeMap::new(),
-            trees: BTreeMap::new(),
-            closed_trees: BTreeSet::new(),
-            paths: PathTable::default(),
-            dials: BTreeMap::new(),
-            visible: BTreeMap::new(),
-            partial_files: BTreeMap::new(),
-            next_number: 0,
-        }
+        Self { ..Self::default() }
     }
 
     /// Restarts the process. Only the files on disk survive.

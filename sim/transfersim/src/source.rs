@@ -10,7 +10,7 @@ use crate::scenario::ObjectFaults;
 pub(super) const SMALL_MAX: usize = 4000;
 
 /// One entry of a source tree.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Entry {
     /// Contents, oldest first. A read returns the last one.
     pub(super) versions: Vec<Rc<Vec<u8>>>,
@@ -60,12 +60,7 @@ impl Entry {
             versions: vec![Rc::new(content(rng, size, &holes))],
             holes,
             large: size > SMALL_MAX as u64,
-            keeps_mtime: false,
-            will_change: false,
-            read_fails: false,
-            write_fails: false,
-            commit_fails: false,
-            refused: false,
+            ..Self::default()
         }
     }
 

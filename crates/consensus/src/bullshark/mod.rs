@@ -35,7 +35,7 @@ use dag::Dag;
 use messages::{Header, Message, OrderState, Vertex, VoteRecord};
 
 /// Bullshark protocol state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Bullshark {
     dag: Dag,
     /// This replica's latest header.
@@ -91,26 +91,7 @@ impl Protocol for Bullshark {
     type Message = Message;
 
     fn new(core: &mut Core, records: &[(Key, Vec<u8>)]) -> Result<Self, Corrupt> {
-        let mut bullshark = Self {
-            dag: Dag::default(),
-            own: None,
-            round: 0,
-            complete_since: None,
-            certified_at: 0,
-            own_since: BTreeMap::new(),
-            proposed_at: core.now,
-            voted: BTreeMap::new(),
-            held: BTreeMap::new(),
-            waiting: BTreeMap::new(),
-            committed: 0,
-            position: 0,
-            leaders: BTreeMap::new(),
-            stable_round: 0,
-            ordered: BTreeMap::new(),
-            pending: BTreeSet::new(),
-            peer_rounds: BTreeMap::new(),
-            attempts: 0,
-        };
+        let mut bullshark = Self { proposed_at: core.now, ..Self::default() };
         bullshark.resume(core, records)?;
         Ok(bullshark)
     }

@@ -26,7 +26,7 @@ use recovery::Recovery;
 use slots::{Slot, SlotRecord};
 
 /// PBFT protocol state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Pbft {
     view: u64,
     /// False while the change to `view` is in progress.
@@ -66,19 +66,11 @@ impl Protocol for Pbft {
 
     fn new(core: &mut Core, records: &[(Key, Vec<u8>)]) -> Result<Self, Corrupt> {
         let mut pbft = Self {
-            view: 0,
             active: true,
             entered: core.now,
-            slots: BTreeMap::new(),
             delivered: core.checkpoints.stable_position(),
             next_slot: core.checkpoints.stable_position() + 1,
-            changes: BTreeMap::new(),
-            new_view: None,
-            deadline: None,
-            failed_views: 0,
-            progress: 0,
-            deferred: BTreeMap::new(),
-            recovery: Recovery::default(),
+            ..Self::default()
         };
         pbft.resume(core, records)?;
         Ok(pbft)

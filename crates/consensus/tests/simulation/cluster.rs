@@ -147,6 +147,7 @@ enum Event {
     },
 }
 
+#[derive(Default)]
 pub(crate) struct Machine {
     replica: Option<Epochs>,
     waits: VecDeque<Work>,
@@ -203,19 +204,9 @@ impl Cluster {
             let parts = EpochParts { me, maker, anchor, start: Start::Fresh };
             Machine {
                 replica: Some(Epochs::start(parts, 1).expect("a fresh replica starts")),
-                waits: VecDeque::new(),
-                is_busy: false,
                 tick: Time::MAX,
                 spent,
-                submitted: 0,
-                applied: 0,
-                applied_at: 0,
-                latencies: Vec::new(),
-                reached: Vec::new(),
-                forecasts: Vec::new(),
-                began: Vec::new(),
-                records: BTreeMap::new(),
-                waiting: BTreeMap::new(),
+                ..Machine::default()
             }
         };
         let machines = epoch_config.members.iter().map(machine).collect();

@@ -26,6 +26,7 @@ fn parts(number: u16, start: Start) -> Parts {
     }
 }
 
+#[derive(Default)]
 struct Three {
     now: Time,
     replicas: Vec<Option<Box<dyn Replica>>>,
@@ -48,15 +49,7 @@ impl Three {
         let replica =
             |number| Some(start(ProtocolKind::Raft, parts(number, Start::Fresh), 0).expect("starts"));
         let replicas = (0..3).map(replica).collect();
-        Self {
-            now: 0,
-            replicas,
-            messages: BTreeMap::new(),
-            count: 0,
-            applied: 0,
-            received: [0; 3],
-            submitted: 0,
-        }
+        Self { replicas, received: [0; 3], ..Self::default() }
     }
 
     fn drain(&mut self, at: usize) {

@@ -76,7 +76,7 @@ pub(super) struct Outgoing {
 }
 
 /// The receiving direction.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Incoming {
     pub(super) buffer: Reassembly,
     /// Data has arrived on a stripe lane.
@@ -236,18 +236,7 @@ impl Outgoing {
 
 impl Incoming {
     fn new() -> Self {
-        Self {
-            buffer: Reassembly::default(),
-            is_striped: false,
-            window: TUNNEL_INITIAL_WINDOW,
-            grown_until: 0,
-            acked_sent: 0,
-            credit_sent: TUNNEL_INITIAL_WINDOW,
-            final_offset: None,
-            end: None,
-            end_taken: false,
-            end_acked: false,
-        }
+        Self { window: TUNNEL_INITIAL_WINDOW, credit_sent: TUNNEL_INITIAL_WINDOW, ..Self::default() }
     }
 
     /// The offset up to which the peer may send.

@@ -33,7 +33,7 @@ use lane::{Lane, LaneKind};
 use stripes::Stripes;
 
 /// All tunnelled connections with one peer.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Mux {
     limits: TunnelLimits,
     lanes: BTreeMap<TunnelLane, Lane>,
@@ -80,26 +80,7 @@ impl Mux {
     /// all numbers that this process has used with the peer, because the peer remembers them.
     #[must_use]
     pub fn new(limits: TunnelLimits, first: u32) -> Self {
-        Self {
-            limits,
-            lanes: BTreeMap::new(),
-            connections: BTreeMap::new(),
-            next_number: first,
-            seen: IdWindow::default(),
-            instance: None,
-            no_lane_since: None,
-            events: VecDeque::new(),
-            resets: VecDeque::new(),
-            closed: VecDeque::new(),
-            stripes: Stripes::default(),
-            grown_total: 0,
-            striped_total: 0,
-            shrink_at: 0,
-            buffered_total: 0,
-            delayed_acks: false,
-            probes: VecDeque::new(),
-            probes_sent: BTreeMap::new(),
-        }
+        Self { limits, next_number: first, ..Self::default() }
     }
 
     /// Adds an established home lane. `instance` is the peer's incarnation; a new one has lost all connections.

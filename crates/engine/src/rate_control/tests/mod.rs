@@ -8,6 +8,7 @@ use alloc::format;
 
 use super::*;
 
+#[derive(Default)]
 struct Link {
     capacity: f64,
     rtt_ns: Time,
@@ -49,18 +50,7 @@ impl Run {
     fn new(capacity: f64, rtt_ms: u64, loss: f64) -> Self {
         let rtt_ns = rtt_ms * 1_000_000;
         let buffer_bytes = capacity * rtt_ns as f64 / 1e9;
-        let link = Link {
-            capacity,
-            rtt_ns,
-            buffer_bytes,
-            loss,
-            queue_bytes: 0.0,
-            lanes: 0.0,
-            remembered_ns: 0.0,
-            others_ns: 0.0,
-            smoothed_ns: 0.0,
-            is_late: false,
-        };
+        let link = Link { capacity, rtt_ns, buffer_bytes, loss, ..Link::default() };
         let own = 400_000.0 / (rtt_ns as f64 / 1e9);
         let control = RateController::default();
         Self {
