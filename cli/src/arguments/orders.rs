@@ -9,7 +9,7 @@ use dwcp_api::{OnMiss, OrderQuery, OrderState, Priority, Timestamp};
 
 use super::releases::NewRelease;
 use super::transfers::{Following, priority_parser};
-use crate::rsync_options::{COPY, OrderRsyncOptions};
+use crate::rsync_options::{COPY, RsyncOptions};
 use crate::units::parse_duration;
 
 /// Arguments of `copy`.
@@ -86,7 +86,7 @@ pub(crate) struct OrderOptions {
     #[command(flatten)]
     pub(crate) submission: Submission,
     #[command(flatten)]
-    pub(crate) rsync: OrderRsyncOptions<COPY>,
+    pub(crate) rsync: RsyncOptions<COPY>,
 }
 
 /// What a command does after it has submitted an order.

@@ -9,7 +9,7 @@ use dwcp_api::{Priority, RebalanceStrategy, Spread, Timestamp};
 use dwcp_config::MemberSelector;
 
 use super::transfers::{Progress, priority_parser};
-use crate::rsync_options::{OrderRsyncOptions, STORE};
+use crate::rsync_options::{RsyncOptions, STORE};
 use crate::units::parse_age;
 
 /// Arguments of `store`.
@@ -59,7 +59,7 @@ pub(crate) struct Store {
     #[arg(long, value_enum, default_value_t = Progress::Auto)]
     pub(crate) progress: Progress,
     #[command(flatten)]
-    pub(crate) rsync: OrderRsyncOptions<STORE>,
+    pub(crate) rsync: RsyncOptions<STORE>,
 }
 
 /// Subcommands of `datasets`.

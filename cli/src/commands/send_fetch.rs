@@ -3,10 +3,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 use dwcp_api::client::ClientError;
-use dwcp_api::{
-    Direction, PathText, SOURCES_MAX, STREAM_PATH, SafeguardedRequest, SyncFlag, TransferId, TransferOptions,
-    TransferRequest,
-};
+use dwcp_api::{Direction, PathText, SOURCES_MAX, STREAM_PATH, SafeguardedRequest, SyncFlag, TransferId};
 
 use super::stream::{self, Source};
 use super::strict_deadline;
@@ -74,7 +71,7 @@ fn send_request(arguments: &Send) -> Result<SafeguardedRequest, CliError> {
             false => failure,
         }
     })?;
-    let mut resolved = arguments.job.rsync.0.resolve()?;
+    let mut resolved = resolve(&arguments.job)?;
     sync::refuse_home(&mut resolved, &remote.peer)?;
     let (sources, destination) = match sources {
         [source] if stream::is_read_here(source, &resolved.options) => {
@@ -91,11 +88,8 @@ fn send_request(arguments: &Send) -> Result<SafeguardedRequest, CliError> {
             (sources?, remote.path)
         }
     };
-    let options = options(&arguments.job);
-    checked(
-        TransferRequest { direction: Direction::Send, peer: remote.peer, sources, destination, options },
-        resolved,
-    )
+    check_paths(&resolved, Direction::Send, &sources, &destination)?;
+    resolved.request(Direction::Send, remote.peer, sources, destination)
 }
 
 fn not_alone(stream: &OsStr) -> CliError {
@@ -123,18 +117,14 @@ fn fetch_request(arguments: &Fetch) -> Result<SafeguardedRequest, CliError> {
         ))
         .with_hint("fetch from each peer with a separate command"));
     }
-    let mut resolved = arguments.job.rsync.0.resolve()?;
+    let mut resolved = resolve(&arguments.job)?;
     let typed = remotes.iter().map(|remote| remote.path.as_bytes().to_vec()).collect();
-    let sources: Result<_, _> =
+    let sources: Result<Vec<_>, _> =
         sync::select(&mut resolved, typed, Origin::Export)?.into_iter().map(PathText::new).collect();
-    let request = TransferRequest {
-        direction: Direction::Fetch,
-        peer,
-        sources: sources.map_err(|error| CliError::usage(error.to_string()))?,
-        destination: if destination == STREAM_PATH { PathText::stream() } else { local(destination)? },
-        options: options(&arguments.job),
-    };
-    checked(request, resolved)
+    let sources = sources.map_err(|error| CliError::usage(error.to_string()))?;
+    let destination = if destination == STREAM_PATH { PathText::stream() } else { local(destination)? };
+    check_paths(&resolved, Direction::Fetch, &sources, &destination)?;
+    resolved.request(Direction::Fetch, peer, sources, destination)
 }
 
 /// Splits the operands into the sources and the destination, which is last.
@@ -145,24 +135,31 @@ fn split<'a>(places: &'a [OsString], wanted: &str) -> Result<(&'a [OsString], &'
     }
 }
 
-fn checked(request: TransferRequest, resolved: Resolved) -> Result<SafeguardedRequest, CliError> {
-    let count = request.sources.len();
+fn check_paths(
+    resolved: &Resolved,
+    direction: Direction,
+    sources: &[PathText],
+    destination: &PathText,
+) -> Result<(), CliError> {
+    let count = sources.len();
     if count > SOURCES_MAX {
         return Err(CliError::usage(format!(
             "{count} sources exceed the limit of {SOURCES_MAX} per transfer"
         ))
         .with_hint("specify their directory, or list them with --files-from"));
     }
-    if request.is_stream() && !resolved.safeguards.is_empty() {
+    if dwcp_api::is_stream(direction, sources, destination) && !resolved.safeguards.is_empty() {
         return Err(CliError::usage("--max-delete and --backup-dir do not apply to a stream: omit them"));
     }
-    resolved.complete(request)
+    Ok(())
 }
 
-/// The options that are not rsync's.
-fn options(job: &Job) -> TransferOptions {
-    let (streams, bandwidth_limit) = (job.streams.unwrap_or(0), bwlimit::portable(&job.bwlimit));
-    TransferOptions { streams, priority: job.priority, bandwidth_limit, ..TransferOptions::default() }
+fn resolve(job: &Job) -> Result<Resolved, CliError> {
+    let mut resolved = job.rsync.0.resolve()?;
+    resolved.options.streams = job.streams.unwrap_or(0);
+    resolved.options.priority = job.priority;
+    resolved.options.bandwidth_limit = bwlimit::portable(&job.bwlimit);
+    Ok(resolved)
 }
 
 async fn start(context: &Context, mut request: SafeguardedRequest, job: &Job) -> Result<Code, CliError> {
@@ -241,7 +238,7 @@ const PROGRAM_ALONE: &str = "to send a program's output use `dwcp send - PEER:DE
 #[cfg(test)]
 mod tests {
     use clap::Parser;
-    use dwcp_api::Filter;
+    use dwcp_api::{Filter, TransferRequest};
 
     use super::*;
     use crate::arguments::{Cli, Command};

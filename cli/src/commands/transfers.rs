@@ -251,23 +251,8 @@ fn details(transfer: &Transfer) -> String {
     }
     line("To", &format!("{to}{}", transfer.destination));
     let options = &transfer.options;
-    let texts = [
-        ("skip unchanged", options.skip_unchanged),
-        ("checksum", options.checksum),
-        ("delete", options.delete),
-        ("dry run", options.dry_run),
-        ("hard links", options.hard_links),
-        ("xattrs", options.xattrs),
-        ("acls", options.acls),
-        ("owner", options.owner),
-        ("group", options.group),
-        ("numeric ids", options.numeric_ids),
-        ("devices", options.devices),
-        ("specials", options.specials),
-        ("one file system", options.one_file_system),
-    ];
-    let mut texts: Vec<String> =
-        texts.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name.to_owned()).collect();
+    let flags = dwcp_job::options::tree_flags(options);
+    let mut texts: Vec<String> = flags.map(|option| option.row().long.replace('-', " ")).collect();
     texts.extend(transfer.safeguards.max_delete.map(|max| format!("max delete {max}")));
     texts.extend(transfer.safeguards.backup_dir.as_ref().map(|path| format!("backup dir {path}")));
     if !texts.is_empty() {

@@ -4,14 +4,14 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 
-use super::{Field, Settings, Switch};
+use super::{Opt, Settings};
 use crate::output::plain;
 
 /// The lines of a file that are neither empty nor comments, each with its number. `-` is the standard input.
 pub(super) fn lines(settings: &Settings, path: &OsStr) -> Result<Vec<(usize, Vec<u8>)>, String> {
     let mut lines = lines_with_comments(settings, path)?;
     // A list with NUL separators usually comes from a program, and may have any name. rsync skips comments even there.
-    if !settings.has(Switch::From0) || crate::multicall::is_rsync() {
+    if !settings.has(Opt::From0) || crate::multicall::is_rsync() {
         lines.retain(|(_, line)| !b"#;".contains(&line[0]));
     }
     Ok(lines)
@@ -23,8 +23,7 @@ pub(super) fn lines_with_comments(
     path: &OsStr,
 ) -> Result<Vec<(usize, Vec<u8>)>, String> {
     let (mut text, shown) = (Vec::new(), plain(&path.to_string_lossy()));
-    let remote_list =
-        settings.remote_list.as_ref().filter(|_| settings.value(Field::FilesFrom) == Some(path));
+    let remote_list = settings.remote_list.as_ref().filter(|_| settings.value(Opt::FilesFrom) == Some(path));
     let read = match path.as_bytes() {
         _ if let Some(list) = remote_list => list.as_slice().read_to_end(&mut text),
         b"-" => io::stdin().lock().take(FILE_BYTES_MAX + 1).read_to_end(&mut text),
@@ -43,7 +42,7 @@ pub(super) fn lines_with_comments(
         return Err(format!("{shown} is in UTF-16; save it as UTF-8"));
     }
     let (text, is_nul_separated) =
-        (text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text), settings.has(Switch::From0));
+        (text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text), settings.has(Opt::From0));
     if !is_nul_separated && text.contains(&0) {
         return Err(format!("{shown} contains NUL bytes; add --from0 if they separate its lines"));
     }

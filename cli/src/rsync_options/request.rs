@@ -3,17 +3,20 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
 use dwcp_api::{
-    FILTER_LIST_BYTES_MAX, FILTERS_MAX, Filter, PathText, RuleAction, SafeguardedRequest, Safeguards,
-    SyncFlag, SyncOptions, SyncRule, TransferOptions, TransferRequest,
+    Direction, FILTER_LIST_BYTES_MAX, FILTERS_MAX, Filter, PathText, RuleAction, SafeguardedRequest,
+    Safeguards, SyncExtraFlag, SyncFlag, SyncOptions, SyncRule, TransferOptions, TransferRequest,
+    chmod_grants_set_id,
 };
+use dwcp_job::options::tree_fields;
 
 use super::super_user::SuperUser;
-use super::{Field, Settings, Switch, lists, rules, values};
+use super::{Opt, Settings, lists, rules, values};
 use crate::exit::CliError;
+use crate::multicall;
 use crate::output::plain;
 
 /// The validated options, with the contents of the files that they name.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Resolved {
     pub(crate) options: TransferOptions,
     pub(crate) safeguards: Safeguards,
@@ -26,11 +29,29 @@ pub(crate) struct Resolved {
 }
 
 impl Resolved {
-    /// Adds the options to a request that has only its paths, lanes, priority and bandwidth limit.
-    pub(crate) fn complete(self, request: TransferRequest) -> Result<SafeguardedRequest, CliError> {
-        let TransferOptions { streams, priority, bandwidth_limit, .. } = request.options.clone();
-        let options = TransferOptions { streams, priority, bandwidth_limit, ..self.options };
-        let mut request = TransferRequest { options, ..request }.with_safeguards(self.safeguards);
+    /// Sets or clears a flag, in whichever field the API has it. An option that is no flag of the API is left out.
+    pub(crate) fn set(&mut self, option: Opt, is_set: bool) {
+        self.sync.flags.retain(|flag| Ok(*flag) != option.try_into());
+        self.sync.extra_flags.retain(|flag| Ok(*flag) != option.try_into());
+        if is_set {
+            self.sync.flags.extend(SyncFlag::try_from(option));
+            self.sync.extra_flags.extend(SyncExtraFlag::try_from(option));
+        }
+        if let Some((_, field)) = tree_fields(&mut self.options).into_iter().find(|(own, _)| *own == option) {
+            *field = is_set;
+        }
+    }
+
+    /// The request that transfers these paths with the options.
+    pub(crate) fn request(
+        self,
+        direction: Direction,
+        peer: String,
+        sources: Vec<PathText>,
+        destination: PathText,
+    ) -> Result<SafeguardedRequest, CliError> {
+        let request = TransferRequest { direction, peer, sources, destination, options: self.options };
+        let mut request = request.with_safeguards(self.safeguards);
         request.sync = self.sync;
         self.super_user.apply(&mut request);
         request.check_sync().map_err(CliError::usage)?;
@@ -42,47 +63,40 @@ impl Settings {
     /// Validates the values and reads the lists.
     pub(crate) fn resolve(&self) -> Result<Resolved, CliError> {
         self.check_combinations()?;
-        let mut resolved = Resolved {
-            options: self.transfer_options(),
-            safeguards: Safeguards::default(),
-            sync: SyncOptions::default(),
-            listed: None,
-            is_relative: self.has(Switch::Relative),
-            super_user: self.super_user()?,
-        };
+        let mut resolved = Resolved { super_user: self.super_user()?, ..Resolved::default() };
+        resolved.is_relative = self.has(Opt::Relative);
+        self.switches.iter().for_each(|switch| resolved.set(*switch, true));
         let Resolved { options, safeguards, sync, .. } = &mut resolved;
-        sync.flags = self.flags().collect();
-        let size = |field, name| {
-            self.parsed(field, name, "a size such as 100, 1.5M or 2G", |text| values::size(text, 1))
-        };
-        (sync.min_size, sync.max_size) =
-            (size(Field::MinSize, "min-size")?, size(Field::MaxSize, "max-size")?);
-        let window = self.parsed(Field::ModifyWindow, "modify-window", "a number of seconds", |text| {
-            text.parse::<i32>().ok()
-        })?;
+        let size =
+            |option| self.parsed(option, "a size such as 100, 1.5M or 2G", |text| values::size(text, 1));
+        sync.min_size = size(Opt::MinSize)?;
+        sync.max_size = size(Opt::MaxSize)?;
+        let window =
+            self.parsed(Opt::ModifyWindow, "a number of seconds", |text| text.parse::<i32>().ok())?;
         sync.modify_window =
             window.or(self.is_sync.then_some(0)).and_then(|seconds| u32::try_from(seconds).ok());
         // Before version 3.0, rsync needed -1 to delete nothing.
         let limit = |text: &str| if text == "-1" { Some(0) } else { text.parse().ok() };
-        safeguards.max_delete =
-            self.parsed(Field::MaxDelete, "max-delete", "a number", limit)?.filter(|_| options.delete);
+        safeguards.max_delete = self.parsed(Opt::MaxDelete, "a number", limit)?.filter(|_| options.delete);
         safeguards.backup_dir =
-            self.value(Field::BackupDir).map(|dir| path(dir, "backup-dir")).transpose()?;
+            self.value(Opt::BackupDir).map(|dir| path(dir, Opt::BackupDir)).transpose()?;
         let default_suffix = if safeguards.backup_dir.is_some() { "" } else { "~" };
-        let suffix = self.value(Field::Suffix).unwrap_or(default_suffix.as_ref());
+        let suffix = self.value(Opt::Suffix).unwrap_or(default_suffix.as_ref());
         if safeguards.backup_dir.is_some() && !suffix.is_empty()
-            || self.has(Switch::Backup) && safeguards.backup_dir.is_none()
+            || self.has(Opt::Backup) && safeguards.backup_dir.is_none()
         {
-            sync.suffix = Some(path(suffix, "suffix")?);
-            sync.flags.insert(SyncFlag::Backup);
+            sync.suffix = Some(path(suffix, Opt::Suffix)?);
         }
-        sync.chmod = self.all(Field::Chmod).map(OsStr::to_string_lossy).collect::<Vec<_>>().join(",");
-        if let Some(owner) = self.value(Field::Chown).map(OsStr::to_string_lossy) {
+        let joined = |option| self.all(option).map(OsStr::to_string_lossy).collect::<Vec<_>>().join(",");
+        sync.chmod = joined(Opt::Chmod);
+        sync.usermap = joined(Opt::Usermap);
+        sync.groupmap = joined(Opt::Groupmap);
+        if let Some(owner) = self.value(Opt::Chown).map(OsStr::to_string_lossy) {
             let (user, group) = owner.split_once(':').unwrap_or((&owner, ""));
             [sync.user, sync.group] = [user, group].map(|name| (!name.is_empty()).then(|| name.to_owned()));
-            options.owner |= sync.user.is_some();
-            options.group |= sync.group.is_some();
         }
+        options.owner |= sync.user.is_some() || !sync.usermap.is_empty();
+        options.group |= sync.group.is_some() || !sync.groupmap.is_empty();
         let rules = rules::rules(self)?;
         sync.rules = rules.plain;
         sync.rule_texts = rules.texts;
@@ -92,12 +106,14 @@ impl Settings {
         {
             (options.filters, sync.rules) = (filters, Vec::new());
         }
-        if let Some(file) = self.value(Field::FilesFrom) {
+        if let Some(file) = self.value(Opt::FilesFrom) {
             let lines =
                 lists::lines(self, file).map_err(|why| CliError::usage(format!("--files-from: {why}")))?;
             resolved.listed = Some(lines.into_iter().map(|(_, line)| self.listed_path(line)).collect());
         }
-        self.add_extra_options(&mut resolved)?;
+        self.add_basis_directories(&mut resolved)?;
+        resolved.sync.temp_dir = self.value(Opt::TempDir).map(|dir| path(dir, Opt::TempDir)).transpose()?;
+        self.derive_flags(&mut resolved);
         Ok(resolved)
     }
 
@@ -112,7 +128,7 @@ impl Settings {
                 components.push(component);
             }
         }
-        let is_flat = self.negated.contains(&Switch::Relative) && !self.has(Switch::Relative);
+        let is_flat = self.negated.contains(&Opt::Relative) && !self.has(Opt::Relative);
         if is_flat && components.len() > 1 {
             // Only the last component is kept. After a trailing slash, that means the directory's contents.
             components.retain(|component| *component != b".");
@@ -122,20 +138,17 @@ impl Settings {
     }
 
     fn check_combinations(&self) -> Result<(), CliError> {
-        let deletes = self.has(Switch::Delete);
+        let deletes = self.has(Opt::Delete);
         let stdin_readers =
-            [Field::FilesFrom, Field::ExcludeFrom, Field::IncludeFrom].map(|field| self.all(field));
+            [Opt::FilesFrom, Opt::ExcludeFrom, Opt::IncludeFrom].map(|option| self.all(option));
         let problems = [
             (
                 deletes && !self.is_recursive() && !self.sends_directories(),
                 "--delete needs --recursive or --dirs",
             ),
+            (!self.is_sync && !deletes && self.has(Opt::MaxDelete), "--max-delete needs --delete"),
             (
-                !self.is_sync && !deletes && self.value(Field::MaxDelete).is_some(),
-                "--max-delete needs --delete",
-            ),
-            (
-                self.has(Switch::Force) && !deletes && self.value(Field::MaxDelete).is_some(),
+                self.has(Opt::Force) && !deletes && self.has(Opt::MaxDelete),
                 "--max-delete limits --force only together with --delete; add --delete, or omit one of them",
             ),
             (
@@ -150,97 +163,103 @@ impl Settings {
     }
 
     fn is_recursive(&self) -> bool {
-        self.has(if self.value(Field::FilesFrom).is_some() {
-            Switch::ExplicitRecursive
-        } else {
-            Switch::Recursive
-        })
+        self.has(if self.has(Opt::FilesFrom) { Opt::ExplicitRecursive } else { Opt::Recursive })
     }
 
     fn sends_directories(&self) -> bool {
-        self.has(Switch::Dirs)
-            || self.value(Field::FilesFrom).is_some() && !self.negated.contains(&Switch::Dirs)
+        self.has(Opt::Dirs) || self.has(Opt::FilesFrom) && !self.negated.contains(&Opt::Dirs)
     }
 
-    fn transfer_options(&self) -> TransferOptions {
-        let needs_quick_check = [Switch::SkipUnchanged, Switch::SizeOnly, Switch::Update, Switch::Append]
-            .iter()
-            .any(|switch| self.has(*switch))
-            || [Field::LinkDest, Field::CompareDest, Field::CopyDest, Field::ModifyWindow]
-                .iter()
-                .any(|field| self.value(*field).is_some());
-        TransferOptions {
-            // In rsync, --size-only takes precedence over --ignore-times.
-            skip_unchanged: (self.is_sync || needs_quick_check)
-                && (!self.has(Switch::IgnoreTimes) || self.has(Switch::SizeOnly)),
-            checksum: self.has(Switch::Checksum),
-            delete: self.has(Switch::Delete),
-            dry_run: self.has(Switch::DryRun),
-            hard_links: self.has(Switch::HardLinks),
-            xattrs: self.has(Switch::Xattrs),
-            acls: self.has(Switch::Acls),
-            owner: self.has(Switch::Owner),
-            group: self.has(Switch::Group),
-            numeric_ids: self.has(Switch::NumericIds),
-            devices: self.has(Switch::Devices),
-            specials: self.has(Switch::Specials),
-            one_file_system: self.has(Switch::OneFileSystem),
-            ..TransferOptions::default()
-        }
-    }
-
-    fn flags(&self) -> impl Iterator<Item = SyncFlag> {
-        let itemizes =
-            self.has(Switch::Itemize) || self.has(Switch::Stats) || self.value(Field::LogFile).is_some();
+    /// Decides the flags that depend on other options. A flag is left out if it would change nothing, so that the command
+    /// still works with an older peer.
+    fn derive_flags(&self, resolved: &mut Resolved) {
+        use Opt::*;
+        let has = |option| self.has(option);
+        let Resolved { options, sync, .. } = &*resolved;
+        let comparisons =
+            [SkipUnchanged, SizeOnly, Update, Append, LinkDest, CompareDest, CopyDest, ModifyWindow];
+        let needs_quick_check = self.is_sync || comparisons.into_iter().any(has);
+        let itemizes = has(Itemize) || has(Stats) || has(LogFile);
+        let omits_implied = self.was_negated(ImpliedDirs) && !has(ImpliedDirs);
+        // rsync trusts the sender whenever there are per-directory rules.
+        let trusts_sender = self.has_with_rsync_default(TrustSender);
         let flags = [
-            (SyncFlag::Rsync, self.is_sync),
-            (SyncFlag::NoRecursive, !self.is_recursive()),
-            (SyncFlag::Dirs, !self.is_recursive() && self.sends_directories()),
-            (SyncFlag::NoLinks, !self.has(Switch::Links)),
-            (SyncFlag::NoPerms, !self.has(Switch::Perms)),
-            (SyncFlag::NoTimes, !self.has(Switch::Times)),
-            (SyncFlag::OmitDirTimes, self.has(Switch::OmitDirTimes)),
-            (SyncFlag::OmitLinkTimes, self.has(Switch::OmitLinkTimes)),
-            (SyncFlag::Executability, self.has(Switch::Executability) && !self.has(Switch::Perms)),
-            (SyncFlag::Update, self.has(Switch::Update)),
-            (SyncFlag::SizeOnly, self.has(Switch::SizeOnly)),
-            (SyncFlag::IgnoreExisting, self.has(Switch::IgnoreExisting)),
-            (SyncFlag::Existing, self.has(Switch::Existing)),
-            (SyncFlag::CopyLinks, self.has(Switch::CopyLinks)),
-            (SyncFlag::CopyDirlinks, self.has(Switch::CopyDirlinks)),
-            (SyncFlag::KeepDirlinks, self.has(Switch::KeepDirlinks)),
-            (SyncFlag::PruneEmptyDirs, self.has(Switch::PruneEmptyDirs)),
-            (SyncFlag::Sparse, self.has(Switch::Sparse)),
-            (SyncFlag::WholeFile, self.has(Switch::WholeFile)),
-            (SyncFlag::DeleteExcluded, self.has(Switch::DeleteExcluded) && self.has(Switch::Delete)),
-            (SyncFlag::IgnoreMissing, self.has(Switch::IgnoreMissing)),
-            (SyncFlag::RemoveSourceFiles, self.has(Switch::RemoveSourceFiles)),
-            (SyncFlag::Inplace, self.has(Switch::Inplace)),
-            (SyncFlag::NoMkpath, self.is_sync && !self.has(Switch::Mkpath)),
-            (SyncFlag::Report, self.is_sync || itemizes),
-            (SyncFlag::Itemize, itemizes),
+            // In rsync, --size-only takes precedence over --ignore-times.
+            (SkipUnchanged, needs_quick_check && (!has(IgnoreTimes) || has(SizeOnly))),
+            (Rsync, self.is_sync),
+            (NoRecursive, !self.is_recursive()),
+            (Dirs, !self.is_recursive() && self.sends_directories()),
+            (NoLinks, !has(Links)),
+            (NoPerms, !has(Perms)),
+            (NoTimes, !has(Times)),
+            (NoMkpath, self.is_sync && !has(Mkpath)),
+            (NoImpliedDirs, omits_implied && (has(Relative) || has(FilesFrom))),
+            (Executability, has(Executability) && !has(Perms)),
+            (CopyUnsafeLinks, has(CopyUnsafeLinks) && !has(CopyLinks)),
+            (DeleteExcluded, has(DeleteExcluded) && has(Delete)),
+            (IgnoreErrors, has(IgnoreErrors) && has(Delete)),
+            (Force, has(Force) && !has(Delete)),
+            (Backup, sync.suffix.is_some()),
+            (TrustSender, trusts_sender && !sync.rule_texts.is_empty()),
+            (ChmodSetId, !options.owner && chmod_grants_set_id(&sync.chmod)),
+            (Report, self.is_sync || itemizes),
+            (Itemize, itemizes),
         ];
-        flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag)
+        flags.into_iter().for_each(|(flag, is_set)| resolved.set(flag, is_set));
+    }
+
+    /// Adds the parts of rsync's behaviour that need a far end newer than 0.3.0. The caller knows that it has one.
+    pub(crate) fn add_newer_defaults(&self, resolved: &mut Resolved, direction: Direction) {
+        resolved.set(Opt::AllowChangingFiles, self.has_with_rsync_default(Opt::AllowChangingFiles));
+        resolved.set(Opt::Super, resolved.super_user.is_required(direction));
+        resolved.set(Opt::AllXattrs, resolved.options.xattrs);
+        resolved.set(Opt::OmitMountPoints, self.count(Opt::OneFileSystem) > 1);
+    }
+
+    /// As [`Self::has`], for a switch that is on by default if the program runs under the name `rsync`.
+    fn has_with_rsync_default(&self, switch: Opt) -> bool {
+        self.has(switch) || multicall::is_rsync() && !self.was_negated(switch)
+    }
+
+    /// Adds `--link-dest`, `--compare-dest` or `--copy-dest`, which share one list.
+    fn add_basis_directories(&self, resolved: &mut Resolved) -> Result<(), CliError> {
+        for option in [Opt::LinkDest, Opt::CompareDest, Opt::CopyDest] {
+            // A script that has no earlier snapshot yet passes an empty variable.
+            let values = self.all(option).filter(|value| !(self.is_sync && value.is_empty()));
+            let directories: Vec<_> = values.map(|value| path(value, option)).collect::<Result<_, _>>()?;
+            if directories.is_empty() {
+                continue;
+            }
+            if !resolved.sync.link_dest.is_empty() {
+                return Err(CliError::usage(
+                    "only one of --link-dest, --compare-dest and --copy-dest can be used",
+                ));
+            }
+            resolved.sync.link_dest = directories;
+            resolved.set(option, true);
+        }
+        Ok(())
     }
 
     fn parsed<T>(
         &self,
-        field: Field,
-        name: &str,
+        option: Opt,
         expected: &str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<Option<T>, CliError> {
+        let name = option.row().long;
         let parse = |value: &OsStr| {
             let text = value.to_string_lossy();
             parse(&text)
                 .ok_or_else(|| CliError::usage(format!("--{name}: '{}' is not {expected}", plain(&text))))
         };
-        self.value(field).map(parse).transpose()
+        self.value(option).map(parse).transpose()
     }
 }
 
-pub(super) fn path(value: &OsStr, option: &str) -> Result<PathText, CliError> {
-    PathText::new(value.as_bytes()).map_err(|error| CliError::usage(format!("--{option}: {error}")))
+fn path(value: &OsStr, option: Opt) -> Result<PathText, CliError> {
+    let name = option.row().long;
+    PathText::new(value.as_bytes()).map_err(|error| CliError::usage(format!("--{name}: {error}")))
 }
 
 /// The rules as [`TransferOptions::filters`], if they fit that form.
@@ -258,7 +277,7 @@ fn plain_filters(rules: &[SyncRule]) -> Option<Vec<Filter>> {
 
 /// The first transfer of `--delete-before`, which deletes and changes nothing else. A dry run needs none.
 pub(crate) fn deletion_pass(settings: &Settings, request: &SafeguardedRequest) -> Option<SafeguardedRequest> {
-    if !settings.has(Switch::DeleteBefore) || !request.options.delete || request.options.dry_run {
+    if !settings.has(Opt::DeleteBefore) || !request.options.delete || request.options.dry_run {
         return None;
     }
     let mut pass = request.clone();
@@ -269,7 +288,7 @@ pub(crate) fn deletion_pass(settings: &Settings, request: &SafeguardedRequest) -
     sync.usermap.clear();
     sync.groupmap.clear();
     sync.flags.extend([SyncFlag::Existing, SyncFlag::IgnoreExisting, SyncFlag::NoPerms, SyncFlag::NoTimes]);
-    sync.extra_flags.extend([dwcp_api::SyncExtraFlag::Intermediate]);
+    sync.extra_flags.extend([SyncExtraFlag::Intermediate]);
     (pass.deadline, pass.expected_bytes) = (None, None);
     Some(pass)
 }

@@ -9,7 +9,7 @@ use dwcp_api::rule_syntax::{CVS_IGNORED, Modifier, Modifiers, RuleKind, RuleText
 use dwcp_api::{Filter, PathText, RuleAction, SyncRule};
 
 use super::lists::{lines, lines_with_comments};
-use super::{Field, Settings, Switch};
+use super::{Opt, Settings};
 use crate::exit::CliError;
 use crate::output::{self, plain};
 
@@ -47,16 +47,16 @@ struct RuleList<'a> {
 impl RuleList<'_> {
     fn add_options(&mut self) -> Result<(), String> {
         let mut filter_files = [&b": /.rsync-filter"[..], b"- .rsync-filter"].into_iter();
-        for (field, value) in &self.settings.values {
-            match field {
-                Field::Exclude => self.add_pattern(RuleKind::Exclude, value.as_bytes())?,
-                Field::Include => self.add_pattern(RuleKind::Include, value.as_bytes())?,
-                Field::ExcludeFrom => self.add_patterns(RuleKind::Exclude, value)?,
-                Field::IncludeFrom => self.add_patterns(RuleKind::Include, value)?,
+        for (option, value) in &self.settings.values {
+            match option {
+                Opt::Exclude => self.add_pattern(RuleKind::Exclude, value.as_bytes())?,
+                Opt::Include => self.add_pattern(RuleKind::Include, value.as_bytes())?,
+                Opt::ExcludeFrom => self.add_patterns(RuleKind::Exclude, value)?,
+                Opt::IncludeFrom => self.add_patterns(RuleKind::Include, value)?,
                 // Scripts pass an empty variable here, which rsync accepts.
-                Field::Filter if value.is_empty() && self.settings.is_sync => {}
-                Field::Filter => self.add_text(value.as_bytes())?,
-                Field::FilterFiles => filter_files.next().map_or(Ok(()), |text| self.add_text(text))?,
+                Opt::Filter if value.is_empty() && self.settings.is_sync => {}
+                Opt::Filter => self.add_text(value.as_bytes())?,
+                Opt::FilterFiles => filter_files.next().map_or(Ok(()), |text| self.add_text(text))?,
                 _ => {}
             }
         }
@@ -65,16 +65,16 @@ impl RuleList<'_> {
 
     /// Adds the rules that rsync puts after all others.
     fn add_implied(&mut self) -> Result<(), String> {
-        if self.settings.has(Switch::CvsExclude) {
+        if self.settings.has(Opt::CvsExclude) {
             self.add_text(b":C")?;
             self.add_text(b"-C")?;
         }
-        match self.settings.value(Field::PartialDir) {
+        match self.settings.value(Opt::PartialDir) {
             Some(directory) => partial_dir_pattern(directory)
                 .map_or(Ok(()), |pattern| self.add_bare(RuleKind::Exclude, &pattern))
                 .map_err(|why| format!("--partial-dir: {why}")),
             // An rsync run may keep its delayed files there.
-            None if self.settings.has(Switch::DelayUpdates) => self.add_text(b"-p .~tmp~/"),
+            None if self.settings.has(Opt::DelayUpdates) => self.add_text(b"-p .~tmp~/"),
             None => Ok(()),
         }
     }

@@ -5,7 +5,7 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
 use dwcp_api::{Direction, SafeguardedRequest, SyncExtraFlag};
 
-use super::{Field, Settings};
+use super::{Opt, Settings};
 use crate::exit::CliError;
 use crate::output::plain;
 
@@ -26,13 +26,13 @@ enum Privilege {
 impl Settings {
     pub(crate) fn super_user(&self) -> Result<SuperUser, CliError> {
         let mut ends = SuperUser::default();
-        for (field, value) in &self.values {
-            match field {
-                Field::Super => ends.near = Some(Privilege::Required),
-                Field::NoSuper => ends.near = Some(Privilege::Unused),
-                Field::FakeSuper => ends.near = Some(Privilege::Faked),
-                Field::RemoteOption => ends.far = Some(remote_option(value)?),
-                Field::RsyncPath if without_fake_super(value) != *value => ends.far = Some(Privilege::Faked),
+        for (option, value) in &self.values {
+            match option {
+                Opt::RequireSuper => ends.near = Some(Privilege::Required),
+                Opt::NoSuper => ends.near = Some(Privilege::Unused),
+                Opt::FakeSuper => ends.near = Some(Privilege::Faked),
+                Opt::RemoteOption => ends.far = Some(remote_option(value)?),
+                Opt::RsyncPath if without_fake_super(value) != *value => ends.far = Some(Privilege::Faked),
                 _ => {}
             }
         }

@@ -3,11 +3,11 @@ use super::info;
 use crate::arguments::Sync;
 use crate::exit::CliError;
 use crate::multicall;
-use crate::rsync_options::Field;
+use crate::rsync_options::Opt;
 
 /// The text that the arguments ask for instead of a transfer, if any.
 pub(super) fn text(arguments: &Sync) -> Result<Option<String>, CliError> {
-    let mut flags = [Field::Info, Field::Debug].into_iter().flat_map(|field| arguments.rsync.0.all(field));
+    let mut flags = [Opt::Info, Opt::Debug].into_iter().flat_map(|field| arguments.rsync.0.all(field));
     let text = if arguments.version > 0 {
         version()
     } else if flags.any(|flags| flags.eq_ignore_ascii_case("help")) {

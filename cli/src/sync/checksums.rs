@@ -10,11 +10,11 @@ use md5::{Digest as _, Md5};
 
 use super::items::Flow;
 use crate::exit::CliError;
-use crate::rsync_options::{Field, Settings};
+use crate::rsync_options::{Opt, Settings};
 
 /// Refuses options that ask for another kind of sum.
 pub(super) fn check_choice(settings: &Settings) -> Result<(), CliError> {
-    let choice = settings.value(Field::ChecksumChoice).map(|choice| choice.to_string_lossy().to_lowercase());
+    let choice = settings.value(Opt::ChecksumChoice).map(|choice| choice.to_string_lossy().to_lowercase());
     if choice.is_none_or(|choice| choice.split(',').all(|name| name == "md5" || name == "auto")) {
         return Ok(());
     }

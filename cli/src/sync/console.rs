@@ -4,7 +4,7 @@ use std::io::Write as _;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::rsync_options::{Field, Settings, Switch};
+use crate::rsync_options::{Opt, Settings};
 
 /// Where and how text is written.
 #[derive(Debug, Clone, Copy)]
@@ -15,17 +15,17 @@ pub(super) struct Console {
 
 impl Console {
     pub(super) fn new(settings: &Settings) -> Result<Self, CliError> {
-        let mode = settings.value(Field::Stderr).map(|mode| plain(&mode.to_string_lossy()));
+        let mode = settings.value(Opt::Stderr).map(|mode| plain(&mode.to_string_lossy()));
         // rsync accepts any abbreviation. All messages pass through the client, so two of its modes are the same.
         let uses_stderr = match mode.as_deref() {
-            None => settings.has(Switch::MessagesToStderr),
+            None => settings.has(Opt::MessagesToStderr),
             Some(mode) if "errors".starts_with(mode) || "client".starts_with(mode) => false,
             Some(mode) if "all".starts_with(mode) => true,
             Some(mode) => {
                 return Err(CliError::usage(format!("--stderr: '{mode}' is not errors, all or client")));
             }
         };
-        Ok(Self { uses_stderr, has_8_bits: settings.has(Switch::EightBitOutput) })
+        Ok(Self { uses_stderr, has_8_bits: settings.has(Opt::EightBitOutput) })
     }
 
     pub(super) fn print(self, context: &Context, text: &str) -> Result<(), CliError> {

@@ -4,7 +4,7 @@ use nix::unistd::{Gid, Group, Uid, User, geteuid, setgid, setgroups, setuid};
 
 use crate::exit::CliError;
 use crate::output::plain;
-use crate::rsync_options::{Field, Settings};
+use crate::rsync_options::{Opt, Settings};
 
 /// The user and the group of `--copy-as`.
 #[derive(Debug, Clone, Copy)]
@@ -15,7 +15,7 @@ pub(super) struct Account {
 
 impl Account {
     pub(super) fn of(settings: &Settings) -> Result<Option<Self>, CliError> {
-        let Some(value) = settings.value(Field::CopyAs) else { return Ok(None) };
+        let Some(value) = settings.value(Opt::CopyAs) else { return Ok(None) };
         let text = plain(&value.to_string_lossy());
         if !geteuid().is_root() {
             return Err(CliError::usage("--copy-as needs root"));

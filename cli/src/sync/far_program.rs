@@ -9,20 +9,20 @@ use super::places::Host;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::plain;
-use crate::rsync_options::{Field, Settings, Switch, without_fake_super};
+use crate::rsync_options::{Opt, Settings, without_fake_super};
 use crate::signals::Interrupts;
 use crate::temporary::{Access, Login, Pair};
 
 /// How the options say that `host` is reached.
 pub(super) fn login(settings: &Settings, host: Host) -> Login {
-    let families = [(Switch::Ipv4, "-4"), (Switch::Ipv6, "-6")];
+    let families = [(Opt::Ipv4, "-4"), (Opt::Ipv6, "-6")];
     Login {
         user: host.user,
         host: host.name,
-        shell: settings.value(Field::Shell).map(OsString::from),
+        shell: settings.value(Opt::Shell).map(OsString::from),
         family: families.into_iter().find_map(|(switch, option)| settings.has(switch).then_some(option)),
-        has_fallback: settings.has(Switch::RsyncFallback),
-        changes_user: settings.value(Field::CopyAs).is_some(),
+        has_fallback: settings.has(Opt::RsyncFallback),
+        changes_user: settings.has(Opt::CopyAs),
         ..Login::default()
     }
 }
@@ -51,7 +51,7 @@ async fn try_programs(
 ) -> Result<Pair, CliError> {
     let record = Record::of(&login);
     let mut installed = record.read();
-    if settings.has(Switch::InstallRemote) {
+    if settings.has(Opt::InstallRemote) {
         let path = install::run(context, &login).await?;
         record.write(context, &path);
         installed = Some(path);
@@ -75,14 +75,14 @@ async fn try_programs(
 
 /// The remote commands, in the order in which they are tried. Each attempt is a login.
 fn candidates(settings: &Settings, installed: Option<&OsStr>) -> Vec<OsString> {
-    if let Some(program) = settings.value(Field::Program) {
+    if let Some(program) = settings.value(Opt::Program) {
         return vec![program.to_owned()];
     }
-    let rsync_path = &without_fake_super(settings.value(Field::RsyncPath).unwrap_or("rsync".as_ref()));
+    let rsync_path = &without_fake_super(settings.value(Opt::RsyncPath).unwrap_or("rsync".as_ref()));
     let with = |program: &OsStr| replace_rsync(rsync_path, program);
     let mut commands: Vec<OsString> = installed.into_iter().chain([OsStr::new("dwcp")]).map(with).collect();
     // Unless rsync takes over, the command fails otherwise, so these less likely places cost nothing.
-    if !settings.has(Switch::RsyncFallback) {
+    if !settings.has(Opt::RsyncFallback) {
         // The path may lead to a link to dwcp, and another client may have filled the cache.
         commands.extend(rsync_path.as_bytes().contains(&b'/').then(|| rsync_path.to_owned()));
         commands.extend(installed.is_none().then(|| with(install::CACHED.as_ref())));

@@ -7,7 +7,7 @@ use dwcp_api::{ItemAction, ReportItem, Timestamp};
 use super::items::{self, Flow};
 use crate::deadline;
 use crate::exit::CliError;
-use crate::rsync_options::{Settings, Switch};
+use crate::rsync_options::{Opt, Settings};
 
 /// A parsed format.
 #[derive(Debug)]
@@ -122,9 +122,7 @@ impl Notation {
     pub(super) const GROUPED: Self = Self(1);
 
     pub(super) fn of(settings: &Settings) -> Self {
-        Self(
-            settings.count(Switch::HumanReadable) + usize::from(!settings.was_negated(Switch::HumanReadable)),
-        )
+        Self(settings.count(Opt::HumanReadable) + usize::from(!settings.was_negated(Opt::HumanReadable)))
     }
 
     pub(super) fn size(self, bytes: u64) -> String {

@@ -1,7 +1,7 @@
 //! How much `dwcp sync` prints: the levels of rsync's `--info`, which `-v`, `--stats` and `--progress` set too.
 use crate::exit::CliError;
 use crate::output::plain;
-use crate::rsync_options::{Field, Settings, Switch};
+use crate::rsync_options::{Opt, Settings};
 
 /// The level of each flag that has an effect. Level 0 prints nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,20 +22,20 @@ pub(super) struct Info {
 impl Info {
     /// `verbosity` is the number of `-v`. As in rsync, `--info` overrides the other options wherever it stands.
     pub(super) fn new(settings: &Settings, verbosity: u8) -> Result<Self, CliError> {
-        let verbosity = if settings.has(Switch::NotVerbose) { 0 } else { verbosity };
+        let verbosity = if settings.has(Opt::NotVerbose) { 0 } else { verbosity };
         // In rsync, `--progress` also lists the files.
-        let listing = verbosity.max((crate::multicall::is_rsync() && settings.has(Switch::Progress)).into());
+        let listing = verbosity.max((crate::multicall::is_rsync() && settings.has(Opt::Progress)).into());
         let mut info = Self {
             backup: verbosity.saturating_sub(1),
             del: verbosity,
             flist: listing,
             name: listing,
             nonreg: 1,
-            progress: settings.has(Switch::Progress).into(),
+            progress: settings.has(Opt::Progress).into(),
             skip: verbosity.saturating_sub(1),
-            stats: if settings.has(Switch::Stats) { 2 } else { verbosity.min(1) },
+            stats: if settings.has(Opt::Stats) { 2 } else { verbosity.min(1) },
         };
-        for flags in settings.all(Field::Info) {
+        for flags in settings.all(Opt::Info) {
             let flags = flags.to_string_lossy().to_lowercase();
             flags.split(',').filter(|flag| !flag.is_empty()).try_for_each(|flag| info.set(flag))?;
         }

@@ -6,7 +6,6 @@ use std::path::Path;
 
 use dwcp_api::{
     DetailedReport, ItemAction, ItemChange, ItemKind, PathText, RemarkKind, ReportItem, Safeguards,
-    SyncExtraFlag, SyncFlag, TransferOptions,
 };
 
 use super::console::Console;
@@ -20,7 +19,7 @@ use crate::arguments::{Check, Ls};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::rsync_options::{Settings, Switch};
+use crate::rsync_options::{Opt, Settings};
 
 pub(crate) async fn ls(context: &Context, arguments: &Ls) -> Result<Code, CliError> {
     let Place { host, path } = Place::parse(&arguments.place)?;
@@ -34,17 +33,12 @@ pub(crate) async fn ls(context: &Context, arguments: &Ls) -> Result<Code, CliErr
     let settings = &arguments.rsync.0.clone().with(&LISTING);
     let (peer, mut resolved) = (configured_peer(context, host.as_ref()).await?, settings.resolve()?);
     let lists_exports = peer.is_some() && path.is_empty();
-    resolved
-        .sync
-        .flags
-        .extend([SyncFlag::List].into_iter().chain(lists_exports.then_some(SyncFlag::ListExports)));
+    resolved.set(Opt::List, true);
+    resolved.set(Opt::ListExports, lists_exports);
     let source = if lists_exports { b"/".to_vec() } else { path };
     // A listing does not look at its destination.
     let operands = Operands { host, is_pull: true, sources: vec![source], destination: b"/".to_vec() };
-    let (route, mut request) =
-        RouteRequest { operands, peer, settings, resolved, options: TransferOptions::default() }
-            .open(context)
-            .await?;
+    let (route, mut request) = RouteRequest { operands, peer, settings, resolved }.open(context).await?;
     let mut ended = many_sources::run(&route, &request, Following::default()).await?;
     let listed = ended.report.as_ref().map_or(&[][..], |report| &report.items);
     if let ([directory], [source]) = (listed, &request.sources[..])
@@ -88,19 +82,13 @@ pub(super) async fn list_only(
     let peer = configured_peer(context, operands.host.as_ref()).await?;
     let mut resolved = settings.resolve()?;
     // The receiver must not examine or refuse anything because of the options that describe the destination.
-    resolved.options.delete = false;
-    resolved.options.hard_links = false;
     resolved.safeguards = Safeguards::default();
     resolved.sync.link_dest.clear();
     resolved.sync.temp_dir = None;
-    resolved
-        .sync
-        .extra_flags
-        .retain(|flag| !matches!(flag, SyncExtraFlag::CompareDest | SyncExtraFlag::CopyDest));
-    resolved.sync.flags.retain(|flag| !WRITING.contains(flag));
-    resolved.sync.flags.insert(SyncFlag::List);
+    WRITING.iter().for_each(|flag| resolved.set(*flag, false));
+    resolved.set(Opt::List, true);
     let mut printer = Printer::new(typed, context.verbosity, operands.flow())?;
-    let plan = RouteRequest { operands, peer, settings, resolved, options: TransferOptions::default() };
+    let plan = RouteRequest { operands, peer, settings, resolved };
     let (route, request) = plan.open(context).await?;
     let mut ended = many_sources::run(&route, &request, Following::default()).await?;
     route.close().await;
@@ -119,7 +107,7 @@ pub(super) async fn list_only(
     printer.print_heading(context, b"")?;
     Console::new(typed)?.print(context, &listing(report, typed))?;
     // A listing is a dry run only for the nodes.
-    ended.transfer.options.dry_run = typed.has(Switch::DryRun);
+    ended.transfer.options.dry_run = typed.has(Opt::DryRun);
     if crate::multicall::is_rsync() {
         printer.print_totals(context, &ended)?;
     }
@@ -134,7 +122,7 @@ fn listing(report: &DetailedReport, settings: &Settings) -> String {
     let line = |item: &ReportItem| {
         let letter = type_letter(item, remarks.get(&item.path).copied());
         let size = format!("{:>width$}", notation.size(item.size));
-        let link = if settings.has(Switch::Links) { items::link(item) } else { String::new() };
+        let link = if settings.has(Opt::Links) { items::link(item) } else { String::new() };
         format!("{}{}{link}\n", columns(item, letter, &size), items::escaped(&item.path))
     };
     report.items.iter().map(line).collect()
@@ -184,14 +172,10 @@ pub(crate) async fn check(context: &Context, arguments: &Check) -> Result<Code, 
     if found.is_dir() {
         operands.sources.iter_mut().filter(|path| !path.is_empty()).for_each(|path| path.push(b'/'));
     }
-    let compared =
-        [Switch::DryRun, Switch::Checksum, Switch::Itemize, Switch::Delete, Switch::Recursive, Switch::Links];
-    let settings = &arguments.rsync.0.clone().with(&compared).with(&[Switch::Devices, Switch::Specials]);
+    let compared = [Opt::DryRun, Opt::Checksum, Opt::Itemize, Opt::Delete, Opt::Recursive, Opt::Links];
+    let settings = &arguments.rsync.0.clone().with(&compared).with(&[Opt::Devices, Opt::Specials]);
     let (peer, resolved) = (configured_peer(context, operands.host.as_ref()).await?, settings.resolve()?);
-    let (route, request) =
-        RouteRequest { operands, peer, settings, resolved, options: TransferOptions::default() }
-            .open(context)
-            .await?;
+    let (route, request) = RouteRequest { operands, peer, settings, resolved }.open(context).await?;
     let mut ended = many_sources::run(
         &route,
         &request,
@@ -247,6 +231,14 @@ fn print(
 }
 
 const TOO_LONG: &str = "the result exceeds 256 MiB, or the state directory is full; name a subdirectory";
-const LISTING: [Switch; 5] = [Switch::DryRun, Switch::Dirs, Switch::Links, Switch::Devices, Switch::Specials];
-const WRITING: [SyncFlag; 4] =
-    [SyncFlag::Backup, SyncFlag::DeleteExcluded, SyncFlag::DeleteMissing, SyncFlag::RemoveSourceFiles];
+const LISTING: [Opt; 5] = [Opt::DryRun, Opt::Dirs, Opt::Links, Opt::Devices, Opt::Specials];
+const WRITING: &[Opt] = &[
+    Opt::Delete,
+    Opt::HardLinks,
+    Opt::CompareDest,
+    Opt::CopyDest,
+    Opt::Backup,
+    Opt::DeleteExcluded,
+    Opt::DeleteMissing,
+    Opt::RemoveSourceFiles,
+];

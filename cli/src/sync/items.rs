@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use dwcp_api::{ItemAction, ItemChange, ItemKind, PathText, RemarkKind, ReportItem, ReportRemark};
 
 use crate::output::plain;
-use crate::rsync_options::{Field, Settings, Switch};
+use crate::rsync_options::{Opt, Settings};
 
 /// Which end of a transfer is remote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,15 +117,14 @@ impl Backups {
     pub(super) fn of(settings: &Settings) -> Option<Self> {
         let given = |field| settings.value(field).map(|value| plain(&value.to_string_lossy()));
         let directory =
-            given(Field::BackupDir).map(|directory| format!("{}/", directory.trim_end_matches('/')));
-        let has_basis = [Field::LinkDest, Field::CopyDest, Field::CompareDest]
-            .into_iter()
-            .any(|field| given(field).is_some());
-        if directory.is_none() && !settings.has(Switch::Backup) || settings.has(Switch::DryRun) || has_basis {
+            given(Opt::BackupDir).map(|directory| format!("{}/", directory.trim_end_matches('/')));
+        let has_basis =
+            [Opt::LinkDest, Opt::CopyDest, Opt::CompareDest].into_iter().any(|field| given(field).is_some());
+        if directory.is_none() && !settings.has(Opt::Backup) || settings.has(Opt::DryRun) || has_basis {
             return None;
         }
         let suffix =
-            given(Field::Suffix).unwrap_or_else(|| if directory.is_some() { "" } else { "~" }.to_owned());
+            given(Opt::Suffix).unwrap_or_else(|| if directory.is_some() { "" } else { "~" }.to_owned());
         Some(Self { directory: directory.unwrap_or_default(), suffix })
     }
 

@@ -4,10 +4,10 @@ use dwcp_api::{SafeguardedRequest, SyncExtraFlag, SyncFlag, Transfer, TransferSt
 
 use super::failures::Failure;
 use crate::multicall;
-use crate::rsync_options::{Settings, Switch};
+use crate::rsync_options::{Opt, Settings};
 
 pub(super) fn is_requested(settings: &Settings) -> bool {
-    let switches = [Switch::RemoveSourceFiles, Switch::Delete, Switch::DeleteBefore];
+    let switches = [Opt::RemoveSourceFiles, Opt::Delete, Opt::DeleteBefore];
     multicall::is_rsync() && switches.into_iter().all(|switch| settings.has(switch))
 }
 

@@ -33,16 +33,14 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::FileTypeExt as _;
 
-use dwcp_api::{
-    Direction, ItemAction, SOURCES_MAX, SafeguardedRequest, SyncExtraFlag, SyncFlag, TransferOptions,
-};
+use dwcp_api::{Direction, ItemAction, SOURCES_MAX, SafeguardedRequest, SyncFlag};
 use tokio::time::Instant;
 
 use crate::arguments::Sync;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
-use crate::rsync_options::{Field, Settings, Switch, bandwidth_limit, deletion_pass};
+use crate::rsync_options::{Opt, Settings, bandwidth_limit, deletion_pass};
 use crate::{deletion_limit, signals};
 use failures::Failure;
 pub(crate) use failures::marked;
@@ -74,7 +72,7 @@ async fn run_command(context: &Context, arguments: &Sync) -> Result<Code, CliErr
     let mut context = context.clone();
     context.verbose = false;
     let (context, settings) = (&context, &arguments.rsync.0);
-    if arguments.places.len() == 1 || settings.has(Switch::ListOnly) {
+    if arguments.places.len() == 1 || settings.has(Opt::ListOnly) {
         if arguments.watch || arguments.detach {
             return Err(CliError::usage("--watch and --detach need both SRC and DEST, and do not list"));
         }
@@ -94,10 +92,7 @@ async fn run_command(context: &Context, arguments: &Sync) -> Result<Code, CliErr
     let settings = &settings;
     let mut resolved = settings.resolve()?;
     resolved.sync.flags.extend(printer.needs_items().then_some(SyncFlag::Itemize));
-    resolved
-        .sync
-        .extra_flags
-        .extend(printer.needs_unchanged_items().then_some(SyncExtraFlag::ItemizeUnchanged));
+    resolved.set(Opt::ItemizeUnchanged, printer.needs_unchanged_items());
     if mirrored_move::is_requested(settings) && !arguments.watch {
         resolved.sync.flags.remove(&SyncFlag::RemoveSourceFiles);
     }
@@ -112,20 +107,16 @@ async fn run_command(context: &Context, arguments: &Sync) -> Result<Code, CliErr
     let destination = operands.destination.clone();
     let local_destination = operands.host.is_none().then(|| OsString::from_vec(operands.destination.clone()));
     let peer = configured_peer(context, operands.host.as_ref()).await?;
-    if arguments.detach && (peer.is_none() || settings.has(Switch::DeleteBefore)) {
+    if arguments.detach && (peer.is_none() || settings.has(Opt::DeleteBefore)) {
         return Err(CliError::usage(
             "--detach needs a configured peer, and cannot be combined with --delete-before",
         )
         .with_hint("`dwcp peers` lists the peers; temporary nodes end with the command"));
     }
-    let options = TransferOptions {
-        streams: arguments.streams.unwrap_or(0),
-        priority: arguments.priority,
-        bandwidth_limit: bandwidth_limit(&arguments.bwlimit),
-        ..TransferOptions::default()
-    };
-    let (route, mut request) =
-        RouteRequest { operands, peer, settings, resolved, options }.open(context).await?;
+    resolved.options.streams = arguments.streams.unwrap_or(0);
+    resolved.options.priority = arguments.priority;
+    resolved.options.bandwidth_limit = bandwidth_limit(&arguments.bwlimit);
+    let (route, mut request) = RouteRequest { operands, peer, settings, resolved }.open(context).await?;
     if reads_device(&request) {
         // The time of a device does not show whether its content has changed.
         request.options.skip_unchanged = false;
@@ -135,7 +126,7 @@ async fn run_command(context: &Context, arguments: &Sync) -> Result<Code, CliErr
     }
     let result = if arguments.watch {
         request.rescan_interval_seconds = arguments.rescan_interval;
-        let log_file = settings.value(Field::LogFile).map(OsString::from);
+        let log_file = settings.value(Opt::LogFile).map(OsString::from);
         match watch::check(&request, &[("the destination", local_destination), ("--log-file", log_file)]) {
             Err(failure) => Err(failure),
             Ok(()) if arguments.detach => watch::store(route.context(), &request).await,
@@ -185,7 +176,7 @@ async fn run_once(
         // A dry run is printed at its end, in order, because it is often compared with another one.
         printer: Some(printer).filter(|_| printer.needs_items() && !request.options.dry_run),
         shows_progress: printer.shows_progress(),
-        keeps_partial: settings.has(Switch::Partial),
+        keeps_partial: settings.has(Opt::Partial),
         stop_at,
     };
     let mut deleted = Vec::new();

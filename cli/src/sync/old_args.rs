@@ -2,15 +2,15 @@
 //! sees a path here, so only the splitting and the quotes are imitated.
 use super::places::Operands;
 use crate::exit::CliError;
-use crate::rsync_options::{Settings, Switch};
+use crate::rsync_options::{Opt, Settings};
 
 /// Applies the option, or `RSYNC_OLD_ARGS`, to the remote operands.
 pub(super) fn apply(settings: &Settings, operands: &mut Operands) -> Result<(), CliError> {
     // Release 0.2.0 ignored the variable, so it applies only under the name `rsync`.
     let is_inherited = crate::multicall::is_rsync()
-        && !settings.has(Switch::SecludedArgs)
+        && !settings.has(Opt::SecludedArgs)
         && std::env::var_os("RSYNC_OLD_ARGS").is_some_and(|value| !value.is_empty() && value != "0");
-    if operands.host.is_none() || !(settings.has(Switch::OldArgs) || is_inherited) {
+    if operands.host.is_none() || !(settings.has(Opt::OldArgs) || is_inherited) {
         return Ok(());
     }
     if operands.is_pull {

@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::multicall;
 use crate::output::{self, plain};
-use crate::rsync_options::{Field, Settings, Switch};
+use crate::rsync_options::{Opt, Settings};
 
 /// What the user asked to see.
 pub(crate) struct Printer {
@@ -46,30 +46,29 @@ impl Printer {
     pub(crate) fn new(settings: &Settings, verbosity: u8, flow: Flow) -> Result<Self, CliError> {
         let info = Info::new(settings, verbosity)?;
         let given = |field| settings.value(field).map(|format| format.to_string_lossy());
-        let implied = match settings.has(Switch::Itemize) {
+        let implied = match settings.has(Opt::Itemize) {
             true => Some(ITEMIZED),
             false => (info.name > 0).then_some("%n%L"),
         };
-        let format = given(Field::OutFormat).or(implied.map(Into::into));
-        let log_format =
-            Format::parse("log-file-format", &given(Field::LogFormat).unwrap_or(ITEMIZED.into()))?;
+        let format = given(Opt::OutFormat).or(implied.map(Into::into));
+        let log_format = Format::parse("log-file-format", &given(Opt::LogFormat).unwrap_or(ITEMIZED.into()))?;
         // A far end of version 0.2.0 cannot list unchanged entries, and `dwcp sync -vv` must keep working with it.
         let requested = if multicall::is_rsync() { info } else { Info::new(settings, 0)? };
         let notation = Notation::of(settings);
-        let has_meter = multicall::is_rsync() && info.progress > 0 && !settings.has(Switch::DryRun);
+        let has_meter = multicall::is_rsync() && info.progress > 0 && !settings.has(Opt::DryRun);
         let scope = if info.progress > 1 { Scope::Transfer } else { Scope::File };
         let printer = Self {
             info,
             format: format.map(|format| Format::parse("out-format", &format)).transpose()?,
-            lists_unchanged: settings.count(Switch::Itemize) > 1 || requested.name > 1,
+            lists_unchanged: settings.count(Opt::Itemize) > 1 || requested.name > 1,
             lists_skipped: requested.skip > 0,
-            has_link_dest: settings.value(Field::LinkDest).is_some(),
+            has_link_dest: settings.has(Opt::LinkDest),
             notation,
             console: Console::new(settings)?,
             meter: has_meter.then(|| RefCell::new(Meter::new(scope, notation))),
             backups: Backups::of(settings).filter(|_| info.backup > 0),
             flow,
-            log: settings.value(Field::LogFile).map(|path| (LogFile::open(path), log_format)),
+            log: settings.value(Opt::LogFile).map(|path| (LogFile::open(path), log_format)),
             destination: None,
             printed: RefCell::default(),
         };

@@ -14,7 +14,7 @@ use super::route::configured_peer;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::plain;
-use crate::rsync_options::{Field, Settings};
+use crate::rsync_options::{Opt, Settings};
 use crate::temporary::RemoteShell;
 
 /// Returns the list if it is remote. `host` is that of the operands.
@@ -25,7 +25,7 @@ pub(super) async fn read(
 ) -> Result<Option<Vec<u8>>, CliError> {
     // Release 0.2.0 read any name as a local file, so an existing file with a colon in its name stays local.
     let value =
-        settings.value(Field::FilesFrom).filter(|value| !value.is_empty() && !Path::new(value).exists());
+        settings.value(Opt::FilesFrom).filter(|value| !value.is_empty() && !Path::new(value).exists());
     let Some(Place { host: Some(named), path }) = value.map(Place::parse).transpose()? else {
         return Ok(None);
     };

@@ -6,9 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dwcp_api::client::{Client, ClientError};
-use dwcp_api::{
-    DetailedReport, Direction, PathText, SafeguardedRequest, TransferId, TransferOptions, TransferRequest,
-};
+use dwcp_api::{DetailedReport, Direction, PathText, SafeguardedRequest, TransferId};
 use tokio::sync::mpsc;
 
 use super::copy_as::Account;
@@ -19,7 +17,7 @@ use crate::context::Context;
 use crate::exit::CliError;
 use crate::progress::{self, Report};
 use crate::remote_path::local;
-use crate::rsync_options::{Field, Resolved, Settings, Switch};
+use crate::rsync_options::{Opt, Resolved, Settings};
 use crate::temporary::{Access, Pair, has_wildcard, protecting_rules};
 use crate::view::DataplaneView;
 
@@ -115,8 +113,6 @@ pub(super) struct RouteRequest<'a> {
     pub(super) peer: Option<String>,
     pub(super) settings: &'a Settings,
     pub(super) resolved: Resolved,
-    /// The lanes, the priority and the bandwidth limit.
-    pub(super) options: TransferOptions,
 }
 
 /// Running temporary nodes, and the paths as the near node needs them.
@@ -130,7 +126,7 @@ impl RouteRequest<'_> {
     /// Starts temporary nodes if they are needed, and returns the request as the near node needs it.
     pub(super) async fn open(mut self, context: &Context) -> Result<(Route, SafeguardedRequest), CliError> {
         let Some(peer) = self.peer.take() else { return self.open_temporary(context).await };
-        if self.settings.value(Field::CopyAs).is_some() {
+        if self.settings.has(Opt::CopyAs) {
             return Err(CliError::usage("--copy-as cannot change the user of the service")
                 .with_hint(format!("write USER@{peer} to use ssh")));
         }
@@ -156,7 +152,8 @@ impl RouteRequest<'_> {
             ),
             false => (absolute_all(&sources)?, remote(&self.operands.destination)?),
         };
-        let request = self.request(peer, sources, destination)?;
+        let direction = self.direction();
+        let request = self.resolved.request(direction, peer, sources, destination)?;
         let (paths, safeguards) = request.clone().into_parts();
         DataplaneView::open(context).check(&paths, safeguards.backup_dir.as_ref().map(PathText::as_path))?;
         Ok((Route::Configured(context.clone()), request))
@@ -175,11 +172,11 @@ impl RouteRequest<'_> {
         if self.operands.host.is_none() {
             self.resolved.super_user = self.resolved.super_user.for_local_copy();
         }
+        let direction = self.direction();
         if pair.has_feature(dwcp_abi::wire::hello::FEATURE_SYNC_3) {
-            let direction = self.direction();
             self.settings.add_newer_defaults(&mut self.resolved, direction);
         }
-        let request = self.request(pair.peer().to_owned(), sources, destination)?;
+        let request = self.resolved.request(direction, pair.peer().to_owned(), sources, destination)?;
         Ok((Route::Temporary(pair), request))
     }
 
@@ -258,9 +255,9 @@ impl RouteRequest<'_> {
 
     async fn start_pair(&self, context: &Context, access: Access) -> Result<Pair, CliError> {
         let access = Access {
-            removes_sources: self.settings.has(Switch::RemoveSourceFiles),
-            has_lane_count: self.options.streams != 0,
-            always_compresses: self.settings.has(Switch::Compress),
+            removes_sources: self.settings.has(Opt::RemoveSourceFiles),
+            has_lane_count: self.resolved.options.streams != 0,
+            always_compresses: self.settings.has(Opt::Compress),
             ..access
         };
         let account = Account::of(self.settings)?;
@@ -275,22 +272,6 @@ impl RouteRequest<'_> {
 
     fn direction(&self) -> Direction {
         if self.operands.is_pull { Direction::Fetch } else { Direction::Send }
-    }
-
-    fn request(
-        self,
-        peer: String,
-        sources: Vec<PathText>,
-        destination: PathText,
-    ) -> Result<SafeguardedRequest, CliError> {
-        let direction = self.direction();
-        self.resolved.complete(TransferRequest {
-            direction,
-            peer,
-            sources,
-            destination,
-            options: self.options,
-        })
     }
 }
 

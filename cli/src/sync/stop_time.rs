@@ -6,18 +6,18 @@ use tokio::time::Instant;
 
 use crate::exit::CliError;
 use crate::output::plain;
-use crate::rsync_options::{Field, Settings};
+use crate::rsync_options::{Opt, Settings};
 
 /// The earlier of the two times, if one is given.
 pub(super) fn of(settings: &Settings) -> Result<Option<Instant>, CliError> {
     let text = |field| settings.value(field).map(|value| plain(&value.to_string_lossy()));
-    let after = text(Field::StopAfter).map(|text| {
+    let after = text(Opt::StopAfter).map(|text| {
         let minutes = text.trim().parse::<u32>().ok().filter(|minutes| *minutes > 0);
         minutes.map(|minutes| Duration::from_mins(minutes.into())).ok_or_else(|| {
             CliError::usage(format!("--stop-after: '{text}' is not a positive number of minutes"))
         })
     });
-    let at = text(Field::StopAt).map(|text| {
+    let at = text(Opt::StopAt).map(|text| {
         let at = crate::deadline::parse(&text)
             .map_err(|why| CliError::usage(format!("--stop-at: '{text}': {why}")))?;
         Ok(Duration::from_millis(at.unix_ms().saturating_sub(Timestamp::from(SystemTime::now()).unix_ms())))

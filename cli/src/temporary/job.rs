@@ -4,42 +4,22 @@ use std::time::Duration;
 
 use dwcp_abi::ipc::{Command, Event, ForgetJob, JobFinished, JobProgress, Outcome, ShareJob};
 use dwcp_abi::wire::{JobShare, ROOT_CHANGED};
-use dwcp_api::{Counts, PathText, SafeguardedRequest, Safeguards, Transfer, TransferRequest, TransferState};
+use dwcp_api::{Counts, PathText, SafeguardedRequest, Transfer, TransferState};
 use dwcp_job::check::{Invalid, check_request, check_size};
 use dwcp_job::document::{Status, strip_separators};
 use dwcp_job::outcome::{error_text, final_state, running_state};
 use dwcp_job::progress::accumulate;
 use dwcp_job::share::share_at;
-use dwcp_job::{Parameters, RateMeter, SyncRecord, encode};
+use dwcp_job::{JobRequest, RateMeter, encode};
 
 use crate::exit::CliError;
 
-/// A validated request.
-pub(super) struct Request {
-    transfer: TransferRequest,
-    safeguards: Safeguards,
-    pub(super) sync: SyncRecord,
-}
-
-impl Request {
-    /// Also returns the lists that must be stored for the job, if there are any.
-    pub(super) fn new(request: &SafeguardedRequest) -> Result<(Self, Option<Vec<u8>>), CliError> {
-        let invalid =
-            |(Invalid::Malformed(message) | Invalid::Unprocessable(message))| CliError::usage(message);
-        request.check_sync().map_err(CliError::usage)?;
-        let (sync, lists) = SyncRecord::encode(&request.sync).map_err(CliError::usage)?;
-        let (transfer, safeguards) = request.clone().into_parts();
-        check_request(&transfer, &safeguards).map_err(invalid)?;
-        let request = Self { transfer, safeguards, sync };
-        check_size(&request.parameters()).map_err(invalid)?;
-        Ok((request, lists))
-    }
-
-    fn parameters(&self) -> Parameters<'_> {
-        let Self { transfer, safeguards, sync } = self;
-        let TransferRequest { direction, peer, sources, destination, options } = transfer;
-        Parameters { direction: *direction, peer, sources, destination, options, safeguards, sync }
-    }
+/// Validates a request. Also returns the lists that must be stored for the job, if there are any.
+pub(super) fn checked(request: &SafeguardedRequest) -> Result<(JobRequest, Option<Vec<u8>>), CliError> {
+    let invalid = |(Invalid::Malformed(message) | Invalid::Unprocessable(message))| CliError::usage(message);
+    let (job, lists) = check_request(request).map_err(invalid)?;
+    check_size(&job).map_err(invalid)?;
+    Ok((job, lists))
 }
 
 /// The time on the monotonic clock and on the wall clock.
@@ -51,7 +31,7 @@ pub(super) struct Now {
 
 pub(super) struct Job {
     id: u64,
-    request: Request,
+    request: JobRequest,
     created: Now,
     state: TransferState,
     attempt: u32,
@@ -79,7 +59,7 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) fn new(id: u64, request: Request, now: Now) -> Self {
+    pub(super) fn new(id: u64, request: JobRequest, now: Now) -> Self {
         Self {
             id,
             request,
@@ -132,14 +112,14 @@ impl Job {
         }
         if self.due.take_if(|due| *due <= now.uptime).is_some() {
             self.begin_attempt();
-            commands.push(encode::start(&self.request.parameters(), self.id, self.attempt));
+            commands.push(encode::start(&self.request, self.id, self.attempt));
         }
         // The limit may depend on the time of day.
-        let share = share_at(&self.request.transfer.options, now.unix_ms / 1000);
+        let share = share_at(&self.request.options, now.unix_ms / 1000);
         if self.is_in_attempt() && std::mem::replace(&mut self.share, share) != share {
             commands.push(encode::encode(&Command::Share(ShareJob { job: self.id, share })));
         }
-        // `Request::new` has checked the size of the only command that can be too long.
+        // `checked` has validated the size of the only command that can be too long.
         commands.into_iter().flatten().collect()
     }
 
@@ -165,7 +145,7 @@ impl Job {
             current_file: self.current_file.as_ref(),
             rate_bytes_per_s: self.rate.per_second().unwrap_or(0.0) as u64,
         };
-        Some(status.document(&self.request.parameters(), now_ms))
+        Some(status.document(&self.request, now_ms))
     }
 
     fn is_in_attempt(&self) -> bool {
@@ -239,7 +219,8 @@ const RATE_WINDOW: Duration = Duration::from_secs(4);
 mod tests {
     use dwcp_abi::codec::Encoded as _;
     use dwcp_abi::ipc;
-    use dwcp_api::{Direction, TransferOptions};
+    use dwcp_api::Direction;
+    use dwcp_job::JobOptions;
 
     use super::*;
 
@@ -249,16 +230,16 @@ mod tests {
 
     fn job(bandwidth_limit: &str) -> Job {
         let path = || PathText::new("/data").unwrap();
-        let options =
-            TransferOptions { bandwidth_limit: bandwidth_limit.to_owned(), ..TransferOptions::default() };
-        let request = TransferRequest {
+        let options = JobOptions { bandwidth_limit: bandwidth_limit.to_owned(), ..JobOptions::default() };
+        let request = JobRequest {
+            deadline: None,
             direction: Direction::Send,
             peer: "far".to_owned(),
             sources: vec![path()],
             destination: path(),
             options,
         };
-        Job::new(1, Request::new(&request.with_safeguards(Safeguards::default())).unwrap().0, at(0))
+        Job::new(1, request, at(0))
     }
 
     fn commands(job: &mut Job, now: Now) -> Vec<String> {

@@ -12,14 +12,14 @@ use dwcp_temporary::{Node, Rings};
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
-use super::job::{Job, Now, Request};
+use super::job::{Job, Now};
 use crate::exit::CliError;
 use crate::progress::Report;
 
 /// A transfer that the command has started.
 pub(super) struct Submission {
     pub(super) id: u64,
-    pub(super) request: Request,
+    pub(super) request: dwcp_job::JobRequest,
     /// The channel must have room for at least two reports.
     pub(super) reports: mpsc::Sender<Report>,
 }

@@ -36,7 +36,6 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::progress::Report;
 use crate::signals::Interrupts;
-use job::Request;
 use jobs::Submission;
 use session::{Channels, SessionSetup, Started};
 pub(crate) use ssh::{Login, RemoteShell};
@@ -120,10 +119,10 @@ impl Pair {
         &self,
         request: &SafeguardedRequest,
     ) -> Result<(TransferId, mpsc::Receiver<Report>), CliError> {
-        let (request, lists) = Request::new(request)?;
+        let (request, lists) = job::checked(request)?;
         let attachments = Attachments::of(&self.started.state);
         attachments.release();
-        if let Some((digest, lists)) = request.sync.attached_digest().zip(lists) {
+        if let Some((digest, lists)) = request.options.sync.attached_digest().zip(lists) {
             attachments.store_lists(&digest, &lists).map_err(|error| {
                 CliError::general(format!("cannot store the lists of patterns and paths: {error}"))
             })?;

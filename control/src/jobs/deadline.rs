@@ -9,14 +9,6 @@ use super::persist::AfterCommit;
 use super::{JobRecord, JobRequest, Jobs, WireBytes};
 use crate::util::Now;
 
-/// A requested deadline.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Deadline {
-    pub(crate) at_ms: u64,
-    /// The requester's estimate of the size, which applies until the scan is complete.
-    pub(crate) expected_bytes: Option<u64>,
-}
-
 /// The scheduler's verdict on an unfinished job's deadline. It is not stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Outlook {

@@ -39,19 +39,17 @@ use tokio::sync::{oneshot, watch};
 
 use active_job::{ActiveJob, Phase};
 pub(crate) use breakers::{BreakerStats, CircuitBreakers};
-pub(crate) use deadline::{Deadline, Outgoing, Outlook};
-pub(crate) use dwcp_job::encode::{
-    join_filters, join_paths, join_safeguards, transfer_options, tree_options,
-};
+pub(crate) use deadline::{Outgoing, Outlook};
+pub(crate) use dwcp_job::encode::{join_filters, join_paths, join_safeguards};
 pub(crate) use dwcp_job::progress::api_counts;
-pub(crate) use dwcp_job::{RateMeter, SyncRecord};
+pub(crate) use dwcp_job::{Deadline, JobOptions, JobRequest, RateMeter, SyncRecord};
 pub(crate) use eta::{Completion, RunningJob};
 pub(crate) use lease::{Fetching, LEASE, RENEWAL, leased_rate, wire_bytes};
 pub(crate) use operations::CommandResult;
 pub(crate) use persist::{AfterCommit, Effect};
 pub(crate) use priority::priority_class;
 pub(crate) use reconcile::AttachedDataplane;
-pub(crate) use record::{JobRecord, JobRequest, LiveStats};
+pub(crate) use record::{JobRecord, LiveStats};
 pub(crate) use retry::FinishedCounts;
 pub(crate) use wire_bytes::{SampledSource, WireBytes};
 

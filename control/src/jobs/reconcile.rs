@@ -370,7 +370,7 @@ impl Jobs {
         let Some(job) = self.active.get(&id).filter(|job| job.record.instance == home.instance) else {
             return;
         };
-        match encode::start(&job.record.request.parameters(), id, job.record.attempt) {
+        match encode::start(&job.record.request, id, job.record.attempt) {
             Ok(bytes) => {
                 self.push(self.home_of(id), bytes);
                 self.begin_share(id);

@@ -1,13 +1,11 @@
 //! The job record, as held in memory and in the store. Shared by the job table, the store and the HTTP API.
 use std::sync::Arc;
 
-use dwcp_api::{
-    Counts, Direction, PathText, SafeguardedRequest, Safeguards, Transfer, TransferOptions, TransferState,
-};
+use dwcp_api::{Counts, Transfer, TransferState};
+use dwcp_job::JobRequest;
 use dwcp_job::document::Status;
-use dwcp_job::{Parameters, SyncRecord};
 
-use super::deadline::{Deadline, Outlook};
+use super::deadline::Outlook;
 use super::eta::DatedEta;
 
 /// One job.
@@ -43,58 +41,12 @@ pub(crate) struct JobRecord {
     pub(crate) outlook: Option<Outlook>,
 }
 
-/// The parameters of a job.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct JobRequest {
-    pub(crate) direction: Direction,
-    pub(crate) peer: String,
-    pub(crate) sources: Vec<PathText>,
-    pub(crate) destination: PathText,
-    pub(crate) options: TransferOptions,
-    pub(crate) safeguards: Safeguards,
-    pub(crate) sync: SyncRecord,
-    pub(crate) deadline: Option<Deadline>,
-}
-
 /// Statistics of a running job, which are not stored.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct LiveStats {
     pub(crate) current_file: Option<dwcp_api::PathText>,
     pub(crate) rate_bytes_per_s: u64,
     pub(crate) eta: Option<DatedEta>,
-}
-
-impl From<SafeguardedRequest> for JobRequest {
-    fn from(request: SafeguardedRequest) -> Self {
-        let SafeguardedRequest { direction, peer, sources, destination, options, safeguards, .. } = request;
-        Self {
-            direction,
-            peer,
-            sources,
-            destination,
-            options,
-            safeguards,
-            sync: SyncRecord::default(),
-            deadline: None,
-        }
-    }
-}
-
-impl JobRequest {
-    pub(crate) fn parameters(&self) -> Parameters<'_> {
-        let Self { direction, peer, sources, destination, options, safeguards, sync, .. } = self;
-        Parameters { direction: *direction, peer, sources, destination, options, safeguards, sync }
-    }
-
-    /// Whether one end is a stream, whose data can be read only once.
-    pub(crate) fn is_stream(&self) -> bool {
-        self.parameters().is_stream()
-    }
-
-    /// Whether the source is a local stream. The dataplane buffers its data until the receiver has it durably.
-    pub(crate) fn is_outgoing_stream(&self) -> bool {
-        self.direction == Direction::Send && self.is_stream()
-    }
 }
 
 impl JobRecord {
@@ -143,7 +95,7 @@ impl JobRecord {
         Transfer {
             deadline: self.deadline_status(now_ms),
             eta: live.eta.filter(|_| self.state == TransferState::Running).map(|eta| eta.at(now_ms)),
-            ..status.document(&self.request.parameters(), now_ms)
+            ..status.document(&self.request, now_ms)
         }
     }
 }

@@ -189,7 +189,7 @@ impl Jobs {
         let record = &mut job.record;
         record.state = state;
         record.error = error;
-        if !record.request.options.dry_run {
+        if !record.request.options.is_dry_run() {
             self.finished.count(state);
             let blames_request = record.blames_request();
             self.request_errors += u64::from(has_failed(state) && blames_request);

@@ -1,8 +1,10 @@
 //! A job's size on the wire, from a sample of its source and from the data that it has sent.
 use std::sync::Arc;
 
+use dwcp_abi::wire::TreeOptions;
 use dwcp_api::{Counts, Direction};
 use dwcp_hde::{SizeSample, WireRatio};
+use dwcp_job::JobOptions;
 
 use super::active_job::{ActiveJob, Phase};
 use super::{JobRequest, Jobs};
@@ -68,7 +70,7 @@ impl ActiveJob {
         let request = &self.record.request;
         let is_open = !matches!(self.phase, Phase::Creating | Phase::Ending);
         let has_files =
-            request.direction == Direction::Send && !request.is_stream() && !request.options.dry_run;
+            request.direction == Direction::Send && !request.is_stream() && !request.options.is_dry_run();
         // Without a deadline, a second walk is worthwhile only if it describes a job that is going to last.
         let ends_soon = self.eta.is_some_and(|eta| eta.original().high_seconds < LASTING_S);
         let is_lasting = self.ticks_running >= LASTING_TICKS && !ends_soon;
@@ -154,7 +156,8 @@ impl SampledSource {
 
 /// Whether a plain walk with the job's filters finds exactly the files that it sends.
 fn sends_all_it_walks(request: &JobRequest) -> bool {
-    request.sync.0.is_empty() && !request.options.skip_unchanged && !request.options.checksum
+    let JobOptions { sync, tree, .. } = &request.options;
+    sync.0.is_empty() && !tree.has(TreeOptions::SKIP_UNCHANGED) && !tree.has(TreeOptions::CHECKSUM)
 }
 
 /// The ratio of the data sent so far is trusted from this many bytes on.

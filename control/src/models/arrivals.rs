@@ -8,8 +8,9 @@ pub(crate) const ARRIVALS_MAX: u16 = 10_000;
 
 /// A CSV file with the time and size of each send, and no names or paths. `records` are newest first.
 pub(crate) fn arrivals_csv(records: &[JobRecord]) -> String {
-    let is_send =
-        |record: &&JobRecord| record.request.direction == Direction::Send && !record.request.options.dry_run;
+    let is_send = |record: &&JobRecord| {
+        record.request.direction == Direction::Send && !record.request.options.is_dry_run()
+    };
     let row = |record: &JobRecord| {
         format!("{},{}\n", Timestamp::from_unix_ms(record.created_ms), record.counts.bytes_total)
     };

@@ -14,7 +14,9 @@ impl Node {
         let mut needed = Vec::new();
         for (record, _) in self.lock().jobs.list() {
             needed.push(attachments.report(record.id));
-            needed.extend(record.request.sync.attached_digest().map(|digest| attachments.lists(&digest)));
+            needed.extend(
+                record.request.options.sync.attached_digest().map(|digest| attachments.lists(&digest)),
+            );
         }
         let lists = sync.attached_digest().zip(lists);
         let stored = tokio::task::spawn_blocking(move || {

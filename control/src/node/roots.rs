@@ -30,7 +30,8 @@ impl Roots {
             Direction::Send => (request.sources.clone(), Role::Source),
             Direction::Fetch => (vec![request.destination.clone()], Role::Destination),
         };
-        let (roots, deletes) = (self.clone(), request.options.delete);
+        let roots = self.clone();
+        let deletes = request.options.tree.has(dwcp_abi::wire::TreeOptions::DELETE);
         let (done, result) = oneshot::channel();
         // Use a separate thread. The runtime waits for its own threads when control stops, so a hung mount must not
         // block one of them.

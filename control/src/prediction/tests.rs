@@ -67,16 +67,14 @@ impl Node {
     }
 
     fn start(&mut self, direction: Direction, peer: &str, bytes: f64) -> u64 {
-        let request = JobRequest::from(
-            dwcp_api::TransferRequest {
-                direction,
-                peer: peer.to_owned(),
-                sources: vec![PathText::new("/a").unwrap()],
-                destination: PathText::new("/b").unwrap(),
-                options: dwcp_api::TransferOptions::default(),
-            }
-            .with_safeguards(dwcp_api::Safeguards::default()),
-        );
+        let request = JobRequest {
+            direction,
+            peer: peer.to_owned(),
+            sources: vec![PathText::new("/a").unwrap()],
+            destination: PathText::new("/b").unwrap(),
+            options: dwcp_job::JobOptions::default(),
+            deadline: None,
+        };
         let id = 10 * self.second + self.jobs.len() as u64;
         let counts = Counts { bytes_total: bytes as u64, ..Counts::default() };
         let request = Arc::new(request);

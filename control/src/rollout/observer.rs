@@ -319,7 +319,7 @@ impl Ended {
         let has_failed = matches!(job.state, TransferState::Failed | TransferState::Partial);
         let counts = if has_failed { !job.blames_request() } else { job.state == TransferState::Done };
         let goodput = job.finished_ms.filter(|_| !has_failed && job.counts.bytes_moved > 0);
-        (counts && !job.request.options.dry_run).then(|| Self {
+        (counts && !job.request.options.is_dry_run()).then(|| Self {
             id: job.id,
             started_ms: job.started_ms.unwrap_or(job.created_ms),
             finished_ms: job.finished_ms.unwrap_or(u64::MAX),

@@ -3,8 +3,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_api::DeadlineState::{AtRisk, Feasible, Infeasible, Unknown};
-use dwcp_api::{DeadlineState, Direction, PathText, Safeguards, TransferOptions, TransferState};
+use dwcp_api::{DeadlineState, Direction, PathText, TransferState};
 use dwcp_config::Config;
+use dwcp_job::JobOptions;
 use dwcp_learn::allocator::{Model, SHIPPED};
 use dwcp_learn::model::ModelFile;
 use dwcp_scheduler::replay;
@@ -24,9 +25,7 @@ pub(crate) fn job(id: u64, megabytes: f64, due_in_s: u64) -> Outgoing {
         peer: "paris".into(),
         sources: vec![PathText::new("/srv/a").unwrap()],
         destination: PathText::new("in/a").unwrap(),
-        options: TransferOptions::default(),
-        safeguards: Safeguards::default(),
-        sync: crate::jobs::SyncRecord::default(),
+        options: JobOptions::default(),
         deadline: Some(Deadline { at_ms: START_MS + 1000 * due_in_s, expected_bytes: None }),
     };
     Outgoing {

@@ -4,13 +4,12 @@ use std::sync::Arc;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::strings;
 use dwcp_abi::wire::{self, FilterAction, FilterRule, TreeOptions, filter_rules};
-use dwcp_api::{Counts, Direction, Filter, PathText, Priority, Safeguards, TransferOptions, TransferState};
+use dwcp_api::{Counts, Direction, Filter, PathText, Priority, Safeguards, TransferState};
 
 use super::database::{Database, Fault, Row, Value};
 use super::{PageQuery, Recovered};
 use crate::jobs::{
-    Deadline, JobRecord, JobRequest, SyncRecord, join_filters, join_paths, join_safeguards, transfer_options,
-    tree_options,
+    Deadline, JobOptions, JobRecord, JobRequest, SyncRecord, join_filters, join_paths, join_safeguards,
 };
 
 /// Loads the unfinished jobs and the other state that control keeps in memory.
@@ -38,8 +37,7 @@ pub(super) fn prune(database: &mut dyn Database, before_ms: u64) -> Result<u64, 
 
 /// Writes a new job.
 pub(super) fn insert(database: &mut dyn Database, record: &JobRecord) -> Result<(), Fault> {
-    let JobRequest { direction, peer, sources, destination, options, safeguards, sync, deadline } =
-        &*record.request;
+    let JobRequest { direction, peer, sources, destination, options, deadline } = &*record.request;
     let values = [
         record.id.into(),
         direction.name().into(),
@@ -47,14 +45,14 @@ pub(super) fn insert(database: &mut dyn Database, record: &JobRecord) -> Result<
         join_paths(sources).into(),
         destination.as_bytes().to_vec().into(),
         options.streams.into(),
-        tree_options(options).bits().into(),
+        options.tree.bits().into(),
         join_filters(&options.filters).into(),
         record.created_ms.into(),
         record.key.as_ref().into(),
-        join_safeguards(safeguards).into(),
+        join_safeguards(&options.safeguards).into(),
         deadline.map(|deadline| deadline.at_ms).into(),
         deadline.and_then(|deadline| deadline.expected_bytes).into(),
-        sync.0.clone().into(),
+        options.sync.0.clone().into(),
     ];
     database.execute(INSERT, &values)?;
     update(database, record)
@@ -130,12 +128,16 @@ fn record(row: &Row) -> Result<JobRecord, Fault> {
     let priority = row.text("priority")?;
     let found = Priority::ALL.into_iter().find(|known| known.name() == priority);
     let priority = found.ok_or_else(|| Fault::Damaged(format!("priority {priority:?}")))?;
-    let bandwidth_limit = row.text("bandwidth_limit")?;
-    let options = transfer_options(
-        row.small("streams")?,
-        TreeOptions::from_bits(row.small("tree")?).map_err(|error| Fault::Damaged(error.to_string()))?,
-        split_filters(&row.bytes("filters")?)?,
-    );
+    let options = JobOptions {
+        streams: row.small("streams")?,
+        priority,
+        bandwidth_limit: row.text("bandwidth_limit")?,
+        tree: TreeOptions::from_bits(row.small("tree")?)
+            .map_err(|error| Fault::Damaged(error.to_string()))?,
+        filters: split_filters(&row.bytes("filters")?)?,
+        safeguards: safeguards(&row.bytes("safeguards")?)?,
+        sync: SyncRecord(row.bytes("sync")?),
+    };
     let expected_bytes = row.optional_integer("expected_bytes")?.map(i64::cast_unsigned);
     let deadline_ms = row.optional_integer("deadline_ms")?.map(i64::cast_unsigned);
     let request = JobRequest {
@@ -147,9 +149,7 @@ fn record(row: &Row) -> Result<JobRecord, Fault> {
         peer: row.text("peer")?,
         sources: split_paths(&row.bytes("sources")?)?,
         destination: path(&row.bytes("destination")?)?,
-        options: TransferOptions { priority, bandwidth_limit, ..options },
-        safeguards: safeguards(&row.bytes("safeguards")?)?,
-        sync: SyncRecord(row.bytes("sync")?),
+        options,
         deadline: deadline_ms.map(|at_ms| Deadline { at_ms, expected_bytes }),
     };
     let known = TransferState::ALL.into_iter().find(|known| known.name() == state);

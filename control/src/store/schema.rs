@@ -170,7 +170,8 @@ mod tests {
         let mut database = Sqlite::open(&file).unwrap();
         for id in [1, 2] {
             let record = jobs::one(&mut database, id).unwrap().unwrap();
-            assert_eq!((record.request.options.skip_unchanged, record.changes.len()), (id == 2, 0));
+            let skips = record.request.options.tree.has(dwcp_abi::wire::TreeOptions::SKIP_UNCHANGED);
+            assert_eq!((skips, record.changes.len()), (id == 2, 0));
         }
     }
 }

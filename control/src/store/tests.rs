@@ -2,7 +2,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use dwcp_api::{Counts, Direction, PathText, TransferOptions, TransferState};
+use dwcp_api::{Counts, Direction, PathText, TransferState};
+use dwcp_job::JobOptions;
 
 use super::database::{Database, Fault, atomically};
 use super::sqlite::Sqlite;
@@ -18,9 +19,7 @@ fn job(id: u64, finished_ms: Option<u64>) -> JobRecord {
         peer: "paris".into(),
         sources: vec![PathText::new(b"/srv/a").unwrap()],
         destination: PathText::new(b"in").unwrap(),
-        options: TransferOptions::default(),
-        safeguards: dwcp_api::Safeguards::default(),
-        sync: crate::jobs::SyncRecord::default(),
+        options: JobOptions::default(),
         deadline: None,
     };
     let mut record = JobRecord::new(id, Arc::new(request), 1);

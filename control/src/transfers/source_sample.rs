@@ -11,7 +11,7 @@ use dwcp_hde::SizeSample;
 use dwcp_sys::roots::PathClient;
 use tokio::sync::oneshot;
 
-use crate::jobs::{JobRequest, SampledSource, join_filters, join_paths, tree_options};
+use crate::jobs::{JobRequest, SampledSource, join_filters, join_paths};
 
 /// Returns `None` if a source cannot be read, the walk takes too long, or no dataplane answers.
 pub(crate) async fn sample(runtime: &Path, config: &Config, request: &JobRequest) -> Option<SampledSource> {
@@ -26,7 +26,7 @@ pub(crate) async fn sample(runtime: &Path, config: &Config, request: &JobRequest
             walk_ms_max: walk_time.as_millis() as u32,
             compresses,
             uses_zstd,
-            options: tree_options(&request.options),
+            options: request.options.tree,
             filters: &join_filters(&request.options.filters),
             paths: &join_paths(&request.sources),
         })?;

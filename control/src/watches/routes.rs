@@ -40,7 +40,7 @@ pub(crate) async fn create(
     request.check_watch().map_err(ApiError::unprocessable)?;
     // No client reads the reports.
     request.sync.flags.retain(|flag| !matches!(flag, SyncFlag::Report | SyncFlag::Itemize));
-    request.peer = check_send(&handle.transfers, &request)?;
+    request.peer = check_send(&handle.transfers, &request)?.peer;
     let pins = pin(&handle, &request).await?;
     let mut table = table(&handle).await?;
     if let Some(existing) =

@@ -328,7 +328,7 @@ macro_rules! codes {
         }
 
         impl $name {
-            /// All values, in numeric order.
+            /// All values, in the order of their declaration.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
         }
 

@@ -1,9 +1,8 @@
 //! Declares enums that give the codes of `dwcp-abi` their names in JSON.
 
-/// Declares each enum with the variants of its counterpart. With `=`, it has all of them and converts in both
-/// directions. With `=>`, it has some of them and converts only to its counterpart.
+/// Declares each enum with the variants of its counterpart, and the conversions in both directions.
 macro_rules! mirrored {
-    ($($(#[$meta:meta])* pub enum $name:ident => $wire:ty { $($(#[$variant_meta:meta])* $variant:ident,)* })*) => {$(
+    ($($(#[$meta:meta])* pub enum $name:ident = $wire:ty { $($(#[$variant_meta:meta])* $variant:ident,)* })*) => {$(
         $(#[$meta])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
         #[serde(rename_all = "snake_case")]
@@ -18,9 +17,6 @@ macro_rules! mirrored {
                 }
             }
         }
-    )*};
-    ($($(#[$meta:meta])* pub enum $name:ident = $wire:ty { $($(#[$variant_meta:meta])* $variant:ident,)* })*) => {$(
-        mirrored! { $(#[$meta])* pub enum $name => $wire { $($(#[$variant_meta])* $variant,)* } }
 
         impl From<$wire> for $name {
             fn from(value: $wire) -> Self {

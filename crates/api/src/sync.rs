@@ -2,6 +2,7 @@
 use std::collections::BTreeSet;
 use std::ops::Not;
 
+use dwcp_abi::options::Opt;
 use dwcp_abi::wire::{
     self, COMPONENT_BYTES_MAX, LINK_DEST_MAX, Modifier, OWNER_NAME_BYTES_MAX, PatternText, RuleKind,
     RuleText, mode_changes, owner_mappings,
@@ -116,120 +117,37 @@ mirrored! {
     }
 }
 
-mirrored! {
-    /// An option without a value. Most have the name and meaning of an rsync option.
-    pub enum SyncFlag => wire::SyncFlag {
-        /// Skipped entries are not failures, and an existing destination gets the source directory's metadata.
-        Rsync,
-        /// Do not descend into directories.
-        NoRecursive,
-        /// With `no_recursive`: send directories without their contents.
-        Dirs,
-        /// Skip symbolic links.
-        NoLinks,
-        /// Do not preserve modes.
-        NoPerms,
-        /// Do not preserve modification times.
-        NoTimes,
-        /// Do not preserve the times of directories.
-        OmitDirTimes,
-        /// Do not preserve the times of symbolic links.
-        OmitLinkTimes,
-        /// With `no_perms`: preserve whether a file is executable.
-        Executability,
-        /// Skip files that are newer at the receiver.
-        Update,
-        /// With `options.skip_unchanged`: compare only sizes.
-        SizeOnly,
-        /// Do not update existing entries, except directories.
-        IgnoreExisting,
-        /// Do not create entries.
-        Existing,
-        /// Send what symbolic links refer to.
-        CopyLinks,
-        /// Send what symbolic links to directories refer to.
-        CopyDirlinks,
-        /// Follow the receiver's symbolic links to directories.
-        KeepDirlinks,
-        /// Do not send directories that contain only directories.
-        PruneEmptyDirs,
-        /// Turn pages of zeros into holes.
-        Sparse,
-        /// Do not use deltas.
-        WholeFile,
-        /// With `options.delete`: also delete excluded entries.
-        DeleteExcluded,
-        /// Skip those `paths` that the source does not have.
-        IgnoreMissing,
-        /// With `options.delete`: delete those `paths` that the source does not have.
-        DeleteMissing,
-        /// Keep replaced and deleted entries under their name plus `suffix`.
-        Backup,
-        /// Remove files and links at the sender once everything has arrived.
-        RemoveSourceFiles,
-        /// Write into existing files and block devices. An interrupted transfer leaves them partly written.
-        Inplace,
-        /// Fail if the destination's parent is missing.
-        NoMkpath,
-        /// Keep a report, for `GET /api/v1/dwcp/transfers/{id}/report`.
-        Report,
-        /// With `report`: report each change.
-        Itemize,
-        /// With `report` and `options.dry_run`: report the source's entries.
-        List,
-        /// With `list`, in a fetch: report the peer's exports.
-        ListExports,
-        /// One of `paths` counts as missing if a symbolic link is on the way to it.
-        NoImpliedLinks,
-    }
+/// Declares the JSON types of the flags in the table of options. Flags sort by their wire bits.
+macro_rules! declare_flags {
+    ($($(#[$meta:meta])* $list:ident { $($name:ident = $bit:literal, $help:literal;)* })*) => {$(
+        $(#[$meta])*
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+        #[serde(rename_all = "snake_case")]
+        pub enum $list {
+            $(#[doc = $help] $name = $bit,)*
+        }
 
-    /// An option without a value that release 0.2.0 does not have. Most have the name and meaning of an rsync option.
-    #[non_exhaustive]
-    pub enum SyncExtraFlag => wire::SyncFlag {
-        /// Ignore symbolic links that may lead out of the transferred tree.
-        SafeLinks,
-        /// Send what symbolic links refer to if they may lead out of the transferred tree.
-        CopyUnsafeLinks,
-        /// With `options.delete`: delete even if entries have failed.
-        IgnoreErrors,
-        /// Replace non-empty directories even without `options.delete`.
-        Force,
-        /// Give files their names only after all of them have arrived.
-        DelayUpdates,
-        /// Skip files that are not shorter at the receiver.
-        Append,
-        /// Leave out the files that a directory of `link_dest` has unchanged, instead of linking them.
-        CompareDest,
-        /// Copy the files that a directory of `link_dest` has unchanged, instead of linking them.
-        CopyDest,
-        /// The directories on the way to `paths` keep their type and metadata, or get the default mode.
-        NoImpliedDirs,
-        /// In a fetch, per-directory rules may include what a later rule excludes.
-        TrustSender,
-        /// Preserve the access times of regular files.
-        Atimes,
-        /// Fail if the peer would ignore the set-ID bits that `chmod` gives to files.
-        ChmodSetId,
-        /// With `itemize`: also report the entries that do not change.
-        ItemizeUnchanged,
-        /// A file that changes while it is read arrives with a warning.
-        AllowChangingFiles,
-        /// The receiver tries to set owners and to create devices even if it lacks the capabilities.
-        Super,
-        /// The sender reads privileged metadata from the attributes of rsync's `--fake-super`.
-        FakeSuperSender,
-        /// The receiver stores privileged metadata in those attributes.
-        FakeSuperReceiver,
-        /// With `options.xattrs`: include all of `security.*`, and the attributes of symbolic links and special files.
-        AllXattrs,
-        /// With `options.one_file_system`: do not send the mount points themselves.
-        OmitMountPoints,
-        /// Send the contents of block devices as regular files.
-        CopyDevices,
-        /// This send does not complete the data, so the export's hook does not run. A peer before 0.4.0 ignores it.
-        Intermediate,
-    }
+        impl From<$list> for wire::SyncFlag {
+            fn from(flag: $list) -> Self {
+                match flag {
+                    $($list::$name => Self::$name,)*
+                }
+            }
+        }
+
+        impl TryFrom<Opt> for $list {
+            type Error = ();
+
+            fn try_from(option: Opt) -> Result<Self, ()> {
+                match option {
+                    $(Opt::$name => Ok(Self::$name),)*
+                    _ => Err(()),
+                }
+            }
+        }
+    )*};
 }
+dwcp_abi::with_api_flags!(declare_flags);
 
 impl SyncOptions {
     /// Whether none is set.

@@ -1,5 +1,6 @@
 //! Watches, which keep a mirror current by sending each change of their sources, and the transfers that they create.
 use dwcp_abi::ipc::{BatchKind, split_source};
+use dwcp_abi::options::Opt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -104,6 +105,17 @@ impl SafeguardedRequest {
     /// A message that names the options as the command does.
     pub fn check_watch(&self) -> Result<(), String> {
         let Self { options, sync, .. } = self;
+        let is_set = |option: &&Opt| match **option {
+            // These options are fields of the request. The others are in its lists of flags.
+            Opt::DryRun => options.dry_run,
+            Opt::HardLinks => options.hard_links,
+            Opt::FilesFrom => !sync.paths.is_empty(),
+            flag => {
+                flag.try_into().is_ok_and(|flag| sync.has(flag))
+                    || flag.try_into().is_ok_and(|flag| sync.has_extra(flag))
+            }
+        };
+        let refusal = Opt::ALL.iter().filter(is_set).find_map(|option| option.row().watch_refusal);
         let conflicts = [
             (
                 self.direction == Direction::Fetch,
@@ -113,27 +125,7 @@ impl SafeguardedRequest {
                 crate::is_stream(self.direction, &self.sources, &self.destination),
                 "needs directories as its sources",
             ),
-            (options.dry_run, "cannot be combined with --dry-run or --list-only; omit --watch to preview"),
-            (sync.has(SyncFlag::NoRecursive), "needs -r or -a"),
-            (
-                !sync.paths.is_empty(),
-                "cannot be combined with --files-from or -R; select paths with --include",
-            ),
-            (
-                sync.has(SyncFlag::CopyLinks)
-                    || sync.has(SyncFlag::CopyDirlinks)
-                    || sync.has_extra(crate::SyncExtraFlag::CopyUnsafeLinks),
-                "cannot be combined with -L or -k, or with --copy-unsafe-links, because it does not observe the \
-                 targets of links",
-            ),
-            (
-                options.hard_links,
-                "cannot be combined with -H, because sending one changed name would separate it from its other names",
-            ),
-            (
-                sync.has(SyncFlag::RemoveSourceFiles),
-                "cannot be combined with --remove-source-files, which would remove files that are still being written",
-            ),
+            (refusal.is_some(), refusal.unwrap_or_default()),
             (sync.watch.is_some(), "chooses its own key; omit sync.watch"),
             (self.deadline.is_some(), "has no end, so it cannot have a deadline"),
         ];

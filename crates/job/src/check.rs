@@ -1,10 +1,12 @@
 //! Validates a request before it becomes a job.
-use dwcp_abi::wire::{FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, filter_rules};
-use dwcp_api::{Direction, Filter, PathText, SOURCES_MAX, Safeguards, TransferOptions, TransferRequest};
+use dwcp_abi::wire::{
+    FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, TreeOptions, filter_rules,
+};
+use dwcp_api::{Direction, Filter, PathText, SOURCES_MAX, SafeguardedRequest};
 use dwcp_config::Schedule;
 
-use crate::Parameters;
 use crate::encode::{fits_the_ring, join_filters};
+use crate::{JobOptions, JobRequest};
 
 /// Why a request cannot become a job. The message names the field and the fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,21 +17,25 @@ pub enum Invalid {
     Unprocessable(String),
 }
 
-/// Validates the paths, the options and the safeguards of a request.
+/// Validates a request and converts it. Also returns the lists that must be stored for the job, if there are any.
 ///
 /// # Errors
 /// [`Invalid`].
-pub fn check_request(request: &TransferRequest, safeguards: &Safeguards) -> Result<(), Invalid> {
-    check_options(request)?;
-    check_safeguards(request, safeguards)?;
-    if request.is_stream() { check_stream(request) } else { check_paths(request) }
+pub fn check_request(request: &SafeguardedRequest) -> Result<(JobRequest, Option<Vec<u8>>), Invalid> {
+    request.check_sync().map_err(unprocessable)?;
+    let (options, lists) = JobOptions::new(request).map_err(unprocessable)?;
+    let job = JobRequest::new(request, options);
+    check_options(&job)?;
+    check_safeguards(&job)?;
+    if job.is_stream() { check_stream(&job) } else { check_paths(&job) }?;
+    Ok((job, lists))
 }
 
 /// Validates that a job fits into one command.
 ///
 /// # Errors
 /// [`Invalid`].
-pub fn check_size(request: &Parameters<'_>) -> Result<(), Invalid> {
+pub fn check_size(request: &JobRequest) -> Result<(), Invalid> {
     if fits_the_ring(request) {
         return Ok(());
     }
@@ -38,7 +44,7 @@ pub fn check_size(request: &Parameters<'_>) -> Result<(), Invalid> {
     ))
 }
 
-fn check_options(request: &TransferRequest) -> Result<(), Invalid> {
+fn check_options(request: &JobRequest) -> Result<(), Invalid> {
     if request.options.streams > STREAMS_MAX {
         return Err(unprocessable(format!(
             "options.streams must be at most {STREAMS_MAX}; 0 = as configured"
@@ -52,12 +58,13 @@ fn check_options(request: &TransferRequest) -> Result<(), Invalid> {
     check_filters(&join_filters(&request.options.filters))
 }
 
-fn check_safeguards(request: &TransferRequest, safeguards: &Safeguards) -> Result<(), Invalid> {
+fn check_safeguards(request: &JobRequest) -> Result<(), Invalid> {
+    let safeguards = &request.options.safeguards;
     if request.is_stream() && !safeguards.is_empty() {
         return Err(unprocessable("safeguards do not apply to a stream (`-`): omit them"));
     }
     match safeguards.max_delete {
-        Some(_) if !request.options.delete => {
+        Some(_) if !request.options.tree.has(TreeOptions::DELETE) => {
             Err(unprocessable("safeguards.max_delete needs options.delete"))
         }
         Some(u64::MAX) => Err(unprocessable(format!("safeguards.max_delete must be below {}", u64::MAX))),
@@ -92,13 +99,11 @@ fn check_filters(list: &[u8]) -> Result<(), Invalid> {
 }
 
 /// A stream is a single file with no metadata, so tree options do not apply.
-fn check_stream(request: &TransferRequest) -> Result<(), Invalid> {
+fn check_stream(request: &JobRequest) -> Result<(), Invalid> {
     if request.sources.len() > 1 {
         return Err(unprocessable("a stream (`-`) must be the only source of a transfer"));
     }
-    let TransferOptions { streams, priority, bandwidth_limit, .. } = request.options.clone();
-    let allowed = TransferOptions { streams, priority, bandwidth_limit, ..TransferOptions::default() };
-    if request.options != allowed {
+    if request.options.tree != TreeOptions::NONE || !request.options.filters.is_empty() {
         return Err(unprocessable("tree options do not apply to a stream (`-`): omit them"));
     }
     Ok(())
@@ -108,7 +113,7 @@ fn check_stream(request: &TransferRequest) -> Result<(), Invalid> {
 ///
 /// # Errors
 /// [`Invalid`].
-pub fn check_paths(request: &TransferRequest) -> Result<(), Invalid> {
+pub fn check_paths(request: &JobRequest) -> Result<(), Invalid> {
     let is_absolute = |path: &&PathText| path.as_bytes().starts_with(b"/");
     let local: &[PathText] = match request.direction {
         Direction::Send => &request.sources,

@@ -1,9 +1,9 @@
 //! Describes a job as a [`Transfer`] of the API.
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{FailedEntry, JobChanges};
+use dwcp_abi::wire::{FailedEntry, JobChanges, TreeOptions};
 use dwcp_api::{Counts, PathText, Savings, Transfer, TransferFailure, TransferId, TransferState};
 
-use crate::Parameters;
+use crate::JobRequest;
 use crate::encode::{changes, notes};
 
 /// The state of a job. Times are in milliseconds since the Unix epoch.
@@ -39,7 +39,7 @@ pub struct Status<'a> {
 
 impl Status<'_> {
     /// The counts for display. A stream is one entry, although it is sent in parts.
-    fn reported_counts(&self, request: &Parameters<'_>) -> Counts {
+    fn reported_counts(&self, request: &JobRequest) -> Counts {
         if !request.is_stream() {
             return self.counts;
         }
@@ -47,7 +47,7 @@ impl Status<'_> {
         Counts { entries_total: 1, entries_done, ..self.counts }
     }
 
-    fn savings(&self, request: &Parameters<'_>) -> Option<Savings> {
+    fn savings(&self, request: &JobRequest) -> Option<Savings> {
         let counted = JobChanges::decode(self.changes).map(|changes| changes.savings).unwrap_or_default();
         let literal_bytes =
             self.counts.bytes_moved.saturating_sub(counted.reused).saturating_sub(counted.matched);
@@ -57,7 +57,7 @@ impl Status<'_> {
         savings.compression_bytes = literal_bytes.saturating_sub(self.counts.bytes_wire);
         // The receiver of a stream does not count what its deltas save.
         let is_known = matches!(self.state, TransferState::Done | TransferState::Partial)
-            && !request.options.dry_run
+            && !request.options.is_dry_run()
             && !request.is_stream();
         (is_known && savings != Savings::default()).then_some(savings)
     }
@@ -76,7 +76,7 @@ impl Status<'_> {
 
     /// Describes the job for the API. The result has neither a deadline nor a predicted ETA.
     #[must_use]
-    pub fn document(&self, request: &Parameters<'_>, now_ms: u64) -> Transfer {
+    pub fn document(&self, request: &JobRequest, now_ms: u64) -> Transfer {
         let timestamp = dwcp_api::Timestamp::from_unix_ms;
         let end_ms = self.finished_ms.unwrap_or(now_ms);
         let elapsed_seconds =
@@ -93,7 +93,7 @@ impl Status<'_> {
         let left = self.counts.bytes_total.saturating_sub(self.counts.bytes_done);
         let has_end = self.is_scanned && rate > 0 && !self.state.is_final();
         let (error, failures) = self.explained();
-        let reports_changes = request.options.delete || request.options.dry_run;
+        let reports_changes = request.options.tree.has(TreeOptions::DELETE) || request.options.is_dry_run();
         Transfer {
             schema: Transfer::SCHEMA,
             id: TransferId(self.id),
@@ -101,8 +101,8 @@ impl Status<'_> {
             peer: request.peer.to_owned(),
             sources: request.sources.to_vec(),
             destination: request.destination.clone(),
-            options: request.options.clone(),
-            safeguards: request.safeguards.clone(),
+            options: request.options.to_json(),
+            safeguards: request.options.safeguards.clone(),
             deadline: None,
             state: self.state,
             attempt: self.attempt.max(1),

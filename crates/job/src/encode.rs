@@ -1,11 +1,11 @@
 //! Encodes jobs as IPC commands, within the size limit of the command ring.
 use dwcp_abi::codec::{CodecError, Encoded, SHORT_BYTES_MAX};
-use dwcp_abi::ipc::{Command, FetchJob, JobOptions, SendJob};
+use dwcp_abi::ipc::{self, Command, FetchJob, SendJob};
 use dwcp_abi::shm::RECORD_BYTES_MAX;
 use dwcp_abi::wire::{self, FilterAction, JobChanges, TreeOptions, WARNINGS_BYTES_MAX, changed_names};
-use dwcp_api::{Change, ChangedName, Changes, Direction, Filter, PathText, Safeguards, TransferOptions};
+use dwcp_api::{Change, ChangedName, Changes, Direction, Filter, PathText, Safeguards};
 
-use crate::Parameters;
+use crate::JobRequest;
 
 /// Encodes paths for the IPC and the store, each prefixed with a `u16` length.
 pub fn join_paths(paths: &[PathText]) -> Vec<u8> {
@@ -44,48 +44,6 @@ pub fn join_safeguards(safeguards: &Safeguards) -> Vec<u8> {
     [&max_delete.to_le_bytes()[..], &(backup_dir.len() as u16).to_le_bytes(), backup_dir].concat()
 }
 
-/// Converts the tree options to the form used by the IPC and the store.
-pub fn tree_options(options: &TransferOptions) -> TreeOptions {
-    let requested = [
-        (TreeOptions::SKIP_UNCHANGED, options.skip_unchanged),
-        (TreeOptions::CHECKSUM, options.checksum),
-        (TreeOptions::DELETE, options.delete),
-        (TreeOptions::DRY_RUN, options.dry_run),
-        (TreeOptions::HARD_LINKS, options.hard_links),
-        (TreeOptions::XATTRS, options.xattrs),
-        (TreeOptions::ACLS, options.acls),
-        (TreeOptions::OWNER, options.owner),
-        (TreeOptions::GROUP, options.group),
-        (TreeOptions::NUMERIC_IDS, options.numeric_ids),
-        (TreeOptions::DEVICES, options.devices),
-        (TreeOptions::SPECIALS, options.specials),
-        (TreeOptions::ONE_FILE_SYSTEM, options.one_file_system),
-    ];
-    requested.into_iter().fold(TreeOptions::NONE, |tree, (option, requested)| tree.with(option, requested))
-}
-
-/// The inverse of [`tree_options`].
-pub fn transfer_options(streams: u16, tree: TreeOptions, filters: Vec<Filter>) -> TransferOptions {
-    TransferOptions {
-        streams,
-        skip_unchanged: tree.has(TreeOptions::SKIP_UNCHANGED),
-        checksum: tree.has(TreeOptions::CHECKSUM),
-        delete: tree.has(TreeOptions::DELETE),
-        dry_run: tree.has(TreeOptions::DRY_RUN),
-        hard_links: tree.has(TreeOptions::HARD_LINKS),
-        xattrs: tree.has(TreeOptions::XATTRS),
-        acls: tree.has(TreeOptions::ACLS),
-        owner: tree.has(TreeOptions::OWNER),
-        group: tree.has(TreeOptions::GROUP),
-        numeric_ids: tree.has(TreeOptions::NUMERIC_IDS),
-        devices: tree.has(TreeOptions::DEVICES),
-        specials: tree.has(TreeOptions::SPECIALS),
-        one_file_system: tree.has(TreeOptions::ONE_FILE_SYSTEM),
-        filters,
-        ..TransferOptions::default()
-    }
-}
-
 /// Decodes a job's change report. Returns `None` if it is absent or malformed; it may come from a peer.
 pub(crate) fn changes(bytes: &[u8]) -> Option<Changes> {
     let JobChanges { created, replaced, bytes, deleted, metadata, names, .. } =
@@ -111,28 +69,27 @@ pub(crate) fn notes(bytes: &[u8]) -> Vec<String> {
 }
 
 /// Whether the request fits in one dataplane command.
-pub fn fits_the_ring(request: &Parameters<'_>) -> bool {
-    join_paths(request.sources).len() <= SHORT_BYTES_MAX && start(request, 0, 0).is_ok()
+pub fn fits_the_ring(request: &JobRequest) -> bool {
+    join_paths(&request.sources).len() <= SHORT_BYTES_MAX && start(request, 0, 0).is_ok()
 }
 
 /// The command that starts an attempt of a job.
 ///
 /// # Errors
 /// The command exceeds the size limit.
-pub fn start(request: &Parameters<'_>, job: u64, attempt: u32) -> Result<Vec<u8>, CodecError> {
-    let (sources, filters) = (join_paths(request.sources), join_filters(&request.options.filters));
-    let stripped = request.sync.without_intermediate();
+pub fn start(request: &JobRequest, job: u64, attempt: u32) -> Result<Vec<u8>, CodecError> {
+    let mut options = request.options.clone();
+    let stripped = options.sync.without_intermediate();
     // A fetch runs no hook, and its options reach an older peer unchanged.
     let is_intermediate = stripped.is_some() && request.direction == Direction::Send;
-    let sync = stripped.unwrap_or_else(|| request.sync.0.clone());
-    let filters = [join_safeguards(request.safeguards), sync, filters].concat();
-    let (sources, filters) = (&sources[..], &filters[..]);
-    let tree = tree_options(request.options).with(TreeOptions::STREAM, request.is_stream());
-    let tree = tree.with(TreeOptions::SAFEGUARDS, !request.safeguards.is_empty());
-    let tree = tree.with(TreeOptions::SYNC, !request.sync.0.is_empty());
+    options.sync.0 = stripped.unwrap_or(options.sync.0);
+    let (tree, filters) = options.to_wire(&[]);
+    let filters = &filters;
+    let sources = &join_paths(&request.sources);
+    let tree = tree.with(TreeOptions::STREAM, request.is_stream());
     let tree = tree.with(TreeOptions::INTERMEDIATE, is_intermediate);
     let is_urgent = request.options.priority == dwcp_api::Priority::High;
-    let options = JobOptions { streams: request.options.streams, is_urgent, tree };
+    let options = ipc::JobOptions { streams: request.options.streams, is_urgent, tree };
     let (peer, destination) = (request.peer.as_bytes(), request.destination.as_bytes());
     let command = match request.direction {
         Direction::Send => {

@@ -8,6 +8,7 @@ pub mod check;
 pub mod document;
 pub mod encode;
 mod loss_advice;
+pub mod options;
 pub mod outcome;
 pub mod progress;
 mod rate;
@@ -18,35 +19,62 @@ mod sync_options;
 pub mod text;
 pub mod transport;
 
-use dwcp_api::{Direction, PathText, Safeguards, TransferOptions};
+use dwcp_api::{Direction, PathText, SafeguardedRequest};
 
 pub use loss_advice::LossAdvice;
+pub use options::JobOptions;
 pub use rate::RateMeter;
 pub use sync_options::SyncRecord;
 
 /// The parameters of a job.
-#[derive(Debug, Clone, Copy)]
-pub struct Parameters<'a> {
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobRequest {
     /// Whether this node sends or fetches.
     pub direction: Direction,
     /// The peer's name in the dataplane.
-    pub peer: &'a str,
+    pub peer: String,
     /// The sources, as requested.
-    pub sources: &'a [PathText],
+    pub sources: Vec<PathText>,
     /// The destination, as requested.
-    pub destination: &'a PathText,
-    /// The options, as requested.
-    pub options: &'a TransferOptions,
-    /// The safeguards, as requested.
-    pub safeguards: &'a Safeguards,
-    /// The further options of rsync.
-    pub sync: &'a SyncRecord,
+    pub destination: PathText,
+    /// The options.
+    pub options: JobOptions,
+    /// The deadline, which only control schedules for.
+    pub deadline: Option<Deadline>,
 }
 
-impl Parameters<'_> {
+/// A requested deadline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Deadline {
+    /// Milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// The requester's estimate of the size, which applies until the scan is complete.
+    pub expected_bytes: Option<u64>,
+}
+
+impl JobRequest {
+    /// A job with the paths of a request, and without a deadline.
+    #[must_use]
+    pub fn new(request: &SafeguardedRequest, options: JobOptions) -> Self {
+        Self {
+            direction: request.direction,
+            peer: request.peer.clone(),
+            sources: request.sources.clone(),
+            destination: request.destination.clone(),
+            options,
+            deadline: None,
+        }
+    }
+
+    /// Whether the source is a local stream. The dataplane buffers its data until the receiver has it durably.
+    #[must_use]
+    pub fn is_outgoing_stream(&self) -> bool {
+        self.direction == Direction::Send && self.is_stream()
+    }
+
     /// Whether one end is a stream, whose data can be read only once.
     #[must_use]
     pub fn is_stream(&self) -> bool {
-        dwcp_api::is_stream(self.direction, self.sources, self.destination)
+        dwcp_api::is_stream(self.direction, &self.sources, &self.destination)
     }
 }

@@ -1,12 +1,14 @@
 //! A job's bandwidth share: a weight from its priority, and its own rate limit, which may follow a weekly schedule.
 use dwcp_abi::wire::JobShare;
-use dwcp_api::{Priority, TransferOptions};
+use dwcp_api::Priority;
 use dwcp_config::{Schedule, WeekTime};
 use dwcp_sys::clock::local_minute;
 
+use crate::JobOptions;
+
 /// The share of a job with these options at a Unix time.
 #[must_use]
-pub fn share_at(options: &TransferOptions, unix_seconds: u64) -> JobShare {
+pub fn share_at(options: &JobOptions, unix_seconds: u64) -> JobShare {
     let weight = match options.priority {
         Priority::High => JobShare::WEIGHT_MAX,
         Priority::Normal => JobShare::default().weight,
@@ -31,8 +33,7 @@ mod tests {
     #[test]
     fn priorities_and_limits_become_a_share() {
         let share = |priority, limit: &str| {
-            let options =
-                TransferOptions { priority, bandwidth_limit: limit.to_owned(), ..TransferOptions::default() };
+            let options = JobOptions { priority, bandwidth_limit: limit.to_owned(), ..JobOptions::default() };
             share_at(&options, 1_800_000_000)
         };
         assert_eq!(share(Priority::Normal, ""), JobShare::default());

@@ -14,10 +14,7 @@ pub struct SyncRecord(pub Vec<u8>);
 
 impl SyncRecord {
     /// Returns the record, and the lists if they are too long to be part of it.
-    ///
-    /// # Errors
-    /// A message that names the exceeded limit.
-    pub fn encode(sync: &SyncOptions) -> Result<(Self, Option<Vec<u8>>), String> {
+    pub(crate) fn encode(sync: &SyncOptions) -> Result<(Self, Option<Vec<u8>>), String> {
         if sync.is_empty() {
             return Ok((Self::default(), None));
         }

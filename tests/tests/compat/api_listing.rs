@@ -6,6 +6,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use dwcp_abi::options::Opt;
+use dwcp_api::SyncExtraFlag;
+
 use crate::releases::{self, Release};
 use crate::repository;
 
@@ -22,6 +25,9 @@ fn the_items_of_every_release_are_compiled() {
 pub(crate) fn record(release: &Release) {
     let mut listing = Listing::default();
     listing.add_directory(&repository().join("crates/api/src"));
+    // A macro declares the flags from the table of options. Release 0.2.0 has already pinned the exhaustive `SyncFlag`.
+    let flags = Opt::ALL.iter().filter_map(|option| SyncExtraFlag::try_from(*option).ok());
+    listing.open_enums.push(format!("SyncExtraFlag {:?}", BTreeSet::from_iter(flags)));
     fs::write(release.fixture(FIXTURE), listing.render()).unwrap();
     let index_path = releases::directory().join(FIXTURE);
     let index = fs::read_to_string(&index_path).unwrap();

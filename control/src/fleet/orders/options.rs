@@ -1,17 +1,19 @@
 //! The options that orders share with transfers. The author records them, and each participant checks them again and
 //! encodes them for its dataplane with the code that encodes a transfer's.
 //!
-//! An option applies to an order only if [`APPLICABLE`] lists it, so a new option of transfers is refused by default.
-use dwcp_abi::wire::{TreeOptions, filter_rules};
+//! An option applies to an order only if its row in [`dwcp_abi::options`] says so.
+use dwcp_abi::options::{COPY, FETCH_DATASET, Opt, STORE};
+use dwcp_abi::wire::filter_rules;
 use dwcp_api::{Direction, PathText, SyncOptions, TransferOptions, TransferRequest};
 use dwcp_config::{Rate, Schedule};
 use dwcp_fleet::order::{Location, Options, Order, Purpose, Role, Safeguards, Terms};
+use dwcp_job::encode::join_filters;
+use dwcp_job::options::{JobOptions, from_json_name};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::error::OrderError;
-use crate::jobs::{SyncRecord, join_filters, join_safeguards, tree_options};
 use crate::swarm::PartOptions;
 use crate::util::{clean, week_time};
 
@@ -95,12 +97,8 @@ fn encode(
     let mut transfer = transfer.with_safeguards(limits);
     transfer.sync = parse(&recorded.sync)?;
     transfer.check_sync()?;
-    let (sync, attached) = SyncRecord::encode(&transfer.sync)?;
-    let tree = tree_options(&transfer.options)
-        .with(TreeOptions::SAFEGUARDS, !safeguards.is_empty())
-        .with(TreeOptions::SYNC, !sync.0.is_empty());
-    let filters =
-        [join_safeguards(&transfer.safeguards), sync.0, attached.unwrap_or_default(), rules].concat();
+    let (options, lists) = JobOptions::new(&transfer)?;
+    let (tree, filters) = options.to_wire(&lists.unwrap_or_default());
     Ok(PartOptions { tree, filters })
 }
 
@@ -133,8 +131,17 @@ pub(super) fn names(options: &Options) -> impl Iterator<Item = &str> {
 }
 
 fn check_applicable(purpose: Purpose, options: &Options) -> Result<(), String> {
-    let applies = |name: &&str| {
-        APPLICABLE.iter().any(|(purposes, names)| purposes.contains(&purpose) && names.contains(name))
+    let order = match purpose {
+        Purpose::Copy => COPY,
+        Purpose::Store => STORE,
+        Purpose::Fetch => FETCH_DATASET,
+        Purpose::Repair | Purpose::Move => 0,
+    };
+    let applies = |name: &&str| match from_json_name(name) {
+        // The commands take these options, but a record never has them among its own.
+        Some(Opt::Delete | Opt::Checksum | Opt::SkipUnchanged | Opt::DryRun) => false,
+        Some(option) => option.row().applies_to(order),
+        None => *name == BANDWIDTH_LIMIT && order != 0,
     };
     names(options).find(|name| !applies(name)).map_or(Ok(()), |name| Err(inapplicable(name, purpose)))
 }
@@ -162,21 +169,6 @@ pub(super) fn parse<T: DeserializeOwned>(fields: &Map<String, Value>) -> Result<
         .map_err(|error| clean(format!("this version does not understand an option: {error}").as_bytes()))
 }
 
-/// The fields of `options` and `sync`, and the flags of `sync`, with the orders to which they apply.
-#[rustfmt::skip]
-const APPLICABLE: [(&[Purpose], &[&str]); 3] = [
-    // The source records this metadata, and the receiver applies it.
-    (&[Purpose::Copy, Purpose::Store, Purpose::Fetch],
-        &["owner", "group", "numeric_ids", "xattrs", "acls", BANDWIDTH_LIMIT]),
-    // These decide what the source reads.
-    (&[Purpose::Copy, Purpose::Store],
-        &["filters", "rules", "paths", "min_size", "max_size", "one_file_system", "no_recursive", "dirs", "no_links",
-          "copy_links", "copy_dirlinks", "prune_empty_dirs", "ignore_missing", "sparse", "whole_file"]),
-    // These decide what the receiver writes.
-    (&[Purpose::Copy, Purpose::Fetch],
-        &["hard_links", "devices", "specials", "user", "group", "chmod", "no_perms", "no_times", "omit_dir_times",
-          "omit_link_times", "executability", "keep_dirlinks", "delete_excluded", "backup", "suffix"]),
-];
 /// The options that concern the entries which the destination has already.
 const IN_PLACE: [&str; 3] = ["backup", "keep_dirlinks", "delete_excluded"];
 const BANDWIDTH_LIMIT: &str = "bandwidth_limit";

@@ -4,7 +4,7 @@ use dwcp_scheduler::steering::Share;
 
 use super::*;
 
-fn running(options: TransferOptions, due_in_s: u64) -> (Fixture, u64) {
+fn running(options: JobOptions, due_in_s: u64) -> (Fixture, u64) {
     let mut fixture = Fixture::new();
     fixture.attach(1);
     let request = JobRequest {
@@ -13,8 +13,6 @@ fn running(options: TransferOptions, due_in_s: u64) -> (Fixture, u64) {
         sources: vec![PathText::new("/srv/a").unwrap()],
         destination: PathText::new("in/a").unwrap(),
         options,
-        safeguards: dwcp_api::Safeguards::default(),
-        sync: crate::jobs::SyncRecord::default(),
         deadline: Some(Deadline { at_ms: fixture.now.unix_ms + 1000 * due_in_s, expected_bytes: Some(900) }),
     };
     let (id, _durable) = fixture.jobs.create(Arc::new(request), None, fixture.now);
@@ -33,7 +31,7 @@ fn a_promise_is_stored_and_scored_when_the_job_ends() {
         (9, TransferState::Failed, DeadlineState::Missed, broken),
         (9, TransferState::Cancelled, DeadlineState::Cancelled, DeadlineCounts::default()),
     ] {
-        let (mut fixture, id) = running(TransferOptions::default(), 10);
+        let (mut fixture, id) = running(JobOptions::default(), 10);
         let outlook =
             Outlook { state: DeadlineState::Feasible, is_size_known: true, earliest_ms: None, reason: None };
         fixture.jobs.set_outlook(id, outlook);
@@ -49,7 +47,7 @@ fn a_promise_is_stored_and_scored_when_the_job_ends() {
 
 #[test]
 fn the_expected_size_applies_until_the_scan_ends() {
-    let (mut fixture, id) = running(TransferOptions::default(), 10);
+    let (mut fixture, id) = running(JobOptions::default(), 10);
     assert_eq!(fixture.jobs.outgoing()[0].bytes_left as u64, 900);
     fixture.count(id, 1, Counts { bytes_done: 100, bytes_total: 500, ..Counts::NOTHING });
     assert_eq!(fixture.jobs.outgoing()[0].bytes_left as u64, 400);
@@ -57,8 +55,7 @@ fn the_expected_size_applies_until_the_scan_ends() {
 
 #[test]
 fn a_lease_respects_the_jobs_limit_is_renewed_and_is_withdrawn() {
-    let (mut fixture, id) =
-        running(TransferOptions { bandwidth_limit: "8Mbps".into(), ..Default::default() }, 99);
+    let (mut fixture, id) = running(JobOptions { bandwidth_limit: "8Mbps".into(), ..Default::default() }, 99);
     let mut lease = |after_s, weight, cap| {
         fixture.advance(after_s);
         fixture.jobs.lease(id, Share { weight, cap }, fixture.now);

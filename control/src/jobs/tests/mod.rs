@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Command, Counts, Event, JobFinished, JobProgress, JobState, Outcome};
-use dwcp_api::{Direction, PathText, TransferOptions, TransferState};
+use dwcp_api::{Direction, PathText, TransferState};
+use dwcp_job::JobOptions;
 
 use super::*;
 
@@ -71,9 +72,7 @@ impl Fixture {
             peer: "paris".into(),
             sources: vec![PathText::new("/srv/a").unwrap()],
             destination: PathText::new("in/a").unwrap(),
-            options: TransferOptions::default(),
-            safeguards: dwcp_api::Safeguards::default(),
-            sync: crate::jobs::SyncRecord::default(),
+            options: JobOptions::default(),
             deadline: None,
         };
         let (id, _durable) = self.jobs.create(Arc::new(request), None, self.now);

@@ -1,12 +1,11 @@
 //! Free slots go by priority.
+use dwcp_abi::wire::TreeOptions;
 use dwcp_api::{Priority, TransferChange};
 
 use super::*;
 
-fn submit(bench: &mut Fixture, peer: &str, options: TransferOptions) -> u64 {
+fn submit(bench: &mut Fixture, peer: &str, options: JobOptions) -> u64 {
     let request = JobRequest {
-        safeguards: dwcp_api::Safeguards::default(),
-        sync: crate::jobs::SyncRecord::default(),
         deadline: None,
         direction: Direction::Send,
         peer: peer.into(),
@@ -19,8 +18,8 @@ fn submit(bench: &mut Fixture, peer: &str, options: TransferOptions) -> u64 {
     id
 }
 
-fn with(priority: Priority) -> TransferOptions {
-    TransferOptions { priority, ..TransferOptions::default() }
+fn with(priority: Priority) -> JobOptions {
+    JobOptions { priority, ..JobOptions::default() }
 }
 
 fn attempt(bench: &Fixture, id: u64) -> u32 {
@@ -140,7 +139,8 @@ fn dry_runs_are_not_counted_and_typos_are_counted_separately() {
     let mut bench = Fixture::attached();
     let typo = &b"/srv/a: cannot open: No such file or directory"[..];
     for (dry_run, text) in [(true, typo), (false, typo), (false, b"/srv/a: cannot read: I/O error")] {
-        let id = submit(&mut bench, "paris", TransferOptions { dry_run, ..TransferOptions::default() });
+        let tree = TreeOptions::NONE.with(TreeOptions::DRY_RUN, dry_run);
+        let id = submit(&mut bench, "paris", JobOptions { tree, ..JobOptions::default() });
         bench.finish_with_text(id, 1, Outcome::Failed, 0, text);
     }
     let finished = bench.jobs.finished();

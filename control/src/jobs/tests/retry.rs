@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use dwcp_abi::ipc::{Counts, Event, JobProgress, JobState, Outcome};
 use dwcp_abi::wire::FailedEntry;
-use dwcp_api::{Direction, PathText, TransferFailure, TransferOptions, TransferState};
+use dwcp_api::{Direction, PathText, TransferFailure, TransferState};
+use dwcp_job::JobOptions;
 
 use super::{Fixture, config, state};
 use crate::jobs::{JobRequest, Jobs, LiveStats};
@@ -295,9 +296,7 @@ fn submit_stream(bench: &mut Fixture, direction: Direction) -> u64 {
         peer: "paris".into(),
         sources: vec![PathText::new(source).unwrap()],
         destination: PathText::new(destination).unwrap(),
-        options: TransferOptions::default(),
-        safeguards: dwcp_api::Safeguards::default(),
-        sync: crate::jobs::SyncRecord::default(),
+        options: JobOptions::default(),
         deadline: None,
     };
     let (id, _durable) = bench.jobs.create(Arc::new(request), None, bench.now);

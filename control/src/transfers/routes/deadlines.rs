@@ -14,7 +14,7 @@ use dwcp_config::LocalClock;
 
 use super::jobs::{REQUEST_BYTES_MAX, check_send};
 use crate::http::{ApiError, changed, json, read_json_up_to};
-use crate::jobs::{Deadline, JobRequest, Outgoing, SyncRecord, WireBytes};
+use crate::jobs::{Deadline, JobRequest, Outgoing, WireBytes};
 use crate::transfers::TransfersHandle;
 use crate::transfers::source_sample::sample;
 
@@ -40,9 +40,7 @@ pub(crate) async fn quote(
     request.options.dry_run = false;
     let deadline = parse(&request, handle.node.now().unix_ms)?
         .ok_or_else(|| ApiError::unprocessable("a quote needs a deadline"))?;
-    let peer = check_send(&handle, &request)?;
-    let (sync, _) = SyncRecord::encode(&request.sync).map_err(ApiError::unprocessable)?;
-    let request = Arc::new(JobRequest { deadline: Some(deadline), sync, peer, ..request.into() });
+    let request = Arc::new(JobRequest { deadline: Some(deadline), ..check_send(&handle, &request)? });
     let settings = handle.node.settings();
     let source = match &handle.node.files.roots {
         Some(roots) if request.direction == Direction::Send => {

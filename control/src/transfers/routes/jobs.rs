@@ -16,7 +16,7 @@ use dwcp_job::check::{Invalid, check_limit, check_paths, check_request, check_si
 use dwcp_policy::{Admission, Refusal};
 
 use crate::http::{ApiError, changed, idempotency_key, json, read_json, read_json_up_to};
-use crate::jobs::{CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord};
+use crate::jobs::{CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats};
 use crate::node::Node;
 use crate::node::state::NodeState;
 use crate::store::PageQuery;
@@ -37,15 +37,11 @@ pub(crate) async fn create(
     let key = idempotency_key(&headers)?;
     let request: SafeguardedRequest =
         read_json_up_to(REQUEST_BYTES_MAX, &headers, body, "a transfer request").await?;
-    request.check_sync().map_err(ApiError::unprocessable)?;
-    let (sync, lists) = SyncRecord::encode(&request.sync).map_err(ApiError::unprocessable)?;
+    let (job, lists) = check_request(&request)?;
     let parsed = super::deadlines::parse(&request, handle.node.now().unix_ms);
     let deadline = parsed.as_ref().ok().copied().flatten();
-    let (mut request, safeguards) = request.into_parts();
-    check_request(&request, &safeguards)?;
-    request.peer = resolve_peer(&handle, &request.peer)?;
-    let request = Arc::new(JobRequest { deadline, sync, ..request.with_safeguards(safeguards).into() });
-    check_size(&request.parameters())?;
+    let request = Arc::new(JobRequest { deadline, peer: resolve_peer(&handle, &job.peer)?, ..job });
+    check_size(&request)?;
     if let Some(key) = &key
         && let Some(response) = replay(&handle, key, &request).await?
     {
@@ -53,8 +49,8 @@ pub(crate) async fn create(
     }
     // A repeated request gets its transfer even if the deadline has passed since.
     parsed?;
-    if !request.sync.0.is_empty() {
-        super::attachments::store(&handle.node, &request.sync, lists).await?;
+    if !request.options.sync.0.is_empty() {
+        super::attachments::store(&handle.node, &request.options.sync, lists).await?;
     }
     let is_enabled = handle.node.settings().config.enabled;
     let admitted = handle.node.change(|state, now| {
@@ -85,17 +81,16 @@ pub(crate) async fn create(
     created(&handle, id).await
 }
 
-/// Validates a transfer of files without creating it. Returns the peer's name in the dataplane.
-pub(crate) fn check_send(handle: &TransfersHandle, request: &SafeguardedRequest) -> Result<String, ApiError> {
-    request.check_sync().map_err(ApiError::unprocessable)?;
-    let (sync, _) = SyncRecord::encode(&request.sync).map_err(ApiError::unprocessable)?;
-    let (plain, safeguards) = request.clone().into_parts();
-    check_request(&plain, &safeguards)?;
-    check_paths(&plain)?;
-    let peer = resolve_peer(handle, &plain.peer)?;
-    let job = JobRequest { sync, peer: peer.clone(), ..plain.with_safeguards(safeguards).into() };
-    check_size(&job.parameters())?;
-    Ok(peer)
+/// Validates a transfer of files without creating it. The result has the peer's name in the dataplane.
+pub(crate) fn check_send(
+    handle: &TransfersHandle,
+    request: &SafeguardedRequest,
+) -> Result<JobRequest, ApiError> {
+    let (mut job, _) = check_request(request)?;
+    check_paths(&job)?;
+    job.peer = resolve_peer(handle, &job.peer)?;
+    check_size(&job)?;
+    Ok(job)
 }
 
 fn not_stored(state: &NodeState) -> ApiError {
@@ -150,8 +145,8 @@ async fn replay(
     // A relative deadline resolves to a different time in each request, so it is not compared either.
     first.deadline = request.deadline;
     // `--delete-before` lowers `max_delete` by the deletions of its first transfer, which differ between runs.
-    if first.safeguards.max_delete.is_some() && request.safeguards.max_delete.is_some() {
-        first.safeguards.max_delete = request.safeguards.max_delete;
+    if first.options.safeguards.max_delete.is_some() && request.options.safeguards.max_delete.is_some() {
+        first.options.safeguards.max_delete = request.options.safeguards.max_delete;
     }
     if first != *request {
         return Err(conflict("this Idempotency-Key was used for another transfer: use a new one"));

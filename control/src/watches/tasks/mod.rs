@@ -13,7 +13,7 @@ use dwcp_api::watcher::{BatchOutcome, Event, Watcher, destination_change};
 use dwcp_api::{ChangeBatch, Timestamp, TransferId, TransferState, WatchState};
 use dwcp_policy::{Admission, Refusal};
 
-use crate::jobs::{JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord};
+use crate::jobs::{JOBS_ACTIVE_MAX, JobOptions, JobRequest, LiveStats};
 use crate::node::roots::Roots;
 use crate::store::StoredWatch;
 use crate::util::{lock, unix_ms};
@@ -241,9 +241,9 @@ impl WatchTask {
         let Self { handle, watch, .. } = self;
         let encode = |batch: &ChangeBatch| {
             let request = watch.request.for_batch(batch).in_watch(watch_key);
-            let (sync, lists) = SyncRecord::encode(&request.sync).ok()?;
-            Some((JobRequest { sync, ..request.into() }, lists))
-                .filter(|(request, _)| dwcp_job::encode::fits_the_ring(&request.parameters()))
+            let (options, lists) = JobOptions::new(&request).ok()?;
+            let job = JobRequest::new(&request, options);
+            dwcp_job::encode::fits_the_ring(&job).then_some((job, lists))
         };
         // The paths may not fit next to very long filters.
         let encoded = encode(batch).or_else(|| encode(&ChangeBatch::EVERYTHING));
@@ -251,7 +251,7 @@ impl WatchTask {
         if lists.is_some() {
             handle
                 .node
-                .store_lists(&request.sync, lists)
+                .store_lists(&request.options.sync, lists)
                 .await
                 .context("cannot store the lists of a transfer")?;
         }

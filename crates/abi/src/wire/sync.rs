@@ -7,120 +7,7 @@
 //! longer ones travel as an [attachment](super::AttachmentMessage).
 use super::TreeOptions;
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes, messages, read_each, records};
-
-codes! {
-    /// An option without a value. Its number is its bit in [`SyncFlags`]. The flags from 32 on need
-    /// [`super::hello::FEATURE_SYNC_2`], and those from 49 on need [`super::hello::FEATURE_SYNC_3`].
-    pub enum SyncFlag: u8 {
-        /// Follow rsync if it differs from a plain job. Entries of types that are not sent, and those that lose
-        /// against an earlier source, are not failures. An existing destination gets the source's metadata.
-        Rsync = 0,
-        /// Do not descend into directories.
-        NoRecursive = 1,
-        /// With `NoRecursive`: send directories without their contents instead of skipping them.
-        Dirs = 2,
-        /// Skip symbolic links.
-        NoLinks = 3,
-        /// Existing entries keep their mode, and new ones get the source's mode less the umask.
-        NoPerms = 4,
-        /// Do not set modification times.
-        NoTimes = 5,
-        /// Do not set the modification times of directories.
-        OmitDirTimes = 6,
-        /// Do not set the modification times of symbolic links.
-        OmitLinkTimes = 7,
-        /// With `NoPerms`: preserve whether a file is executable.
-        Executability = 8,
-        /// Skip files that are newer at the receiver.
-        Update = 9,
-        /// Skip files whose size matches.
-        SizeOnly = 10,
-        /// Skip entries that exist at the receiver, except directories.
-        IgnoreExisting = 11,
-        /// Skip entries that do not exist at the receiver.
-        Existing = 12,
-        /// Send what symbolic links refer to.
-        CopyLinks = 13,
-        /// Send what symbolic links refer to if that is a directory.
-        CopyDirlinks = 14,
-        /// At the receiver, treat a symbolic link to a directory as that directory.
-        KeepDirlinks = 15,
-        /// Do not send directories that contain only directories.
-        PruneEmptyDirs = 16,
-        /// Turn pages of zeros into holes.
-        Sparse = 17,
-        /// Do not use deltas.
-        WholeFile = 18,
-        /// Also delete excluded entries.
-        DeleteExcluded = 19,
-        /// Skip listed paths that the source does not have.
-        IgnoreMissing = 20,
-        /// Delete listed paths that the source does not have.
-        DeleteMissing = 21,
-        /// Keep replaced and deleted entries under their name plus the suffix.
-        Backup = 22,
-        /// Remove the files and links at the sender after they have arrived.
-        RemoveSourceFiles = 23,
-        /// Write into existing files and block devices instead of replacing them.
-        Inplace = 24,
-        /// Fail if more than the last component of the destination is missing.
-        NoMkpath = 25,
-        /// Give the job's owner a [report](super::ReportRecord) with a summary and the skipped entries.
-        Report = 26,
-        /// With `Report`: also report each change.
-        Itemize = 27,
-        /// With `Report`, in a dry run: report the source's entries without inspecting the destination.
-        List = 28,
-        /// With `List`: the source is the list of exports.
-        ListExports = 29,
-        /// A listed path counts as missing if a symbolic link is on the way to it.
-        NoImpliedLinks = 30,
-        /// The lists have records after [`ListRecord::Path`].
-        Extended = 32,
-        /// The receiver ignores symbolic links that may lead out of the transferred tree.
-        SafeLinks = 33,
-        /// Send what symbolic links refer to if they may lead out of the transferred tree.
-        CopyUnsafeLinks = 34,
-        /// Delete even if entries have failed.
-        IgnoreErrors = 35,
-        /// Replace non-empty directories even if the job does not delete.
-        Force = 36,
-        /// Give files their names only after all of them have arrived.
-        DelayUpdates = 37,
-        /// Skip files that are not shorter at the receiver.
-        Append = 38,
-        /// Leave out the files that a directory of `link_dest` has unchanged, instead of linking them.
-        CompareDest = 39,
-        /// Copy the files that a directory of `link_dest` has unchanged, instead of linking them.
-        CopyDest = 40,
-        /// The directories on the way to a listed path keep their type and metadata, or get the default mode.
-        NoImpliedDirs = 41,
-        /// In a fetch, per-directory rules may include what a later rule excludes.
-        TrustSender = 42,
-        /// Preserve the access times of regular files.
-        Atimes = 43,
-        /// The job needs the set-ID bits that `chmod` gives to files, even if owners are not preserved.
-        ChmodSetId = 44,
-        /// Occurs only in stored jobs. The dataplane gets [`TreeOptions::INTERMEDIATE`] instead.
-        Intermediate = 47,
-        /// With `Itemize`: also report the entries that do not change.
-        ItemizeUnchanged = 48,
-        /// A file that changes while it is read arrives with a warning.
-        AllowChangingFiles = 49,
-        /// The receiver tries to set owners and to create devices even if it lacks the capabilities.
-        Super = 50,
-        /// The sender reads privileged metadata from the attributes of rsync's `--fake-super`.
-        FakeSuperSender = 51,
-        /// The receiver stores privileged metadata in those attributes.
-        FakeSuperReceiver = 52,
-        /// Extended attributes include all of `security.*`, and those of symbolic links and special files.
-        AllXattrs = 53,
-        /// Send the contents of block devices as regular files.
-        CopyDevices = 54,
-        /// With `ONE_FILE_SYSTEM`: do not send the mount points themselves.
-        OmitMountPoints = 60,
-    }
-}
+pub use crate::options::SyncFlag;
 
 codes! {
     /// The action of a rule, as in rsync(1), "FILTER RULES".
@@ -163,9 +50,8 @@ impl SyncFlags {
     /// The feature bits that a peer needs for these flags, besides [`super::hello::FEATURE_SYNC`].
     #[must_use]
     pub fn needed_features(self) -> u64 {
-        let needs = |first: SyncFlag, feature| if self.0 >> first as u8 == 0 { 0 } else { feature };
-        needs(SyncFlag::Extended, super::hello::FEATURE_SYNC_2)
-            | needs(SyncFlag::AllowChangingFiles, super::hello::FEATURE_SYNC_3)
+        let flags = SyncFlag::ALL.iter().filter(|flag| self.has(**flag));
+        flags.fold(0, |features, flag| features | flag.needed_feature())
     }
 
     /// These flags, minus `flag`.

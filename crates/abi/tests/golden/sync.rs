@@ -59,7 +59,9 @@ fn sync_records() {
     }
     writeln!(text, "{}", hex(&SyncFlag::ALL.iter().copied().collect::<SyncFlags>())).unwrap();
     // The lists are in numeric order.
-    writeln!(text, "{:?}\n{:?}\n{:?}", SyncFlag::ALL, RuleAction::ALL, SkipReason::ALL).unwrap();
+    let mut flags = SyncFlag::ALL.to_vec();
+    flags.sort();
+    writeln!(text, "{flags:?}\n{:?}\n{:?}", RuleAction::ALL, SkipReason::ALL).unwrap();
     writeln!(text, "{:?}\n{:?}\n{:?}", ItemAction::ALL, ItemKind::ALL, ItemChange::ALL).unwrap();
     assert_golden("sync_records.txt", &text);
 }

@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
 use crate::remote_path::Remote;
-use crate::rsync_options::{COPY, Resolved, Switch};
+use crate::rsync_options::{COPY, Opt, Resolved};
 use crate::sync::Origin;
 
 pub(crate) async fn copy(context: &Context, arguments: &CopyOrder) -> Result<Code, CliError> {
@@ -109,7 +109,7 @@ async fn submit(
     options: &OrderOptions,
 ) -> Result<Code, CliError> {
     let client = context.client_with_timeout(SUBMIT_TIMEOUT)?;
-    if options.rsync.0.has(Switch::DryRun) {
+    if options.rsync.0.has(Opt::DryRun) {
         let quote = client.quote_safeguarded_order(request).await.map_err(refusal)?;
         let code = deadlines::report_quote(context, &quote, request.best_effort)?;
         for warning in quote.warnings.iter().filter(|_| !context.json) {
