@@ -14,8 +14,9 @@ pub mod disk;
 #[cfg(not(target_arch = "bpf"))]
 pub mod ipc;
 #[cfg(not(target_arch = "bpf"))]
-pub mod options;
-#[cfg(not(target_arch = "bpf"))]
 pub mod shm;
 #[cfg(not(target_arch = "bpf"))]
 pub mod wire;
+
+#[cfg(not(target_arch = "bpf"))]
+pub use wire::options;

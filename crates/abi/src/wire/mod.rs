@@ -33,7 +33,7 @@ mod frame;
 pub mod hello;
 mod job;
 pub mod manifest;
-mod options;
+pub mod options;
 mod owner_map;
 mod pack;
 mod patch;

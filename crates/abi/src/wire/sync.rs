@@ -6,8 +6,8 @@
 //! understand that. The job's *lists* are a sequence of [`ListRecord`]s. Short lists are part of the record, and
 //! longer ones travel as an [attachment](super::AttachmentMessage).
 use super::TreeOptions;
+pub use super::options::SyncFlag;
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes, messages, read_each, records};
-pub use crate::options::SyncFlag;
 
 codes! {
     /// The action of a rule, as in rsync(1), "FILTER RULES".

@@ -1,5 +1,5 @@
-//! A job's tree options, one bit each. The same word is used in commands to the dataplane, in [`super::JobOpen`] and
-//! [`super::FetchRequest`], and in control's store. New options are appended.
+//! A job's tree options, one bit each. The same word is used in commands to the dataplane, in [`crate::wire::JobOpen`] and
+//! [`crate::wire::FetchRequest`], and in control's store. New options are appended.
 use crate::codec::{CodecError, Encoded, Reader, Writer};
 
 /// A set of options.
@@ -38,16 +38,16 @@ impl TreeOptions {
     /// for plaintext lanes. An attacker who can modify data there can also modify the digest, so both methods detect
     /// only accidental corruption.
     pub const CRC32C: Self = Self(4096);
-    /// Transfer one file in parts ([`super::StreamPart`]), because its source or destination is a process.
+    /// Transfer one file in parts ([`crate::wire::StreamPart`]), because its source or destination is a process.
     pub const STREAM: Self = Self(8192);
     /// Do not cross mount points in a source. Each is sent as an empty directory.
     pub const ONE_FILE_SYSTEM: Self = Self(16384);
-    /// The job's `filters` field starts with [`super::Safeguards`].
+    /// The job's `filters` field starts with [`crate::wire::Safeguards`].
     pub const SAFEGUARDS: Self = Self(1 << 15);
-    /// The job's `filters` field has [`super::SyncOptions`].
+    /// The job's `filters` field has [`crate::wire::SyncOptions`].
     pub const SYNC: Self = Self(1 << 20);
     /// The job does not complete the data of its command, so the receiver runs no hook. The sender omits this bit for a
-    /// peer without [`super::hello::FEATURE_SYNC_3`].
+    /// peer without [`crate::wire::hello::FEATURE_SYNC_3`].
     pub const INTERMEDIATE: Self = Self(1 << 21);
 
     /// Every bit that has a meaning.

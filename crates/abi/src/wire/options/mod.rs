@@ -11,10 +11,10 @@
 //! By default, `sync`, `send`, `fetch` and watches take an option, and orders refuse it. A stream takes none.
 //! The methods of [`Row`] change these defaults.
 mod table;
+mod tree;
 
 pub use table::{Opt, SyncFlag};
-
-use crate::wire::TreeOptions;
+pub use tree::TreeOptions;
 
 /// `dwcp sync`, which has rsync's defaults.
 pub const SYNC: u8 = 1;
