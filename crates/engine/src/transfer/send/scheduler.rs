@@ -244,10 +244,10 @@ mod tests {
     const PEER: PeerId = PeerId(1);
     const JOB: JobKey = JobKey { peer: PEER, owner: Owner::Local, id: 5 };
 
-    /// A single worker with `lanes` lanes to the peer.
+    /// A worker with `lanes` lanes to the peer. Another worker is the home of [`JOB`].
     fn engine(lanes: u16) -> Engine {
         let send_buffers = (0..8).map(BufferId).collect();
-        let mut engine = Engine::new(Config { send_buffers, ..Config::for_lanes(lanes) });
+        let mut engine = Engine::new(Config { send_buffers, workers: 2, ..Config::for_lanes(lanes) });
         for lane in (0..u32::from(lanes)).map(LaneId) {
             engine.handle(
                 MS,
