@@ -27,7 +27,7 @@ use dwcp_learn::gate::SCORED_MIN;
 use dwcp_scheduler::PairedScore;
 
 pub(crate) use claims::{OrderPart, PartLoad, PeerJob, Traffic};
-pub(crate) use links::{Estimate, Links, OrderLoad};
+pub(crate) use links::OrderLoad;
 pub(crate) use node::Decisions;
 pub(crate) use planner::Planner;
 pub(crate) use verdict::Circumstances;

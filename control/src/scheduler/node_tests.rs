@@ -8,6 +8,7 @@ use dwcp_config::Config;
 use dwcp_scheduler::steering::CAP_MIN_BYTES_PER_S;
 use dwcp_scheduler::{Deadline, Priority};
 
+use super::links::Links;
 use super::tests::{at, job};
 use super::*;
 use crate::jobs::{Outgoing, Outlook};

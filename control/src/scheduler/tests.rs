@@ -10,6 +10,7 @@ use dwcp_learn::allocator::{Model, SHIPPED};
 use dwcp_learn::model::ModelFile;
 use dwcp_scheduler::replay;
 
+use super::links::{Estimate, Links};
 use super::*;
 use crate::jobs::{Deadline, JobRequest, Outgoing, Outlook, WireBytes};
 use crate::peers::usage::PathUsage;

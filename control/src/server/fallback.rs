@@ -35,7 +35,10 @@ mod tests {
             (None, "no such endpoint; `/openapi.json` lists all", Some("/health")),
             (only, "this port serves only /figures", None),
         ] {
-            let ApiError(problem, _) = unknown_endpoint(only, Uri::from_static("/helth")).await;
+            let mut response = axum::response::IntoResponse::into_response(
+                unknown_endpoint(only, Uri::from_static("/helth")).await,
+            );
+            let problem: Problem = response.extensions_mut().remove().unwrap();
             assert_eq!((problem.detail.as_deref(), problem.nearest.as_deref()), (Some(detail), nearest));
         }
     }
