@@ -124,7 +124,7 @@ macro_rules! declare_flags {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
         #[serde(rename_all = "snake_case")]
         pub enum $list {
-            $(#[doc = $help] $name = $bit,)*
+            $(#[doc = $help] $name = discriminant($bit),)*
         }
 
         impl From<$list> for wire::SyncFlag {
@@ -148,6 +148,16 @@ macro_rules! declare_flags {
     )*};
 }
 dwcp_abi::with_api_flags!(declare_flags);
+
+/// A client may cast a flag to a number, so the extra flags of release 0.3.0 keep the numbers 0 to 12.
+const fn discriminant(wire_bit: isize) -> isize {
+    match wire_bit {
+        33..=44 => wire_bit - 33,
+        48 => 12,
+        _ => wire_bit,
+    }
+}
+const _: () = assert!(SyncExtraFlag::SafeLinks as u8 == 0 && SyncExtraFlag::ItemizeUnchanged as u8 == 12);
 
 impl SyncOptions {
     /// Whether none is set.
