@@ -14,6 +14,9 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::plain;
 
+/// How a terminal echoes the last byte of the first request's length, and the start of that request.
+const ECHOED_REQUEST: &str = r#"^@{"prepare""#;
+
 /// A running remote shell.
 pub(super) struct Process {
     context: Context,
@@ -64,7 +67,11 @@ impl Process {
         loop {
             match self.link.next().await {
                 Event::Noise(text) => {
-                    self.has_terminal = String::from_utf8_lossy(&text).contains(NO_TERMINAL);
+                    // A terminal may take a byte of the first request for ^C, which kills the far end before it can
+                    // complain. Only the echo of that request then reveals the terminal.
+                    self.has_terminal = [NO_TERMINAL, ECHOED_REQUEST]
+                        .iter()
+                        .any(|sign| String::from_utf8_lossy(&text).contains(sign));
                     self.noise = Some(excerpt(&text));
                 }
                 Event::Ended(end) => {

@@ -32,7 +32,12 @@ fn ssh_neither_becomes_a_master_nor_allocates_a_terminal() {
 
     // The command cannot adapt an ssh that runs behind another program.
     let wrapped = format!("env ssh -F {}", rig.path("ssh_config").display());
-    let errors = errors_of(rig.spawn(&["-e", &wrapped, "-a", "source/", "far:copy"]));
-    assert!(errors.contains("has allocated a terminal") && errors.contains("ssh -T"), "{errors}");
+    // The second far end only waits for the request, and then ends without a message, as after a ^C in that request.
+    for program in [None, Some("--dwcp-path=stty -icanon; head -c 50 >/dev/null; exit 255;")] {
+        let arguments =
+            Vec::from_iter(["-e", &wrapped, "-a", "source/", "far:copy"].into_iter().chain(program));
+        let errors = errors_of(rig.spawn(&arguments));
+        assert!(errors.contains("has allocated a terminal") && errors.contains("ssh -T"), "{errors}");
+    }
     rig.await_nothing_left();
 }
