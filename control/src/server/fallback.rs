@@ -30,10 +30,10 @@ mod tests {
 
     #[tokio::test]
     async fn unknown_endpoint_suggests_alternatives() {
-        let only = Some(Extension(MetricsOnly("/figures".into())));
+        let only = Some(Extension(MetricsOnly("/stats".into())));
         for (only, detail, nearest) in [
             (None, "no such endpoint; `/openapi.json` lists all", Some("/health")),
-            (only, "this port serves only /figures", None),
+            (only, "this port serves only /stats", None),
         ] {
             let mut response = axum::response::IntoResponse::into_response(
                 unknown_endpoint(only, Uri::from_static("/helth")).await,
