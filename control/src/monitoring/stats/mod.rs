@@ -183,7 +183,7 @@ impl Default for Rates {
 
 impl Rates {
     /// Adds a snapshot.
-    pub(crate) fn observe(&mut self, now: Duration, stats: &DataplaneStats, finished: FinishedCounts) {
+    pub(crate) fn observe(&mut self, now: Duration, stats: &DataplaneStats) {
         let meter = || RateMeter::new(CORE_WINDOW);
         let new = || CoreRates { sent: meter(), received: meter(), busy_ns: meter() };
         self.cores.resize_with(stats.workers.len(), new);
@@ -197,11 +197,11 @@ impl Rates {
         let (input, output) =
             (stats.sum(WorkerCounter::CompressBytesIn), stats.sum(WorkerCounter::CompressBytesOut));
         self.plain.observe(now, input, output);
-        self.jobs.observe(now, finished.all, finished.failed);
     }
 
     /// Records the counts of finished jobs. `request_errors` of the failed ones were caused by their request.
-    pub(crate) fn observe_faults(&mut self, now: Duration, finished: FinishedCounts, request_errors: u64) {
+    pub(crate) fn observe_jobs(&mut self, now: Duration, finished: FinishedCounts, request_errors: u64) {
+        self.jobs.observe(now, finished.all, finished.failed);
         self.valid_jobs.observe(now, finished.all - request_errors, finished.failed - request_errors);
     }
 

@@ -98,8 +98,8 @@ impl Dataplane {
     pub(super) fn sample(&mut self, now: Now, finished: FinishedCounts, request_errors: u64) {
         if let Some(stats) = self.read_stats() {
             self.stats = stats;
-            self.rates.observe(now.uptime, &self.stats, finished);
-            self.rates.observe_faults(now.uptime, finished, request_errors);
+            self.rates.observe(now.uptime, &self.stats);
+            self.rates.observe_jobs(now.uptime, finished, request_errors);
         }
         let pid = self.attachment.as_ref().map(|attachment| attachment.attached.pid);
         self.rates.observe_cpu(now.uptime, process::cpu_ns(pid));
@@ -122,6 +122,11 @@ impl Dataplane {
         self.attached_ns = monotonic_ns();
         self.attachment = Some(Arc::new(attachment));
         process
+    }
+
+    /// Starts the window of the error rates. Otherwise a job that ends before the first tick would never count.
+    pub(super) fn start_error_rates(&mut self, now: Now, finished: FinishedCounts, request_errors: u64) {
+        self.rates.observe_jobs(now.uptime, finished, request_errors);
     }
 
     pub(super) fn handle_detached(&mut self) {

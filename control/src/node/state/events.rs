@@ -17,6 +17,7 @@ impl NodeState {
         if is_new {
             // Failures of the previous process do not count against the new one.
             self.jobs.breakers.node().handle_replacement();
+            self.dataplane.start_error_rates(now, self.jobs.finished(), self.jobs.request_errors());
         }
         if process == Process::Restarted {
             self.history.sampler.handle_replacement();
