@@ -12,6 +12,7 @@ pub(crate) mod normal;
 mod recovery;
 mod slots;
 mod view_change;
+mod view_timer;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -24,6 +25,7 @@ use crate::types::{ReplicaId, Time};
 use messages::{Message, NewView, ViewChange, ViewRecord};
 use recovery::Recovery;
 use slots::{Slot, SlotRecord};
+use view_timer::ViewTimer;
 
 /// PBFT protocol state.
 #[derive(Debug, Default)]
@@ -41,10 +43,7 @@ pub(crate) struct Pbft {
     changes: BTreeMap<ReplicaId, ViewChange>,
     /// The message that started the current view.
     new_view: Option<NewView>,
-    /// When the view timer expires.
-    deadline: Option<Time>,
-    /// View timeouts since the last delivery.
-    failed_views: u32,
+    timer: ViewTimer,
     /// The delivered position when progress was last observed.
     progress: u64,
     /// Messages for future views, by sender.
@@ -132,7 +131,7 @@ impl Protocol for Pbft {
     }
 
     fn timeout(&self, core: &Core) -> Time {
-        let deadline = self.deadline.unwrap_or(Time::MAX);
+        let deadline = self.timer.deadline(&core.config).unwrap_or(Time::MAX);
         deadline.min(self.censorship_deadline(core).unwrap_or(Time::MAX))
     }
 

@@ -16,10 +16,6 @@ impl Pbft {
             || self.slots.iter().any(|(number, slot)| *number > self.delivered && slot.proposal.is_some())
     }
 
-    fn view_timeout(&self, core: &Core) -> Time {
-        (core.config.leader_timeout << self.failed_views.min(16)).min(core.config.leader_timeout_max)
-    }
-
     /// The deadline for the oldest waiting batch. If it expires, the leader is replaced, because a leader can make
     /// progress and still censor one batch.
     pub(super) fn censorship_deadline(&self, core: &Core) -> Option<Time> {
@@ -27,7 +23,7 @@ impl Pbft {
             return None;
         }
         let since = core.mempool.waiting_since()?.max(self.entered);
-        Some(since + CENSORSHIP_TIMEOUTS * self.view_timeout(core))
+        Some(since + CENSORSHIP_TIMEOUTS * self.timer.timeout(&core.config))
     }
 
     /// Starts a view change if the leader has timed out.
@@ -35,22 +31,25 @@ impl Pbft {
         let done = self.delivered.max(core.ledger.position());
         if done > self.progress {
             self.progress = done;
-            self.failed_views = if self.active { 0 } else { self.failed_views };
-            self.deadline = self.deadline.filter(|_| !self.active);
+            // During a view change, the timer waits for the new view, which a late delivery does not bring closer.
+            if self.active {
+                self.timer.handle_delivery(&core.config, core.now);
+            }
         }
         if !self.votes(core) {
-            self.deadline = None;
-            return;
+            return self.timer.stop();
         }
         if self.active {
-            let waits = self.is_waiting(core);
-            self.deadline =
-                if waits { self.deadline.or(Some(core.now + self.view_timeout(core))) } else { None };
+            if self.is_waiting(core) {
+                self.timer.start(core.now);
+            } else {
+                self.timer.stop();
+            }
         }
-        let late = self.deadline.is_some_and(|deadline| deadline <= core.now);
+        let late = self.timer.deadline(&core.config).is_some_and(|deadline| deadline <= core.now);
         let censored = self.censorship_deadline(core).is_some_and(|end| end <= core.now);
         if late || censored {
-            self.failed_views += 1;
+            self.timer.back_off();
             core.stats.leaders_given_up += 1;
             let leader = core.config.committee.leader(self.view);
             (0..FAILED_LEADER_WEIGHT).for_each(|_| core.observe(leader, false));
@@ -69,7 +68,7 @@ impl Pbft {
         (self.view, self.active) = (view, false);
         self.new_view = None;
         // The next timer starts only when a quorum has joined, so an isolated replica does not run ahead.
-        self.deadline = None;
+        self.timer.stop();
         self.persist_view(core);
         self.announce_view_change(core);
     }
@@ -131,8 +130,8 @@ impl Pbft {
             return;
         }
         let waiting = self.changes.values().filter(|change| change.view >= self.view).count();
-        if waiting >= core.config.committee.quorum() && self.deadline.is_none() {
-            self.deadline = Some(core.now + self.view_timeout(core));
+        if waiting >= core.config.committee.quorum() {
+            self.timer.start(core.now);
         }
         if self.is_leader(core) && self.votes(core) {
             self.open_view(core);
@@ -188,7 +187,7 @@ impl Pbft {
         let view = new_view.view;
         (self.view, self.active) = (view, true);
         self.entered = core.now;
-        self.deadline = None;
+        self.timer.stop();
         self.new_view = Some(new_view);
         self.persist_view(core);
         self.clear_votes();

@@ -171,6 +171,16 @@ fn large_clusters_are_safe_and_live() {
     sweep(Sweep::Many);
 }
 
+/// In these scenarios, the disks need longer for a commit than the configured leader timeout.
+#[test]
+fn slow_disks_do_not_cause_a_view_change_after_every_block() {
+    for (sweep, seed) in [(Sweep::CrashEpochs, 1_900_292_973), (Sweep::ProBft, 2_375_366_058)] {
+        let summary = run(sweep, seed, None);
+        // The count is the sum over about ten replicas.
+        assert!(summary.leaders_given_up < 2 * summary.position, "{summary:?}");
+    }
+}
+
 #[test]
 fn replay() {
     let seed = number("DWCP_CONSENSUS_SEED", 1);
