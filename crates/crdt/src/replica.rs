@@ -186,7 +186,7 @@ impl Replica {
         for node in members.iter().filter(|node| **node != me) {
             self.peers.entry(*node).or_default();
         }
-        self.store.retain(|node| node == me || self.peers.contains_key(&node));
+        self.store.set_members(self.peers.keys().copied().chain([me]).collect());
         self.changed_ns.retain(|node, _| self.peers.contains_key(node));
         self.relay_candidates.clear();
         self.next_ns = self.next_ns.min(now.monotonic_ns.saturating_add(self.settings.interval_ns));

@@ -5,7 +5,7 @@
 //! - A **register** is one key. [`Store::get`] returns the latest of its concurrent values.
 //! - A **map** or **set** is all keys [`Store::under`] a prefix. A set's values are empty.
 //! - A **counter** is a PN-counter with one part per incarnation of each node ([`Store::count`]).
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -80,6 +80,8 @@ pub struct Store {
     writers: BTreeMap<NodeId, Writer>,
     /// The current writes of each key, including tombstones.
     keys: BTreeMap<Vec<u8>, Vec<Dot>>,
+    /// The nodes that may write. After a restart, `writers` lacks those whose writes have not arrived yet.
+    members: BTreeSet<NodeId>,
     limits: Limits,
     #[cfg(feature = "mutations")]
     pub(crate) mutation: Option<crate::Mutation>,
@@ -208,7 +210,7 @@ impl Store {
             over = self.writers.keys().map(|node| (*node, dot.stamp)).collect();
         }
         over.remove(&dot.node);
-        over.into_iter().filter(|(node, _)| self.writers.contains_key(node)).collect()
+        over.into_iter().filter(|(node, _)| self.members.contains(node)).collect()
     }
 
     /// Merges a delta. Live entries in its range that it does not contain are removed.
@@ -268,13 +270,14 @@ impl Store {
         section
     }
 
-    /// Discards the writes of all nodes that are not members.
-    pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
-        self.writers.retain(|node, _| is_member(*node));
+    /// Sets the members, and discards the writes of all other nodes.
+    pub(crate) fn set_members(&mut self, members: BTreeSet<NodeId>) {
+        self.writers.retain(|node, _| members.contains(node));
         self.keys.retain(|_, dots| {
-            dots.retain(|dot| is_member(dot.node));
+            dots.retain(|dot| members.contains(&dot.node));
             !dots.is_empty()
         });
+        self.members = members;
     }
 
     fn latest(&self, dots: &[Dot]) -> Option<(Dot, &[u8])> {
@@ -336,7 +339,8 @@ impl Store {
             let is_safe = |entry: &Entry| {
                 entry.replaces.iter().all(|(node, stamp)| {
                     let whole = |(from, to): &(Stamp, Stamp)| *from == Stamp(0) && to >= stamp;
-                    self.writers.get(node).is_none_or(|writer| writer.seen.pairs().first().is_some_and(whole))
+                    let first_seen = self.writers.get(node).and_then(|writer| writer.seen.pairs().first());
+                    !self.members.contains(node) || first_seen.is_some_and(whole)
                 })
             };
             let safe = tombstones.clone().find(|(_, entry)| is_safe(entry));

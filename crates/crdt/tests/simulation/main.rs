@@ -47,6 +47,12 @@ fn replicas_converge_under_faults() {
     assert!(total.removals > least && total.state_losses > least && total.compared > least, "{total:?}");
 }
 
+/// A restarted node removes a key before it has heard from the key's first writer.
+#[test]
+fn a_removal_also_covers_the_writes_of_a_node_that_is_not_heard_yet() {
+    assert!(catch_unwind(|| run(2_375_366_105, None)).is_ok());
+}
+
 #[test]
 fn replay() {
     let seed = number("DWCP_CRDT_SEED", 1);
