@@ -36,8 +36,8 @@ pub(super) struct Lane {
     pub(super) ping: Option<(u64, Time)>,
     pub(super) wants_ping: bool,
     pub(super) pings: u64,
-    /// Resets that were sent and could be lost with the lane. The first `unconfirmed_before_ping` of them preceded the
-    /// outstanding ping.
+    /// Resets to send if the lane fails before a pong confirms its earlier frames. The first
+    /// `unconfirmed_before_ping` of them preceded the outstanding ping.
     pub(super) unconfirmed: VecDeque<Reset>,
     pub(super) unconfirmed_before_ping: usize,
     pub(super) last_received: Time,
@@ -78,6 +78,14 @@ impl Lane {
         let waits = self.awaits_first_frame
             || self.ping.is_some_and(|(_, since)| now.saturating_sub(since) > silence_max);
         waits && now.saturating_sub(self.last_received) > silence_max
+    }
+
+    pub(super) fn await_confirmation(&mut self, reset: Reset) {
+        self.unconfirmed.push_back(reset);
+        if self.unconfirmed.len() > UNCONFIRMED_MAX {
+            self.unconfirmed.pop_front();
+            self.unconfirmed_before_ping = self.unconfirmed_before_ping.saturating_sub(1);
+        }
     }
 
     pub(super) fn handle_pong(&mut self, number: u64, now: Time) {
@@ -157,3 +165,6 @@ fn resend_control_frames(connection: &mut Connection, opener: Opener) {
     // There is nothing to acknowledge before the peer has accepted the connection.
     connection.pending.ack = !matches!(connection.opening, Opening::Requesting { .. });
 }
+
+/// Maximum number of unconfirmed resets that a lane remembers.
+const UNCONFIRMED_MAX: usize = 1024;

@@ -410,7 +410,16 @@ impl Mux {
         if !self.connections.get(&key).is_some_and(Connection::is_finished) {
             return;
         }
-        self.remove(key);
+        let Some(connection) = self.remove(key).asserted() else { return };
+        // The peer keeps the connection until it receives our last acknowledgement, which we can no longer repeat. A
+        // reset without an error has the same meaning, so it is sent if the acknowledgement may not arrive.
+        match connection.lane.and_then(|lane| self.lanes.get_mut(&lane)) {
+            Some(lane) if !connection.has_control_frames() => {
+                lane.await_confirmation(Reset { key, code: ErrorCode::Ok, text: String::new() });
+            }
+            // The acknowledgement was waiting for its retransmission.
+            _ => self.queue_reset(key, ErrorCode::Ok, ""),
+        }
         self.closed.push_back(key);
         if self.closed.len() > CLOSED_MAX {
             self.closed.pop_front();

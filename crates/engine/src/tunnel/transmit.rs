@@ -56,11 +56,7 @@ impl Mux {
             let payload = TunnelReset { code: reset.code, text: reset.text.as_bytes() };
             let frame =
                 tunnel_frame(TunnelKind::Reset, flag(reset.key), reset.key.number, 0, &payload, bytes);
-            lane.unconfirmed.push_back(reset);
-            if lane.unconfirmed.len() > UNCONFIRMED_MAX {
-                lane.unconfirmed.pop_front();
-                lane.unconfirmed_before_ping = lane.unconfirmed_before_ping.saturating_sub(1);
-            }
+            lane.await_confirmation(reset);
             return Some(frame);
         }
         self.next_control_frame(id, bytes).or_else(|| self.next_data(id, bytes))
@@ -211,6 +207,3 @@ fn flag(key: ConnectionKey) -> u8 {
         Opener::Peer => 0,
     }
 }
-
-/// Maximum number of unconfirmed resets that a lane remembers. A pong confirms their delivery.
-const UNCONFIRMED_MAX: usize = 1024;

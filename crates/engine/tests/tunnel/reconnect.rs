@@ -1,7 +1,7 @@
 //! A peer returns after an outage or a restart. After a restart, connections whose data may have reached a target are
 //! aborted, and those that only await a reply are requested again.
 use dwcp_abi::wire::{ErrorCode, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame, TunnelKind};
-use dwcp_engine::{LaneEnd, Mux, TunnelEvent, TunnelLane, TunnelLimits};
+use dwcp_engine::{ConnectionKey, LaneEnd, Mux, TunnelEvent, TunnelLane, TunnelLimits};
 
 const BEFORE: TunnelLane = TunnelLane(1);
 const AFTER: TunnelLane = TunnelLane(2);
@@ -23,6 +23,15 @@ fn sent_kinds(mux: &mut Mux, lane: TunnelLane) -> Vec<TunnelKind> {
         kinds.extend(Some(header.kind).filter(|_| header.connection != 0));
     }
     kinds
+}
+
+/// Delivers a lane's pending frames in one direction.
+fn carry(from: &mut Mux, to: &mut Mux, lane: TunnelLane, now: u64) {
+    let mut bytes = vec![0; TUNNEL_HEADER_BYTES + TUNNEL_PAYLOAD_MAX];
+    while let Some(length) = from.poll_frame(lane, now, &mut bytes) {
+        let frame = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
+        to.handle_frame(lane, &frame, now).unwrap();
+    }
 }
 
 fn events(mux: &mut Mux) -> Vec<TunnelEvent> {
@@ -101,14 +110,49 @@ fn a_probe_that_is_lost_with_its_lane_is_repeated() {
     prober.handle_lane_down(BEFORE, SECOND);
     prober.handle_lane_up(AFTER, LaneEnd::Dialled, 1, SECOND);
     peer.handle_lane_up(AFTER, LaneEnd::Accepted, 9, SECOND);
-    let carry = |from: &mut Mux, to: &mut Mux, now: u64| {
-        let mut bytes = vec![0; TUNNEL_HEADER_BYTES + TUNNEL_PAYLOAD_MAX];
-        while let Some(length) = from.poll_frame(AFTER, now, &mut bytes) {
-            let frame = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
-            to.handle_frame(AFTER, &frame, now).unwrap();
-        }
-    };
-    carry(&mut prober, &mut peer, 2 * SECOND);
-    carry(&mut peer, &mut prober, 3 * SECOND);
+
+    carry(&mut prober, &mut peer, AFTER, 2 * SECOND);
+    carry(&mut peer, &mut prober, AFTER, 3 * SECOND);
     assert_eq!(events(&mut prober), [TunnelEvent::Probed { number: 7, rtt_ns: SECOND }]);
+}
+
+/// The opener and the acceptor of a connection, and the opener's key. Both have finished their streams. The opener has
+/// acknowledged the acceptor's FIN on the first lane, whose failure only the acceptor has noticed.
+fn with_last_acknowledgement_lost() -> (Mux, Mux, ConnectionKey) {
+    let mut opener = mux();
+    let mut acceptor = Mux::new(TunnelLimits::default(), 1);
+    acceptor.handle_lane_up(BEFORE, LaneEnd::Accepted, 9, 1);
+    let opened = opener.open(b"t:1", 2).unwrap();
+    opener.finish(opened);
+    carry(&mut opener, &mut acceptor, BEFORE, SECOND);
+    let accepted = acceptor.connections()[0];
+    acceptor.accept(accepted);
+    assert!(acceptor.take_end(accepted));
+    acceptor.finish(accepted);
+    opener.handle_lane_up(AFTER, LaneEnd::Dialled, 1, SECOND);
+    acceptor.handle_lane_up(AFTER, LaneEnd::Accepted, 9, SECOND);
+    carry(&mut opener, &mut acceptor, AFTER, SECOND);
+    acceptor.handle_lane_down(BEFORE, SECOND);
+    carry(&mut acceptor, &mut opener, AFTER, SECOND);
+    assert_eq!(sent_kinds(&mut opener, BEFORE), [TunnelKind::Ack]);
+    (opener, acceptor, opened)
+}
+
+#[test]
+fn both_ends_close_if_the_last_acknowledgement_is_lost() {
+    for closes_first in [true, false] {
+        let (mut opener, mut acceptor, opened) = with_last_acknowledgement_lost();
+        if closes_first {
+            assert!(opener.take_end(opened));
+            opener.handle_lane_down(BEFORE, SECOND);
+        } else {
+            opener.handle_lane_down(BEFORE, SECOND);
+            assert!(opener.take_end(opened));
+        }
+        carry(&mut opener, &mut acceptor, AFTER, SECOND);
+        for end in [&mut opener, &mut acceptor] {
+            let last = events(end).pop();
+            assert!(matches!(last, Some(TunnelEvent::Closed { .. })), "{closes_first}: {last:?}");
+        }
+    }
 }
