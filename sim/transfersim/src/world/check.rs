@@ -14,10 +14,9 @@ impl World {
     }
 
     pub(super) fn engines_are_idle(&self) -> bool {
-        let honest = (0..self.nodes.len()).filter(|&node| !self.is_hostile(node));
-        honest.into_iter().all(|node| {
-            let node = &self.nodes[node];
-            node.up && node.workers.iter().all(|worker| worker.engine.jobs() == 0)
+        self.nodes.iter().enumerate().all(|(index, node)| {
+            // Even a hostile node must be up. If it booted later, it would dial after the run has closed all lanes.
+            node.up && (self.is_hostile(index) || node.workers.iter().all(|worker| worker.engine.jobs() == 0))
         })
     }
 

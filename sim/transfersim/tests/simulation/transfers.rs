@@ -130,6 +130,13 @@ fn a_job_survives_a_crash_at_any_step() {
 }
 
 #[test]
+fn a_run_ends_cleanly_if_a_hostile_node_is_down_after_the_last_job() {
+    for seed in [2_375_366_026, 2_375_366_553] {
+        assert!(catch_unwind(|| sim::run(seed)).is_ok(), "seed {seed}");
+    }
+}
+
+#[test]
 fn simulator_replay() {
     let seed = std::env::var("DWCP_SIM_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
     let first = sim::run(seed);
