@@ -99,7 +99,7 @@ pub(crate) async fn follow(
     };
     output::ignore_closed(printed)?;
     if verdict.code != Code::Ok {
-        let releases = if order.release.is_some() { ", and `dwcp releases` what helps" } else { "" };
+        let releases = if order.release.is_some() { ", and `dwcp releases` suggests a fix" } else { "" };
         return Err(CliError::new(verdict.code, verdict.text)
             .with_hint(format!("`dwcp orders show {id}` shows each receiver{releases}")));
     }
