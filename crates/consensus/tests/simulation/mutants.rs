@@ -47,18 +47,18 @@ fn all_are_found(protocol: Sweep, mutations: &[(Mutation, u64)]) {
 #[test]
 fn bugs_in_pbft_are_found() {
     let bugs = [
-        (Mutation::UncertifiedBatches, 0),
+        (Mutation::UncertifiedBatches, 2),
         (Mutation::AppliesRepeated, 0),
         (Mutation::CheckpointUncompared, 7),
         (Mutation::PrepareQuorumSmall, 0),
-        (Mutation::CommitQuorumSmall, 4),
-        (Mutation::VotesUnpersisted, 12),
-        (Mutation::PreparedUnpersisted, 4),
-        (Mutation::LostVotesAtOnce, 12),
+        (Mutation::CommitQuorumSmall, 12),
+        (Mutation::VotesUnpersisted, 21),
+        (Mutation::PreparedUnpersisted, 25),
+        (Mutation::LostVotesAtOnce, 119),
         (Mutation::ViewChangeForgets, 7),
-        (Mutation::PreparedUnchecked, 137),
-        (Mutation::LowestViewWins, 382),
-        (Mutation::NewViewDropsLast, 7),
+        (Mutation::PreparedUnchecked, 17),
+        (Mutation::LowestViewWins, 1243),
+        (Mutation::NewViewDropsLast, 35),
     ];
     all_are_found(Sweep::Pbft, &bugs);
 }
@@ -68,13 +68,13 @@ fn bugs_in_pbft_are_found() {
 #[test]
 fn bugs_in_bullshark_are_found() {
     let bugs = [
-        (Mutation::HeaderUnpersisted, 0),
-        (Mutation::VotesUnpersisted, 21),
+        (Mutation::HeaderUnpersisted, 4),
+        (Mutation::VotesUnpersisted, 100),
         (Mutation::VotesTwice, 0),
         (Mutation::HeaderQuorumSmall, 0),
         (Mutation::ParentsUnawaited, 2),
         (Mutation::VerticesUnchecked, 0),
-        (Mutation::LostVotesAtOnce, 12),
+        (Mutation::LostVotesAtOnce, 52),
     ];
     all_are_found(Sweep::Bullshark, &bugs);
 }
@@ -100,7 +100,7 @@ fn bugs_in_t_pbft_are_found() {
 #[test]
 fn bugs_in_probft_are_found() {
     let bugs = [
-        (Mutation::SubblockUnpersisted, 112),
+        (Mutation::SubblockUnpersisted, 511),
         (Mutation::RandomProofUnchecked, 0),
         (Mutation::SampleUnchecked, 0),
         (Mutation::SampledQuorumSmall, 0),
