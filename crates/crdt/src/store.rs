@@ -1,6 +1,6 @@
 //! The replicated map, with observed-remove (add-wins) semantics. Each write has a unique dot and lists the earlier
 //! writes of its key that it replaces. A removal is a write without a value (a tombstone). A concurrent write therefore
-//! survives a removal, and a removed write never reappears.
+//! survives a removal, and a removed write never reappears unless every node that has dropped it loses its state.
 //!
 //! - A **register** is one key. [`Store::get`] returns the latest of its concurrent values.
 //! - A **map** or **set** is all keys [`Store::under`] a prefix. A set's values are empty.
@@ -381,4 +381,29 @@ pub(crate) fn counter_key(name: &[u8], node: NodeId, incarnation: Stamp) -> Vec<
 pub(crate) fn read_part(value: &[u8]) -> Option<[u64; 2]> {
     let (up, down) = value.split_first_chunk::<8>()?;
     Some([u64::from_le_bytes(*up), u64::from_le_bytes(down.try_into().ok()?)])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_covers_a_replaced_write_that_has_not_arrived_yet() {
+        let [first, second, remover] = [1, 2, 3].map(NodeId);
+        let delta = |node, stamp, replaces: &[(NodeId, Stamp)]| {
+            let entry = Entry {
+                time: stamp,
+                key: b"key".to_vec(),
+                value: Some(Vec::new()),
+                replaces: replaces.to_vec(),
+            };
+            Section { node, from: Stamp(0), to: stamp, entries: alloc::vec![(stamp, entry)] }
+        };
+        let mut store = Store::default();
+        store.set_members([first, second, remover].into());
+        store.merge(delta(second, Stamp(2), &[(first, Stamp(1))])).unwrap();
+        store.write(Dot { stamp: Stamp(3), node: remover }, Stamp(3), Stamp(0), b"key", None).unwrap();
+        store.merge(delta(first, Stamp(1), &[])).unwrap();
+        assert_eq!(store.get(b"key"), None);
+    }
 }

@@ -47,10 +47,12 @@ fn replicas_converge_under_faults() {
     assert!(total.removals > least && total.state_losses > least && total.compared > least, "{total:?}");
 }
 
-/// A restarted node removes a key before it has heard from the key's first writer.
+/// In these histories, every node that has dropped a replaced write loses its state.
 #[test]
-fn a_removal_also_covers_the_writes_of_a_node_that_is_not_heard_yet() {
-    assert!(catch_unwind(|| run(2_375_366_105, None)).is_ok());
+fn replicas_converge_if_a_removal_is_lost() {
+    for seed in [2_375_366_105, 2_375_367_573, 2_375_372_889] {
+        assert!(catch_unwind(|| run(seed, None)).is_ok(), "seed {seed}");
+    }
 }
 
 #[test]

@@ -7,6 +7,8 @@ use dwcp_crdt::{Dot, Store};
 #[derive(Default)]
 pub(crate) struct Oracle {
     writes: BTreeMap<Dot, Write>,
+    /// The replaced writes that, after every state loss, at least one node still knew to be replaced.
+    certainly_replaced: BTreeSet<Dot>,
 }
 
 struct Write {
@@ -25,6 +27,7 @@ impl Oracle {
     }
 
     pub(crate) fn handle_write(&mut self, dot: Dot, key: &[u8], replaced: Vec<Dot>, is_removal: bool) {
+        self.certainly_replaced.extend(&replaced);
         let write = Write { key: key.to_vec(), replaced, is_removal, is_certain: true };
         assert!(self.writes.insert(dot, write).is_none(), "{dot:?} was generated twice");
     }
@@ -34,19 +37,19 @@ impl Oracle {
         for (dot, write) in &mut self.writes {
             write.is_certain &= left.clone().any(|store| store.seen_of(dot.node).contains(dot.stamp));
         }
+        // It is not enough that a node has seen the range of a removal, because the tombstone may have been deleted or
+        // replaced before that range was sent.
+        let has_dropped = |store: &Store, dot: &Dot| {
+            store.seen_of(dot.node).contains(dot.stamp) && store.dots().all(|live| live != *dot)
+        };
+        self.certainly_replaced.retain(|dot| left.clone().any(|store| has_dropped(store, dot)));
     }
 
     /// Checks a store after all replicas have converged.
     pub(crate) fn check(&self, store: &Store) {
         let live: BTreeSet<Dot> = store.dots().collect();
-        let mut replaced = BTreeSet::<Dot>::new();
-        let mut may_be_replaced = BTreeSet::<Dot>::new();
-        for write in self.writes.values() {
-            may_be_replaced.extend(&write.replaced);
-            if write.is_certain {
-                replaced.extend(&write.replaced);
-            }
-        }
+        let may_be_replaced: BTreeSet<&Dot> =
+            self.writes.values().flat_map(|write| &write.replaced).collect();
         for (dot, write) in &self.writes {
             // A writer's last write to a key replaces its earlier ones, even those that it had forgotten.
             let is_last = !self.writes.iter().any(|(other, later)| {
@@ -54,7 +57,10 @@ impl Oracle {
             });
             let key = String::from_utf8_lossy(&write.key);
             if live.contains(dot) {
-                assert!(!write.is_removal && !replaced.contains(dot), "{key}: {dot:?} reappeared");
+                assert!(
+                    !write.is_removal && !self.certainly_replaced.contains(dot),
+                    "{key}: {dot:?} reappeared"
+                );
             } else {
                 let must_be_live =
                     write.is_certain && !write.is_removal && is_last && !may_be_replaced.contains(dot);
