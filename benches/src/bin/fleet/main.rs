@@ -79,15 +79,21 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Runs the trials that load one uplink together, each on its own star, and then the others one at a time.
+/// Runs the trials that load one uplink in groups, each on its own star, and then the others one at a time.
 fn run(trials: &[Trial]) -> Result<Results> {
     let scratch = Scratch::new()?;
     let (light, heavy): (Vec<&Trial>, Vec<&Trial>) = trials.iter().partition(|trial| trial.is_light());
     let mut results = Results::new();
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = light.into_iter().map(|trial| scope.spawn(|| trial.run(&scratch))).collect();
-        results.extend(threads.into_iter().flat_map(|thread| thread.join().expect("a trial does not panic")));
-    });
+    // A larger group would saturate the CPUs, which makes its results void.
+    let group_size = 2 * std::thread::available_parallelism()?.get();
+    for group in light.chunks(group_size) {
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = group.iter().map(|trial| scope.spawn(|| trial.run(&scratch))).collect();
+            results.extend(
+                threads.into_iter().flat_map(|thread| thread.join().expect("a trial does not panic")),
+            );
+        });
+    }
     results.extend(heavy.into_iter().flat_map(|trial| trial.run(&scratch)));
     Ok(results)
 }
