@@ -66,11 +66,7 @@ fn shutdown_drops_unanswered_requests_without_a_reset() {
     opener.write(written, b"order");
     let mut acceptor = Mux::new(TunnelLimits::default(), 1);
     acceptor.handle_lane_up(BEFORE, LaneEnd::Accepted, 9, 1);
-    let mut bytes = vec![0; TUNNEL_HEADER_BYTES + TUNNEL_PAYLOAD_MAX];
-    while let Some(length) = opener.poll_frame(BEFORE, 3, &mut bytes) {
-        let frame = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
-        acceptor.handle_frame(BEFORE, &frame, 3).unwrap();
-    }
+    carry(&mut opener, &mut acceptor, BEFORE, 3);
     acceptor.drop_unanswered();
     let left: Vec<u32> = acceptor.connections().iter().map(|key| key.number).collect();
     assert_eq!(left, [written.number], "its target may have got something");
