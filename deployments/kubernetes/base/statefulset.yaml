@@ -14,7 +14,7 @@ spec:
     matchLabels: {app: dwcp-v3}
   template:
     metadata:
-      labels: {app: dwcp-v3, version: "0.4.0-dev"}
+      labels: {app: dwcp-v3, version: "0.5.0-dev"}
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9090"
@@ -40,7 +40,7 @@ spec:
             matchLabels: {app: dwcp-v3}
       containers:
         - name: dwcp-v3
-          image: dwcp:0.4.0-dev
+          image: dwcp:0.5.0-dev
           # Not a postStart hook: the kubelet publishes the pod's address only after the hook, and joining needs it.
           args:
             - server
