@@ -2,6 +2,7 @@
 //! requests that a receiver causes (include/uapi/linux/fuse.h, protocol 7.31) and answers all others with `ENOSYS`.
 mod network;
 
+use crate::{Need, require};
 use nix::errno::Errno;
 use nix::libc::{S_IFDIR, S_IFREG};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -59,10 +60,9 @@ pub struct Mock {
 }
 
 impl Mock {
-    /// Creates the directory `path` and mounts an empty file system on it. None if this process is not root.
+    /// Creates the directory `path` and mounts an empty file system on it. None if the test must be skipped.
     pub fn mount(path: &Path, quirks: Quirks) -> Option<Self> {
-        if !nix::unistd::geteuid().is_root() {
-            println!("skipped: only root can mount file systems");
+        if !require(&[Need::Fuse]) {
             return None;
         }
         fs::create_dir(path).unwrap();

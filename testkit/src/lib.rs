@@ -6,12 +6,14 @@
 //! - A [`FaultProxy`] stalls, cuts or damages the TCP connections between two nodes.
 //! - A [`Log`] takes a daemon's output. If the test panics, all of its logs are printed and kept.
 //! - [`Permits`] limit the number of daemons that the tests on one machine run at a time.
+//! - [`require`] skips a test if the machine does not meet a [`Need`].
 //!
 //! Functions that return no `Result` panic on failure, as tests expect. Benchmarks and the demo use the others.
 mod budget;
 mod fleet;
 pub mod fuse;
 pub mod logs;
+mod needs;
 mod node;
 mod ports;
 pub mod postgres;
@@ -22,6 +24,7 @@ mod wait;
 pub use budget::Permits;
 pub use fleet::Fleet;
 pub use logs::Log;
+pub use needs::{NOBODY, Need, find_program, require};
 pub use node::{Arguments, Client, Finished, Host, Network, Node, Running, Setup, dwcp};
 pub use ports::{address, free_port};
 pub use process::{OutputInTime, Process};

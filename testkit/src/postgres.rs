@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use nix::unistd::{User, getuid};
 
-use crate::{ports, until};
+use crate::{Need, ports, require, until};
 
 /// The server. Dropping it stops it and removes its files.
 pub struct Server {
@@ -20,7 +20,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Creates and starts a server. Prints a message and returns `None` if PostgreSQL is not installed.
+    /// Creates and starts a server. Prints a message and returns `None` if PostgreSQL cannot run here.
     pub fn new() -> Option<Self> {
         let versions = fs::read_dir("/usr/lib/postgresql").ok();
         let places = versions.into_iter().flatten().flatten().map(|version| version.path().join("bin"));
@@ -29,6 +29,9 @@ impl Server {
             return None;
         };
         // The server refuses to run as root.
+        if getuid().is_root() && !require(&[Need::OtherUsers]) {
+            return None;
+        }
         let name = if getuid().is_root() { User::from_name("postgres") } else { User::from_uid(getuid()) };
         let Some(owner) = name.ok().flatten() else {
             println!("skipped: there is no user to run PostgreSQL as");
