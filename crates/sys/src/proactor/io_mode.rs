@@ -16,7 +16,7 @@ pub enum SendMode {
     /// Zero-copy (SEND_ZC) for large spans, on each connection for as long as the kernel avoids the copy and returns
     /// buffers quickly.
     Measured,
-    /// Always zero-copy. For tests and benchmarks.
+    /// Always zero-copy, unless the limit of locked memory is reached. For tests and benchmarks.
     ZeroCopy,
 }
 
@@ -123,10 +123,9 @@ impl ZeroCopy {
         }
     }
 
-    /// Pauses zero-copy after a send ran out of memory. Returns whether that send may have been zero-copy, so that a
-    /// copying retry may succeed.
-    pub(super) fn give_up(&mut self) -> bool {
-        std::mem::replace(&mut self.rest, PAUSE) == 0
+    /// Pauses zero-copy after a send ran out of memory.
+    pub(super) fn pause(&mut self) {
+        self.rest = PAUSE;
     }
 }
 

@@ -122,6 +122,7 @@ impl OpTable {
             offset,
             token,
             lent: None,
+            must_copy: false,
             previous: None,
             next: None,
         });

@@ -78,6 +78,8 @@ pub(super) struct Operation {
     /// For a zero-copy send whose bytes are queued in the socket: its result and the time of that result. The kernel
     /// still owns the buffer.
     pub(super) lent: Option<(Result<u32, Errno>, Instant)>,
+    /// Whether this send has run out of memory, and continues without zero-copy.
+    pub(super) must_copy: bool,
     /// Neighbours in the queue of the handle's direction, as slab indices.
     pub(super) previous: Option<u32>,
     pub(super) next: Option<u32>,
@@ -197,6 +199,7 @@ mod tests {
             offset: u64::MAX - 1,
             token,
             lent: None,
+            must_copy: false,
             previous: None,
             next: None,
         }

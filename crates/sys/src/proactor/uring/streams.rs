@@ -24,7 +24,7 @@ impl Streams {
 
     /// Whether a send should use zero-copy.
     pub(super) fn uses_zero_copy(&self, table: &mut OpTable, operation: &Operation) -> bool {
-        if !self.supports_zero_copy {
+        if !self.supports_zero_copy || operation.must_copy {
             return false;
         }
         match self.paths.send() {
@@ -95,12 +95,15 @@ pub(super) fn handle_completion(
 }
 
 /// Without CAP_IPC_LOCK, zero-copy buffers count against RLIMIT_MEMLOCK. A zero-copy send that hits the limit resumes
-/// as a copying send. For a copying send, the error is final.
+/// as a copying send. If that fails too, the error is final.
 fn or_copy(table: &mut OpTable, key: Key, result: Result<u32, Errno>) -> Result<u32, Errno> {
     let Err(Errno::ENOMEM | Errno::ENOBUFS) = result else { return result };
     let sending = table.operations.at(key).filter(|operation| operation.kind == Kind::SendAll);
-    let Some(slot) = sending.map(|operation| operation.slot) else { return result };
-    if table.handles.entry(slot).zero_copy.give_up() { Err(Errno::EAGAIN) } else { result }
+    let Some(operation) = sending.filter(|operation| !operation.must_copy) else { return result };
+    operation.must_copy = true;
+    let slot = operation.slot;
+    table.handles.entry(slot).zero_copy.pause();
+    Err(Errno::EAGAIN)
 }
 
 /// Aborts a connection so that the kernel releases its zero-copy buffers. Otherwise a peer that acknowledges nothing
@@ -119,7 +122,7 @@ const USAGE_COPIED: u32 = 1 << 31;
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::net::UnixStream;
+    use std::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::buffers::{BufferId, Pool, Preference, Span};
@@ -136,7 +139,8 @@ mod tests {
         let options = Options { large_count: 1, small_count: 1, ..Options::default() };
         let pool = Pool::map(options.large(), options.small(), Preference::Never, Preference::Never).unwrap();
         let mut table = OpTable::new(pool, &options);
-        let (near, _far) = UnixStream::pair().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (handle, _) = table.handles.insert(near.into()).unwrap();
         let span = Span { buffer: BufferId(0), start: 0, length: 3 * PART };
         table.begin(Kind::SendAll, handle, 0, span, 7);
@@ -149,6 +153,19 @@ mod tests {
     fn started(table: &mut OpTable) -> Key {
         let Some(Request::Start(key)) = table.next_request() else { panic!("nothing is started") };
         key
+    }
+
+    #[test]
+    fn forced_zero_copy_also_falls_back_to_copying() {
+        let streams = Streams::new(IoModes::new(SendMode::ZeroCopy, ReceiveMode::WaitAll), true);
+        let (mut table, key) = begun();
+        let before = *table.operations.at(key).unwrap();
+        assert!(streams.uses_zero_copy(&mut table, &before));
+        // On loopback, the kernel reports every send as copied.
+        table.handles.entry(before.slot).zero_copy.done(true, Duration::ZERO);
+        assert_eq!(handle_completion(&mut table, key, Err(Errno::ENOMEM), -12, 0), Some(Err(Errno::EAGAIN)));
+        let after = *table.operations.at(key).unwrap();
+        assert!(!streams.uses_zero_copy(&mut table, &after));
     }
 
     #[test]
