@@ -16,7 +16,6 @@ use crate::source::directory::{Directory, Holder};
 use crate::source::entry::{Entered, Entry, Name, Origin, Subject, check_path};
 use crate::source::examine::original_status;
 use crate::source::roots::Source;
-use crate::source::selection::Selection;
 use crate::source::source_file;
 
 impl Walk {
@@ -131,8 +130,7 @@ impl Walk {
             is_top: self.stack.is_empty(),
             closing_flags: is_closed.then_some(if scope.is_whole { 0 } else { FLAG_MOUNTED }),
             is_implied: self.is_implied(),
-            is_named_by_dot: self.path.is_empty()
-                && self.sources.selection().is_some_and(Selection::names_root),
+            is_named_by_dot: self.path.is_empty() && self.is_root_named(),
             records: None,
         };
         self.stack.push(frame);

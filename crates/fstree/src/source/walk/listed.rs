@@ -44,36 +44,43 @@ impl Walk {
     /// Whether all listed paths below the current name are excluded or pruned. As in rsync, the directory is then not
     /// sent, because it could replace a file at the destination.
     pub(super) fn leads_only_to_excluded(&self) -> bool {
-        let Some((source, selection)) = self.sources.current().zip(self.sources.selection()) else {
-            return false;
-        };
-        let last = if self.flags.has_any(&[SyncFlag::CopyLinks, SyncFlag::CopyDirlinks]) {
-            Links::Follow
-        } else {
-            Links::Refuse
-        };
-        let is_excluded = |path: &[u8]| {
-            // Most paths match no rule, and need no lookup.
-            let may_match = self.filters.exclude(path, || true) || self.filters.exclude(path, || false);
-            if !may_match && !self.flags.has(SyncFlag::PruneEmptyDirs) {
-                return false;
-            }
-            // A missing path counts as included, so that it is reported.
-            let naming = selection.place(path).naming;
-            let Ok((parent, leaf)) =
-                source.locate(path, if naming == Naming::Contents { Links::Follow } else { last })
-            else {
-                return false;
-            };
-            let Ok(stat) = fstatat(&parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW) else { return false };
-            let is_directory = kind_of(&stat) == Some(Type::Directory);
-            self.filters.exclude(path, || is_directory)
-                || is_directory && self.prunes_listed(&parent, &leaf, path, naming)
-        };
+        let Some(selection) = self.sources.selection() else { return false };
+        let prunes = self.flags.has(SyncFlag::PruneEmptyDirs);
         // The directories above the changed paths of a watch are part of its source.
         !self.flags.has(SyncFlag::NoImpliedLinks)
             && self.flags.has(SyncFlag::Rsync)
-            && self.place.below.clone().all(|index| is_excluded(selection.path(index)))
+            && self.place.below.clone().all(|index| self.omits_listed(selection.path(index), prunes))
+    }
+
+    /// Whether a path is written as `./PATH`. As in rsync, that has no effect if the rules exclude every listed path.
+    /// Pruning does not count, because the source directory is never pruned.
+    pub(super) fn is_root_named(&self) -> bool {
+        let Some(selection) = self.sources.selection() else { return false };
+        let mut root = selection.place(b"");
+        let is_included = |index| !self.omits_listed(selection.path(index), false);
+        selection.names_root() && (root.naming != Naming::Implied || root.below.any(is_included))
+    }
+
+    /// Whether a listed path is excluded, or is an empty directory while `prunes` is set.
+    fn omits_listed(&self, path: &[u8], prunes: bool) -> bool {
+        let Some((source, selection)) = self.sources.current().zip(self.sources.selection()) else {
+            return false;
+        };
+        // Most paths match no rule, and need no lookup.
+        let may_match = self.filters.exclude(path, || true) || self.filters.exclude(path, || false);
+        if !may_match && !prunes {
+            return false;
+        }
+        let naming = selection.place(path).naming;
+        let follows =
+            naming == Naming::Contents || self.flags.has_any(&[SyncFlag::CopyLinks, SyncFlag::CopyDirlinks]);
+        let last = if follows { Links::Follow } else { Links::Refuse };
+        // A missing path counts as included, so that it is reported.
+        let Ok((parent, leaf)) = source.locate(path, last) else { return false };
+        let Ok(stat) = fstatat(&parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW) else { return false };
+        let is_directory = kind_of(&stat) == Some(Type::Directory);
+        let is_pruned = || prunes && is_directory && self.prunes_listed(&parent, &leaf, path, naming);
+        self.filters.exclude(path, || is_directory) || is_pruned()
     }
 
     /// The failure of the next listed path whose parent is not a directory.
