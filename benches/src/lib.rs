@@ -33,3 +33,11 @@ pub mod wan_pair;
 pub fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
+
+/// A program in the directory `DWCP_BENCH_REFERENCE`, which usually holds the last release.
+#[must_use]
+pub fn reference_program(name: &str) -> Option<std::path::PathBuf> {
+    let directory = std::env::var_os("DWCP_BENCH_REFERENCE")?;
+    // The far end of `dwcp sync` starts in another directory.
+    std::path::absolute(directory).ok().map(|directory| directory.join(name))
+}

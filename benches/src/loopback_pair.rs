@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use dwcp_abi::ipc::Transport;
 
 use crate::measure::Cost;
-use crate::node::{Node, NodeConfig};
+use crate::node::{self, Node, NodeConfig};
 use crate::scratch::{Scratch, same};
 
 /// A sender and a receiver.
@@ -31,10 +31,19 @@ impl Pair {
     /// # Errors
     /// Fails if a dataplane does not start.
     pub fn start_with(scratch: &Scratch, config: NodeConfig, transport: Transport) -> Result<Self> {
+        Self::start_program(&node::binary()?, scratch, config, transport)
+    }
+
+    fn start_program(
+        program: &Path,
+        scratch: &Scratch,
+        config: NodeConfig,
+        transport: Transport,
+    ) -> Result<Self> {
         let root = scratch.fresh("pair")?;
         let address = dwcp_testkit::address();
-        let sender = Node::start(&root.join("a"), config, 0, "")?;
-        let receiver = Node::start(&root.join("b"), config, config.workers, &address)?;
+        let sender = Node::start_program(program, &root.join("a"), config, 0, "")?;
+        let receiver = Node::start_program(program, &root.join("b"), config, config.workers, &address)?;
         sender.configure(transport, &receiver, &address)?;
         receiver.configure(transport, &sender, "")?;
         sender.await_config()?;
@@ -59,10 +68,15 @@ impl Pair {
     ///
     /// # Errors
     /// Fails if a job fails or the copy differs.
-    pub fn measure_file(scratch: &Scratch, config: NodeConfig, source: &Path) -> Result<Cost> {
+    pub fn measure_file(
+        program: &Path,
+        scratch: &Scratch,
+        config: NodeConfig,
+        source: &Path,
+    ) -> Result<Cost> {
         const WARM_UP_BYTES: u64 = 64 << 20;
         let bytes = source.metadata()?.len();
-        let mut pair = Self::start(scratch, config)?;
+        let mut pair = Self::start_program(program, scratch, config, config.transport())?;
         pair.send(&scratch.file("warm", WARM_UP_BYTES)?, WARM_UP_BYTES)?;
         scratch.warm_free(bytes)?;
         let cost = pair.send(source, bytes)?;

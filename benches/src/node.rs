@@ -124,9 +124,18 @@ impl Node {
     /// # Errors
     /// Fails if it does not start.
     pub fn start(root: &Path, config: NodeConfig, first_core: u16, listen: &str) -> Result<Self> {
+        Self::start_program(&binary()?, root, config, first_core, listen)
+    }
+
+    pub(crate) fn start_program(
+        program: &Path,
+        root: &Path,
+        config: NodeConfig,
+        first_core: u16,
+        listen: &str,
+    ) -> Result<Self> {
         fs::create_dir_all(root.join("export"))?;
-        let program = binary()?;
-        let mut command = Program::new(&program);
+        let mut command = Program::new(program);
         command
             .arg("--state-dir")
             .arg(root.join("state"))
@@ -327,7 +336,10 @@ impl Node {
 }
 
 /// The dataplane built with this benchmark, unless `DWCP_BENCH_DATAPLANE` selects another.
-fn binary() -> Result<PathBuf> {
+///
+/// # Errors
+/// Fails if this process cannot find its own program.
+pub fn binary() -> Result<PathBuf> {
     match std::env::var_os("DWCP_BENCH_DATAPLANE") {
         Some(path) => Ok(path.into()),
         None => Ok(std::env::current_exe()?.with_file_name("dwcp-dataplane")),

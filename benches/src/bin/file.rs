@@ -3,12 +3,14 @@
 //! 3.2 encrypted; a wall time no longer than that of `cp`, and at most a third of rsync's. The *plain program* row
 //! shows the remaining headroom: it only reads, sends, receives and writes, with a checksum on both sides. The
 //! *spliced* row shows the gain from minimal copying: its bytes stay in the kernel and are not checked.
+use std::path::PathBuf;
+
 use anyhow::Result;
 use dwcp_benches::loopback_pair::Pair;
-use dwcp_benches::node::{Cipher, NodeConfig};
+use dwcp_benches::node::{self, Cipher, NodeConfig};
 use dwcp_benches::report::{Report, Variant};
 use dwcp_benches::scratch::Scratch;
-use dwcp_benches::{blocking_copy, reference_tools, setting};
+use dwcp_benches::{blocking_copy, reference_program, reference_tools, setting};
 
 const CONFIGS: &[(&str, NodeConfig)] = &[
     ("dwcp clear, 1 lane, 1 worker", NodeConfig { workers: 1, lanes: 1, cipher: Cipher::Plaintext }),
@@ -36,14 +38,30 @@ fn main() -> Result<()> {
         ("rsync daemon".to_owned(), Box::new(|| reference_tools::rsync(&source, &destination()?, bytes))),
     ];
     let only = std::env::args().nth(1).unwrap_or_default();
-    for &(label, config) in CONFIGS.iter().filter(|(label, _)| label.contains(&only)) {
-        let (scratch, source) = (&scratch, &source);
+    let selected = || CONFIGS.iter().filter(|(label, _)| label.contains(&only));
+    let variant = |label: String, program: PathBuf, config| -> Variant<'_> {
+        let scratch = &scratch;
+        let source = &source;
         let send = move || {
             scratch.fresh("to")?;
-            Pair::measure_file(scratch, config, source).map(Some)
+            Pair::measure_file(&program, scratch, config, source).map(Some)
         };
-        variants.push((label.to_owned(), Box::new(send)));
+        (label, Box::new(send))
+    };
+    let reference_label = |label: &str| label.replace("dwcp", "ref.");
+    for &(label, config) in selected() {
+        variants.push(variant(label.to_owned(), node::binary()?, config));
+        if let Some(program) = reference_program("dwcp-dataplane") {
+            variants.push(variant(reference_label(label), program, config));
+        }
     }
-    Report::run("file", setting("DWCP_BENCH_ROUNDS", 3), variants)?.print();
+    let report = Report::run("file", setting("DWCP_BENCH_ROUNDS", 3), variants)?;
+    report.print();
+    if reference_program("dwcp-dataplane").is_some() {
+        for (label, _) in selected() {
+            let speed = report.share_of_best(label, &reference_label(label));
+            println!("{label}: {speed:.2} times the speed of the reference");
+        }
+    }
     Ok(())
 }

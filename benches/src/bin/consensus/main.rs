@@ -7,6 +7,8 @@
 //! signed, raft, committee, far, scaling), protocol or durability. `costs` measures individual operations. The raft
 //! table includes etcd. In the `far` table the replicas are at two sites joined by an emulated link (`sim/wan`),
 //! whose CPU time is included.
+//!
+//! `DWCP_BENCH_IN_FLIGHT` sets the number of transactions in flight per replica.
 mod client;
 mod costs;
 mod etcd;

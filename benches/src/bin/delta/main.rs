@@ -15,6 +15,8 @@
 //! - at least 80 % saved on every pair on which level 19 achieves that;
 //! - fewer bytes than xdelta3, at five times its speed;
 //! - 93 % saved over the whole set, including the objects without a baseline.
+//!
+//! `DWCP_BENCH_LEVEL` sets the Zstandard level.
 mod identical;
 mod ours;
 mod peers;

@@ -1,5 +1,9 @@
 //! Replicates data to many sites over an emulated star, with DWCP and with other tools, and prints the results beside
 //! their targets. docs/benchmarks/fleet.md describes the method and the arguments.
+//!
+//! `DWCP_BENCH_RECEIVERS`, `DWCP_BENCH_MEMBERS` and `DWCP_BENCH_MTU` set the number of receivers, the size of the idle
+//! cluster and the MTU. `DWCP_BENCH_SLOW=1` runs every tool in every row at the full size. The simulator also runs on the
+//! capacity traces in the directory `DWCP_BENCH_CAPACITIES`.
 mod bittorrent;
 mod data;
 mod dwcp;

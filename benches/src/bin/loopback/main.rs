@@ -1,6 +1,8 @@
 //! `bench loopback`: memory to memory over loopback, with TLS off, CUBIC, and one pinned thread per side. Cache-hot
 //! buffers are compared with the better of `iperf3 -P 1` and `-P 8` (target: at least 0.95 with chunk checksums). Data
 //! read sequentially from 1 GiB is compared with a plain blocking sender and receiver (target: at least 1.0).
+//!
+//! `DWCP_BENCH_EPOLL=1` selects epoll.
 mod plain;
 mod side;
 

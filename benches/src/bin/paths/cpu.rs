@@ -43,7 +43,7 @@ pub(crate) fn encrypted_cpu(trial: &Trial<'_>) -> Result<Outcome> {
             .context("the plain program did not run")?;
         scratch.fresh("to")?;
         let config = NodeConfig { workers: 1, lanes: 1, cipher: Cipher::Tls };
-        let ours = Pair::measure_file(scratch, config, &source)?;
+        let ours = Pair::measure_file(&dwcp_benches::node::binary()?, scratch, config, &source)?;
         ratios.push(ours.cpu_s / plain.cpu_s);
         details.push(format!("{:.2} s over {:.2} s", ours.cpu_s, plain.cpu_s));
     }

@@ -16,8 +16,8 @@ use dwcp_benches::emulated_link::SECOND;
 use dwcp_benches::measure::median;
 use dwcp_benches::report::load;
 use dwcp_benches::scratch::Scratch;
-use dwcp_benches::setting;
 use dwcp_benches::ssh_server::SshServer;
+use dwcp_benches::{reference_program, setting};
 use dwcp_wan::{Emulator, LinkSpec};
 
 fn main() -> Result<()> {
@@ -28,16 +28,19 @@ fn main() -> Result<()> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let is_selected = |label: &str| words.iter().all(|word| label.contains(word));
     let scratch = Scratch::on_disk()?;
-    println!("| Route | Work | DWCP | rsync | Speed | Speed, if rsync flushes | Floor | Goal | Load |");
-    println!("|---|---|---|---|---|---|---|---|---|");
+    println!(
+        "| Route | Work | DWCP | rsync | Speed | Speed, if rsync flushes | Speed against the reference | Floor | Goal | Load |"
+    );
+    println!("|---|---|---|---|---|---|---|---|---|---|");
     for Row { route, work, floor, goal } in ROWS {
         let label = format!("{} | {}", route.name, work.name());
         if !is_selected(&label) {
             continue;
         }
         let Some(bench) = Bench::new(&scratch, route)? else { continue };
-        let Times { ours, theirs, theirs_flushed } = bench.measure(work)?;
-        let speeds = format!("{:.2} | {:.2}", theirs / ours, theirs_flushed / ours);
+        let Times { ours, theirs, theirs_flushed, reference_ratio } = bench.measure(work)?;
+        let reference = reference_ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
+        let speeds = format!("{:.2} | {:.2} | {reference}", theirs / ours, theirs_flushed / ours);
         println!("| {label} | {ours:.3} s | {theirs:.3} s | {speeds} | {floor} | {goal} | {} |", load());
         bench.close()?;
     }
@@ -104,6 +107,8 @@ impl Work {
 #[derive(Debug, Clone, Copy)]
 enum Tool {
     Dwcp,
+    /// The `dwcp` in `DWCP_BENCH_REFERENCE`.
+    Reference,
     Rsync,
 }
 
@@ -120,6 +125,8 @@ struct Times {
     ours: f64,
     theirs: f64,
     theirs_flushed: f64,
+    /// The median of the reference's time divided by ours in the same round.
+    reference_ratio: Option<f64>,
 }
 
 struct Bench<'a> {
@@ -168,11 +175,28 @@ impl<'a> Bench<'a> {
             ensure!(is_equal, "the copy of {tool:?} differs");
             Ok([unflushed, flushed].map(|time| time.as_secs_f64()))
         };
-        let round = |_| Ok([copy(Tool::Dwcp)?, copy(Tool::Rsync)?]);
-        let rounds = (0..setting("DWCP_BENCH_ROUNDS", 3)).map(round).collect::<Result<Vec<_>>>()?;
+        let has_reference = reference_program("dwcp").is_some();
+        let mut rounds = Vec::new();
+        let mut ratios = Vec::new();
+        for round in 0..setting("DWCP_BENCH_ROUNDS", 3) {
+            // A run pays for the files that the previous one left, so the two builds take turns at running first.
+            let reference_if =
+                |parity| (has_reference && round % 2 == parity).then(|| copy(Tool::Reference)).transpose();
+            let before = reference_if(1)?;
+            let ours = copy(Tool::Dwcp)?;
+            let after = reference_if(0)?;
+            ratios.extend(before.or(after).map(|reference| reference[0] / ours[0]));
+            rounds.push([ours, copy(Tool::Rsync)?]);
+        }
+        let reference_ratio = has_reference.then(|| median(ratios));
         let median_of =
             |tool: usize, time: usize| median(rounds.iter().map(|round| round[tool][time]).collect());
-        Ok(Times { ours: median_of(0, 0), theirs: median_of(1, 0), theirs_flushed: median_of(1, 1) })
+        Ok(Times {
+            ours: median_of(0, 0),
+            theirs: median_of(1, 0),
+            theirs_flushed: median_of(1, 1),
+            reference_ratio,
+        })
     }
 
     fn run(&self, tool: Tool, source: &Path, destination: &Path) -> Result<()> {
@@ -191,13 +215,14 @@ impl<'a> Bench<'a> {
 
     /// As [`Bench::command`], for a source that need not be a directory.
     fn command_for(&self, tool: Tool, source: &Path, destination: &Path) -> Command {
-        let program = dwcp_benches::full_node::host().programs.join("dwcp");
-        let mut command = match tool {
-            Tool::Dwcp => Command::new(&program),
-            Tool::Rsync => Command::new("rsync"),
+        let dwcp = match tool {
+            Tool::Dwcp => Some(dwcp_benches::full_node::host().programs.join("dwcp")),
+            Tool::Reference => reference_program("dwcp"),
+            Tool::Rsync => None,
         };
-        if let Tool::Dwcp = tool {
-            command.arg("sync").arg("--dwcp-path").arg(&program);
+        let mut command = Command::new(dwcp.as_deref().unwrap_or(Path::new("rsync")));
+        if let Some(program) = dwcp {
+            command.arg("sync").arg("--dwcp-path").arg(program);
         }
         command.arg("-a").arg(source).stdin(Stdio::null());
         match &self.remote {
