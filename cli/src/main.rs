@@ -31,6 +31,7 @@ mod signals;
 mod sync;
 mod table;
 mod temporary;
+#[cfg_attr(not(feature = "top"), path = "top/absent.rs")]
 mod top;
 mod tune;
 mod units;

@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 
+use dwcp_testkit::{Need, require};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -100,10 +101,10 @@ fn renewal_keeps_names_and_old_files_and_protects_the_key() {
 #[test]
 fn the_first_key_is_for_the_group_that_may_read_the_configuration() {
     let site = Site::new();
-    if std::os::unix::fs::chown(site.path(""), None, Some(65_534)).is_err() {
-        println!("skipped: no right to give files away");
+    if !require(&[Need::Owners]) {
         return;
     }
+    std::os::unix::fs::chown(site.path(""), None, Some(65_534)).unwrap();
     let renewed = site.renew(&["--name", "a.example"]);
     assert!(renewed.status.success(), "{}", all_output(&renewed));
     for name in ["certs", "certs/server.key", "certs/server.crt"] {

@@ -91,6 +91,7 @@ fn documents_for_people() {
     let node = node();
     for (name, arguments) in [
         ("status.txt", &["status"][..]),
+        #[cfg(feature = "top")]
         ("top.txt", &["top", "-n", "1"]),
         ("stats.txt", &["stats"]),
         ("compression.txt", &["stats", "compression", "--detailed"]),
@@ -340,6 +341,7 @@ fn events_are_printed_with_their_values_and_control_characters_shown() {
     assert!(!ran.stdout.contains("transfer ended"), "{}", ran.stdout);
 }
 
+#[cfg(feature = "top")]
 #[test]
 fn top_shows_the_rate_of_a_path_only_while_its_measurement_is_recent() {
     let old = node();

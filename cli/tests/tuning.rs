@@ -3,23 +3,19 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Output};
 
+use dwcp_testkit::{Need, require};
+
 use crate::support::{Ran, run};
 
 /// Removed when dropped.
 struct Namespace(String);
 
 impl Namespace {
-    fn new() -> Result<Self, String> {
-        if !nix::unistd::geteuid().is_root() {
-            return Err("needs root".into());
-        }
+    fn new() -> Self {
         let name = format!("dwcp-tune-{}", std::process::id());
-        let made = Command::new("ip").args(["netns", "add", &name]).output();
-        let made = made.map_err(|error| format!("ip: {error}"))?;
-        if !made.status.success() {
-            return Err(String::from_utf8_lossy(&made.stderr).trim().to_owned());
-        }
-        Ok(Self(name))
+        let made = Command::new("ip").args(["netns", "add", &name]).output().unwrap();
+        assert!(made.status.success(), "{made:?}");
+        Self(name)
     }
 
     fn run(&self, program: &str, arguments: &[&str]) -> Output {
@@ -43,10 +39,10 @@ impl Drop for Namespace {
 
 #[test]
 fn real_parameters_are_set_and_put_back() {
-    let namespace = match Namespace::new() {
-        Ok(namespace) => namespace,
-        Err(reason) => return println!("skipped: no namespace: {reason}"),
-    };
+    if !require(&[Need::Mounts, Need::NetworkNamespaces]) {
+        return;
+    }
+    let namespace = Namespace::new();
     // Host-wide parameters are hidden under a private tmpfs.
     let state = tempfile::tempdir().unwrap();
     let state = state.path().to_str().unwrap();
@@ -111,8 +107,8 @@ echo ==; tune --revert; shown
 
 #[test]
 fn queueing_and_cores_come_back_as_they_were() {
-    if !nix::unistd::geteuid().is_root() {
-        return println!("skipped: needs root");
+    if !require(&[Need::Mounts, Need::NetworkNamespaces]) {
+        return;
     }
     let directory = tempfile::tempdir().unwrap();
     let state = directory.path();
@@ -158,8 +154,7 @@ struct OtherUser(tempfile::TempDir);
 
 impl OtherUser {
     fn new() -> Option<Self> {
-        if !nix::unistd::geteuid().is_root() {
-            println!("skipped: needs root to switch to another user");
+        if !require(&[Need::OtherUsers]) {
             return None;
         }
         // Copy the command, because other users may not be able to access the build directory.

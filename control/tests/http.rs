@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use dwcp_abi::ipc::{Outcome, TUNNEL_TARGET_DSCP};
 use dwcp_abi::shm::{NodeCounter, NodeStats};
-use dwcp_testkit::until;
+use dwcp_testkit::{Need, require, until};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::support;
@@ -139,8 +139,8 @@ fn tunnelled_requests_are_not_trusted_as_local() {
 /// Every local user can connect to the port, but other users get only read access.
 #[test]
 fn other_local_users_have_read_access() {
-    if !nix::unistd::geteuid().is_root() {
-        return println!("skipped: only root can switch users");
+    if !require(&[Need::OtherUsers]) {
+        return;
     }
     let site = Site::new();
     let control = site.start();

@@ -20,6 +20,7 @@ mod mutual_tls;
 mod page;
 mod paths;
 mod ports;
+#[cfg(feature = "postgres")]
 mod postgres;
 mod selector;
 mod store;

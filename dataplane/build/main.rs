@@ -20,7 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     let directory = PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR is not set")?);
     let mut object = Vec::new();
-    if is_wanted {
+    if is_wanted && cfg!(feature = "ebpf") {
         println!("cargo::rerun-if-changed=../ebpf");
         println!("cargo::rerun-if-changed=../crates/abi");
         // A build script runs in its package's directory.

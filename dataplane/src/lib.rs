@@ -12,6 +12,7 @@
 //! - [`temporary`]: the settings of a node that `dwcp sync` starts for one run.
 //! - [`shared`]: the state and the messages that threads share.
 //! - [`process`]: the limits, the log and the kernel features of the process.
+#[cfg_attr(not(feature = "ebpf"), path = "bpf/absent.rs")]
 pub mod bpf;
 pub mod connector;
 pub mod files;

@@ -19,12 +19,13 @@ mod ports;
 pub mod postgres;
 pub mod process;
 mod proxy;
+pub mod seccomp;
 mod wait;
 
 pub use budget::Permits;
 pub use fleet::Fleet;
 pub use logs::Log;
-pub use needs::{NOBODY, Need, find_program, require};
+pub use needs::{NOBODY, Need, require};
 pub use node::{Arguments, Client, Finished, Host, Network, Node, Running, Setup, dwcp};
 pub use ports::{address, free_port};
 pub use process::{OutputInTime, Process};

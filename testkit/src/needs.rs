@@ -34,6 +34,8 @@ pub enum Need {
     Fuse,
     /// Attaching and mounting loop devices.
     LoopDevices,
+    /// Creating and mounting an XFS image.
+    Xfs,
     /// Creating network namespaces, and configuring them with `ip`.
     NetworkNamespaces,
     /// Loading eBPF programs.
@@ -46,6 +48,8 @@ pub enum Need {
     Owners,
     /// Running a process as another user, with files that belong to that user.
     OtherUsers,
+    /// Running an rsync daemon, which sets its groups if root starts it.
+    RsyncDaemon,
     /// Creating device nodes.
     DeviceNodes,
     /// Being denied access by a file's mode, which `CAP_DAC_OVERRIDE` prevents.
@@ -79,9 +83,12 @@ impl Need {
 
     fn prerequisites(self) -> &'static [Self] {
         match self {
+            Self::Mounts => &[Self::Program("mount")],
             Self::Fuse => &[Self::Mounts],
             Self::LoopDevices => &[Self::Mounts, Self::Program("losetup")],
             Self::NetworkNamespaces => &[Self::Program("ip")],
+            Self::Xfs => &[Self::LoopDevices, Self::Program("mkfs.xfs")],
+            Self::RsyncDaemon => &[Self::Program("rsync")],
             _ => &[],
         }
     }
@@ -91,6 +98,7 @@ impl Need {
             Self::Mounts => mount_privately("tmpfs").is_ok(),
             Self::Fuse => open_device("/dev/fuse").is_ok(),
             Self::LoopDevices => open_free_loop_device().is_ok(),
+            Self::Xfs => fs::read_to_string("/proc/filesystems").is_ok_and(|list| list.contains("xfs")),
             Self::NetworkNamespaces => configure_new_network(),
             // A call of bpf(2) would need `unsafe`. Mounting its file system needs a kernel with that call, and
             // `CAP_SYS_ADMIN` in the initial user namespace, which also permits loading programs.
@@ -101,6 +109,7 @@ impl Need {
             Self::OtherUsers => {
                 change_owner().is_ok() && succeeds(Command::new("true").uid(NOBODY).gid(NOBODY))
             }
+            Self::RsyncDaemon => !nix::unistd::geteuid().is_root() || Self::OtherUsers.probe(),
             Self::DeviceNodes => create_device_node().is_ok(),
             Self::PermissionChecks => {
                 NamedTempFile::new().is_ok_and(|file| open_with_mode_0(file.path()).is_err())
@@ -115,12 +124,13 @@ impl Need {
             Self::Mounts => "this user cannot mount file systems",
             Self::Fuse => "this machine has no FUSE",
             Self::LoopDevices => "this machine has no loop devices",
+            Self::Xfs => "this kernel has no XFS",
             Self::NetworkNamespaces => "this user cannot create network namespaces",
             Self::Ebpf => "this user cannot load eBPF programs",
             Self::IoUring => "io_uring is not available",
             Self::Ipv6 => "this machine has no IPv6",
             Self::Owners => "this user cannot change the owners of files",
-            Self::OtherUsers => "this user cannot become another user",
+            Self::OtherUsers | Self::RsyncDaemon => "this user cannot become another user",
             Self::DeviceNodes => "this user cannot create device nodes",
             Self::PermissionChecks => "this user may read every file",
             Self::TwoCores => "this machine has only one core",
@@ -131,8 +141,7 @@ impl Need {
 }
 
 /// The file that `Command::new(name)` would run.
-#[must_use]
-pub fn find_program(name: &str) -> Option<PathBuf> {
+fn find_program(name: &str) -> Option<PathBuf> {
     let directories = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&directories).map(|directory| directory.join(name)).find(|path| path.is_file())
 }

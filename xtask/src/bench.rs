@@ -5,7 +5,8 @@ use std::{path::Path, time::Instant};
 use anyhow::{Context as _, Result};
 
 use crate::{
-    Outcome, build,
+    Outcome,
+    build::{self, Profile},
     setup::{self, Group},
     shell, suggest,
 };
@@ -32,7 +33,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     // These benchmarks take all programs from this directory if it is given.
     let has_programs = std::env::var_os("DWCP_BENCH_PROGRAMS").is_some()
         && chosen.iter().all(|(name, _)| ["fleet", "nas", "paths", "sync"].contains(name));
-    let release = if has_programs { shell::target().join("release") } else { build::release()? };
+    let release =
+        if has_programs { Profile::Release.directory() } else { build::optimised(Profile::Release)? };
     let mut cargo = shell::cargo(["build", "--release", "--package", "dwcp-benches"]);
     shell::run(cargo.args(chosen.iter().flat_map(|(name, _)| ["--bin", name])))?;
     let mut failed = Vec::new();

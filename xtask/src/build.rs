@@ -1,85 +1,139 @@
-//! `build`: builds the release binaries and the eBPF object. Also used by `install`, `demo` and `bench`.
+//! `build`: builds the programs and the eBPF object. The other commands build through this module too, so that they
+//! select the same profiles and features, and share what they have built.
 use std::{path::PathBuf, process::Command, time::Instant};
 
 use anyhow::Result;
 
-use crate::{Outcome, ebpf, ebpf::Built, shell};
+use crate::{Outcome, ebpf, ebpf::Built, released, shell};
 
 /// Entry point of the command.
 ///
 /// # Errors
 /// A build fails.
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
-    if let Some(argument) = arguments.first() {
-        eprintln!("xtask build: unknown argument '{argument}'; it takes none");
-        return Ok(Outcome::Usage);
-    }
     let started = Instant::now();
-    let directory = shipped()?;
+    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let directory = match words[..] {
+        [] => optimised(Profile::Release)?,
+        ["--trainer"] => with_trainer(Profile::Release)?,
+        ["--released", version] => match released::find(version) {
+            Ok(release) => release.programs("release")?,
+            Err(message) => {
+                eprintln!("xtask build: {message}");
+                return Ok(Outcome::Usage);
+            }
+        },
+        _ => {
+            let given = words.join(" ");
+            eprintln!("xtask build: unknown arguments '{given}'; it takes --trainer or --released VERSION");
+            return Ok(Outcome::Usage);
+        }
+    };
     println!("build: {} ({:.1} s)", directory.display(), started.elapsed().as_secs_f64());
     Ok(Outcome::Done)
 }
 
-/// Builds the programs that `install` needs (the node's programs and the trainer), and returns their directory.
+/// A Cargo profile for programs that people run. `Cargo.toml` explains the settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Profile {
+    /// For `install` and the benchmarks.
+    Release,
+    /// For `dist`.
+    Lto,
+}
+
+impl Profile {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Release => "release",
+            Self::Lto => "lto",
+        }
+    }
+
+    /// The directory in which cargo puts the programs.
+    pub(crate) fn directory(self) -> PathBuf {
+        shell::target().join(self.name())
+    }
+}
+
+/// Builds the node's programs and the eBPF object, and returns their directory.
 ///
 /// # Errors
 /// A build fails. A missing eBPF toolchain is printed and is not an error.
-pub(crate) fn shipped() -> Result<PathBuf> {
-    let directory = release()?;
-    shell::run(trainer("build").arg("--release"))?;
-    Ok(directory)
-}
-
-/// Builds the node's programs in release mode and returns their directory.
-///
-/// # Errors
-/// A build fails. A missing eBPF toolchain is printed and is not an error.
-pub(crate) fn release() -> Result<PathBuf> {
-    programs("release", &[])
-}
-
-/// Builds the programs for the demo, and returns their directory. One call builds the link emulator too, because a
-/// second call would select other features of the dependencies and compile them again.
-///
-/// # Errors
-/// A build fails. A missing eBPF toolchain is printed and is not an error.
-pub(crate) fn demo(extra_targets: &[&str]) -> Result<PathBuf> {
-    programs("demo", &[&["--package", "dwcp-wan", "--bins"], extra_targets].concat())
-}
-
-/// Builds the three programs and the eBPF object in a Cargo profile, and returns their directory.
-fn programs(profile: &str, selection: &[&str]) -> Result<PathBuf> {
-    let mut cargo = shell::cargo(["build", "--profile", profile]);
-    cargo.args(PACKAGES.iter().flat_map(|package| ["--package", package])).args(selection);
+pub(crate) fn optimised(profile: Profile) -> Result<PathBuf> {
+    let mut cargo = shell::cargo(["build", "--profile", profile.name()]);
+    cargo.args(PACKAGES.iter().flat_map(|package| ["--package", package]));
     // A label of `dwcp_build_info`. If the query fails, the metric reports it as unknown.
     let compiler = shell::try_output(shell::command("rustc").arg("--version"));
     cargo.envs(compiler.map(|version| ("DWCP_RUSTC", version.trim().to_owned())));
     shell::run(&mut cargo)?;
-    match ebpf::build(profile)? {
+    match ebpf::build(profile.name())? {
         Built::Object(object) => println!("build: eBPF programs {}", object.display()),
         Built::Impossible(reason) => println!(
             "build: no eBPF programs: {reason}; everything else works, and `cargo xtask setup --for ebpf` adds them"
         ),
     }
-    Ok(shell::target().join(profile))
+    Ok(profile.directory())
 }
 
-/// A cargo subcommand for the whole workspace. All steps select the same packages, and therefore the same features, so
-/// that nothing is built twice.
-pub(crate) fn workspace(subcommand: &str) -> Command {
-    shell::cargo([subcommand, "--workspace"])
-}
-
-/// Builds some of the workspace's programs in the profile of the tests.
+/// Like [`optimised`], and also builds the trainer.
 ///
 /// # Errors
-/// The build fails.
-pub(crate) fn for_tests(programs: &[&str]) -> Result<()> {
-    let mut cargo = workspace("build");
-    cargo.args(programs.iter().flat_map(|program| ["--bin", program]));
-    // An example makes cargo select the features of dev-dependencies, as it does for the tests. This one is the demo's
-    // Byzantine member.
-    shell::run(cargo.args(["--example", "liar"]))
+/// As for [`optimised`].
+pub(crate) fn with_trainer(profile: Profile) -> Result<PathBuf> {
+    let directory = optimised(profile)?;
+    shell::run(trainer("build").args(["--profile", profile.name()]))?;
+    Ok(directory)
+}
+
+/// A build of the workspace for development.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Variant {
+    /// The quickest build, which the demo and the newcomer's tests share. It omits the benchmarks, and the optional
+    /// features: AWS-LC, the eBPF loader, the PostgreSQL client and `dwcp top`.
+    Lean,
+    /// The build of a plain `cargo test`, which has everything.
+    Complete,
+}
+
+impl Variant {
+    /// A cargo subcommand for the workspace. All steps select the same packages, and therefore the same features, so that
+    /// nothing is built twice.
+    pub(crate) fn cargo(self, subcommand: &str) -> Command {
+        let mut cargo = shell::cargo([subcommand, "--workspace"]);
+        if self == Self::Lean {
+            cargo.args(["--profile", "demo", "--no-default-features", "--exclude", "dwcp-benches"]);
+        }
+        cargo
+    }
+
+    /// The directory in which cargo puts the programs.
+    pub(crate) fn directory(self) -> PathBuf {
+        shell::target().join(match self {
+            Self::Lean => "demo",
+            Self::Complete => "debug",
+        })
+    }
+
+    /// Builds a node's programs and the link emulator.
+    ///
+    /// # Errors
+    /// The build fails.
+    pub(crate) fn build_node(self) -> Result<()> {
+        self.build(&["dwcp", "dwcp-control", "dwcp-dataplane", "dwcp-wan"])
+    }
+
+    /// Builds some of the workspace's programs.
+    ///
+    /// # Errors
+    /// The build fails.
+    pub(crate) fn build(self, programs: &[&str]) -> Result<()> {
+        let mut cargo = self.cargo("build");
+        cargo.args(programs.iter().flat_map(|program| ["--bin", program]));
+        // An example makes cargo select the features of dev-dependencies, as it does for the tests. This one is the
+        // demo's Byzantine member.
+        shell::run(cargo.args(["--example", "liar"]))
+    }
 }
 
 /// A cargo subcommand for the trainer's workspace. It shares the target directory, so the trainer ends up beside the

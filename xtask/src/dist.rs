@@ -1,4 +1,4 @@
-//! `dist`: builds the [tarball](crate::tarball) and a Debian package of the release build. `install` fills a staging
+//! `dist`: builds the [tarball](crate::tarball) and a Debian package of a fully optimised build. `install` fills a staging
 //! root and dpkg-deb packs it. The maintainer scripts are in this file. Nothing is published.
 use std::{
     fs,
@@ -8,7 +8,8 @@ use std::{
 
 use anyhow::{Context as _, Result};
 
-use crate::{Outcome, build, install, linkage, package_version, remote, shell, tarball};
+use crate::build::{self, Profile};
+use crate::{Outcome, install, linkage, package_version, remote, shell, tarball};
 
 /// Entry point of the command.
 ///
@@ -17,13 +18,14 @@ use crate::{Outcome, build, install, linkage, package_version, remote, shell, ta
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     match arguments {
         [] => {}
-        [only] if only == "--remote-only" => return remote::build(&shell::target().join("release")),
+        [only] if only == "--remote-only" => return remote::build(&Profile::Release.directory()),
         _ => {
             eprintln!("xtask dist: unknown arguments '{}'; it takes only --remote-only", arguments.join(" "));
             return Ok(Outcome::Usage);
         }
     }
-    let (built, directory) = (build::shipped()?, shell::target().join("dist"));
+    let built = build::with_trainer(Profile::Lto)?;
+    let directory = shell::target().join("dist");
     let outcome = remote::build(&built)?;
     println!("dist: {}", tarball::pack(&built, &directory)?.display());
     if shell::find("dpkg-deb").is_none() {

@@ -10,7 +10,9 @@ use std::{
 use anyhow::{Context as _, Result};
 
 use crate::{
-    Outcome, build, shell,
+    Outcome,
+    build::Variant,
+    shell,
     vm::{self, Clock, Files, Guest, image},
 };
 
@@ -22,7 +24,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let words: Vec<String> = arguments.iter().filter(|word| *word != "--dev").cloned().collect();
     let is_dev = words.len() < arguments.len();
     if is_dev {
-        build::for_tests(&PROGRAMS)?;
+        Variant::Complete.build(&PROGRAMS)?;
         return start("debug", &words);
     }
     let build = ["build", "--quiet", "--release", "--package", "dwcp-benches", "--package", "dwcp-dataplane"];

@@ -11,6 +11,7 @@ mod lab;
 mod linkage;
 mod package_version;
 mod processes;
+mod released;
 mod remote;
 mod setup;
 mod shell;
@@ -92,14 +93,14 @@ struct Command {
 const COMMANDS: &[Command] = &[
     Command {
         name: "setup",
-        arguments: "[--for demo|ebpf|test|full|all|callers|vm|bench]...",
+        arguments: "[--for demo|nat|ebpf|test|full|all|callers|vm|bench]...",
         summary: "install missing tools; non-interactive and idempotent",
         run: setup::run,
     },
     Command {
         name: "build",
-        arguments: "",
-        summary: "release build of dwcp, dwcp-control, dwcp-dataplane and the eBPF programs",
+        arguments: "[--trainer | --released VERSION]",
+        summary: "release build of dwcp, dwcp-control, dwcp-dataplane and the eBPF programs; --trainer adds dwcp-train, and --released builds an earlier version instead",
         run: build::run,
     },
     Command {
@@ -116,8 +117,8 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "test",
-        arguments: "[FILTER] [--quick | --full | --all | --callers | --campaigns | --checks | --demo | --image | --interface | --links | --lints | --loom | --machine | --mixed | --package | --storage | --trainer]",
-        summary: "lints and tests; --full is what CI runs, and --all runs every check; FILTER selects tests by name; docs/testing.md describes the other options",
+        arguments: "[FILTER] [--full | --all | --workspace | --callers | --campaigns | --checks | --confined | --demo | --end-to-end | --image | --interface | --links | --lints | --loom | --machine | --mixed | --package | --storage | --trainer]",
+        summary: "unit, simulator and tree tests, and one end-to-end test of each system; --full is what CI runs, and --all runs every check; FILTER selects tests by name; docs/testing.md describes the other options",
         run: test::run,
     },
     Command {
@@ -128,14 +129,14 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "install",
-        arguments: "[--prefix /usr/local] [--root /] [--uninstall]",
-        summary: "release build, then binaries, units, completions and manual pages; keeps an existing configuration",
+        arguments: "[--prefix /usr/local] [--root /] [--trainer] [--uninstall]",
+        summary: "release build, then binaries, units, completions and manual pages; keeps an existing configuration; --trainer adds dwcp-train",
         run: install::run,
     },
     Command {
         name: "dist",
         arguments: "[--remote-only]",
-        summary: "release build and static far-end programs, then a Debian package and a tarball in target/dist",
+        summary: "build with link-time optimisation, the trainer and static far-end programs, then a Debian package and a tarball in target/dist",
         run: dist::run,
     },
     Command {

@@ -102,6 +102,8 @@ fn write(target: &Path, parts: &BTreeMap<&'static str, String>) -> Result<(), Cl
 
 #[cfg(test)]
 mod tests {
+    use dwcp_testkit::{Need, require};
+
     use super::*;
 
     #[test]
@@ -112,7 +114,10 @@ mod tests {
         write(&target, &BTreeMap::from(parts)).unwrap();
         let bytes = std::fs::read(&target).unwrap();
         assert_eq!(bytes.len() % 512, 0);
-        let Ok(listed) = std::process::Command::new("tar").arg("-tf").arg(&target).output() else { return };
+        if !require(&[Need::Program("tar")]) {
+            return;
+        }
+        let listed = std::process::Command::new("tar").arg("-tf").arg(&target).output().unwrap();
         assert!(listed.status.success(), "{}", String::from_utf8_lossy(&listed.stderr));
         let names = String::from_utf8(listed.stdout).unwrap();
         assert_eq!(names, "dwcp-report/events.json\ndwcp-report/peers.json\ndwcp-report/status.json\n");

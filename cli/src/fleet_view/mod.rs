@@ -11,6 +11,7 @@ use dwcp_api::{Dataset, DatasetState, FleetMemberState, FleetView, OrderState, T
 use crate::output::{Tone, plain};
 use crate::{release_text, units};
 pub(crate) use layout::Row;
+#[cfg(feature = "top")]
 pub(crate) use sections::describe_unfinished;
 
 /// At most `height` rows. `transfers` are those that this node started; only the unfinished ones are shown.

@@ -248,6 +248,8 @@ const SYSTEM: [&str; 18] = [
 
 #[cfg(test)]
 mod tests {
+    use dwcp_testkit::{Need, require};
+
     use super::*;
 
     #[test]
@@ -293,6 +295,9 @@ mod tests {
                 read(&data).unwrap_err().hint,
                 Some(format!("run `dwcp grant {}` instead", top.display()))
             );
+            if !require(&[Need::Owners]) {
+                return;
+            }
             std::os::unix::fs::chown(top, Some(1234), None).unwrap();
         }
         // The sticky bit of /tmp does not stop the owner of an entry.

@@ -147,6 +147,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 mod tests {
     use std::fs;
 
+    use dwcp_testkit::{Need, require};
+
     use super::*;
     use crate::upgrade::package::tests::build;
 
@@ -183,8 +185,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_installation_reports_whether_it_changed_anything() {
-        if !nix::unistd::geteuid().is_root() || run(Command::new("dpkg").arg("--version")).is_err() {
-            println!("skipped: this test needs root and dpkg");
+        if !require(&[Need::Owners, Need::Program("dpkg")]) {
             return;
         }
         let directory = tempfile::tempdir().unwrap();

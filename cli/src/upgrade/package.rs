@@ -139,6 +139,8 @@ const SCRIPTS: [&str; 4] = ["preinst", "postinst", "prerm", "postrm"];
 
 #[cfg(test)]
 pub(super) mod tests {
+    use dwcp_testkit::{Need, require};
+
     use super::*;
 
     /// Builds a package with these control fields and files.
@@ -157,10 +159,10 @@ pub(super) mod tests {
 
     #[test]
     fn only_a_complete_package_for_this_host_is_accepted() {
-        let Ok(host) = run(Command::new("dpkg").arg("--print-architecture")) else {
-            println!("skipped: this system has no dpkg");
+        if !require(&[Need::Program("dpkg")]) {
             return;
-        };
+        }
+        let host = run(Command::new("dpkg").arg("--print-architecture")).unwrap();
         let (directory, host) = (tempfile::tempdir().unwrap(), host.trim());
         let package = |name: &str, architecture: &str, programs: &[&str]| {
             build(

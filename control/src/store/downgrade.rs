@@ -9,9 +9,7 @@ use super::{Location, StoreError, postgres, schema, sqlite};
 pub(crate) fn downgrade(location: &Location, target: usize) -> Result<u64, StoreError> {
     let (mut database, name): (Box<dyn Database>, String) = match location {
         Location::File(file) => (Box::new(sqlite::Sqlite::open(file)?), file.display().to_string()),
-        Location::Server { server, .. } => {
-            (Box::new(postgres::Postgres::open(server.clone())?), server.name())
-        }
+        Location::Server { server, .. } => (postgres::open(server)?, server.name()),
     };
     revert(&mut *database, target).map_err(|fault| StoreError::unusable(&name, &fault))
 }

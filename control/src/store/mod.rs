@@ -1,5 +1,6 @@
 //! The durable job store: an SQLite file or a PostgreSQL database, accessed by one thread. The app calls it through
 //! channels. It stores rows without interpreting them, and commits queued writes together.
+#![cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only that backend uses some parts"))]
 mod access;
 mod allocations;
 mod backup;
@@ -12,6 +13,7 @@ mod jobs;
 pub(crate) mod offline_backup;
 mod open;
 mod performance;
+#[cfg_attr(not(feature = "postgres"), path = "postgres/absent.rs")]
 mod postgres;
 mod schema;
 mod sqlite;

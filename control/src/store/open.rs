@@ -90,12 +90,12 @@ fn open(location: &Location) -> Result<(Box<dyn Database>, Recovered), StoreErro
             (Box::new(sqlite::Sqlite::open(file)?), file.display().to_string())
         }
         Location::Server { server, backup_path } => {
-            let mut database = postgres::Postgres::open(server.clone())?;
+            let mut database = postgres::open(server)?;
             let unusable =
                 |fault: Fault| StoreError::Server { server: server.name(), reason: fault.to_string() };
-            InDoubt::load(backup_path).resolve(&mut database).map_err(unusable)?;
-            report(backup::import_pending(&mut database, backup_path, now_ms()));
-            (Box::new(database), server.name())
+            InDoubt::load(backup_path).resolve(&mut *database).map_err(unusable)?;
+            report(backup::import_pending(&mut *database, backup_path, now_ms()));
+            (database, server.name())
         }
     };
     let recovered = jobs::recover(&mut *database).map_err(|fault| match location {

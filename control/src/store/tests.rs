@@ -200,12 +200,13 @@ fn history_is_merged_and_pruned() {
     check_history(&mut Sqlite::open(&directory.path().join("control.db")).unwrap());
 }
 
+#[cfg(feature = "postgres")]
 #[test]
 fn history_is_the_same_on_a_server() {
     let Some(server) = dwcp_testkit::postgres::Server::new() else { return };
     let url = format!("postgres://dwcp@127.0.0.1:{}/postgres", server.port);
     let state = dwcp_config::State { postgres_url: url, ..dwcp_config::State::default() };
-    check_history(&mut super::postgres::Postgres::open(super::Server::new(&state).unwrap()).unwrap());
+    check_history(&mut *super::postgres::open(&super::Server::new(&state).unwrap()).unwrap());
 }
 
 /// The WAL has a header, then frames of a header and a page (SQLite documentation, fileformat2.html, section 4.1).

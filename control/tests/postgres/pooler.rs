@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
 use dwcp_testkit::postgres::Server;
-use dwcp_testkit::until;
+use dwcp_testkit::{Need, require, until};
 
 use super::{configure, startup_error};
 use crate::support::Site;
@@ -17,8 +17,7 @@ struct Pooler(Child);
 
 impl Pooler {
     fn start(server: &Server) -> Option<Self> {
-        if !std::path::Path::new(PGBOUNCER).exists() {
-            println!("skipped: PgBouncer is not installed; `cargo xtask setup` installs it");
+        if !require(&[Need::Program(PGBOUNCER)]) {
             return None;
         }
         let target = format!("host=127.0.0.1 port={} user=dwcp dbname=postgres", server.port);

@@ -2,6 +2,7 @@
 use std::process::Command;
 
 use dwcp_testkit::postgres::Server;
+use dwcp_testkit::{Need, require};
 
 use super::{configure, startup_error, store_state};
 use crate::support::Site;
@@ -14,6 +15,9 @@ struct Setup {
 
 impl Setup {
     fn new() -> Option<Self> {
+        if !require(&[Need::Program("openssl")]) {
+            return None;
+        }
         let (server, site) = (Server::new()?, Site::new());
         server.create_database("state");
         server.sql("postgres", "ALTER USER dwcp PASSWORD 'correct horse'");

@@ -12,7 +12,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use dwcp_testkit::{Log, Permits, Process, process, until};
+use dwcp_testkit::{Log, Need, Permits, Process, process, require, until};
 use serde_json::Value;
 
 const IDENTITY: &str = "sha256:00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
@@ -91,9 +91,7 @@ impl Site {
     pub(crate) fn start_behind(&self, mount: &str) -> Option<Control> {
         let state = self.path("state");
         std::fs::create_dir_all(&state).unwrap();
-        let can = Command::new("unshare").args(["--mount", "true"]).output();
-        if !can.is_ok_and(|output| output.status.success()) {
-            println!("skipped: no mount namespaces here");
+        if !require(&[Need::Mounts]) {
             return None;
         }
         let control = self.command();

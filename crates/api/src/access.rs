@@ -1,6 +1,5 @@
 //! Access control: roles, API keys, tokens and the audit log.
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use crate::schema::documents;
 use crate::{SchemaName, Timestamp};
@@ -14,7 +13,8 @@ documents!(
 );
 
 /// A set of permissions. Each role includes those before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Read-only access.
@@ -41,7 +41,8 @@ impl Role {
 }
 
 /// Body of `POST /api/v1/auth/keys`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct KeyRequest {
     /// Name of the client that uses the key; at most 64 printable characters.
@@ -54,8 +55,9 @@ pub struct KeyRequest {
 }
 
 /// An API key without its secret.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = KeyFigures)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = KeyFigures))]
 pub struct KeyStats {
     /// The non-secret part of the key.
     pub id: String,
@@ -70,7 +72,8 @@ pub struct KeyStats {
 }
 
 /// Response of `POST /api/v1/auth/keys`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct KeyCreated {
     /// `dwcp.api-key/1`.
     pub schema: SchemaName,
@@ -82,7 +85,8 @@ pub struct KeyCreated {
 }
 
 /// Response of `GET /api/v1/auth/keys`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct KeyList {
     /// `dwcp.api-keys/1`.
     pub schema: SchemaName,
@@ -91,22 +95,24 @@ pub struct KeyList {
 }
 
 /// Body of `POST /api/v1/auth/token`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
     /// Name of the client that uses the token; at most 64 printable characters.
-    #[schema(min_length = 1, max_length = 64)]
+    #[cfg_attr(feature = "openapi", schema(min_length = 1, max_length = 64))]
     pub name: String,
     /// Role of the token. It must not exceed the caller's.
     pub role: Role,
     /// Lifetime in seconds. The default and the maximum are `security.jwt_ttl`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(minimum = 1)]
+    #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub ttl_seconds: Option<u64>,
 }
 
 /// Response of `POST /api/v1/auth/token`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TokenIssued {
     /// `dwcp.token/1`.
     pub schema: SchemaName,
@@ -123,7 +129,8 @@ pub struct TokenIssued {
 }
 
 /// Response of `GET` and `POST /api/v1/auth/token-keys`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TokenKeyList {
     /// `dwcp.token-keys/1`.
     pub schema: SchemaName,
@@ -134,7 +141,8 @@ pub struct TokenKeyList {
 }
 
 /// A token signing key. Its secret never leaves the node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TokenKey {
     /// `kid` of its tokens.
     pub id: String,
@@ -145,13 +153,14 @@ pub struct TokenKey {
 }
 
 /// Query of `GET /api/v1/dwcp/audit`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct AuditQuery {
     /// Maximum number of entries, newest first; the default is 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[param(minimum = 1, maximum = 1000)]
+    #[cfg_attr(feature = "openapi", param(minimum = 1, maximum = 1000))]
     pub limit: Option<u16>,
     /// `next_cursor` of the previous page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -159,7 +168,8 @@ pub struct AuditQuery {
 }
 
 /// Response of `GET /api/v1/dwcp/audit`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuditList {
     /// `dwcp.audit/1`.
     pub schema: SchemaName,
@@ -171,7 +181,8 @@ pub struct AuditList {
 }
 
 /// One change that a caller made or attempted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuditEntry {
     /// Time of the request.
     pub timestamp: Timestamp,

@@ -10,6 +10,7 @@ pub use crate::{
 };
 
 #[cfg(test)]
+#[cfg(feature = "openapi")]
 mod tests {
     use utoipa::{PartialSchema as _, ToSchema as _};
 

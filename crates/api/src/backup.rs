@@ -1,6 +1,5 @@
 //! Backups of the state database.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::SchemaName;
 use crate::schema::documents;
@@ -8,8 +7,9 @@ use crate::schema::documents;
 documents!(BackupCheck = "dwcp.backup-verdict/1");
 
 /// Response of `POST /api/v1/dwcp/restore`: the backup is intact and compatible with this version.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = BackupVerdict)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = BackupVerdict))]
 pub struct BackupCheck {
     /// `dwcp.backup-verdict/1`.
     pub schema: SchemaName,

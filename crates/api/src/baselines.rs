@@ -1,6 +1,5 @@
 //! Baselines: stored versions of sent files, against which later versions are sent as deltas.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{PathText, SchemaName, Timestamp};
@@ -8,7 +7,8 @@ use crate::{PathText, SchemaName, Timestamp};
 documents!(BaselineList = "dwcp.baselines/1");
 
 /// Response of `GET` and `DELETE /api/v1/dwcp/hde/baselines`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BaselineList {
     /// `dwcp.baselines/1`.
     pub schema: SchemaName,
@@ -25,7 +25,8 @@ pub struct BaselineList {
 }
 
 /// The stored versions of one file.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BaselineObject {
     /// Source path; null for the group of versions whose path is unknown.
     pub path: Option<PathText>,
@@ -43,9 +44,10 @@ pub struct BaselineObject {
 
 /// Query of `DELETE /api/v1/dwcp/hde/baselines`. Versions that match all conditions are deleted, least recently used
 /// first.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, utoipa::IntoParams)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct BaselineQuery {
     /// Total size of the versions that may remain; the default is 0.
     pub keep_bytes: Option<u64>,

@@ -1,6 +1,5 @@
 //! Circuit breakers: one for the node and one for each peer.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{BreakerState, SchemaName};
@@ -8,7 +7,8 @@ use crate::{BreakerState, SchemaName};
 documents!(CircuitBreakers = "dwcp.circuit-breakers/1", BreakerReset = "dwcp.circuit-breaker-reset/1");
 
 /// Response of `GET /api/v1/dwcp/circuit-breakers`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CircuitBreakers {
     /// `dwcp.circuit-breakers/1`.
     pub schema: SchemaName,
@@ -19,8 +19,9 @@ pub struct CircuitBreakers {
 }
 
 /// One circuit breaker.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = BreakerFigures)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = BreakerFigures))]
 pub struct BreakerStats {
     /// Its state.
     pub state: BreakerState,
@@ -31,7 +32,8 @@ pub struct BreakerStats {
 }
 
 /// The circuit breaker of a peer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PeerBreaker {
     /// Name of the peer.
     pub peer: String,
@@ -41,9 +43,10 @@ pub struct PeerBreaker {
 }
 
 /// Query of `POST /circuit-breaker/reset`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::IntoParams)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct BreakerResetQuery {
     /// Reset only this peer's breaker. If absent, all are reset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -51,7 +54,8 @@ pub struct BreakerResetQuery {
 }
 
 /// Response of `POST /circuit-breaker/reset`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BreakerReset {
     /// `dwcp.circuit-breaker-reset/1`.
     pub schema: SchemaName,

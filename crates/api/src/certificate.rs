@@ -1,6 +1,5 @@
 //! Certificates of the HTTPS interface, and the results of checking them.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{PathText, SchemaName, Timestamp};
@@ -8,7 +7,8 @@ use crate::{PathText, SchemaName, Timestamp};
 documents!(CertificateList = "dwcp.certificates/1");
 
 /// Response of `GET /api/v1/dwcp/certificates`. It describes the current files, which may be newer than those in use.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CertificateList {
     /// `dwcp.certificates/1`.
     pub schema: SchemaName,
@@ -21,8 +21,9 @@ pub struct CertificateList {
 }
 
 /// One certificate.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = CertificateFigures)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = CertificateFigures))]
 pub struct CertificateStats {
     /// `server` or `ca`.
     pub name: String,
@@ -47,7 +48,8 @@ pub struct CertificateStats {
 }
 
 /// The result of one certificate check.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CertificateFinding {
     /// Stable name, such as `certificate.expiry`.
     pub id: String,
@@ -60,9 +62,10 @@ pub struct CertificateFinding {
 }
 
 /// Outcome of a certificate check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-#[schema(as = CertificateVerdict)]
+#[cfg_attr(feature = "openapi", schema(as = CertificateVerdict))]
 pub enum CertificateCheck {
     /// No problem.
     Ok,

@@ -1,6 +1,5 @@
 //! Clusters: membership, replicated values, gossip and consensus status.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{BreakerState, HealthStatus, SchemaName, Timestamp};
@@ -15,7 +14,8 @@ documents!(
 );
 
 /// Response of `GET /api/v1/dwcp/cluster/members`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterMembers {
     /// `dwcp.cluster-members/1`.
     pub schema: SchemaName,
@@ -35,7 +35,8 @@ pub struct ClusterMembers {
 }
 
 /// One member.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterMember {
     /// Its replica number.
     pub replica: u16,
@@ -59,7 +60,8 @@ pub struct ClusterMember {
 
 /// Body of `POST /api/v1/dwcp/cluster/members`: a request for this node to join a cluster.
 // The last three fields repeat `ClusterNode`, because with `flatten` serde would accept unknown fields.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ClusterJoinRequest {
     /// `host:port` of the member that issued a `dwcp1-` token. It is ignored for an invitation, which lists members.
@@ -79,7 +81,8 @@ pub struct ClusterJoinRequest {
 }
 
 /// A node's details as a member. Body of `POST /api/v1/dwcp/cluster`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ClusterNode {
     /// Its name; the default is the configured one.
@@ -94,9 +97,10 @@ pub struct ClusterNode {
 }
 
 /// Query of `DELETE /api/v1/dwcp/cluster/members`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::IntoParams)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct ClusterLeaveQuery {
     /// Name of the member to remove; the default is this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -108,7 +112,8 @@ pub struct ClusterLeaveQuery {
 }
 
 /// Response of `POST /api/v1/dwcp/cluster/token`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterToken {
     /// `dwcp.cluster-token/1`.
     pub schema: SchemaName,
@@ -121,7 +126,8 @@ pub struct ClusterToken {
 }
 
 /// Response of `GET /api/v1/dwcp/cluster/state`: the state that members have exchanged by gossip.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterState {
     /// `dwcp.cluster-state/1`.
     pub schema: SchemaName,
@@ -136,8 +142,9 @@ pub struct ClusterState {
 }
 
 /// Statistics of gossip requests to other members since gossip started on this node.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
-#[schema(as = ExchangeFigures)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = ExchangeFigures))]
 pub struct ExchangeStats {
     /// Interval between requests.
     pub interval_seconds: f64,
@@ -160,7 +167,8 @@ pub struct ExchangeStats {
 }
 
 /// The gossiped state of one member.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterNodeState {
     /// Its name.
     pub name: String,
@@ -181,7 +189,8 @@ pub struct ClusterNodeState {
 }
 
 /// Whether a member's state is recent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum NodeFreshness {
     /// Updated within `sync.max_staleness`.
@@ -193,7 +202,8 @@ pub enum NodeFreshness {
 }
 
 /// The details that a node announces once.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodePresence {
     /// Version of its control daemon.
     pub version: String,
@@ -202,7 +212,8 @@ pub struct NodePresence {
 }
 
 /// The status that a node announces periodically.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeReport {
     /// Its health.
     pub health: HealthStatus,
@@ -221,7 +232,8 @@ pub struct NodeReport {
 }
 
 /// Body of `PUT /api/v1/dwcp/cluster/values/{key}`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ClusterPut {
     /// The value.
@@ -232,7 +244,8 @@ pub struct ClusterPut {
 }
 
 /// Response of `GET`, `PUT` and `DELETE /api/v1/dwcp/cluster/values/{key}`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterValue {
     /// `dwcp.cluster-value/1`.
     pub schema: SchemaName,
@@ -247,7 +260,8 @@ pub struct ClusterValue {
 }
 
 /// Body of `PUT /api/v1/dwcp/consensus/{group}`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ConsensusChange {
     /// `raft`, `pbft`, `bullshark`, `tpbft` or `probft`.
@@ -255,7 +269,8 @@ pub struct ConsensusChange {
 }
 
 /// Response of `GET /api/v1/dwcp/consensus/{group}`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConsensusStatus {
     /// `dwcp.consensus/1`.
     pub schema: SchemaName,
@@ -307,7 +322,8 @@ pub struct ConsensusStatus {
 }
 
 /// Counters of consensus messages.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConsensusMessages {
     /// Sent to other members.
     pub sent: u64,
@@ -320,7 +336,8 @@ pub struct ConsensusMessages {
 }
 
 /// Response of `GET /api/v1/dwcp/consensus/{group}/byzantine`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConsensusSuspects {
     /// `dwcp.consensus-byzantine/1`.
     pub schema: SchemaName,

@@ -2,7 +2,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use crate::schema::documents;
 use crate::{PathText, SchemaName, Timestamp};
@@ -15,7 +14,8 @@ documents!(
 );
 
 /// Response of `GET /api/v1/dwcp/config`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConfigDocument {
     /// `dwcp.config/1`.
     pub schema: SchemaName,
@@ -30,7 +30,7 @@ pub struct ConfigDocument {
     /// Keys whose new values take effect only after a restart.
     pub restart_required: Vec<String>,
     /// Every canonical key with its effective value, without secrets.
-    #[schema(value_type = Object)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub config: serde_json::Value,
     /// The source of each non-default value; only with `?origin=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -38,12 +38,13 @@ pub struct ConfigDocument {
 }
 
 /// Response of `GET /api/v1/dwcp/amst/config` and `GET /api/v1/dwcp/hde/config`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConfigSection {
     /// `dwcp.config-section/1`.
     pub schema: SchemaName,
     /// Canonical keys of the section with their effective values.
-    #[schema(value_type = Object)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub config: serde_json::Value,
     /// The source of each non-default value; only with `?origin=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -51,9 +52,10 @@ pub struct ConfigSection {
 }
 
 /// Query of the routes that show configuration.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct ConfigQuery {
     /// Include the source of each value.
     #[serde(default)]
@@ -61,9 +63,10 @@ pub struct ConfigQuery {
 }
 
 /// Query of the routes that change configuration.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct ConfigChangeQuery {
     /// Report what would change without changing it.
     #[serde(default)]
@@ -71,7 +74,8 @@ pub struct ConfigChangeQuery {
 }
 
 /// Response of the routes that change configuration.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConfigChange {
     /// `dwcp.config-change/1`.
     pub schema: SchemaName,
@@ -90,7 +94,8 @@ pub struct ConfigChange {
 }
 
 /// One key that changes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct KeyChange {
     /// Canonical name.
     pub key: String,
@@ -101,7 +106,8 @@ pub struct KeyChange {
 }
 
 /// Body of `POST /api/v1/dwcp/config/validate`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ConfigText {
     /// A whole configuration file in YAML.
@@ -109,8 +115,9 @@ pub struct ConfigText {
 }
 
 /// Response of `POST /api/v1/dwcp/config/validate`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = ConfigVerdict)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = ConfigVerdict))]
 pub struct ConfigCheck {
     /// `dwcp.config-verdict/1`.
     pub schema: SchemaName,

@@ -1,6 +1,5 @@
 //! A transfer's deadline.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{SchemaName, Timestamp};
@@ -8,7 +7,8 @@ use crate::{SchemaName, Timestamp};
 documents!(TransferQuote = "dwcp.transfer-quote/1");
 
 /// The response of `POST /api/v1/dwcp/transfers/quote`. It reserves nothing.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TransferQuote {
     /// `dwcp.transfer-quote/1`.
     pub schema: SchemaName,
@@ -19,7 +19,8 @@ pub struct TransferQuote {
 }
 
 /// A transfer's deadline and its outlook.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TransferDeadline {
     /// When the transfer should have ended.
     pub at: Timestamp,
@@ -34,7 +35,8 @@ pub struct TransferDeadline {
 }
 
 /// The outlook or the outcome of a deadline.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum DeadlineState {
     /// The transfer ends in time even at the low end of the bandwidth forecast.

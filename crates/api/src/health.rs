@@ -1,11 +1,11 @@
 //! `/health`, `/ready` and `/live`. The health response includes every form that existing probes expect.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::{PathText, Timestamp};
 
 /// Response of `GET /health`: 200 while healthy or degraded, 503 when unhealthy.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Health {
     /// Health of the whole node.
     pub status: HealthStatus,
@@ -45,7 +45,8 @@ pub struct Health {
 }
 
 /// State of the whole node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum HealthStatus {
     /// Every enabled component works.
@@ -69,7 +70,8 @@ impl HealthStatus {
 }
 
 /// State of one component.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ComponentState {
     /// Works.
@@ -87,7 +89,8 @@ pub enum ComponentState {
 }
 
 /// State of the circuit breaker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum BreakerState {
     /// Work proceeds normally.
@@ -116,7 +119,8 @@ impl BreakerState {
 }
 
 /// The health of every component, both in the short form that older probes read and in the long form.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Components {
     /// Short form of `amst_transport`.
     pub transport: ComponentState,
@@ -139,7 +143,8 @@ pub struct Components {
 }
 
 /// One component in the long form.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ComponentHealth {
     /// Its state.
     pub status: ComponentState,
@@ -149,7 +154,8 @@ pub struct ComponentHealth {
 }
 
 /// A part of a component.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PartHealth {
     /// `store`, `dataplane`, `worker N`.
     pub name: String,
@@ -161,7 +167,8 @@ pub struct PartHealth {
 }
 
 /// A recent error.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RecentError {
     /// When it occurred.
     pub timestamp: Timestamp,
@@ -175,7 +182,8 @@ pub struct RecentError {
 }
 
 /// Status of the configuration.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConfigurationStatus {
     /// The file; null when defaults are used.
     pub source: Option<PathText>,
@@ -192,7 +200,8 @@ pub struct ConfigurationStatus {
 }
 
 /// A performance summary.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Performance {
     /// Bytes per second, both directions.
     pub throughput_bytes: u64,
@@ -211,7 +220,8 @@ pub struct Performance {
 }
 
 /// Percentiles in milliseconds.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LatencyMs {
     /// Median.
     pub p50: f64,
@@ -222,7 +232,8 @@ pub struct LatencyMs {
 }
 
 /// Response of `GET /ready`: 200 when ready, else 503.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Ready {
     /// Whether work is accepted.
     pub ready: bool,
@@ -232,7 +243,8 @@ pub struct Ready {
 }
 
 /// Response of `GET /live`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Live {
     /// Always true.
     pub live: bool,

@@ -1,6 +1,5 @@
 //! History of the node's performance and of its rate and lane allocations.
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use crate::schema::documents;
 use crate::{SchemaName, Timestamp};
@@ -13,7 +12,8 @@ documents!(
 
 /// Response of `GET /api/v1/dwcp/history/rates`: the traffic of transfers and orders on the wire. Each list has one
 /// value per second, oldest first, for the last five minutes or since control started.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RateHistory {
     /// `dwcp.history.rates/1`.
     pub schema: SchemaName,
@@ -24,17 +24,18 @@ pub struct RateHistory {
 }
 
 /// Query of `GET /api/v1/dwcp/history/performance`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct PerformanceQuery {
     /// How far back to go, in seconds; the default is one day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[param(minimum = 60, maximum = 31622400)]
+    #[cfg_attr(feature = "openapi", param(minimum = 60, maximum = 31622400))]
     pub seconds: Option<u32>,
     /// Maximum number of points; the default is 48. Each point covers at least a minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[param(minimum = 1, maximum = 1440)]
+    #[cfg_attr(feature = "openapi", param(minimum = 1, maximum = 1440))]
     pub points: Option<u16>,
 }
 
@@ -50,7 +51,8 @@ impl PerformanceQuery {
 }
 
 /// Response of `GET /api/v1/dwcp/history/performance`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PerformanceHistory {
     /// `dwcp.history.performance/1`.
     pub schema: SchemaName,
@@ -59,7 +61,8 @@ pub struct PerformanceHistory {
 }
 
 /// The node's performance during one interval.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PerformancePoint {
     /// Start of the interval.
     pub timestamp: Timestamp,
@@ -85,13 +88,14 @@ pub struct PerformancePoint {
 }
 
 /// Query of `GET /api/v1/dwcp/history/allocations`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct AllocationQuery {
     /// How far back to go, in seconds; the default is 30 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[param(minimum = 60, maximum = 31622400)]
+    #[cfg_attr(feature = "openapi", param(minimum = 60, maximum = 31622400))]
     pub seconds: Option<u32>,
 }
 
@@ -103,7 +107,8 @@ impl AllocationQuery {
 }
 
 /// Response of `GET /api/v1/dwcp/history/allocations`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AllocationHistory {
     /// `dwcp.history.allocations/1`.
     pub schema: SchemaName,
@@ -112,7 +117,8 @@ pub struct AllocationHistory {
 }
 
 /// A change to an allocation. Rates are in bytes per second, and null means no limit.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AllocationChange {
     /// When it took effect.
     pub timestamp: Timestamp,

@@ -4,7 +4,6 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{Counts, PathText, SchemaName, Timestamp, TransferState};
@@ -12,13 +11,14 @@ use crate::{Counts, PathText, SchemaName, Timestamp, TransferState};
 documents!(IncomingTransfer = "dwcp.incoming-transfer/1", IncomingList = "dwcp.incoming-transfers/1");
 
 /// One attempt of a transfer that a peer started. If the peer retries, each attempt has its own record.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct IncomingTransfer {
     /// `dwcp.incoming-transfer/1`.
     pub schema: SchemaName,
     /// Id of the record on this node, such as `in-7`.
-    #[schema(value_type = String)]
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub id: IncomingId,
     /// The peer that started it.
     pub peer: String,
@@ -89,7 +89,8 @@ impl IncomingTransfer {
 }
 
 /// Response of `GET /api/v1/dwcp/incoming`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct IncomingList {
     /// `dwcp.incoming-transfers/1`.
     pub schema: SchemaName,
@@ -100,7 +101,8 @@ pub struct IncomingList {
 }
 
 /// What this node does in an incoming transfer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum IncomingDirection {
     /// It stores what the peer sends.

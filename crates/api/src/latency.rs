@@ -1,6 +1,5 @@
 //! Chunk latency by stage, measured on a sample of chunks.
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use crate::SchemaName;
 use crate::schema::documents;
@@ -8,9 +7,10 @@ use crate::schema::documents;
 documents!(LatencyReport = "dwcp.latency/1");
 
 /// Query of `GET /api/v1/dwcp/debug/latency`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct LatencyQuery {
     /// Only chunks of the transfer with this ID. The transfer must have been started by this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -22,7 +22,8 @@ pub struct LatencyQuery {
 
 /// Response of `GET /api/v1/dwcp/debug/latency`: the latency of each worker's most recently sampled chunks, at most 128
 /// per worker.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LatencyReport {
     /// `dwcp.latency/1`.
     pub schema: SchemaName,
@@ -33,7 +34,8 @@ pub struct LatencyReport {
 }
 
 /// The chunks of one direction.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LatencyBreakdown {
     /// Number of chunks timed.
     pub chunks: u64,
@@ -46,7 +48,8 @@ pub struct LatencyBreakdown {
 }
 
 /// Latency of one stage.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StageTimes {
     /// Name of the stage, or `total`. Sent chunks pass through read, hash, queue, code (compression), socket and
     /// acknowledgement. Received chunks pass through buffer, receive, check, decode, place, hash and write.
@@ -60,7 +63,8 @@ pub struct StageTimes {
 }
 
 /// One chunk.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ChunkTimes {
     /// The worker that handled it.
     pub worker: u16,

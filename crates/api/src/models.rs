@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use ::base64::Engine;
 use ::base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{SchemaName, Timestamp};
@@ -13,7 +12,8 @@ documents!(ModelList = "dwcp.ml-models/1", ModelExport = "dwcp.ml-model/1", Trai
 
 /// Response of `GET /api/v1/dwcp/ml/models`. A request that changes a model gets the same response, limited to the
 /// affected component.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ModelList {
     /// `dwcp.ml-models/1`.
     pub schema: SchemaName,
@@ -23,7 +23,8 @@ pub struct ModelList {
 
 /// One learned component: its models, and the state of its gate. The gate chooses whether the model or the heuristic
 /// decides.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LearnedComponent {
     /// `compression`, `predictor` or `allocator`.
     pub component: String,
@@ -46,7 +47,8 @@ pub struct LearnedComponent {
 }
 
 /// One model.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ModelInfo {
     /// `active`, `candidate` or `previous`. `promote` activates the candidate, and `rollback` the previous model.
     pub role: String,
@@ -69,9 +71,10 @@ pub struct ModelInfo {
 }
 
 /// The bytes of a model file, in Base64.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(try_from = "String", into = "String")]
-#[schema(value_type = String, format = Byte)]
+#[cfg_attr(feature = "openapi", schema(value_type = String, format = Byte))]
 pub struct ModelBytes(pub Vec<u8>);
 
 impl TryFrom<String> for ModelBytes {
@@ -89,7 +92,8 @@ impl From<ModelBytes> for String {
 }
 
 /// Response of `GET /api/v1/dwcp/ml/models/{component}`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ModelExport {
     /// `dwcp.ml-model/1`.
     pub schema: SchemaName,
@@ -100,7 +104,8 @@ pub struct ModelExport {
 }
 
 /// Request of `POST /api/v1/dwcp/ml/models`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ModelImport {
     /// A model file of at most 1 MiB. It names its own component.
@@ -111,7 +116,8 @@ pub struct ModelImport {
 }
 
 /// Request of `POST /api/v1/dwcp/ml/retrain`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RetrainRequest {
     /// `compression`, `predictor` or `allocator`.
@@ -123,7 +129,8 @@ pub struct RetrainRequest {
 }
 
 /// Response of `POST /api/v1/dwcp/ml/retrain` and `GET /api/v1/dwcp/jobs/{id}`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TrainingJob {
     /// `dwcp.ml-job/1`.
     pub schema: SchemaName,
@@ -144,7 +151,8 @@ pub struct TrainingJob {
 }
 
 /// The state of a training job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TrainingState {
     /// `dwcp-train` is running.
@@ -158,7 +166,8 @@ pub enum TrainingState {
 }
 
 /// The output of `dwcp-train`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TrainingResult {
     /// The new model's ID.
     pub model: String,
@@ -169,7 +178,8 @@ pub struct TrainingResult {
 }
 
 /// Losses on data that was held out from training. Lower is better.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ValidationLosses {
     /// The name of the loss.
     pub loss: String,

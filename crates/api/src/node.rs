@@ -2,7 +2,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use crate::schema::documents;
 use crate::{ComponentState, Mode, SchemaName, Timestamp, TransferId};
@@ -17,7 +16,8 @@ documents!(
 );
 
 /// Response of `GET /api/v1/dwcp/components`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ComponentList {
     /// `dwcp.components/1`.
     pub schema: SchemaName,
@@ -26,8 +26,9 @@ pub struct ComponentList {
 }
 
 /// One component.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = ComponentFigures)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = ComponentFigures))]
 pub struct ComponentStats {
     /// amst, hde, pba, ass, acp or itp. Its metric names start with `dwcp_` and this ID.
     pub id: String,
@@ -43,7 +44,8 @@ pub struct ComponentStats {
 }
 
 /// Response of `GET /api/v1/dwcp/hde/stats`: compression of outgoing chunks since the dataplane started.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CompressionStats {
     /// `dwcp.compression-stats/1`.
     pub schema: SchemaName,
@@ -81,8 +83,9 @@ pub struct CompressionStats {
 }
 
 /// Statistics of one algorithm.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[schema(as = AlgorithmFigures)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = AlgorithmFigures))]
 pub struct AlgorithmStats {
     /// Number of chunks and packs.
     pub blocks: u64,
@@ -97,7 +100,8 @@ pub struct AlgorithmStats {
 }
 
 /// Response of the drain routes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DrainStatus {
     /// `dwcp.drain/1`.
     pub schema: SchemaName,
@@ -128,8 +132,9 @@ pub struct DrainStatus {
 }
 
 /// A transfer that a draining node waits for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = TransferUnderWay)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = TransferUnderWay))]
 pub struct ActiveTransfer {
     /// Transfer ID.
     pub id: TransferId,
@@ -138,7 +143,8 @@ pub struct ActiveTransfer {
 }
 
 /// Request and response body of `/api/v1/dwcp/mode`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ModeDocument {
     /// `dwcp.mode/1`; optional in a request.
@@ -155,7 +161,8 @@ impl ModeDocument {
 }
 
 /// Response of `GET /api/v1/dwcp/events`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct EventList {
     /// `dwcp.events/1`.
     pub schema: SchemaName,
@@ -164,7 +171,8 @@ pub struct EventList {
 }
 
 /// An event or log line.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeEvent {
     /// Increases with each event, even across restarts of control. Pass it as `after` to get later events.
     pub number: u64,
@@ -181,23 +189,24 @@ pub struct NodeEvent {
 }
 
 /// Query of `GET /api/v1/dwcp/events` and `GET /api/v1/dwcp/logs`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct EventQuery {
     /// Only events with a higher number, oldest first. Use the last number of a response to get the next page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
     /// Maximum number of events; the default is 100. Without `after`, the newest are returned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[param(minimum = 1, maximum = 1000)]
+    #[cfg_attr(feature = "openapi", param(minimum = 1, maximum = 1000))]
     pub limit: Option<u16>,
     /// Only events of this component.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub component: Option<String>,
     /// Wait up to this many seconds for an event newer than `after`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[param(minimum = 1, maximum = 25)]
+    #[cfg_attr(feature = "openapi", param(minimum = 1, maximum = 25))]
     pub wait: Option<u16>,
 }
 
@@ -212,7 +221,8 @@ impl EventQuery {
 
 /// Response of `GET /api/v1/dwcp/logs`: control's complete log. [`EventList`] has only the events that operators act
 /// on.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LogLines {
     /// `dwcp.logs/1`.
     pub schema: SchemaName,

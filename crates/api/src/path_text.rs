@@ -6,7 +6,9 @@ use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Deserialize, Serialize};
+#[cfg(feature = "openapi")]
 use utoipa::openapi::{RefOr, Schema};
+#[cfg(feature = "openapi")]
 use utoipa::{PartialSchema, ToSchema};
 
 /// Longest path: `PATH_MAX` of linux/limits.h, less its NUL.
@@ -107,12 +109,14 @@ impl fmt::Debug for PathText {
     }
 }
 
+#[cfg(feature = "openapi")]
 impl PartialSchema for PathText {
     fn schema() -> RefOr<Schema> {
         Form::schema()
     }
 }
 
+#[cfg(feature = "openapi")]
 impl ToSchema for PathText {
     fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
         Form::schemas(schemas);
@@ -120,7 +124,8 @@ impl ToSchema for PathText {
 }
 
 /// A path: a string if it is UTF-8, otherwise its bytes.
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 enum Form {
     Text(String),
@@ -128,7 +133,8 @@ enum Form {
 }
 
 /// The bytes of a path that is not UTF-8.
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct FormBytes {
     /// RFC 4648 section 4, padded.

@@ -2,7 +2,6 @@
 pub(crate) mod network_path;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{BreakerState, SchemaName, Timestamp};
@@ -10,7 +9,8 @@ use crate::{BreakerState, SchemaName, Timestamp};
 documents!(PeerList = "dwcp.peers/1");
 
 /// Response of `GET /api/v1/dwcp/peers`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PeerList {
     /// `dwcp.peers/1`.
     pub schema: SchemaName,
@@ -19,8 +19,9 @@ pub struct PeerList {
 }
 
 /// One peer.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[schema(as = PeerFigures)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = PeerFigures))]
 pub struct PeerStats {
     /// Its name in the configuration.
     pub name: String,
@@ -59,7 +60,8 @@ pub struct PeerStats {
 }
 
 /// The latest measurements of the network path to a peer, taken at this node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PeerPath {
     /// Kind of path.
     pub mode: PathMode,
@@ -93,7 +95,8 @@ pub struct PeerPath {
 }
 
 /// Kind of network path.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum PathMode {
     /// Low RTT: only the kernel's congestion control applies.
@@ -103,7 +106,8 @@ pub enum PathMode {
 }
 
 /// The factor that limits the rate on a path.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum PathLimit {
     /// Nothing was measured yet.
@@ -174,7 +178,8 @@ impl PathLimit {
 }
 
 /// The reason why the sending node did not keep a path's lanes busy.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum SenderLimit {
@@ -218,7 +223,8 @@ impl SenderLimit {
 }
 
 /// Connection state of a peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum PeerState {
     /// At least one lane is established.

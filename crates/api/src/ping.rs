@@ -1,6 +1,5 @@
 //! One round trip to a peer.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::SchemaName;
 use crate::schema::documents;
@@ -8,8 +7,9 @@ use crate::schema::documents;
 documents!(PingResponse = "dwcp.ping/1");
 
 /// Response of `POST /api/v1/dwcp/peers/{name}/ping`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = PingAnswer)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = PingAnswer))]
 pub struct PingResponse {
     /// `dwcp.ping/1`.
     pub schema: SchemaName,

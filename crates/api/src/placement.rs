@@ -1,6 +1,5 @@
 //! The statistics of the allocator that serves deadlines, and of the placement of copies.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{SchemaName, TransferId};
@@ -8,7 +7,8 @@ use crate::{SchemaName, TransferId};
 documents!(PlacementStats = "dwcp.placement/1");
 
 /// Response of `GET /api/v1/dwcp/stats/placement`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PlacementStats {
     /// `dwcp.placement/1`.
     pub schema: SchemaName,
@@ -35,7 +35,8 @@ pub struct PlacementStats {
 }
 
 /// Counts of decided deadlines.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeadlineCounts {
     /// Deadlines that were met.
     pub met: u64,
@@ -48,7 +49,8 @@ pub struct DeadlineCounts {
 }
 
 /// What the allocator applies to one transfer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TransferAllocation {
     /// Transfer ID.
     pub id: TransferId,

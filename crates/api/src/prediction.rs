@@ -1,6 +1,5 @@
 //! Bandwidth forecasts, their scores, and the ETA of a transfer.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::SchemaName;
 use crate::schema::documents;
@@ -8,7 +7,8 @@ use crate::schema::documents;
 documents!(PredictionStats = "dwcp.prediction/1", RateTraceList = "dwcp.rate-traces/1");
 
 /// The remaining time of a running transfer, counted from the time of the response.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TransferEta {
     /// The median.
     pub seconds: f64,
@@ -23,7 +23,8 @@ pub struct TransferEta {
 }
 
 /// The rate that an ETA assumes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum EtaBasis {
     /// The forecast of the link, which is the bottleneck.
@@ -33,7 +34,8 @@ pub enum EtaBasis {
 }
 
 /// A forecast of a link's mean capacity over a horizon, in bytes on the wire. Configured limits are not applied.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RateForecast {
     /// The median.
     pub bytes_per_s: u64,
@@ -58,7 +60,8 @@ pub struct RateForecast {
 }
 
 /// Response of `GET /api/v1/dwcp/stats/prediction`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PredictionStats {
     /// `dwcp.prediction/1`.
     pub schema: SchemaName,
@@ -85,7 +88,8 @@ pub struct PredictionStats {
 }
 
 /// The scores of the last 1,000 forecasts on all links.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ForecastScores {
     /// One minus the mean relative error, with each error capped at 1.
     pub accuracy: f64,
@@ -98,7 +102,8 @@ pub struct ForecastScores {
 }
 
 /// The measurement and the forecast of one link.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LinkForecast {
     /// `uplink`, `downlink`, `to-PEER` or `from-PEER`.
     pub name: String,
@@ -111,7 +116,8 @@ pub struct LinkForecast {
 }
 
 /// Response of `GET /api/v1/dwcp/prediction/traces`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RateTraceList {
     /// `dwcp.rate-traces/1`.
     pub schema: SchemaName,
@@ -120,7 +126,8 @@ pub struct RateTraceList {
 }
 
 /// The stored capacities of one link, in a format that `dwcp ml eval` and `dwcp ml retrain` read.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RateTrace {
     /// The name of the link.
     pub name: String,

@@ -2,7 +2,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{SchemaName, Timestamp};
@@ -10,7 +9,8 @@ use crate::{SchemaName, Timestamp};
 documents!(RolloutStatus = "dwcp.rollout/1", RolloutReport = "dwcp.rollout-report/1");
 
 /// Body of `POST /api/v1/dwcp/rollout/start`. Absent fields take the profile's values.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct RolloutRequest {
@@ -32,16 +32,18 @@ pub struct RolloutRequest {
 }
 
 /// Body of `PUT /api/v1/dwcp/rollout`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RolloutPercentage {
     /// The share of this node's transfers on which learned models may act.
-    #[schema(maximum = 100)]
+    #[cfg_attr(feature = "openapi", schema(maximum = 100))]
     pub percentage: u8,
 }
 
 /// Response of the routes below `/api/v1/dwcp/rollout`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RolloutStatus {
     /// `dwcp.rollout/1`.
     pub schema: SchemaName,
@@ -54,7 +56,8 @@ pub struct RolloutStatus {
 }
 
 /// One rollout.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Rollout {
     /// Its number.
     pub id: u64,
@@ -91,7 +94,8 @@ pub struct Rollout {
 }
 
 /// One group's transfers during a step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RolloutGroup {
     /// Transfers that ended.
     pub transfers: u64,
@@ -104,7 +108,8 @@ pub struct RolloutGroup {
 }
 
 /// A transition of a rollout, or a log line in its report.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RolloutEvent {
     /// When it happened.
     pub at: Timestamp,
@@ -115,7 +120,8 @@ pub struct RolloutEvent {
 }
 
 /// Response of `GET /api/v1/dwcp/rollout/reports/{id}`: this node's report on a rollout that has ended.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RolloutReport {
     /// `dwcp.rollout-report/1`.
     pub schema: SchemaName,

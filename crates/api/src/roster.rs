@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{ClusterToken, SchemaName};
@@ -21,7 +20,8 @@ documents!(
 );
 
 /// Response of `GET /api/v1/dwcp/cluster/roster`. It needs no quorum.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterRoster {
     /// `dwcp.cluster-roster/1`.
     pub schema: SchemaName,
@@ -48,7 +48,8 @@ pub struct ClusterRoster {
 }
 
 /// A fault of the cluster, and its fix.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterFinding {
     /// `outdated`, `possibly_outdated`, `incomplete_restore` or `duplicate`. Later releases may add others.
     pub id: String,
@@ -59,7 +60,8 @@ pub struct ClusterFinding {
 }
 
 /// One member of the roster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterRosterMember {
     /// Its replica number.
     pub replica: u16,
@@ -102,7 +104,8 @@ pub struct ClusterRosterMember {
 }
 
 /// The site, region and labels that a node gets.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterAttributes {
     /// Nodes behind one uplink share a site. If it is empty, the node is a site by itself.
@@ -114,7 +117,8 @@ pub struct ClusterAttributes {
 }
 
 /// The content of an owner key's file. Its `Debug` output omits the secret.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(transparent)]
 pub struct OwnerKeySecret(pub String);
 
@@ -125,7 +129,8 @@ impl fmt::Debug for OwnerKeySecret {
 }
 
 /// Body of `POST /api/v1/dwcp/cluster/roster`: creates a cluster, or joins one with its owner key.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterEntryRequest {
     /// Cluster address of a member that has held the owner key. Without it, the node creates a cluster.
@@ -141,7 +146,8 @@ pub struct ClusterEntryRequest {
 }
 
 /// Body of `PATCH /api/v1/dwcp/cluster/roster/{name}`. Omitted attributes stay as they are.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterMemberChange {
     /// The new site; an empty one makes the member a site by itself.
@@ -155,7 +161,8 @@ pub struct ClusterMemberChange {
 }
 
 /// Body of `POST /api/v1/dwcp/cluster/removals`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ClusterRemovalRequest {
     /// Name of another member.
@@ -166,7 +173,8 @@ pub struct ClusterRemovalRequest {
 }
 
 /// Body of `POST /api/v1/dwcp/cluster/roles`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ClusterRoleChange {
     /// Name of the member.
@@ -179,7 +187,8 @@ pub struct ClusterRoleChange {
 }
 
 /// Body of `POST /api/v1/dwcp/cluster/invitations`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterInvitationRequest {
     /// The number of invitations, from 1 to 127; the default is 1.
@@ -193,7 +202,8 @@ pub struct ClusterInvitationRequest {
 }
 
 /// Response of `POST /api/v1/dwcp/cluster/invitations`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterInvitations {
     /// `dwcp.cluster-invitations/1`.
     pub schema: SchemaName,
@@ -202,7 +212,8 @@ pub struct ClusterInvitations {
 }
 
 /// Response of `GET /api/v1/dwcp/cluster/contact`, which needs no authentication.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterContact {
     /// `dwcp.cluster-contact/1`.
     pub schema: SchemaName,
@@ -217,7 +228,8 @@ pub struct ClusterContact {
 }
 
 /// Body of `POST /api/v1/dwcp/cluster/admissions`: a request for a member to bring another node into the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ClusterAdmissionRequest {
     /// `host:port` of the new node's plain HTTP listener.
@@ -237,7 +249,8 @@ pub struct ClusterAdmissionRequest {
 }
 
 /// Response of `POST /api/v1/dwcp/cluster/admissions`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterAdmission {
     /// `dwcp.cluster-admission/1`.
     pub schema: SchemaName,
@@ -252,7 +265,8 @@ pub struct ClusterAdmission {
 }
 
 /// Body of `POST /api/v1/dwcp/cluster/owner-key`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterOwnerKeyRequest {
     /// A public key that another member has created, to approve it. Without it, this node creates a key.
@@ -264,7 +278,8 @@ pub struct ClusterOwnerKeyRequest {
 }
 
 /// Response of `POST /api/v1/dwcp/cluster/owner-key`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterOwnerKey {
     /// `dwcp.cluster-owner-key/1`.
     pub schema: SchemaName,
@@ -277,7 +292,8 @@ pub struct ClusterOwnerKey {
 }
 
 /// Body of `POST /api/v1/dwcp/cluster/restore`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterRestoreRequest {
     /// The longest wait for members, from 1 to 540; the default is 30.
@@ -289,7 +305,8 @@ pub struct ClusterRestoreRequest {
 }
 
 /// Response of `POST /api/v1/dwcp/cluster/restore`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterRestore {
     /// `dwcp.cluster-restore/1`.
     pub schema: SchemaName,
@@ -306,7 +323,8 @@ pub struct ClusterRestore {
 }
 
 /// Body of `POST /api/v1/dwcp/cluster/purge`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterPurgeRequest {
     /// Whether the records of data sets are deleted too.
@@ -316,7 +334,8 @@ pub struct ClusterPurgeRequest {
 }
 
 /// Response of `POST /api/v1/dwcp/cluster/purge`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterPurge {
     /// `dwcp.cluster-purge/1`.
     pub schema: SchemaName,

@@ -1,12 +1,12 @@
 //! Options that protect the receiver's existing data, and the transfer request that carries them. These options are not
 //! part of [`TransferOptions`], because older clients reject unknown fields in that type.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::{Direction, PathText, SyncExtraFlag, SyncFlag, SyncOptions, TransferOptions, TransferRequest};
 
 /// Limits on what a transfer may destroy at its receiver.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct Safeguards {
@@ -29,9 +29,10 @@ impl Safeguards {
 }
 
 /// Body of `POST /api/v1/dwcp/transfers`. The response is 201 with `Location` and the `Transfer`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[schema(as = TransferRequest)]
+#[cfg_attr(feature = "openapi", schema(as = TransferRequest))]
 #[non_exhaustive]
 pub struct SafeguardedRequest {
     /// Whether this node sends or fetches.

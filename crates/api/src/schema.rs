@@ -2,7 +2,9 @@
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+#[cfg(feature = "openapi")]
 use utoipa::openapi::{Object, RefOr, Schema, Type};
+#[cfg(feature = "openapi")]
 use utoipa::{PartialSchema, ToSchema};
 
 /// Name and version of a document's type, such as `dwcp.status/1`.
@@ -24,6 +26,7 @@ impl SchemaName {
     }
 }
 
+#[cfg(feature = "openapi")]
 impl PartialSchema for SchemaName {
     fn schema() -> RefOr<Schema> {
         Object::builder()
@@ -33,6 +36,7 @@ impl PartialSchema for SchemaName {
     }
 }
 
+#[cfg(feature = "openapi")]
 impl ToSchema for SchemaName {}
 
 /// A JSON object that names its type in a `schema` field.

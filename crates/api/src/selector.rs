@@ -2,7 +2,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::SchemaName;
 use crate::schema::documents;
@@ -10,7 +9,8 @@ use crate::schema::documents;
 documents!(CodecSelection = "dwcp.codec-selection/1", SelectorHealth = "dwcp.selector-health/1");
 
 /// Body of `POST /api/v1/compression/select`. It needs either `sample` or `features`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct CodecRequest {
@@ -31,7 +31,8 @@ pub struct CodecRequest {
 }
 
 /// Response of `POST /api/v1/compression/select`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CodecSelection {
     /// `dwcp.codec-selection/1`.
     pub schema: SchemaName,
@@ -53,7 +54,8 @@ pub struct CodecSelection {
 }
 
 /// Response of `GET /health` on `selector.listen`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SelectorHealth {
     /// `dwcp.selector-health/1`.
     pub schema: SchemaName,

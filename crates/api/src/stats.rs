@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::SchemaName;
 use crate::schema::documents;
@@ -12,7 +11,8 @@ documents!(Stats = "dwcp.stats/1", FlowList = "dwcp.flows/1", KernelReport = "dw
 documents!(TransportReport = "dwcp.transport/1");
 
 /// Response of `GET /api/v1/dwcp/stats`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Stats {
     /// `dwcp.stats/1`.
     pub schema: SchemaName,
@@ -25,7 +25,8 @@ pub struct Stats {
 }
 
 /// Counters of one worker.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CoreStats {
     /// Number of the worker, from 0.
     pub worker: u16,
@@ -36,7 +37,8 @@ pub struct CoreStats {
 }
 
 /// Statistics of the eBPF programs.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BpfStats {
     /// Whether the classifier is attached.
     pub loaded: bool,
@@ -47,7 +49,8 @@ pub struct BpfStats {
 }
 
 /// Packets of one class in one direction on one core.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BpfClass {
     /// bulk, tunnel, control, consensus, other.
     pub class: String,
@@ -62,7 +65,8 @@ pub struct BpfClass {
 }
 
 /// Response of `GET /api/v1/dwcp/flows`: the connections that the eBPF programs track, busiest first.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FlowList {
     /// `dwcp.flows/1`.
     pub schema: SchemaName,
@@ -75,8 +79,9 @@ pub struct FlowList {
 }
 
 /// One flow.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[schema(as = FlowFigures)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = FlowFigures))]
 pub struct FlowStats {
     /// `tcp`, `udp`, or the number of the protocol.
     pub protocol: String,
@@ -111,7 +116,8 @@ pub struct FlowStats {
 }
 
 /// Response of `GET /api/v1/dwcp/kernel`: eBPF programs, maps and attachments, and deviations from the configuration.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct KernelReport {
     /// `dwcp.kernel/1`.
     pub schema: SchemaName,
@@ -120,7 +126,8 @@ pub struct KernelReport {
 }
 
 /// A kernel object or finding.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct KernelEntry {
     /// program, map, attached, departure, guard, pins, programs, trouble or verifier.
     pub kind: String,
@@ -131,7 +138,8 @@ pub struct KernelEntry {
 }
 
 /// A transport to check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum TransportMode {
     /// RDMA queue pairs.
@@ -139,7 +147,8 @@ pub enum TransportMode {
 }
 
 /// Response of `GET /api/v1/dwcp/debug/transport`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TransportReport {
     /// `dwcp.transport/1`.
     pub schema: SchemaName,

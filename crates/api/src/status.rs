@@ -1,6 +1,5 @@
 //! The node summary that `dwcp status` prints.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::SchemaName;
 use crate::schema::documents;
@@ -8,7 +7,8 @@ use crate::schema::documents;
 documents!(Status = "dwcp.status/1");
 
 /// Response of `GET /api/v1/dwcp/status`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Status {
     /// `dwcp.status/1`.
     pub schema: SchemaName,
@@ -56,7 +56,8 @@ pub struct Status {
 }
 
 /// The type of network that the node assumes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
     /// Short, clean links.
@@ -80,7 +81,8 @@ impl Mode {
 }
 
 /// Peer counts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PeersTotal {
     /// Configured.
     pub total: u32,
@@ -89,7 +91,8 @@ pub struct PeersTotal {
 }
 
 /// The dataplane as control sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DataplaneStatus {
     /// Whether control is attached to the dataplane's shared-memory rings.
     pub connected: bool,
@@ -104,7 +107,8 @@ pub struct DataplaneStatus {
 }
 
 /// An optional host feature.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Feature {
     /// Such as `io_uring` or `hugepages`.
     pub name: String,
@@ -115,7 +119,8 @@ pub struct Feature {
 }
 
 /// Whether a feature is used.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum FeatureState {
     /// In use.
@@ -139,8 +144,9 @@ impl FeatureState {
 }
 
 /// Current status of one worker.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
-#[schema(as = CoreFigures)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = CoreFigures))]
 pub struct CoreStatus {
     /// Number of the worker, from 0.
     pub worker: u16,

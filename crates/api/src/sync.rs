@@ -8,13 +8,13 @@ use dwcp_abi::wire::{
     RuleText, mode_changes, owner_mappings,
 };
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::mirrored::mirrored;
 use crate::{Filter, PathText};
 
 /// Options that select, compare and store entries as rsync does.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct SyncOptions {
@@ -76,7 +76,8 @@ pub struct SyncOptions {
 
 /// Marks a send as a batch of a watch. The receiver refuses it if the destination is not the one that earlier batches
 /// used. A peer of version 0.2.0 does not check that.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct WatchMark {
@@ -87,7 +88,8 @@ pub struct WatchMark {
 }
 
 /// A filter rule.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SyncRule {
     /// The action for a matching name.
@@ -121,7 +123,8 @@ mirrored! {
 macro_rules! declare_flags {
     ($($(#[$meta:meta])* $list:ident { $($name:ident = $bit:literal, $help:literal;)* })*) => {$(
         $(#[$meta])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
         #[serde(rename_all = "snake_case")]
         pub enum $list {
             $(#[doc = $help] $name = discriminant($bit),)*

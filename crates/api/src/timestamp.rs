@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 use time::UtcDateTime;
 use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
+#[cfg(feature = "openapi")]
 use utoipa::openapi::{KnownFormat, Object, RefOr, Schema, SchemaFormat, Type};
+#[cfg(feature = "openapi")]
 use utoipa::{PartialSchema, ToSchema};
 
 /// Milliseconds since 1970-01-01T00:00:00Z. The range ends with the year 9999.
@@ -51,6 +53,7 @@ impl fmt::Display for Timestamp {
     }
 }
 
+#[cfg(feature = "openapi")]
 impl PartialSchema for Timestamp {
     fn schema() -> RefOr<Schema> {
         let format = SchemaFormat::KnownFormat(KnownFormat::DateTime);
@@ -58,6 +61,7 @@ impl PartialSchema for Timestamp {
     }
 }
 
+#[cfg(feature = "openapi")]
 impl ToSchema for Timestamp {}
 
 impl From<Timestamp> for String {

@@ -3,7 +3,6 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use crate::schema::documents;
 use crate::{Direction, PathText, STREAM_PATH, Safeguards, SchemaName, Timestamp, TransferOptions};
@@ -18,7 +17,8 @@ pub const EVENT_PROGRESS: &str = "progress";
 pub const EVENT_FINISHED: &str = "finished";
 
 /// ID of a transfer, never reused on its node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(transparent)]
 pub struct TransferId(pub u64);
 
@@ -37,7 +37,8 @@ impl FromStr for TransferId {
 }
 
 /// State of a transfer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum TransferState {
     /// Stored, but not yet submitted to the dataplane.
@@ -110,7 +111,8 @@ impl TransferState {
 }
 
 /// Progress counters of a transfer.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Counts {
     /// Number of files, directories and links that are complete at the receiver.
     pub entries_done: u64,
@@ -136,7 +138,8 @@ pub struct Counts {
 }
 
 /// The bytes of a transfer's new and changed files that did not have to be sent.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Savings {
     /// Bytes that the receiver took from moved, copied or similar files.
@@ -148,7 +151,8 @@ pub struct Savings {
 }
 
 /// One entry that did not arrive.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TransferFailure {
     /// Its path relative to the destination; null if only `error` names it.
     pub path: Option<PathText>,
@@ -161,7 +165,8 @@ pub struct TransferFailure {
 }
 
 /// The changes that a transfer made, or would make, at its receiver.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Changes {
     /// Number of new entries. Except in a dry run, a receiver of version 0.1.0 reports only the `deleted` count.
     pub created: u64,
@@ -179,7 +184,8 @@ pub struct Changes {
 }
 
 /// A changed entry.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ChangedName {
     /// Kind of change.
     pub change: Change,
@@ -188,7 +194,8 @@ pub struct ChangedName {
 }
 
 /// Kind of change to an entry at the receiver.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Change {
     /// The entry is new.
@@ -215,7 +222,8 @@ impl Change {
 }
 
 /// One transfer.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Transfer {
     /// `dwcp.transfer/1`.
     pub schema: SchemaName,
@@ -296,7 +304,8 @@ impl Transfer {
 }
 
 /// Response of `GET /api/v1/dwcp/transfers`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TransferList {
     /// `dwcp.transfers/1`.
     pub schema: SchemaName,
@@ -307,8 +316,9 @@ pub struct TransferList {
 }
 
 /// Query of `GET /api/v1/dwcp/transfers`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct TransferQuery {
     /// Only transfers in this state.

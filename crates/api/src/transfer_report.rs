@@ -1,7 +1,6 @@
 //! The report of a transfer that has the flag [`crate::SyncFlag::Report`].
 use dwcp_abi::wire;
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use crate::mirrored::mirrored;
 use crate::schema::documents;
@@ -10,8 +9,9 @@ use crate::{PathText, SchemaName, TransferFailure};
 documents!(TransferReport = "dwcp.transfer-report/1", DetailedReport = "dwcp.transfer-report/1");
 
 /// Response of `GET /api/v1/dwcp/transfers/{id}/report`: one page of the report.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = TransferReport)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = TransferReport))]
 #[non_exhaustive]
 pub struct DetailedReport {
     /// `dwcp.transfer-report/1`.
@@ -62,7 +62,8 @@ impl DetailedReport {
 }
 
 /// A failure in a report.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReportFailure {
     /// The attempt in which it occurred. Only the failures of the last attempt are final.
     pub attempt: u32,
@@ -71,7 +72,8 @@ pub struct ReportFailure {
 }
 
 /// A fact about an entry that its item cannot express.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReportRemark {
     /// The fact.
     pub kind: RemarkKind,
@@ -80,7 +82,8 @@ pub struct ReportRemark {
 }
 
 /// The items and totals of a [`DetailedReport`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TransferReport {
     /// `dwcp.transfer-report/1`.
     pub schema: SchemaName,
@@ -93,8 +96,9 @@ pub struct TransferReport {
 }
 
 /// Query of `GET /api/v1/dwcp/transfers/{id}/report`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct TransferReportQuery {
     /// `next_cursor` of the previous page.
@@ -103,7 +107,8 @@ pub struct TransferReportQuery {
 }
 
 /// An entry in a report.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReportItem {
     /// What the receiver did, or would do in a dry run.
     pub action: ItemAction,
@@ -126,7 +131,8 @@ pub struct ReportItem {
 }
 
 /// The totals of a transfer's last attempt.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReportSummary {
     /// Regular files in the source.
     pub files: u64,

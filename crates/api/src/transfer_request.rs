@@ -3,7 +3,6 @@ use std::ops::Not;
 
 use dwcp_abi::wire::{PatternError, PatternText};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::{PathText, STREAM_PATH};
 
@@ -11,7 +10,8 @@ use crate::{PathText, STREAM_PATH};
 pub const SOURCES_MAX: usize = 256;
 
 /// Direction of a transfer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Direction {
     /// From this node to the peer.
@@ -32,7 +32,8 @@ impl Direction {
 }
 
 /// Body of `POST /api/v1/dwcp/transfers`. The response is 201 with `Location` and the `Transfer`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TransferRequest {
     /// Whether this node sends or fetches.
@@ -69,7 +70,8 @@ pub fn is_stream(direction: Direction, sources: &[PathText], destination: &PathT
 }
 
 /// Options of a transfer.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct TransferOptions {
     /// Number of lanes, 1 to 1024; 0 uses the configured number.
@@ -127,7 +129,8 @@ pub struct TransferOptions {
 }
 
 /// A transfer's weight on shared lanes. Each level gets four times the share of the level below.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Priority {
     /// Four times the share of `normal`.
@@ -160,7 +163,8 @@ impl Priority {
 }
 
 /// Body of `PATCH /api/v1/dwcp/transfers/{id}`. Omitted fields are unchanged.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct TransferChange {
     /// As in [`TransferOptions`].
@@ -173,7 +177,8 @@ pub struct TransferChange {
 
 /// A filter rule with an rsync pattern: `*`, `**`, `?`, `[…]`. A leading `/` anchors it at the transfer root, and a
 /// trailing `/` matches only directories.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Filter {
     /// Matching entries are sent.

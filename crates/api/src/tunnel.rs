@@ -1,6 +1,5 @@
 //! Tunnels: local listeners whose connections a peer forwards to a target.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{SchemaName, Timestamp};
@@ -8,7 +7,8 @@ use crate::{SchemaName, Timestamp};
 documents!(TunnelList = "dwcp.tunnels/1", TunnelResponse = "dwcp.tunnel/1");
 
 /// Response of `GET /api/v1/dwcp/tunnels`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TunnelList {
     /// `dwcp.tunnels/1`.
     pub schema: SchemaName,
@@ -19,8 +19,9 @@ pub struct TunnelList {
 }
 
 /// Response of `POST /api/v1/dwcp/tunnels`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = TunnelAnswer)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = TunnelAnswer))]
 pub struct TunnelResponse {
     /// `dwcp.tunnel/1`.
     pub schema: SchemaName,
@@ -30,7 +31,8 @@ pub struct TunnelResponse {
 }
 
 /// Body of `POST /api/v1/dwcp/tunnels`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TunnelRequest {
     /// Listen address: a port on 127.0.0.1, or `address:port`.
@@ -42,17 +44,19 @@ pub struct TunnelRequest {
 }
 
 /// Query of `DELETE /api/v1/dwcp/tunnels`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::IntoParams)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct TunnelQuery {
     /// Listen address of the tunnel, as given when it was added.
     pub listen: String,
 }
 
 /// One tunnel. Totals are since the dataplane started or the tunnel was added.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = TunnelFigures)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = TunnelFigures))]
 pub struct TunnelStats {
     /// `address:port`.
     pub listen: String,
@@ -82,7 +86,8 @@ pub struct TunnelStats {
 }
 
 /// Tunnelled connections with a peer. Totals since the dataplane started.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TunnelPeer {
     /// Its name.
     pub peer: String,
@@ -108,7 +113,8 @@ pub struct TunnelPeer {
 }
 
 /// How a tunnel was created.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum TunnelOrigin {
     /// `tunnels.listen` of the configuration.
@@ -118,7 +124,8 @@ pub enum TunnelOrigin {
 }
 
 /// Whether a tunnel listens.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum TunnelState {
     /// The tunnel is listening.

@@ -1,6 +1,5 @@
 //! The requests and responses behind `dwcp validate`.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{Mode, PathText, SchemaName, Timestamp};
@@ -12,7 +11,8 @@ documents!(
 );
 
 /// Response of `GET /api/v1/dwcp/validation/installation`: control's process, listeners and files.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Installation {
     /// `dwcp.installation/1`.
     pub schema: SchemaName,
@@ -41,7 +41,8 @@ pub struct Installation {
 }
 
 /// Response of `POST /api/v1/dwcp/validation/store`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StoreIntegrity {
     /// `dwcp.store-integrity/1`.
     pub schema: SchemaName,
@@ -52,7 +53,8 @@ pub struct StoreIntegrity {
 }
 
 /// Body of `POST /api/v1/dwcp/validation`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct ValidationRequest {
     /// Name of the cluster member to validate; null for the node that receives the request.
@@ -62,11 +64,12 @@ pub struct ValidationRequest {
 }
 
 /// The settings that a validation compares with those of the node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct ExpectedSettings {
     /// The rollout percentage. If null, a staging node must be at 0, and any other node at 0 or 100.
-    #[schema(maximum = 100)]
+    #[cfg_attr(feature = "openapi", schema(maximum = 100))]
     pub rollout_percentage: Option<u8>,
     /// The mode; `hybrid` if null.
     pub mode: Option<Mode>,
@@ -75,7 +78,8 @@ pub struct ExpectedSettings {
 }
 
 /// A value of the configuration key `environment`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum DeploymentEnvironment {
     /// `production`.
@@ -102,7 +106,8 @@ impl DeploymentEnvironment {
 }
 
 /// Response of `POST /api/v1/dwcp/validation`: the results of all checks on one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeValidation {
     /// `dwcp.node-validation/1`.
     pub schema: SchemaName,
@@ -117,7 +122,8 @@ pub struct NodeValidation {
 }
 
 /// The result of one check.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ValidationCheck {
     /// Stable name, such as `I1`.
     pub id: String,
@@ -130,7 +136,8 @@ pub struct ValidationCheck {
 }
 
 /// The outcome of a check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ValidationStatus {
     /// The subject was inspected and is in order.

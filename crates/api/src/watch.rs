@@ -2,7 +2,6 @@
 use dwcp_abi::ipc::{BatchKind, split_source};
 use dwcp_abi::options::Opt;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{
@@ -13,7 +12,8 @@ use crate::{
 documents!(Watch = "dwcp.watch/1", WatchList = "dwcp.watches/1");
 
 /// Response of `GET /api/v1/dwcp/watches`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WatchList {
     /// `dwcp.watches/1`.
     pub schema: SchemaName,
@@ -22,7 +22,8 @@ pub struct WatchList {
 }
 
 /// A stored watch. Its errors and times cover the period since control started.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Watch {
     /// `dwcp.watch/1`.
     pub schema: SchemaName,
@@ -56,7 +57,8 @@ pub struct Watch {
 }
 
 /// What a watch is doing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum WatchState {
     /// It is reading the directories of its sources.

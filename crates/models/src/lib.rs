@@ -8,4 +8,6 @@ mod trainer;
 
 pub use directory::{ChangeError, ModelDirectory, Version};
 pub use stored::{ReadError, Role, Stored, read_model};
-pub use trainer::{BUDGET_DEFAULT, BUDGET_MAX, Progress, TRAINER_NAME, TrainError, Trained, Training};
+pub use trainer::{
+    BUDGET_DEFAULT, BUDGET_MAX, Progress, TRAINER_ADVICE, TRAINER_NAME, TrainError, Trained, Training,
+};

@@ -13,6 +13,9 @@ use crate::stored::{ReadError, read_model};
 
 /// The name of the training program.
 pub const TRAINER_NAME: &str = "dwcp-train";
+/// How to get the training program, which only the package and the tarball include by default.
+pub const TRAINER_ADVICE: &str = "to install the trainer, run `cargo xtask install --trainer` in a clone of the \
+     repository, or add the package dwcp-train to your `cargo install --git` command";
 /// The default time limit of a training run.
 pub const BUDGET_DEFAULT: Duration = Duration::from_secs(600);
 /// The longest time limit.

@@ -7,6 +7,7 @@ mod cgroup;
 mod flows;
 mod guard;
 mod interfaces;
+mod lifecycle;
 mod loader;
 mod log;
 mod order;
@@ -25,6 +26,9 @@ use std::path::PathBuf;
 use dwcp_abi::bpf::{Class, Counter, Direction};
 pub use flows::FlowReading;
 pub use guard::tick_ns;
+#[cfg(test)]
+pub(crate) use lifecycle::LOADING;
+pub(crate) use lifecycle::{Kernel, is_loading};
 pub use loader::Loading;
 pub use policy::{GuardMode, GuardPolicy, Policy, Selector};
 pub use programs::Programs;

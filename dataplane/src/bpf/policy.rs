@@ -1,4 +1,4 @@
-//! The eBPF part of the runtime configuration. Built from IPC messages and applied by [`super::Programs`].
+//! The eBPF part of the runtime configuration. Built from IPC messages and applied by `Programs`.
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -34,6 +34,7 @@ impl Policy {
     }
 
     /// The effective policy. A disabled policy keeps only its cgroup, whose connections get their original rates back.
+    #[cfg(feature = "ebpf")]
     #[must_use]
     pub(super) fn effective(&self) -> Self {
         if !self.is_off {

@@ -145,7 +145,7 @@ struct Server {
 
 struct Status {
     published: Option<Instant>,
-    kernel: kernel_features::Kernel,
+    kernel: crate::bpf::Kernel,
     /// The status line of the eBPF programs.
     ebpf_line: String,
     /// The feature report that was last published.
@@ -154,7 +154,7 @@ struct Status {
 
 impl Status {
     fn new() -> Self {
-        let kernel = kernel_features::Kernel::new(crate::bpf::object_candidates());
+        let kernel = crate::bpf::Kernel::default();
         let ebpf_line = format!("ebpf classifier\toff\t{}\n", crate::network::rdma::NO_CONFIG);
         Self { published: None, kernel, ebpf_line, features_text: String::new() }
     }

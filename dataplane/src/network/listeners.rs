@@ -172,6 +172,8 @@ pub(crate) fn explain(listen: &impl ToString, error: &io::Error) -> String {
 
 #[cfg(test)]
 mod tests {
+    use dwcp_testkit::{Need, require};
+
     use super::*;
     use std::net::TcpStream;
 
@@ -227,8 +229,8 @@ mod tests {
 
     #[test]
     fn an_inherited_listener_of_one_family_is_replaced_by_a_dual_stack_one() {
-        if let Err(error) = TcpListener::bind("[::1]:0") {
-            return println!("skipped: no IPv6: {error}");
+        if !require(&[Need::Ipv6]) {
+            return;
         }
         for before in [TcpListener::bind("0.0.0.0:0").unwrap(), ipv6_only_wildcard()] {
             let (managers_copy, old) = (before.try_clone().unwrap(), before.local_addr().unwrap());

@@ -1,9 +1,10 @@
 //! Seals and opens one record with the library that is faster on this CPU. Both produce the same bytes, so the two
-//! sides of a lane need not use the same one.
+//! sides of a lane need not use the same one. A build without the feature `aws-lc` has only ring.
+#[cfg(feature = "aws-lc")]
 use aws_lc_rs::aead as aws_lc;
 use ring::aead as ring;
 
-use super::{HEADER_LENGTH, RecordError, Suite, TAG_LENGTH};
+use super::{HEADER_LENGTH, RecordError, Suite};
 
 /// The AEAD implementation. On a CPU with VAES, the right choice seals 16 KiB records about twice as fast.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,6 +12,7 @@ pub(super) enum Library {
     /// Uses AES on 256-bit vectors, but no wider. It works only in place, which costs one copy per record.
     Ring,
     /// Uses AES on 512-bit vectors, or else no vector AES at all. It writes directly to another buffer.
+    #[cfg(feature = "aws-lc")]
     #[cfg_attr(not(any(test, target_arch = "x86_64")), expect(dead_code, reason = "only chosen on x86-64"))]
     AwsLc,
 }
@@ -19,7 +21,7 @@ impl Library {
     /// On x86-64, ring is faster only with VAES but without AVX-512, which AWS-LC's `crypto_gcm_avx512_enabled` requires.
     /// Without VAES, both libraries run the same assembly code, and AWS-LC saves the copy.
     pub(super) fn fastest() -> Self {
-        #[cfg(target_arch = "x86_64")]
+        #[cfg(all(feature = "aws-lc", target_arch = "x86_64"))]
         if is_x86_feature_detected!("avx512vl")
             || !is_x86_feature_detected!("vaes")
             || !is_x86_feature_detected!("vpclmulqdq")
@@ -34,6 +36,7 @@ impl Library {
 #[derive(Debug)]
 pub(super) enum Key {
     Ring(Box<ring::LessSafeKey>),
+    #[cfg(feature = "aws-lc")]
     AwsLc(aws_lc::LessSafeKey),
 }
 
@@ -46,18 +49,24 @@ pub(super) struct Context {
 
 impl Key {
     pub(super) fn new(library: Library, suite: Suite, bytes: &[u8]) -> Result<Self, RecordError> {
-        let (of_ring, of_aws_lc) = match suite {
-            Suite::Aes128Gcm => (&ring::AES_128_GCM, &aws_lc::AES_128_GCM),
-            Suite::Aes256Gcm => (&ring::AES_256_GCM, &aws_lc::AES_256_GCM),
-            Suite::ChaCha20Poly1305 => (&ring::CHACHA20_POLY1305, &aws_lc::CHACHA20_POLY1305),
-        };
         Ok(match library {
             Library::Ring => {
-                let key = ring::UnboundKey::new(of_ring, bytes).or(Err(RecordError::Library))?;
+                let algorithm = match suite {
+                    Suite::Aes128Gcm => &ring::AES_128_GCM,
+                    Suite::Aes256Gcm => &ring::AES_256_GCM,
+                    Suite::ChaCha20Poly1305 => &ring::CHACHA20_POLY1305,
+                };
+                let key = ring::UnboundKey::new(algorithm, bytes).or(Err(RecordError::Library))?;
                 Self::Ring(Box::new(ring::LessSafeKey::new(key)))
             }
+            #[cfg(feature = "aws-lc")]
             Library::AwsLc => {
-                let key = aws_lc::UnboundKey::new(of_aws_lc, bytes).or(Err(RecordError::Library))?;
+                let algorithm = match suite {
+                    Suite::Aes128Gcm => &aws_lc::AES_128_GCM,
+                    Suite::Aes256Gcm => &aws_lc::AES_256_GCM,
+                    Suite::ChaCha20Poly1305 => &aws_lc::CHACHA20_POLY1305,
+                };
+                let key = aws_lc::UnboundKey::new(algorithm, bytes).or(Err(RecordError::Library))?;
                 Self::AwsLc(aws_lc::LessSafeKey::new(key))
             }
         })
@@ -82,6 +91,7 @@ impl Key {
                 tag.copy_from_slice(computed.or(Err(RecordError::Library))?.as_ref());
                 Ok(())
             }
+            #[cfg(feature = "aws-lc")]
             Self::AwsLc(key) => {
                 let (sealed, rest) = body.split_at_mut(plain.len());
                 let (nonce, header) =
@@ -106,8 +116,9 @@ impl Key {
                 inner.copy_from_slice(key.open_in_place(nonce, header, body).or(Err(RecordError::Forged))?);
                 Ok(())
             }
+            #[cfg(feature = "aws-lc")]
             Self::AwsLc(key) => {
-                let (sealed, tag) = body.split_at(body.len() - TAG_LENGTH);
+                let (sealed, tag) = body.split_at(body.len() - super::TAG_LENGTH);
                 let (nonce, header) =
                     (aws_lc::Nonce::assume_unique_for_key(nonce), aws_lc::Aad::from(header));
                 key.open_separate_gather(nonce, header, sealed, tag, inner).or(Err(RecordError::Forged))

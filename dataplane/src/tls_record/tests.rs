@@ -15,7 +15,10 @@ const SUITES: [CipherSuite; 3] = [
     CipherSuite::TLS13_AES_256_GCM_SHA384,
     CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
 ];
+#[cfg(feature = "aws-lc")]
 const LIBRARIES: [Library; 2] = [Library::Ring, Library::AwsLc];
+#[cfg(not(feature = "aws-lc"))]
+const LIBRARIES: [Library; 1] = [Library::Ring];
 const LENGTHS: [usize; 14] =
     [0, 1, 2, 15, 16, 17, 255, 256, 1500, 16_383, 16_384, 16_385, 50_000, 3 * PLAIN_MAX];
 
@@ -170,6 +173,7 @@ fn lane_of(library: Library, suite: Suite) -> (Sealer, Opener) {
 
 /// The other tests compare the library that this CPU selects with rustls.
 #[test]
+#[cfg(feature = "aws-lc")]
 fn both_libraries_make_and_read_the_same_records() {
     for suite in [Suite::Aes128Gcm, Suite::Aes256Gcm, Suite::ChaCha20Poly1305] {
         let mut lanes = LIBRARIES.map(|library| lane_of(library, suite));

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use dwcp_testkit::process::{self, Signal};
 use dwcp_testkit::try_until;
 use serde_json::{Value, json};
@@ -192,9 +192,7 @@ impl Network {
 
     /// Creates the namespaces, all named after the directory `run`, and returns the one with the bridge.
     fn bridge(run: &Path, janitor: &mut Janitor) -> Result<String> {
-        if !shell::is_root() {
-            bail!("not root");
-        }
+        super::network::check_namespaces()?;
         let hub = run.file_name().unwrap_or_default().to_string_lossy().into_owned();
         janitor.namespace(&hub)?;
         ip(&["netns", "add", &hub])?;

@@ -20,6 +20,7 @@ pub(super) fn start(
     count: usize,
     janitor: &mut Janitor,
 ) -> Result<(Vec<String>, Child)> {
+    super::network::check_namespaces()?;
     ensure!(shell::find("nsenter").is_some(), "nsenter is not installed");
     let program = programs.join("dwcp-wan");
     let mut command = shell::command(&program);

@@ -79,7 +79,6 @@ pub(super) fn show(run: &Path, programs: &Path, scale: Scale, janitor: &mut Jani
 }
 
 fn emulate(programs: &Path, rtt_ms: u32, janitor: &mut Janitor) -> Result<(Vec<String>, Child)> {
-    ensure!(shell::is_root(), "it needs root");
     ensure!(shell::find("rsync").is_some(), "rsync is not installed");
     emulator::start(
         programs,

@@ -28,7 +28,9 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, bail};
 
 use self::{cleanup::Janitor, json::Fields as _, node::Node, report::Job, verify::Equal};
-use crate::{Outcome, build, setup, suggest};
+use crate::build::Variant;
+use crate::setup::{self, Group};
+use crate::{Outcome, suggest};
 
 /// Name of the node that sends.
 const SENDER: &str = "berlin";
@@ -51,12 +53,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let programs = match &options.programs {
         Some(directory) => directory.canonicalize().with_context(|| directory.display().to_string())?,
         None => {
-            setup::prepare(&[setup::Group::Demo]);
-            match options.subject {
-                Subject::Transfers | Subject::Fleet => build::demo(&[])?,
-                // The Byzantine member is a Cargo example, so it is never packaged.
-                Subject::Cluster => build::demo(&["--example", "liar"])?,
-            }
+            setup::prepare(match options.subject {
+                Subject::Transfers | Subject::Cluster => &[Group::Demo],
+                Subject::Fleet => &[Group::Demo, Group::Nat],
+            });
+            Variant::Lean.build_node()?;
+            Variant::Lean.directory()
         }
     };
     let started = Instant::now();

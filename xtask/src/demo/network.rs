@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
-use dwcp_testkit::{Host, Network, address};
+use dwcp_testkit::{Host, Need, Network, address};
 
 use super::cleanup::Janitor;
 use crate::shell;
@@ -67,22 +67,27 @@ impl Site {
 
 /// Creates both sites and returns them with a one-line description.
 pub(super) fn create(janitor: &mut Janitor) -> ([Site; 2], String) {
-    let reason = if !shell::is_root() {
-        "not root".to_owned()
-    } else {
-        match namespaces(janitor) {
-            Ok(sites) => {
-                let description = "two network namespaces, 10.77.0.1 and 10.77.0.2 on a veth pair".to_owned();
-                return (sites, description);
-            }
-            Err(error) => format!("{error:#}"),
+    let reason = match namespaces(janitor) {
+        Ok(sites) => {
+            let description = "two network namespaces, 10.77.0.1 and 10.77.0.2 on a veth pair".to_owned();
+            return (sites, description);
         }
+        Err(error) => format!("{error:#}"),
     };
     let sites = [loopback(), loopback()];
     (sites, format!("loopback of this machine, without network namespaces: {reason}"))
 }
 
+/// Checks that this process can create network namespaces.
+///
+/// # Errors
+/// It cannot. The error gives the reason.
+pub(super) fn check_namespaces() -> Result<()> {
+    Need::NetworkNamespaces.unmet_reason().map_or(Ok(()), |reason| Err(anyhow::Error::msg(reason)))
+}
+
 fn namespaces(janitor: &mut Janitor) -> Result<[Site; 2]> {
+    check_namespaces()?;
     let names = ["a", "b"].map(|end| format!("dwcp-demo-{}-{end}", std::process::id()));
     for name in &names {
         janitor.namespace(name)?;

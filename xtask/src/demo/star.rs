@@ -8,7 +8,6 @@ use serde_json::json;
 
 use super::network::Site;
 use super::{Afterwards, cleanup::Janitor, emulator};
-use crate::shell;
 
 const UPLINK_MBIT_PER_S: u32 = 20;
 const DOWNLINK_MBIT_PER_S: u32 = 40;
@@ -57,7 +56,6 @@ fn emulate(
     afterwards: Afterwards,
     janitor: &mut Janitor,
 ) -> Result<(Vec<Site>, Child)> {
-    ensure!(shell::is_root(), "not root");
     ensure!(afterwards == Afterwards::CleanUp, "it would not outlive the demo");
     let arguments = format!(
         "--sites {count} --up rate={UPLINK_MBIT_PER_S}mbit --down rate={DOWNLINK_MBIT_PER_S}mbit --path delay={}ms",

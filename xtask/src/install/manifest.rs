@@ -95,7 +95,7 @@ pub(super) fn items(layout: &Layout) -> Vec<Item> {
         item(Content::Built("dwcp"), layout.prefix.join("bin/dwcp"), 0o755),
         item(Content::Built("dwcp-control"), layout.libexec().join("dwcp-control"), 0o755),
         item(Content::Built("dwcp-dataplane"), layout.libexec().join("dwcp-dataplane"), 0o755),
-        // `install` and `dist` always build the trainer. The package test does not.
+        // `dist` always builds the trainer, and `install` does so on request.
         item(Content::Optional("dwcp-train"), layout.libexec().join("dwcp-train"), 0o755),
         item(Content::Optional("dwcp-ebpf.o"), layout.libexec().join("dwcp-ebpf.o"), 0o644),
         item(Content::Generated("bash"), share.join("bash-completion/completions/dwcp"), 0o644),
@@ -192,6 +192,7 @@ const DOCUMENTS: &[&str] = &[
     "configs/grafana/dwcp-v3-overview.json",
     "configs/prometheus/dwcp.rules.yml",
     "docs/benchmarks.md",
+    "docs/benchmarks/build.md",
     "docs/benchmarks/consensus.md",
     "docs/benchmarks/control.md",
     "docs/benchmarks/deadlines.md",

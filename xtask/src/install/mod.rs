@@ -12,7 +12,8 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use manifest::{Content, Item, Layout};
 
-use crate::{Outcome, build, dashboards, shell, suggest};
+use crate::build::{self, Profile, TRAINER};
+use crate::{Outcome, dashboards, shell, suggest};
 
 /// Entry point of the command.
 ///
@@ -27,7 +28,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         }
     };
     match request.action {
-        Action::Install => install(&request.layout, &build::shipped()?)?,
+        Action::Install => build_and_install(&request)?,
         Action::Uninstall => uninstall(&request.layout)?,
     }
     Ok(Outcome::Done)
@@ -43,13 +44,29 @@ enum Action {
 struct Request {
     action: Action,
     layout: Layout,
+    asks_for_trainer: bool,
 }
 
 impl Request {
+    /// An installed trainer is updated too, because the new daemons might not understand its models.
+    fn includes_trainer(&self) -> bool {
+        self.asks_for_trainer || self.layout.on_disk(&self.layout.libexec().join(TRAINER)).exists()
+    }
+
+    /// The files to install. An unwanted trainer is omitted even if an earlier build has left one.
+    fn items(&self) -> Vec<Item> {
+        let mut items = manifest::items(&self.layout);
+        if !self.includes_trainer() {
+            items.retain(|item| !matches!(item.content, Content::Optional(TRAINER)));
+        }
+        items
+    }
+
     fn parse(arguments: &[String]) -> Result<Self, String> {
         let mut action = Action::Install;
         let mut prefix = PathBuf::from("/usr/local");
         let mut root = PathBuf::from("/");
+        let mut asks_for_trainer = false;
         let mut words = arguments.iter();
         while let Some(word) = words.next() {
             let (flag, inline) =
@@ -64,6 +81,7 @@ impl Request {
             };
             match flag {
                 "--uninstall" => action = Action::Uninstall,
+                "--trainer" => asks_for_trainer = true,
                 "--prefix" => prefix = path()?,
                 "--root" => root = path()?,
                 other => {
@@ -74,7 +92,7 @@ impl Request {
                 }
             }
         }
-        Ok(Self { action, layout: Layout::new(root, prefix) })
+        Ok(Self { action, layout: Layout::new(root, prefix), asks_for_trainer })
     }
 }
 
@@ -83,7 +101,8 @@ impl Request {
 /// # Errors
 /// A program is missing, or a file cannot be written.
 pub(crate) fn stage(root: &Path, built: &Path) -> Result<()> {
-    install(&Layout::new(root, "/usr"), built)
+    let layout = Layout::new(root, "/usr");
+    install(&layout, &manifest::items(&layout), built)
 }
 
 /// Fills the top directory of the tarball, whose files are meant for `/usr/local`, with the programs in `built`.
@@ -98,11 +117,22 @@ pub(crate) fn stage_tarball(top: &Path, built: &Path) -> Result<()> {
     Ok(())
 }
 
-fn install(layout: &Layout, built: &Path) -> Result<()> {
+fn build_and_install(request: &Request) -> Result<()> {
+    let built = if request.includes_trainer() {
+        build::with_trainer(Profile::Release)?
+    } else {
+        let built = build::optimised(Profile::Release)?;
+        println!("install: {TRAINER} is omitted; only `dwcp ml retrain` needs it, and --trainer adds it");
+        built
+    };
+    install(&request.layout, &request.items(), &built)
+}
+
+fn install(layout: &Layout, items: &[Item], built: &Path) -> Result<()> {
     let generated = generate(built)?;
-    for item in manifest::items(layout) {
+    for item in items {
         let target = layout.on_disk(&item.target);
-        match place(&item, built, &generated, layout, &target)? {
+        match place(item, built, &generated, layout, &target)? {
             Placed::Written => println!("install: {}", target.display()),
             Placed::Kept => println!("install: {} kept as it is", target.display()),
             Placed::Absent => println!("install: {} skipped: not built here", target.display()),
@@ -260,7 +290,7 @@ fn load_bbr() {
     }
 }
 
-const FLAGS: [&str; 3] = ["--prefix", "--root", "--uninstall"];
+const FLAGS: [&str; 4] = ["--prefix", "--root", "--trainer", "--uninstall"];
 
 #[cfg(test)]
 mod tests {
@@ -278,6 +308,18 @@ mod tests {
         assert_eq!(request.layout.root, Path::new("/tmp/stage"));
         assert!(parse("--prefix relative").unwrap_err().contains("absolute"));
         assert!(parse("--prefx=/x").unwrap_err().contains("--prefix"));
+    }
+
+    #[test]
+    fn the_trainer_is_installed_on_request_and_then_kept_current() {
+        let root = tempfile::tempdir().unwrap();
+        let request = |flag: &str| parse(&format!("--root {} {flag}", root.path().display())).unwrap();
+        let has_trainer =
+            |request: Request| request.items().iter().any(|item| item.target.ends_with(TRAINER));
+        assert!(!has_trainer(request("")));
+        assert!(has_trainer(request("--trainer")));
+        write(&root.path().join("usr/local/libexec/dwcp").join(TRAINER), b"", 0o755).unwrap();
+        assert!(has_trainer(request("")));
     }
 
     #[test]

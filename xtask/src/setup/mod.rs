@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 
-use crate::{Outcome, suggest};
+use crate::{Outcome, shell, suggest};
 
 /// Debian's cross compiler and emulator for aarch64. Build scripts compile C code even for `cargo check`.
 const CROSS_PACKAGES: &[&str] = &["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross", "qemu-user"];
@@ -20,9 +20,11 @@ const CROSS_PACKAGES: &[&str] = &["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cros
 pub(crate) enum Group {
     /// `cargo xtask demo`: build and run everything.
     Demo,
-    /// `cargo xtask build-ebpf`. Every group except `Demo` and `Callers` includes it.
+    /// `cargo xtask demo --fleet`, in addition to `Demo`.
+    Nat,
+    /// `cargo xtask build-ebpf`. Every group except `Demo`, `Nat` and `Callers` includes it.
     Ebpf,
-    /// `cargo xtask test`.
+    /// `cargo xtask test --workspace`. A plain `cargo xtask test` needs no group.
     Test,
     /// `cargo xtask test --full`, in addition to `Test` and `Vm`.
     Full,
@@ -37,8 +39,9 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    const ALL: [(&'static str, Self); 8] = [
+    const ALL: [(&'static str, Self); 9] = [
         ("demo", Self::Demo),
+        ("nat", Self::Nat),
         ("ebpf", Self::Ebpf),
         ("test", Self::Test),
         ("full", Self::Full),
@@ -50,8 +53,9 @@ impl Group {
 
     fn packages(self) -> &'static [&'static str] {
         match self {
-            // util-linux has nsenter, which enters the namespaces of the emulated link. nftables provides NAT.
-            Self::Demo => &["rsync", "util-linux", "nftables"],
+            // util-linux has nsenter, which enters the namespaces of the emulated link.
+            Self::Demo => &["iproute2", "rsync", "util-linux"],
+            Self::Nat => &["nftables"],
             Self::Ebpf => &[],
             Self::Callers => &[
                 "rsync",
@@ -109,6 +113,8 @@ impl Group {
                 "nftables",
                 // The C header that our RDMA declarations are compared with.
                 "libibverbs-dev",
+                // Imitates a container and an ordinary user's account.
+                "bubblewrap",
                 // Verifies the units and runs the package in the virtual machine. Containers usually lack it.
                 "systemd",
             ],
@@ -165,7 +171,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 pub(crate) fn prepare(groups: &[Group]) {
     let started = Instant::now();
     let mut report = Report::default();
-    let mut packages = BASE_PACKAGES.to_vec();
+    // The demo runs without eBPF, and a newcomer should not wait for LLVM and a linker.
+    let is_for_demo = groups.iter().all(|group| matches!(group, Group::Demo | Group::Nat));
+    let mut packages = COMPILER_PACKAGES.to_vec();
+    if !is_for_demo {
+        packages.extend(DEVELOPER_PACKAGES);
+    }
     packages.extend(groups.iter().flat_map(|group| group.packages()));
     if groups.contains(&Group::All) && !cfg!(target_arch = "aarch64") {
         packages.extend(CROSS_PACKAGES);
@@ -174,8 +185,7 @@ pub(crate) fn prepare(groups: &[Group]) {
         packages.retain(|package| *package != SSH_SERVER);
     }
     apt::install(&packages, &mut report);
-    // The demo runs without eBPF, and a newcomer should not wait for LLVM and a linker.
-    if groups.iter().any(|group| !matches!(group, Group::Demo | Group::Callers)) {
+    if !is_for_demo && groups != [Group::Callers] {
         kernel_toolchain::install(&mut report);
     }
     if groups.contains(&Group::Vm) {
@@ -212,11 +222,14 @@ fn disable_new_ssh_service(report: &mut Report) -> bool {
 
 const SSH_SERVER: &str = "openssh-server";
 
-/// Installs the base packages. Prints nothing if they are present.
+/// Installs the C compiler. Prints nothing if it is present.
 pub(crate) fn prepare_build() {
     let started = Instant::now();
     let mut report = Report::default();
-    apt::install(BASE_PACKAGES, &mut report);
+    // A compiler from another source is as good, and another distribution has other package names.
+    if shell::find("cc").is_none() {
+        apt::install(COMPILER_PACKAGES, &mut report);
+    }
     report.print_if_any(started);
 }
 
@@ -303,10 +316,11 @@ fn parse(arguments: &[String]) -> Result<Vec<Group>, String> {
     Ok(groups)
 }
 
-/// The packages that every build and test needs: a C compiler for vendored libraries, and tools for namespaces and
-/// file systems.
-const BASE_PACKAGES: &[&str] =
-    &["gcc", "g++", "libc6-dev", "make", "pkg-config", "ca-certificates", "iproute2", "e2fsprogs"];
+/// The C compiler for the vendored libraries.
+const COMPILER_PACKAGES: &[&str] = &["gcc", "libc6-dev"];
+/// Tools for building bpf-linker, for downloads, and for namespaces and file systems.
+const DEVELOPER_PACKAGES: &[&str] =
+    &["g++", "make", "pkg-config", "ca-certificates", "iproute2", "e2fsprogs"];
 
 #[cfg(test)]
 mod tests {
@@ -323,7 +337,7 @@ mod tests {
             parse(&words("--for=test,vm --for bench")).unwrap(),
             [Group::Test, Group::Vm, Group::Bench]
         );
-        assert_eq!(parse(&[]).unwrap().len(), 8);
+        assert_eq!(parse(&[]).unwrap().len(), 9);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 
 use super::{checked, tally::Tally};
 use crate::{
-    build::{self, PACKAGES},
+    build::{PACKAGES, Variant},
     ebpf::Toolchain,
     remote, shell,
 };
@@ -41,7 +41,7 @@ pub(super) fn far_end() -> Result<Tally> {
     let Some(far) = remote::build_one("aarch64", "emulated")? else {
         return Ok(Tally::skipped(NO_TOOLCHAIN));
     };
-    build::for_tests(&["dwcp"])?;
+    Variant::Complete.build(&["dwcp"])?;
     exchange(&shell::target().join("debug/dwcp"), &far, &shell::target().join("aarch64-sync"))?;
     Ok(Tally::passed())
 }

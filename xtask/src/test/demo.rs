@@ -1,4 +1,4 @@
-//! Runs the demo in four ways: to completion, interrupted by Ctrl-C, as a cluster and as a fleet. The runs use little
+//! Runs the demo to completion, confined, interrupted by Ctrl-C, as a cluster and as a fleet. The runs use little
 //! data and the binaries that were built for the tests. No run may leave anything behind.
 use std::fs;
 use std::io::{BufRead as _, BufReader, PipeReader};
@@ -9,19 +9,19 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 
+use super::confined::Setting;
 use super::tally::Tally;
-use crate::shell;
+use crate::{build::Variant, shell};
 
 /// Runs the demo to completion. It must compare with rsync, or report that it cannot.
 ///
 /// # Errors
 /// It fails, omits the comparison silently, or leaves something behind.
 pub(super) fn whole() -> Result<Tally> {
-    let mut demo = Demo::start("--short")?;
+    let mut demo = Demo::start(&command("--short")?)?;
     let tally = demo.finished()?;
     let has_line = |start: &str| demo.lines.iter().any(|line| line.trim_start().starts_with(start));
-    let can_emulate = shell::is_root()
-        && shell::find("rsync").is_some()
+    let can_emulate = shell::find("rsync").is_some()
         && shell::try_output(Command::new(shell::target().join("debug/dwcp-wan")).args(EMULATOR_TRIAL))
             .is_some();
     if !has_line(if can_emulate { "next version " } else { "demo: skipped the comparison with rsync" }) {
@@ -33,12 +33,25 @@ pub(super) fn whole() -> Result<Tally> {
     Ok(tally)
 }
 
+/// Runs the demo to completion in a setting in which it cannot emulate a link.
+///
+/// # Errors
+/// It fails, omits the comparison with rsync silently, or leaves something behind.
+pub(super) fn confined(setting: Setting) -> Result<Tally> {
+    let mut demo = Demo::start(&setting.wrap(&command_with(Variant::Lean, "--short")?)?)?;
+    let tally = demo.finished()?;
+    if !demo.lines.iter().any(|line| line.contains("demo: skipped the comparison with rsync")) {
+        bail!("the demo did not report the skipped comparison with rsync{}", demo.transcript());
+    }
+    Ok(tally)
+}
+
 /// Runs the cluster demo, which must include a Byzantine member.
 ///
 /// # Errors
 /// It fails, runs no Byzantine member, or leaves something behind.
 pub(super) fn cluster() -> Result<Tally> {
-    let mut demo = Demo::start("--cluster")?;
+    let mut demo = Demo::start(&command("--cluster")?)?;
     let tally = demo.finished()?;
     if !demo.lines.iter().any(|line| line.contains(", the leader, is Byzantine: ")) {
         bail!("the demo ran no Byzantine member{}", demo.transcript());
@@ -51,7 +64,7 @@ pub(super) fn cluster() -> Result<Tally> {
 /// # Errors
 /// It fails or leaves something behind.
 pub(super) fn fleet() -> Result<Tally> {
-    Demo::start("--fleet")?.finished()
+    Demo::start(&command("--fleet")?)?.finished()
 }
 
 /// Sends SIGINT while both nodes run, as a terminal would.
@@ -59,7 +72,7 @@ pub(super) fn fleet() -> Result<Tally> {
 /// # Errors
 /// The demo completes anyway or leaves something behind.
 pub(super) fn interrupted() -> Result<Tally> {
-    let mut demo = Demo::start("--short")?;
+    let mut demo = Demo::start(&command("--short")?)?;
     demo.read_until(|line| line.contains("$ dwcp send"))?;
     let running = demo.leftovers()?;
     if running.len() < RUNNING_MIN {
@@ -75,6 +88,20 @@ pub(super) fn interrupted() -> Result<Tally> {
     demo.is_gone()
 }
 
+/// The demo with the binaries that were built for the tests.
+fn command(option: &str) -> Result<Command> {
+    command_with(Variant::Complete, option)
+}
+
+fn command_with(variant: Variant, option: &str) -> Result<Command> {
+    let program = shell::own_path().context("find the program itself")?;
+    // Background jobs may ignore SIGINT, and the demo would inherit that.
+    let mut demo = shell::command("env");
+    demo.arg("--default-signal=INT").arg(program).args(["demo", option, "--data"]);
+    demo.arg(shell::root().join("docs")).arg("--programs").arg(variant.directory());
+    Ok(demo)
+}
+
 struct Demo {
     child: Child,
     output: BufReader<PipeReader>,
@@ -82,15 +109,9 @@ struct Demo {
 }
 
 impl Demo {
-    /// Starts the demo with the binaries that were built for the tests.
-    fn start(option: &str) -> Result<Self> {
-        let program = shell::own_path().context("find the program itself")?;
-        // Background jobs may ignore SIGINT, and the demo would inherit that.
-        let mut demo = shell::command("env");
-        demo.arg("--default-signal=INT").arg(program).args(["demo", option, "--data"]);
-        demo.arg(shell::root().join("docs")).arg("--programs").arg(shell::target().join("debug"));
+    fn start(demo: &Command) -> Result<Self> {
         let (output, writer) = std::io::pipe().context("a pipe")?;
-        let mut bounded = shell::bounded(&demo, LIMIT);
+        let mut bounded = shell::bounded(demo, LIMIT);
         bounded.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).process_group(0);
         let child = bounded.spawn().context("start the demo")?;
         Ok(Self { child, output: BufReader::new(output), lines: Vec::new() })

@@ -2,10 +2,12 @@
 //! parse: `N passed, N failed, N skipped`.
 mod aarch64;
 mod api_conformance;
+mod confined;
 mod container;
 mod demo;
 mod dependencies;
 mod last_release;
+mod newcomer;
 mod package;
 mod parallel;
 mod priority;
@@ -24,15 +26,18 @@ mod watchdog;
 use std::{process::Command, thread};
 
 use anyhow::{Result, anyhow, ensure};
+use confined::Setting;
 use package::System;
 use runner::Runner;
 use session::Session;
-use suites::Queues;
+use suites::{Queues, Suite};
 use tally::Tally;
 use watchdog::tallied;
 
 use crate::{
-    Outcome, build, ebpf, fuzz,
+    Outcome,
+    build::Variant,
+    ebpf, fuzz,
     setup::{self, Group, vm_kernel::Series},
     shell, suggest,
 };
@@ -43,7 +48,7 @@ use crate::{
 /// None. Failures are counted and printed.
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let mut filter = None;
-    let mut steps: Steps = |session| suite(session, Scope::Default);
+    let mut steps: Steps = newcomers_suite;
     for argument in arguments {
         match OPTIONS.iter().find(|(option, _)| option == argument) {
             Some((_, selected)) => steps = *selected,
@@ -68,8 +73,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 type Steps = fn(&mut Session);
 
 /// The options of `test`. docs/testing.md describes them.
-const OPTIONS: [(&str, Steps); 18] = [
-    ("--quick", |session| suite(session, Scope::Quick)),
+const OPTIONS: [(&str, Steps); 20] = [
+    ("--workspace", |session| suite(session, Scope::Workspace)),
+    // The earlier name of `--workspace`.
+    ("--quick", |session| suite(session, Scope::Workspace)),
     ("--full", |session| suite(session, Scope::Full)),
     ("--all", all),
     ("--lints", |session| session.step("lints", static_checks::lints)),
@@ -80,6 +87,7 @@ const OPTIONS: [(&str, Steps); 18] = [
         session.step(TRAINER_TESTS_STEP, trainer::tests);
     }),
     ("--end-to-end", |session| with_binaries(session, end_to_end)),
+    ("--confined", |session| with_binaries(session, confined)),
     ("--demo", |session| with_binaries(session, |session| demos(session, Scope::All))),
     ("--interface", |session| with_binaries(session, interface)),
     ("--image", |session| with_binaries(session, |session| session.step(IMAGE_STEP, container::image))),
@@ -98,14 +106,26 @@ const OPTIONS: [(&str, Steps); 18] = [
 /// How much a run of the whole suite covers. Each scope includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Scope {
-    /// The format check and the tests, without set-up or the eBPF build.
-    Quick,
-    /// Also clippy.
-    Default,
+    /// The format check and all tests of the workspace, without set-up or the eBPF build.
+    Workspace,
     /// What CI runs.
     Full,
     /// New seeds, and ten times as many for the simulators.
     All,
+}
+
+/// A run without options. It changes nothing outside the target directory, unless the C compiler is missing.
+fn newcomers_suite(session: &mut Session) {
+    setup::prepare_build();
+    session.step_with_any_skips("tests", || {
+        Variant::Lean.build_node()?;
+        run_with_first_seeds(Queues::new(newcomer::build()?))
+    });
+    session.close_with(newcomer::FULL_ADDS);
+}
+
+fn run_with_first_seeds(queues: Queues) -> Result<Tally> {
+    Runner::from_environment(seeds::first_tenth())?.run(queues, &mut std::io::stdout())
 }
 
 fn suite(session: &mut Session, scope: Scope) {
@@ -121,15 +141,16 @@ fn suite(session: &mut Session, scope: Scope) {
         let mut suites = Vec::new();
         session.step("test binaries", || {
             suites = joined(built)?;
-            suites::check_names(&suites).map(|()| Tally::passed())
+            suites::check_names(&suites)?;
+            newcomer::check_names(&suites)?;
+            newcomer::check_sample(&suites).map(|()| Tally::passed())
         });
         suites
     });
     // These checks use the CPUs while the tests wait for timers and disks. They hold cargo's lock on the target
     // directory, so nothing else may call cargo until they have ended.
-    let flag = if scope >= Scope::Full { "--checks" } else { "--lints" };
-    let checks =
-        (scope > Scope::Quick).then(|| parallel::Run::begin_in_background(&["test", flag], "checks.log"));
+    let checks = (scope >= Scope::Full)
+        .then(|| parallel::Run::begin_in_background(&["test", "--checks"], "checks.log"));
     thread::scope(|threads| {
         // This test mostly waits for systemd's timers.
         let package =
@@ -137,9 +158,7 @@ fn suite(session: &mut Session, scope: Scope) {
         session.step("tests", || {
             let (variables, suites) = match scope {
                 Scope::All => (seeds::exploring(), suites.clone()),
-                Scope::Quick | Scope::Default | Scope::Full => {
-                    (seeds::first_tenth(), suites::shortened(suites.clone()))
-                }
+                Scope::Workspace | Scope::Full => (seeds::first_tenth(), suites::shortened(suites.clone())),
             };
             Runner::from_environment(variables)?.run(Queues::new(suites), &mut std::io::stdout())
         });
@@ -159,10 +178,9 @@ fn suite(session: &mut Session, scope: Scope) {
 
 /// Downloads use the network and the build uses the CPU, so most of the set-up runs beside the build.
 fn set_up_and_build(session: &mut Session, scope: Scope) {
-    let rest = (scope > Scope::Quick).then(|| {
+    let rest = (scope >= Scope::Full).then(|| {
         setup::prepare_build();
-        let groups = if scope >= Scope::Full { "--for=test,full,vm" } else { "--for=test" };
-        parallel::Run::begin(&["setup", groups], "setup.log")
+        parallel::Run::begin(&["setup", "--for=test,full,vm"], "setup.log")
     });
     session.step("format", || checked(&mut shell::cargo(["fmt", "--all", "--check"])));
     session.step("binaries", binaries);
@@ -184,6 +202,7 @@ fn all(session: &mut Session) {
     session.step(LOOM_STEP, static_checks::loom);
     campaigns(session, &seeds::exploring());
     session.step(MIXED_STEP, last_release::mixed);
+    confined(session);
     callers(session);
     machine(session);
     file_systems(session);
@@ -202,6 +221,7 @@ fn all(session: &mut Session) {
 /// Clippy on all three workspaces.
 fn checks(session: &mut Session) {
     session.step("lints", static_checks::lints);
+    session.step("lints without the optional features", static_checks::lean_lints);
     session.step("lints of the fuzz targets", || fuzz::check().map(|()| Tally::passed()));
     session.step(TRAINER_LINTS_STEP, trainer::lints);
 }
@@ -228,6 +248,30 @@ fn end_to_end(session: &mut Session) {
     });
 }
 
+/// The README's two commands in each restricted setting, and all tests of the workspace in the strictest container.
+fn confined(session: &mut Session) {
+    if let Some(reason) = Setting::unavailable() {
+        return session.step("restricted settings", || Ok(Tally::skipped(&reason)));
+    }
+    let run = |setting: Setting, suites: Vec<Suite>| {
+        let Queues { waiting, simulations } = Queues::new(suites);
+        let waiting = setting.confine(waiting.into())?.into();
+        run_with_first_seeds(Queues { waiting, simulations: setting.confine(simulations.into())?.into() })
+    };
+    session.step("lean binaries", || Variant::Lean.build_node().map(|()| Tally::passed()));
+    for setting in Setting::ALL {
+        let name = setting.name();
+        session.step(&format!("the demo ({name})"), || demo::confined(setting));
+        session.step_with_any_skips(&format!("the newcomer's tests ({name})"), || {
+            run(setting, newcomer::build()?)
+        });
+    }
+    let strictest = Setting::NoCapabilities;
+    session.step_with_any_skips(&format!("all tests ({})", strictest.name()), || {
+        run(strictest, suites::shortened(suites::build()?))
+    });
+}
+
 fn interface(session: &mut Session) {
     session.step("HTTP interface against its description", api_conformance::described);
     session.step("TLS versions and cipher suites", api_conformance::tls);
@@ -235,7 +279,7 @@ fn interface(session: &mut Session) {
 
 fn campaigns(session: &mut Session, variables: &[(&str, String)]) {
     let run = |filter, rounds| {
-        let mut cargo = build::workspace("test");
+        let mut cargo = Variant::Complete.cargo("test");
         cargo.args(["--test", "appliance", "--", filter, "--show-output"]);
         // A campaign prints nothing until it ends, so the watchdog for silent tests would kill a long one.
         checked(cargo.env("DWCP_CAMPAIGN_ROUNDS", rounds).envs(variables.iter().cloned()))
@@ -248,7 +292,7 @@ fn campaigns(session: &mut Session, variables: &[(&str, String)]) {
 fn callers(session: &mut Session) {
     setup::prepare(&[Group::Callers]);
     session.step("backup programs that call rsync", || {
-        let mut cargo = build::workspace("test");
+        let mut cargo = Variant::Complete.cargo("test");
         tallied(cargo.args(["--test", "callers", "--", "--show-output"]).env("DWCP_TEST_CALLERS", "1"))
     });
 }
@@ -281,7 +325,7 @@ fn checked(command: &mut Command) -> Result<Tally> {
 }
 
 fn binaries() -> Result<Tally> {
-    build::for_tests(&["dwcp", "dwcp-control", "dwcp-dataplane", "dwcp-wan"])?;
+    Variant::Complete.build_node()?;
     Ok(Tally::passed())
 }
 
@@ -293,12 +337,13 @@ fn ebpf_programs() -> Result<Tally> {
 }
 
 fn doc_tests() -> Result<Tally> {
-    tallied(build::workspace("test").args(["--doc", "--no-fail-fast", "--", "--show-output"]))
+    tallied(Variant::Complete.cargo("test").args(["--doc", "--no-fail-fast", "--", "--show-output"]))
 }
 
 /// Runs the matching tests through cargo, one binary at a time.
 fn filtered_tests(filter: &str) -> Result<Tally> {
-    let tally = tallied(build::workspace("test").args(["--no-fail-fast", "--", filter, "--show-output"]))?;
+    let tally =
+        tallied(Variant::Complete.cargo("test").args(["--no-fail-fast", "--", filter, "--show-output"]))?;
     ensure!(tally != Tally::default(), "no test matches '{filter}'");
     Ok(tally)
 }

@@ -235,7 +235,12 @@ mod tests {
 
     fn script(runner: &Runner, name: &str, text: &str) -> Suite {
         let arguments = vec!["-c".into(), text.into()];
-        Suite { name: name.into(), program: "sh".into(), arguments, directory: runner.log_directory.clone() }
+        Suite {
+            program: "sh".into(),
+            arguments,
+            directory: runner.log_directory.clone(),
+            ..Suite::named(name)
+        }
     }
 
     #[test]

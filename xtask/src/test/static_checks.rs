@@ -2,10 +2,20 @@
 use anyhow::Result;
 
 use super::{checked, tally::Tally, watchdog::tallied};
-use crate::{build, shell};
+use crate::{
+    build::{self, Variant},
+    shell,
+};
 
 pub(super) fn lints() -> Result<Tally> {
-    checked(build::workspace("clippy").args(["--quiet", "--all-targets", "--", "-D", "warnings"]))
+    checked(Variant::Complete.cargo("clippy").args(["--quiet", "--all-targets", "--", "-D", "warnings"]))
+}
+
+/// The packages with optional features, without those features. No other step of CI compiles their replacements.
+pub(super) fn lean_lints() -> Result<Tally> {
+    let mut cargo = shell::cargo(["clippy", "--quiet", "--no-default-features", "--all-targets"]);
+    cargo.args(build::PACKAGES.iter().flat_map(|package| ["--package", package]));
+    checked(cargo.args(["--", "-D", "warnings"]))
 }
 
 /// Runs the loom models, which replace the atomics of `abi` and `sys` and explore thread interleavings. They need a

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use crate::{build, shell};
+use crate::{build::Variant, shell};
 
 /// One run of a test binary.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +20,21 @@ pub(super) struct Suite {
     pub(super) arguments: Vec<String>,
     /// The package's directory. The suite runs in it, as it does under `cargo test`.
     pub(super) directory: PathBuf,
+    /// Whether the tests are in the package's `tests` directory, and not next to the code.
+    pub(super) is_integration: bool,
+}
+
+#[cfg(test)]
+impl Suite {
+    pub(super) fn named(name: &str) -> Self {
+        Self {
+            name: name.into(),
+            program: "test".into(),
+            arguments: Vec::new(),
+            directory: ".".into(),
+            is_integration: true,
+        }
+    }
 }
 
 /// The suites, in the order in which they start.
@@ -44,10 +59,21 @@ pub(super) fn build() -> Result<Vec<Suite>> {
 /// # Errors
 /// The build fails.
 pub(super) fn build_only(tests: &[&str]) -> Result<Vec<Suite>> {
+    build_targets(Variant::Complete, &Vec::from_iter(tests.iter().flat_map(|test| ["--test", test])))
+}
+
+/// Builds the test binaries that cargo's options in `targets` select.
+///
+/// # Errors
+/// The build fails.
+pub(super) fn build_targets(variant: Variant, targets: &[&str]) -> Result<Vec<Suite>> {
     let mut cargo = shell::command("nice");
-    cargo.args(["-n", "19", "cargo"]).args(build::workspace("test").get_args());
-    cargo.args(["--quiet", "--no-run", "--message-format=json-render-diagnostics"]);
-    cargo.args(tests.iter().flat_map(|test| ["--test", test]));
+    cargo.args(["-n", "19", "cargo"]).args(variant.cargo("test").get_args()).args(targets);
+    cargo.args(["--no-run", "--message-format=json-render-diagnostics"]);
+    // A newcomer waits for this build and should see its progress. In other runs, it would interrupt the output of steps.
+    if variant == Variant::Complete {
+        cargo.arg("--quiet");
+    }
     let output = cargo.stdin(Stdio::null()).stderr(Stdio::inherit()).output().context("cargo test")?;
     ensure!(output.status.success(), "the tests do not compile");
     let root = shell::root();
@@ -78,6 +104,7 @@ fn parse(line: &str, root: &Path) -> Option<Suite> {
         program: message["executable"].as_str()?.into(),
         arguments: vec![SHOW_OUTPUT.into()],
         directory: directory.into(),
+        is_integration: target["kind"][0] == "test",
     })
 }
 
@@ -196,10 +223,6 @@ const SHOW_OUTPUT: &str = "--show-output";
 mod tests {
     use super::*;
 
-    fn suite(name: &str) -> Suite {
-        Suite { name: name.into(), program: "test".into(), arguments: Vec::new(), directory: ".".into() }
-    }
-
     fn names(queue: &VecDeque<Suite>) -> Vec<&str> {
         queue.iter().map(|suite| suite.name.as_str()).collect()
     }
@@ -221,14 +244,14 @@ mod tests {
     #[test]
     fn every_test_is_in_one_queue_and_long_suites_come_first() {
         let suites = ["cli/admin", "crates/hde/delta", "tests/appliance", "tests/wan", "dataplane/pair"];
-        let queues = Queues::new(suites.map(suite).into());
+        let queues = Queues::new(suites.map(Suite::named).into());
         assert_eq!(names(&queues.waiting), ["tests/appliance", "dataplane/pair", "cli/admin", "tests/wan"]);
         assert_eq!(names(&queues.simulations), ["crates/hde/delta"]);
     }
 
     #[test]
     fn a_renamed_suite_is_reported() {
-        let mut suites: Vec<_> = LONGEST_FIRST.map(suite).into();
+        let mut suites: Vec<_> = LONGEST_FIRST.map(Suite::named).into();
         assert!(check_names(&suites).is_ok());
         suites.retain(|suite| suite.name != "tests/compat");
         assert!(check_names(&suites).unwrap_err().to_string().ends_with("suites: tests/compat"));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dwcp_api::client::{Client, ClientError};
 use dwcp_api::{RetrainRequest, TrainingJob, TrainingResult, TrainingState, ValidationLosses};
 use dwcp_learn::catalog::AnyModel;
-use dwcp_models::{BUDGET_DEFAULT, Progress, TRAINER_NAME, Trained, Training};
+use dwcp_models::{BUDGET_DEFAULT, Progress, TRAINER_ADVICE, TRAINER_NAME, Trained, Training};
 use serde_json::json;
 
 use super::files::{Output, shown};
@@ -96,10 +96,8 @@ async fn here(context: &Context, arguments: &Retrain) -> Result<Code, CliError> 
 
 fn train(context: &Context, arguments: &Retrain, present: Option<&AnyModel>) -> Result<Trained, CliError> {
     let failed = |error: std::io::Error| CliError::general(format!("cannot run {TRAINER_NAME}: {error}"));
-    let program =
-        locate::program(TRAINER_NAME, &std::env::current_exe().map_err(failed)?).map_err(|error| {
-            error.with_hint("the package contains it; with `cargo install`, add the package dwcp-train")
-        })?;
+    let program = locate::program(TRAINER_NAME, &std::env::current_exe().map_err(failed)?)
+        .map_err(|error| error.with_hint(TRAINER_ADVICE))?;
     let scratch = tempfile::Builder::new().prefix("dwcp-train.").tempdir().map_err(failed)?;
     let budget = arguments.budget.unwrap_or(BUDGET_DEFAULT);
     context.note(&format!("training for up to {}", crate::units::seconds(budget.as_secs())));

@@ -25,6 +25,9 @@ macro_rules! breaks {
 }
 
 async fn assert_fails(mut node: Node, id: &str, evidence: &str, damage: fn(&mut Node)) {
+    if id == "S1" && !node.require_service_user() {
+        return;
+    }
     damage(&mut node);
     let check = node.validate().await.checks.into_iter().find(|check| check.id == id).unwrap();
     assert_eq!(check.status, ValidationStatus::Fail, "{check:?}");

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use dwcp_api::client::{Client, Endpoint};
 use dwcp_api::{ExpectedSettings, NodeValidation, Timestamp, paths};
+use dwcp_testkit::{Need, require};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -135,7 +136,7 @@ impl Node {
         self.write(LOG, &log_line("info", 0));
         for directory in ["var/lib/dwcp/state", "run/dwcp", "var/log/dwcp"] {
             self.chmod(directory, 0o750);
-            if nix::unistd::geteuid().is_root() {
+            if Need::Owners.is_met() {
                 std::os::unix::fs::chown(self.path(directory), Some(990), None).unwrap();
             }
         }
@@ -167,6 +168,12 @@ impl Node {
 
     pub(super) fn uid(&self) -> u32 {
         self.path("run/dwcp").metadata().unwrap().uid()
+    }
+
+    /// The daemons run as the owner of the node's directories, and check S1 fails if that is root. This prints a skip line
+    /// and returns false if root could not give the directories to another user.
+    pub(super) fn require_service_user(&self) -> bool {
+        self.uid() != 0 || require(&[Need::Owners])
     }
 
     pub(super) fn client(&self) -> Client {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use dwcp_api::{TrainingJob, TrainingResult};
 use dwcp_learn::model::Component;
-use dwcp_models::{Progress, TRAINER_NAME, Trained, Training};
+use dwcp_models::{Progress, TRAINER_ADVICE, TRAINER_NAME, Trained, Training};
 
 use crate::models::arrivals::{ARRIVALS_MAX, arrivals_csv};
 use crate::models::{ModelsHandle, StartError};
@@ -23,7 +23,7 @@ pub(crate) struct Request {
     pub(crate) budget: Duration,
 }
 
-/// The path of `dwcp-train`, which every kind of installation puts next to this program. Blocks.
+/// The path of `dwcp-train`, which is next to this program if it is installed. Blocks.
 ///
 /// # Errors
 /// A message for the operator if it is not there.
@@ -31,7 +31,7 @@ pub(crate) fn trainer() -> Result<PathBuf, String> {
     let own_path = std::env::current_exe().map_err(|error| format!("cannot find {TRAINER_NAME}: {error}"))?;
     let program = own_path.with_file_name(TRAINER_NAME);
     if !program.is_file() {
-        return Err(format!("{} is missing; install it next to dwcp-control to retrain", program.display()));
+        return Err(format!("{} is missing; {TRAINER_ADVICE}", program.display()));
     }
     Ok(program)
 }

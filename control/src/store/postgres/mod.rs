@@ -20,8 +20,20 @@ use super::{StoreError, backup, schema};
 pub(crate) use server::Server;
 use values::Parameter;
 
+/// Connects, locks the database and migrates it to the newest schema.
+///
+/// # Errors
+/// The database is unusable; the message says what to check.
+pub(super) fn open(server: &Server) -> Result<Box<dyn Database>, StoreError> {
+    let name = server.name();
+    let mut database = Postgres { server: server.clone(), session: None, in_transaction: false };
+    database.session().map_err(|fault| StoreError::unusable(&name, &fault).on_server())?;
+    schema::migrate(&mut database, &name).map_err(StoreError::on_server)?;
+    Ok(Box::new(database))
+}
+
 /// A server and the current connection, if any.
-pub(super) struct Postgres {
+struct Postgres {
     server: Server,
     session: Option<Session>,
     /// A transaction is open, so a lost connection must not be replaced until it ends.
@@ -35,18 +47,6 @@ struct Session {
 }
 
 impl Postgres {
-    /// Connects, locks the database and migrates it to the newest schema.
-    ///
-    /// # Errors
-    /// The database is unusable; the message says what to check.
-    pub(super) fn open(server: Server) -> Result<Self, StoreError> {
-        let name = server.name();
-        let mut database = Self { server, session: None, in_transaction: false };
-        database.session().map_err(|fault| StoreError::unusable(&name, &fault).on_server())?;
-        schema::migrate(&mut database, &name).map_err(StoreError::on_server)?;
-        Ok(database)
-    }
-
     /// Returns the connection, reconnecting if it was lost.
     fn session(&mut self) -> Result<&mut Session, Fault> {
         let is_lost = self.session.as_ref().is_none_or(|session| session.client.is_closed());

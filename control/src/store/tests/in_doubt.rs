@@ -132,6 +132,7 @@ fn next_control_deletes_in_doubt_jobs() {
     }
 }
 
+#[cfg(feature = "postgres")]
 #[test]
 fn in_doubt_job_is_not_recovered_at_start() {
     let Some(server) = dwcp_testkit::postgres::Server::new() else { return };

@@ -4,15 +4,15 @@ use std::fmt;
 use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::orders::is_default;
 use crate::{DatasetFetch, Priority, Safeguards, Spread, StoreRequest, SyncOptions, TransferOptions};
 
 /// Body of `POST /api/v1/dwcp/datasets`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[schema(as = StoreRequest)]
+#[cfg_attr(feature = "openapi", schema(as = StoreRequest))]
 #[non_exhaustive]
 pub struct ExtendedStoreRequest {
     /// Absolute path of a file or directory on this node.
@@ -82,9 +82,10 @@ impl From<StoreRequest> for ExtendedStoreRequest {
 }
 
 /// Body of `POST /api/v1/dwcp/datasets/{name}/fetch`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[schema(as = DatasetFetch)]
+#[cfg_attr(feature = "openapi", schema(as = DatasetFetch))]
 #[non_exhaustive]
 pub struct ExtendedDatasetFetch {
     /// Absolute path of the destination on this node.
@@ -110,7 +111,8 @@ impl From<DatasetFetch> for ExtendedDatasetFetch {
 }
 
 /// Body of `POST /api/v1/dwcp/datasets/{name}/change`. Omitted fields are unchanged.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct DatasetChange {

@@ -1,6 +1,5 @@
 //! Quotes, promises and ETAs of orders.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{PathText, SchemaName, Timestamp};
@@ -8,7 +7,8 @@ use crate::{PathText, SchemaName, Timestamp};
 documents!(OrderQuote = "dwcp.order-quote/1", OrderExplanation = "dwcp.order-explanation/1");
 
 /// The response of `POST /api/v1/dwcp/orders/quote`. It reserves nothing.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OrderQuote {
     /// `dwcp.order-quote/1`.
     pub schema: SchemaName,
@@ -39,7 +39,8 @@ pub struct OrderQuote {
 }
 
 /// The entries that one receiver of an order would delete.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OrderDeletions {
     /// The receiver's name.
     pub member: String,
@@ -54,7 +55,8 @@ pub struct OrderDeletions {
 }
 
 /// Whether a deadline can be promised.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum QuoteVerdict {
     /// The order fits at the low forecasts, and so do all earlier promises.
@@ -68,7 +70,8 @@ pub enum QuoteVerdict {
 }
 
 /// An expected end with a 95 % interval.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OrderEta {
     /// The median.
     pub expected_at: Timestamp,
@@ -79,7 +82,8 @@ pub struct OrderEta {
 }
 
 /// The promise and the prospects of an order.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OrderOutlook {
     /// Null if no deadline was promised, or if the order was cancelled before it.
     pub promise: Option<PromiseState>,
@@ -94,7 +98,8 @@ pub struct OrderOutlook {
 }
 
 /// The state of a promised deadline.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum PromiseState {
     /// The order is on course.
@@ -121,7 +126,8 @@ impl PromiseState {
 }
 
 /// The response of `GET /api/v1/dwcp/orders/{id}/explanation`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OrderExplanation {
     /// `dwcp.order-explanation/1`.
     pub schema: SchemaName,
@@ -136,7 +142,8 @@ pub struct OrderExplanation {
 }
 
 /// One participant's links and partners.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ExplainedParticipant {
     /// The member's name.
     pub name: String,
@@ -151,7 +158,8 @@ pub struct ExplainedParticipant {
 }
 
 /// What a member knows about one direction of its site's connection. The forecast is null if it was never measured.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LinkCapacity {
     /// The low end of the forecast's 95 % interval.
     pub low_bytes_per_s: Option<u64>,

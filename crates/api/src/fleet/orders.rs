@@ -4,7 +4,6 @@ use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use utoipa::{IntoParams, ToSchema};
 
 use crate::schema::documents;
 use crate::{
@@ -15,7 +14,8 @@ use crate::{
 documents!(Order = "dwcp.order/1", OrderList = "dwcp.orders/1");
 
 /// An order without safeguards. [`OrderRequest::with_safeguards`] adds them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct OrderRequest {
     /// Name of the member that has the data.
@@ -45,9 +45,10 @@ pub struct OrderRequest {
 }
 
 /// Body of `POST /api/v1/dwcp/orders`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[schema(as = OrderRequest)]
+#[cfg_attr(feature = "openapi", schema(as = OrderRequest))]
 #[non_exhaustive]
 pub struct SafeguardedOrderRequest {
     /// Name of the member that has the data.
@@ -138,7 +139,8 @@ impl OrderRequest {
 }
 
 /// What happens to an order when its deadline passes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum OnMiss {
     /// The order continues.
@@ -149,7 +151,8 @@ pub enum OnMiss {
 }
 
 /// Body of `PATCH /api/v1/dwcp/orders/{id}`. Omitted fields are unchanged.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct OrderChange {
     /// As in [`OrderRequest`].
@@ -187,7 +190,8 @@ impl fmt::Debug for OrderChange {
 }
 
 /// A change of an order's state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum OrderAction {
     /// Stop moving data, and keep the partial files.
@@ -199,7 +203,8 @@ pub enum OrderAction {
 }
 
 /// An order and the state of each participant.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Order {
     /// `dwcp.order/1`.
     pub schema: SchemaName,
@@ -232,11 +237,11 @@ pub struct Order {
     pub backup_dir: Option<String>,
     /// The fields of the request's `options` that differ from their defaults.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
-    #[schema(value_type = Object)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub options: Map<String, Value>,
     /// The same for the request's `sync`.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
-    #[schema(value_type = Object)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub sync: Map<String, Value>,
     /// The previous version at each receiver, if the request has named it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -288,7 +293,8 @@ pub struct Order {
 }
 
 /// The command that created an order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum OrderPurpose {
     /// `dwcp copy` or `dwcp replicate`.
@@ -304,7 +310,8 @@ pub enum OrderPurpose {
 }
 
 /// The state of an order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum OrderState {
     /// At least one receiver is starting or receiving.
@@ -357,7 +364,8 @@ impl OrderState {
 }
 
 /// One participant's part of an order.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OrderPart {
     /// The member's name.
     pub name: String,
@@ -396,7 +404,8 @@ fn is_zero(count: &u64) -> bool {
 }
 
 /// The state of a participant's part.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum OrderPartState {
     /// The part is starting.
@@ -447,7 +456,8 @@ impl OrderPartState {
 }
 
 /// The response of `GET /api/v1/dwcp/orders`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OrderList {
     /// `dwcp.orders/1`.
     pub schema: SchemaName,
@@ -460,9 +470,10 @@ pub struct OrderList {
 }
 
 /// The query of `GET /api/v1/dwcp/orders`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct OrderQuery {
     /// Only orders in this state.
     pub state: Option<OrderState>,
@@ -471,7 +482,7 @@ pub struct OrderQuery {
     /// Only orders in which this node is a source or a receiver.
     pub local: Option<bool>,
     /// The maximum number of orders; the default is 50.
-    #[param(minimum = 1, maximum = 1000)]
+    #[cfg_attr(feature = "openapi", param(minimum = 1, maximum = 1000))]
     pub limit: Option<u16>,
 }
 

@@ -2,7 +2,6 @@
 use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{Priority, Problem, SchemaName, Timestamp};
@@ -23,7 +22,8 @@ impl Problem {
 }
 
 /// A request to store, without options. It converts into an [`crate::ExtendedStoreRequest`], which has them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct StoreRequest {
     /// Absolute path of a file or directory on this node.
@@ -57,7 +57,8 @@ pub struct StoreRequest {
 }
 
 /// A request to fetch, without options. It converts into an [`crate::ExtendedDatasetFetch`], which has them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DatasetFetch {
     /// Absolute path of the destination on this node.
@@ -68,7 +69,8 @@ pub struct DatasetFetch {
 }
 
 /// Body of `POST /api/v1/dwcp/datasets/{name}/remove`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DatasetRemoval {
     /// The text of the cluster's owner key, to remove a data set that another member stored. By default, this node's
@@ -78,7 +80,8 @@ pub struct DatasetRemoval {
 }
 
 /// The failure domain of which each may hold only one of the required copies.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Spread {
     /// Different members.
@@ -91,7 +94,8 @@ pub enum Spread {
 }
 
 /// Response of `GET /api/v1/dwcp/datasets`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DatasetList {
     /// `dwcp.datasets/1`.
     pub schema: SchemaName,
@@ -104,7 +108,8 @@ pub struct DatasetList {
 }
 
 /// A named, immutable tree whose copies the cluster maintains.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Dataset {
     /// `dwcp.dataset/1`.
     pub schema: SchemaName,
@@ -142,7 +147,8 @@ pub struct Dataset {
 }
 
 /// Whether a data set has the copies that its rule asks for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum DatasetState {
     /// The first copies are in transfer.
@@ -156,7 +162,8 @@ pub enum DatasetState {
 }
 
 /// One copy of a data set.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DatasetCopy {
     /// The member whose pool holds it.
     pub member: String,
@@ -172,7 +179,8 @@ pub struct DatasetCopy {
 }
 
 /// The state of a copy.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum CopyState {
     /// It is in transfer.
@@ -190,7 +198,8 @@ pub enum CopyState {
 }
 
 /// Body of `POST /api/v1/dwcp/datasets/{name}/verify`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DatasetVerifyRequest {
     /// The `id` of an earlier response, to follow that verification. By default a new one starts.
@@ -199,7 +208,8 @@ pub struct DatasetVerifyRequest {
 }
 
 /// Response of `POST /api/v1/dwcp/datasets/{name}/verify`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DatasetVerification {
     /// `dwcp.dataset-verification/1`.
     pub schema: SchemaName,
@@ -214,7 +224,8 @@ pub struct DatasetVerification {
 }
 
 /// One holder's verification of its copy.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CopyVerification {
     /// The holder.
     pub member: String,
@@ -227,7 +238,8 @@ pub struct CopyVerification {
 }
 
 /// The result of a holder's verification.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum CopyVerificationState {
     /// The holder has not finished.
@@ -241,7 +253,8 @@ pub enum CopyVerificationState {
 }
 
 /// Response of `GET /api/v1/dwcp/pools`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PoolList {
     /// `dwcp.pools/1`.
     pub schema: SchemaName,
@@ -250,7 +263,8 @@ pub struct PoolList {
 }
 
 /// One member's pool.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PoolStatus {
     /// The member.
     pub member: String,
@@ -276,7 +290,8 @@ pub struct PoolStatus {
 }
 
 /// Whether a pool takes new copies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum PoolState {
     /// It takes new copies.
@@ -292,7 +307,8 @@ pub enum PoolState {
 }
 
 /// Response of `POST /api/v1/dwcp/pools/rescan`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PoolRescan {
     /// `dwcp.pool-rescan/1`.
     pub schema: SchemaName,
@@ -305,7 +321,8 @@ pub struct PoolRescan {
 }
 
 /// Body of `POST /api/v1/dwcp/rebalance`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct RebalanceRequest {
     /// The objective.
@@ -315,7 +332,8 @@ pub struct RebalanceRequest {
 }
 
 /// The objective of a rebalance.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum RebalanceStrategy {
     /// Even out the fill of the pools.
@@ -328,7 +346,8 @@ pub enum RebalanceStrategy {
 }
 
 /// Response of `POST /api/v1/dwcp/rebalance`. The moves continue after the response.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Rebalance {
     /// `dwcp.rebalance/1`.
     pub schema: SchemaName,
@@ -345,7 +364,8 @@ pub struct Rebalance {
 }
 
 /// The move of one copy.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CopyMove {
     /// The name of the data set.
     pub dataset: String,
@@ -360,7 +380,8 @@ pub struct CopyMove {
 }
 
 /// The effect of a plan on one pool.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PoolChange {
     /// The member.
     pub member: String,
@@ -371,7 +392,8 @@ pub struct PoolChange {
 }
 
 /// The placement of copies, as one node sees it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CopyStats {
     /// The data sets in the cluster.
     pub datasets: u64,
@@ -392,7 +414,8 @@ pub struct CopyStats {
 }
 
 /// The results of placements. Each copy is counted once, with the result on the first member chosen.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PlacementCounts {
     /// The copy was verified, and in time if it had a deadline.
     pub placed: u64,

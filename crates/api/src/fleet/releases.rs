@@ -2,7 +2,6 @@
 use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{SchemaName, Timestamp};
@@ -10,7 +9,8 @@ use crate::{SchemaName, Timestamp};
 documents!(ReleaseList = "dwcp.releases/1", RepairResult = "dwcp.repair/1");
 
 /// The options of a release. Each needs `atomic`, and version 0.4.0 at every participant.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ReleaseOptions {
@@ -43,7 +43,8 @@ impl ReleaseOptions {
 }
 
 /// One wave of a release.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ReleaseStep {
     /// The share of the sites that have switched after this wave.
@@ -54,7 +55,8 @@ pub struct ReleaseStep {
 }
 
 /// The response of `GET /api/v1/dwcp/releases`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReleaseList {
     /// `dwcp.releases/1`.
     pub schema: SchemaName,
@@ -65,7 +67,8 @@ pub struct ReleaseList {
 }
 
 /// The sites that should have one release at one path.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReleaseDestination {
     /// The path of the release at each site, such as `data/live`.
     pub path: String,
@@ -86,7 +89,8 @@ pub struct ReleaseDestination {
 }
 
 /// One release.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Release {
     /// The ID of its order.
     pub order: u64,
@@ -107,7 +111,8 @@ pub struct Release {
 }
 
 /// What one site has at a destination.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReleaseSite {
     /// The member's name.
     pub name: String,
@@ -126,7 +131,8 @@ pub struct ReleaseSite {
 }
 
 /// How a site relates to the desired release. The states that need an operator are first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ReleaseSiteState {
@@ -178,7 +184,8 @@ impl ReleaseSiteState {
 }
 
 /// Body of `POST /api/v1/dwcp/releases/rollback`. The response is the new order.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct RollbackRequest {
@@ -193,7 +200,8 @@ pub struct RollbackRequest {
 }
 
 /// Body of `POST /api/v1/dwcp/releases/repair`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct RepairRequest {
@@ -208,7 +216,8 @@ pub struct RepairRequest {
 }
 
 /// What a site does about its release.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum RepairAction {
     /// It reads all files and reports the differences.
@@ -221,7 +230,8 @@ pub enum RepairAction {
 }
 
 /// The response of `POST /api/v1/dwcp/releases/repair`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RepairResult {
     /// `dwcp.repair/1`.
     pub schema: SchemaName,

@@ -2,7 +2,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::schema::documents;
 use crate::{IncomingTransfer, LinkCapacity, Order, PoolStatus, ReleaseDestination, SchemaName, Timestamp};
@@ -10,7 +9,8 @@ use crate::{IncomingTransfer, LinkCapacity, Order, PoolStatus, ReleaseDestinatio
 documents!(FleetView = "dwcp.fleet/1");
 
 /// The response of `GET /api/v1/dwcp/fleet`. It needs no quorum.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FleetView {
     /// `dwcp.fleet/1`.
     pub schema: SchemaName,
@@ -36,7 +36,8 @@ pub struct FleetView {
 }
 
 /// One member and the links of its site.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FleetMember {
     /// Its name.
     pub name: String,
@@ -59,7 +60,8 @@ pub struct FleetMember {
 }
 
 /// The state of a member. The last three are its own report, which counts only while it is reachable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum FleetMemberState {
     /// This node is not connected to it, or has had no heartbeat from it for 5 seconds.
@@ -93,7 +95,8 @@ impl FleetMemberState {
 }
 
 /// A member's traffic, of both orders and transfers.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MemberTraffic {
     /// Bytes sent on the wire per second, over the last few seconds.
     pub send_rate_bytes_per_s: u64,

@@ -1,11 +1,11 @@
 //! The individual network paths to a peer.
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::PathLimit;
 
 /// One way to reach a peer: a route, an uplink of this node and an address of the peer.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NetworkPath {
     /// Unique among the peer's paths, and the `path` label of the metrics.
     pub name: String,
@@ -46,7 +46,8 @@ pub struct NetworkPath {
 }
 
 /// How the connections of a path are established.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum PathRoute {
@@ -64,7 +65,8 @@ pub enum PathRoute {
 }
 
 /// What is wrong with a path.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum PathFault {
@@ -86,7 +88,8 @@ pub enum PathFault {
 }
 
 /// What a path is doing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum PathState {

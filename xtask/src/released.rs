@@ -1,0 +1,102 @@
+//! Builds the programs of earlier releases from the git history, for `test --mixed` and as a reference for benchmarks.
+//! The programs stay in the user's cache directory, because a release never changes and takes a long time to build.
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result};
+
+use crate::shell;
+
+/// A released version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Release {
+    pub(crate) version: &'static str,
+    commit: &'static str,
+}
+
+/// The releases, newest first. Version 0.1.0 is omitted, because it has neither orders nor `dwcp sync`.
+pub(crate) const RELEASES: [Release; 3] = [
+    Release { version: "0.4.0", commit: "97491d4d" },
+    Release { version: "0.3.0", commit: "79be98b0" },
+    Release { version: "0.2.0", commit: "49ec2882" },
+];
+
+/// Finds a release by its version or its tag.
+///
+/// # Errors
+/// A message that lists the known versions.
+pub(crate) fn find(version: &str) -> Result<Release, String> {
+    let number = version.trim_start_matches('v');
+    RELEASES.into_iter().find(|release| release.version == number).ok_or_else(|| {
+        let known = RELEASES.map(|release| release.version).join(", ");
+        format!("there is no release '{version}'; choose one of {known}")
+    })
+}
+
+impl Release {
+    /// Returns the directory with the programs in one of this release's own Cargo profiles, and builds them if they are
+    /// missing.
+    ///
+    /// # Errors
+    /// The commit is not in this clone, or the build fails.
+    pub(crate) fn programs(self, profile: &str) -> Result<PathBuf> {
+        let cached = cache_directory().join(self.version).join(profile);
+        if PROGRAMS.iter().all(|name| cached.join(name).is_file()) {
+            return Ok(cached);
+        }
+        let source = self.unpack()?;
+        let mut cargo = shell::cargo(["build", "--locked", "--profile", profile]);
+        cargo.args(["--package", "dwcp-cli", "--package", "dwcp-control", "--package", "dwcp-dataplane"]);
+        shell::run(cargo.current_dir(&source).env("CARGO_TARGET_DIR", source.join("target")))?;
+        store(&source.join("target").join(profile), &cached).with_context(|| cached.display().to_string())?;
+        fs::remove_dir_all(&source).with_context(|| source.display().to_string())?;
+        Ok(cached)
+    }
+
+    /// Writes the release's source into the target directory, and returns its path.
+    fn unpack(self) -> Result<PathBuf> {
+        let source = shell::target().join(format!("release-{}", self.commit));
+        fs::create_dir_all(&source).with_context(|| source.display().to_string())?;
+        let archive = source.join("source.tar");
+        shell::run_quietly(shell::command("git").args(["archive", self.commit, "--output"]).arg(&archive))
+            .context("the release is not in this clone; run `git fetch --unshallow`")?;
+        shell::run_quietly(
+            shell::command("tar").arg("--extract").arg("--file").arg(&archive).current_dir(&source),
+        )?;
+        Ok(source)
+    }
+}
+
+fn store(built: &Path, cached: &Path) -> std::io::Result<()> {
+    fs::create_dir_all(cached)?;
+    for name in PROGRAMS {
+        // An interrupted copy must not count as a program.
+        let partial = cached.join(format!(".{name}.new"));
+        fs::copy(built.join(name), &partial)?;
+        fs::rename(partial, cached.join(name))?;
+    }
+    Ok(())
+}
+
+/// Follows the XDG Base Directory Specification, which ignores relative paths.
+fn cache_directory() -> PathBuf {
+    let absolute = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let cache = absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")));
+    cache.unwrap_or_else(shell::target).join("dwcp-releases")
+}
+
+const PROGRAMS: [&str; 3] = ["dwcp", "dwcp-control", "dwcp-dataplane"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_is_found_by_version_or_tag() {
+        assert_eq!(find("0.4.0").unwrap().commit, "97491d4d");
+        assert_eq!(find("v0.3.0"), find("0.3.0"));
+        assert!(find("0.9.0").unwrap_err().contains("0.4.0, 0.3.0, 0.2.0"));
+    }
+}
