@@ -5,6 +5,8 @@ use std::{
     process::{Command, Output},
 };
 
+use dwcp_testkit::{Need, require};
+
 /// The highest exposure that `systemd-analyze security` may report, times ten.
 const EXPOSURE_MAX: [(&str, &str); 2] = [("dwcp-dataplane.service", "25"), ("dwcp-manager.service", "15")];
 
@@ -14,11 +16,10 @@ fn sources() -> PathBuf {
 
 /// Prints a skip message and returns `None` if `systemd-analyze` is not installed.
 fn analyze(arguments: &[&str], units: &[PathBuf]) -> Option<Output> {
-    let output = Command::new("systemd-analyze").args(arguments).args(units).output();
-    if output.is_err() {
-        println!("skipped: systemd-analyze is not installed");
+    if !require(&[Need::Program("systemd-analyze")]) {
+        return None;
     }
-    output.ok()
+    Some(Command::new("systemd-analyze").args(arguments).args(units).output().unwrap())
 }
 
 /// Writes the units to `directory`, with their commands replaced by `/bin/true`.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use dwcp_abi::wire::SEGMENT_BYTES;
 use dwcp_baselines::{FileBaseline, SegmentCopier, SegmentTarget, hash_segments};
 use dwcp_engine::{Digest, SegmentRange, SegmentTag};
+use dwcp_testkit::{Need, require};
 use nix::errno::Errno;
 
 const SEGMENT: usize = SEGMENT_BYTES as usize;
@@ -37,11 +38,8 @@ impl SegmentTarget for Target {
 
 #[test]
 fn segments_are_shared_only_while_the_baseline_is_unmodified() {
-    if !nix::unistd::geteuid().is_root() {
-        return println!("skipped: only root can mount file systems");
-    }
-    if !fs::read_to_string("/proc/filesystems").unwrap().contains("xfs") {
-        return println!("skipped: this kernel has no XFS");
+    if !require(&[Need::Xfs]) {
+        return;
     }
     let space = tempfile::tempdir().unwrap();
     let xfs = Mounted::xfs(space.path());

@@ -148,7 +148,7 @@ mod tests {
     #[cfg(target_arch = "x86_64")]
     fn equals_the_plain_checksum_for_any_length() {
         if !vectors::are_supported() {
-            return;
+            return println!("skipped: this CPU lacks the vector instructions");
         }
         let mut state = 1u32;
         let mut next = || {

@@ -6,6 +6,7 @@ use std::{
 
 use dwcp_abi::bpf::Class;
 use dwcp_dataplane::bpf::{Interfaces, Options};
+use dwcp_testkit::{Need, require};
 
 /// The object that `cargo xtask build-ebpf` builds.
 fn object() -> Option<PathBuf> {
@@ -13,14 +14,9 @@ fn object() -> Option<PathBuf> {
     Some(target.join("bpf/dwcp-ebpf")).filter(|path| path.is_file())
 }
 
-fn may_load() -> bool {
-    nix::unistd::geteuid().is_root()
-}
-
 /// Returns the object, or prints why the test is skipped.
 pub(crate) fn object_or_skip() -> Option<PathBuf> {
-    if !may_load() {
-        println!("skipped: needs root");
+    if !require(&[Need::Ebpf]) {
         return None;
     }
     let object = object();

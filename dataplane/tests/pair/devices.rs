@@ -6,6 +6,7 @@ use std::process::Command;
 
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::TreeOptions;
+use dwcp_testkit::{Need, require};
 use nix::sys::stat::{Mode, SFlag, mknod};
 
 use crate::data::bytes;
@@ -15,13 +16,11 @@ use crate::node::{CLEAR, Shape, pair};
 struct Loop(PathBuf);
 
 impl Loop {
-    fn over(image: &Path) -> Result<Self, String> {
-        let made = Command::new("losetup").args(["--find", "--show", "--read-only"]).arg(image).output();
-        let made = made.map_err(|error| format!("losetup: {error}"))?;
-        if !made.status.success() {
-            return Err(String::from_utf8_lossy(&made.stderr).trim().to_owned());
-        }
-        Ok(Self(PathBuf::from(String::from_utf8_lossy(&made.stdout).trim())))
+    fn over(image: &Path) -> Self {
+        let made =
+            Command::new("losetup").args(["--find", "--show", "--read-only"]).arg(image).output().unwrap();
+        assert!(made.status.success(), "{made:?}");
+        Self(PathBuf::from(String::from_utf8_lossy(&made.stdout).trim()))
     }
 }
 
@@ -34,14 +33,14 @@ impl Drop for Loop {
 
 #[test]
 fn block_device_is_sent_only_as_an_explicit_local_source() {
+    if !require(&[Need::LoopDevices, Need::DeviceNodes]) {
+        return;
+    }
     let (directory, mut sender, receiver) = pair(Shape { workers: 2, ..CLEAR });
     let content = bytes(5_000 * 512, 9);
     let image = directory.path().join("image");
     fs::write(&image, &content).unwrap();
-    let device = match Loop::over(&image) {
-        Ok(device) => device,
-        Err(error) => return println!("skipped: no loop device: {error}"),
-    };
+    let device = Loop::over(&image);
     let link = directory.path().join("by-name");
     symlink(&device.0, &link).unwrap();
     let name = device.0.file_name().unwrap();

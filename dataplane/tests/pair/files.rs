@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::TreeOptions;
-use dwcp_testkit::{FaultProxy, address};
+use dwcp_testkit::{FaultProxy, Need, address, require};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use tempfile::TempDir;
 
@@ -175,8 +175,8 @@ fn sources_that_are_not_there_or_not_readable_are_named_and_the_rest_arrives() {
     let secret = source.join("secret");
     fs::write(&secret, bytes(200_000, 1)).unwrap();
     fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o000)).unwrap();
-    if File::open(&secret).is_ok() {
-        return eprintln!("skipped: this user may read every file");
+    if !require(&[Need::PermissionChecks]) {
+        return;
     }
     sender.send(2, &[&source], "data/");
     sender.end_of(2).assert_outcome(Outcome::Partial, &["secret"]);
@@ -189,13 +189,11 @@ impl Mounted {
     /// Returns `None` without the privilege to mount.
     pub(crate) fn new(at: PathBuf, flags: MsFlags, options: &str) -> Option<Self> {
         fs::create_dir_all(&at).unwrap();
-        match mount(Some("dwcp-test"), &at, Some("tmpfs"), flags, Some(options)) {
-            Ok(()) => Some(Self(at)),
-            Err(errno) => {
-                eprintln!("skipped: no file system for the test: {errno}");
-                None
-            }
+        if !require(&[Need::Mounts]) {
+            return None;
         }
+        mount(Some("dwcp-test"), &at, Some("tmpfs"), flags, Some(options)).unwrap();
+        Some(Self(at))
     }
 
     /// Remounts the file system with a larger size.

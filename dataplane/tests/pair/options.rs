@@ -8,6 +8,7 @@ use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::hello::FEATURE_SAFEGUARDS;
 use dwcp_abi::wire::{FilterAction, FilterRule, JobChanges, Safeguards, TreeOptions, changed_names};
 use dwcp_dataplane::connector::Payload;
+use dwcp_testkit::Need;
 
 use crate::data::{assert_same, files, tree};
 use crate::events::End;
@@ -112,8 +113,8 @@ fn an_export_decides_over_owners() {
     sender.send(2, &[&from], "data");
     let end = sender.end_of(2);
     end.assert_done();
-    // Root preserves owners; any other user reports that it cannot.
-    if nix::unistd::geteuid().is_root() {
+    // A receiver that cannot preserve owners reports that.
+    if Need::Owners.is_met() {
         assert_eq!((end.changes.len(), found(&other).mode() & 0o7777), (0, 0o4755));
     } else {
         assert!(!end.changes.is_empty());

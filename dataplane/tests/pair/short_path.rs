@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use dwcp_abi::shm::WorkerCounter;
+use dwcp_testkit::{Need, require};
 
 use crate::data::bytes;
 use crate::node::{CLEAR, pair};
@@ -17,6 +18,9 @@ fn sent_bytes(address: &str) -> Vec<u64> {
 
 #[test]
 fn a_low_rate_limit_uses_one_lane_after_the_peer_restarts() {
+    if !require(&[Need::Program("ss")]) {
+        return;
+    }
     let (directory, mut sender, mut receiver) = pair(CLEAR);
     sender.transport.pacing_bytes_per_s = 500_000;
     sender.transport.min_streams = 4;

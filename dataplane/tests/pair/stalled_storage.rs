@@ -1,5 +1,5 @@
 //! Storage that stops responding holds up only the transfers that use it. The tests freeze an ext4 image or stop a FUSE
-//! server (bindfs), which stands for an NFS server in failover. They need root.
+//! server (bindfs), which stands for an NFS server in failover.
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,9 +9,9 @@ use std::process::{Child, Command};
 
 use dwcp_abi::ipc::{Outcome, TunnelState};
 use dwcp_abi::wire::TreeOptions;
-use dwcp_testkit::{address, until};
+use dwcp_testkit::{Need, address, require, until};
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, geteuid};
+use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes, tree};
@@ -23,6 +23,8 @@ use crate::tunnels::echo;
 const EPOLL: Shape = Shape { backend: 2, ..CLEAR };
 /// A size that exceeds a worker's buffers and socket buffers combined.
 const LARGE_BYTES: usize = 64 << 20;
+const EXT4_NEEDS: &[Need] = &[Need::LoopDevices, Need::Program("mkfs.ext4"), Need::Program("fsfreeze")];
+const FUSE_NEEDS: &[Need] = &[Need::Fuse, Need::Program("bindfs")];
 
 /// A file system of the test's own. Dropping it thaws and unmounts it.
 struct Mount {
@@ -94,9 +96,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn new(shape: Shape) -> Option<Self> {
-        if !geteuid().is_root() {
-            println!("skipped: mounting needs root");
+    fn new(shape: Shape, needs: &[Need]) -> Option<Self> {
+        if !require(needs) {
             return None;
         }
         let (directory, mut near, mut far) = pair(shape);
@@ -166,8 +167,8 @@ fn await_stall(node: &mut Node, location: &str) {
     node.until("the stall is reported", |node| stalled(node).iter().any(|stalled| stalled == location));
 }
 
-fn stall_the_destination(shape: Shape, mount: fn(&Path, PathBuf) -> Mount) {
-    let Some(mut fixture) = Fixture::new(shape) else { return };
+fn stall_the_destination(shape: Shape, needs: &[Need], mount: fn(&Path, PathBuf) -> Mount) {
+    let Some(mut fixture) = Fixture::new(shape, needs) else { return };
     let mount = mount(&fixture.path("backing"), fixture.far.export().join("mount"));
     let (source, small) = (fixture.path("large"), fixture.path("small"));
     fs::write(&source, bytes(LARGE_BYTES, 1)).unwrap();
@@ -189,21 +190,21 @@ fn stall_the_destination(shape: Shape, mount: fn(&Path, PathBuf) -> Mount) {
 
 #[test]
 fn a_frozen_destination_holds_up_only_its_transfers_with_io_uring() {
-    stall_the_destination(CLEAR, Mount::ext4);
+    stall_the_destination(CLEAR, EXT4_NEEDS, Mount::ext4);
 }
 
 #[test]
 fn a_frozen_destination_holds_up_only_its_transfers_with_epoll() {
-    stall_the_destination(EPOLL, Mount::ext4);
+    stall_the_destination(EPOLL, EXT4_NEEDS, Mount::ext4);
 }
 
 #[test]
 fn a_destination_whose_server_hangs_holds_up_only_its_transfers() {
-    stall_the_destination(Shape { workers: 2, encrypt: true, ..CLEAR }, Mount::fuse);
+    stall_the_destination(Shape { workers: 2, encrypt: true, ..CLEAR }, FUSE_NEEDS, Mount::fuse);
 }
 
 fn stall_the_source(shape: Shape) {
-    let Some(mut fixture) = Fixture::new(shape) else { return };
+    let Some(mut fixture) = Fixture::new(shape, FUSE_NEEDS) else { return };
     let mount = Mount::fuse(&fixture.path("backing"), fixture.path("mount"));
     let content = bytes(LARGE_BYTES, 1);
     fs::write(fixture.path("backing/large"), &content).unwrap();
@@ -231,7 +232,7 @@ fn a_source_whose_server_hangs_holds_up_only_its_transfer_with_epoll() {
 
 #[test]
 fn a_fetch_from_an_export_that_cannot_be_opened_holds_up_nothing_else() {
-    let Some(mut fixture) = Fixture::new(CLEAR) else { return };
+    let Some(mut fixture) = Fixture::new(CLEAR, FUSE_NEEDS) else { return };
     fixture.near.transport.connect_timeout_ms = 600_000;
     fixture.set_rate(0);
     fixture.far.transport.connect_timeout_ms = 600_000;
@@ -255,8 +256,8 @@ fn a_fetch_from_an_export_that_cannot_be_opened_holds_up_nothing_else() {
 
 #[test]
 fn a_stalled_destination_holds_up_only_its_own_order() {
-    if !geteuid().is_root() {
-        return println!("skipped: mounting needs root");
+    if !require(EXT4_NEEDS) {
+        return;
     }
     let (directory, [a, mut b]) = members(CLEAR);
     let mount = Mount::ext4(&directory.path().join("image"), b.node.export().join("frozen"));

@@ -6,6 +6,7 @@
 mod installation;
 mod table;
 
+use dwcp_testkit::{Need, require};
 use installation::Installation;
 use table::{COMMANDS, Command, Expected};
 
@@ -15,7 +16,10 @@ fn runbook_commands_give_the_expected_results() {
     let mut wrong = Vec::new();
     for command in COMMANDS {
         if let Some(missing) = command.programs().find(|program| !node.has(program)) {
-            println!("skipped: {missing} is not installed: {}", command.line);
+            println!("skipped: {missing} is not installed");
+            continue;
+        }
+        if command.line == "dwcp debug ebpf" && !require(&[Need::Ebpf]) {
             continue;
         }
         let (status, text) = node.shell(command.line);

@@ -27,7 +27,7 @@ impl Command {
     /// The external tools that the command needs.
     pub(crate) fn programs(&self) -> impl Iterator<Item = &'static str> + use<> {
         let line = self.line;
-        ["curl", "jq", "ab", "ss", "yamllint"].into_iter().filter(move |program| {
+        ["curl", "jq", "ab", "pgrep", "ss", "yamllint"].into_iter().filter(move |program| {
             line.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| word == *program)
         })
     }

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::Path;
 
-use dwcp_testkit::{Host, Node, Setup};
+use dwcp_testkit::{Host, Need, Node, Setup, require};
 use dwcp_wan::Namespace;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -42,6 +42,9 @@ fn counted(node: &Node, class: &str, direction: &str) -> Option<(u64, u64)> {
 
 #[test]
 fn each_kind_of_traffic_is_counted_in_its_class_at_both_ends() {
+    if !require(&[Need::Ebpf]) {
+        return;
+    }
     let test = std::env::current_exe().unwrap();
     if !test.ancestors().nth(2).unwrap().join("dwcp-ebpf.o").exists() {
         return println!("skipped: the kernel programs are not built");

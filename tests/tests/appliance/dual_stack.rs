@@ -1,13 +1,13 @@
 //! Nodes that listen on the default address reach each other over IPv6 and over IPv4.
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 
-use dwcp_testkit::{Node, Setup, free_port};
+use dwcp_testkit::{Need, Node, Setup, free_port, require};
 use tempfile::TempDir;
 
 #[test]
 fn the_default_peer_address_accepts_both_families() {
-    if let Err(error) = TcpListener::bind("[::1]:0") {
-        return println!("skipped: no IPv6: {error}");
+    if !require(&[Need::Ipv6]) {
+        return;
     }
     let default = dwcp_config::Config::default().peer_listen.ip();
     for host in ["[::1]", "127.0.0.1"] {

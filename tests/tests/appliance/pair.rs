@@ -1,7 +1,7 @@
 //! Two nodes that are each other's peers, and shell scripts that use them.
 use std::process::Command;
 
-use dwcp_testkit::{Node, OutputInTime as _};
+use dwcp_testkit::{Need, Node, OutputInTime as _, require};
 use tempfile::TempDir;
 
 /// The peers `a` and `b`. Commands go to `a`.
@@ -20,10 +20,9 @@ impl Pair {
         Self { a, b, space }
     }
 
-    /// Starts the pair. Returns `None` without root, which mounting requires.
-    pub(crate) fn start_as_root() -> Option<Self> {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: mounting needs root");
+    /// Starts the pair for a test that mounts file systems. Returns `None` if the test must be skipped.
+    pub(crate) fn start_for_mounts() -> Option<Self> {
+        if !require(&[Need::Mounts]) {
             return None;
         }
         Some(Self::start())

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use dwcp_testkit::{Node, OutputInTime as _, Process, address, process, until};
+use dwcp_testkit::{Need, Node, OutputInTime as _, Process, address, process, require, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -80,18 +80,6 @@ fn run(command: &mut Command) -> String {
     text
 }
 
-/// Whether all programs are installed. Prints a skip message if not.
-fn have(programs: &[&str]) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let is_installed =
-        |program: &&&str| std::env::split_paths(&path).any(|directory| directory.join(program).exists());
-    let missing: Vec<_> = programs.iter().filter(|program| !is_installed(program)).collect();
-    if !missing.is_empty() {
-        println!("skipped: {missing:?} is not installed");
-    }
-    missing.is_empty()
-}
-
 fn port(address: &str) -> &str {
     address.rsplit_once(':').unwrap().1
 }
@@ -109,7 +97,7 @@ fn assert_same(a: &Path, b: &Path) {
 
 #[test]
 fn a_web_server_and_git_over_http() {
-    if !have(&["python3", "curl", "git"]) {
+    if !require(&["python3", "curl", "git"].map(Need::Program)) {
         return;
     }
     let fixture = Fixture::new();
@@ -170,7 +158,7 @@ fn a_web_server_and_git_over_http() {
 
 #[test]
 fn an_rsync_daemon() {
-    if !have(&["rsync"]) {
+    if !require(&[Need::RsyncDaemon]) {
         return;
     }
     let fixture = Fixture::new();
@@ -199,7 +187,7 @@ fn an_rsync_daemon() {
 #[test]
 fn redis() {
     // Debian's redis-tools package contains the server binary under this name, without installing the service.
-    if !have(&["redis-check-rdb", "redis-cli", "redis-benchmark"]) {
+    if !require(&["redis-check-rdb", "redis-cli", "redis-benchmark"].map(Need::Program)) {
         return;
     }
     let fixture = Fixture::new();
@@ -231,10 +219,13 @@ fn postgresql_with_psql_and_pgbench() {
     let Some(programs) = postgresql() else {
         return println!("skipped: PostgreSQL's server, psql or pgbench is not installed");
     };
+    let is_root = nix::unistd::getuid().is_root();
+    if is_root && !require(&[Need::OtherUsers]) {
+        return;
+    }
     let fixture = Fixture::new();
     let data = fixture.path("postgresql");
     let owner = nix::unistd::User::from_name("postgres").ok().flatten();
-    let is_root = nix::unistd::getuid().is_root();
     let Some(owner) = owner.or_else(|| nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten())
     else {
         return println!("skipped: there is no user to run PostgreSQL as");
@@ -289,7 +280,7 @@ fn postgresql() -> Option<PathBuf> {
 
 #[test]
 fn a_tunnel_survives_restarts_of_both_daemons() {
-    if !have(&["python3", "curl"]) {
+    if !require(&["python3", "curl"].map(Need::Program)) {
         return;
     }
     let fixture = Fixture::new();

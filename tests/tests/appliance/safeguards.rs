@@ -73,7 +73,7 @@ impl Drop for Mounted {
 
 /// Mirrors `source` to `mirror`. Between two attempts, it unmounts `point` and kills the daemons of both nodes.
 fn unmount_between_attempts(command: &str, source: &str, mirror: &str, point: &str) {
-    let Some(pair) = Pair::start_as_root() else { return };
+    let Some(pair) = Pair::start_for_mounts() else { return };
     let mut disk = pair.disk(point);
     pair.must(&format!(
         "mkdir -p {source}/sub {mirror}/sub; echo kept > {source}/sub/kept; cp {source}/sub/kept {mirror}/sub; \
@@ -128,7 +128,7 @@ fn a_fetch_waits_for_a_mount_inside_its_destination() {
 
 #[test]
 fn a_transfer_that_waits_for_its_source_can_be_cancelled() {
-    let Some(pair) = Pair::start_as_root() else { return };
+    let Some(pair) = Pair::start_for_mounts() else { return };
     let mut disk = pair.disk("from");
     pair.must("head -c 4000000 /dev/urandom > from/large; mkdir b/incoming/m; echo old > b/incoming/m/old");
     pair.begin_and_pause(SEND);
@@ -142,7 +142,7 @@ fn a_transfer_that_waits_for_its_source_can_be_cancelled() {
 
 #[test]
 fn an_excluded_mount_may_vanish() {
-    let Some(pair) = Pair::start_as_root() else { return };
+    let Some(pair) = Pair::start_for_mounts() else { return };
     let mut disk = pair.disk("from/cache/sub");
     pair.must("head -c 4000000 /dev/urandom > from/large");
     pair.begin_and_pause("dwcp send --exclude /from/cache/ from b:incoming/");
@@ -152,7 +152,7 @@ fn an_excluded_mount_may_vanish() {
 
 #[test]
 fn a_source_is_pinned_when_its_transfer_is_accepted_without_a_dataplane() {
-    let Some(pair) = Pair::start_as_root() else { return };
+    let Some(pair) = Pair::start_for_mounts() else { return };
     let mut disk = pair.disk("from");
     pair.must("echo kept > from/kept; mkdir b/incoming/m; cp from/kept b/incoming/m");
     // A stopped supervisor starts no new dataplane.
@@ -210,7 +210,7 @@ fn a_backup_directory_stays_in_its_export_and_apart_from_the_destination() {
 
 #[test]
 fn a_path_that_the_dataplane_sees_differently_is_refused() {
-    let Some(pair) = Pair::start_as_root() else { return };
+    let Some(pair) = Pair::start_for_mounts() else { return };
     pair.must("mkdir tmp; echo theirs > tmp/f; echo x > b/incoming/f");
     let apart = |command: &str| {
         format!("unshare --mount sh -c 'mount -t tmpfs own tmp; mkdir tmp/sub; echo ours > tmp/f; {command}'")

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use dwcp_testkit::process;
+use dwcp_testkit::{Need, process, require};
 use nix::sys::signal::Signal;
 
 use crate::pair::Pair;
@@ -160,8 +160,8 @@ fn inplace_keeps_the_inode_and_writes_to_a_block_device() {
         "cd b/incoming; yes | head -c 5000000 > image; cp image small; ln image image2; ln small small2",
     );
     pair.must("dwcp sync --inplace image small b:incoming/; cmp image b/incoming/image2; cmp small b/incoming/small2");
-    if !nix::unistd::geteuid().is_root() {
-        return println!("skipped: a loop device needs root");
+    if !require(&[Need::LoopDevices]) {
+        return;
     }
     pair.must(
         "yes | head -c 8388608 > backing; device=$(losetup --find --show backing); trap 'losetup -d $device' EXIT

@@ -83,7 +83,7 @@ fn a_foreground_watch_mirrors_changes_without_a_rescan() {
 
 #[test]
 fn a_stored_watch_survives_restarts_and_never_mirrors_a_lost_source() {
-    let Some(pair) = Pair::start_as_root() else { return };
+    let Some(pair) = Pair::start_for_mounts() else { return };
     let mut disk = pair.disk("source");
     let create = "dwcp sync -a --delete --watch --detach source/ b:incoming/mirror";
     pair.mirrors(&format!("mkdir source/d; echo 1 > source/d/f; {create}"), "mirror");

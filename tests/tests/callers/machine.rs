@@ -4,9 +4,9 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use dwcp_testkit::{OutputInTime as _, dwcp};
+use dwcp_testkit::{Need, OutputInTime as _, dwcp, require};
 use nix::sched::{CloneFlags, unshare};
-use nix::unistd::{User, geteuid};
+use nix::unistd::User;
 
 /// Commands run in [`HOME`]. It has the file systems `source`, `source/mounted` and `backup`.
 pub(crate) struct Machine {
@@ -29,8 +29,11 @@ pub(crate) struct Failures {
 
 /// Runs a scenario with each program, and requires the same outcomes.
 pub(crate) fn compare_with_rsync(scenario: fn(&Machine) -> Failures) {
-    if std::env::var_os("DWCP_TEST_CALLERS").is_none() || !geteuid().is_root() {
+    if std::env::var_os("DWCP_TEST_CALLERS").is_none() {
         return println!("skipped: it needs root and the backup programs; run `cargo xtask test --callers`");
+    }
+    if !require(&[Need::Mounts, Need::OtherUsers]) {
+        return;
     }
     let [expected, found] = ["/usr/bin/rsync", "dwcp"].map(|program| {
         println!("with {program}:");

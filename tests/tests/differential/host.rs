@@ -47,11 +47,9 @@ impl Drop for Mounts {
     }
 }
 
-/// Gives the calling thread its own mounts, in which every user may run sudo. Returns false if that is not permitted.
-pub(crate) fn isolate(scratch: &Path) -> bool {
-    if !Path::new("/etc/sudoers").exists() || unshare(CloneFlags::CLONE_NEWNS).is_err() {
-        return false;
-    }
+/// Gives the calling thread its own mounts, in which every user may run sudo.
+pub(crate) fn isolate(scratch: &Path) {
+    unshare(CloneFlags::CLONE_NEWNS).unwrap();
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE).unwrap();
     let sudoers = scratch.join("sudoers");
     fs::write(&sudoers, "Defaults !fqdn, !syslog, !pam_session, !pam_acct_mgmt, env_keep += TMPDIR\nALL ALL = (root) NOPASSWD: ALL\n").unwrap();
@@ -59,7 +57,6 @@ pub(crate) fn isolate(scratch: &Path) -> bool {
     mount(Some(&sudoers), "/etc/sudoers", NONE, MsFlags::MS_BIND, NONE).unwrap();
     // A program that takes `~` for root's home must not delete anything there.
     mount_tmpfs(Path::new("/root"));
-    true
 }
 
 /// Runs `action` while the file system at `point` is nearly full.

@@ -12,11 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Mutex;
 
 use case::Case;
-use dwcp_testkit::Permits;
+use dwcp_testkit::{Need, Permits, require};
 use host::Trouble;
 use nix::unistd::{getegid, geteuid};
 use run::{Run, install};
@@ -52,11 +51,11 @@ enum Verdict {
 
 /// Prints the differences of one seed.
 fn compare(seed: u64, programs: &Path, may_mount: bool) -> Verdict {
-    let is_root = geteuid().is_root();
+    let is_privileged = Need::OtherUsers.is_met() && Need::DeviceNodes.is_met();
     let case = Case::generate(
         seed,
-        if is_root { NOBODY } else { (geteuid().as_raw(), getegid().as_raw()) },
-        is_root,
+        if is_privileged { NOBODY } else { (geteuid().as_raw(), getegid().as_raw()) },
+        is_privileged,
         may_mount,
     );
     let mut space = TempDir::new().unwrap();
@@ -93,8 +92,8 @@ fn compare(seed: u64, programs: &Path, may_mount: bool) -> Verdict {
 
 #[test]
 fn sync_does_what_rsync_does() {
-    if Command::new("rsync").arg("--version").output().is_err() {
-        return println!("skipped: rsync is not installed");
+    if !require(&[Need::Program("rsync")]) {
+        return;
     }
     let first: u64 = std::env::var("DWCP_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
     let seeds = std::env::var("DWCP_SEEDS").map_or(first..first + SEEDS, |text| {
@@ -111,9 +110,9 @@ fn sync_does_what_rsync_does() {
         for _ in 0..THREADS {
             scope.spawn(|| {
                 let scratch = TempDir::new().unwrap();
-                let may_mount = host::isolate(scratch.path());
-                if !may_mount {
-                    println!("skipped: the cases with mounts and sudo need root, and sudo");
+                let may_mount = require(&[Need::Mounts, Need::Program("sudo")]);
+                if may_mount {
+                    host::isolate(scratch.path());
                 }
                 while let Some(seed) = next() {
                     let verdict = compare(seed, programs.path(), may_mount);

@@ -6,9 +6,9 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use dwcp_testkit::OutputInTime as _;
+use dwcp_testkit::{Need, OutputInTime as _};
 use nix::sys::signal::killpg;
-use nix::unistd::{Pid, geteuid};
+use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::case::Case;
@@ -109,7 +109,7 @@ impl Run<'_> {
             .env("HOME", self.directory);
         // The command must not ask a node that is installed on this host for its peers.
         command.env("DWCP_SOCKET", self.programs.join("no-node")).env("TMPDIR", std::env::temp_dir());
-        if let Some((user, group)) = self.case.user.filter(|_| geteuid().is_root()) {
+        if let Some((user, group)) = self.case.user.filter(|_| Need::OtherUsers.is_met()) {
             command.uid(user).gid(group);
         }
         command

@@ -6,7 +6,9 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use dwcp_testkit::{Finished, Host, Node, OutputInTime as _, Permits, Process, TIMEOUT, Wait, process};
+use dwcp_testkit::{
+    Finished, Host, Need, Node, OutputInTime as _, Permits, Process, TIMEOUT, Wait, process, require,
+};
 use tempfile::TempDir;
 
 use crate::{is_installed, repository};
@@ -24,8 +26,7 @@ impl Container {
     /// Boots hosts that know each other as `NAME` and `NAME.example.net`, and accept each other's ssh logins. Returns
     /// `None`, after printing the reason, if this machine cannot run them.
     pub(crate) fn boot<const N: usize>(names: [&'static str; N]) -> Option<[Self; N]> {
-        if !Command::new("unshare").args(["--mount", "--net", "true"]).output_in_time().status.success() {
-            println!("skipped: it needs root, to create namespaces");
+        if !require(&[Need::Mounts, Need::NetworkNamespaces]) {
             return None;
         }
         if !["systemctl", "sshd", "curl", "python3"].into_iter().all(is_installed) {

@@ -12,6 +12,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use dwcp_testkit::{Need, require};
 use dwcp_wan::{Emulator, LinkSpec, Snapshot, unavailable};
 
 /// An emulator and the lock that serialises these tests, because concurrent emulators would delay each other.
@@ -56,16 +57,13 @@ fn both_ways(spec: &str) -> LinkSpec {
 /// Runs one of these tests as an unprivileged user.
 #[test]
 fn an_unprivileged_user_gets_a_skip_message() {
-    if !nix::unistd::geteuid().is_root() {
-        return println!("skipped: only root can be somebody else");
+    if !require(&[Need::OtherUsers]) {
+        return;
     }
     // This path works even if the user cannot search the binary's parent directories.
     let mut ourselves = Command::new("/proc/self/exe");
     ourselves.args(["--exact", "directions::directions_are_configured_independently", "--show-output"]);
-    let output = match ourselves.current_dir("/").uid(65534).gid(65534).output() {
-        Ok(output) => output,
-        Err(error) => return println!("skipped: nobody else can be had here: {error}"),
-    };
+    let output = ourselves.current_dir("/").uid(65534).gid(65534).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{output:?}");
     assert!(text.lines().any(|line| line.starts_with("skipped: no network namespace: ")), "{text}");

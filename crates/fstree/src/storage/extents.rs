@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn tmpfs_files_yield_the_same_extents() {
-        let Ok(directory) = tempfile::tempdir_in("/dev/shm") else { return };
+        let Ok(directory) = tempfile::tempdir_in("/dev/shm") else { return println!("skipped: no /dev/shm") };
         let file = File::create_new(directory.path().join("file")).unwrap();
         let (size, chunk) = (3 << 20, 1 << 20);
         file.set_len(size).unwrap();

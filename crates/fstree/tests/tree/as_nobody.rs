@@ -2,13 +2,17 @@
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-/// If this process is root, runs the named test in a child process as `nobody`, asserts that it passes and returns
-/// true.
+use dwcp_testkit::{NOBODY, Need, require};
+
+/// If this process bypasses permission checks, runs the named test in a child process as `nobody`, asserts that it passes
+/// and returns true. It also returns true if the test must be skipped.
 #[track_caller]
 pub(crate) fn ran_as_nobody(test: &str) -> bool {
-    const NOBODY: u32 = 65534;
-    if !nix::unistd::geteuid().is_root() {
+    if Need::PermissionChecks.is_met() {
         return false;
+    }
+    if !require(&[Need::OtherUsers]) {
+        return true;
     }
     // This path works even if the user cannot enter the build directory.
     let mut child = Command::new("/proc/self/exe");

@@ -2,14 +2,13 @@
 mod finishing;
 
 use crate::filtering::list;
-use crate::support::{
-    TAG, deliver, header, inline, is_root, names, pack, receiver_with, send_with, source, state,
-};
+use crate::support::{TAG, deliver, header, inline, names, pack, receiver_with, send_with, source, state};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     EntryHeader, EntryKind, FLAG_MOUNTED, FLAG_OMITTED, JobChanges, TreeOptions, changed_names,
 };
 use dwcp_fstree::{Changes, Filters, Limits, Options, Receiver, Root, Scanner, Source};
+use dwcp_testkit::{Need, require};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::path::Path;
@@ -230,7 +229,7 @@ fn directory_without_permissions_is_deleted() {
     fill(&to, &["closed/x"]);
     fs::set_permissions(to.join("closed"), Permissions::from_mode(0o000)).unwrap();
     let report = send_with(DELETE, b"", from.join(""), &to);
-    assert_eq!((report.totals.failures.len(), names(&to)), (0, vec!["a".to_owned()]), "{}", is_root());
+    assert_eq!((report.totals.failures.len(), names(&to)), (0, vec!["a".to_owned()]));
 }
 
 #[test]
@@ -255,8 +254,7 @@ fn directories_that_their_owner_may_not_enter_are_emptied() {
 
 #[test]
 fn obstructing_directory_is_deleted_entirely_or_not_at_all() {
-    if !is_root() {
-        println!("skipped: only root can give directories to others");
+    if !require(&[Need::OtherUsers]) {
         return;
     }
     let space = tempfile::tempdir().unwrap();

@@ -1,10 +1,11 @@
 //! A destination that the job creates gets the source directory's metadata. An existing one keeps its own, except with
 //! `--archive`.
 use crate::support::{
-    TAG, exported, inline, is_root, names, pack, receiver, receiver_with, scan, send_with, source, transfer,
+    TAG, exported, inline, names, pack, receiver, receiver_with, scan, send_with, source, transfer,
 };
 use dwcp_abi::wire::{EntryHeader, ErrorCode, FLAG_ONLY_ENTRY, TreeOptions};
 use dwcp_fstree::{Limits, Options, Receiver, Root};
+use dwcp_testkit::{Need, require};
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use std::fs::{self, File, Permissions};
@@ -85,8 +86,7 @@ fn archive_gives_an_existing_destination_the_source_metadata() {
 /// The entries still arrive.
 #[test]
 fn archive_leaves_another_users_destination_unchanged() {
-    if !is_root() {
-        println!("skipped: only root can give directories to others");
+    if !require(&[Need::OtherUsers]) {
         return;
     }
     let (space, from, _) = source_directory();

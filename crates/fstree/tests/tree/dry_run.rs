@@ -2,10 +2,11 @@
 mod counting;
 
 use crate::filtering::list;
-use crate::support::{deliver, is_root, names, receiver_with, send_with, source, state};
+use crate::support::{deliver, names, receiver_with, send_with, source, state};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{Change, JobChanges, TreeOptions, changed_names};
 use dwcp_fstree::{Changes, Filters, Limits, Options, Scanner};
+use dwcp_testkit::{Need, require};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::path::Path;
@@ -102,8 +103,7 @@ fn mode_and_mtime_changes_are_reported() {
 
 #[test]
 fn owner_and_destination_metadata_changes_are_reported() {
-    if !is_root() {
-        println!("skipped: only root gives files away");
+    if !require(&[Need::Owners]) {
         return;
     }
     let space = tempfile::tempdir().unwrap();

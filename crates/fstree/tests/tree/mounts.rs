@@ -1,12 +1,12 @@
 //! Destinations on mounts that report write errors late, refuse metadata, decide the owner, store coarse times or
 //! accept only sequential writes. All tests need root.
 use crate::support::{
-    TAG, handle, header, inline, is_root, names, object, pack, receiver, receiver_with, send_with, source,
-    transfer,
+    TAG, handle, header, inline, names, object, pack, receiver, receiver_with, send_with, source, transfer,
 };
 use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, EntryKind, ErrorCode, TreeOptions};
 use dwcp_fstree::{Limits, OpenPartial, Opening, Options, Receiver, Root, StreamFile, StreamOptions};
 use dwcp_testkit::fuse::{Mock, Quirks};
+use dwcp_testkit::{Need, require};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use std::fs::{self, File, Permissions};
@@ -296,8 +296,8 @@ fn a_cancelled_job_removes_what_earlier_attempts_spooled() {
 
 #[test]
 fn a_partial_file_of_another_user_is_not_resumed() {
-    if !is_root() {
-        return println!("skipped: only root can give files to others");
+    if !require(&[Need::Owners]) {
+        return;
     }
     let site = Site::new();
     let mut receiver = site.receiver();
@@ -375,8 +375,8 @@ fn run(command: &mut Command) {
 
 #[test]
 fn unchanged_files_are_skipped_on_ext4_with_small_inodes() {
-    if !is_root() {
-        return println!("skipped: only root can mount file systems");
+    if !require(&[Need::LoopDevices, Need::Program("mkfs.ext4")]) {
+        return;
     }
     let site = Site::new();
     let image = site.space.path().join("image");
@@ -391,8 +391,8 @@ fn unchanged_files_are_skipped_on_ext4_with_small_inodes() {
 
 #[test]
 fn a_large_file_is_created_with_its_mode_on_bindfs_without_chmod() {
-    if !is_root() {
-        return println!("skipped: only root can mount file systems");
+    if !require(&[Need::Fuse, Need::Program("bindfs")]) {
+        return;
     }
     let site = Site::new();
     let backing = site.space.path().join("backing");

@@ -3,6 +3,7 @@ use crate::support::{deliver, header, inline, names, object, pack, receiver_with
 use crate::sync_support::{MIRROR, QUICK_CHECK, Space, assert_clean, assert_fails};
 use dwcp_abi::wire::{EntryHeader, EntryKind, SkipReason, SyncFlag, TreeOptions};
 use dwcp_fstree::{BackupDir, Filters, Limits, Options, Receiver, Root, Scanner, Totals};
+use dwcp_testkit::{Need, require};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
@@ -191,6 +192,9 @@ fn max_delete_covers_attempts_whose_counts_are_lost() {
 
 #[test]
 fn a_default_acl_replaces_the_umask_without_perms() {
+    if !require(&[Need::Program("setfacl")]) {
+        return;
+    }
     let space = Space::new();
     space.run("mkdir shared; setfacl -dm u::rwx,g::rwx,o::- shared");
     let entry = |kind, mode, name| (EntryHeader { mode, ..header(kind) }, name, &b""[..]);

@@ -2,9 +2,7 @@
 mod privileged;
 mod relinking;
 
-use crate::support::{
-    TAG, access_list, handle, header, is_root, names, pack, receiver_with, send_with, source,
-};
+use crate::support::{TAG, access_list, handle, header, names, pack, receiver_with, send_with, source};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     Attribute, EntryExtension, EntryHeader, EntryKind, FLAG_ONLY_ENTRY, Node, NodeKind, OwnerName,
@@ -12,6 +10,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_fstree::{Filters, Limits, Opening, Options, Receiver, Root, Scanner};
 use dwcp_sys::xattr;
+use dwcp_testkit::{Need, require};
 use nix::errno::Errno;
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use nix::unistd::{chown, mkfifo};
@@ -211,8 +210,11 @@ fn existing_destination_gets_attributes_before_its_mode() {
     let (space, from, to) = pair();
     fs::create_dir(&to).unwrap();
     fs::write(from.join("file"), "x").unwrap();
-    if !is_root() || set(&from, c"user.comment", b"kept").is_err() {
-        println!("skipped: only root can work as somebody else, and some file systems keep no attributes");
+    if !require(&[Need::OtherUsers]) {
+        return;
+    }
+    if set(&from, c"user.comment", b"kept").is_err() {
+        println!("skipped: this file system keeps no attributes");
         return;
     }
     fs::set_permissions(&from, Permissions::from_mode(0o555)).unwrap();
@@ -333,8 +335,7 @@ fn names_of(root: &Path) -> Vec<String> {
 
 #[test]
 fn owners_are_mapped_by_name_or_number() {
-    if !is_root() {
-        println!("skipped: owners need root");
+    if !require(&[Need::Owners]) {
         return;
     }
     let (_space, from, to) = pair();
@@ -375,8 +376,7 @@ fn owners_are_mapped_by_name_or_number() {
 
 #[test]
 fn directory_set_group_id_bit_follows_the_source() {
-    if !is_root() {
-        println!("skipped: owners need root");
+    if !require(&[Need::Owners]) {
         return;
     }
     let (_space, from, to) = pair();

@@ -2,6 +2,7 @@
 use crate::support::{handle, header, inline, link, names, object, pack, receiver, receiver_with, seal};
 use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, EntryKind, ErrorCode};
 use dwcp_fstree::{BYTES_PER_FLUSH_MAX, OpenPartial, Opening, Options, TreeError, Unpacked};
+use dwcp_testkit::{Need, require};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
@@ -14,11 +15,10 @@ struct Small<'a>(&'a Path);
 
 impl<'a> Small<'a> {
     fn mount(at: &'a Path, options: &str) -> Option<Self> {
-        let mounted = mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), Some(options));
-        if let Err(errno) = mounted {
-            println!("skipped: a tmpfs cannot be mounted here ({errno})");
+        if !require(&[Need::Mounts]) {
             return None;
         }
+        mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), Some(options)).unwrap();
         Some(Self(at))
     }
 

@@ -1,8 +1,9 @@
 //! Trees arrive unchanged.
 use crate::support::{
-    deliver, exported, handle, is_root, names, receiver, receiver_with, scan, source, state, transfer,
+    deliver, exported, handle, names, receiver, receiver_with, scan, source, state, transfer,
 };
 use dwcp_fstree::{Base, Filters, Limits, Opening, Options, Scanner, Source};
+use dwcp_testkit::{Need, require};
 use std::ffi::OsStr;
 use std::fs::{self, File, FileTimes, Permissions};
 use std::os::unix::ffi::OsStrExt;
@@ -217,8 +218,7 @@ fn set_id_bits_and_owners_need_an_option() {
     let options = Options { special_bits: true, ..Options::default() };
     transfer(source(&from), Limits::default(), receiver_with(&to, options).unwrap());
     assert_eq!(mode(&to.join("from/program")), 0o6755);
-    if !is_root() {
-        println!("skipped: owners need root");
+    if !require(&[Need::Owners]) {
         return;
     }
     nix::unistd::chown(&from.join("program"), Some(1234.into()), Some(4321.into())).unwrap();

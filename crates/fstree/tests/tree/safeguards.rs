@@ -2,6 +2,7 @@
 use crate::support::{Report, TAG, deliver, header, inline, names, pack, receiver_with, source, state};
 use dwcp_abi::wire::{EntryHeader, EntryKind, TreeOptions};
 use dwcp_fstree::{BackupDir, Filters, Limits, Options, Receiver, Root, Scanner};
+use dwcp_testkit::{Need, require};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -113,8 +114,8 @@ fn a_symbolic_link_that_appears_during_the_job_does_not_redirect_the_backups() {
 #[test]
 fn deleting_works_in_a_directory_that_the_job_gives_away() {
     const WITHOUT_OVERRIDE: &str = "DWCP_TEST_WITHOUT_DAC_OVERRIDE";
-    if !crate::support::is_root() {
-        return println!("skipped: owners need root");
+    if !require(&[Need::Owners]) {
+        return;
     }
     if std::env::var_os(WITHOUT_OVERRIDE).is_none() {
         let mut child = std::process::Command::new("setpriv");

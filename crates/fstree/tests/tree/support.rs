@@ -251,11 +251,6 @@ impl Random {
     }
 }
 
-/// Whether this process runs as root.
-pub(crate) fn is_root() -> bool {
-    nix::unistd::geteuid().is_root()
-}
-
 /// An ACL that lets user 1234 read (linux/posix_acl_xattr.h: version 2, then tag, permissions and ID per entry).
 pub(crate) fn access_list() -> Vec<u8> {
     let mut list = 2u32.to_le_bytes().to_vec();

@@ -1,8 +1,9 @@
 //! Helpers for tests of rsync's options, and for real FUSE file systems.
-use crate::support::{deliver_sending, is_root, receiver_with, source};
+use crate::support::{deliver_sending, receiver_with, source};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{ListRecord, SyncFlag, SyncOptions, TreeOptions};
 use dwcp_fstree::{Filters, Limits, Options, Receiver, Scanner, SyncSpec};
+use dwcp_testkit::{Need, require};
 use nix::mount::{MntFlags, umount2};
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -26,16 +27,23 @@ impl Space {
 
     /// A space with an exFAT disk at `usb`, which is mounted through FUSE.
     pub(crate) fn with_exfat() -> Option<Self> {
+        if !require(&[
+            Need::Fuse,
+            Need::LoopDevices,
+            Need::Program("mkfs.exfat"),
+            Need::Program("mount.exfat-fuse"),
+        ]) {
+            return None;
+        }
         // A loop device that is detached while it is in use goes away with its mount.
         let script = "truncate -s 32M image; mkfs.exfat image; device=$(losetup --find --show image)
             trap 'losetup --detach $device' EXIT; mount.exfat-fuse $device usb";
         Self::new().mount("usb", script)
     }
 
-    /// Runs a script that mounts a file system at `point`. Returns `None` if this process is not root.
+    /// Runs a script that mounts a file system at `point`. Returns `None` if the test must be skipped.
     pub(crate) fn mount(mut self, point: &str, script: &str) -> Option<Self> {
-        if !is_root() {
-            println!("skipped: only root can mount file systems");
+        if !require(&[Need::Mounts]) {
             return None;
         }
         fs::create_dir_all(self.path(point)).unwrap();

@@ -1,8 +1,9 @@
 //! A receiver that is not root, in shared, drop-box and read-only directories. The tests need root to create files of
 //! other users; the transfer runs on a thread that has given up root's file permissions.
-use crate::support::{deliver, is_root, names, receiver_with, send_with, source, state};
+use crate::support::{deliver, names, receiver_with, send_with, source, state};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_fstree::{Filters, Limits, Options, Scanner, Totals};
+use dwcp_testkit::{Need, require};
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -15,8 +16,7 @@ const GROUP: u32 = 4321;
 
 /// A source with a small and a large file in each of two directories, and the path of a destination.
 fn site() -> Option<(TempDir, PathBuf, PathBuf)> {
-    if !is_root() {
-        println!("skipped: only root can give directories to others");
+    if !require(&[Need::OtherUsers]) {
         return None;
     }
     let space = tempfile::tempdir().unwrap();

@@ -84,6 +84,7 @@ mod tests {
     use std::net::TcpStream;
     use std::process::Command;
 
+    use dwcp_testkit::{Need, require};
     use nix::sched::{CloneFlags, unshare};
 
     use super::*;
@@ -94,10 +95,11 @@ mod tests {
 
     /// Runs `body` in a new network namespace, in which every port is free, with the given sysctls below `net.ipv6`.
     fn in_namespace(sysctls: &'static [(&str, &str)], body: fn()) {
+        if !require(&[Need::NetworkNamespaces]) {
+            return;
+        }
         let thread = std::thread::spawn(move || {
-            if let Err(errno) = unshare(CloneFlags::CLONE_NEWNET) {
-                return println!("skipped: no network namespaces: {errno}");
-            }
+            unshare(CloneFlags::CLONE_NEWNET).unwrap();
             assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
             for (name, value) in sysctls {
                 std::fs::write(format!("/proc/sys/net/ipv6/{name}"), value).unwrap();

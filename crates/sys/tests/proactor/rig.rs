@@ -8,6 +8,7 @@ use dwcp_sys::proactor::{
     BackendChoice, BufferId, Completion, Errno, Handle, IoModes, OpenError, Options, Preference, Proactor,
     ReceiveMode, SendMode, Span, Wait,
 };
+use dwcp_testkit::{Need, require};
 
 /// Runs test bodies on every set-up that this host permits.
 macro_rules! on_every_backend {
@@ -63,7 +64,9 @@ pub(crate) fn with(setup: Setup, body: fn(&mut Rig)) {
     let options = options(setup);
     match Proactor::open(&options) {
         Ok(proactor) => body(&mut Rig { proactor, options, early: HashMap::new(), busy: HashMap::new() }),
-        Err(OpenError::IoUring { reason }) => println!("skipped: no io_uring here: {reason}"),
+        Err(OpenError::IoUring { .. }) if !require(&[Need::IoUring]) => {}
+        // An old kernel has io_uring, but not every feature of this setup.
+        Err(OpenError::IoUring { reason }) => println!("skipped: io_uring lacks a feature: {reason}"),
         Err(error) => panic!("{error}"),
     }
 }

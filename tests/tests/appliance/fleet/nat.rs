@@ -23,7 +23,7 @@ struct Sites {
 impl Sites {
     /// Forms a cluster of one public node and `private` others. The error is the reason why this machine cannot.
     fn form(private: usize) -> Result<Self, String> {
-        router::check_installed()?;
+        router::check_needs()?;
         let public =
             Namespace::new().map_err(|error| format!("cannot create a network namespace: {error}"))?;
         public.ip("link add name internet up type bridge").unwrap();

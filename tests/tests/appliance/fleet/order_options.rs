@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use dwcp_testkit::Fleet;
+use dwcp_testkit::{Fleet, Need};
 use nix::sys::stat::Mode;
 use serde_json::json;
 
@@ -106,7 +106,7 @@ fn write_source(top: &Path) {
     symlink("docs", top.join("to-docs")).unwrap();
     nix::unistd::mkfifo(&top.join("queue"), Mode::S_IRWXU).unwrap();
     for path in ["large", "docs/guide", "docs"] {
-        if nix::unistd::geteuid().is_root() {
+        if Need::Owners.is_met() {
             lchown(top.join(path), Some(1234), Some(1234)).unwrap();
         }
         let set = dwcp_sys::xattr::set(File::open(top.join(path)).unwrap(), c"user.colour", b"blue");

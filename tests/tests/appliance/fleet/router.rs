@@ -3,15 +3,15 @@ use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::process::Command;
 
+use dwcp_testkit::Need;
 use dwcp_wan::Namespace;
 
 /// The error is the reason why this machine cannot run a router.
-pub(super) fn check_installed() -> Result<(), String> {
-    Command::new("nft")
-        .arg("--version")
-        .output()
-        .map(drop)
-        .map_err(|_| "nftables is not installed".to_owned())
+pub(super) fn check_needs() -> Result<(), String> {
+    [Need::NetworkNamespaces, Need::Program("nft")]
+        .into_iter()
+        .find_map(Need::unmet_reason)
+        .map_or(Ok(()), Err)
 }
 
 /// The path by which `ip` can name a namespace.

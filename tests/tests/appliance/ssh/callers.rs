@@ -1,6 +1,6 @@
 //! Programs that call DWCP through a link named `rsync`: their command lines, and the output, log and exit codes that
 //! they read.
-use dwcp_testkit::OutputInTime as _;
+use dwcp_testkit::{Need, require};
 
 use super::local::Host;
 
@@ -16,14 +16,6 @@ pub(super) fn host() -> Host {
 pub(super) fn run(host: &Host, script: &str) {
     let exits = "exits() { wanted=$1; shift; code=0; \"$@\" || code=$?; test $code = $wanted; }";
     host.must(&format!("{exits}; real=$(command -v rsync || :); PATH=$PWD/link:$PATH; set -x; {script}"));
-}
-
-pub(super) fn has_rsync() -> bool {
-    let has_rsync = Host::new().command("command -v rsync").output_in_time().status.success();
-    if !has_rsync {
-        println!("skipped: rsync is not installed");
-    }
-    has_rsync
 }
 
 #[test]
@@ -78,12 +70,12 @@ fn a_backup_script_finds_every_failure_in_the_log() {
 #[test]
 fn a_full_disk_has_the_error_number_and_exit_code_of_rsync() {
     let host = host();
-    if !host.command("mkdir full; unshare -m mount -t tmpfs none full").output_in_time().status.success() {
-        return println!("skipped: this user cannot mount a tmpfs");
+    if !require(&[Need::Mounts]) {
+        return;
     }
     run(
         &host,
-        "head -c 3000000 /dev/urandom > s/large
+        "mkdir full; head -c 3000000 /dev/urandom > s/large
          exits 11 unshare -m sh -c 'mount -t tmpfs -o size=1m none full; rsync -av --log-file=log s/large full/' > out 2> err
          for file in log err; do grep -q 'rsync: .*No space left on device (28)$' $file; done
          grep -qx large out; exits 1 grep 'total size is' out log",
@@ -150,7 +142,7 @@ fn there_may_be_more_sources_than_one_transfer_takes() {
 
 #[test]
 fn the_installed_rsync_serves_a_host_without_dwcp_and_gets_the_lists_again() {
-    if !has_rsync() {
+    if !require(&[Need::Program("rsync")]) {
         return;
     }
     let host = host();
@@ -169,7 +161,7 @@ fn the_installed_rsync_serves_a_host_without_dwcp_and_gets_the_lists_again() {
 
 #[test]
 fn the_installed_rsync_speaks_its_own_protocol() {
-    if !has_rsync() {
+    if !require(&[Need::RsyncDaemon]) {
         return;
     }
     run(

@@ -1,12 +1,13 @@
 //! Paths that the user names arrive, whatever lies above them, and rule files never omit or delete by surprise.
 use std::fs;
 
+use dwcp_testkit::{Need, require};
+
 use super::local::Host;
-use super::resources::may_unshare;
 
 fn with_mounts(script: &str) {
     let host = Host::new();
-    if may_unshare(&host) {
+    if require(&[Need::Mounts]) {
         fs::write(
             host.path().join("script"),
             format!("disk() {{ mkdir -p $1; mount -t tmpfs disk $1; }}\n{script}"),
@@ -32,6 +33,15 @@ fn one_file_system_deletes_nothing_in_mounts_at_the_destination() {
         "mkdir -p s/var; disk d; disk d/var; disk d/usb; touch d/old d/var/f d/usb/f
          dwcp sync -ax --delete s/ d; test -f d/var/f -a -f d/usb/f -a ! -e d/old
          dwcp sync -axR --delete s/./ s/./var d; test ! -e d/var/f",
+    );
+}
+
+#[test]
+fn a_list_of_only_excluded_paths_leaves_the_destinations_metadata() {
+    Host::new().must(
+        "mkdir -m 700 s; mkdir -m 755 d; touch s/a s/b
+         printf '%s\\n' ./a | dwcp sync -a --exclude=a --files-from=- s d; test $(stat -c %a d) = 755
+         printf '%s\\n' ./a b | dwcp sync -a --exclude=a --files-from=- s d; test $(stat -c %a d) = 700",
     );
 }
 

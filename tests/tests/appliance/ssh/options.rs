@@ -1,12 +1,12 @@
 //! Options of rsync that the command honours by itself, and those that it may ignore.
-use dwcp_testkit::OutputInTime as _;
+use dwcp_testkit::{Need, OutputInTime as _, require};
 
-use super::callers::{has_rsync, host, run};
+use super::callers::{host, run};
 
 /// An option may be ignored if rsync's own result does not depend on it.
 #[test]
 fn the_ignored_options_change_no_result() {
-    if !has_rsync() {
+    if !require(&[Need::Program("rsync")]) {
         return;
     }
     let host = host();
@@ -67,8 +67,8 @@ fn a_move_may_delete_first() {
 
 #[test]
 fn copy_as_limits_the_copy_but_not_the_login() {
-    if !nix::unistd::geteuid().is_root() {
-        return println!("skipped: only root can become another user");
+    if !require(&[Need::OtherUsers]) {
+        return;
     }
     run(
         &host(),
@@ -82,8 +82,8 @@ fn copy_as_limits_the_copy_but_not_the_login() {
 
 #[test]
 fn a_file_of_another_user_does_not_end_open_noatime() {
-    if !nix::unistd::geteuid().is_root() {
-        return println!("skipped: only root can become another user");
+    if !require(&[Need::Owners]) {
+        return;
     }
     run(
         &host(),

@@ -1,12 +1,14 @@
 //! What DWCP prints under the name `rsync`, compared with rsync itself if the text can be identical.
-use super::callers::{has_rsync, host, run};
+use dwcp_testkit::{Need, require};
+
+use super::callers::{host, run};
 
 #[test]
 fn every_failure_is_named_on_standard_error_and_in_the_log() {
     run(
         &host(),
-        r#"test $(id -u) != 0 || limited='setpriv --bounding-set -dac_override,-dac_read_search'
-           (cd s; seq 150 | xargs touch; seq 150 | xargs chmod 0)
+        r#"(cd s; seq 150 | xargs touch; seq 150 | xargs chmod 0)
+           if cat s/1; then limited='setpriv --bounding-set -dac_override,-dac_read_search'; fi
            for operands in 's/ far:pushed' 'far:s/ pulled'; do
                rm -f log; exits 23 $limited rsync -a --log-file=log $operands 2> err
                for file in err log; do test $(grep -c 'rsync: .*Permission denied (13)$' $file) = 150; done
@@ -28,7 +30,7 @@ fn a_log_that_cannot_be_written_does_not_stop_the_transfer() {
 
 #[test]
 fn listings_and_changes_are_those_of_rsync() {
-    if !has_rsync() {
+    if !require(&[Need::Program("rsync")]) {
         return;
     }
     // The order of changes depends on the duration of a transfer, and a listed directory has no size.

@@ -1,8 +1,9 @@
 //! Metadata that only root may set: security labels, `--super`, and `--fake-super` in exchange with rsync.
 use std::fs;
 
+use dwcp_testkit::{Need, require};
+
 use super::local::Host;
-use super::resources::may_unshare;
 
 /// Creates the tree `s`. The far end runs as nobody, and `same` lets rsync compare a copy with `s`.
 const SET_UP: &str = r#"
@@ -19,7 +20,8 @@ const SET_UP: &str = r#"
 
 fn as_root(script: &str) {
     let host = Host::new();
-    if may_unshare(&host) {
+    let programs = ["rsync", "setfacl", "setfattr"].map(Need::Program);
+    if require(&[Need::Mounts, Need::OtherUsers, Need::DeviceNodes]) && require(&programs) {
         fs::write(host.path().join("script"), format!("{SET_UP}{script}")).unwrap();
         host.must("unshare -m sh -ex script");
     }

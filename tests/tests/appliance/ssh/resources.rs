@@ -1,8 +1,8 @@
 //! What a run with temporary nodes needs from its host.
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use dwcp_testkit::{OutputInTime as _, until};
+use dwcp_testkit::{Need, require, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -12,21 +12,13 @@ use super::local::Host;
 use super::rig::processes_with;
 use crate::assert_same;
 
-pub(super) fn may_unshare(host: &Host) -> bool {
-    let may = host.command("unshare -nm true").output_in_time().status.success();
-    if !may {
-        println!("skipped: namespaces need root");
-    }
-    may
-}
-
 #[test]
 fn a_local_copy_needs_no_network_and_little_address_space() {
     let host = Host::new();
     fill(&host.path().join("source"), 3_000_000);
     host.must("ulimit -v 262144; dwcp sync -a source/ small");
     assert_same(&host.path().join("source"), &host.path().join("small"));
-    if may_unshare(&host) {
+    if require(&[Need::NetworkNamespaces]) {
         // The remote shell needs no network here either.
         host.must("unshare -n dwcp sync -a source/ local; unshare -n dwcp sync -a local/ far:copy");
         assert_same(&host.path().join("source"), &host.path().join("copy"));
@@ -60,13 +52,7 @@ fn each_end_is_one_process_that_uses_little_memory() {
 #[test]
 fn a_local_copy_shares_the_blocks_of_large_files() {
     let host = Host::new();
-    if !fs::read_to_string("/proc/filesystems").unwrap().contains("xfs") {
-        return println!("skipped: this kernel has no XFS");
-    }
-    if Command::new("mkfs.xfs").arg("-V").output().is_err() {
-        return println!("skipped: mkfs.xfs is not installed");
-    }
-    if !may_unshare(&host) {
+    if !require(&[Need::Xfs]) {
         return;
     }
     fill(&host.path().join("source"), 8_000_000);

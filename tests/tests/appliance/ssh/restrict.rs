@@ -1,4 +1,6 @@
 //! `dwcp temporary-node --restrict`, as the forced command of a key.
+use dwcp_testkit::{Need, require};
+
 use super::local::Host;
 
 /// The remote shell ignores the client's command, as sshd does. The key is confined to `jail`, beside `outside`.
@@ -24,6 +26,9 @@ fn the_directory_is_the_root_and_the_home_of_the_key() {
 
 #[test]
 fn wildcards_need_no_openat2() {
+    if !require(&[Need::Program("strace")]) {
+        return;
+    }
     host("").must(
         "dwcp sync -a -e 'strace -fo /dev/null -e trace=openat2 -e inject=openat2:error=ENOSYS sh shell' 'far:l*/*.log' d/
          diff -r jail/logs d",

@@ -1,4 +1,6 @@
 //! Moves, copies, rotations and volumes: what the far end has is not sent, and the tree is right in any case.
+use dwcp_testkit::{Need, require};
+
 use super::local::Host;
 
 /// Runs a script in a directory with an empty source `s`. It has these functions:
@@ -11,9 +13,9 @@ fn run(script: &str) {
 }
 
 /// As [`run`], in a private mount namespace.
-fn run_as_root(script: &str) {
-    if !nix::unistd::geteuid().is_root() {
-        return println!("skipped: only root can mount file systems");
+fn run_with_mounts(script: &str) {
+    if !require(&[Need::Mounts]) {
+        return;
     }
     let host = Host::new();
     std::fs::write(host.path().join("script"), format!("{FUNCTIONS}\n{script}")).unwrap();
@@ -46,7 +48,7 @@ fn a_moved_tree_keeps_its_inodes() {
 
 #[test]
 fn a_moved_tree_needs_no_space_and_a_full_disk_loses_nothing() {
-    run_as_root(
+    run_with_mounts(
         "mkdir t; mount -t tmpfs -o size=3500k disk t; tree s/old; seed; mv s/old s/new
          if push; then false; fi; diff -r s/new t/old; rm -rf t/new
          if push --delete --max-delete=1; then false; fi; diff -r s/new t/old
@@ -137,7 +139,10 @@ fn a_candidate_that_changes_after_its_comparison_is_sent() {
 
 #[test]
 fn a_volume_gets_only_its_changed_pages() {
-    run_as_root(
+    if !require(&[Need::LoopDevices]) {
+        return;
+    }
+    run_with_mounts(
         "noise 8M image; cp image copy; from=$(losetup -f --show image); to=$(losetup -f --show copy)
          trap 'losetup -d $from $to' EXIT
          sectors() { awk '{ print $7 }' /sys/block/${to#/dev/}/stat; }

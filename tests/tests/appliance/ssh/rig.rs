@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
-use dwcp_testkit::{OutputInTime as _, Permits, Process, dwcp, until};
+use dwcp_testkit::{Need, OutputInTime as _, Permits, Process, dwcp, require, until};
 use dwcp_wan::Namespace;
 use tempfile::TempDir;
 
@@ -21,14 +21,16 @@ pub(super) struct Rig {
 impl Rig {
     /// Returns `None`, after printing the reason, if this machine cannot run the test.
     pub(super) fn new() -> Option<Self> {
+        if !require(&[Need::NetworkNamespaces]) {
+            return None;
+        }
         let [near, far] = wire().inspect_err(|reason| println!("skipped: {reason}")).ok()?;
         Self::between(near, far)
     }
 
     /// Like [`Self::new`], for namespaces that are already connected.
     pub(super) fn between(near: Namespace, far: Namespace) -> Option<Self> {
-        if !Path::new(SERVER).exists() {
-            println!("skipped: sshd is not installed");
+        if !require(&[Need::Program(SERVER)]) {
             return None;
         }
         // Each command runs a dataplane at both ends.

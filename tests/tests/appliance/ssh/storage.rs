@@ -3,7 +3,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dwcp_testkit::{OutputInTime as _, Process, process, until};
+use dwcp_testkit::{Need, OutputInTime as _, Process, process, require, until};
 
 use super::local::Host;
 
@@ -104,8 +104,7 @@ fn a_killed_append_leaves_a_prefix_that_a_rotated_log_does_not_shorten() {
 
 #[test]
 fn partial_files_give_way_on_a_full_disk() {
-    if !nix::unistd::geteuid().is_root() {
-        println!("skipped: only root can mount file systems");
+    if !require(&[Need::Mounts]) {
         return;
     }
     Host::new().must(

@@ -1,14 +1,15 @@
 //! Runs on hosts that lack temporary space, `/proc`, threads, descriptors or memory, or that lose a mount or their peer.
 use std::fs;
 
+use dwcp_testkit::{Need, require};
+
 use super::fill;
 use super::local::Host;
-use super::resources::may_unshare;
 
 /// Runs a script in a private mount namespace. It works in `/mnt`, so it may cover the temporary directories.
 fn with_mounts(script: &str) {
     let host = Host::new();
-    if may_unshare(&host) {
+    if require(&[Need::Mounts, Need::OtherUsers, Need::DeviceNodes]) {
         fill(&host.path().join("s"), 1_000_000);
         fs::write(host.path().join("script"), script).unwrap();
         host.must(
@@ -90,7 +91,8 @@ fn the_timeout_ends_a_run_whose_far_end_is_silent() {
     fs::write(host.path().join("shell"), "shift; echo $$ > far-pid; exec \"$@\"\n").unwrap();
     host.must(
         "dwcp sync -a --timeout=4 --bwlimit=100 s/ far:d > errors 2>&1 &
-         until test -d d; do sleep 0.01; done; kill -STOP $(cat far-pid)
+         timeout 30 sh -c 'until test -d d; do sleep 0.01; done' || { cat errors; exit 1; }
+         kill -STOP $(cat far-pid)
          status=0; wait $! || status=$?
          kill -CONT $(cat far-pid) || true
          cat errors; test $status = 30; grep -q 'has not answered for 4s' errors",

@@ -21,7 +21,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
-use dwcp_testkit::{OutputInTime as _, Running, dwcp, process};
+use dwcp_testkit::{Need, OutputInTime as _, Running, dwcp, process, require};
 
 use crate::pair::Pair;
 use disks::{Disk, FileSystem};
@@ -69,14 +69,8 @@ fn mirrors_converge_under_random_changes_and_faults() {
 
 /// Runs this test again in a private mount namespace, and without root's right to ignore permissions.
 fn run_confined() {
-    if !nix::unistd::geteuid().is_root() {
-        return eprintln!("skipped: mounting needs root");
-    }
-    let path = env::var_os("PATH").unwrap_or_default();
-    let is_installed =
-        |program: &&str| env::split_paths(&path).any(|directory| directory.join(program).exists());
-    if let Some(missing) = PROGRAMS.into_iter().find(|program| !is_installed(program)) {
-        return eprintln!("skipped: {missing} is not installed");
+    if !require(&[Need::Fuse, Need::LoopDevices]) || !require(&PROGRAMS.map(Need::Program)) {
+        return;
     }
     let mut command = Command::new("unshare");
     command.args(["--mount", "setpriv", "--bounding-set=-dac_override,-dac_read_search"]);

@@ -7,7 +7,7 @@ use crate::pair::Pair;
 
 #[test]
 fn a_stored_watch_never_writes_to_a_bare_mount_point_or_into_another_directory() {
-    let Some(pair) = Pair::start_as_root() else { return };
+    let Some(pair) = Pair::start_for_mounts() else { return };
     let mut disk = pair.disk("b/incoming/usb");
     let create = "dwcp sync -a --delete --watch --detach source/ b:incoming/usb/mirror";
     pair.mirrors(&format!("mkdir source; echo 1 > source/f; {create}"), "usb/mirror");

@@ -274,6 +274,8 @@ mod tests {
     use std::fs::{self, File, Permissions};
     use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown};
 
+    use dwcp_testkit::{Need, require};
+
     use super::*;
 
     fn options(attempt: u32) -> StreamOptions<'static> {
@@ -357,8 +359,7 @@ mod tests {
 
     #[test]
     fn owner_of_an_unwritable_file_is_not_preserved() {
-        if !geteuid().is_root() {
-            println!("skipped: only root can give files to others");
+        if !require(&[Need::OtherUsers]) {
             return;
         }
         let space = tempfile::tempdir().unwrap();

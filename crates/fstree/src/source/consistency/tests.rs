@@ -2,6 +2,7 @@
 use super::*;
 use crate::source::source_file::{Read, ReadOptions, read_whole};
 use dwcp_sys::shm::SharedMemory;
+use dwcp_testkit::{Need, require};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, TMPFS_MAGIC};
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -146,8 +147,8 @@ fn a_small_file_is_never_packed_torn() {
 #[test]
 fn a_recent_file_on_overlayfs_is_read_twice() {
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
-    if !nix::unistd::geteuid().is_root() {
-        return println!("skipped: only root can mount file systems");
+    if !require(&[Need::Mounts]) {
+        return;
     }
     let space = tempfile::tempdir().unwrap();
     let [lower, upper, work, merged] =

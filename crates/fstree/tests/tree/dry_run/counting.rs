@@ -1,11 +1,12 @@
 //! A dry run reports what the real run reports, and both reports match the actual difference of the destination.
 use crate::support::{
-    Random, access_list, deliver_with_replies, drain, is_root, object, pack, receiver_with, send_with, source,
+    Random, access_list, deliver_with_replies, drain, object, pack, receiver_with, send_with, source,
 };
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{Change, JobChanges, TreeOptions, changed_names};
 use dwcp_fstree::{Changes, Filters, Limits, Options, Scanner};
 use dwcp_sys::xattr;
+use dwcp_testkit::Need;
 use nix::fcntl::{AT_FDCWD, OFlag, open};
 use nix::sys::stat::{Mode, UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
@@ -199,7 +200,7 @@ fn listed(changes: &Changes) -> BTreeMap<String, Change> {
 }
 
 fn owners() -> TreeOptions {
-    TreeOptions::NONE.with(TreeOptions::OWNER.with(TreeOptions::GROUP, true), is_root())
+    TreeOptions::NONE.with(TreeOptions::OWNER.with(TreeOptions::GROUP, true), Need::Owners.is_met())
 }
 
 type Snapshot = BTreeMap<String, Found>;

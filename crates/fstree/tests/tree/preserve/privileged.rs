@@ -1,8 +1,9 @@
 //! `security.capability` and `trusted.*` arrive if the receiver allows them; otherwise a note says that they did not.
-use crate::support::{deliver_with_replies, drain, entries, inline, is_root, pack, receiver_with, source};
+use crate::support::{deliver_with_replies, drain, entries, inline, pack, receiver_with, source};
 use dwcp_abi::wire::{Entry, TreeOptions, WARNING_NAME};
 use dwcp_fstree::{Base, Filters, Limits, Options, Receiver, Scanner, Source};
 use dwcp_sys::xattr;
+use dwcp_testkit::{Need, require};
 use std::ffi::CStr;
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
@@ -26,14 +27,16 @@ struct Trees {
 impl Trees {
     /// Two programs with a capability and a directory with an overlay mark.
     fn new() -> Option<Self> {
-        if !is_root() {
-            println!("skipped: owners need root");
+        if !require(&[Need::Owners]) {
             return None;
         }
         let space = tempfile::tempdir().unwrap();
         let (from, to) = (space.path().join("from"), space.path().join("to"));
         fs::create_dir_all(from.join("sub")).unwrap();
-        set(&from.join("sub"), TRUSTED, b"y");
+        if xattr::set(File::open(from.join("sub")).unwrap(), TRUSTED, b"y").is_err() {
+            println!("skipped: this user cannot set trusted attributes");
+            return None;
+        }
         for (name, size) in [("small", 9), ("large", 200_000)] {
             fs::write(from.join(name), vec![1; size]).unwrap();
             chown(from.join(name), Some(4321), None).unwrap();

@@ -51,7 +51,7 @@ impl Sites {
         for bridge in ["main", "cut"] {
             switch.ip(&format!("link add name {bridge} up type bridge")).unwrap();
         }
-        router::check_installed()?;
+        router::check_needs()?;
         // Other programs may be those of release 0.2.0, whose members must all accept connections.
         let is_private = |site| binaries.is_none() && site >= PUBLIC_SITES;
         let (mut hosts, mut routers) = (Vec::new(), Vec::new());
