@@ -11,7 +11,11 @@ use crate::order::{
 use crate::placement::{CopyRecord, Entry, Rule};
 use crate::rollout::{Rollout, RolloutPlan};
 
-const GOLDEN: &str = concat!(include_str!("../golden/0.2.0.txt"), include_str!("../golden/0.3.0.txt"));
+const GOLDEN: &str = concat!(
+    include_str!("../golden/0.2.0.txt"),
+    include_str!("../golden/0.3.0.txt"),
+    include_str!("../golden/0.4.0.txt")
+);
 const SIGNATURE: [u8; 64] = [7; 64];
 const ID: u64 = 9;
 
@@ -112,6 +116,15 @@ fn keys_and_ids_keep_their_values() {
     assert_eq!(Rule::from_bytes(golden("rule").as_bytes()).unwrap().id(), golden("id.rule"));
 }
 
+/// The author records only the highest admitted rank, so every version must compute the same rank for a site.
+#[test]
+fn a_recorded_wave_admits_the_same_site() {
+    let mut ledger: Ledger = serde_json::from_str(golden("ledger.waves")).unwrap();
+    assert!(ledger.lets_switch("oslo", false, u64::MAX));
+    ledger.terms.wave.rank_max -= 1;
+    assert!(!ledger.lets_switch("oslo", false, u64::MAX));
+}
+
 #[test]
 fn signatures_cover_the_same_bytes() {
     let sign = |name: &'static str| {
@@ -122,6 +135,8 @@ fn signatures_cover_the_same_bytes() {
     };
     let change: Change = serde_json::from_str(golden("change.owner")).unwrap();
     assert_eq!(Change::new(change.revision, change.terms).signed(ID, sign("signed.change")), change);
+    let wave: Change = serde_json::from_str(golden("change.wave")).unwrap();
+    assert_eq!(wave.signed(ID, sign("signed.wave")).signature, change.signature);
     let progress: Progress = serde_json::from_str(golden("progress.ended")).unwrap();
     let unsigned = Progress { signature: Vec::new(), ..progress.clone() };
     assert_eq!(unsigned.signed(ID, sign("signed.end")), progress);

@@ -10,7 +10,6 @@ use dwcp_abi::options::Opt;
 use dwcp_api::SyncExtraFlag;
 
 use crate::releases::{self, Release};
-use crate::repository;
 
 pub(crate) const FIXTURE: &str = "api.txt";
 
@@ -22,9 +21,38 @@ fn the_items_of_every_release_are_compiled() {
     }
 }
 
-pub(crate) fn record(release: &Release) {
+#[test]
+fn conditional_attributes_do_not_change_the_listing() {
+    let source = r#"
+#[non_exhaustive]
+#[cfg_attr(feature = "openapi", derive(ToSchema))]
+pub enum State {
+    #[cfg_attr(feature = "openapi", schema(rename = "on"))]
+    Up,
+}
+
+#[cfg_attr(
+    feature = "openapi",
+    derive(ToSchema)
+)]
+pub struct Request {
+    #[cfg_attr(
+        feature = "openapi",
+        schema(value_type = String)
+    )]
+    pub state: State,
+}
+"#;
     let mut listing = Listing::default();
-    listing.add_directory(&repository().join("crates/api/src"));
+    listing.add_file(source, "");
+    assert_eq!(listing.open_enums, ["State { Up }"]);
+    assert_eq!(listing.structs[0].fields, ["state: State"]);
+    assert!(listing.structs[0].has_literal);
+}
+
+pub(crate) fn record(release: &Release, checkout: &Path) {
+    let mut listing = Listing::default();
+    listing.add_directory(&checkout.join("crates/api/src"));
     // A macro declares the flags from the table of options. Release 0.2.0 has already pinned the exhaustive `SyncFlag`.
     let flags = Opt::ALL.iter().filter_map(|option| SyncExtraFlag::try_from(*option).ok());
     listing.open_enums.push(format!("SyncExtraFlag {:?}", BTreeSet::from_iter(flags)));

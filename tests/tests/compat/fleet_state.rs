@@ -10,7 +10,7 @@ use dwcp_testkit::until;
 use serde_json::{Value, json};
 
 use crate::node::{Node, RELAY, path, random_bytes, read, write};
-use crate::releases::{Release, check_each_since};
+use crate::releases::{Release, check_each_image_since};
 use crate::state::{assert_contains, pick};
 use crate::{current_binaries, disk};
 
@@ -18,7 +18,7 @@ pub(crate) const FIXTURE: &str = "fleet.tar.xz";
 
 #[test]
 fn this_build_takes_over_the_cluster_of_each_release() {
-    check_each_since("0.2.0", |release| {
+    check_each_image_since("0.2.0", |release| {
         let expected = restore(release);
         let [a, b] = ['a', 'b'].map(|name| Node::start(name, &current_binaries()));
         // A member can agree on a change only after it has caught up with its records.

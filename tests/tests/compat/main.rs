@@ -3,17 +3,20 @@
 //!
 //! Each directory in `release/` was recorded from that release's binaries, and must not be recorded again to make a
 //! test pass. [`record`] adds a release, and [`mixed`] runs a release's binaries together with this build. The tests
-//! need root, for private mount and network namespaces and for loop devices.
+//! need private mount and network namespaces, and those of stored state need loop devices.
 mod api_listing;
 mod api_signatures;
+mod builds;
 mod client;
 mod disk;
 mod fleet_state;
 mod mixed;
 mod node;
+mod peer_addresses;
 mod record;
 mod recording;
 mod relay_state;
+mod release_state;
 mod releases;
 mod signalling;
 mod ssh_startup;

@@ -9,12 +9,15 @@ use std::path::Path;
 
 use dwcp_testkit::until;
 
+use crate::builds::Build;
 use crate::node::{Node, dwcp, path, random_bytes, read, sandboxed, write};
-use crate::relay_state::{assert_order_is_relayed, join_dialling_out};
+use crate::relay_state::{assert_order_is_relayed, join_dialling_out, wait_until_done};
 use crate::ssh_startup::sync_through;
 use crate::{binaries_in, current_binaries};
 
 const VARIABLE: &str = "DWCP_MIXED_WITH";
+/// The destination of the standing releases.
+const LIVE: &str = "shared/live";
 
 /// The release forms the cluster, and the members are upgraded one at a time. `a` stores the owner key.
 #[test]
@@ -76,6 +79,73 @@ fn upgrade_last_0_2_member(a: &Node, c: Node) -> Node {
     until("every member has announced its version", || !a.run("cluster status").contains("needs an upgrade"));
     a.run("cluster owner-key create --replace");
     c
+}
+
+#[test]
+fn a_standing_release_stays_in_force_during_a_rolling_upgrade() {
+    let Some(released) = binaries_in(VARIABLE) else { return };
+    let check = if is_0_2(&released) { check_first_release_after_0_2 } else { check_standing_release };
+    sandboxed(|| check(&released));
+}
+
+/// `a` is the author and the source, and `b` and `c` are the sites.
+fn check_standing_release(released: &Path) {
+    let [a, b, c] = ['a', 'b', 'c'].map(|name| Node::start(name, released));
+    Node::form_cluster(&[&a, &b, &c]);
+    let [first, second, third] = ["v1", "v2", "v3"].map(|version| Build { destination: LIVE, version });
+    a.run(&first.prepare());
+
+    // One site and then the author are upgraded while the sites load a release. At this rate, that would take minutes.
+    a.run("config set transport.pacing_rate=64kbps");
+    let large = random_bytes("large", 8 << 20);
+    write(&format!("a/{}/large", second.source()), &large);
+    // With waves, the upgraded author must accept the report of a canary that is not upgraded.
+    let flags = if is_0_3(released) { "--detach" } else { "--detach --name v2 --canaries c" };
+    let id = a.json(&format!("{} {flags}", second.prepare()))["id"].take();
+    until("a piece has arrived", || a.json(&format!("orders show {id}"))["bytes_done"].as_u64() > Some(0));
+    let b = upgrade(b);
+    let a = upgrade(a);
+    first.assert_at(&b);
+    first.assert_at(&c);
+    a.run("config unset transport.pacing_rate");
+    wait_until_done(&a, &id);
+    for site in [&b, &c] {
+        second.assert_at(site);
+        assert!(read(&format!("{}/{LIVE}/large", site.name)) == large, "{}", site.name);
+    }
+
+    // Without the source files, the sites of both versions must return to the trees that they have kept.
+    fs::remove_dir_all(path(&format!("a/{}", first.source()))).unwrap();
+    a.run(&format!("orders revert {id}"));
+    first.assert_at(&b);
+    first.assert_at(&c);
+
+    // The last site misses a release while it is down for its upgrade.
+    drop(c);
+    until("the other members decide", || a.output("cluster set absent c").status.success());
+    let id = a.json(&format!("{} --detach", third.prepare()))["id"].take();
+    third.wait_at(&b);
+    let c = Node::start('c', &current_binaries());
+    wait_until_done(&a, &id);
+    third.assert_at(&c);
+    a.run(&format!("releases verify {LIVE}"));
+}
+
+/// Version 0.2.0 has no standing releases, so the first one is refused until its sites are upgraded.
+fn check_first_release_after_0_2(released: &Path) {
+    let [a, b, c] = ['a', 'b', 'c'].map(|name| Node::start(name, released));
+    Node::form_cluster(&[&a, &b, &c]);
+    let build = Build { destination: LIVE, version: "v1" };
+    let command = build.prepare();
+    let a = upgrade(a);
+    let refused = a.output(&command);
+    assert_eq!(refused.status.code(), Some(5), "{refused:?}");
+    let sites = [b, c].map(upgrade);
+    until("every member has announced its version", || !a.run("cluster status").contains("needs an upgrade"));
+    a.run(&command);
+    for site in &sites {
+        build.assert_at(site);
+    }
 }
 
 #[test]
@@ -158,7 +228,15 @@ fn sync_pushes_and_pulls_with_the_release_at_either_end() {
 
 /// The programs of release 0.2.0 report the version 0.1.0.
 fn is_0_2(binaries: &Path) -> bool {
-    dwcp(binaries).arg("--version").output().unwrap().stdout.starts_with(b"dwcp 0.1.0")
+    version(binaries).starts_with(b"dwcp 0.1.0")
+}
+
+fn is_0_3(binaries: &Path) -> bool {
+    version(binaries).starts_with(b"dwcp 0.3.0")
+}
+
+fn version(binaries: &Path) -> Vec<u8> {
+    dwcp(binaries).arg("--version").output().unwrap().stdout
 }
 
 fn upgrade(node: Node) -> Node {

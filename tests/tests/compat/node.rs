@@ -3,7 +3,7 @@ use std::fs::{self};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use dwcp_testkit::{Host, OutputInTime as _, Permits, Setup, until};
+use dwcp_testkit::{Host, Need, OutputInTime as _, Permits, Setup, require, until};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
@@ -13,11 +13,12 @@ use tempfile::TempDir;
 pub(crate) const ROOT: &str = "/run/compat";
 /// An address at which a test listens in place of a node.
 pub(crate) const RELAY: &str = "127.0.0.3:9003";
+pub(crate) const SANDBOX_NEEDS: &[Need] = &[Need::Mounts, Need::NetworkNamespaces];
 
 /// Runs `body` in a thread that has its own loopback interface and an empty, disk-backed [`ROOT`].
 pub(crate) fn sandboxed(body: impl FnOnce() + Send) {
-    if !nix::unistd::geteuid().is_root() {
-        return println!("skipped: needs root");
+    if !require(SANDBOX_NEEDS) {
+        return;
     }
     let backing = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let enter = || {

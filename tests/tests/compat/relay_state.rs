@@ -9,7 +9,7 @@ use dwcp_testkit::until;
 use serde_json::{Value, json};
 
 use crate::node::{Node, path, random_bytes, read, write};
-use crate::releases::{Release, check_each_since};
+use crate::releases::{Release, check_each_image_since};
 use crate::state::{assert_contains, pick};
 use crate::{current_binaries, disk};
 
@@ -17,7 +17,7 @@ pub(crate) const FIXTURE: &str = "relay.tar.xz";
 
 #[test]
 fn this_build_takes_over_non_voters_a_relay_and_their_orders() {
-    check_each_since("0.3.0", |release| {
+    check_each_image_since("0.3.0", |release| {
         let expected = restore(release);
         let [a, b, c] = ['a', 'b', 'c'].map(|name| Node::start(name, &current_binaries()));
         for node in [&a, &b, &c] {
@@ -69,7 +69,7 @@ fn wait_for_relay(nodes: &[&Node]) {
     }
 }
 
-fn wait_until_done(node: &Node, id: &Value) {
+pub(crate) fn wait_until_done(node: &Node, id: &Value) {
     until(&format!("{} shows order {id} as done", node.name), || {
         node.try_json(&format!("orders show {id}")).is_some_and(|order| order["state"] == "done")
     });

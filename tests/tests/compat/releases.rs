@@ -3,7 +3,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::thread::Builder;
 
-use crate::node::sandboxed;
+use dwcp_testkit::{Need, require};
+
+use crate::node::{SANDBOX_NEEDS, sandboxed};
 
 pub(crate) struct Release {
     pub(crate) version: String,
@@ -37,6 +39,13 @@ pub(crate) fn check_each_since(first: &str, check: impl Fn(&Release) + Sync) {
     run(&releases, check);
 }
 
+/// Like [`check_each_since`], for a check that restores a [disk image](crate::disk).
+pub(crate) fn check_each_image_since(first: &str, check: impl Fn(&Release) + Sync) {
+    if require(&[Need::LoopDevices, Need::Program("xz")]) {
+        check_each_since(first, check);
+    }
+}
+
 pub(crate) fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/release")
 }
@@ -47,6 +56,10 @@ fn numbers(version: &str) -> Vec<u32> {
 
 fn run(releases: &[Release], check: impl Fn(&Release) + Sync) {
     assert!(!releases.is_empty(), "no release is recorded");
+    // Each sandbox would otherwise report the same skip.
+    if !require(SANDBOX_NEEDS) {
+        return;
+    }
     let check = &check;
     std::thread::scope(|scope| {
         for release in releases {

@@ -10,7 +10,7 @@ use dwcp_testkit::{TIMEOUT, until};
 
 use crate::node::{Node, RELAY, write};
 use crate::recording::{Recording, Side};
-use crate::releases::{Release, check_each_since};
+use crate::releases::{Release, check_each_image_since};
 use crate::swarm::identity_of;
 use crate::tls_peer::Lane;
 use crate::{current_binaries, relay_state};
@@ -19,7 +19,7 @@ pub(crate) const FIXTURE: &str = "signalling.txt";
 
 #[test]
 fn this_build_relays_between_released_members() {
-    check_each_since("0.3.0", |release| {
+    check_each_image_since("0.3.0", |release| {
         let recorded = Signals::load(release);
         relay_state::restore(release);
         let _relay = Node::start('a', &current_binaries());
@@ -55,7 +55,7 @@ fn this_build_relays_between_released_members() {
 
 #[test]
 fn this_build_calls_and_is_called_through_a_released_relay() {
-    check_each_since("0.3.0", |release| {
+    check_each_image_since("0.3.0", |release| {
         let recorded = Signals::load(release);
         relay_state::restore(release);
         let listener = TcpListener::bind(PEER_PORT_OF_A).unwrap();

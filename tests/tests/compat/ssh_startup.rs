@@ -79,6 +79,8 @@ fn this_build_can_start_a_released_far_end() {
         }
         assert_eq!(read("arguments"), recorded.arguments.as_bytes());
         let mut expected = messages(&recorded.from_near);
+        // A second `echo` follows only the answer to the first.
+        expected.dedup_by(|second, first| second == "echo" && first == "echo");
         let requests = wait_for_messages("from-near", expected.len());
         let fingerprint = &requests[1]["start"]["fingerprint"];
         assert_eq!(*fingerprint, lane.peer_fingerprint);

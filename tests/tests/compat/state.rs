@@ -10,14 +10,14 @@ use dwcp_testkit::until;
 use serde_json::{Value, json};
 
 use crate::node::{Node, path, random_bytes, read, write};
-use crate::releases::{Release, check_each};
+use crate::releases::{Release, check_each_image_since};
 use crate::{current_binaries, disk};
 
 pub(crate) const FIXTURE: &str = "state.tar.xz";
 
 #[test]
 fn this_build_takes_over_the_state_of_each_release() {
-    check_each(|release| check(release, &current_binaries()));
+    check_each_image_since("0.1.0", |release| check(release, &current_binaries()));
 }
 
 /// A cluster that 0.1.0 created gets data addresses and an owner key.

@@ -15,14 +15,14 @@ use crate::current_binaries;
 use crate::fleet_state::{self, running_files};
 use crate::node::{Node, RELAY, path, read};
 use crate::recording::{Recording, Side};
-use crate::releases::{Release, check_each_since};
+use crate::releases::{Release, check_each_image_since};
 use crate::tls_peer::Lane;
 
 pub(crate) const FIXTURE: &str = "swarm.txt";
 
 #[test]
 fn this_build_receives_an_order_from_a_released_source() {
-    check_each_since("0.2.0", |release| {
+    check_each_image_since("0.2.0", |release| {
         let recording = Recording::load(release, FIXTURE);
         let requests = recording.sent_by(Side::Dialler);
         let replies = recording.sent_by(Side::Acceptor);
@@ -63,7 +63,7 @@ fn this_build_receives_an_order_from_a_released_source() {
 
 #[test]
 fn a_released_receiver_can_take_an_order_from_this_build() {
-    check_each_since("0.2.0", |release| {
+    check_each_image_since("0.2.0", |release| {
         let recording = Recording::load(release, FIXTURE);
         let requests = recording.sent_by(Side::Dialler);
         let replies = recording.sent_by(Side::Acceptor);
