@@ -4,14 +4,17 @@ use std::ffi::OsString;
 
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, CommandFactory, Error, Parser};
+use clap::{Args, Command, CommandFactory, Error, FromArgMatches, Parser};
 use dwcp_config::{choose, similar};
 
-use crate::arguments::Cli;
+use crate::arguments::{Cli, Global, Sync};
 use crate::help;
 
 /// Parses the whole command line, program name included.
 pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, Error> {
+    if let Some(cli) = parse_valid_sync(arguments) {
+        return Ok(cli);
+    }
     let mut arguments = arguments.to_vec();
     loop {
         let error = match Cli::try_parse_from(&arguments) {
@@ -24,6 +27,17 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, Error> {
             None => return Err(improve(error, &arguments)),
         }
     }
+}
+
+/// Parses `dwcp sync` without defining the other subcommands, which would be a large part of a short run. Errors and
+/// help need the whole definition, so they give `None`.
+fn parse_valid_sync(arguments: &[OsString]) -> Option<Cli> {
+    if arguments.get(1)? != "sync" {
+        return None;
+    }
+    let sync = Sync::augment_args(Command::new("sync"));
+    let root = Global::augment_args(Command::new("dwcp")).subcommand(sync);
+    Cli::from_arg_matches_mut(&mut root.try_get_matches_from(arguments).ok()?).ok()
 }
 
 /// The built command with these names, such as `cluster` and `join`.
@@ -186,6 +200,24 @@ mod tests {
     fn parsed(line: &str) -> Result<Cli, String> {
         let words: Vec<OsString> = ["dwcp"].into_iter().chain(line.split(' ')).map(OsString::from).collect();
         parse(&words).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn sync_alone_parses_as_it_does_among_the_other_commands() {
+        let parse_both = |line: &str| {
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            [parse_valid_sync(&words), Cli::try_parse_from(&words).ok()]
+                .map(|cli| cli.map(|cli| format!("{cli:?}")))
+        };
+        for line in
+            ["dwcp sync a b", "dwcp sync -avvhz --json --exclude x --no-perms --timeout=5s -- -a far:b"]
+        {
+            let [alone, among] = parse_both(line);
+            assert_eq!(alone.expect(line), among.expect(line));
+        }
+        for line in ["dwcp", "dwcp sync --help", "dwcp sync --unknown a b"] {
+            assert_eq!(parse_both(line), [None, None], "{line}");
+        }
     }
 
     #[test]
