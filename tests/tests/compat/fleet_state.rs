@@ -22,7 +22,8 @@ fn this_build_takes_over_the_cluster_of_each_release() {
         let expected = restore(release);
         let [a, b] = ['a', 'b'].map(|name| Node::start(name, &current_binaries()));
         // A member can agree on a change only after it has caught up with its records.
-        until("the cluster decides", || b.output("cluster set upgraded yes").status.success());
+        a.wait_until_caught_up();
+        b.wait_until_caught_up();
         until("both members have the value", || a.output("cluster get upgraded").stdout == b"yes\n");
         assert_contains(&stored_state(&a), &expected["a"], "a");
         assert_contains(&stored_state(&b), &expected["b"], "b");

@@ -174,6 +174,12 @@ impl Node {
     pub(crate) fn get(&self, route: &str) -> String {
         self.node.text(route).expect(route)
     }
+
+    /// Waits until a restarted member can write to the cluster, and no longer marks its list of orders as stale.
+    pub(crate) fn wait_until_caught_up(&self) {
+        until("the member has caught up", || self.output("cluster set upgraded yes").status.success());
+        until("the member has read the orders", || self.json("orders")["stale_s"].is_null());
+    }
 }
 
 impl Drop for Node {

@@ -21,7 +21,7 @@ fn this_build_takes_over_non_voters_a_relay_and_their_orders() {
         let expected = restore(release);
         let [a, b, c] = ['a', 'b', 'c'].map(|name| Node::start(name, &current_binaries()));
         for node in [&a, &b, &c] {
-            until("the member has caught up", || node.output("cluster set upgraded yes").status.success());
+            node.wait_until_caught_up();
             assert_contains(&stored_state(node), &expected["state"], &node.name.to_string());
         }
         assert_order_is_relayed(&b, &a, &c, "relayed");

@@ -109,7 +109,7 @@ fn take_over(release: &Release) -> [Node; 3] {
     let expected = restore(release);
     let nodes = ['a', 'b', 'c'].map(|name| Node::start(name, &current_binaries()));
     for node in &nodes {
-        until("the member has caught up", || node.output("cluster set upgraded yes").status.success());
+        node.wait_until_caught_up();
     }
     assert_contains(&stored_state(&nodes[0]), &expected["state"], "a");
     assert_contains(&history(&nodes[0]), &expected["history"], "history");
