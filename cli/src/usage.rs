@@ -7,7 +7,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, Command, CommandFactory, Error, FromArgMatches, Parser};
 use dwcp_config::{choose, similar};
 
-use crate::arguments::{Cli, Global, Sync};
+use crate::arguments::{Cli, Global, Sync, TemporaryNode};
 use crate::help;
 
 /// Parses the whole command line, program name included.
@@ -29,14 +29,15 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, Error> {
     }
 }
 
-/// Parses `dwcp sync` without defining the other subcommands, which would be a large part of a short run. Errors and
-/// help need the whole definition, so they give `None`.
+/// Parses `dwcp sync` or its far end without defining the other subcommands, which would be a large part of a short run.
+/// Errors and help need the whole definition, so they give `None`.
 fn parse_valid_sync(arguments: &[OsString]) -> Option<Cli> {
-    if arguments.get(1)? != "sync" {
-        return None;
-    }
-    let sync = Sync::augment_args(Command::new("sync"));
-    let root = Global::augment_args(Command::new("dwcp")).subcommand(sync);
+    let subcommand = match arguments.get(1)?.to_str()? {
+        "sync" => Sync::augment_args(Command::new("sync")),
+        "temporary-node" => TemporaryNode::augment_args(Command::new("temporary-node")),
+        _ => return None,
+    };
+    let root = Global::augment_args(Command::new("dwcp")).subcommand(subcommand);
     Cli::from_arg_matches_mut(&mut root.try_get_matches_from(arguments).ok()?).ok()
 }
 
@@ -209,9 +210,11 @@ mod tests {
             [parse_valid_sync(&words), Cli::try_parse_from(&words).ok()]
                 .map(|cli| cli.map(|cli| format!("{cli:?}")))
         };
-        for line in
-            ["dwcp sync a b", "dwcp sync -avvhz --json --exclude x --no-perms --timeout=5s -- -a far:b"]
-        {
+        for line in [
+            "dwcp temporary-node --restrict a",
+            "dwcp sync a b",
+            "dwcp sync -avvhz --json --exclude x --no-perms --timeout=5s -- -a far:b",
+        ] {
             let [alone, among] = parse_both(line);
             assert_eq!(alone.expect(line), among.expect(line));
         }

@@ -294,11 +294,15 @@ pub(crate) enum Command {
     Child(Child),
     /// Run a temporary node for `dwcp sync`, which controls it through standard input and output
     #[command(hide = true)]
-    TemporaryNode {
-        /// In a forced command: --restrict DIR [--read-only] [--privileged]
-        #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
-        options: Vec<OsString>,
-    },
+    TemporaryNode(TemporaryNode),
+}
+
+/// Arguments of `temporary-node`.
+#[derive(Debug, Args)]
+pub(crate) struct TemporaryNode {
+    /// In a forced command: --restrict DIR [--read-only] [--privileged]
+    #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+    pub(crate) options: Vec<OsString>,
 }
 
 /// Arguments of `server`.
