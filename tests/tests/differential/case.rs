@@ -362,13 +362,7 @@ impl Case {
 
     pub(crate) fn write_files(&self, directory: &Path) {
         fs::create_dir_all(directory).unwrap();
-        for (place, tree) in &self.trees {
-            // On overlayfs, a move keeps a source that has the ctime of its copy. A tick of that clock is up to 10 ms.
-            if self.has("--remove-source-files") {
-                std::thread::sleep(std::time::Duration::from_millis(20));
-            }
-            tree.write(&directory.join(place));
-        }
+        self.trees.iter().for_each(|(place, tree)| tree.write(&directory.join(place)));
         self.lists.iter().for_each(|(name, content)| fs::write(directory.join(name), content).unwrap());
         for parent in self.trees.iter().filter_map(|(place, _)| Path::new(place).parent()) {
             let (user, group) = self.user.unzip();

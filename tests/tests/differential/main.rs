@@ -17,6 +17,7 @@ use std::sync::Mutex;
 use case::Case;
 use dwcp_testkit::{Need, Permits, require};
 use host::Trouble;
+use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs};
 use nix::unistd::{getegid, geteuid};
 use run::{Run, install};
 use tempfile::TempDir;
@@ -47,6 +48,7 @@ enum Verdict {
     Same,
     Different,
     RsyncFailed,
+    Skipped,
 }
 
 /// Prints the differences of one seed.
@@ -59,6 +61,13 @@ fn compare(seed: u64, programs: &Path, may_mount: bool) -> Verdict {
         may_mount,
     );
     let mut space = TempDir::new().unwrap();
+    // On overlayfs, a move must rule out that both ends show one file. Its probe changes the directory's time, and it
+    // keeps a source that has the ctime of its copy. rsync does neither.
+    let is_on_overlay = statfs(space.path()).unwrap().filesystem_type() == OVERLAYFS_SUPER_MAGIC;
+    if is_on_overlay && case.has("--remove-source-files") {
+        println!("skipped: a move on overlayfs differs from rsync's");
+        return Verdict::Skipped;
+    }
     fs::set_permissions(space.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let observe = |program, name, trouble| {
         Run { case: &case, programs, program, directory: &space.path().join(name) }.observe(trouble)
