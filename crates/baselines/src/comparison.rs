@@ -20,11 +20,10 @@ pub use ranges::ComparedRanges;
 /// at most half a page, and finds moved data in the same pass.
 pub const COMPARED_BYTES_MIN: u64 = 64 << 20;
 
-/// Reads and hashes segments of a source file. If the file has shrunk, its missing end counts as zeros, and the final
-/// check of the source decides whether it arrives.
+/// Reads and hashes segments of a source file.
 ///
 /// # Errors
-/// [`ErrorCode::Io`] if a read fails.
+/// [`ErrorCode::Io`] if a read fails, and [`ErrorCode::Changed`] if the file has shrunk.
 pub fn hash_segments(file: &OwnedFd, range: SegmentRange) -> Result<Vec<SegmentHashes>, ErrorCode> {
     let (hasher, mut buffer) = (PageHasher::new(range.seed), vec![0; SEGMENT_BYTES as usize]);
     let pages = DropBehind::new(file);
@@ -32,7 +31,9 @@ pub fn hash_segments(file: &OwnedFd, range: SegmentRange) -> Result<Vec<SegmentH
         let segment = &mut buffer[..length as usize];
         pages.prepare(offset, segment.len());
         let count = read_full(file, segment, offset).map_err(|_| ErrorCode::Io)?;
-        segment[count..].fill(0);
+        if count < segment.len() {
+            return Err(ErrorCode::Changed);
+        }
         Ok(SegmentHashes {
             leaf: leaf(segment, offset, range),
             pages: hasher.sums(segment),

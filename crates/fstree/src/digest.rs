@@ -1,6 +1,7 @@
 //! Digests that verify received data: BLAKE3, or CRC-32C if the job requests it.
 use nix::errno::Errno;
 use nix::sys::stat::fstat;
+use nix::unistd::{Whence, lseek};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 
@@ -110,6 +111,11 @@ impl DigestKind {
             let is_read = self.add_data(&mut digests, &input, Extent { offset: 0, length: size })?;
             return Ok(digests.root().filter(|_| is_read));
         }
+        // The range after the last data of a shorter file counts as data, and may be too large to read. Unlike fstat(2),
+        // lseek(2) also finds the size of a block device.
+        if lseek(file, 0, Whence::SeekEnd)?.unsigned_abs() < size {
+            return Ok(None);
+        }
         let mut at = 0;
         for data in holes(file, size, u64::from(CHUNK_BYTES)).chain([Extent { offset: size, length: 0 }]) {
             for start in (at..data.offset).step_by(HOLE_BYTES_MAX as usize) {
@@ -120,9 +126,7 @@ impl DigestKind {
             }
             at = data.offset + data.length;
         }
-        // `SEEK_DATA` reports the range after the end of a file as a hole.
-        let is_long_enough = fstat(file)?.st_size.unsigned_abs() >= size;
-        Ok(digests.root().filter(|_| is_long_enough))
+        Ok(digests.root())
     }
 
     /// Reads and hashes a range of whole chunks. Returns false if the file ends first.

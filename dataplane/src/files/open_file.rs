@@ -24,8 +24,6 @@ pub(crate) struct OpenFile {
     /// `st_dev`: files of one file system stall together.
     pub(crate) device: u64,
     pub(crate) digest_kind: DigestKind,
-    /// If this source shrinks, its missing end is sent as zeros, as in rsync.
-    pub(crate) may_shrink: bool,
     /// Set for a source.
     pub(crate) pages: Option<DropBehind<Arc<OwnedFd>>>,
     zeros: Zeros,
@@ -95,7 +93,6 @@ impl OpenFile {
             zeros,
             partial,
             writer: None,
-            may_shrink: false,
             pages: None,
             appender: None,
             compared_bytes: 0,
@@ -129,12 +126,7 @@ impl OpenFile {
         if let Some(pages) = &self.pages {
             pages.prepare(offset, buffer.len());
         }
-        let mut done = read_full(&*self.fd, buffer, offset)?;
-        if self.may_shrink {
-            buffer[done..].fill(0);
-            done = buffer.len();
-        }
-        Ok(done as u32)
+        Ok(read_full(&*self.fd, buffer, offset)? as u32)
     }
 
     /// Writes a chunk, or nothing for a hole, and then marks it in the resume map. The chunk is acknowledged after this

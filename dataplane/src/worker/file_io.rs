@@ -104,16 +104,6 @@ impl FileIo {
     }
 
     pub(super) fn on_read(&mut self, cx: &mut Context, task: TaskId, result: Result<u32, Errno>) {
-        // A short read through io_uring does not prove that the file ends there, so an I/O thread repeats it.
-        if let Some(Task { request, file, .. }) = self.tasks.get(&task)
-            && result.is_ok_and(|count| count < request.length)
-            && let Some(cached) = self.cached.get(file).filter(|cached| cached.file.may_shrink)
-        {
-            let file = Arc::clone(&cached.file);
-            let bytes = cx.proactor.lend(request.data());
-            cx.io_threads.submit(Operation::Read { task, file, offset: request.offset, bytes }, None, cx.now);
-            return;
-        }
         let Some(Task { request, file, digest_kind, .. }) = self.tasks.remove(&task) else { return };
         self.release(file);
         let result = match result {

@@ -20,6 +20,7 @@ use dwcp_engine::{FinalCheck, Hash};
 use dwcp_sys::lease;
 use nix::sys::stat::{FileStat, fstat};
 use nix::sys::uio::pread;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
@@ -29,7 +30,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Whether a job delivers files that change while they are read. `--append` never does, because a source that is
-/// truncated meanwhile would overwrite the collected data with zeros. It accepts growth, as every job does.
+/// rewritten meanwhile would overwrite the collected data. It accepts growth, as every job does.
 #[must_use]
 pub fn allows_changing_files(flags: SyncFlags) -> bool {
     flags.has(SyncFlag::AllowChangingFiles) && !flags.has(SyncFlag::Append)
@@ -75,12 +76,16 @@ impl OpenedVersion {
     /// As [`OpenedVersion::check`], for a job that [allows changing files](allows_changing_files).
     #[must_use]
     pub fn check_allowing_change(&self, file: &OwnedFd, digest_kind: DigestKind, digest: Hash) -> FinalCheck {
-        // A file that has grown arrives in any case, so it needs no second read.
-        if stat_file(file).is_ok_and(|stat| stat.st_size > self.fingerprint.size) {
-            return FinalCheck::ChangeAllowed;
+        match stat_file(file).map(|stat| stat.st_size.cmp(&self.fingerprint.size)) {
+            // A file that has grown arrives in any case, so it needs no second read.
+            Ok(Ordering::Greater) => FinalCheck::ChangeAllowed,
+            Ok(Ordering::Equal) => match self.check(file, digest_kind, digest) {
+                FinalCheck::Changed => FinalCheck::ChangeAllowed,
+                check => check,
+            },
+            // A read that races with a truncation can return zeros that the file never had.
+            Ok(Ordering::Less) | Err(_) => self.check(file, digest_kind, digest),
         }
-        let check = self.check(file, digest_kind, digest);
-        if check == FinalCheck::Changed { FinalCheck::ChangeAllowed } else { check }
     }
 
     /// Whether the file is known, without reading it, to have had the same content since it was opened.

@@ -140,6 +140,12 @@ impl Extents<'_> {
         }
         let start = match seek(self.file, self.at, Whence::SeekData) {
             Ok(start) => start,
+            // `SEEK_DATA` also finds nothing beyond the end of a file that has shrunk. Such a range must count as data, so
+            // that reading it fails.
+            Err(Errno::ENXIO) if seek(self.file, self.size - 1, Whence::SeekHole) != Ok(self.size - 1) => {
+                let offset = std::mem::replace(&mut self.at, self.size);
+                return Some(Extent { offset, length: self.size - offset });
+            }
             Err(Errno::ENXIO) => {
                 self.at = self.size;
                 return None;
@@ -203,6 +209,14 @@ mod tests {
             [Extent { offset: 3 << 20, length: 512 << 10 }, Extent { offset: 10 << 20, length: 5 },]
         );
         assert_eq!(holes(&file, 0, 4096).count(), 0);
+    }
+
+    #[test]
+    fn the_missing_end_of_a_shrunk_file_is_no_hole() {
+        let file = tempfile::tempfile().unwrap();
+        file.write_all_at(b"x", 0).unwrap();
+        let found: Vec<_> = holes(&file.into(), 1 << 20, 4096).collect();
+        assert_eq!(found, [Extent { offset: 0, length: 1 << 20 }]);
     }
 
     #[test]

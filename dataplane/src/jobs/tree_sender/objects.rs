@@ -53,7 +53,6 @@ impl Scan {
                 found.pages.prepare(0, 1);
             }
             let mut source = OpenFile::new(Arc::clone(&found.file), digest_kind, Zeros::Written, None);
-            source.may_shrink = allows_changing_files(sync);
             source.pages = Some(found.pages.clone());
             Inspected { version: OpenedVersion::new(&found.file, found.fingerprint), found, extents, source }
         };
