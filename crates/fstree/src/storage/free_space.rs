@@ -38,8 +38,11 @@ impl FreeSpaceCheck {
         checked_min: u64,
         extra: &[u8],
     ) -> Option<String> {
-        // `held` includes holes, which take no space, so this is a lower bound.
-        let needed = needed(size, extra)?.saturating_sub(held);
+        // The receiver skips every page of zeros in a sparse file, so the sender's allocation is no lower bound.
+        if needed(size, extra) != Some(size) {
+            return None;
+        }
+        let needed = size.saturating_sub(held);
         if needed < checked_min {
             return None;
         }
@@ -70,7 +73,7 @@ pub fn lacks_space(destination: &OwnedFd, needed: u64) -> Option<String> {
     FreeSpaceCheck::default().lacking(destination, needed, 0, 1, &[])
 }
 
-/// The bytes that the file will occupy. `None` if that is unknown, because the source has preallocated holes that take
+/// The most bytes that the file will occupy. `None` if that is unknown, because the source has preallocated holes that take
 /// no space here.
 pub(crate) fn needed(size: u64, extra: &[u8]) -> Option<u64> {
     let allocated = extension_records(extra).map_while(Result::ok).find_map(|extra| match extra {

@@ -266,7 +266,12 @@ fn is_new_tree(shared: &Shared, first: &Segment) -> bool {
 /// only each large file is checked, when it is created.
 fn check_space(shared: &Shared) -> Result<(), Error> {
     let Some(directory) = shared.reader.nearest_directory() else { return Ok(()) };
-    let lack = lacks_space(&directory, shared.manifest.head()?.data_bytes);
+    let head = shared.manifest.head()?;
+    // The pages of zeros in sparse files take no space, so such a tree has no lower bound.
+    if head.data_bytes < head.bytes {
+        return Ok(());
+    }
+    let lack = lacks_space(&directory, head.bytes);
     lack.map_or(Ok(()), |lack| Err(Error::NoSpace(format!("the order {lack}"))))
 }
 
