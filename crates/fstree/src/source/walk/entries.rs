@@ -10,7 +10,6 @@ use nix::sys::stat::fstat;
 use super::names::{Frame, Scope};
 use super::{Item, Walk, list_ahead};
 use crate::error::EntryError;
-use crate::filters::MergeFiles;
 use crate::paths::beneath::Links;
 use crate::source::directory::{Directory, Holder};
 use crate::source::entry::{Entered, Entry, Name, Origin, Subject, check_path};
@@ -102,7 +101,8 @@ impl Walk {
             return Err(EntryError::new(ErrorCode::Io, &self.path, &text));
         }
         let stat = fstat(&descriptor).map_err(|errno| self.entry_error(errno))?;
-        let rules = self.filters.enter(self.rules(), &descriptor, &self.path, MergeFiles::All)?;
+        let files = self.merge_files(self.sources.index(), &self.path);
+        let rules = self.filters.enter(self.rules(), &descriptor, &self.path, files)?;
         self.stop_at_mount_point(stat.st_dev);
         Ok(Frame::read(Scope {
             settings: Arc::clone(&self.settings),

@@ -1,4 +1,6 @@
 //! Applies the filter rules during a walk, including those of per-directory merge files.
+use dwcp_abi::wire::SyncFlag;
+
 use super::{Item, Walk};
 use crate::error::EntryError;
 use crate::filters::{DirectoryRules, MergeFiles, Parent};
@@ -33,7 +35,31 @@ impl Walk {
 
     /// As in rsync, the merge files beside and above a source apply to its contents, but not to its own name.
     fn rules_for_name(&self) -> &DirectoryRules {
-        self.stack.last().map_or(self.filters.before_merge_files(), |frame| &frame.scope.rules)
+        let parent = self.stack.last().map(|frame| &frame.scope);
+        let parent =
+            parent.filter(|scope| self.merge_files(self.sources.index(), &scope.path) == MergeFiles::All);
+        parent.map_or(self.filters.before_merge_files(), |scope| &scope.rules)
+    }
+
+    /// The merge files that are read in a directory of a source. As in rsync, a source directory that only leads to
+    /// listed paths counts as their parent, and not as a part of the transfer.
+    pub(super) fn merge_files(&self, source: usize, directory: &[u8]) -> MergeFiles {
+        // A watch, which always has this flag, lists the changed paths of a source that is sent whole.
+        if !directory.is_empty() || self.flags.has(SyncFlag::NoImpliedLinks) {
+            return MergeFiles::All;
+        }
+        let selection = self.sources.selections.get(source).and_then(Option::as_ref);
+        if selection.is_some_and(|listed| !listed.lists(b"")) {
+            MergeFiles::OfParents
+        } else {
+            MergeFiles::All
+        }
+    }
+
+    /// Whether a path is a source, or lies directly in a source directory that only leads to listed paths.
+    fn is_top_name(&self, source: usize, path: &[u8]) -> bool {
+        self.sources.all[source].arrives_as() == path
+            || self.merge_files(source, split(path).0) == MergeFiles::OfParents
     }
 
     /// The rules that a source inherits from the directories above it.
@@ -58,7 +84,7 @@ impl Walk {
         if !self.filters.has_merges() {
             return self.excludes_current(|| is_directory);
         }
-        if self.sources.all[source].arrives_as() == self.path {
+        if self.is_top_name(source, &self.path) {
             return self.filters.exclude_in(
                 self.filters.before_merge_files(),
                 &self.path,
@@ -68,26 +94,27 @@ impl Walk {
         }
         let parent = split(&self.path).0;
         if !self.rival_rules.as_ref().is_some_and(|known| known.source == source && known.path == parent) {
-            let rules = self.rules_in_source(&self.sources.all[source], parent);
+            let rules = self.rules_in_source(source, parent);
             self.rival_rules = Some(RivalRules { source, path: parent.to_vec(), rules });
         }
         let rules = self.rival_rules.as_ref().and_then(|known| known.rules.as_ref());
         rules.is_none_or(|rules| self.filters.exclude_in(rules, &self.path, Parent::Kept, || is_directory))
     }
 
-    fn rules_in_source(&self, source: &Source, path: &[u8]) -> Option<DirectoryRules> {
+    fn rules_in_source(&self, index: usize, path: &[u8]) -> Option<DirectoryRules> {
+        let source = &self.sources.all[index];
         let opened = source.open().ok()?;
         let mut rules = self.rules_above(source, &opened).ok()?;
         let mut directory = match opened {
             OpenedSource::Contents(root) => {
-                rules = self.filters.enter(&rules, &root, b"", MergeFiles::All).ok()?;
+                rules = self.filters.enter(&rules, &root, b"", self.merge_files(index, b"")).ok()?;
                 root
             }
             OpenedSource::Entry(root, _) => root,
         };
         for end in (1..=path.len()).filter(|end| matches!(path.get(*end), None | Some(b'/'))) {
             let ancestor = &path[..end];
-            if ancestor != source.arrives_as()
+            if !self.is_top_name(index, ancestor)
                 && self.filters.exclude_in(&rules, ancestor, Parent::Kept, || true)
             {
                 return None;
