@@ -2,6 +2,7 @@
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
 use dwcp_api::{
@@ -173,7 +174,17 @@ pub(crate) async fn check(context: &Context, arguments: &Check) -> Result<Code, 
         operands.sources.iter_mut().filter(|path| !path.is_empty()).for_each(|path| path.push(b'/'));
     }
     let compared = [Opt::DryRun, Opt::Checksum, Opt::Itemize, Opt::Delete, Opt::Recursive, Opt::Links];
-    let settings = &arguments.rsync.0.clone().with(&compared).with(&[Opt::Devices, Opt::Specials]);
+    // The comparison is the dry run of a transfer, so it finds the same volumes as that transfer.
+    let volumes: &[Opt] = if found.file_type().is_block_device() || arguments.rsync.0.has(Opt::CopyDevices) {
+        &[Opt::Inplace, Opt::WriteDevices]
+    } else if found.is_file() {
+        // The file may be the image of a volume at the other end.
+        &[Opt::Inplace]
+    } else {
+        &[]
+    };
+    let settings =
+        &arguments.rsync.0.clone().with(&compared).with(&[Opt::Devices, Opt::Specials]).with(volumes);
     let (peer, resolved) = (configured_peer(context, operands.host.as_ref()).await?, settings.resolve()?);
     let (route, request) = RouteRequest { operands, peer, settings, resolved }.open(context).await?;
     let mut ended = many_sources::run(

@@ -23,6 +23,8 @@ pub struct Options {
     /// Existing files are written in place.
     pub overwrites: bool,
     /// A job that writes in place may write to a block device.
+    pub may_write_volumes: bool,
+    /// Any entry is written to the block device that has its name, and no device is replaced.
     pub writes_devices: bool,
     /// Change nothing; only count and list the changes.
     pub dry_run: bool,
@@ -107,7 +109,8 @@ impl Default for Options {
             sets_times: true,
             replaces_other_types: true,
             overwrites: false,
-            writes_devices: true,
+            may_write_volumes: true,
+            writes_devices: false,
             dry_run: false,
             write_only: false,
             delete: false,
@@ -168,6 +171,7 @@ impl Options {
             xattrs: tree.has(TreeOptions::XATTRS),
             acls: tree.has(TreeOptions::ACLS),
             devices: tree.has(TreeOptions::DEVICES),
+            writes_devices: tree.has(TreeOptions::WRITE_DEVICES),
             specials: tree.has(TreeOptions::SPECIALS),
             stream: tree.has(TreeOptions::STREAM),
             ..Self::default()
@@ -179,14 +183,14 @@ impl Options {
     pub fn unprivileged(self) -> Self {
         if self.fakes_privilege {
             // These options then only write attributes of `user.*`, which any peer may set.
-            return Self { writes_devices: false, ..self };
+            return Self { may_write_volumes: false, ..self };
         }
         Self {
             special_bits: false,
             owner: false,
             group: false,
             devices: false,
-            writes_devices: false,
+            may_write_volumes: false,
             grants_special_bits: false,
             ..self
         }

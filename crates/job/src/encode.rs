@@ -79,15 +79,15 @@ pub fn fits_the_ring(request: &JobRequest) -> bool {
 /// The command exceeds the size limit.
 pub fn start(request: &JobRequest, job: u64, attempt: u32) -> Result<Vec<u8>, CodecError> {
     let mut options = request.options.clone();
-    let stripped = options.sync.without_intermediate();
-    // A fetch runs no hook, and its options reach an older peer unchanged.
-    let is_intermediate = stripped.is_some() && request.direction == Direction::Send;
-    options.sync.0 = stripped.unwrap_or(options.sync.0);
+    let moved = options.sync.take_tree_options().unwrap_or_default();
+    // A fetch runs no hook.
+    let is_intermediate = moved.has(TreeOptions::INTERMEDIATE) && request.direction == Direction::Send;
     let (tree, filters) = options.to_wire(&[]);
     let filters = &filters;
     let sources = &join_paths(&request.sources);
     let tree = tree.with(TreeOptions::STREAM, request.is_stream());
     let tree = tree.with(TreeOptions::INTERMEDIATE, is_intermediate);
+    let tree = tree.with(TreeOptions::WRITE_DEVICES, moved.has(TreeOptions::WRITE_DEVICES));
     let is_urgent = request.options.priority == dwcp_api::Priority::High;
     let options = ipc::JobOptions { streams: request.options.streams, is_urgent, tree };
     let (peer, destination) = (request.peer.as_bytes(), request.destination.as_bytes());

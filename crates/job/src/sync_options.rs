@@ -50,17 +50,23 @@ impl SyncRecord {
         Ok((Self(record), is_attached.then_some(lists)))
     }
 
-    /// The record without [`wire::SyncFlag::Intermediate`], if it has that flag.
-    pub(crate) fn without_intermediate(&self) -> Option<Vec<u8>> {
+    /// Removes the flags that travel as [`TreeOptions`], and returns them as such. Returns `None` without a record.
+    pub(crate) fn take_tree_options(&mut self) -> Option<TreeOptions> {
+        use wire::SyncFlag::{Inplace, Intermediate, WriteDevices};
         let (_, encoded) = WatchJob::split(TreeOptions::SYNC, &self.0).ok()?;
         let mut options = wire::SyncOptions::decode(encoded).ok()?;
-        if !options.flags.has(wire::SyncFlag::Intermediate) {
-            return None;
+        let tree = TreeOptions::NONE
+            .with(TreeOptions::INTERMEDIATE, options.flags.has(Intermediate))
+            .with(TreeOptions::WRITE_DEVICES, options.flags.has(WriteDevices));
+        if options.flags.has(WriteDevices) {
+            // A client of the API may have set only the one flag.
+            options.flags = options.flags.with(Inplace);
         }
-        options.flags = options.flags.without(wire::SyncFlag::Intermediate);
+        options.flags = options.flags.without(Intermediate).without(WriteDevices);
         let mut record = self.0.clone();
         options.encode(&mut record[self.0.len() - encoded.len()..]).ok()?;
-        Some(record)
+        self.0 = record;
+        Some(tree)
     }
 
     /// The digest of the attached lists, if there are any.

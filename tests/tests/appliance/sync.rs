@@ -171,3 +171,25 @@ fn inplace_keeps_the_inode_and_writes_to_a_block_device() {
          if dwcp sync --inplace b:incoming/image $device; then exit 1; fi",
     );
 }
+
+#[test]
+fn a_peer_writes_a_volume_only_inside_a_privileged_export_and_reads_none() {
+    if !require(&[Need::LoopDevices, Need::DeviceNodes]) {
+        return;
+    }
+    let pair = Pair::start();
+    export(&pair, &[("disks", "read-write --privileged")]);
+    pair.must(
+        r#"refused() { text=$1; shift; if "$@" > said 2>&1; then exit 1; fi; grep "$text" said || { cat said; false; }; }
+        head -c 1M /dev/urandom > data; truncate -s 1M backing
+        device=$(losetup --find --show backing); trap 'losetup -d $device' EXIT
+        cp -a $device b/incoming/data; ln -s $device disks/data
+        refused privileged dwcp sync --write-devices data b:incoming/; test -b b/incoming/data
+        refused 'outside the export' dwcp sync --write-devices data b:disks/; test -L disks/data
+        refused 'does not read' dwcp diff $device b:incoming/data
+        refused 'does not read' dwcp diff --copy-devices b/incoming b:incoming
+        cmp -n 1M backing /dev/zero
+        cp -a $device disks/node; ln -sf node disks/data
+        dwcp send --write-devices data b:disks/; cmp data backing"#,
+    );
+}

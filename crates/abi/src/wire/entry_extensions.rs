@@ -73,7 +73,7 @@ records! {
 
     /// The name of a user or group.
     pub struct OwnerName<'a> {
-        /// At most [`OWNER_NAME_BYTES_MAX`] bytes.
+        /// Releases up to 0.4.0 ignore a name that exceeds [`OWNER_NAME_BYTES_MAX`].
         pub name: &'a [u8],
     }
 
@@ -109,6 +109,17 @@ impl Attribute<'_> {
     /// The `mode` of the warning ([`super::WARNING_NAME`]) that the receiver ignored privileged attributes. Older nodes
     /// show it like any other warning. A node that supports these attributes drops it.
     pub const IGNORED_WARNING_MODE: u32 = 1;
+
+    /// As [`Attribute::IGNORED_WARNING_MODE`], for a warning that only nodes without
+    /// [`super::hello::FEATURE_SYNC_4`] show.
+    pub const BEFORE_SYNC_4_WARNING_MODE: u32 = 2;
+
+    /// The name of a pseudo-attribute for each user in an entry's ACLs, except for root. Its value is the ID as a
+    /// little-endian `u32`, followed by the user's name at the sender if there is one. Older nodes ignore it.
+    pub const ACL_USER: &'static [u8] = b"acl.user";
+
+    /// As [`Attribute::ACL_USER`], for a group.
+    pub const ACL_GROUP: &'static [u8] = b"acl.group";
 }
 
 /// Maximum total size of an entry's records. It equals the limit of one extended attribute (linux/limits.h,

@@ -181,6 +181,10 @@ pub const FEATURE_SYNC_3: u64 = 1 << 46;
 /// ([`super::BaselineHint::Original`], [`super::EntryExtension::CopyOf`]). As a sender, it reads [`super::JobSavings`].
 pub const FEATURE_REUSE: u64 = 1 << 47;
 
+/// Feature bit: this end honours [`super::TreeOptions::WRITE_DEVICES`], and maps the IDs in ACLs by name
+/// ([`super::Attribute::ACL_USER`]).
+pub const FEATURE_SYNC_4: u64 = 1 << 56;
+
 /// Feature bit: the connection carries the messages of [`super::signalling`] instead of frames. It is negotiated like
 /// [`FEATURE_TUNNEL`].
 pub const FEATURE_SIGNALLING: u64 = 1 << 52;

@@ -190,7 +190,7 @@ impl Destination {
         name: &'a [u8],
         sole: IsOnlyEntry,
     ) -> Result<Target<'a>, TreeError> {
-        if sole == IsOnlyEntry::No || self.is_directory || self.inside.is_some() {
+        if !self.is_name_of(sole) {
             let root = Arc::clone(self.inside(directories, mode(0o777))?);
             return Ok(Target { root, path: name });
         }
@@ -301,12 +301,17 @@ impl Destination {
         (0..=components.len()).rev().find_map(open)
     }
 
-    /// The directory and name of the block device that the destination is or links to.
-    pub(crate) fn block_device(&self) -> Option<(OwnedFd, Vec<u8>)> {
-        let (parent, leaf) =
-            Cursor::new(self.export.as_ref()).ok()?.locate(&self.components(), Links::Follow).ok()?;
-        let stat = fstatat(&parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
-        (kind_of(&stat) == Some(Type::BlockDevice)).then_some((parent, leaf))
+    /// Whether an entry takes the destination's own name.
+    pub(crate) fn is_name_of(&self, sole: IsOnlyEntry) -> bool {
+        sole == IsOnlyEntry::Yes && !self.is_directory && self.inside.is_none()
+    }
+
+    /// The directory and name that a path below the destination leads to, after all symbolic links. The empty path is
+    /// the destination itself. `EXDEV` means that a link leaves the export.
+    pub(crate) fn follow(&self, path: &[u8]) -> Result<(OwnedFd, Vec<u8>), Errno> {
+        let mut components = self.components();
+        components.extend(beneath::components(path, Links::Refuse).ok_or(Errno::EINVAL)?);
+        Cursor::new(self.export.as_ref())?.locate(&components, Links::Follow)
     }
 
     /// Creates the means to follow symbolic links below the destination.
@@ -363,7 +368,7 @@ impl Destination {
     }
 
     /// Opens the directory that holds the destination, and returns it with the destination's name.
-    fn last_component(&self) -> Result<(OwnedFd, &[u8]), Errno> {
+    pub(crate) fn last_component(&self) -> Result<(OwnedFd, &[u8]), Errno> {
         let components = self.components();
         let (leaf, parents) = components.split_last().ok_or(Errno::ENOENT)?;
         Ok((Cursor::new(self.export.as_ref())?.walk(parents)?, leaf))

@@ -1,4 +1,5 @@
 //! Converts file type, mode, owner and mtime between files and entry headers.
+mod acl;
 pub(crate) mod atime;
 pub(crate) mod capabilities;
 pub(crate) mod default_acl;

@@ -42,6 +42,11 @@ impl OwnerMap {
         Ok(Self { pairs, root_name: b"root" })
     }
 
+    /// The map of `--chown`, which replaces every ID.
+    pub(crate) fn to_one(id: u32) -> Self {
+        Self { pairs: vec![(Senders::Ids(0, u32::MAX), id)], ..Self::default() }
+    }
+
     /// The same map for `--numeric-ids`, with which no ID has a name.
     pub(crate) fn without_names(self) -> Self {
         Self { root_name: b"", ..self }

@@ -1,13 +1,16 @@
-//! Maps owners by name: the sender attaches user and group names, and the receiver looks up its own IDs. Root is always
-//! 0.
+//! Maps owners, and the users and groups in ACLs, by name: the sender attaches the names, and the receiver looks up its
+//! own IDs. Root is always 0.
+use super::acl::{self, Account, IdKind};
 use super::entry_extensions::ExtraList;
 use super::owner_map::OwnerMap;
+use super::xattr::{ACL_NAMES, attributes_in};
+use crate::warnings::Notes;
 use dwcp_abi::wire::{
-    Entry, EntryExtension, EntryHeader, OWNER_NAME_BYTES_MAX, OwnerName, TreeOptions, extension_records,
+    Attribute, Entry, EntryExtension, EntryHeader, OwnerName, TreeOptions, extension_records,
 };
 use nix::sys::stat::FileStat;
 use nix::unistd::{Gid, Group, Uid, User};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
 
 /// The sender's cache of user and group names.
@@ -15,6 +18,7 @@ use std::hash::Hash;
 pub(crate) struct OwnerNames {
     users: HashMap<u32, Option<Vec<u8>>>,
     groups: HashMap<u32, Option<Vec<u8>>>,
+    has_named_acl: bool,
 }
 
 impl OwnerNames {
@@ -25,20 +29,47 @@ impl OwnerNames {
         }
         if tree.has(TreeOptions::OWNER)
             && stat.st_uid != 0
-            && let Some(name) = cached(&mut self.users, stat.st_uid, |uid| {
-                User::from_uid(Uid::from_raw(*uid)).ok()?.map(|user| user.name.into_bytes())
-            })
+            && let Some(name) = self.name(Account { kind: IdKind::User, id: stat.st_uid })
         {
             list.push(&EntryExtension::User(OwnerName { name }));
         }
         if tree.has(TreeOptions::GROUP)
             && stat.st_gid != 0
-            && let Some(name) = cached(&mut self.groups, stat.st_gid, |gid| {
-                Group::from_gid(Gid::from_raw(*gid)).ok()?.map(|group| group.name.into_bytes())
-            })
+            && let Some(name) = self.name(Account { kind: IdKind::Group, id: stat.st_gid })
         {
             list.push(&EntryExtension::Group(OwnerName { name }));
         }
+    }
+
+    /// Appends the names of the accounts in the ACLs among an entry's records. Returns false if they do not fit.
+    pub(crate) fn push_for_acls(&mut self, list: &mut ExtraList) -> bool {
+        let accounts: BTreeSet<_> = acl_accounts(list.as_bytes()).filter(|account| account.id != 0).collect();
+        self.has_named_acl |= !accounts.is_empty();
+        accounts.into_iter().all(|account| {
+            let value = [&account.id.to_le_bytes(), self.name(account).unwrap_or_default()].concat();
+            let name = match account.kind {
+                IdKind::User => Attribute::ACL_USER,
+                IdKind::Group => Attribute::ACL_GROUP,
+            };
+            list.push(&EntryExtension::Attribute(Attribute { name, value: &value }))
+        })
+    }
+
+    /// The note for a receiver that ignores the names in ACLs.
+    pub(crate) fn note_for_old_receiver(&self) -> Option<&'static str> {
+        self.has_named_acl.then_some(OLD_RECEIVER)
+    }
+
+    fn name(&mut self, account: Account) -> Option<&[u8]> {
+        let name = match account.kind {
+            IdKind::User => cached(&mut self.users, account.id, |uid| {
+                User::from_uid(Uid::from_raw(*uid)).ok()?.map(|user| user.name.into_bytes())
+            }),
+            IdKind::Group => cached(&mut self.groups, account.id, |gid| {
+                Group::from_gid(Gid::from_raw(*gid)).ok()?.map(|group| group.name.into_bytes())
+            }),
+        };
+        name.map(Vec::as_slice)
     }
 }
 
@@ -58,11 +89,9 @@ impl OwnerIds {
         let mut group_name = &[][..];
         for extra in extension_records(entry.extra).map_while(Result::ok) {
             match extra {
-                EntryExtension::User(OwnerName { name }) if usable(name).is_some() => user_name = name,
-                EntryExtension::Group(OwnerName { name }) if usable(name).is_some() => group_name = name,
-                EntryExtension::User(_)
-                | EntryExtension::Group(_)
-                | EntryExtension::Digest(_)
+                EntryExtension::User(OwnerName { name }) => user_name = name,
+                EntryExtension::Group(OwnerName { name }) => group_name = name,
+                EntryExtension::Digest(_)
                 | EntryExtension::Attribute(_)
                 | EntryExtension::Node(_)
                 | EntryExtension::Similar(_)
@@ -75,9 +104,43 @@ impl OwnerIds {
             }
         }
         let EntryHeader { uid, gid, .. } = entry.header;
-        let uid = self.user_map.map(uid, user_name).or_else(|| self.user(user_name)).unwrap_or(uid);
-        let gid = self.group_map.map(gid, group_name).or_else(|| self.group(group_name)).unwrap_or(gid);
+        let uid = self.local_id(Account { kind: IdKind::User, id: uid }, user_name).unwrap_or(uid);
+        let gid = self.local_id(Account { kind: IdKind::Group, id: gid }, group_name).unwrap_or(gid);
         EntryHeader { uid, gid, ..entry.header }
+    }
+
+    /// An entry's records with local IDs in its ACLs, or `None` if they name no account.
+    pub(crate) fn records(&mut self, extra: &[u8], notes: &mut Notes) -> Option<ExtraList> {
+        acl_accounts(extra).next()?;
+        let names: BTreeMap<_, _> = attributes_in(extra).filter_map(named_account).collect();
+        if acl_accounts(extra).any(|account| account.id != 0 && !names.contains_key(&account)) {
+            notes.add(NO_NAMES);
+        }
+        let mut local_id = |account| self.local_id(account, names.get(&account).copied().unwrap_or_default());
+        let mut list = ExtraList::default();
+        // No record grows, so all of them fit.
+        for record in extension_records(extra).map_while(Result::ok) {
+            if let EntryExtension::Attribute(Attribute { name, value }) = record
+                && ACL_NAMES.contains(&name)
+            {
+                list.push(&EntryExtension::Attribute(Attribute {
+                    name,
+                    value: &acl::mapped(value, &mut local_id),
+                }));
+            } else {
+                list.push(&record);
+            }
+        }
+        Some(list)
+    }
+
+    /// The ID for an account of the sender, if a map applies or its name is known here.
+    fn local_id(&mut self, account: Account, name: &[u8]) -> Option<u32> {
+        let name = usable(name).unwrap_or_default().as_bytes();
+        match account.kind {
+            IdKind::User => self.user_map.map(account.id, name).or_else(|| self.user(name)),
+            IdKind::Group => self.group_map.map(account.id, name).or_else(|| self.group(name)),
+        }
     }
 
     pub(crate) fn user(&mut self, name: &[u8]) -> Option<u32> {
@@ -95,11 +158,26 @@ impl OwnerIds {
     }
 }
 
+/// The accounts in the ACLs among an entry's records.
+pub(crate) fn acl_accounts(extra: &[u8]) -> impl Iterator<Item = Account> {
+    let acls = attributes_in(extra).filter(|attribute| ACL_NAMES.contains(&attribute.name));
+    acls.flat_map(|attribute| acl::accounts(attribute.value))
+}
+
+fn named_account(attribute: Attribute<'_>) -> Option<(Account, &[u8])> {
+    let kind = match attribute.name {
+        Attribute::ACL_USER => IdKind::User,
+        Attribute::ACL_GROUP => IdKind::Group,
+        _ => return None,
+    };
+    let (id, name) = attribute.value.split_first_chunk()?;
+    Some((Account { kind, id: u32::from_le_bytes(*id) }, name))
+}
+
 /// Validates a name from a peer before it is looked up.
 fn usable(name: &[u8]) -> Option<&str> {
     let name = str::from_utf8(name).ok()?;
-    let is_usable =
-        (1..=OWNER_NAME_BYTES_MAX).contains(&name.len()) && !name.contains(['\0', ':', '/', '\n']);
+    let is_usable = (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(['\0', ':', '/', '\n']);
     is_usable.then_some(name)
 }
 
@@ -117,6 +195,12 @@ fn cached<K: Hash + Eq, V>(
 }
 
 const KNOWN_MAX: usize = 1024;
+/// `LOGIN_NAME_MAX` without its NUL. Names from a directory service often exceed the limit of useradd(8).
+const NAME_BYTES_MAX: usize = 255;
+const OLD_RECEIVER: &str = "ACLs keep the sender's user and group numbers, which may be other accounts at the receiver: \
+    upgrade the receiver to map them by name, or add --numeric-ids";
+const NO_NAMES: &str = "ACLs keep the sender's user and group numbers, which may be other accounts at the receiver: \
+    upgrade the sender to map them by name, or add --numeric-ids";
 
 #[cfg(test)]
 mod tests {
@@ -127,7 +211,7 @@ mod tests {
         let mut ids = OwnerIds::default();
         assert_eq!(ids.user(b"root"), Some(0));
         assert_eq!((ids.user(b"nobody-has-this-name"), ids.users.len()), (None, 2));
-        for bad in [&b""[..], b"a:b", b"a/b", b"a\0b", b"\xff", &[b'x'; OWNER_NAME_BYTES_MAX + 1]] {
+        for bad in [&b""[..], b"a:b", b"a/b", b"a\0b", b"\xff", &[b'x'; NAME_BYTES_MAX + 1]] {
             assert_eq!(ids.user(bad), None);
         }
         assert_eq!(ids.users.len(), 2);

@@ -1,5 +1,5 @@
 //! Extended attributes and ACLs: reads them from a source file into its entry's records, and applies those to a
-//! destination file. ACLs are attributes too; the users and groups in them stay numeric.
+//! destination file. ACLs are attributes too; [`super::owners`] maps the users and groups in them.
 //!
 //! `security.capability` and `trusted.*` are privileged: the kernel and system services trust them, so a receiver sets
 //! them only after [`Attributes::allow_privileged`]. Other `security.*` attributes are labels and signatures that are

@@ -263,6 +263,7 @@ impl Receiver {
         self.directories.kept_links.iter_mut().for_each(|kept| kept.spill_to(state));
         self.shared_inodes.spill_to(state);
         self.sync.link_changes.spill_to(state);
+        self.sync.received_nodes.spill_to(state);
         self.objects.spool.set_state_directory(state);
         self
     }

@@ -54,6 +54,8 @@ pub(super) struct Name {
     pub(super) stat: Option<Box<FileStat>>,
     pub(super) source_index: usize,
     pub(super) origin: Origin,
+    /// The user has listed the name, with `--relative` or `--files-from`.
+    pub(super) is_listed: bool,
     /// A small file is offered if it has this size, provided that the receiver replies to offers.
     pub(super) offered_bytes_min: u64,
     pub(super) demand: Demand,
@@ -196,6 +198,7 @@ impl Name {
             stat: None,
             source_index: 0,
             origin,
+            is_listed: false,
             offered_bytes_min: u64::MAX,
             demand: Demand::Speculative,
             examined: None,

@@ -1,11 +1,12 @@
 //! Reads everything that an entry's record in a pack needs. This runs on the threads of a window, so it uses nothing
 //! that depends on earlier entries.
 mod file;
+mod volume;
 
 use std::ops::RangeInclusive;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dwcp_abi::wire::{
     EntryExtension, EntryKind, ErrorCode, Node, NodeKind, SkipReason, SyncFlag, SyncFlags, TEXT_BYTES_MAX,
@@ -18,13 +19,12 @@ use nix::sys::stat::{FileStat, fstat, fstatat, major, minor};
 
 use super::directory::Directory;
 use super::entry::{Body, Entry, Examined, Name, Origin, Records, Subject, check_path, read_error};
-use super::roots::Base;
 use super::scanner::SparseDigests;
 use super::similar::SimilarityIndex;
 use super::source_file;
 use crate::error::EntryError;
 use crate::metadata::entry_extensions::ExtraList;
-use crate::metadata::owners::OwnerNames;
+use crate::metadata::owners::{OwnerNames, acl_accounts};
 use crate::metadata::xattr::AttributeReader;
 use crate::metadata::{fake_super, kind_of};
 use crate::paths::temp_name::split;
@@ -39,8 +39,8 @@ pub(super) struct Examiner {
     pub(super) inline_bytes_max: u64,
     /// A dry run need not find out whether small files are readable.
     pub(super) defers_opening: bool,
-    /// The contents of all block devices are sent.
-    pub(super) reads_devices: bool,
+    /// No source is in an export, whose device nodes must not give a peer access to a disk.
+    pub(super) may_read_volumes: bool,
     /// The receiver replies to offers.
     pub(super) may_offer: bool,
     pub(super) sparse_digests: SparseDigests,
@@ -72,7 +72,7 @@ impl Examiner {
             sizes: 0..=u64::MAX,
             inline_bytes_max,
             defers_opening: false,
-            reads_devices: false,
+            may_read_volumes: false,
             may_offer: false,
             sparse_digests: SparseDigests::Off,
             sent: None,
@@ -138,16 +138,42 @@ impl Examiner {
 
     /// The owner names and extended attributes of an open file or directory.
     fn records(&self, file: impl AsFd, path: &[u8], stat: &FileStat) -> Records {
-        let mut list = ExtraList::default();
+        self.complete_records(ExtraList::default(), path, stat, |list| {
+            self.attributes.read(file, path, stat.st_mode, list)
+        })
+    }
+
+    /// Appends the owner names, the attributes, and the names of the accounts in the ACLs among those.
+    fn complete_records(
+        &self,
+        mut list: ExtraList,
+        path: &[u8],
+        stat: &FileStat,
+        read_attributes: impl FnOnce(&mut ExtraList) -> Result<(), EntryError>,
+    ) -> Records {
         self.push_owners(stat, &mut list);
-        let error = self.attributes.read(file, path, stat.st_mode, &mut list).err().map(Box::new);
-        Records { list, error }
+        let length = list.len();
+        let mut error = read_attributes(&mut list).err();
+        let maps_acls = self.tree.has(TreeOptions::ACLS) && !self.tree.has(TreeOptions::NUMERIC_IDS);
+        if maps_acls
+            && acl_accounts(list.as_bytes()).next().is_some()
+            && !self.owners().push_for_acls(&mut list)
+        {
+            // Without its names, an ACL could grant access to other accounts.
+            list.truncate(length);
+            error = Some(AttributeReader::too_large(path));
+        }
+        Records { list, error: error.map(Box::new) }
+    }
+
+    pub(super) fn owners(&self) -> MutexGuard<'_, OwnerNames> {
+        self.owners.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn push_owners(&self, stat: &FileStat, list: &mut ExtraList) {
         // Root's name is never sent, so its files need no lock.
         if stat.st_uid != 0 || stat.st_gid != 0 {
-            self.owners.lock().unwrap_or_else(PoisonError::into_inner).push(stat, self.tree, list);
+            self.owners().push(stat, self.tree, list);
         }
     }
 
@@ -171,7 +197,7 @@ struct Examination<'a> {
 impl Examination<'_> {
     fn run(&self) -> Result<Examined, EntryError> {
         match self.name.kind {
-            Some(Type::Symlink | Type::BlockDevice) if self.is_device_to_read() => self.device(),
+            Some(Type::Symlink | Type::BlockDevice) if self.is_volume() => self.volume(),
             Some(Type::File | Type::Directory) if self.examiner.only_shows() => {
                 Ok(without_records(self.stat()?, Body::Shown))
             }
@@ -244,26 +270,11 @@ impl Examination<'_> {
         Ok(self.node(stat, list, Body::Node(EntryKind::Special, Vec::new())))
     }
 
-    fn node(&self, stat: FileStat, mut list: ExtraList, body: Body) -> Examined {
-        self.examiner.push_owners(&stat, &mut list);
-        let read =
-            self.examiner.attributes.read_node(self.parent, self.leaf, self.path, stat.st_mode, &mut list);
-        Examined { stat, records: Records { list, error: read.err().map(Box::new) }, body }
-    }
-
-    /// Whether the operator named a block device or a symlink to one. Its content is then sent, whatever the job does
-    /// with devices inside trees. `--copy-devices` adds those.
-    fn is_device_to_read(&self) -> bool {
-        let kind = || fstatat(self.parent, self.leaf, AtFlags::empty()).ok().as_ref().and_then(kind_of);
-        // rsync sends the node, unless the user asks to write in place.
-        let is_node = self.examiner.flags.has(SyncFlag::Rsync) && !self.examiner.flags.has(SyncFlag::Inplace);
-        let is_named = self.name.source().is_some_and(|source| matches!(source.base, Base::Local));
-        let is_read = if self.examiner.reads_devices {
-            is_named || self.name.kind == Some(Type::BlockDevice)
-        } else {
-            !is_node && is_named
-        };
-        is_read && kind() == Some(Type::BlockDevice)
+    fn node(&self, stat: FileStat, list: ExtraList, body: Body) -> Examined {
+        let records = self.examiner.complete_records(list, self.path, &stat, |list| {
+            self.examiner.attributes.read_node(self.parent, self.leaf, self.path, stat.st_mode, list)
+        });
+        Examined { stat, records, body }
     }
 
     fn stat(&self) -> Result<FileStat, EntryError> {

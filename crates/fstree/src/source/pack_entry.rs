@@ -352,7 +352,7 @@ impl Scanner {
     fn announce(&mut self, item: &Item<'_>, pack: &mut PackWriter<'_>) -> bool {
         let mut header =
             EntryHeader { size: item.size(), object: self.objects + 1, ..item.header(EntryKind::Object) };
-        if self.examiner.reads_devices && kind_of(item.stat) == Some(Type::BlockDevice) {
+        if self.examiner.flags.has(SyncFlag::CopyDevices) && kind_of(item.stat) == Some(Type::BlockDevice) {
             // As in rsync: the mtime of the node is not that of the content.
             let now = UNIX_EPOCH.elapsed().unwrap_or_default();
             header.mtime_s = now.as_secs().cast_signed();

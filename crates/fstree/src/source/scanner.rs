@@ -149,10 +149,12 @@ impl Scanner {
     pub fn new(sources: Vec<Source>, filters: Filters, limits: Limits) -> Self {
         let attributes =
             AttributeReader::new(sources.iter().all(Source::is_privileged), filters.attributes());
+        let mut examiner = Examiner::new(attributes, limits.inline_bytes_max);
+        examiner.may_read_volumes = sources.iter().all(|source| matches!(source.base, Base::Local));
         Self {
             walk: Walk::new(sources, filters, limits.depth_max),
             limits,
-            examiner: Examiner::new(attributes, limits.inline_bytes_max),
+            examiner,
             walked: ReadAhead::default(),
             wanted: ReadAhead::default(),
             repeated: ReadAhead::default(),
@@ -217,9 +219,6 @@ impl Scanner {
         if sync.has(SyncFlag::RemoveSourceFiles) && !is_dry_run {
             self.sent_files = Some(SentFiles::new(sources.all.clone()));
         }
-        // A device node in an export must not give a peer access to a disk.
-        self.examiner.reads_devices = sync.has(SyncFlag::CopyDevices)
-            && sources.all.iter().all(|source| matches!(source.base, Base::Local));
         self.walk.flags = sync.flags;
         self.examiner.flags = sync.flags;
         self.examiner.sizes = sync.sizes.clone();
@@ -281,7 +280,9 @@ impl Scanner {
 
     /// Sets whether a small file is offered as a copy if the job has sent its content.
     pub fn may_offer_copies(&mut self, is_enabled: bool) {
-        self.duplicates.is_enabled = is_enabled && !self.offering.refuses_copies;
+        // The receiver cannot copy an original that it has written to a volume.
+        let writes_devices = self.examiner.tree.has(TreeOptions::WRITE_DEVICES);
+        self.duplicates.is_enabled = is_enabled && !writes_devices && !self.offering.refuses_copies;
     }
 
     /// Lets a dry run list small files without opening them, for a caller that opens them later.
@@ -453,6 +454,8 @@ impl Scanner {
             && append(overruled.as_deref(), 0)
             && append(self.examiner.attributes.note(), 0)
             && append(self.examiner.attributes.note_for_old_receiver(), Attribute::IGNORED_WARNING_MODE)
+            && append(self.examiner.owners().note_for_old_receiver(), Attribute::BEFORE_SYNC_4_WARNING_MODE)
+            && append(self.examiner.volume_note_for_old_receiver(), Attribute::BEFORE_SYNC_4_WARNING_MODE)
     }
 
     /// Starts a pack, and returns it with the number of repeated entries in it. Every pack starts with the source

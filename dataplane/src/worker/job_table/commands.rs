@@ -1,7 +1,7 @@
 //! Starts and stops jobs at control's command.
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::ipc::{Counts, FetchJob, JobFinished, Outcome, SendJob, strings};
-use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC};
+use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_4};
 use dwcp_abi::wire::{Safeguards, SyncFlag, SyncOptions, TreeOptions, WatchJob};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
 
@@ -37,7 +37,8 @@ struct JobSpec<'a> {
     sources: &'a [u8],
     filters: &'a [u8],
     destination: &'a [u8],
-    needs_safeguards: bool,
+    /// The feature bits that the peer needs because it is the receiver.
+    receiver_features: u64,
 }
 
 impl LocalJob {
@@ -48,7 +49,7 @@ impl LocalJob {
             sources: strings(spec.sources).map(|path| path.map(<[u8]>::to_vec)).collect::<Result<_, _>>()?,
             filters: filters.to_vec(),
             destination: spec.destination.to_vec(),
-            needed_features: if spec.needs_safeguards { FEATURE_SAFEGUARDS } else { 0 }
+            needed_features: spec.receiver_features
                 | if spec.tree.has(TreeOptions::SYNC) { FEATURE_SYNC } else { 0 }
                 | sync.flags.needed_features(),
             max_delete: safeguards.max_delete,
@@ -63,8 +64,9 @@ impl LocalJob {
 impl JobTable {
     pub(in crate::worker) fn send(&mut self, cx: &mut Context, policy: &CodecPolicy, send: &SendJob<'_>) {
         let SendJob { job: id, attempt, peer, sources, filters, destination, options, .. } = *send;
-        let (tree, needs_safeguards) = (options.tree, options.tree.has(TreeOptions::SAFEGUARDS));
-        let spec = JobSpec { id, attempt, peer, tree, sources, filters, destination, needs_safeguards };
+        let tree = options.tree;
+        let receiver_features = receiver_features(send);
+        let spec = JobSpec { id, attempt, peer, tree, sources, filters, destination, receiver_features };
         let Some(job) = self.accept(cx, &spec) else { return };
         cx.input(Input::Priority { job, is_urgent: options.is_urgent });
         let tree = with_digest(cx, policy, job.peer, tree, &self.local[&job]);
@@ -75,8 +77,8 @@ impl JobTable {
     pub(in crate::worker) fn fetch(&mut self, cx: &mut Context, policy: &CodecPolicy, fetch: &FetchJob<'_>) {
         let FetchJob { job: id, attempt, peer, sources, filters, destination, options, .. } = *fetch;
         // Only the receiver enforces safeguards, so a fetch can use them whatever the peer's version.
-        let (tree, needs_safeguards) = (options.tree, false);
-        let spec = JobSpec { id, attempt, peer, tree, sources, filters, destination, needs_safeguards };
+        let tree = options.tree;
+        let spec = JobSpec { id, attempt, peer, tree, sources, filters, destination, receiver_features: 0 };
         let Some(job) = self.accept(cx, &spec) else { return };
         cx.input(Input::Priority { job, is_urgent: options.is_urgent });
         let tree =
@@ -143,6 +145,16 @@ impl JobTable {
         local.is_stopped = true;
         Some(*job)
     }
+}
+
+fn receiver_features(send: &SendJob<'_>) -> u64 {
+    let tree = send.options.tree;
+    // An older receiver writes a device that is the destination itself, but replaces one inside a directory.
+    let is_into_directory = send.destination.ends_with(b"/")
+        || strings(send.sources).count() > 1
+        || strings(send.sources).flatten().any(|source| source.ends_with(b"/"));
+    let volumes = if tree.has(TreeOptions::WRITE_DEVICES) && is_into_directory { FEATURE_SYNC_4 } else { 0 };
+    volumes | if tree.has(TreeOptions::SAFEGUARDS) { FEATURE_SAFEGUARDS } else { 0 }
 }
 
 fn refuse(cx: &mut Context, spec: &JobSpec<'_>, outcome: Outcome, text: &str) {

@@ -16,7 +16,9 @@ use std::collections::HashMap;
 use dwcp_abi::ipc::{Access, Counts, JobFinished, Outcome};
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3};
+use dwcp_abi::wire::hello::{
+    FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_4,
+};
 use dwcp_engine::{Input, JobKey, Output, PeerId};
 
 pub(super) use receiver::{ReceivedPack, command_receiver};
@@ -161,6 +163,7 @@ impl JobTable {
             (FEATURE_SYNC, NO_SYNC),
             (FEATURE_SYNC_2, NO_SYNC_2),
             (FEATURE_SYNC_3, NO_SYNC_3),
+            (FEATURE_SYNC_4, NO_SYNC_4),
             (FEATURE_SAFEGUARDS, NO_SAFEGUARDS),
         ]
         .into_iter();
@@ -232,6 +235,8 @@ fn no_thread(error: std::io::Error) -> Refusal {
 
 const NO_SAFEGUARDS: &str = "the peer's version of DWCP supports neither --max-delete nor --backup-dir, so nothing \
     was sent: upgrade the peer, or omit these options";
+const NO_SYNC_4: &str = "the peer's version of DWCP does not support --write-devices into a directory, so nothing was \
+    transferred: upgrade the peer, name the device itself as the destination, or use --inplace for regular files";
 const NO_SYNC_3: &str = "the peer's version of DWCP does not support one of these options, so nothing was transferred: \
     upgrade the peer, or omit the options that need a version after 0.3.0, such as --fake-super and --allow-changing-files";
 const NO_SYNC_2: &str = "the peer's version of DWCP does not support one of these options, so nothing was transferred: \

@@ -38,6 +38,12 @@ impl Host {
         assert!(output.status.success(), "{script}: {output:?}");
     }
 
+    /// As [`Host::must`], in a private mount namespace.
+    pub(super) fn must_with_mounts(&self, script: &str) {
+        fs::write(self.path().join("script"), script).unwrap();
+        self.must("unshare --mount sh -ex script");
+    }
+
     /// Runs a script that must fail, and returns its standard error.
     pub(super) fn fail(&self, script: &str) -> String {
         let output = self.command(script).output_in_time();

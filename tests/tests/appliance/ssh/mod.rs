@@ -1,4 +1,5 @@
 //! `dwcp sync` with temporary nodes: through a real sshd, and between two local paths.
+mod accounts;
 mod callers;
 mod environment;
 mod lanes;
@@ -16,6 +17,7 @@ mod rig;
 mod storage;
 mod storage_concurrency;
 mod troubled_hosts;
+mod volumes;
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};

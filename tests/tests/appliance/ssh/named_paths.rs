@@ -107,3 +107,16 @@ fn pruning_spares_a_protected_directory() {
     Host::new()
         .must("mkdir -p s/a/spool s/b; dwcp sync -am -f 'P spool/' s/ d; test -d d/a/spool -a ! -e d/b");
 }
+
+#[test]
+fn the_merge_file_beside_relative_sources_does_not_apply_to_them() {
+    Host::new().must(
+        r#"mkdir -p p/build p/lib; touch p/build/out p/lib/x.o p/lib/y
+        printf 'build\n*.o\n' > p/.gitignore; echo y > p/lib/.gitignore; printf 'build\nlib\n' > list
+        for sources in 'p/./build p/./lib' 'host:p/./build host:p/./lib' '-r --files-from=list p'; do
+            dwcp sync -aR -f ':- .gitignore' $sources t/
+            test -f t/build/out; test -f t/lib/x.o; test ! -e t/lib/y; rm -r t
+        done
+        dwcp sync -aR -f ':- /.gitignore' p/./build t/; test -f t/build/out"#,
+    );
+}

@@ -17,9 +17,7 @@ fn run_with_mounts(script: &str) {
     if !require(&[Need::Mounts]) {
         return;
     }
-    let host = Host::new();
-    std::fs::write(host.path().join("script"), format!("{FUNCTIONS}\n{script}")).unwrap();
-    host.must("unshare --mount sh -e script");
+    Host::new().must_with_mounts(&format!("{FUNCTIONS}\n{script}"));
 }
 
 const FUNCTIONS: &str = r#"

@@ -64,20 +64,39 @@ fn a_busy_file_arrives_with_a_warning_and_is_sent_again() {
 }
 
 #[test]
-fn a_file_that_shrinks_or_grows_arrives_and_is_not_moved() {
-    for size in [100_000, 13 << 20] {
+fn a_file_that_grows_arrives_and_is_not_moved() {
+    let host = Host::new();
+    host.must("mkdir source; touch source/quiet; head -c 12M /dev/urandom > source/table");
+    let warnings =
+        while_resizing(&host, &format!("{CHANGING} --remove-source-files source/ host:copy/"), 13 << 20);
+    assert!(warnings.contains("table") && warnings.contains("changed while"), "{warnings}");
+    host.must("cmp -n 12M source/table copy/table; test ! -e source/quiet");
+}
+
+#[test]
+fn a_file_that_shrinks_fails_and_keeps_its_old_copy() {
+    // The missing end is data, part of a delta, or a hole.
+    for (tail, ends) in [("0", "source/ copy/"), ("0", "source/ host:copy/"), ("9M", "host:source/ copy/")] {
         let host = Host::new();
-        host.must("mkdir source; touch source/quiet; head -c 12M /dev/urandom > source/table");
-        let file = File::options().write(true).open(host.path().join("source/table")).unwrap();
-        let warnings =
-            while_changing(&host, &format!("{CHANGING} --remove-source-files source/ host:copy/"), |_| {
-                if has_partial_data(&host) {
-                    file.set_len(size).unwrap();
-                }
-            });
-        assert!(warnings.contains("table") && warnings.contains("changed while"), "{warnings}");
-        host.must("cmp -n 100000 source/table copy/table; test ! -e source/quiet");
+        host.must(&format!(
+            "mkdir source copy; head -c 1M /dev/urandom | tee old > copy/table
+             head -c 12M /dev/urandom | cat - old > source/table; truncate -s +{tail} source/table"
+        ));
+        let size = if tail == "0" { 100_000 } else { 14 << 20 };
+        let errors = while_resizing(&host, &format!("{CHANGING} {ends} || code=$?; test $code = 23"), size);
+        assert!(errors.contains("table") && errors.contains("changed while"), "{errors}");
+        host.must("cmp old copy/table");
     }
+}
+
+/// As [`while_changing`]. `source/table` gets this size once some of it has arrived.
+fn while_resizing(host: &Host, script: &str, size: u64) -> String {
+    let file = File::options().write(true).open(host.path().join("source/table")).unwrap();
+    while_changing(host, script, |_| {
+        if has_partial_data(host) {
+            file.set_len(size).unwrap();
+        }
+    })
 }
 
 #[test]

@@ -149,9 +149,11 @@ super::options! {
         flag(23), "Remove the source's files, but not its directories, once everything has arrived";
     Inplace = switch("inplace").orders(OVERWRITING), flag(24),
         "Write into existing files or a block device. An interruption leaves them partly written";
-    WriteDevices = switch("write-devices").means(&[Inplace]), "Same as --inplace";
-    CopyDevices = switch("copy-devices"), extra(54, FEATURE_SYNC_3),
-        "Send the contents of block devices as regular files";
+    // This flag occurs only in requests and stored jobs. The dataplane gets `TreeOptions::WRITE_DEVICES` instead.
+    WriteDevices = switch("write-devices").means(&[WriteDevices, Inplace]), extra(55, FEATURE_SYNC),
+        "Like --inplace, and write into each block device or link to one. No device is replaced";
+    CopyDevices = switch("copy-devices").of(ALL), extra(54, FEATURE_SYNC_3),
+        "Treat the contents of block devices as regular files";
     AllowChangingFiles = switch("allow-changing-files"), extra(49, FEATURE_SYNC_3),
         "Deliver a file that changes while it is read, with a warning; its copy may mix several versions";
     Sparse = switch("S sparse").orders(READING), flag(17),

@@ -1,6 +1,7 @@
 //! A job's tree options, one bit each. The same word is used in commands to the dataplane, in [`crate::wire::JobOpen`] and
 //! [`crate::wire::FetchRequest`], and in control's store. New options are appended.
 use crate::codec::{CodecError, Encoded, Reader, Writer};
+use crate::wire::hello::{FEATURE_SYNC_3, FEATURE_SYNC_4};
 
 /// A set of options.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -49,9 +50,12 @@ impl TreeOptions {
     /// The job does not complete the data of its command, so the receiver runs no hook. The sender omits this bit for a
     /// peer without [`crate::wire::hello::FEATURE_SYNC_3`].
     pub const INTERMEDIATE: Self = Self(1 << 21);
+    /// Write into the block devices at the destination, and replace none. The job also has
+    /// [`crate::wire::SyncFlag::Inplace`]. A peer without [`crate::wire::hello::FEATURE_SYNC_4`] does not get this bit.
+    pub const WRITE_DEVICES: Self = Self(1 << 22);
 
     /// Every bit that has a meaning.
-    const KNOWN: u32 = 65535 | Self::SYNC.0 | Self::INTERMEDIATE.0;
+    const KNOWN: u32 = 65535 | Self::SYNC.0 | Self::INTERMEDIATE.0 | Self::WRITE_DEVICES.0;
 
     /// Whether all of `options` are set.
     #[must_use]
@@ -69,6 +73,15 @@ impl TreeOptions {
     #[must_use]
     pub const fn without(self, options: Self) -> Self {
         Self(self.0 & !options.0)
+    }
+
+    /// These options, minus those that a peer with these features would refuse and can do without.
+    #[must_use]
+    pub const fn for_peer(self, features: u64) -> Self {
+        let unknown = Self::NONE
+            .with(Self::INTERMEDIATE, features & FEATURE_SYNC_3 == 0)
+            .with(Self::WRITE_DEVICES, features & FEATURE_SYNC_4 == 0);
+        self.without(unknown)
     }
 
     /// The raw bits, for storage.

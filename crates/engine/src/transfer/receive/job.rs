@@ -102,7 +102,8 @@ impl ReceiveSide {
     pub(super) fn send_fetch(&mut self, cx: &mut Context, job: JobKey) {
         let Some(receive) = self.jobs.get(&job).asserted() else { return };
         let FetchSpec { sources, filters } = receive.fetch_spec.clone();
-        let (attempt, options) = (receive.attempt, receive.options);
+        let attempt = receive.attempt;
+        let options = receive.options.for_peer(cx.peers.get(job.peer).map_or(0, |peer| peer.features));
         let fetch = FetchRequest { attempt, options, sources: &sources, filters: &filters };
         cx.send_frame(AttemptId { job, attempt }, FrameKind::Fetch, &fetch);
     }

@@ -11,7 +11,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{Counts, Outcome};
-use dwcp_abi::wire::hello::{FEATURE_SYNC_3, FEATURE_WATCH};
+use dwcp_abi::wire::hello::FEATURE_WATCH;
 use dwcp_abi::wire::{
     ErrorCode, FetchRequest, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, TreeOptions, WatchJob,
 };
@@ -160,12 +160,7 @@ impl SendSide {
         let SendSpec { destination, mut filters } = send.spec.clone();
         let attempt = send.attempt;
         let features = cx.peers.get(job.peer).map_or(0, |peer| peer.features);
-        // An older peer would refuse the bit. It runs its hook after every job.
-        let options = if features & FEATURE_SYNC_3 == 0 {
-            send.options.without(TreeOptions::INTERMEDIATE)
-        } else {
-            send.options
-        };
+        let options = send.options.for_peer(features);
         // An older peer would refuse the record. It pins the destination for each job, as it always does.
         let pins_watches = features & FEATURE_WATCH != 0;
         if !pins_watches && let Some(record) = WatchJob::position(options, &filters) {

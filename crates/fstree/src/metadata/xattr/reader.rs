@@ -94,9 +94,14 @@ impl AttributeReader {
         let Err(errno) = self.read_all(file, mode, list) else { return Ok(()) };
         list.truncate(start);
         Err(match errno {
-            Errno::ERANGE => EntryError::new(ErrorCode::Io, path, TOO_LARGE),
+            Errno::ERANGE => Self::too_large(path),
             errno => EntryError::system(errno, "read its extended attributes", path),
         })
+    }
+
+    /// The error of a file whose attributes do not fit into its entry.
+    pub(crate) fn too_large(path: &[u8]) -> EntryError {
+        EntryError::new(ErrorCode::Io, path, TOO_LARGE)
     }
 
     /// Whether any attributes are read.

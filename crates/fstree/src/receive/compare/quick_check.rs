@@ -281,17 +281,18 @@ impl SmallFile {
 pub(super) fn has_content(parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> bool {
     // A new access time would make a run without changes write to the disk.
     let Ok(file) = source_file::open(parent, leaf) else { return false };
-    if !fstat(&file)
-        .is_ok_and(|stat| is_regular(&stat) && u64::try_from(stat.st_size) == Ok(entry.header.size))
-    {
-        return false;
-    }
+    fstat(&file).is_ok_and(|stat| is_regular(&stat) && u64::try_from(stat.st_size) == Ok(entry.header.size))
+        && starts_with_content(&file, entry)
+}
+
+/// Whether a file or block device starts with the entry's content.
+pub(crate) fn starts_with_content(file: &OwnedFd, entry: &Entry<'_>) -> bool {
     let sparse = sparse_record(entry.extra).and_then(|value| value.try_into().ok());
     let is_equal = match (entry.header.kind, digest(entry).or(sparse)) {
-        (EntryKind::InlineFile, _) => holds(&file, entry.content),
+        (EntryKind::InlineFile, _) => holds(file, entry.content),
         (_, Some(wanted)) => DigestKind::Blake3
             .of_object(sparse == Some(wanted))
-            .of_file(&file, entry.header.size)
+            .of_file(file, entry.header.size)
             .map(|found| found == Some(wanted)),
         (_, None) => Ok(false),
     };

@@ -16,6 +16,7 @@ use crate::receive::compare::resent::RESENT;
 use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::fetch_scope::{DestinationAge, Rejection};
 use crate::receive::preview::forecast::Forecast;
+use crate::receive::sync::is_device;
 use crate::receive::write::write_entry::{EntryOutcome, Store};
 
 /// The result of the checks that precede any work on an entry.
@@ -39,7 +40,10 @@ impl Receiver {
         let result = match admission {
             Admission::Admitted(sole) => self.entry(entry, sole)?,
             Admission::Warning => {
-                if entry.header.mode != Attribute::IGNORED_WARNING_MODE {
+                if !matches!(
+                    entry.header.mode,
+                    Attribute::IGNORED_WARNING_MODE | Attribute::BEFORE_SYNC_4_WARNING_MODE
+                ) {
                     self.note(&Escaped(entry.content).to_string());
                 }
                 Ok(EntryOutcome::Duplicate)
@@ -173,7 +177,7 @@ impl Receiver {
             return forbid(text);
         }
         let sole = if entry.header.flags & FLAG_ONLY_ENTRY == 0 { IsOnlyEntry::No } else { IsOnlyEntry::Yes };
-        if !self.writes_to_device(entry, sole) {
+        if !self.is_destination_volume(entry, sole) {
             self.destination.admit(entry.header.kind, sole)?;
         }
         self.claim_name(entry, sole).map_or_else(refuse, |()| Ok(Admission::Admitted(sole)))
@@ -253,6 +257,7 @@ impl Receiver {
                 && self.options.replaces_other_types
                 && !self.sync.implied.contains(path)
                 && !sent.may_have(path, SeenAs::Other)
+                && !(self.options.writes_devices && is_device(&*target.root, path))
                 && backups.before_directory(&target.root, path)
         };
         let result = match entry.header.kind {

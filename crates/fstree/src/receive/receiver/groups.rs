@@ -16,6 +16,7 @@ use super::{Receiver, Unpacked};
 use crate::destination::descriptors::Permit;
 use crate::destination::dir_cache::{Ahead, Directories, Purpose, WantedDirectories};
 use crate::error::TreeError;
+use crate::metadata::entry_extensions::ExtraList;
 use crate::paths::regular::is_regular;
 use crate::paths::temp_name::split;
 use crate::receive::compare::examine::{Examiner, Question};
@@ -65,9 +66,13 @@ impl<'a> Group<'a> {
 
 impl Receiver {
     pub(super) fn stage_entries(&mut self, entries: &[u8], unpacked: &mut Unpacked) -> Result<(), TreeError> {
+        let mapped = self.map_acls(entries);
         let mut group = Group::default();
-        for entry in Pack::new(entries) {
-            let entry = entry?;
+        for (index, entry) in Pack::new(entries).enumerate() {
+            let mut entry = entry?;
+            if let Some(Some(records)) = mapped.get(index) {
+                entry.extra = records.as_bytes();
+            }
             // These entries decide what the destination is, and the checks of later entries depend on that.
             let is_alone = self.destination.opened().is_none()
                 || entry.name.is_empty()
@@ -84,6 +89,16 @@ impl Receiver {
         self.staged.start_writes();
         unpacked.offered.close();
         Ok(())
+    }
+
+    /// The records of a pack's entries with local IDs in their ACLs, by index. Every comparison must use these. As in
+    /// rsync, `--numeric-ids` also exempts ACLs from `--usermap` and `--chown`.
+    fn map_acls(&mut self, entries: &[u8]) -> Vec<Option<ExtraList>> {
+        if !self.options.acls || self.options.numeric_ids {
+            return Vec::new();
+        }
+        let entries = Pack::new(entries).map_while(Result::ok);
+        entries.map(|entry| self.owner_ids.records(entry.extra, &mut self.totals.changes.notes)).collect()
     }
 
     /// The destination and the bases.

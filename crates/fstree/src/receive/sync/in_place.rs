@@ -19,7 +19,6 @@ use nix::sys::time::TimeSpec;
 use nix::sys::uio::{pread, pwrite};
 use nix::unistd::{fdatasync, ftruncate};
 
-use crate::destination::target::IsOnlyEntry;
 use crate::destination::unnamed::scratch_file;
 use crate::error::{EntryError, TreeError};
 use crate::metadata::{atime, change_mode, is_unchanged};
@@ -32,7 +31,7 @@ use crate::receive::write::large_files::{OpenPartial, OpenedObject, Opening};
 use crate::receive::write::write_entry::{EntryOutcome, patched_content};
 use crate::source::source_file::stat_file;
 use crate::storage::appender::Appender;
-use crate::storage::caches::{drop_pages, is_on_smb};
+use crate::storage::caches::is_on_smb;
 use crate::storage::changed_pages::changed_pages;
 use crate::storage::copy::punch_zero_pages;
 use crate::storage::durable::sync_shared;
@@ -67,7 +66,7 @@ impl Drop for InPlaceFile {
 
 impl InPlaceFile {
     /// `stat` is the status of a regular file, and `None` for a device.
-    fn new(file: OwnedFd, entry: &Entry<'_>, stat: Option<&FileStat>) -> Self {
+    pub(super) fn new(file: OwnedFd, entry: &Entry<'_>, stat: Option<&FileStat>) -> Self {
         Self {
             file: Arc::new(file),
             is_device: stat.is_none(),
@@ -79,7 +78,7 @@ impl InPlaceFile {
         }
     }
 
-    fn opened(&self) -> EntryOutcome {
+    pub(super) fn opened(&self) -> EntryOutcome {
         let partial = OpenPartial {
             file: Arc::clone(&self.file),
             held: Vec::new(),
@@ -95,15 +94,6 @@ impl InPlaceFile {
 }
 
 impl Receiver {
-    /// Whether the job's only entry is written to the block device that is its destination.
-    pub(crate) fn writes_to_device(&self, entry: &Entry<'_>, sole: IsOnlyEntry) -> bool {
-        self.sync.spec.has(SyncFlag::Inplace)
-            && self.options.writes_devices
-            && sole == IsOnlyEntry::Yes
-            && matches!(entry.header.kind, EntryKind::InlineFile | EntryKind::Object)
-            && self.destination.block_device().is_some()
-    }
-
     /// Whether `--inplace` may write into an existing file. A file with the size and mtime in the sender's `header` may
     /// be the source itself, through a hard link or another mount, so the entry is written to a new file instead.
     pub(super) fn may_overwrite(&self, existing: &Existing, header: &EntryHeader) -> bool {
@@ -116,7 +106,6 @@ impl Receiver {
     pub(super) fn write_in_place(
         &mut self,
         entry: &Entry<'_>,
-        sole: IsOnlyEntry,
         existing: Option<&Existing>,
     ) -> Option<Result<EntryOutcome, EntryError>> {
         if let Some(old) = existing.filter(|_| entry.header.kind == EntryKind::Patched) {
@@ -130,11 +119,7 @@ impl Receiver {
                 EntryHeader { kind: EntryKind::InlineFile, size: content.len() as u64, ..entry.header };
             let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
             // The size of a patch says nothing about the file's, so the caller could not make this check.
-            return self.write_in_place(
-                &whole,
-                sole,
-                existing.filter(|old| self.may_overwrite(old, &header)),
-            );
+            return self.write_in_place(&whole, existing.filter(|old| self.may_overwrite(old, &header)));
         }
         let (header, is_object) = (entry.header, entry.header.kind == EntryKind::Object);
         if !self.sync.spec.has(SyncFlag::Inplace) || !is_object && header.kind != EntryKind::InlineFile {
@@ -146,7 +131,6 @@ impl Receiver {
         if is_object && (self.objects.is_settled(header.object) || self.is_open(entry)) {
             return None;
         }
-        let is_device = self.writes_to_device(entry, sole);
         // The source may have shrunk between its offer and its patch.
         let is_longer = |old: &Existing| {
             self.would_shorten(old, &header) && !self.shared_inodes.is_overwritten_by_other(&old.stat, entry)
@@ -166,48 +150,45 @@ impl Receiver {
                     entry,
                 )
                 .is_none()
-        });
-        if let Some(existing) = existing {
-            self.shared_inodes.claim_to_overwrite(&existing.stat, entry, self.policy, &self.attributes);
-        }
+        })?;
+        self.shared_inodes.claim_to_overwrite(&existing.stat, entry, self.policy, &self.attributes);
         if self.options.dry_run {
-            return is_device.then_some(Ok(EntryOutcome::Stored(0)));
+            return None;
         }
-        if (is_device || existing.is_some()) && self.sync.in_place.0.len() >= self.options.objects_max {
-            return Some(Err(EntryError::new(ErrorCode::Busy, entry.name, "too many large files are open")));
-        }
-        if is_device && self.options.backs_up {
-            return Some(Err(EntryError::new(ErrorCode::Forbidden, entry.name, NO_DEVICE_BACKUP)));
-        }
-        if let Some(old) = existing.filter(|_| !is_device) {
-            let backed_up =
-                backups::Existing { directory: old.parent.as_fd(), leaf: old.leaf(), path: entry.name };
-            if let Err(entry_error) = self.backups.before_overwrite(backed_up, &old.stat) {
-                return Some(Err(entry_error));
-            }
-        }
-        let opened = if is_device {
-            self.open_device(entry).map(|device| InPlaceFile::new(device, entry, None))
-        } else {
-            self.open_existing_file(existing?, entry)
-                .map_err(|errno| EntryError::system(errno, WRITE, entry.name))
-        };
-        Some(opened.and_then(|mut open| {
-            if self.sync.spec.has(SyncFlag::WholeFile) {
-                open.compared_bytes = 0;
-            }
-            if is_object {
-                return Ok(self.sync.in_place.0.entry(header.object).or_insert(open).opened());
-            }
-            let written =
-                changed_pages(&open.file, open.compared_bytes, entry.content, 0).try_for_each(|range| {
-                    write_all(&*open.file, &entry.content[range.clone()], range.start as u64)
-                });
-            let written = written.and_then(|()| self.complete(&open));
-            written
-                .map(|()| EntryOutcome::Stored(header.size))
+        Some(self.overwrite(entry, |receiver| {
+            let backed_up = backups::Existing {
+                directory: existing.parent.as_fd(),
+                leaf: existing.leaf(),
+                path: entry.name,
+            };
+            receiver.backups.before_overwrite(backed_up, &existing.stat)?;
+            receiver
+                .open_existing_file(existing, entry)
                 .map_err(|errno| EntryError::system(errno, WRITE, entry.name))
         }))
+    }
+
+    /// Opens a file or device, and writes a small entry into it or leaves it open for the chunks of an object.
+    pub(super) fn overwrite(
+        &mut self,
+        entry: &Entry<'_>,
+        open: impl FnOnce(&mut Self) -> Result<InPlaceFile, EntryError>,
+    ) -> Result<EntryOutcome, EntryError> {
+        if self.sync.in_place.0.len() >= self.options.objects_max {
+            return Err(EntryError::new(ErrorCode::Busy, entry.name, "too many large files are open"));
+        }
+        let mut open = open(self)?;
+        if self.sync.spec.has(SyncFlag::WholeFile) {
+            open.compared_bytes = 0;
+        }
+        if entry.header.kind == EntryKind::Object {
+            return Ok(self.sync.in_place.0.entry(entry.header.object).or_insert(open).opened());
+        }
+        changed_pages(&open.file, open.compared_bytes, entry.content, 0)
+            .try_for_each(|range| write_all(&*open.file, &entry.content[range.clone()], range.start as u64))
+            .and_then(|()| self.complete(&open))
+            .map(|()| EntryOutcome::Stored(entry.header.size))
+            .map_err(|errno| EntryError::system(errno, WRITE, entry.name))
     }
 
     /// Whether the job has `--append`, and the existing file has more content than its source.
@@ -269,28 +250,6 @@ impl Receiver {
             return Ok(());
         };
         appender.complete().map_err(|errno| error(EntryError::system(errno, WRITE, path), path, Some(object)))
-    }
-
-    fn open_device(&self, entry: &Entry<'_>) -> Result<OwnedFd, EntryError> {
-        let failed = |errno| match errno {
-            Errno::EBUSY => EntryError::new(
-                ErrorCode::Io,
-                entry.name,
-                "the destination device is mounted or in use; release it first",
-            ),
-            errno => EntryError::system(errno, "open the destination device", entry.name),
-        };
-        let (parent, leaf) = self.destination.block_device().ok_or(Errno::ENOENT).map_err(failed)?;
-        // With `O_EXCL`, the kernel refuses a device that is mounted.
-        let device = openat(parent, &leaf[..], FLAGS | OFlag::O_EXCL, Mode::empty()).map_err(failed)?;
-        let capacity = stat_file(&device).map_err(failed)?.st_size.unsigned_abs();
-        if capacity < entry.header.size {
-            let text = format!("its {} bytes do not fit the device, which has {capacity}", entry.header.size);
-            return Err(EntryError::new(ErrorCode::Io, entry.name, &text));
-        }
-        // Another host may have changed the content that is about to be compared.
-        drop_pages(&device);
-        Ok(device)
     }
 
     /// Sets the metadata of a file whose content is complete, and makes it durable.
@@ -411,5 +370,4 @@ fn write_marker(file: &OwnedFd, offset: i64) -> Result<(), Errno> {
 
 const INCOMPLETE: &[u8; 32] = b"\nDWCP: this file is incomplete.\n";
 const FLAGS: OFlag = OFlag::O_RDWR.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
-const NO_DEVICE_BACKUP: &str = "a block device cannot be backed up; omit --backup";
 const WRITE: &str = "write it in place";

@@ -11,6 +11,7 @@ mod itemize_links;
 mod link_dest;
 mod moving;
 mod requested;
+mod volumes;
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -36,6 +37,7 @@ use crate::options::Options;
 use crate::paths::unsafe_link::is_unsafe;
 use crate::report::Report;
 use crate::same_file::Backings;
+use crate::spill::SpillMap;
 use crate::sync_spec::SyncSpec;
 pub(crate) use details::copied_bytes;
 pub(crate) use fake_super::FakeSuper;
@@ -44,7 +46,8 @@ use in_place::{InPlaceFiles, is_incomplete};
 use itemize::{is_file, item, item_kind};
 use itemize_links::LinkChanges;
 use link_dest::LinkDest;
-use requested::{DefaultAclCache, Overrides};
+use requested::DefaultAclCache;
+pub(crate) use volumes::is_device;
 
 /// The state of a receiver that has such options.
 #[derive(Debug, Default)]
@@ -52,7 +55,6 @@ pub(crate) struct SyncState {
     pub(crate) spec: SyncSpec,
     /// The job has the options.
     pub(crate) is_enabled: bool,
-    overrides: Overrides,
     pub(crate) link_dest: LinkDest,
     pub(crate) implied: ImpliedDirectories,
     /// The destination only leads to listed paths, so its other entries must not be deleted.
@@ -60,6 +62,8 @@ pub(crate) struct SyncState {
     backings: Backings,
     default_acl: DefaultAclCache,
     pub(crate) in_place: InPlaceFiles,
+    /// With `--write-devices`: the paths of the symbolic links and special files that have arrived.
+    pub(crate) received_nodes: SpillMap<0>,
     pub(crate) report: Report,
     /// Listed paths that the source does not have, and that are to be deleted.
     pub(crate) missing: Vec<Vec<u8>>,
@@ -135,8 +139,6 @@ impl Receiver {
         self.options.replaces_other_types = !flags.has(SyncFlag::IgnoreExisting);
         self.options.preserves_root_metadata |= flags.has(SyncFlag::Rsync);
         self.totals.changes.records_deletions = flags.has(SyncFlag::Itemize);
-        self.sync.overrides =
-            Overrides::resolve(&spec).map_err(|text| refused(ErrorCode::NotFound, &text))?;
         self.sync.link_dest = LinkDest::open(link_dest, spec.basis_option(), &mut self.totals.changes.notes)?;
         report.into_iter().for_each(|file| self.sync.report.write_to(file));
         (self.sync.spec, self.sync.is_enabled) = (spec, true);
@@ -220,6 +222,9 @@ impl Receiver {
             }
             return Ok(Ok(EntryOutcome::Skipped));
         }
+        if let Some(outcome) = self.volume_entry(entry, sole).transpose() {
+            return Ok(outcome);
+        }
         // The result must not reveal anything about the destination of a write-only peer.
         let existing = if self.options.write_only { None } else { self.existing(entry, sole)? };
         let existing = existing.map(|existing| self.apparent(existing));
@@ -264,7 +269,7 @@ impl Receiver {
             Ok(EntryOutcome::Skipped)
         } else if has_placeholder {
             self.replace(written, sole)?
-        } else if let Some(outcome) = self.write_in_place(written, sole, overwritable) {
+        } else if let Some(outcome) = self.write_in_place(written, overwritable) {
             outcome
         } else if let Some(basis) = basis.as_ref().filter(|_| existing.is_none()) {
             self.write_from_basis(written, sole, basis)?

@@ -5,42 +5,17 @@ use nix::sys::stat::FileStat;
 use super::itemize::{is_file, item_kind, kind_of_stat};
 use crate::metadata::default_acl;
 use crate::metadata::owner_map::OwnerMap;
-use crate::metadata::owners::OwnerIds;
 use crate::paths::temp_name::{Escaped, split};
 use crate::receive::preview::forecast::Existing;
 use crate::receive::receiver::Receiver;
 use crate::sync_spec::SyncSpec;
-
-/// The IDs of `--chown`.
-#[derive(Debug, Default)]
-pub(super) struct Overrides {
-    user: Option<u32>,
-    group: Option<u32>,
-}
-
-impl Overrides {
-    pub(super) fn resolve(spec: &SyncSpec) -> Result<Self, String> {
-        let resolve = |name: &[u8], what: &str, look_up: fn(&mut OwnerIds, &[u8]) -> Option<u32>| {
-            if name.is_empty() {
-                return Ok(None);
-            }
-            let number = str::from_utf8(name).ok().and_then(|text| text.parse().ok());
-            let id = number.or_else(|| look_up(&mut OwnerIds::default(), name));
-            id.map(Some).ok_or_else(|| format!("--chown: the receiver has no {what} '{}'", Escaped(name)))
-        };
-        Ok(Self {
-            user: resolve(&spec.user, "user", OwnerIds::user)?,
-            group: resolve(&spec.group, "group", OwnerIds::group)?,
-        })
-    }
-}
 
 /// The directory of the previous new entry, and the permissions that its default ACL allows if it has one.
 #[derive(Debug, Default)]
 pub(super) struct DefaultAclCache(Option<(Vec<u8>, Option<u32>)>);
 
 impl Receiver {
-    /// Applies `--usermap` and `--groupmap` from now on.
+    /// Applies `--usermap`, `--groupmap` and `--chown` from now on.
     pub(super) fn map_owners(&mut self, spec: &SyncSpec) -> Result<(), String> {
         let is_numeric = self.options.numeric_ids;
         let adapt = |map: OwnerMap| if is_numeric { map.without_names() } else { map };
@@ -53,6 +28,16 @@ impl Receiver {
                 let map = OwnerMap::parse(text, |name| ids.group(name));
                 ids.group_map = adapt(map.map_err(|why| format!("--groupmap: {why}"))?);
             }
+        }
+        let number = |name| str::from_utf8(name).ok().and_then(|text| text.parse().ok());
+        let unknown = |what, name| format!("--chown: the receiver has no {what} '{}'", Escaped(name));
+        if !spec.user.is_empty() {
+            let id = number(&spec.user).or_else(|| ids.user(&spec.user));
+            ids.user_map = OwnerMap::to_one(id.ok_or_else(|| unknown("user", &spec.user))?);
+        }
+        if !spec.group.is_empty() {
+            let id = number(&spec.group).or_else(|| ids.group(&spec.group));
+            ids.group_map = OwnerMap::to_one(id.ok_or_else(|| unknown("group", &spec.group))?);
         }
         Ok(())
     }
@@ -71,8 +56,6 @@ impl Receiver {
     pub(crate) fn requested_header(&mut self, entry: &Entry<'_>, existing: Option<&Existing>) -> EntryHeader {
         let kind = item_kind(entry);
         let mut header = entry.header;
-        header.uid = self.sync.overrides.user.unwrap_or(header.uid);
-        header.gid = self.sync.overrides.group.unwrap_or(header.gid);
         let existing = existing.filter(|existing| !existing.is_new && kind_of_stat(&existing.stat) == kind);
         let existing = existing.map(|existing| &existing.stat);
         if kind != ItemKind::Symlink {

@@ -1,10 +1,10 @@
-//! Examines a regular file or a block device, and reads or hashes its content if the entry needs that.
+//! Examines a regular file, and reads or hashes its content if the entry needs that.
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_abi::wire::{
-    ContentDigest, EntryExtension, EntryKind, ErrorCode, Node, NodeKind, SkipReason, SyncFlag, TreeOptions,
+    ContentDigest, EntryExtension, EntryKind, ErrorCode, SkipReason, SyncFlag, TreeOptions,
 };
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
@@ -16,7 +16,7 @@ use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::{atime, kind_of};
 use crate::source::consistency::{Timestamps, allows_changing_files, compare_with_status};
 use crate::source::directory::CountedDescriptor;
-use crate::source::entry::{Body, Content, Demand, Examined, Object, Records};
+use crate::source::entry::{Body, Content, Demand, Examined, Object};
 use crate::source::offers::Offer;
 use crate::source::scanner::SparseDigests;
 use crate::source::source_file::{self, Read, ReadOptions, SIZELESS};
@@ -118,36 +118,13 @@ impl Examination<'_> {
         true
     }
 
-    /// Examines a block device whose content is sent as a regular file.
-    pub(super) fn device(&self) -> Result<Examined, EntryError> {
-        let tree = self.examiner.tree;
-        if tree.has(TreeOptions::SKIP_UNCHANGED)
-            && !tree.has(TreeOptions::CHECKSUM)
-            && !self.examiner.reads_devices
-        {
-            let text = "the modification time of a device does not show whether its content has changed: use \
-                --copy-devices, or --checksum instead of --skip-unchanged";
-            return Err(EntryError::new(ErrorCode::Io, self.path, text));
-        }
-        let file = source_file::open_device(self.parent, self.leaf).map_err(|errno| self.error(errno))?;
-        let stat = source_file::stat_file(&file).map_err(|errno| self.error(errno))?;
-        if kind_of(&stat) != Some(Type::BlockDevice) {
-            return Err(self.changed());
-        }
-        if stat.st_size == 0 {
-            return Err(EntryError::new(ErrorCode::Io, self.path, "the device is empty, or has no medium"));
-        }
-        let mut records = Records::default();
-        if self.examiner.reads_devices {
-            // The record exempts the entry from the quick check.
-            records.list.push(&EntryExtension::Node(Node { kind: NodeKind::Block, major: 0, minor: 0 }));
-        }
-        let content = self.announce(file, &stat, &mut records.list)?;
-        Ok(Examined { stat, records, body: Body::Device(content) })
-    }
-
     /// Examines a file whose content is sent separately, or not at all in a dry run.
-    fn announce(&self, file: OwnedFd, stat: &FileStat, list: &mut ExtraList) -> Result<Content, EntryError> {
+    pub(super) fn announce(
+        &self,
+        file: OwnedFd,
+        stat: &FileStat,
+        list: &mut ExtraList,
+    ) -> Result<Content, EntryError> {
         let examiner = self.examiner;
         let size = stat.st_size.unsigned_abs();
         let is_hashed = examiner.tree.has(TreeOptions::CHECKSUM);

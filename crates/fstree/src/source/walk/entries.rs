@@ -15,6 +15,7 @@ use crate::source::directory::{Directory, Holder};
 use crate::source::entry::{Entered, Entry, Name, Origin, Subject, check_path};
 use crate::source::examine::original_status;
 use crate::source::roots::Source;
+use crate::source::selection::Naming;
 use crate::source::source_file;
 
 impl Walk {
@@ -88,6 +89,7 @@ impl Walk {
         });
         let mut name = Box::new(Name::new(Holder::Open(Arc::clone(self.parent())), kind, origin));
         name.source_index = self.sources.index();
+        name.is_listed = self.place.naming == Naming::Listed && !self.flags.has(SyncFlag::NoImpliedLinks);
         name.followed = self.followed.take().map(|(_, leaf)| leaf);
         name.stat = self.known_stat.take().and_then(Result::ok).filter(|_| name.followed.is_none());
         Subject::Name(name)
