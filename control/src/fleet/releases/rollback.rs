@@ -6,8 +6,8 @@ use dwcp_api::RollbackRequest;
 use dwcp_cluster::OwnerKey;
 use dwcp_config::MemberSelector;
 use dwcp_fleet::order::{
-    Atomic, Intent, Ledger, Ledgers, Options, Order, OrderId, Reverted, State, Terms, history,
-    previous_release, rollback_order,
+    Atomic, DIGEST_DIGITS_MIN, Intent, Ledger, Ledgers, Options, Order, OrderId, Reverted, State, Terms,
+    find_releases, path_history, previous_release, rollback_order, without_departed_sites,
 };
 
 use super::view::{at_path, list};
@@ -36,16 +36,21 @@ pub(crate) async fn roll_back(
     };
     let known = fleet.orders.all();
     let shown = clean(wanted.as_bytes());
-    let target = find(&current, &known, wanted.trim()).ok_or_else(|| {
-        OrderError::Invalid(format!(
-            "no site has had a release '{shown}' there; `dwcp releases {path}` lists them, and a digest needs {DIGEST_DIGITS_MIN} digits"
-        ))
-    })?;
+    let target = match find_releases(&current, &known, wanted.trim())[..] {
+        [only] => only,
+        [] => {
+            return Err(OrderError::Invalid(format!(
+                "no site has had a release '{shown}' there that was meant for this whole group; `dwcp releases {path}` lists them, and a digest needs {DIGEST_DIGITS_MIN} digits"
+            )));
+        }
+        ref several => return Err(ambiguity(&shown, several)),
+    };
     if target.id == current.id && current.is_in_force() {
         return Ok(current.id);
     }
+    let current = remaining_sites(fleet, current.clone())?;
     let order = rollback_order(&current, target, &known).filter(has_valid_selector).ok_or_else(|| {
-        OrderError::Unsupported(format!("'{shown}' has reached only sites of version 0.3.0, or more than 128 sites got the current release without --keep; send it again with --keep"))
+        OrderError::Unsupported(format!("'{shown}' has reached only sites of version 0.3.0, or its rollback would have to name more than 128 sites; send it again with --keep"))
     })?;
     replace(fleet, &current, order, owner_key).await
 }
@@ -60,6 +65,7 @@ pub(crate) async fn revert(
     let current = latest_repeat(fleet, known_release(fleet, id)?);
     let known = fleet.orders.all();
     let previous = previous_release(&current, &known).filter(|_| !is_outdated(&current, &known));
+    let current = remaining_sites(fleet, current)?;
     if let Some(order) =
         previous.and_then(|target| rollback_order(&current, target, &known)).filter(has_valid_selector)
     {
@@ -202,22 +208,38 @@ fn latest_repeat(fleet: &Fleet, ledger: Ledger) -> Ledger {
 
 /// Whether other releases have since replaced that of `ledger`. A rollback would replace them too.
 fn is_outdated(ledger: &Ledger, known: &Ledgers) -> bool {
-    let mut later = history(ledger, known).filter(|it| it.id > ledger.id && it.digest() != ledger.digest());
+    let mut later =
+        path_history(ledger, known).filter(|it| it.id > ledger.id && it.digest() != ledger.digest());
     !ledger.is_in_force()
         && later.any(|later| ledger.order.receivers.iter().any(|name| later.order.receivers.contains(name)))
 }
 
-/// A name takes precedence, because it may consist of digits.
-fn find<'a>(current: &'a Ledger, known: &'a Ledgers, wanted: &str) -> Option<&'a Ledger> {
-    let releases = || [current].into_iter().chain(history(current, known));
-    let has_digest = |it: &&Ledger| {
-        wanted.len() >= DIGEST_DIGITS_MIN
-            && it.digest().is_some_and(|digest| digest.starts_with(&wanted.to_lowercase()))
+fn remaining_sites(fleet: &Fleet, current: Ledger) -> Result<Ledger, OrderError> {
+    let narrowed = without_departed_sites(current.clone(), &fleet.orders.ledgers());
+    if !narrowed.order.receivers.is_empty() {
+        return Ok(narrowed);
+    }
+    if current.is_in_force() && !current.order.receivers.is_empty() {
+        return Err(OrderError::Conflict(format!(
+            "the release of order {} is no longer the current one at any site; revert the latest order",
+            current.id
+        )));
+    }
+    // The revert of an outdated order is an exchange, which each site refuses by itself if it has another release.
+    Ok(current)
+}
+
+fn ambiguity(wanted: &str, releases: &[&Ledger]) -> OrderError {
+    let describe = |it: &&Ledger| match it.digest().and_then(|digest| digest.get(..CHOICE_DIGITS)) {
+        Some(digest) => format!("{digest} (order {})", it.id),
+        None => format!("order {}", it.id),
     };
-    let named = releases().find(|it| it.order.options.release.name.as_deref() == Some(wanted));
-    named
-        .or_else(|| releases().find(|it| wanted.parse() == Ok(it.id)))
-        .or_else(|| releases().find(has_digest))
+    let choices: Vec<String> = releases.iter().take(CHOICES_MAX).map(describe).collect();
+    OrderError::Invalid(format!(
+        "'{wanted}' is ambiguous, because it matches {} different trees; give a digest instead: {}",
+        releases.len(),
+        choices.join(", ")
+    ))
 }
 
 /// A selector can list only a limited number of names.
@@ -226,4 +248,5 @@ fn has_valid_selector(order: &Order) -> bool {
 }
 
 const EXCHANGE_WAIT_MAX: Duration = Duration::from_secs(5);
-const DIGEST_DIGITS_MIN: usize = 8;
+const CHOICES_MAX: usize = 5;
+const CHOICE_DIGITS: usize = 12;

@@ -6,7 +6,8 @@ use dwcp_api::{
     OrderPart, OrderPartState, ReleaseDestination, ReleaseList, ReleaseSite, ReleaseSiteState as SiteState,
 };
 use dwcp_fleet::order::{
-    End, Ledger, Ledgers, OrderId, Outcome, Progress, desired, history, normalized, releases_by_path,
+    End, Ledger, Ledgers, OrderId, Outcome, Progress, desired, history, normalized, path_history,
+    releases_by_path,
 };
 
 use crate::cluster::gossip::facts::SILENT_AFTER;
@@ -55,7 +56,7 @@ fn describe(fleet: &Fleet, recorded: &Ledger, names: &[&str], known: &Ledgers) -
     let view = View {
         ledger: &ledger,
         path: orders::shell_word(&path),
-        history: history(&ledger, known).collect(),
+        history: path_history(&ledger, known).collect(),
         progress: orders::progress(fleet, ledger.id),
         ages: fleet.gossip.ages(),
         duplicates: fleet.cluster.member().map(|local| local.duplicates()).unwrap_or_default(),
@@ -83,9 +84,7 @@ fn describe(fleet: &Fleet, recorded: &Ledger, names: &[&str], known: &Ledgers) -
         sites_total: sites.len() as u64,
         sites_current: sites.iter().filter(|site| site.state == SiteState::Current).count() as u64,
         sites,
-        history: view
-            .history
-            .iter()
+        history: history(&ledger, known)
             .take(HISTORY_MAX)
             .map(|earlier| orders::describe_release(fleet, earlier))
             .collect(),
@@ -97,6 +96,7 @@ struct View<'a> {
     ledger: &'a Ledger,
     /// Quoted for a shell.
     path: String,
+    /// It includes the releases of other groups, because a site may have come from one.
     history: Vec<&'a Ledger>,
     progress: BTreeMap<String, Progress>,
     ages: BTreeMap<String, Duration>,

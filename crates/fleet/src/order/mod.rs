@@ -36,7 +36,10 @@ pub use release::{Readiness, readiness};
 pub use release_plan::{ReleasePlan, Restored};
 pub use report::{Difference, Omission, Report};
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};
-pub use rollback::{history, previous_release, rollback_order};
+pub use rollback::{
+    DIGEST_DIGITS_MIN, find_releases, history, path_history, previous_release, rollback_order,
+    without_departed_sites,
+};
 pub use sequence::{Claim, Clearance, Footprint, Stage, clearance};
 pub use standing::{Keep, Watched, replaced_by, replacement};
 pub use versions::{base_path, normalized, retryable_receivers};

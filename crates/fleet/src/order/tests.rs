@@ -1,4 +1,5 @@
 //! Tests of the order rules: examples, mutated records, and seeded runs of several members.
+mod groups;
 mod releases;
 mod standing;
 
