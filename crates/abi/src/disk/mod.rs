@@ -12,7 +12,8 @@ pub use encrypted::{
 };
 pub use orders::{
     HISTORY_MAGIC, HISTORY_SLOT_BYTES, HISTORY_TABLE_AT, HistoryHeader, HistorySlot, INVENTORY_ENTRY_BYTES,
-    InventoryEntry, MANIFEST_MAGIC, POOL_OWNER_FILE, PieceMark, RULE_MAGIC, ReceiverResult, ReleaseRecord,
+    InventoryEntry, MANIFEST_MAGIC, POOL_OWNER_FILE, PieceMark, RELEASE_RULES_BYTES, RULE_MAGIC,
+    ReceiverResult, ReleaseRecord, ReleaseRules,
 };
 pub use partial::{
     CHUNK_WRITTEN, PARTIAL_CHUNKS_MAX, PARTIAL_CHUNKS_MIN, PARTIAL_HEADER_BYTES, PARTIAL_VERSION,

@@ -1,6 +1,7 @@
 //! The files in which `crates/pieces` stores an order's manifest, a receiver's progress, the source's history of
 //! earlier versions, and the rule of a stored copy.
 use crate::codec::{codes, records};
+use crate::wire::TreeOptions;
 
 /// The first bytes of a manifest file. Each segment follows with a `u32` length before it.
 pub const MANIFEST_MAGIC: [u8; 8] = *b"DWCPMAN1";
@@ -72,6 +73,14 @@ records! {
         pub is_adopted: bool,
     }
 
+    /// The start of a release's stored rules. The order's `filters` field follows.
+    pub struct ReleaseRules {
+        /// The options that determine the format of that field.
+        pub options: TreeOptions,
+        /// 1 = the paths that the rules match start with the release's name.
+        pub is_named: bool,
+    }
+
     /// An entry of a release as it was delivered. Its path follows.
     pub struct InventoryEntry {
         /// A hash of the inode number, size, mtime and ctime with which the entry last had `hash`.
@@ -114,3 +123,5 @@ codes! {
 }
 /// The length of an [`InventoryEntry`].
 pub const INVENTORY_ENTRY_BYTES: usize = 62;
+/// The size of a [`ReleaseRules`].
+pub const RELEASE_RULES_BYTES: usize = 5;

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use dwcp_abi::wire::{EntryKind, ErrorCode, SyncFlag, TreeOptions};
-use dwcp_fstree::{BackupDir, Escaped, FetchScope, Filters, Operation, Root, Side, Window};
+use dwcp_fstree::{BackupDir, Escaped, FetchScope, Operation, Root, Window};
 
 pub use accept::{Accepted, Block};
 pub use dry_run::{DryRun, dry_run};
@@ -103,7 +103,6 @@ pub struct Sink {
     directory: PathBuf,
     copy: Option<IncomingCopy>,
     release: Option<Release>,
-    filters: Filters,
     /// Set if the order must leave a receipt, because its author may not read the destination.
     receipts: Option<Receipts>,
     scope: FetchScope,
@@ -137,14 +136,14 @@ impl Sink {
         let (root, copy) = match spec.destination {
             Destination::Path(root) => (root, None),
             Destination::Release(new) if summary.is_none() => {
-                let start = release.insert(new).begin(&manifest, spec.manifest)?;
+                let start = release.insert(new).begin(&manifest, spec.manifest, options, &spec.filters)?;
                 may_compare |= start.is_known;
-                if start.is_adopted {
+                if start.keeps_added {
                     options = options.without(TreeOptions::DELETE);
                 }
                 (start.root, None)
             }
-            Destination::Release(new) => (release.insert(new).destination()?, None),
+            Destination::Release(new) => (release.insert(new).resume(options, &spec.filters)?, None),
             Destination::Pool { pool, name, rule } => {
                 let copy = pool.begin(&name, &rule)?;
                 (copy.destination()?, Some(copy))
@@ -187,7 +186,6 @@ impl Sink {
             directory,
             copy,
             release,
-            filters: parsed.filters(Side::Receiver)?,
             receipts: spec.receipts.filter(|_| !may_read),
             scope: spec.source_path.map_or_else(FetchScope::default, |path| FetchScope::of(&[path])),
             bytes_max,
@@ -314,7 +312,7 @@ impl Sink {
                 }
                 self.shared.manifest.sync()?;
                 if let Some(release) = self.release.as_ref().filter(|_| summary.failed == 0) {
-                    release.finish(&self.shared.manifest, &self.directory, &self.filters)?;
+                    release.finish(&self.shared.manifest, &self.directory)?;
                 }
                 self.shared.state.store_result(&summary)?;
                 work.summary = Some(summary);

@@ -4,17 +4,19 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use dwcp_abi::disk::ReleaseRecord;
-use dwcp_fstree::{Escaped, Filters, Root, open_inside};
+use dwcp_abi::wire::TreeOptions;
+use dwcp_fstree::{Escaped, Root, Side};
 use nix::errno::Errno;
 use nix::fcntl::RenameFlags;
 use nix::sys::stat::{Mode, SFlag, mkdirat};
+use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use super::Release;
 use super::inventory::{self, Inventory};
-use super::layout::{Position, file_type};
-use super::records::copy_file;
+use super::layout::{file_type, with_write_permission};
+use super::records::{copy_file, write_paths};
 use super::slots::{Slot, Slots};
-use super::walk::{Visited, open_file};
+use super::walk::{Visited, open_file, walk};
 use crate::error::Error;
 use crate::holder::ManifestId;
 use crate::manifest::Manifest;
@@ -23,22 +25,42 @@ use crate::pool::remove_entry;
 /// How a receiver starts.
 pub(crate) struct Start {
     pub(crate) root: Root,
-    /// The tree is an earlier release. What applications have added to it stays.
-    pub(crate) is_adopted: bool,
+    /// The receiver must delete nothing, because the tree has local data that its rules do not protect.
+    pub(crate) keeps_added: bool,
     /// This very manifest has delivered the tree, so comparing them reveals no other file.
     pub(crate) is_known: bool,
 }
 
 impl Release {
+    /// Reopens a receiver that has finished, and returns its destination.
+    pub(crate) fn resume(&self, options: TreeOptions, filters: &[u8]) -> Result<Root, Error> {
+        // Version 0.4.0 may have built the tree, and has not recorded the rules.
+        if self.records.read(self.tag)?.is_some() {
+            self.store_rules(options, filters)?;
+        }
+        // Control repeats an interrupted switch only once it reaches the cluster, but applications need their data now.
+        if let Ok(parent) = self.layout.open() {
+            self.complete_carry(&parent, &self.slots(&parent)?)?;
+        }
+        self.destination()
+    }
+
     /// The hidden directory, as a destination.
-    pub(crate) fn destination(&self) -> Result<Root, Error> {
+    fn destination(&self) -> Result<Root, Error> {
         self.layout.below(&self.layout.hidden(self.tag))
     }
 
     /// Prepares a receiver that has not finished. If this node has the manifest from earlier, `manifest` gets its segments.
-    pub(crate) fn begin(&self, manifest: &Manifest, id: ManifestId) -> Result<Start, Error> {
+    pub(crate) fn begin(
+        &self,
+        manifest: &Manifest,
+        id: ManifestId,
+        options: TreeOptions,
+        filters: &[u8],
+    ) -> Result<Start, Error> {
         // A receiver that was down at the submission has not been asked.
         Self::probe(&self.layout.directory)?;
+        self.store_rules(options, filters)?;
         let is_in_place = match self.layout.open() {
             Ok(parent) => self.prepare(&parent)?,
             Err(Errno::ENOENT) => self.forget_switch().map(|()| false)?,
@@ -50,17 +72,52 @@ impl Release {
         if let Some(stored) = &stored {
             manifest.extend_from(stored)?;
         }
+        let has_carried_paths = is_in_place && self.exclusions(self.tag)?.has_carried_paths();
+        if has_carried_paths && !record.is_adopted {
+            self.remove_added()?;
+        }
         let in_place: &[u8] = if self.is_named { b"." } else { &self.layout.name };
         Ok(Start {
             root: if is_in_place { self.layout.below(in_place)? } else { self.destination()? },
-            is_adopted: record.is_adopted,
+            keeps_added: record.is_adopted || has_carried_paths,
             is_known: stored.is_some() && record.place == self.place,
         })
+    }
+
+    /// Deletes the added entries for a repair. The receiver knows only the order's rules, and would delete carried paths too.
+    fn remove_added(&self) -> Result<(), Error> {
+        let Some(mut inventory) = self.records.open_inventory(self.tag)? else { return Ok(()) };
+        let exclusions = self.exclusions(self.tag)?;
+        let tree = self.layout.current(&self.open()?)?;
+        let mut added = Vec::new();
+        let failure = |error| Error::system(error, "delete the added entries", &self.layout.name);
+        let walked = walk(&tree, &mut |entry| {
+            let is_excluded = exclusions.covers(entry);
+            if !is_excluded && !inventory.contains(entry.path)? {
+                let flag =
+                    if entry.is_directory() { UnlinkatFlags::RemoveDir } else { UnlinkatFlags::NoRemoveDir };
+                added.push((entry.path.to_vec(), flag));
+            }
+            Ok(!is_excluded)
+        });
+        walked.map_err(failure)?;
+        for (path, flag) in added.into_iter().rev() {
+            let removed = tree.below(&path).and_then(|entry| {
+                with_write_permission(&[&entry], || unlinkat(&entry.parent, &entry.name[..], flag))
+            });
+            match removed {
+                // An added directory stays if it has an excluded entry.
+                Ok(()) | Err(Errno::ENOENT | Errno::ENOTEMPTY) => {}
+                Err(errno) => return Err(failure(errno.into())),
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether the current tree is the order's release, and so is verified in place.
     fn prepare(&self, parent: &OwnedFd) -> Result<bool, Error> {
         let slots = self.slots(parent)?;
+        self.complete_carry(parent, &slots)?;
         let own = slots.own;
         if slots.is_own_current() {
             // A repair changes files, so it is no repeat. A rollback that only resumes may still be one.
@@ -71,13 +128,14 @@ impl Release {
         match own.marked {
             // The release was removed or replaced, so the order starts again. The marker goes last, so a crash repeats this.
             Some(marked) if own.has_switched => {
-                self.remove_own_tree(parent);
+                self.remove_tree(parent, &own).map_err(|errno| self.layout.failure(errno))?;
                 remove_entry(parent, &self.layout.marker(self.tag, marked), 0)
                     .map_err(|errno| self.layout.failure(errno))?;
             }
             // An interrupted receiver resumes.
             _ if own.tree.is_some() && !own.record.has_switched => return Ok(false),
-            _ => {}
+            // If only the marker was removed, the tree is the previous release. A receiver would delete its local data.
+            _ => self.remove_tree(parent, &own).map_err(|errno| self.layout.failure(errno))?,
         }
         self.forget_switch()?;
         self.restores.map_or(Ok(false), |digest| self.find_restored(parent, digest))
@@ -138,6 +196,9 @@ impl Release {
         slots: &Slots,
         record: ReleaseRecord,
     ) -> Result<(), Error> {
+        let previous = slots.current().map_or(0, |current| current.tag);
+        let survey = self.survey(&self.layout.current(parent)?, previous, self.tag)?;
+        write_paths(&self.records.carried(self.tag), &survey.carried)?;
         let sequence = slots.next_sequence();
         self.records.write(
             self.tag,
@@ -157,12 +218,7 @@ impl Release {
     }
 
     /// Stores the inventory of the complete tree, and the manifest from the part's `directory`.
-    pub(crate) fn finish(
-        &self,
-        manifest: &Manifest,
-        directory: &Path,
-        filters: &Filters,
-    ) -> Result<(), Error> {
+    pub(crate) fn finish(&self, manifest: &Manifest, directory: &Path) -> Result<(), Error> {
         let parent = self.open()?;
         let slots = self.slots(&parent)?;
         let record = slots.own.record;
@@ -173,14 +229,21 @@ impl Release {
         };
         self.records.create(self.tag)?;
         let path = self.records.inventory(self.tag);
-        let mut delivered = Inventory::open(&path).ok().filter(|_| record.is_adopted);
+        let mut delivered =
+            Inventory::open(&path).ok().filter(|_| record.is_adopted || slots.is_own_current());
+        // A new tree has no carried paths yet, but an order that runs again may still have their list.
+        let exclusions = if slots.is_own_current() {
+            self.exclusions(self.tag)?
+        } else {
+            self.rules(self.tag, Side::Receiver)?
+        };
         let mut can_share = !slots.is_own_current() && !record.is_adopted;
         let written = inventory::write(&tree, &path, |entry| {
             can_share = can_share && self.share_blocks(&parent, entry).is_none_or(|result| result.is_ok());
-            delivered.as_mut().map_or_else(
-                || Ok(!self.is_excluded(filters, entry)),
-                |delivered| delivered.contains(entry.path),
-            )
+            let Some(delivered) = &mut delivered else { return Ok(!exclusions.covers(entry)) };
+            // A repair adds entries if the source has hashed changed files, but the site's own entries never count.
+            let may_be_new = !record.is_adopted && !exclusions.covers(entry);
+            Ok(delivered.contains(entry.path)? || may_be_new)
         });
         let mut digests =
             written.map_err(|error| Error::system(error, "store its inventory", &self.layout.name))?;
@@ -200,14 +263,7 @@ impl Release {
     /// one of them leaves the other unchanged.
     fn share_blocks(&self, parent: &OwnedFd, entry: &Visited<'_>) -> Option<Result<(), Errno>> {
         let new = entry.open().ok()??;
-        let path = [&self.layout.name, entry.path].concat();
-        let current = match path.iter().rposition(|byte| *byte == b'/') {
-            Some(slash) => Position {
-                parent: open_inside(parent, &path[..slash]).ok()?,
-                name: path[slash + 1..].to_vec(),
-            },
-            None => self.layout.current(parent).ok()?,
-        };
+        let current = self.layout.current(parent).ok()?.below(entry.path).ok()?;
         current
             .stat()
             .ok()
@@ -220,6 +276,9 @@ impl Release {
     pub(crate) fn discard(&self) {
         let Ok(parent) = self.layout.open() else { return };
         let Ok(slots) = self.slots(&parent) else { return };
+        if let Err(error) = self.complete_carry(&parent, &slots) {
+            tracing::warn!(%error, "cannot carry the excluded entries into the current release");
+        }
         if slots.own.has_switched || slots.own.is_kept() {
             return;
         }
@@ -231,15 +290,11 @@ impl Release {
         {
             return;
         }
-        self.remove_own_tree(&parent);
+        if let Err(errno) = self.remove_tree(&parent, &slots.own) {
+            tracing::warn!(name = %Escaped(&self.layout.hidden(self.tag)), %errno, "cannot remove an unused release");
+        }
         if !slots.kept().any(|kept| kept.content == self.tag) {
             self.records.remove(self.tag);
-        }
-    }
-
-    fn remove_own_tree(&self, parent: &OwnedFd) {
-        if let Err(errno) = self.layout.remove_hidden(parent, self.tag) {
-            tracing::warn!(name = %Escaped(&self.layout.hidden(self.tag)), %errno, "cannot remove an unused release");
         }
     }
 }

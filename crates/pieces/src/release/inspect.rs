@@ -3,15 +3,12 @@ use std::os::fd::OwnedFd;
 
 use dwcp_abi::ipc::swarm::ReleaseCondition;
 use dwcp_abi::wire::TreeOptions;
-use dwcp_fstree::{Filters, Side};
 use nix::errno::Errno;
 
 use super::Release;
 use super::inventory::{Depth, Edits, Inventory};
 use super::layout::Tag;
-use super::walk::Visited;
 use crate::error::Error;
-use crate::options::ParsedOptions;
 
 /// What has the release's name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,10 +57,12 @@ impl Release {
         if current.digest().is_none() {
             return Ok(found(ReleaseCondition::Unlisted));
         }
-        let filters = ParsedOptions::parse(options, filters)?.filters(Side::Receiver)?;
+        // Version 0.4.0 has not recorded the rules.
+        self.store_rules(options, filters)?;
+        let exclusions = self.exclusions(self.tag)?;
         let inventory = Inventory::open(&self.records.inventory(self.tag)).map_err(Error::state)?;
-        let compared = inventory
-            .compare(&self.layout.current(&parent)?, depth, |entry| self.is_excluded(&filters, entry));
+        let compared =
+            inventory.compare(&self.layout.current(&parent)?, depth, |entry| exclusions.covers(entry));
         let Edits { changed, missing, added, examples } = compared.map_err(unreadable)?;
         let counts = [(changed, "changed"), (missing, "missing"), (added, "added")]
             .into_iter()
@@ -79,11 +78,5 @@ impl Release {
         let inventory = Inventory::open(&self.records.inventory(tag));
         let edits = inventory.and_then(|inventory| inventory.compare(&tree, Depth::Quick, |_| true));
         edits.is_ok_and(|edits| edits.changed + edits.missing == 0)
-    }
-
-    pub(super) fn is_excluded(&self, filters: &Filters, entry: &Visited<'_>) -> bool {
-        let Some(below) = entry.path.get(1..).filter(|_| !filters.is_empty()) else { return false };
-        let path = if self.is_named { [&self.layout.name, entry.path].concat() } else { below.to_vec() };
-        filters.exclude(&path, || entry.is_directory())
     }
 }

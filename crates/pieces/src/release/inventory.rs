@@ -101,6 +101,13 @@ impl Inventory {
         Ok(self.seek(path)?.is_some())
     }
 
+    /// Whether an entry is listed with its present type and content. The order is that of [`Self::contains`].
+    pub(super) fn has_content_of(&mut self, visited: &Visited<'_>) -> io::Result<bool> {
+        let Some(Listed { entry, .. }) = self.seek(visited.path)? else { return Ok(false) };
+        Ok(file_type(entry.mode) == file_type(visited.stat.st_mode)
+            && (entry.stamp == visited.stamp() || entry.hash == visited.hash()?))
+    }
+
     /// Compares a tree with the inventory. An added entry counts unless `is_ignored` accepts it.
     pub(super) fn compare(
         mut self,

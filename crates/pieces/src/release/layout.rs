@@ -4,22 +4,24 @@
 //! NAME                    the current release
 //! .NAME.dwcp-TAG          the tree of the order TAG before its switch, and the release that it replaced afterwards
 //! .NAME.dwcp-TAG.INODE    an empty file, the marker: the order has begun to switch to the tree with this inode number
+//! .NAME.dwcp-TAG.unused-INODE       a tree that was never current, and is being removed
+//! .NAME.dwcp-TAG.discarded-INODE    an earlier release that is being removed
+//! .NAME.dwcp-saved-TAG-INODE        the entries of that release which DWCP has not delivered
 //! ```
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 
 use dwcp_abi::wire::ErrorCode;
-use dwcp_fstree::{Escaped, Root};
+use dwcp_fstree::{Escaped, Root, open_inside};
 use dwcp_sys::roots::Confined as _;
 use nix::dir::Dir;
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, RenameFlags, openat, renameat, renameat2};
+use nix::fcntl::{AtFlags, OFlag, RenameFlags, openat, renameat2};
 use nix::sys::stat::{FileStat, Mode, SFlag, fchmod, fstat, fstatat};
 use nix::unistd::fsync;
 
 use crate::error::Error;
-use crate::pool::remove_entry;
 
 /// The first half of an order's key.
 pub(super) type Tag = u64;
@@ -41,8 +43,22 @@ pub(super) struct Position {
 pub(super) struct HiddenEntry {
     pub(super) name: Vec<u8>,
     pub(super) tag: Tag,
-    /// The inode number in the name of a marker.
-    pub(super) marked: Option<u64>,
+    pub(super) kind: Kind,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    Tree,
+    /// It has the inode number from the marker's name.
+    Marker(u64),
+    Unused,
+    Discarded,
+}
+
+impl HiddenEntry {
+    pub(super) const fn marked(&self) -> Option<u64> {
+        if let Kind::Marker(inode) = self.kind { Some(inode) } else { None }
+    }
 }
 
 impl Layout {
@@ -82,6 +98,10 @@ impl Layout {
         [self.hidden(tag), format!(".{inode}").into_bytes()].concat()
     }
 
+    pub(super) fn saved(&self, tag: Tag, inode: u64) -> Vec<u8> {
+        [b".", &self.name[..], format!(".dwcp-saved-{tag:016x}-{inode}").as_bytes()].concat()
+    }
+
     pub(super) fn current(&self, parent: &OwnedFd) -> Result<Position, Error> {
         let parent = openat(parent, c".", DIRECTORY, Mode::empty()).map_err(|errno| self.failure(errno))?;
         Ok(Position { parent, name: self.name.clone() })
@@ -89,7 +109,15 @@ impl Layout {
 
     /// The position of an order's hidden tree.
     pub(super) fn tree(&self, parent: &OwnedFd, tag: Tag, is_named: bool) -> Result<Position, Errno> {
-        let hidden = self.hidden(tag);
+        self.tree_in(parent, self.hidden(tag), is_named)
+    }
+
+    pub(super) fn tree_in(
+        &self,
+        parent: &OwnedFd,
+        hidden: Vec<u8>,
+        is_named: bool,
+    ) -> Result<Position, Errno> {
         let (directory, name) = if is_named { (hidden, self.name.clone()) } else { (b".".to_vec(), hidden) };
         Ok(Position { parent: openat(parent, &directory[..], DIRECTORY, Mode::empty())?, name })
     }
@@ -97,12 +125,25 @@ impl Layout {
     /// The hidden entries of all orders for this name.
     pub(super) fn list(&self, parent: &OwnedFd) -> Result<Vec<HiddenEntry>, Error> {
         let prefix = [b".", &self.name[..], b".dwcp-"].concat();
-        let parse = |name: &[u8]| {
+        self.select(parent, |name| {
             let rest = str::from_utf8(name.strip_prefix(&prefix[..])?).ok()?;
             let (digits, suffix) = rest.split_at_checked(TAG_DIGITS)?;
-            let marked = suffix.strip_prefix('.').and_then(|number| number.parse().ok());
-            Some(HiddenEntry { name: name.to_vec(), tag: Tag::from_str_radix(digits, 16).ok()?, marked })
-        };
+            let kind = match suffix {
+                "" => Kind::Tree,
+                _ if suffix.starts_with(".unused-") => Kind::Unused,
+                _ if suffix.starts_with(".discarded-") => Kind::Discarded,
+                _ => Kind::Marker(suffix.strip_prefix('.')?.parse().ok()?),
+            };
+            Some(HiddenEntry { name: name.to_vec(), tag: Tag::from_str_radix(digits, 16).ok()?, kind })
+        })
+    }
+
+    pub(super) fn has_saved(&self, parent: &OwnedFd) -> Result<bool, Error> {
+        let prefix = [b".", &self.name[..], b".dwcp-saved-"].concat();
+        Ok(!self.select(parent, |name| name.starts_with(&prefix).then_some(()))?.is_empty())
+    }
+
+    fn select<T>(&self, parent: &OwnedFd, parse: impl Fn(&[u8]) -> Option<T>) -> Result<Vec<T>, Error> {
         let mut listing =
             Dir::openat(parent, c".", DIRECTORY, Mode::empty()).map_err(|errno| self.failure(errno))?;
         let mut entries = Vec::new();
@@ -123,18 +164,6 @@ impl Layout {
             .map_err(|errno| self.failure(errno))
     }
 
-    /// Removes an order's hidden directory. It gets another name first, so that its remains are never taken for a release.
-    pub(super) fn remove_hidden(&self, parent: &OwnedFd, tag: Tag) -> Result<(), Errno> {
-        let hidden = self.hidden(tag);
-        let inode = match fstatat(parent, &hidden[..], AtFlags::AT_SYMLINK_NOFOLLOW) {
-            Err(Errno::ENOENT) => return Ok(()),
-            stat => stat?.st_ino,
-        };
-        let discarded = [&hidden, format!(".discarded-{inode}").as_bytes()].concat();
-        renameat(parent, &hidden[..], parent, &discarded[..])?;
-        remove_entry(parent, &discarded, 0)
-    }
-
     pub(super) fn failure(&self, errno: Errno) -> Error {
         Error::system(errno, "switch to the release", &self.name)
     }
@@ -149,28 +178,56 @@ impl Position {
         fstatat(&self.parent, &self.name[..], AtFlags::AT_SYMLINK_NOFOLLOW)
     }
 
-    /// Renames durably.
-    pub(super) fn rename(&self, to: &Self, flags: RenameFlags) -> Result<(), Errno> {
-        let rename = || renameat2(&self.parent, &self.name[..], &to.parent, &to.name[..], flags);
-        let mut result = rename();
-        // A directory that moves to another parent must be writable, because its entry `..` changes (rename(2)).
-        if result == Err(Errno::EACCES) {
-            let changed = [self, to].map(Self::make_writable);
-            result = rename();
-            for (directory, mode) in changed.into_iter().flatten() {
-                fchmod(directory, mode)?;
-            }
-        }
-        result.and_then(|()| fsync(&self.parent)).and_then(|()| fsync(&to.parent))
+    pub(super) fn open_directory(&self) -> Result<OwnedFd, Errno> {
+        openat(&self.parent, &self.name[..], DIRECTORY, Mode::empty())
     }
 
-    /// Returns the directory and its earlier mode.
-    fn make_writable(&self) -> Option<(OwnedFd, Mode)> {
-        let directory = openat(&self.parent, &self.name[..], DIRECTORY, Mode::empty()).ok()?;
-        let mode = Mode::from_bits_truncate(fstat(&directory).ok()?.st_mode);
-        fchmod(&directory, mode | Mode::S_IWUSR).ok()?;
-        Some((directory, mode))
+    /// The position of an entry in this tree, given its path from a walk. No symbolic link is followed.
+    pub(super) fn below(&self, path: &[u8]) -> Result<Self, Errno> {
+        let path = [b"./", &self.name[..], path].concat();
+        let slash = path.iter().rposition(|byte| *byte == b'/').expect("the path starts with `./`");
+        Ok(Self { parent: open_inside(&self.parent, &path[..slash])?, name: path[slash + 1..].to_vec() })
     }
+
+    /// Renames durably.
+    pub(super) fn rename(&self, to: &Self, flags: RenameFlags) -> Result<(), Errno> {
+        self.rename_unflushed(to, flags).and_then(|()| fsync(&self.parent)).and_then(|()| fsync(&to.parent))
+    }
+
+    pub(super) fn rename_unflushed(&self, to: &Self, flags: RenameFlags) -> Result<(), Errno> {
+        with_write_permission(&[self, to], || {
+            renameat2(&self.parent, &self.name[..], &to.parent, &to.name[..], flags)
+        })
+    }
+}
+
+/// Changes entries in a release that may have read-only directories. A directory that moves to another parent must be
+/// writable itself, because its entry `..` changes (rename(2)).
+pub(super) fn with_write_permission(
+    entries: &[&Position],
+    change: impl Fn() -> Result<(), Errno>,
+) -> Result<(), Errno> {
+    match change() {
+        Err(Errno::EACCES) => {}
+        result => return result,
+    }
+    let directories = entries
+        .iter()
+        .flat_map(|entry| [openat(&entry.parent, c".", DIRECTORY, Mode::empty()), entry.open_directory()]);
+    let changed: Vec<_> = directories.flatten().filter_map(make_writable).collect();
+    let result = change();
+    // A directory may be listed twice, and only its first item has the original mode.
+    for (directory, mode) in changed.into_iter().rev() {
+        fchmod(directory, mode)?;
+    }
+    result
+}
+
+/// Returns the directory and its earlier mode.
+fn make_writable(directory: OwnedFd) -> Option<(OwnedFd, Mode)> {
+    let mode = Mode::from_bits_truncate(fstat(&directory).ok()?.st_mode);
+    fchmod(&directory, mode | Mode::S_IWUSR).ok()?;
+    Some((directory, mode))
 }
 
 pub(super) const fn tag_of(order: [u8; 16]) -> Tag {

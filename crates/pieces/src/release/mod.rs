@@ -1,9 +1,13 @@
 //! A release: a tree that is built beside the current one, and then takes its name in one step.
 //! `docs/design/releases.md` has the design.
 mod build;
+mod carry;
+mod exclusions;
+mod graft;
 mod inspect;
 mod inventory;
 mod layout;
+mod prune;
 mod records;
 mod slots;
 mod switch;

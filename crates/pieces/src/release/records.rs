@@ -1,13 +1,15 @@
 //! What a node knows about each release. It is in the state directory, because peers can write beside the release.
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::disk::ReleaseRecord;
+use dwcp_abi::disk::{RELEASE_RULES_BYTES, ReleaseRecord, ReleaseRules};
 use dwcp_sys::fs::{Durability, replace};
 
+use super::inventory::Inventory;
 use super::layout::Tag;
 use crate::error::Error;
 use crate::manifest::remove_state;
@@ -16,13 +18,14 @@ use crate::manifest::remove_state;
 #[derive(Debug)]
 pub(super) struct Records(pub(super) PathBuf);
 
+/// Paths in a release, each with a leading slash.
+pub(super) type Paths = BTreeSet<Vec<u8>>;
+
 impl Records {
     /// Version 0.3.0 has left no records.
     pub(super) fn read(&self, tag: Tag) -> Result<Option<ReleaseRecord>, Error> {
-        match fs::read(self.directory(tag).join("record")) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            bytes => Ok(ReleaseRecord::decode(&bytes.map_err(Error::state)?).ok()),
-        }
+        let bytes = if_present(fs::read(self.directory(tag).join("record")))?;
+        Ok(bytes.and_then(|bytes| ReleaseRecord::decode(&bytes).ok()))
     }
 
     pub(super) fn write(&self, tag: Tag, record: &ReleaseRecord) -> Result<(), Error> {
@@ -31,6 +34,42 @@ impl Records {
         self.create(tag)?;
         replace(&self.directory(tag).join("record"), &bytes[..length], 0o600, Durability::Synced)
             .map_err(Error::state)
+    }
+
+    /// Returns the header and the order's `filters` field.
+    pub(super) fn read_rules(&self, tag: Tag) -> Result<Option<(ReleaseRules, Vec<u8>)>, Error> {
+        let bytes = if_present(fs::read(self.rules(tag)))?.unwrap_or_default();
+        let parts = bytes.split_at_checked(RELEASE_RULES_BYTES);
+        Ok(parts.and_then(|(header, field)| Some((ReleaseRules::decode(header).ok()?, field.to_vec()))))
+    }
+
+    /// Stores an order's rules, unless it has some already.
+    pub(super) fn write_rules(&self, tag: Tag, header: ReleaseRules, field: &[u8]) -> Result<(), Error> {
+        if self.rules(tag).exists() {
+            return Ok(());
+        }
+        let mut bytes = [0; RELEASE_RULES_BYTES];
+        header.encode(&mut bytes).expect("the header has a fixed size");
+        self.create(tag)?;
+        replace(&self.rules(tag), &[&bytes, field].concat(), 0o600, Durability::Synced).map_err(Error::state)
+    }
+
+    pub(super) fn open_inventory(&self, tag: Tag) -> Result<Option<Inventory>, Error> {
+        if_present(Inventory::open(&self.inventory(tag)))
+    }
+
+    /// Returns a lock if the order's excluded entries remain to be carried over. The threads of several orders may try that.
+    pub(super) fn lock_carrying(&self, tag: Tag) -> Result<Option<File>, Error> {
+        let Some(file) = if_present(File::options().write(true).open(self.carrying(tag)))? else {
+            return Ok(None);
+        };
+        file.lock().map_err(Error::state)?;
+        Ok(self.carrying(tag).exists().then_some(file))
+    }
+
+    pub(super) fn finish_carrying(&self, tag: Tag, carried: &Paths) -> Result<(), Error> {
+        write_paths(&self.carried(tag), carried)?;
+        fs::remove_file(self.carrying(tag)).map_err(Error::state)
     }
 
     pub(super) fn create(&self, tag: Tag) -> Result<(), Error> {
@@ -45,6 +84,10 @@ impl Records {
     pub(super) fn inherit(&self, from: Tag, to: Tag) -> Result<ReleaseRecord, Error> {
         let ReleaseRecord { digest, metadata, place, .. } = self.read(from)?.unwrap_or_default();
         self.create(to)?;
+        // A revert has no rules of its own.
+        if let Some((header, field)) = self.read_rules(from)? {
+            self.write_rules(to, header, &field)?;
+        }
         for path in [Self::inventory, Self::manifest] {
             match copy_file(&path(self, from), &path(self, to)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(Error::state(error)),
@@ -66,6 +109,20 @@ impl Records {
         self.directory(tag).join("manifest")
     }
 
+    /// The paths that belong to the site, in addition to those that the order's rules exclude.
+    pub(super) fn carried(&self, tag: Tag) -> PathBuf {
+        self.directory(tag).join("carried")
+    }
+
+    /// The same list during the order's switch.
+    pub(super) fn carrying(&self, tag: Tag) -> PathBuf {
+        self.directory(tag).join("carrying")
+    }
+
+    fn rules(&self, tag: Tag) -> PathBuf {
+        self.directory(tag).join("rules")
+    }
+
     fn directory(&self, tag: Tag) -> PathBuf {
         self.0.join(format!("{tag:016x}"))
     }
@@ -77,4 +134,22 @@ pub(super) fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     fs::copy(from, &temporary)?;
     File::open(&temporary)?.sync_data()?;
     fs::rename(temporary, to)
+}
+
+/// Reads a list in which a NUL ends each path. A missing list is empty.
+pub(super) fn read_paths(list: &Path) -> Result<Paths, Error> {
+    let bytes = if_present(fs::read(list))?.unwrap_or_default();
+    Ok(bytes.split(|byte| *byte == 0).filter(|path| !path.is_empty()).map(<[u8]>::to_vec).collect())
+}
+
+pub(super) fn write_paths(list: &Path, paths: &Paths) -> Result<(), Error> {
+    let bytes: Vec<u8> = paths.iter().flat_map(|path| path.iter().copied().chain([0])).collect();
+    replace(list, &bytes, 0o600, Durability::Synced).map_err(Error::state)
+}
+
+fn if_present<T>(result: io::Result<T>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some).map_err(Error::state),
+    }
 }

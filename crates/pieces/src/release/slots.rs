@@ -48,13 +48,14 @@ impl Slots {
         let tags: BTreeSet<Tag> = entries.iter().map(|entry| entry.tag).chain([release.tag]).collect();
         let mut all = Vec::new();
         for tag in tags {
-            let marked = entries.iter().filter(|entry| entry.tag == tag).find_map(|entry| entry.marked);
+            let marked = entries.iter().filter(|entry| entry.tag == tag).find_map(HiddenEntry::marked);
             let unknown = ReleaseRecord { is_named: release.is_named, ..ReleaseRecord::default() };
             let record = records.read(tag)?.unwrap_or(unknown);
             let tree = if_present(layout.tree(parent, tag, record.is_named).and_then(|tree| tree.stat()))?;
             // Inode numbers decide only until the record does, because they change if the directory is copied.
             let has_switched = marked.is_some() && (record.has_switched || tree != marked);
-            let content = if has_switched { record.previous } else { tag };
+            // The marker of an old release is removed before its tree.
+            let content = if has_switched || record.has_switched { record.previous } else { tag };
             let content_digest = records.read(content)?.as_ref().and_then(digest_of);
             all.push(Slot { tag, marked, tree, record, has_switched, content, content_digest });
         }
@@ -91,6 +92,11 @@ impl Slot {
     pub(super) const fn is_kept(&self) -> bool {
         // The tree of a repeated release is an unused copy.
         self.tree.is_some() && !self.record.is_repeat && (self.has_switched || self.record.is_adopted)
+    }
+
+    /// Whether the hidden tree has had the release's name, even if its marker is gone.
+    pub(super) const fn was_current(&self) -> bool {
+        !self.record.is_repeat && (self.has_switched || self.record.has_switched || self.record.is_adopted)
     }
 
     pub(super) fn digest(&self) -> Option<[u8; 32]> {

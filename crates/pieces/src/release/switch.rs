@@ -1,22 +1,20 @@
-//! Switches to a complete tree, and removes the releases that are no longer kept.
+//! Switches to a complete tree.
 //!
 //! The switch is one `renameat2(RENAME_EXCHANGE)`. A second exchange would undo it, so the marker is made durable first.
 //! After a crash at any point, the inode number of the hidden tree shows whether the exchange has happened.
-use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 
 use dwcp_abi::disk::ReleaseRecord;
-use dwcp_fstree::Escaped;
 use nix::errno::Errno;
 use nix::fcntl::RenameFlags;
 use nix::sys::stat::{FileStat, SFlag};
 use nix::unistd::fsync;
 
 use super::Release;
+use super::graft::Graft;
 use super::layout::{Tag, file_type, tag_of};
 use super::slots::{Slot, Slots};
 use crate::error::Error;
-use crate::pool::remove_entry;
 
 /// The parameters of a switch.
 #[derive(Debug, Clone, Copy)]
@@ -36,7 +34,7 @@ pub struct Switched {
     pub digest: [u8; 32],
     /// The release was in place already, and no file has changed.
     pub is_repeat: bool,
-    /// Why an old release could not be removed completely.
+    /// Which local data is outside the release, and why an old release could not be removed.
     pub warning: Option<String>,
 }
 
@@ -47,6 +45,7 @@ impl Release {
     /// The tree is gone, or the file system refuses the exchange. The current release then stays.
     pub fn switch(&self, spec: SwitchSpec) -> Result<Switched, Error> {
         let parent = self.open()?;
+        self.complete_carry(&parent, &self.slots(&parent)?)?;
         if let Some(reverted) = spec.reverted {
             self.adopt_previous(&parent, tag_of(reverted))?;
         }
@@ -60,6 +59,7 @@ impl Release {
         }
         // A killed process may have left its exchange unflushed.
         fsync(&parent).map_err(|errno| self.layout.failure(errno))?;
+        self.complete_carry(&parent, &slots)?;
         let record = ReleaseRecord {
             order_id: spec.order_id,
             has_switched: true,
@@ -67,7 +67,9 @@ impl Release {
             ..slots.own.record
         };
         self.records.write(self.tag, &record)?;
-        let warning = self.prune(&parent, &slots, spec.previous_releases);
+        let failure = self.prune(&parent, &slots, spec.previous_releases);
+        let notes = self.describe_undelivered(&parent, &slots.own)?;
+        let warning = notes.into_iter().chain(failure).reduce(|text, note| format!("{text}; {note}"));
         Ok(Switched { digest: record.digest, is_repeat: record.is_repeat, warning })
     }
 
@@ -126,56 +128,21 @@ impl Release {
             ..own.record
         };
         self.records.write(self.tag, &record)?;
+        let excluded = self.begin_carry(&current, previous)?;
         if own.marked.is_none() {
             self.layout.mark(parent, self.tag, inode)?;
         }
         let flags =
             if slots.inode.is_some() { RenameFlags::RENAME_EXCHANGE } else { RenameFlags::RENAME_NOREPLACE };
-        match tree.rename(&current, flags) {
+        match tree.rename_unflushed(&current, flags) {
             Err(Errno::EINVAL | Errno::EOPNOTSUPP | Errno::EXDEV | Errno::EBUSY) => Err(self.layout.refusal(
                 "it is a mount point, or its file system cannot exchange two names; order it without --atomic",
             )),
             result => result.map_err(|errno| self.layout.failure(errno)),
-        }
-    }
-
-    /// Removes all but `count` earlier releases. A receiver runs the orders to one destination in sequence, so no other
-    /// order is building a tree here.
-    fn prune(&self, parent: &OwnedFd, slots: &Slots, count: u8) -> Option<String> {
-        let mut digests: BTreeSet<_> = slots.own.digest().into_iter().collect();
-        let distinct =
-            slots.kept().filter(|slot| slot.content_digest.is_none_or(|digest| digests.insert(digest)));
-        let mut kept: Vec<&Slot> = distinct.take(count.into()).collect();
-        // Processes may still use the tree that was replaced last. It does not count if it has the current digest.
-        kept.extend(slots.kept().next().filter(|slot| slot.tag == self.tag || slots.own.record.is_repeat));
-        let is_kept = |tag: Tag| kept.iter().any(|slot| slot.tag == tag);
-        let mut warning = None;
-        // A marker goes before its tree, because on its own it would mean that its order has switched.
-        let (markers, others): (Vec<_>, Vec<_>) =
-            slots.entries.iter().partition(|entry| entry.marked.is_some());
-        for entry in
-            markers.into_iter().filter(|marker| marker.tag != self.tag && !is_kept(marker.tag)).chain(others)
-        {
-            let removed = match entry.name == self.layout.hidden(entry.tag) {
-                true if is_kept(entry.tag) => continue,
-                true => self.layout.remove_hidden(parent, entry.tag),
-                false => remove_entry(parent, &entry.name, 0),
-            };
-            if let Err(errno) = removed {
-                tracing::warn!(name = %Escaped(&entry.name), %errno, "cannot remove an old release");
-                let name = Escaped(&self.layout.name);
-                warning = Some(format!(
-                    "an old release cannot be removed completely ({}); remove .{name}.dwcp-*.discarded-* as root",
-                    errno.desc()
-                ));
-            }
-        }
-        let is_needed =
-            |tag: &Tag| *tag == self.tag || kept.iter().any(|slot| [slot.tag, slot.content].contains(tag));
-        for tag in slots.all.iter().flat_map(|slot| [slot.tag, slot.content]).filter(|tag| !is_needed(tag)) {
-            self.records.remove(tag);
-        }
-        warning
+        }?;
+        // Applications miss the excluded entries until now, so the flush comes afterwards.
+        excluded.carry(&Graft { from: &tree, to: &current });
+        fsync(&tree.parent).map_err(|errno| self.layout.failure(errno))
     }
 }
 

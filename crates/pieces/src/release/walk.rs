@@ -12,13 +12,14 @@ use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat};
 use nix::sys::stat::{FileStat, Mode, SFlag, fstatat};
+use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use super::layout::{DIRECTORY, Position, file_type};
 
 /// One entry.
 pub(super) struct Visited<'a> {
-    parent: &'a OwnedFd,
-    leaf: &'a [u8],
+    pub(super) parent: &'a OwnedFd,
+    pub(super) leaf: &'a [u8],
     /// It is empty for the top of the tree, and otherwise starts with a slash.
     pub(super) path: &'a [u8],
     pub(super) stat: FileStat,
@@ -28,7 +29,20 @@ pub(super) struct Visited<'a> {
 type Visitor<'a> = dyn FnMut(&Visited<'_>) -> io::Result<bool> + 'a;
 
 pub(super) fn walk(top: &Position, visitor: &mut Visitor<'_>) -> io::Result<()> {
-    visit(&top.parent, &top.name, b"", visitor)
+    visit(&top.parent, &top.name, b"", visitor, |_| {})
+}
+
+/// Like [`walk`], but removes each directory that it has entered if that is empty afterwards.
+pub(super) fn walk_removing_empty(top: &Position, visitor: &mut Visitor<'_>) -> io::Result<()> {
+    visit(&top.parent, &top.name, b"", visitor, |directory| {
+        // A directory that still has entries stays.
+        let _removed = unlinkat(directory.parent, directory.leaf, UnlinkatFlags::RemoveDir);
+    })
+}
+
+/// The directories between the top of a tree and a path, the outermost first.
+pub(super) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    (1..path.len()).filter(|end| path[*end] == b'/').map(|end| &path[..end])
 }
 
 /// The order in which paths are visited.
@@ -36,7 +50,13 @@ pub(super) fn compare_paths(one: &[u8], other: &[u8]) -> Ordering {
     one.split(|byte| *byte == b'/').cmp(other.split(|byte| *byte == b'/'))
 }
 
-fn visit(parent: &OwnedFd, leaf: &[u8], path: &[u8], visitor: &mut Visitor<'_>) -> io::Result<()> {
+fn visit(
+    parent: &OwnedFd,
+    leaf: &[u8],
+    path: &[u8],
+    visitor: &mut Visitor<'_>,
+    leave: fn(&Visited<'_>),
+) -> io::Result<()> {
     let Some(stat) = if_accessible(fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW))? else {
         return Ok(());
     };
@@ -54,7 +74,9 @@ fn visit(parent: &OwnedFd, leaf: &[u8], path: &[u8], visitor: &mut Visitor<'_>) 
     }
     names.retain(|name| !matches!(&name[..], b"." | b".."));
     names.sort_unstable();
-    names.iter().try_for_each(|name| visit(&directory, name, &[path, name].join(&b'/'), visitor))
+    names.iter().try_for_each(|name| visit(&directory, name, &[path, name].join(&b'/'), visitor, leave))?;
+    leave(&entry);
+    Ok(())
 }
 
 impl Visited<'_> {

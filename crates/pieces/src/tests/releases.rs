@@ -1,4 +1,5 @@
 //! Versions at other paths than the destination, receipts for write-only destinations, and atomic switches.
+mod excluded;
 mod kept;
 
 use super::*;

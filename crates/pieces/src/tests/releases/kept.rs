@@ -10,7 +10,7 @@ use crate::{Depth, Inspection, ManifestId};
 const SOURCE: &str = "e/live/";
 
 /// The root and the digest of a release.
-type Identity = [[u8; 32]; 2];
+pub(super) type Identity = [[u8; 32]; 2];
 
 fn deliver_release(world: &World, source: &str, content: &[u8], previous_releases: u8) -> Identity {
     let root = build(world, source, content).status().root.unwrap();
@@ -18,7 +18,7 @@ fn deliver_release(world: &World, source: &str, content: &[u8], previous_release
 }
 
 /// Starts a rollback in a write-only export, without any partner.
-fn begin_rollback(world: &World, source: &str, target: Identity) -> Sink {
+pub(super) fn begin_rollback(world: &World, source: &str, target: Identity) -> Sink {
     world.next_order();
     let release =
         Release::new(ReleaseSpec { restores: Some(target[1]), ..release_spec(world, source) }).unwrap();
@@ -41,7 +41,7 @@ fn inspect(world: &World) -> Inspection {
     release(world, SOURCE).inspect(TreeOptions::NONE, &[], Depth::Quick).unwrap()
 }
 
-fn shell(world: &World, script: &str) {
+pub(super) fn shell(world: &World, script: &str) {
     let status = std::process::Command::new("sh").args(["-ec", script]).current_dir(world.path("")).status();
     assert!(status.unwrap().success(), "{script}");
 }
@@ -56,7 +56,9 @@ fn a_rollback_needs_only_the_kept_tree_even_on_another_disk() {
         deliver_release(&world, later, b"two", 2);
         deliver_release(&world, later, b"three", 2);
         shell(&world, "cp -a a copy; rm -r a; cp -a copy a");
-        assert!(!begin_rollback(&world, first, removed).is_complete());
+        let stuck = begin_rollback(&world, first, removed);
+        assert!(!stuck.is_complete());
+        stuck.remove();
         // A cancelled rollback must leave the tree for the next one.
         begin_rollback(&world, first, target).remove();
         for is_repeat in [false, true] {
