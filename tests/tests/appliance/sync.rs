@@ -178,7 +178,9 @@ fn a_peer_writes_a_volume_only_inside_a_privileged_export_and_reads_none() {
         return;
     }
     let pair = Pair::start();
-    export(&pair, &[("disks", "read-write --privileged")]);
+    export(&pair, &[("disks", "read-write")]);
+    let entry = serde_json::json!({"path": pair.space.path().join("disks"), "access": "read-write", "peers": ["a"], "privileged": true});
+    assert_eq!(pair.b.request("PUT", "/api/v1/dwcp/exports/disks", Some(&entry)).unwrap().0, 200);
     pair.must(
         r#"refused() { text=$1; shift; if "$@" > said 2>&1; then exit 1; fi; grep "$text" said || { cat said; false; }; }
         head -c 1M /dev/urandom > data; truncate -s 1M backing

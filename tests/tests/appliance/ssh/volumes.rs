@@ -75,7 +75,7 @@ fn diff_compares_the_contents_of_volumes() {
 #[test]
 fn a_sparse_copy_is_not_refused_for_the_space_of_its_zeros() {
     run("mkdir small; mount -t tmpfs -o size=8M small small
-         head -c 66M /dev/zero >> a.img; losetup -c $a
+         head -c 66M /dev/zero >> a.img; losetup -c $PWD/$a
          dwcp sync -S --copy-devices $a host:small/volume; cmp a.img small/volume
          truncate -s 70M a.img; dwcp sync a.img small/image; cmp a.img small/image");
 }
