@@ -9,6 +9,7 @@ use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::paths::Uplink;
 use dwcp_engine::{PathConfig, PathMode};
 use dwcp_hde::selector::{Forest, ModelRole};
+use dwcp_outcome::{Cause, CauseKind};
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 
@@ -20,7 +21,7 @@ use crate::temporary::{LocalSources, Temporary};
 use dwcp_fstree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
 
 /// An error code with a human-readable message.
-pub type Refusal = (ErrorCode, String);
+pub type Refusal = Cause;
 
 /// Peers, exports and settings.
 #[derive(Debug, Clone)]
@@ -291,7 +292,10 @@ impl RuntimeConfig {
         if self.open {
             return Ok(());
         }
-        Err((ErrorCode::Draining, "the peer is draining or disabled: it accepts no new transfers".to_owned()))
+        Err(Refusal::new(
+            ErrorCode::Draining,
+            "the peer is draining or disabled: it accepts no new transfers",
+        ))
     }
 
     /// Resolves the destination of a peer's new job in an export that it may write to. Also returns whether the export
@@ -411,17 +415,15 @@ impl RuntimeConfig {
         path: &'a [u8],
         access: Access,
     ) -> Result<(&Export, &'a [u8]), Refusal> {
-        let shown = String::from_utf8_lossy(path);
+        let requested = path;
         // A confined peer's absolute paths start at its only export.
         let is_confined = self.temporary.as_ref().is_some_and(|temporary| temporary.confinement.is_some());
         let path = &path[path.iter().take_while(|byte| is_confined && **byte == b'/').count()..];
         let covering = self.exports.iter().filter_map(|export| Some((export, export.below(path)?)));
         // The most specific export decides.
         let Some((export, below)) = covering.min_by_key(|(_, below)| below.len()) else {
-            let text = format!(
-                "{shown}: no export covers it; create one with `dwcp exports add` on the peer, or specify one as NAME/path"
-            );
-            return Err((ErrorCode::Forbidden, text));
+            let text = "no export covers it; create one with `dwcp exports add` on the peer, or specify one as NAME/path";
+            return Err(Refusal::new(CauseKind::NoExport, text).with_path(requested));
         };
         let known = self.peer(peer);
         if !known.is_some_and(|peer| export.admits(peer, access)) {
@@ -429,10 +431,10 @@ impl RuntimeConfig {
             let verb = if access == Access::Read { "read" } else { "write" };
             let (name, peer) = (String::from_utf8_lossy(&export.name), String::from_utf8_lossy(&peer.0));
             let text = format!(
-                "{shown}: {peer} may not {verb} the export {name}: see `--access` and `{flag}` of `dwcp exports add` \
+                "{peer} may not {verb} the export {name}: see `--access` and `{flag}` of `dwcp exports add` \
                  there"
             );
-            return Err((ErrorCode::Forbidden, text));
+            return Err(Refusal::new(CauseKind::ExportDenied, text).with_path(requested));
         }
         Ok((export, below))
     }

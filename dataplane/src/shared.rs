@@ -358,6 +358,12 @@ impl SharedState {
         self.has(peer, dwcp_abi::wire::hello::FEATURE_SYNC_3)
     }
 
+    /// Whether a peer reads causes in place of messages. False before the first handshake.
+    #[must_use]
+    pub fn reads_causes(&self, peer: PeerId) -> bool {
+        self.has(peer, dwcp_abi::wire::hello::FEATURE_CAUSES)
+    }
+
     /// Whether a peer supports sparse digests. False before the first handshake.
     #[must_use]
     pub fn accepts_sparse_digests(&self, peer: PeerId) -> bool {

@@ -21,6 +21,7 @@ mod tunnel;
 
 pub use counters::ErrorCounters;
 pub use digest::{SubtreeDigests, ZERO_CHUNK, ZEROS, is_long_hole, is_slice};
+pub use dwcp_outcome::Cause;
 pub use io::{
     BufferId, ComparedSegment, Digest, FetchSpec, FileId, Files, FinalCheck, FoundObject, Hash, Input,
     JobKey, LaneEnd, LaneId, MissingInput, Offers, OpenedObject, Output, Owner, PackId, PartialFilePolicy,

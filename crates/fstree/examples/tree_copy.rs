@@ -22,7 +22,7 @@ fn main() -> anyhow::Result<()> {
         packs += 1;
         let unpacked = receiver.unpack(&pack[..filled.length])?;
         for failure in &unpacked.failures {
-            eprintln!("{}", failure.text);
+            eprintln!("{}", failure.text());
         }
         for opened in unpacked.opened {
             let found = filled.objects.iter().find(|found| found.object == opened.object);

@@ -1,10 +1,10 @@
 //! The changes that a receiver has made, or would make in a dry run: exact counts, and the first names.
-use super::warnings::Notes;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     CHANGED_NAMES_BYTES_MAX, Change, ChangedName, ItemAction, ItemKind, JOB_CHANGES_BYTES_MAX, JobChanges,
     JobSavings, ReportItem, ReportRecord, changed_names,
 };
+use dwcp_outcome::Notes;
 
 /// The changes of one job.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Changes {
         let capacity = CHANGED_NAMES_BYTES_MAX - self.deleted_names.encoded.len();
         self.other_names.iter().for_each(|name| names.push(name, capacity));
         let names = &[&names.encoded[..], &self.deleted_names.encoded].concat();
-        let notes = notes.as_str().as_bytes();
+        let notes = &notes.to_bytes();
         let mut encoded = vec![0; JOB_CHANGES_BYTES_MAX];
         let length = JobChanges { created, replaced, bytes, deleted, metadata, names, notes, savings }
             .encode(&mut encoded);
@@ -91,11 +91,11 @@ impl Changes {
 
     /// Decodes the result of [`Changes::to_bytes`].
     pub(crate) fn from_bytes(encoded: &[u8]) -> Option<Self> {
-        let JobChanges { created, replaced, bytes, deleted, metadata, names, notes, savings } =
+        let JobChanges { created, replaced, bytes, deleted, metadata, names, savings, .. } =
             JobChanges::decode(encoded).ok()?;
         let mut changes = Self { created, replaced, bytes, deleted, savings, metadata, ..Self::default() };
         changed_names(names).map_while(Result::ok).for_each(|name| changes.list(name));
-        String::from_utf8_lossy(notes).lines().for_each(|line| changes.notes.add(line));
+        changes.notes = Notes::of_changes(encoded);
         Some(changes)
     }
 

@@ -1,9 +1,11 @@
 //! Errors of single entries and of whole trees. Their messages name the path, the cause and the fix.
 use super::volume_index::VolumeIndex;
 use crate::hints::hint;
-use crate::paths::temp_name::Escaped;
+
 use dwcp_abi::codec::CodecError;
-use dwcp_abi::wire::{ErrorCode, FailedEntry};
+use dwcp_abi::wire::ErrorCode;
+pub(crate) use dwcp_outcome::shortened;
+use dwcp_outcome::{Cause, CauseKind};
 use nix::errno::Errno;
 
 /// An entry that was not transferred. The job continues.
@@ -13,77 +15,55 @@ pub struct Failure {
     pub path: Vec<u8>,
     /// The object number, if the entry is an object. No more of its data should be sent.
     pub object: Option<u64>,
-    /// The machine-readable cause.
+    /// The code that decides how this node continues.
     pub code: ErrorCode,
-    /// The message: path, cause and fix.
-    pub text: String,
+    /// What is reported.
+    pub cause: Cause,
     /// The entry was skipped on purpose; see [`dwcp_abi::wire::FLAG_OMITTED`].
     pub omitted: bool,
 }
 
 impl Failure {
-    /// Its line in the job's final report.
+    pub(crate) fn new(cause: Cause, path: &[u8], object: Option<u64>) -> Self {
+        // The sender's lack of space or of descriptors must not make the receiver wait or retry.
+        let code = if cause.is_relayed { ErrorCode::Io } else { cause.code() };
+        Self { path: path.to_vec(), object, code, omitted: cause.kind.is_omission(), cause }
+    }
+
+    /// The message: path, cause and fix.
     #[must_use]
-    pub fn line(&self) -> String {
-        failure_line(&self.path, &self.text, self.omitted)
+    pub fn text(&self) -> String {
+        self.cause.to_string()
     }
 }
-
-/// The report line for an entry. If `text` starts with the path, the line has the [`FailedEntry`] format.
-pub fn failure_line(path: &[u8], text: &str, is_omitted: bool) -> String {
-    let shortened = shortened(path);
-    let path = Escaped(path).to_string();
-    let begins = [&path, &shortened].into_iter().find_map(|path| text.strip_prefix(path.as_str()));
-    match begins.and_then(|rest| rest.strip_prefix(": ")).filter(|_| !path.is_empty()) {
-        Some(reason) => FailedEntry { path: &path, is_omitted, reason }.to_string(),
-        None => text.to_owned(),
-    }
-}
-
-/// As [`failure_line`], for a message that does not contain the path.
-pub fn line_of(path: &[u8], reason: &str, is_omitted: bool) -> String {
-    FailedEntry { path: &Escaped(path).to_string(), is_omitted, reason }.to_string()
-}
-
-/// A path for the start of a message. Long messages are truncated and the cause follows the path, so the middle of a
-/// long path is elided.
-pub(crate) fn shortened(path: &[u8]) -> String {
-    let mut shown = Escaped(path).to_string();
-    if shown.len() > PATH_BYTES_MAX {
-        let (from, to) = (PATH_BYTES_MAX / 4, shown.len() - PATH_BYTES_MAX / 4 * 3);
-        shown.replace_range(shown.floor_char_boundary(from)..shown.ceil_char_boundary(to), "…");
-    }
-    shown
-}
-
-/// Two paths and a cause must fit into the length to which control truncates a job's error message.
-const PATH_BYTES_MAX: usize = 400;
 
 /// Counts any number of failures and stores the first ones.
 #[derive(Debug, Default)]
 pub(crate) struct Failures {
     pub(crate) kept: Vec<Failure>,
     pub(crate) count: u64,
-    /// A line for each failure, for the report.
-    pub(crate) lines: String,
+    /// Every failure, for the report.
+    pub(crate) causes: Vec<Cause>,
+    causes_bytes: usize,
 }
 
 impl Failures {
     /// Counts a failure.
     pub(crate) fn push(&mut self, failure: Failure) {
         self.count += 1;
-        if self.lines.len() < LINES_BYTES_MAX {
-            self.lines += &failure.line();
-            self.lines.push('\n');
+        let cause = &failure.cause;
+        if self.causes_bytes < CAUSES_BYTES_MAX {
+            self.causes_bytes += size_of::<Cause>() + cause.path.len() + cause.reason.len();
+            self.causes.push(cause.clone());
         }
-        if self.kept.len() < FAILURES_KEPT_MAX {
+        if self.kept.len() < FAILURES_KEPT_MAX || !self.kept.iter().any(|kept| kept.cause.is_like(cause)) {
             self.kept.push(failure);
         }
     }
 }
 
 const FAILURES_KEPT_MAX: usize = 100;
-const LINES_BYTES_MAX: usize = 32 << 20;
+const CAUSES_BYTES_MAX: usize = 32 << 20;
 
 /// Why a call of this module failed.
 #[derive(Debug, thiserror::Error)]
@@ -95,10 +75,10 @@ pub enum TreeError {
     #[error("a pack was damaged in transit: its digest does not match; start the job again")]
     Damaged,
     /// The destination cannot be used, is full, over quota or read-only: the job should stop.
-    #[error("{}", .0.text)]
+    #[error("{}", .0.cause)]
     Destination(Failure),
     /// Only this entry failed; the job can continue.
-    #[error("{}", .0.text)]
+    #[error("{}", .0.cause)]
     Entry(Failure),
 }
 
@@ -114,28 +94,42 @@ impl TreeError {
     }
 }
 
+impl From<TreeError> for Cause {
+    fn from(error: TreeError) -> Self {
+        match error {
+            TreeError::Malformed(_) | TreeError::Damaged => Self::new(error.code(), error.to_string()),
+            TreeError::Destination(failure) | TreeError::Entry(failure) => failure.cause,
+        }
+    }
+}
+
 /// The error of one step, not yet attributed to an entry.
 #[derive(Debug, Clone)]
 pub(crate) struct EntryError {
-    pub(crate) code: ErrorCode,
-    pub(crate) text: String,
+    pub(crate) cause: Cause,
     /// Every further entry would fail too.
     pub(crate) stops_job: bool,
-    /// The entry is skipped because its type is not sent. This is not an error.
-    pub(crate) omitted: bool,
 }
 
 impl EntryError {
     /// An error that does not come from a system call.
-    pub(crate) fn new(code: ErrorCode, path: &[u8], text: &str) -> Self {
-        Self { code, text: format!("{}: {text}", shortened(path)), stops_job: false, omitted: false }
+    pub(crate) fn new(kind: impl Into<CauseKind>, path: &[u8], text: &str) -> Self {
+        Self { cause: Cause::new(kind, text).with_path(path), stops_job: false }
     }
 
     /// The error of a system call that tried to `action` the path.
     pub(crate) fn system(errno: Errno, action: &str, path: &[u8]) -> Self {
-        let (cause, hint) = (errno.desc(), hint(errno, path));
-        let text = format!("{}: cannot {action}: {cause}{hint}", shortened(path));
-        Self { code: code(errno), text, stops_job: false, omitted: false }
+        Self { cause: refusal(errno, action, path), stops_job: false }
+    }
+
+    /// An error of `path` that follows from another one, and has its kind and errno.
+    pub(crate) fn following(origin: &Cause, path: &[u8], text: &str) -> Self {
+        Self::new(origin.kind, path, &format!("{text}: {origin}")).with_errno(origin.errno.map(i32::from))
+    }
+
+    /// Adds the number of the system's error that the text describes.
+    pub(crate) fn with_errno(self, errno: impl Into<Option<i32>>) -> Self {
+        Self { cause: self.cause.with_errno(errno), ..self }
     }
 
     /// As [`EntryError::system`], for a source or destination path. `EXDEV` means that a symlink leaves the export.
@@ -148,7 +142,9 @@ impl EntryError {
             }
             _ => return Self::system(errno, action, path),
         };
-        Self::new(code, path, &format!("cannot {action}: {cause}"))
+        // `EXDEV` comes from the confinement, and its description would mislead.
+        let errno = (errno != Errno::EXDEV).then_some(errno as i32);
+        Self::new(code, path, &format!("cannot {action}: {cause}")).with_errno(errno)
     }
 
     /// As [`EntryError::system`], for a call on `volume`. If the destination's own file system is full or read-only,
@@ -158,16 +154,22 @@ impl EntryError {
         Self { stops_job, ..Self::system(errno, action, path) }
     }
 
-    /// Attributes the error to an entry.
+    /// Attributes the error to an entry, or to the whole job if `path` is empty.
     pub(crate) fn of(self, path: &[u8], object: Option<u64>) -> Failure {
-        Failure { path: path.to_vec(), object, code: self.code, text: self.text, omitted: self.omitted }
+        let cause = if path.is_empty() {
+            // The subject of such an error is a word, such as "destination", and not a path.
+            self.cause.without_path()
+        } else {
+            Cause { is_entry: *self.cause.path == *path, ..self.cause }
+        };
+        Failure::new(cause, path, object)
     }
 }
 
-/// The code and message for a peer whose request failed in a system call that tried to `action` the path.
-pub fn refusal(errno: Errno, action: &str, path: &[u8]) -> (ErrorCode, String) {
-    let EntryError { code, text, .. } = EntryError::system(errno, action, path);
-    (code, text)
+/// The cause of a failed system call that tried to `action` the path.
+pub fn refusal(errno: Errno, action: &str, path: &[u8]) -> Cause {
+    let reason = format!("cannot {action}: {}{}", errno.desc(), hint(errno, path));
+    Cause::new(code(errno), reason).with_path(path).with_errno(errno as i32)
 }
 
 const LEAVES_EXPORT: &str = "a symbolic link in the path leads out of the export; export its target, or choose \
@@ -190,7 +192,7 @@ mod tests {
     #[test]
     fn temporary_resource_shortages_are_retried() {
         let codes = [Errno::EMFILE, Errno::ENFILE, Errno::ENOMEM, Errno::ENOENT, Errno::EACCES]
-            .map(|errno| refusal(errno, "open it", b"in/a").0);
+            .map(|errno| refusal(errno, "open it", b"in/a").code());
         assert_eq!(
             codes,
             [ErrorCode::Busy, ErrorCode::Busy, ErrorCode::Busy, ErrorCode::NotFound, ErrorCode::Forbidden]
@@ -198,38 +200,35 @@ mod tests {
     }
 
     #[test]
-    fn a_line_marks_the_path_that_it_begins_with() {
-        let entry_error = EntryError { omitted: true, ..EntryError::new(ErrorCode::Io, b"a: b\n", "a pipe") };
-        let line = entry_error.of(b"a: b\n", None).line();
-        let entry = FailedEntry { path: r"a: b\n", is_omitted: true, reason: "a pipe" };
-        assert_eq!(FailedEntry::parse(&line), Some(entry));
-        // The message has the source path, which differs from the entry's path.
-        let entry_error = EntryError::new(ErrorCode::Io, b"/srv/a", "a pipe");
-        assert_eq!(entry_error.of(b"a", None).line(), "/srv/a: a pipe");
+    fn only_the_path_of_the_entry_itself_is_marked_as_such() {
+        let cause = |subject: &[u8], entry: &[u8]| {
+            EntryError::new(ErrorCode::Io, subject, "bad").of(entry, None).cause
+        };
+        assert_eq!(cause(b"a: b\n", b"a: b\n").leading_entry(), Some(&b"a: b\n"[..]));
+        assert_eq!(cause(b"/srv/a", b"a"), Cause::new(ErrorCode::Io, "bad").with_path(b"/srv/a"));
+        assert_eq!(cause(b"tree", b""), Cause::new(ErrorCode::Io, "bad").prefixed("tree: "));
     }
 
     #[test]
     fn long_path_is_elided_so_the_cause_fits() {
         let path = ["é".repeat(100), "d/".repeat(435), "leaf".to_owned()].concat();
         let entry_error = EntryError::system(Errno::ENOSPC, "write it", path.as_bytes());
-        let text = &entry_error.text;
+        let text = entry_error.cause.to_string();
         assert!(text.len() < 1024 && text.contains("/leaf: cannot write it: "), "{text}");
-        // The machine-readable line has the full path.
-        let line = entry_error.of(path.as_bytes(), None).line();
-        assert_eq!(FailedEntry::parse(&line).map(|entry| entry.path), Some(path.as_str()));
+        assert_eq!(*entry_error.cause.path, *path.as_bytes());
     }
 
     #[test]
     fn common_errors_have_a_hint() {
         for errno in [Errno::ENOENT, Errno::EIO, Errno::ENOMEM, Errno::EACCES, Errno::ENOSPC] {
-            let text = EntryError::system(errno, "read it", b"/srv/a").text;
+            let text = EntryError::system(errno, "read it", b"/srv/a").cause.reason;
             assert!(text.contains(&format!("{}; ", errno.desc())), "{text}");
         }
     }
 
     #[test]
     fn eperm_hint_mentions_immutable_files() {
-        let text = |errno| EntryError::system(errno, "put it in place", b"in/a").text;
+        let text = |errno| EntryError::system(errno, "put it in place", b"in/a").cause.reason;
         assert!(text(Errno::EPERM).contains("lsattr") && !text(Errno::EACCES).contains("lsattr"));
     }
 }

@@ -23,15 +23,15 @@ mod storage;
 mod sync_spec;
 mod tree_reader;
 mod volume_index;
-mod warnings;
+
 mod window;
 
 pub use changes::Changes;
 pub use destination::folding::fold;
 pub use destination::target::Root;
 pub use digest::DigestKind;
+pub use error::refusal;
 pub use error::{Failure, TreeError};
-pub use error::{failure_line, line_of, refusal};
 pub use filters::{Filters, Side};
 pub use hints::mention_service;
 pub use options::Options;
@@ -70,5 +70,5 @@ pub use storage::resume_map::Partial;
 pub use storage::zero_pages::next_data;
 pub use sync_spec::SyncSpec;
 pub use tree_reader::TreeReader;
-pub use warnings::Notes;
+
 pub use window::{Operation, Task, Window};

@@ -7,6 +7,7 @@ use dwcp_abi::wire::{
     FileIdentity, REPORT_BYTES_MAX, REPORT_RECORD_BYTES_MAX, RemarkKind, ReportFailure, ReportRecord,
     ReportRemark, ReportSummary,
 };
+use dwcp_outcome::{Cause, Side, list, released};
 use nix::sys::stat::FileStat;
 
 /// A report. By default there is no file, and records are dropped.
@@ -20,6 +21,8 @@ pub(crate) struct Report {
     pub(crate) summary: ReportSummary,
     /// The number of this attempt, if the reader understands failures, matched bytes and remarks.
     pub(crate) detailed_attempt: Option<u32>,
+    /// The reader is release 0.4.0, which cannot read causes.
+    pub(crate) has_text_failures: bool,
     pub(crate) matched_bytes: u64,
 }
 
@@ -31,6 +34,7 @@ impl Default for Report {
             length: 0,
             summary: ReportSummary::NOTHING,
             detailed_attempt: None,
+            has_text_failures: false,
             matched_bytes: 0,
         }
     }
@@ -56,9 +60,15 @@ impl Report {
         self.detailed_attempt.is_some()
     }
 
-    pub(crate) fn push_failure(&mut self, line: &str) {
-        if let Some(attempt) = self.detailed_attempt {
-            let line = &line.as_bytes()[..line.floor_char_boundary(LINE_BYTES_MAX)];
+    pub(crate) fn push_failure(&mut self, cause: &Cause) {
+        if let Some(attempt) = self.detailed_attempt.filter(|_| self.file.is_some()) {
+            let causes = [cause.clone().at(Side::Receiver)];
+            let line = if self.has_text_failures {
+                released::write(&causes).into_bytes()
+            } else {
+                list::encode(&causes, LINE_BYTES_MAX)
+            };
+            let line = &line[..line.len().min(LINE_BYTES_MAX)];
             self.push(&ReportRecord::Failure(ReportFailure { attempt, line }));
         }
     }

@@ -5,6 +5,7 @@ use std::io;
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{self, REPORT_RECORD_BYTES_MAX, ReportRecord};
 use dwcp_api::{DetailedReport, PathText, ReportFailure, ReportItem, ReportRemark, ReportSummary};
+use dwcp_outcome::{list, released};
 
 use crate::document::failure;
 use crate::outcome::clean_lines;
@@ -30,8 +31,12 @@ pub fn page(file: File, start: u64) -> io::Result<DetailedReport> {
             Ok(ReportRecord::Item(found)) => page.items.extend(item(&found)),
             Ok(ReportRecord::Summary(found)) => page.summary = Some(summary(&found)),
             Ok(ReportRecord::Failure(found)) => {
-                page.failures
-                    .push(ReportFailure { attempt: found.attempt, entry: failure(&clean_lines(found.line)) });
+                page.failures.push(ReportFailure {
+                    attempt: found.attempt,
+                    entry: failure(&clean_lines(
+                        released::write(&list::decode(found.line, released::Origin::Failures)).as_bytes(),
+                    )),
+                });
             }
             Ok(ReportRecord::Matched(bytes)) => {
                 page.matched_bytes = Some(bytes.saturating_add(page.matched_bytes.unwrap_or(0)));

@@ -3,10 +3,10 @@ use std::io;
 
 use dwcp_abi::wire::ErrorCode;
 use dwcp_fstree::{TreeError, refusal};
+use dwcp_outcome::Cause;
 use nix::errno::Errno;
 
-/// Why a call failed. After [`Error::NoSpace`] or [`Error::Failed`], a part makes no further progress until it is
-/// opened again.
+/// Why a call failed. After [`Error::Failed`], a part makes no further progress until it is opened again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A segment or block is forged or damaged. The partner that sent it is at fault.
@@ -18,17 +18,10 @@ pub enum Error {
     /// This node does not have the piece or segment, or cannot read it any more.
     #[error("the piece or segment is not available at this node")]
     Unavailable,
-    /// A disk is full. The part can continue once there is free space.
+    /// The part has failed. It can be opened again immediately after [`ErrorCode::Again`], and once there is free space
+    /// after [`ErrorCode::NoSpace`].
     #[error("{0}")]
-    NoSpace(String),
-    /// The part has failed. If the code is [`ErrorCode::Again`], it can be opened again immediately.
-    #[error("{text}")]
-    Failed {
-        /// The machine-readable cause.
-        code: ErrorCode,
-        /// The cause and the fix.
-        text: String,
-    },
+    Failed(Cause),
 }
 
 impl Error {
@@ -38,29 +31,35 @@ impl Error {
         match self {
             Self::Corrupt(_) | Self::NeedsPlain => ErrorCode::Integrity,
             Self::Unavailable => ErrorCode::NotFound,
-            Self::NoSpace(_) => ErrorCode::NoSpace,
-            Self::Failed { code, .. } => *code,
+            Self::Failed(cause) => cause.code(),
+        }
+    }
+
+    /// The cause to report for a part that ends with this error.
+    #[must_use]
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::Corrupt(_) | Self::NeedsPlain | Self::Unavailable => {
+                Cause::new(self.code(), self.to_string())
+            }
+            Self::Failed(cause) => cause.clone(),
         }
     }
 
     pub(crate) fn new(code: ErrorCode, text: impl Into<String>) -> Self {
-        if code == ErrorCode::NoSpace {
-            Self::NoSpace(text.into())
-        } else {
-            Self::Failed { code, text: text.into() }
-        }
+        Self::Failed(Cause::new(code, text))
     }
 
     /// The error of a system call that tried to `action` the path.
     pub(crate) fn system(error: impl Into<io::Error>, action: &str, path: &[u8]) -> Self {
         let errno = error.into().raw_os_error().map_or(Errno::EIO, Errno::from_raw);
-        let (code, text) = refusal(errno, action, path);
-        Self::new(code, text)
+        Self::Failed(refusal(errno, action, path))
     }
 
     /// The error of a system call on a file in the part's directory.
     pub(crate) fn state(error: impl Into<io::Error>) -> Self {
-        Self::system(error, "store or read the order's state", b"the state directory")
+        let error = Self::system(error, "store or read the order's state", b"the state directory");
+        Self::Failed(error.cause().without_path())
     }
 
     pub(crate) fn empty_source() -> Self {
@@ -75,12 +74,12 @@ impl Error {
 
     /// Whether the error stops the part, as opposed to one request.
     pub(crate) fn is_fatal(&self) -> bool {
-        matches!(self, Self::NoSpace(_) | Self::Failed { .. })
+        matches!(self, Self::Failed(_))
     }
 }
 
 impl From<TreeError> for Error {
     fn from(error: TreeError) -> Self {
-        Self::new(error.code(), error.to_string())
+        Self::Failed(error.into())
     }
 }

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::{PARTS_MAX, StreamPart};
 use dwcp_engine::FileId;
+use dwcp_outcome::{Cause, CauseKind};
+use nix::errno::Errno;
 
 use crate::baselines::{FileBaseline, PreparedBaseline};
 use crate::files::open_file::OpenFile;
@@ -31,7 +33,7 @@ pub(crate) struct Entry {
     previous_version: Option<Arc<FileBaseline>>,
     against: Option<Arc<PreparedBaseline>>,
     /// The message of a write that failed for lack of space.
-    no_space_error: Option<Box<str>>,
+    no_space_error: Option<Box<Cause>>,
 }
 
 impl Entry {
@@ -147,15 +149,24 @@ impl FileTable {
             .map_or_else(String::new, |entry| String::from_utf8_lossy(&entry.path).into_owned())
     }
 
-    /// The message of a write to the file that failed for lack of space.
-    pub fn no_space_error(&self, id: FileId) -> Option<Box<str>> {
+    /// The cause of a write to the file that failed for lack of space.
+    pub fn no_space_error(&self, id: FileId) -> Option<Box<Cause>> {
         self.lock().entries.get(&id.0)?.no_space_error.clone()
     }
 
-    pub(crate) fn set_no_space_error(&self, id: FileId, text: &str) {
-        if let Some(entry) = self.lock().entries.get_mut(&id.0) {
-            entry.no_space_error = Some(text.into());
+    /// The cause of a failed write. A lack of space is also recorded for the job's thread.
+    pub(crate) fn write_failure(&self, id: FileId, errno: Errno) -> Cause {
+        if !matches!(errno, Errno::ENOSPC | Errno::EDQUOT) {
+            let reason = format!("writing at the receiver failed: {errno}");
+            return Cause::new(CauseKind::Io, reason).with_errno(errno as i32);
         }
+        let reason = format!("{}: free up space at the receiver", errno.desc());
+        let mut cause = Cause::new(CauseKind::NoSpace, reason).with_errno(errno as i32);
+        if let Some(entry) = self.lock().entries.get_mut(&id.0) {
+            cause = cause.with_entry(&entry.path);
+            entry.no_space_error = Some(Box::new(cause.clone()));
+        }
+        cause
     }
 
     pub(crate) fn get(&self, id: FileId) -> Option<Arc<OpenFile>> {

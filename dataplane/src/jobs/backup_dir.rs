@@ -49,11 +49,12 @@ impl BackupRequest<'_> {
         Ok(backups)
     }
 
-    /// Resolves the path as a directory of `--link-dest`. A peer must be allowed to read and write there, because a link
-    /// gives it the same file.
-    pub(super) fn resolve_link_dest(self, node: &SharedState) -> Result<Root, Refusal> {
+    /// Resolves the path as a directory of `--link-dest` or a similar `option`. A peer must be allowed to read and write
+    /// there, because a link gives it the same file.
+    pub(super) fn resolve_link_dest(self, node: &SharedState, option: &str) -> Result<Root, Refusal> {
         if self.destination.export.is_none() {
-            let refused = |code, why: &str| (code, format!("--link-dest {}: {why}", Escaped(self.path)));
+            let refused =
+                |code, why: &str| Refusal::new(code, format!("{option} {}: {why}", Escaped(self.path)));
             // The kernel cannot resolve `..` below a destination that does not exist yet.
             let path = JobRoot::local(&bytes(self.joined_to(&self.destination.path)), Role::Destination)
                 .canonical()
@@ -64,8 +65,8 @@ impl BackupRequest<'_> {
             return Ok(Root::Local { destination: bytes(path) });
         }
         let outside =
-            format!("--link-dest {}: it lies outside the export of the destination", Escaped(self.path));
-        let path = self.as_peer_path().ok_or((ErrorCode::Forbidden, outside))?;
+            format!("{option} {}: it lies outside the export of the destination", Escaped(self.path));
+        let path = self.as_peer_path().ok_or(Refusal::new(ErrorCode::Forbidden, outside))?;
         let (config, peer) = (node.config(), node.peer_name(self.job.peer));
         config.source(&peer, &path)?;
         Ok(config.destination(&peer, &path)?.0)

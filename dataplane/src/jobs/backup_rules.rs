@@ -61,12 +61,13 @@ impl BackupCandidate<'_> {
     }
 
     fn canonical(&self, root: &JobRoot) -> Result<PathBuf, Refusal> {
-        root.canonical()
-            .map_err(|error| (ErrorCode::Io, format!("--backup-dir {}: {error}", Escaped(self.given))))
+        root.canonical().map_err(|error| {
+            Refusal::new(ErrorCode::Io, format!("--backup-dir {}: {error}", Escaped(self.given)))
+        })
     }
 }
 
 /// The refusal of the backup directory `given`.
 pub(crate) fn refused(given: &[u8], why: &str) -> Refusal {
-    (ErrorCode::Forbidden, format!("--backup-dir {}: {why}", Escaped(given)))
+    Refusal::new(ErrorCode::Forbidden, format!("--backup-dir {}: {why}", Escaped(given)))
 }

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{JobKey, Owner};
+use dwcp_outcome::{Cause, CauseKind};
 
 use crate::network::peer::PeerName;
 use crate::shared::{SharedState, TreeReply};
@@ -30,23 +31,24 @@ impl FailureLog {
 
     /// Logs the reply if it is a fatal error.
     pub(super) fn on_reply(&self, reply: &TreeReply) {
-        if let TreeReply::ReceiverOpened { result: Err((code, reason)), .. }
-        | TreeReply::Unpacked { fatal: Some((code, reason)), .. }
-        | TreeReply::Committed { result: Err((code @ ErrorCode::NoSpace, reason)), .. }
-        | TreeReply::Finished { result: Err((code, reason)), .. } = reply
+        if let TreeReply::ReceiverOpened { result: Err(cause), .. }
+        | TreeReply::Unpacked { fatal: Some(cause), .. }
+        | TreeReply::Committed { result: Err(cause @ Cause { kind: CauseKind::NoSpace, .. }), .. }
+        | TreeReply::Finished { result: Err(cause), .. } = reply
         {
-            self.ends(*code, reason);
+            self.ends(cause);
         }
     }
 
     /// Logs that the job fails for this reason.
-    pub(super) fn ends(&self, code: ErrorCode, reason: &str) {
+    pub(super) fn ends(&self, cause: &Cause) {
+        let code = cause.code();
         self.lacks_space.set(self.lacks_space() || code == ErrorCode::NoSpace);
         // Other errors are caused by the peer or are transient.
         let is_local_fault =
             matches!(code, ErrorCode::NoSpace | ErrorCode::Forbidden | ErrorCode::NotFound | ErrorCode::Io);
         if is_local_fault && let Some((peer, path)) = self.unlogged.take() {
-            tracing::warn!(%peer, %path, reason, "a peer's transfer to this node cannot continue");
+            tracing::warn!(%peer, %path, reason = %cause, "a peer's transfer to this node cannot continue");
         }
     }
 }

@@ -37,27 +37,5 @@ pub use tree_receiver::{Destination, ReceiveTree, nothing_unpacked, start_receiv
 pub(crate) use tree_sender::OBJECTS_MAX;
 pub use tree_sender::{ScanTree, SendTree, start_scanner};
 
-/// Maximum number of failure lines in one message.
-const FAILURE_LINES_MAX: usize = 20;
-
-/// Adds a line unless it is a duplicate. An entry that blocks a directory causes the same error for everything inside
-/// it.
-fn add_line(lines: &mut Vec<String>, line: String) {
-    if lines.len() < FAILURE_LINES_MAX && !lines.contains(&line) {
-        lines.push(line);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn duplicate_failure_lines_are_dropped() {
-        let mut lines = Vec::new();
-        for line in ["a: in the way", "a: in the way", "b: in the way", "a: in the way"] {
-            add_line(&mut lines, line.to_owned());
-        }
-        assert_eq!(lines, ["a: in the way", "b: in the way"]);
-    }
-}
+/// The number of failures that a reply lists. It also lists the first failure of each further kind.
+const FAILURES_LISTED: usize = 20;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::{ErrorCode, ROOT_CHANGED, TreeOptions};
 use dwcp_engine::{JobKey, Owner};
+use dwcp_outcome::CauseKind;
 use dwcp_sys::roots::{JobFiles, JobRoot, MissingMount, MountTable, Pin, Pinned, Role, Storing};
 
 use super::job_files;
@@ -90,7 +91,7 @@ impl SourcePins {
                 let text = format!(
                     "--delete needs to store the identity of its sources in the sender's state directory: {error}"
                 );
-                return Err((ErrorCode::Io, text));
+                return Err(Refusal::new(ErrorCode::Io, text));
             }
             Err(error) => tracing::warn!(%error, "the identity of a source cannot be stored"),
             Ok(()) => {}
@@ -209,13 +210,14 @@ pub(crate) fn source_root(index: usize, source: &Source) -> JobRoot {
 /// The refusal for a root that has changed. With [`ErrorCode::Draining`], the job's owner retries without counting a
 /// failure of the peer, and the receiver keeps its partial files.
 fn changed(root: &JobRoot, why: &str) -> Refusal {
-    let name = Escaped(&root.name);
-    (
-        ErrorCode::Draining,
-        format!("{ROOT_CHANGED}{name}: {why}; restore it, or cancel the transfer and start a new one"),
-    )
+    let reason = format!("{why}; restore it, or cancel the transfer and start a new one");
+    Refusal::new(CauseKind::FileSystemChanged, reason).with_path(&root.name).prefixed(ROOT_CHANGED)
 }
 
 pub(super) fn unverifiable(error: io::Error) -> Refusal {
-    (ErrorCode::Again, format!("the identity of the transfer's directories cannot be verified: {error}"))
+    Refusal::new(
+        ErrorCode::Again,
+        format!("the identity of the transfer's directories cannot be verified: {error}"),
+    )
+    .with_errno(error.raw_os_error())
 }

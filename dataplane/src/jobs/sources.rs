@@ -36,14 +36,14 @@ impl SourcePaths {
         config.admit_job()?;
         let mut sources = Vec::new();
         for path in strings(list) {
-            let path = path.map_err(|error| (ErrorCode::Protocol, error.to_string()))?;
+            let path = path.map_err(|error| Refusal::new(ErrorCode::Protocol, error.to_string()))?;
             if removes {
                 config.destination(&peer, path)?;
             }
             sources.push(config.source(&peer, path)?);
         }
         if sources.is_empty() {
-            return Err((ErrorCode::NotFound, "the fetch specifies no path".to_owned()));
+            return Err(Refusal::new(ErrorCode::NotFound, "the fetch specifies no path"));
         }
         Ok(sources)
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, after, never, select, unbounded};
 use dwcp_abi::wire::{BaselineRef, EntryHeader, ErrorCode, Pack, STREAM_CHECKPOINT, StreamPart, open_pack};
 use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
+use dwcp_outcome::Notes;
 use dwcp_sys::fs::read_full;
 
 use super::failure_log::FailureLog;
@@ -24,7 +25,7 @@ use crate::pipes::WriteEvent;
 use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
 use dwcp_baselines::{FileBaseline, SignatureBuilder};
-use dwcp_fstree::{Changes, DigestKind, Notes, Zeros, refusal};
+use dwcp_fstree::{Changes, DigestKind, Zeros, refusal};
 
 /// Starts and registers the thread of a job that receives a stream. A pushed stream goes to the file that the peer
 /// chose; a fetched one goes to a client process. With `baselines`, the sender wants to know about the file being
@@ -186,7 +187,7 @@ impl StreamReceiver {
                 recv(settled) -> settled => match settled {
                     Ok((parts, Ok(()))) => parts.into_iter().for_each(|part| self.committed(part)),
                     Ok((_, Err(errno))) => self.give_up(refusal(errno, "flush it to disk", &self.path)),
-                    Err(_) => self.give_up((ErrorCode::Io, LOST.to_owned())),
+                    Err(_) => self.give_up(Refusal::new(ErrorCode::Io, LOST)),
                 },
                 recv(write_event) -> write_event => match write_event {
                     Ok(write_event) => self.on_write_event(write_event),
@@ -210,7 +211,7 @@ impl StreamReceiver {
 
     /// Fails the stream and notifies the sender immediately, rather than after the remaining data.
     fn give_up(&mut self, refusal: Refusal) {
-        if refusal.0 == ErrorCode::NoSpace {
+        if refusal.code() == ErrorCode::NoSpace {
             // Keep the partial file until there is space for the rest.
             self.leave();
         }
@@ -240,12 +241,15 @@ impl StreamReceiver {
                 match (self.verify(object, digest, verify), StreamPart::new(object)) {
                     (Ok(()), Some(part)) => self.complete(part),
                     // If the destination is a file, the sender still has the part and can retry.
-                    (Err(text), _) => self.abort((ErrorCode::Again, text)),
+                    (Err(text), _) => self.abort(Refusal::new(ErrorCode::Again, text)),
                     (Ok(()), None) => {}
                 }
             }
-            ReceiveCommand::Discard { text, .. } => {
-                self.give_up((ErrorCode::Io, format!("a part of the stream is lost: {text}")));
+            ReceiveCommand::Discard { cause, .. } => {
+                self.give_up(
+                    Refusal::new(ErrorCode::Io, format!("a part of the stream is lost: {cause}"))
+                        .with_errno(cause.errno.map(i32::from)),
+                );
             }
             ReceiveCommand::Finish => self.finish(),
             ReceiveCommand::Sign { object, seed } => {
@@ -257,7 +261,7 @@ impl StreamReceiver {
                 self.send_signature();
             }
             ReceiveCommand::CompareSegments { .. } | ReceiveCommand::OpenOriginal { .. } => {
-                self.give_up((ErrorCode::Protocol, "a stream cannot be compared by segments".to_owned()));
+                self.give_up(Refusal::new(ErrorCode::Protocol, "a stream cannot be compared by segments"));
             }
             ReceiveCommand::Abandon => {}
         }
@@ -312,9 +316,8 @@ impl StreamReceiver {
     }
 
     fn lost(&self, code: ErrorCode, why: &str) -> Refusal {
-        let path = String::from_utf8_lossy(&self.path);
         let hint = "a stream can be read only once: start it again from its beginning";
-        (code, format!("{path}: {why}; {hint}"))
+        Refusal::new(code, format!("{why}; {hint}")).with_path(&self.path)
     }
 
     /// Resumes from a checkpoint. This attempt resends the parts in `again`.
@@ -346,7 +349,7 @@ impl StreamReceiver {
         let baseline = self.replaced.held();
         let result = open_pack(&pack.bytes).map_err(damaged).and_then(|(digest, entries)| {
             if digest.is_some_and(|digest| blake3::hash(entries) != *digest) {
-                return Err((ErrorCode::Integrity, "a pack was corrupted in transit".to_owned()));
+                return Err(Refusal::new(ErrorCode::Integrity, "a pack was corrupted in transit"));
             }
             let (mut checkpoint, mut again) = (None, BTreeSet::new());
             for entry in Pack::new(entries) {
@@ -409,7 +412,10 @@ impl StreamReceiver {
             }
             WriteEvent::End => self.finished(Ok(Notes::default())),
             WriteEvent::Broken(text) => {
-                self.abort((ErrorCode::Io, format!("the stream was not read to its end: {text}")));
+                self.abort(Refusal::new(
+                    ErrorCode::Io,
+                    format!("the stream was not read to its end: {text}"),
+                ));
             }
         }
     }
@@ -433,7 +439,7 @@ impl StreamReceiver {
                     Some(Sink::File(joined, _)) => joined.finish(&end).inspect(|_| self.note(&end)),
                     Some(Sink::Program { .. }) | None => Ok(Notes::default()),
                 };
-                self.finished(result.map_err(|error| (error.code(), error.to_string())));
+                self.finished(result.map_err(Refusal::from));
             }
         }
     }
@@ -448,22 +454,26 @@ impl StreamReceiver {
     }
 
     fn finished(&self, result: Result<Notes, Refusal>) {
-        let (job, text, mut changes) = (self.job, String::new(), Vec::new());
+        let job = self.job;
+        let mut changes = Vec::new();
         let result = result.map(|notes| {
-            if !notes.as_str().is_empty() {
+            if !notes.is_empty() {
                 let mut noted = Changes::default();
                 noted.notes = notes;
                 changes = noted.to_bytes();
             }
         });
-        self.reply(self.worker, TreeReply::Finished { job, result, failures: 0, text, changes });
+        self.reply(
+            self.worker,
+            TreeReply::Finished { job, result, failures: 0, causes: Vec::new(), changes },
+        );
     }
 }
 
 impl Drop for StreamReceiver {
     fn drop(&mut self) {
         if let Some(reason) = self.node.files.no_space_error(self.id) {
-            self.log.ends(ErrorCode::NoSpace, &reason);
+            self.log.ends(&reason);
         }
         self.node.files.remove(self.id);
         self.node.close_files();
@@ -481,7 +491,7 @@ pub(super) fn read_at(file: &OwnedFd, bytes: &mut [u8], offset: u64) -> std::io:
 }
 
 fn damaged(error: dwcp_abi::codec::CodecError) -> Refusal {
-    (ErrorCode::Protocol, format!("malformed pack: {error}"))
+    Refusal::new(ErrorCode::Protocol, format!("malformed pack: {error}"))
 }
 
 #[cfg(test)]

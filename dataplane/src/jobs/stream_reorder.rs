@@ -29,7 +29,9 @@ impl Parts {
 
     /// Handles an announced entry. For a part, returns whether its data is needed.
     pub(super) fn announce(&mut self, entry: &Entry<'_>) -> Result<Option<(StreamPart, bool)>, Refusal> {
-        let invalid = |text: &str| (ErrorCode::Protocol, format!("the peer sent an invalid stream: {text}"));
+        let invalid = |text: &str| {
+            Refusal::new(ErrorCode::Protocol, format!("the peer sent an invalid stream: {text}"))
+        };
         match entry.header.kind {
             EntryKind::Object => {}
             EntryKind::StreamEnd => {
@@ -47,7 +49,7 @@ impl Parts {
             return Ok(Some((part, false)));
         }
         if self.open.len() >= PARTS_OPEN_MAX || self.open.len() + self.ahead.len() >= self.capacity {
-            return Err((ErrorCode::Busy, "the peer has too many stream parts in flight".to_owned()));
+            return Err(Refusal::new(ErrorCode::Busy, "the peer has too many stream parts in flight"));
         }
         match self.open.insert(part, size) {
             Some(before) if before != size => Err(invalid("a part was announced with two different sizes")),
@@ -71,7 +73,10 @@ impl Parts {
             } else if self.ahead.len() < self.capacity {
                 self.ahead.insert(part, size);
             } else {
-                return Err((ErrorCode::Protocol, "the peer resumed a stream with too many gaps".to_owned()));
+                return Err(Refusal::new(
+                    ErrorCode::Protocol,
+                    "the peer resumed a stream with too many gaps",
+                ));
             }
         }
         self.join();
@@ -93,7 +98,7 @@ impl Parts {
         match self.end {
             Some(end) if end.size == self.joined && self.open.is_empty() && self.ahead.is_empty() => Ok(end),
             Some(_) | None => {
-                Err((ErrorCode::Protocol, "the peer ended a stream with parts missing".to_owned()))
+                Err(Refusal::new(ErrorCode::Protocol, "the peer ended a stream with parts missing"))
             }
         }
     }

@@ -90,12 +90,14 @@ fn open(
     sources: SourcePaths,
 ) -> Result<(Arc<OwnedFd>, EntryHeader, Origin), Refusal> {
     if let SourcePaths::Local(_) = sources {
-        let intake = PipeReader::start(&node.streams, job.id, PARTS_KEPT_MAX)
-            .map_err(|error| (ErrorCode::Io, format!("cannot spool a stream: {error}")))?;
+        let intake = PipeReader::start(&node.streams, job.id, PARTS_KEPT_MAX).map_err(|error| {
+            Refusal::new(ErrorCode::Io, format!("cannot spool a stream: {error}"))
+                .with_errno(error.raw_os_error())
+        })?;
         return Ok((Arc::clone(intake.spool.file()), new_stream_header(), Origin::Program(intake)));
     }
     let Ok([source]) = <[Source; 1]>::try_from(sources.open(node, job, false)?) else {
-        return Err((ErrorCode::Forbidden, "only one file can be fetched as a stream".to_owned()));
+        return Err(Refusal::new(ErrorCode::Forbidden, "only one file can be fetched as a stream"));
     };
     let (file, header, seen) = source.open_file()?;
     let header = EntryHeader { flags: FLAG_ONLY_ENTRY, ..header };
@@ -169,7 +171,7 @@ impl StreamSender {
         (self.worker, self.serial) = (attempt.worker, attempt.serial);
         (self.signature, self.buffer, self.is_resuming) = (SignatureState::Unknown, None, true);
         let can_resume = self.checkpoint.bytes == 0 || self.node.resumes_streams(self.job.peer);
-        let result = if can_resume { Ok(()) } else { Err((ErrorCode::Io, CANNOT_RESUME.to_owned())) };
+        let result = if can_resume { Ok(()) } else { Err(Refusal::new(ErrorCode::Io, CANNOT_RESUME)) };
         self.reply(TreeReply::ScannerOpened { job: self.job, result });
     }
 
@@ -328,7 +330,7 @@ impl StreamSender {
                     let text = format!("the stream was aborted: {text}; the peer keeps none of it");
                     return self.reply(TreeReply::ScannerOpened {
                         job: self.job,
-                        result: Err((ErrorCode::Io, text)),
+                        result: Err(Refusal::new(ErrorCode::Io, text)),
                     });
                 }
             }
@@ -407,8 +409,17 @@ impl StreamSender {
         let entries = u64::from(pack.entries());
         let length = pack.finish(|entries| *blake3::hash(entries).as_bytes());
         buffer.truncate(length);
-        let (job, failures) = (self.job, Vec::new());
-        self.reply(TreeReply::Filled { job, pack: buffer, entries, bytes: 0, objects, failures, end });
+        let job = self.job;
+        self.reply(TreeReply::Filled {
+            job,
+            pack: buffer,
+            entries,
+            bytes: 0,
+            objects,
+            failures: 0,
+            causes: Vec::new(),
+            end,
+        });
     }
 
     fn reply(&self, reply: TreeReply) {

@@ -46,9 +46,10 @@ impl Sink {
                     state: node.streams.state(),
                 };
                 let joined = StreamFile::open(root, &path, options);
-                let joined = joined.map_err(|error| (error.code(), error.to_string()))?;
+                let joined = joined.map_err(Refusal::from)?;
                 let fsync = FsyncThread::start(job.id, joined.file()).map_err(|error| {
-                    (ErrorCode::Busy, format!("cannot start a thread for the stream: {error}"))
+                    Refusal::new(ErrorCode::Busy, format!("cannot start a thread for the stream: {error}"))
+                        .with_errno(error.raw_os_error())
                 })?;
                 let access = BaselineAccess::new(job, may_read);
                 let replaced =
@@ -56,8 +57,13 @@ impl Sink {
                 Ok((Self::File(joined, fsync), replaced.map(Arc::new)))
             }
             Destination::Local(_) => {
-                let failed =
-                    |error| (ErrorCode::Io, format!("cannot spool a stream in the state directory: {error}"));
+                let failed = |error: std::io::Error| {
+                    Refusal::new(
+                        ErrorCode::Io,
+                        format!("cannot spool a stream in the state directory: {error}"),
+                    )
+                    .with_errno(error.raw_os_error())
+                };
                 let spool = Spool::new(&node.streams).map_err(failed)?;
                 let outlet = PipeWriter::start(&node.streams, job.id, &spool).map_err(failed)?;
                 Ok((Self::Program { spool, outlet }, None))

@@ -38,7 +38,7 @@ impl SyncJob {
     /// # Errors
     /// The refusal of the job.
     pub fn parse(options: &SyncOptions<'_>) -> Result<Self, Refusal> {
-        let spec = SyncSpec::parse(options).map_err(|text| (ErrorCode::Protocol, text))?;
+        let spec = SyncSpec::parse(options).map_err(|text| Refusal::new(ErrorCode::Protocol, text))?;
         let attached =
             (options.attached_bytes > 0).then_some((options.attached_bytes, options.attached_digest));
         Ok(Self { spec, is_enabled: true, watch: None, attached, lists: None, report: None })
@@ -78,7 +78,7 @@ impl SyncJob {
         if blake3::hash(&lists) != digest {
             let text = "the transfer's patterns and paths are missing from the state directory of the node that started \
                 it; start the transfer again";
-            return Err((ErrorCode::NotFound, text.to_owned()));
+            return Err(Refusal::new(ErrorCode::NotFound, text));
         }
         self.spec.lists = lists;
         Ok(())
@@ -86,7 +86,7 @@ impl SyncJob {
 }
 
 fn unsent(why: String) -> Refusal {
-    (ErrorCode::Again, format!("the transfer's patterns and paths did not reach the peer: {why}"))
+    Refusal::new(ErrorCode::Again, format!("the transfer's patterns and paths did not reach the peer: {why}"))
 }
 
 /// The receiver's report.
@@ -113,7 +113,11 @@ impl ReportFile {
         };
         let file = created.and_then(|()| state_files::open(&path, Access::Append));
         let file = file.map_err(|error| {
-            (ErrorCode::Io, format!("cannot create the report in the receiver's state directory: {error}"))
+            Refusal::new(
+                ErrorCode::Io,
+                format!("cannot create the report in the receiver's state directory: {error}"),
+            )
+            .with_errno(error.raw_os_error())
         })?;
         Ok((Self { path, is_kept, mailbox }, file))
     }

@@ -15,22 +15,21 @@ use crossbeam_channel::{Receiver as Orders, Select, TryRecvError, unbounded};
 use dwcp_abi::wire::{BaselineRef, ErrorCode, JobSavings, ObjectEnd};
 use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
 use dwcp_hde::id_of_digest;
+use dwcp_outcome::{Cause, Side, list};
 
+use super::FAILURES_LISTED;
 use super::baseline_access::BaselineAccess;
 use super::failure_log::FailureLog;
 use super::pins::release_destination;
 use super::sync_job::{ReportFile, SyncJob};
 use super::watch_pin::WatchPin;
-use super::{FAILURE_LINES_MAX, add_line};
 use crate::files::current_file::FileTracker;
 use crate::files::stalls::ThreadWatch;
 use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
 use crate::temporary::PartialTag;
 use comparison::Comparisons;
-use dwcp_fstree::{
-    DigestKind, Failure, FetchSources, Offered, Options, Receiver, TreeError, Unpacked, failure_line, line_of,
-};
+use dwcp_fstree::{DigestKind, Failure, FetchSources, Offered, Options, Receiver, Unpacked};
 use flushing::Unflushed;
 use objects::PendingRead;
 use opening::{Opened, open};
@@ -109,7 +108,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
             readings: Vec::new(),
             reusing: HashSet::new(),
             comparisons,
-            lines: Vec::new(),
+            causes: Vec::new(),
             unflushed: Unflushed::default(),
             failures: 0,
             log,
@@ -144,7 +143,7 @@ struct Store {
     /// The open objects whose baseline is not the file that they replace.
     reusing: HashSet<u64>,
     comparisons: Comparisons,
-    lines: Vec<String>,
+    causes: Vec<Cause>,
     unflushed: Unflushed,
     failures: u64,
     log: FailureLog,
@@ -163,9 +162,9 @@ impl Store {
                 ReceiveCommand::Sign { object, seed } => self.sign(object, seed),
                 ReceiveCommand::OpenOriginal { object, original } => self.open_original(object, original),
                 ReceiveCommand::CompareSegments { range, tags } => self.comparisons.push(range, tags),
-                ReceiveCommand::Discard { object, text, omitted } => {
+                ReceiveCommand::Discard { object, cause } => {
                     self.commit_objects();
-                    self.discard(object, &text, omitted);
+                    self.discard(object, cause);
                 }
                 ReceiveCommand::Finish => {
                     self.flush_all();
@@ -190,7 +189,7 @@ impl Store {
         self.flush_all();
         for (file, _, _) in self.files.values() {
             if let Some(reason) = self.node.files.no_space_error(*file) {
-                self.log.ends(ErrorCode::NoSpace, &reason);
+                self.log.ends(&reason);
             }
             self.node.files.remove(*file);
         }
@@ -287,7 +286,7 @@ impl Store {
                     // A patch did not apply, so the next attempt receives small files in full.
                     self.node.first_seen.note_mismatch(self.node.job_tag(self.job));
                 }
-                let failure = (error.code(), error.to_string());
+                let failure = Refusal::from(error);
                 // The error may have removed the staged files of earlier packs.
                 self.unflushed.failure = Some(failure.clone());
                 fatal_reply(task, failure)
@@ -299,7 +298,7 @@ impl Store {
     /// Records a failure. A failed object needs a reply, or the sender would wait for it.
     fn failed(&mut self, failure: Failure) -> Option<OpenedObject> {
         self.failures += 1;
-        self.name_failure(failure.line());
+        self.name_failure(failure.cause);
         let target = TargetState::Refused(failure.code);
         failure.object.map(|object| OpenedObject {
             object,
@@ -310,12 +309,12 @@ impl Store {
         })
     }
 
-    /// The job's result has only the first lines, and its report has all of them.
-    fn name_failure(&mut self, line: String) {
+    /// The job's result has only the first failures, and its report has all of them.
+    fn name_failure(&mut self, cause: Cause) {
         if let Some(receiver) = &mut self.receiver {
-            receiver.report_failure(&line);
+            receiver.report_failure(&cause);
         }
-        add_line(&mut self.lines, line);
+        list::add(&mut self.causes, cause.at(Side::Receiver), FAILURES_LISTED);
     }
 
     fn commit(&mut self, object: u64, digest: Hash, verified: Result<(), Refusal>) {
@@ -323,13 +322,15 @@ impl Store {
         let Some(receiver) = &mut self.receiver else { return };
         let path = receiver.path(object).unwrap_or_default().to_vec();
         let known = self.files.remove(&object);
-        let result = verified.and_then(|()| {
-            receiver.commit(object).map_err(|error: TreeError| (error.code(), error.to_string()))
-        });
-        if let Err((_, text)) = &result {
+        let result = verified.and_then(|()| receiver.commit(object).map_err(Refusal::from));
+        if let Err(cause) = &result {
             receiver.discard(object);
             self.failures += 1;
-            self.name_failure(failure_line(&path, text, false));
+            self.name_failure(if cause.path.is_empty() {
+                cause.clone().with_entry(&path)
+            } else {
+                cause.clone()
+            });
         } else {
             receiver.report_completed(&path);
             if let Some((_, descriptor, _)) = &known {
@@ -352,7 +353,7 @@ impl Store {
         self.reply(self.worker, TreeReply::Committed { job: self.job, object, result });
     }
 
-    fn discard(&mut self, object: u64, text: &str, is_omitted: bool) {
+    fn discard(&mut self, object: u64, cause: Cause) {
         if let Some((file, _, _)) = self.files.remove(&object) {
             self.node.files.remove(file);
         }
@@ -362,9 +363,10 @@ impl Store {
         self.reusing.remove(&object);
         self.failures += 1;
         let Some(receiver) = &mut self.receiver else { return };
-        let path = if is_omitted { receiver.leave_out(object) } else { receiver.discard(object) };
+        let path =
+            if cause.kind.is_omission() { receiver.leave_out(object) } else { receiver.discard(object) };
         if let Some(path) = path {
-            self.name_failure(line_of(&path, text, is_omitted));
+            self.name_failure(cause.with_entry(&path));
         }
     }
 
@@ -374,7 +376,7 @@ impl Store {
         self.comparisons.clear();
         let mut changes = Vec::new();
         let finished = match self.unflushed.failure.clone() {
-            Some(failure @ (ErrorCode::NoSpace, _)) => {
+            Some(failure) if failure.code() == ErrorCode::NoSpace => {
                 receiver.stop_for_space();
                 Err(failure)
             }
@@ -382,7 +384,7 @@ impl Store {
                 drop(receiver);
                 Err(failure)
             }
-            None => receiver.finish().map_err(|error| (error.code(), error.to_string())),
+            None => receiver.finish().map_err(Refusal::from),
         };
         // The next job may start as soon as the reply is sent, and needs the same tag to resume an earlier run.
         self.partial_tag = None;
@@ -391,27 +393,28 @@ impl Store {
                 let mut failed = totals.failed_at_end;
                 if self.reports_changes
                     || totals.changes.savings != JobSavings::NONE
-                    || !totals.changes.notes.as_str().is_empty()
+                    || !totals.changes.notes.is_empty()
                 {
                     changes = totals.changes.to_bytes();
                 }
-                // These may explain why nothing was deleted, so earlier lines make room for some of them.
-                self.lines.truncate(FAILURE_LINES_MAX - totals.failures.len().min(2));
+                // These may explain why nothing was deleted, so some of them are listed even if the list is full.
+                let limit = FAILURES_LISTED.max(self.causes.len() + 2);
                 for failure in totals.failures {
-                    add_line(&mut self.lines, failure.line());
+                    list::add(&mut self.causes, failure.cause.at(Side::Receiver), limit);
                 }
                 if let Some(Err(text)) = self.report.take().map(|report| self.watch.idle(|| report.deliver()))
                 {
                     failed += 1;
-                    add_line(&mut self.lines, text);
+                    self.causes.push(Cause::new(ErrorCode::Io, text));
                 }
                 self.forget();
                 (Ok(()), failed)
             }
             Err(failure) => (Err(failure), 0),
         };
-        let (job, failures, text) = (self.job, self.failures + failed, self.lines.join("\n"));
-        self.reply(self.worker, TreeReply::Finished { job, result, failures, text, changes });
+        let failures = self.failures + failed;
+        let causes = std::mem::take(&mut self.causes);
+        self.reply(self.worker, TreeReply::Finished { job: self.job, result, failures, causes, changes });
         self.node.received_catalog.save();
     }
 }
@@ -441,16 +444,16 @@ fn verify_file(
     digest_kind: DigestKind,
     expected: Hash,
 ) -> Result<(), Refusal> {
-    let digest = digest_kind
-        .of_file(file, size)
-        .map_err(|errno| (ErrorCode::Io, format!("cannot read back a partial file: {}", errno.desc())))?;
+    let digest = digest_kind.of_file(file, size).map_err(|errno| {
+        Refusal::new(ErrorCode::Io, format!("cannot read back a partial file: {}", errno.desc()))
+            .with_errno(errno as i32)
+    })?;
     if digest == Some(expected) {
         return Ok(());
     }
-    Err((
+    Err(Refusal::new(
         ErrorCode::Integrity,
         "a file on disk differs from the data received; check for failing memory or storage, or for a source \
-         that changed during the transfer"
-            .to_owned(),
+         that changed during the transfer",
     ))
 }

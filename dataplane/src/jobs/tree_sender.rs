@@ -17,11 +17,12 @@ use dwcp_abi::wire::{
 };
 use dwcp_engine::{FileId, FoundObject, Hash, JobKey, Offers, Owner};
 use dwcp_hde::{id_of_digest, parts_of};
+use dwcp_outcome::list;
 use dwcp_sys::limits::descriptors_within;
 
 use super::pins::{Attempt, SourcePins};
 use super::sync_job::{SyncJob, await_report};
-use super::{Mailbox, Refusal, SourcePaths, add_line};
+use super::{FAILURES_LISTED, Mailbox, Refusal, SourcePaths};
 use crate::files::current_file::FileTracker;
 use crate::files::stalls::ThreadWatch;
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
@@ -72,7 +73,7 @@ fn open(
 ) -> Result<(Scanner, SourcePins), Refusal> {
     let (job, tree, state) = (scan.job, scan.tree, node.streams.state());
     watch.idle(|| scan.sync.exchange_lists(state, job))?;
-    let (spec, invalid) = (&scan.sync.spec, |text| (ErrorCode::Protocol, text));
+    let (spec, invalid) = (&scan.sync.spec, |text| Refusal::new(ErrorCode::Protocol, text));
     let filters = Filters::for_side(Side::Sender, spec, &scan.rules).map_err(invalid)?;
     let filters = if job.owner == Owner::Remote { filters.for_fetch(spec) } else { filters };
     let (sources, exports) = match spec.has(SyncFlag::ListExports) {
@@ -285,26 +286,38 @@ impl Scan {
         if offers != Offers::default() {
             self.reply(TreeReply::Offers { job: self.job, offers });
         }
-        let mut lines = Vec::new();
-        let failed = failures.len();
+        let mut causes = Vec::new();
+        let failed = failures.len() as u64;
         for failure in failures {
-            add_line(&mut lines, failure.line());
+            list::add(&mut causes, failure.cause.at(dwcp_outcome::Side::Sender), FAILURES_LISTED);
         }
-        lines.resize(failed, String::new());
         let last_object = objects.last().map_or(0, |found| found.object);
         objects.iter().for_each(|found| self.prefetcher.on_announced(found.object, found.size, last_object));
         // The only large file of a job has no original, and is none.
         self.copies.is_enabled &= !(end && last_object == 1);
         let objects = self.inspect(objects).into_iter().map(|found| self.found(found)).collect();
         let (job, entries) = (self.job, u64::from(entries));
-        self.reply(TreeReply::Filled { job, pack: buffer, entries, bytes, objects, failures: lines, end });
+        self.reply(TreeReply::Filled {
+            job,
+            pack: buffer,
+            entries,
+            bytes,
+            objects,
+            failures: failed,
+            causes,
+            end,
+        });
     }
 
     fn end_scan(&mut self) -> Result<(), Refusal> {
         self.pins.verify(&mut self.scanner)?;
         let Some(mailbox) = self.report.take() else { return Ok(()) };
-        await_report(self.node.streams.state(), self.job, mailbox, self.scanner.take_sent_files())
-            .map_err(|error| (ErrorCode::Busy, format!("cannot start a thread for the job: {error}")))
+        await_report(self.node.streams.state(), self.job, mailbox, self.scanner.take_sent_files()).map_err(
+            |error| {
+                Refusal::new(ErrorCode::Busy, format!("cannot start a thread for the job: {error}"))
+                    .with_errno(error.raw_os_error())
+            },
+        )
     }
 
     fn found(&mut self, Inspected { found, version, extents, source }: Inspected) -> FoundObject {

@@ -5,9 +5,9 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 
-use dwcp_abi::wire::{DESTINATION_CHANGED, ErrorCode, WatchJob};
+use dwcp_abi::wire::{DESTINATION_CHANGED, WatchJob};
 use dwcp_engine::PeerId;
-use dwcp_fstree::Escaped;
+use dwcp_outcome::CauseKind;
 use dwcp_sys::roots::{JobFiles, JobRoot, Mismatch, MountTable, Pin};
 
 use super::job_files;
@@ -131,7 +131,9 @@ impl WatchPin {
 
     /// The job fails without a retry, because the watch decides what to send next.
     fn changed(&self, why: &str) -> Refusal {
-        (ErrorCode::Forbidden, format!("{DESTINATION_CHANGED}{}: {why}", Escaped(&self.root.name)))
+        Refusal::new(CauseKind::DestinationChanged, why)
+            .with_path(&self.root.name)
+            .prefixed(DESTINATION_CHANGED)
     }
 }
 

@@ -4,6 +4,7 @@ use dwcp_engine::{
     ComparedSegment, FileId, Files, FinalCheck, FoundObject, Hash, JobKey, Offers, OpenedObject,
     SegmentHashes, SegmentRange, SegmentTag, TaskId,
 };
+use dwcp_outcome::Cause;
 use dwcp_sys::proactor::SharedBytes;
 
 use crate::runtime_config::Refusal;
@@ -46,8 +47,8 @@ pub enum ReceiveCommand {
     OpenOriginal { object: u64, original: BaselineRef },
     /// Copy the segments that have these tags from an object's baseline.
     CompareSegments { range: SegmentRange, tags: Vec<Option<SegmentTag>> },
-    /// Discard the object for the reason in `text`. With `omitted`, it was skipped and has not failed.
-    Discard { object: u64, text: String, omitted: bool },
+    /// Discard the object, which has failed or has vanished.
+    Discard { object: u64, cause: Cause },
     /// Finalise the tree.
     Finish,
     /// Remove partial files, because no attempt will resume them.
@@ -70,14 +71,16 @@ pub struct ArrivedPack {
 pub enum TreeReply {
     /// The scanner is ready or has failed.
     ScannerOpened { job: JobKey, result: Result<(), Refusal> },
-    /// A pack is filled. `failures` are human-readable lines.
+    /// A pack is filled.
     Filled {
         job: JobKey,
         pack: Vec<u8>,
         entries: u64,
         bytes: u64,
         objects: Vec<FoundObject>,
-        failures: Vec<String>,
+        failures: u64,
+        /// The first of those failures.
+        causes: Vec<Cause>,
         end: bool,
     },
     /// The offers in the next pack.
@@ -121,7 +124,7 @@ pub enum TreeReply {
     Signed { job: JobKey, object: u64, signature: Vec<u8> },
     /// An encoded [`dwcp_abi::wire::AttachmentMessage`] for the peer.
     Attachment { job: JobKey, kind: AttachmentKind, payload: Vec<u8> },
-    /// The tree is finalised. `text` has a line per failure, and `changes` is an encoded [`dwcp_abi::wire::JobChanges`]
+    /// The tree is finalised. `causes` are the first failures, and `changes` is an encoded [`dwcp_abi::wire::JobChanges`]
     /// or empty.
-    Finished { job: JobKey, result: Result<(), Refusal>, failures: u64, text: String, changes: Vec<u8> },
+    Finished { job: JobKey, result: Result<(), Refusal>, failures: u64, causes: Vec<Cause>, changes: Vec<u8> },
 }

@@ -87,7 +87,7 @@ impl Audit {
         }
         let is_done = link.is_established() && sample.requested.len() + sample.checking == 0;
         let result = match sample.failure.take() {
-            Some((code, text)) => Err((code, format!("cannot verify the copy at `{}`: {text}", link.peer))),
+            Some(failure) => Err(failure.prefixed(&format!("cannot verify the copy at `{}`: ", link.peer))),
             None if is_done => Ok(Answer::Done),
             None => return true,
         };
@@ -98,7 +98,7 @@ impl Audit {
 
 impl Sample {
     fn fail(&mut self, code: ErrorCode, text: String) {
-        self.failure.get_or_insert((code, text));
+        self.failure.get_or_insert(Refusal::new(code, text));
     }
 }
 

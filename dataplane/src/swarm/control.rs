@@ -155,7 +155,7 @@ impl Control {
             }
         }
         let (error, text) = error_fields(result.as_ref().err());
-        self.report(&Report::Done(Done { token, error, text }));
+        self.report(&Report::Done(Done { token, error, text: &text }));
     }
 
     pub(super) fn flush(&mut self) {
@@ -171,9 +171,9 @@ impl Control {
 }
 
 /// The code and the bounded text of a report.
-pub(super) fn error_fields(failure: Option<&Refusal>) -> (ErrorCode, &[u8]) {
-    failure.map_or((ErrorCode::Ok, &[]), |(code, text)| {
-        (*code, &text.as_bytes()[..text.floor_char_boundary(TEXT_BYTES_MAX)])
+pub(super) fn error_fields(failure: Option<&Refusal>) -> (ErrorCode, Vec<u8>) {
+    failure.map_or((ErrorCode::Ok, Vec::new()), |failure| {
+        (failure.code(), failure.to_string().bytes().take(TEXT_BYTES_MAX).collect())
     })
 }
 

@@ -67,7 +67,7 @@ pub(super) fn backup_dir(
 ) -> Result<Option<BackupDir>, Refusal> {
     let split = Safeguards::split(options, filters);
     let (safeguards, _) =
-        split.map_err(|error| (ErrorCode::Protocol, format!("invalid safeguards: {error}")))?;
+        split.map_err(|error| Refusal::new(ErrorCode::Protocol, format!("invalid safeguards: {error}")))?;
     if safeguards.backup_dir.is_empty() {
         return Ok(None);
     }
@@ -113,12 +113,15 @@ fn backup_root(location: &Location, given: &Path, replaces_file: bool) -> Result
 /// Whether the destination exists and is not a directory.
 fn is_file(location: &Location) -> Result<bool, Refusal> {
     let receiver = Receiver::open(location.root()?, [0; 8], Options { dry_run: true, ..Options::default() });
-    receiver.map(|receiver| receiver.replaces_file()).map_err(|error| (error.code(), error.to_string()))
+    receiver.map(|receiver| receiver.replaces_file()).map_err(Refusal::from)
 }
 
 fn canonical(root: &Root) -> Result<PathBuf, Refusal> {
     let path = destination_root(b"the destination", root)?.canonical();
-    path.map_err(|error| (ErrorCode::Io, format!("cannot resolve the path: {error}")))
+    path.map_err(|error| {
+        Refusal::new(ErrorCode::Io, format!("cannot resolve the path: {error}"))
+            .with_errno(error.raw_os_error())
+    })
 }
 
 fn as_path(bytes: &[u8]) -> &Path {

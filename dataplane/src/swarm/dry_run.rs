@@ -86,7 +86,7 @@ impl Listings {
 fn lost() -> Refusal {
     let text =
         format!("the listing was dropped, because a node keeps at most {LISTINGS_MAX} at a time; retry");
-    (ErrorCode::Busy, text)
+    Refusal::new(ErrorCode::Busy, text)
 }
 
 const LISTINGS_MAX: usize = 4;

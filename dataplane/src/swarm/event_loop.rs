@@ -24,6 +24,7 @@ use super::part::RunningPart;
 use super::probe::GoodputProbe;
 use super::queries::Queries;
 use crate::connector::Direction;
+use crate::runtime_config::Refusal;
 use crate::shared::{PieceEvent, PieceLaneUp};
 use parts::Parts;
 
@@ -167,7 +168,7 @@ impl EventLoop {
                 if self.probes.len() + self.audits.len() >= 2 * QUERIES_MAX =>
             {
                 let text = "too many probes and verifications are in progress; retry later".to_owned();
-                self.control.answer(token, &Err((ErrorCode::Busy, text)));
+                self.control.answer(token, &Err(Refusal::new(ErrorCode::Busy, text)));
             }
             Command::Probe(query) => self.probes.push(GoodputProbe::dial(&query, cx)),
             Command::Audit(query) => match parts.by_order.get(&query.order).filter(|part| part.is_complete())
@@ -176,7 +177,7 @@ impl EventLoop {
                 None => {
                     let text =
                         "this node has no complete part in that order to compare the copy with".to_owned();
-                    self.control.answer(query.token, &Err((ErrorCode::NotFound, text)));
+                    self.control.answer(query.token, &Err(Refusal::new(ErrorCode::NotFound, text)));
                 }
             },
         }

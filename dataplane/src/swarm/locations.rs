@@ -86,7 +86,7 @@ impl Location {
     }
 
     fn unclaimed_pool(&self) -> Result<dwcp_pieces::Pool, Refusal> {
-        let outside = || (ErrorCode::Forbidden, "a stored copy must be inside a pool".to_owned());
+        let outside = || Refusal::new(ErrorCode::Forbidden, "a stored copy must be inside a pool");
         Ok(dwcp_pieces::Pool::new(Arc::new(self.directory()?.ok_or_else(outside)?)))
     }
 
@@ -117,7 +117,7 @@ impl Location {
         match (self.export.is_empty(), self.path.starts_with(b"/")) {
             (true, true) => Ok(None),
             (true, false) => {
-                Err((ErrorCode::Forbidden, "a path outside the exports must be absolute".to_owned()))
+                Err(Refusal::new(ErrorCode::Forbidden, "a path outside the exports must be absolute"))
             }
             (false, _) => self.config.open_export(&self.export, &self.path).map(Some),
         }
@@ -128,7 +128,10 @@ impl Location {
 /// unmounted source looks empty, and `--delete` would mirror that. An unmounted destination fills the wrong disk.
 pub(super) fn verify_root(directory: &Path, root: &JobRoot, deletes: bool) -> Result<(), Refusal> {
     let again = |why: &dyn Display| {
-        (ErrorCode::Again, format!("{}: {why}; restore it, or cancel the order", Escaped(&root.name)))
+        Refusal::new(
+            ErrorCode::Again,
+            format!("{}: {why}; restore it, or cancel the order", Escaped(&root.name)),
+        )
     };
     let unverifiable =
         |error: std::io::Error| again(&format_args!("its identity cannot be verified: {error}"));
@@ -148,5 +151,5 @@ pub(super) fn verify_root(directory: &Path, root: &JobRoot, deletes: bool) -> Re
 
 /// Converts an error of the storage into the code and text for control.
 pub(super) fn refusal_of(error: &dwcp_pieces::Error) -> Refusal {
-    (error.code(), error.to_string())
+    error.cause()
 }

@@ -12,6 +12,7 @@ use dwcp_abi::ipc::strings;
 use dwcp_abi::ipc::swarm::{self as ipc, PartReport, PartState, Report, Role};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::swarm::{Item, Join, LinkKind};
+use dwcp_outcome::released;
 use dwcp_pieces::{Error, Summary};
 use dwcp_swarm::{Config, Input, Member, Output, Swarm};
 
@@ -367,9 +368,13 @@ impl RunningPart {
             return self.set_state(PartState::Complete);
         }
         let entries = if summary.failed == 1 { "entry" } else { "entries" };
-        self.fail((
+        self.fail(Refusal::new(
             ErrorCode::Io,
-            format!("{} {entries} failed: {}", summary.failed, summary.lines.join("; ")),
+            format!(
+                "{} {entries} failed: {}",
+                summary.failed,
+                released::write(&summary.causes).replace('\n', "; ")
+            ),
         ));
     }
 
@@ -377,7 +382,7 @@ impl RunningPart {
         if self.failure.is_none() {
             tracing::warn!(
                 order = directory_name(&self.spec.order),
-                error = failure.1,
+                error = %failure,
                 "part of an order failed"
             );
             self.failure = Some(failure);
@@ -424,13 +429,13 @@ impl RunningPart {
         self.partners
             .report(|member| self.pulling.is_connected(member) || self.serving.is_connected(member), control);
         let (status, (error, text)) = (self.storage.status(), error_fields(self.failure.as_ref()));
-        let lines = self.summary.lines.join("\n");
+        let lines = released::write(&self.summary.causes);
         control.report(&Report::Part(PartReport {
             order: self.spec.order,
             attempt: self.attempt,
             state: self.state,
             error,
-            text,
+            text: &text,
             root: status.root.filter(|_| status.has_manifest).unwrap_or_default(),
             total_bytes: status.bytes_total,
             files: status.files_total,

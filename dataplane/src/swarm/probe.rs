@@ -10,6 +10,7 @@ use super::inbox::Message;
 use super::lane::{Lane, Traffic};
 use super::link::{LinkError, LinkReader, PeerLink};
 use super::queries::Answer;
+use crate::runtime_config::Refusal;
 use crate::shared::{PartShare, PieceCommand, PieceEvent};
 
 pub(super) struct GoodputProbe {
@@ -125,7 +126,7 @@ impl GoodputProbe {
                 Ok(Answer::Probed(ipc::Probed { token, bytes_per_s, rtt_us: self.link.rtt_us() }))
             }
             (None, Err(error)) => {
-                Err((ErrorCode::Timeout, format!("cannot probe `{}`: {error}", self.link.peer)))
+                Err(Refusal::new(ErrorCode::Timeout, format!("cannot probe `{}`: {error}", self.link.peer)))
             }
         };
         cx.inbox.post(Message::Answered { token, result });

@@ -124,7 +124,9 @@ impl Queries {
         cx: &Context,
         query: impl FnOnce() -> Result<Answer, Refusal> + Send + 'static,
     ) {
-        let refuse = |text| cx.inbox.post(Message::Answered { token, result: Err((ErrorCode::Busy, text)) });
+        let refuse = |text| {
+            cx.inbox.post(Message::Answered { token, result: Err(Refusal::new(ErrorCode::Busy, text)) })
+        };
         if Arc::strong_count(&self.running) > QUERIES_MAX {
             return refuse(format!(
                 "{QUERIES_MAX} queries wait for storage, which is the limit; retry later"

@@ -92,7 +92,7 @@ pub(super) fn inspect(queries: &Queries, command: &ipc::Inspect<'_>, cx: &Contex
                 answer(&found, &found.edits)
             }
             Ok(found) => answer(&found, &format!("{} ({})", found.edits, found.examples.join(", "))),
-            Err((_, error)) => answer(&Inspection::new(ReleaseCondition::Unreadable), &error),
+            Err(error) => answer(&Inspection::new(ReleaseCondition::Unreadable), &error.to_string()),
         })
     });
 }

@@ -485,7 +485,7 @@ pub(super) fn directory_name(order: &[u8; 16]) -> String {
 }
 
 fn failed(refusal: crate::runtime_config::Refusal) -> Error {
-    Error::Failed { code: refusal.0, text: refusal.1 }
+    Error::Failed(refusal)
 }
 
 /// The number of threads that pass a part's pieces to the window, and the initial number that read them.

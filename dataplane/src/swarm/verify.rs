@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::pool::{Verified, Verify};
 use dwcp_abi::wire::ErrorCode;
+use dwcp_outcome::Cause;
 use dwcp_pieces::{Error, Fault, Holder as _, Pool};
 
 /// An owned [`Verify`].
@@ -28,7 +29,7 @@ impl VerifyStep {
         let copy = pool.open(name, self.root)?;
         if !copy.has_rule(&self.rule) {
             let text = format!("{name:?}: the copy's rule is missing or has changed");
-            return Err(Error::Failed { code: ErrorCode::NotFound, text }.into());
+            return Err(Error::Failed(Cause::new(ErrorCode::NotFound, text)).into());
         }
         if self.first_piece == 0 {
             copy.verify_entries()?;

@@ -115,8 +115,8 @@ impl Parts {
             Output::CompareSegments { job, range, tags } => {
                 command_receiver(cx, job, ReceiveCommand::CompareSegments { range, tags });
             }
-            Output::Discard { job, object, text, omitted } => {
-                command_receiver(cx, job, ReceiveCommand::Discard { object, text, omitted });
+            Output::Discard { job, object, cause } => {
+                command_receiver(cx, job, ReceiveCommand::Discard { object, cause });
             }
             Output::Finish { job } => command_receiver(cx, job, ReceiveCommand::Finish),
             Output::CloseReceiver { job, partial_files } => jobs.close_receiver(cx, job, partial_files),
@@ -133,8 +133,8 @@ impl Parts {
                     .read(job.id, attempt, |name| cx.control.current_file(job.id, attempt, name));
                 cx.control.progress(JobProgress { job: job.id, attempt, state, scanned, lanes, counts });
             }
-            Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, text, changes } => {
-                let end = AttemptEnd { outcome, lanes, counts, elapsed_ns, text, changes };
+            Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, causes, changes } => {
+                let end = AttemptEnd { outcome, lanes, counts, elapsed_ns, causes, changes };
                 jobs.finish(cx, AttemptId { job, attempt }, end);
             }
             Output::ToWorker { worker, message } => {

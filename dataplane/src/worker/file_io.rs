@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{BufferId, Digest, FileId, Hash, Input, Source, SubtreeDigests, TaskId, ZERO_CHUNK, ZEROS};
+use dwcp_outcome::Cause;
 use dwcp_sys::proactor::{Backend, Errno, Handle, Proactor, Span, read_cached};
 
 use super::buffer_layout;
@@ -126,7 +127,7 @@ impl FileIo {
         cx.stats.add(Counter::PlainBytesReceived, u64::from(length));
         let (id, object_start) = split_id(request.file);
         let Some(file) = self.acquire(cx, id) else {
-            return cx.input(Input::Written { task, result: Err(ErrorCode::Io), text: CLOSED });
+            return cx.input(Input::Written { task, result: Err(Cause::new(ErrorCode::Io, CLOSED)) });
         };
         let digest_kind = file.digest_kind.of_object(request.digest.is_sparse);
         let data = (request.source == Source::File).then(|| request.data());
@@ -152,23 +153,15 @@ impl FileIo {
     pub(super) fn on_written(&mut self, cx: &mut Context, task: TaskId, result: Result<(), WriteError>) {
         let Some(Task { request, file, hash, .. }) = self.tasks.remove(&task) else { return };
         self.release(file);
-        let (code, text) = match result {
+        let result = match result {
             Ok(()) => {
                 cx.tracer.end_stage(request.buffer, Stage::Write);
-                return cx.input(Input::Written { task, result: Ok(hash), text: "" });
+                Ok(hash)
             }
-            Err(WriteError::Closed) => (ErrorCode::Io, CLOSED.to_owned()),
-            Err(WriteError::System(errno @ (Errno::ENOSPC | Errno::EDQUOT))) => {
-                let path = cx.node.files.path(file);
-                let text = format!("{path}: {}: free up space at the receiver", errno.desc());
-                cx.node.files.set_no_space_error(file, &text);
-                (ErrorCode::NoSpace, text)
-            }
-            Err(WriteError::System(errno)) => {
-                (ErrorCode::Io, format!("writing at the receiver failed: {errno}"))
-            }
+            Err(WriteError::Closed) => Err(Cause::new(ErrorCode::Io, CLOSED)),
+            Err(WriteError::System(errno)) => Err(cx.node.files.write_failure(file, errno)),
         };
-        cx.input(Input::Written { task, result: Err(code), text: &text });
+        cx.input(Input::Written { task, result });
     }
 
     /// Removes a file that the engine no longer needs. The thread of a stream's job removes the file of its parts.

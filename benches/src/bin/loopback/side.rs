@@ -188,13 +188,11 @@ impl<'a> Side<'a> {
                     self.read(offset, length, buffer);
                     self.input(Input::Read { task, result: Ok([0; 32]) });
                 }
-                Output::Write { task, .. } => {
-                    self.input(Input::Written { task, result: Ok([0; 32]), text: "" })
-                }
+                Output::Write { task, .. } => self.input(Input::Written { task, result: Ok([0; 32]) }),
                 Output::Unpack { task, .. } => self.unpack(task),
                 Output::Ended { job, .. } if job.owner == dwcp_engine::Owner::Remote => {}
-                Output::Ended { text, .. } => {
-                    ensure!(text.is_empty(), "the job failed: {text}");
+                Output::Ended { causes, .. } => {
+                    ensure!(causes.is_empty(), "the job failed: {causes:?}");
                     self.state = State::Over;
                 }
                 tree => self.simulate_tree(tree),
@@ -218,9 +216,13 @@ impl<'a> Side<'a> {
             Output::Commit { job, object, .. } => {
                 self.input(Input::Committed { job, object, result: Ok(()) })
             }
-            Output::Finish { job } => {
-                self.input(Input::Finished { job, result: Ok(()), failures: 0, text: "", changes: b"" })
-            }
+            Output::Finish { job } => self.input(Input::Finished {
+                job,
+                result: Ok(()),
+                failures: 0,
+                causes: Vec::new(),
+                changes: b"",
+            }),
             // The other outputs are reports, or release resources that do not exist here.
             _ => {}
         }

@@ -328,7 +328,7 @@ records! {
         pub counts: Counts,
         /// The time from the command to the end of the job, in nanoseconds.
         pub elapsed_ns: u64,
-        /// A message for the user that names the object and the fix, in lossy UTF-8. It is empty on success.
+        /// The failures, as a [list of causes](crate::wire::CauseRecord). It is empty on success.
         pub text: &'a [u8],
         /// An encoded [`crate::wire::JobChanges`] if the job reports them; otherwise empty.
         pub changes: &'a [u8],

@@ -45,7 +45,7 @@ records! {
         pub deleted: u64,
         /// The names of the first deleted entries, relative to the destination, each prefixed with a `u16` length.
         pub deleted_names: &'a [u8],
-        /// Why it did not succeed. The peer may have written this text.
+        /// Why it did not succeed, as a [list of causes](crate::wire::CauseRecord). They may come from the peer.
         pub text: &'a [u8],
     }
 

@@ -357,7 +357,7 @@ records! {
         pub state: PartState,
         /// Why the part has failed.
         pub error: ErrorCode,
-        /// The cause and the fix.
+        /// The failure, as a [list of causes](crate::wire::CauseRecord).
         pub text: &'a [u8],
         /// The root of the manifest; zero until the manifest is complete.
         pub root: [u8; 32],
@@ -383,7 +383,7 @@ records! {
         pub deleted: u64,
         /// The entries that the source has left out, according to a finished receiver.
         pub omitted: u64,
-        /// The first omissions as [`crate::wire::FailedEntry`], and notes, one on each line.
+        /// The first failures, omissions and notes, as a [list of causes](crate::wire::CauseRecord).
         pub lines: &'a [u8],
     }
 
@@ -408,7 +408,7 @@ records! {
         pub token: u64,
         /// The result.
         pub error: ErrorCode,
-        /// The cause and the fix of an error.
+        /// The error, as a [list of causes](crate::wire::CauseRecord).
         pub text: &'a [u8],
     }
 

@@ -32,7 +32,8 @@ pub struct JobChanges<'a> {
     pub metadata: u64,
     /// A sequence of [`ChangedName`]s, at most [`CHANGED_NAMES_BYTES_MAX`] bytes.
     pub names: &'a [u8],
-    /// Warnings for the operator, as lines of UTF-8, at most [`WARNINGS_BYTES_MAX`] bytes.
+    /// A [list of causes](super::CauseRecord) of at most [`NOTES_BYTES_MAX`] bytes. A node without
+    /// [`super::hello::FEATURE_CAUSES`] reads and writes lines of UTF-8, at most [`WARNINGS_BYTES_MAX`] bytes.
     pub notes: &'a [u8],
     /// It ends the record, and is left out if it is zero. A node without [`super::hello::FEATURE_REUSE`] cannot read it.
     pub savings: JobSavings,
@@ -132,9 +133,12 @@ impl Default for JobSavings {
 
 /// Longest [`JobChanges`] in bytes.
 pub const JOB_CHANGES_BYTES_MAX: usize =
-    CHANGED_NAMES_BYTES_MAX + NUMBER_BYTES + WARNINGS_BYTES_MAX + 36 + JobSavings::BYTES;
+    CHANGED_NAMES_BYTES_MAX + NUMBER_BYTES + NOTES_BYTES_MAX + 36 + JobSavings::BYTES;
 
-/// Maximum size of the warnings in bytes.
+/// Maximum size of the notes as causes. The failures and the names leave this much of a frame and of a ring record.
+pub const NOTES_BYTES_MAX: usize = 3584;
+
+/// Maximum size of the notes as text.
 pub const WARNINGS_BYTES_MAX: usize = 1024;
 
 /// Maximum size of the list of names. The list must fit in one frame, and in one ring record, together with the text

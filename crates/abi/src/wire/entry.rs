@@ -31,7 +31,9 @@ codes! {
         /// modified between sending its other names and sending its content, a link to its own name updates its
         /// modification time.
         HardLink = 6,
-        /// An entry that the sender could not read. The content is the reason.
+        /// An entry that the sender could not read. The content is the message. From its lowest byte, `uid` has the
+        /// `kind`, `general` and `errno` of a [`super::CauseRecord`], and `gid` is the length of the path with which the
+        /// message starts. Releases up to 0.4.0 send zeros there, and ignore both.
         Failed = 7,
         /// A named pipe, socket or device, as specified by a [`super::Node`] extension record.
         Special = 8,

@@ -185,6 +185,10 @@ pub const FEATURE_REUSE: u64 = 1 << 47;
 /// ([`super::Attribute::ACL_USER`]).
 pub const FEATURE_SYNC_4: u64 = 1 << 56;
 
+/// Feature bit: this end reads a [list of causes](super::CauseRecord) in place of the text of [`super::JobDone`],
+/// [`super::JobAbort`], [`super::JobChanges::notes`] and [`super::ReportFailure`].
+pub const FEATURE_CAUSES: u64 = 1 << 58;
+
 /// Feature bit: the connection carries the messages of [`super::signalling`] instead of frames. It is negotiated like
 /// [`FEATURE_TUNNEL`].
 pub const FEATURE_SIGNALLING: u64 = 1 << 52;

@@ -178,7 +178,7 @@ records! {
     pub struct JobDone<'a> {
         /// Entries that failed at the receiver.
         pub failures: u64,
-        /// The first failures, a line each, as in [`super::FailedEntry`]; empty when there are none.
+        /// The first failures, as a [list of causes](super::CauseRecord) or as lines of [`super::FailedEntry`].
         pub text: &'a [u8],
         /// [`super::JobChanges`], or empty.
         pub changes: &'a [u8],
@@ -188,7 +188,7 @@ records! {
     pub struct JobAbort<'a> {
         /// The error code.
         pub code: ErrorCode,
-        /// A message for the user that names the object and the fix.
+        /// The [cause](super::CauseRecord), or its message.
         pub text: &'a [u8],
     }
 

@@ -15,6 +15,7 @@ mod archive;
 mod attachment;
 mod baseline_hint;
 mod block;
+mod cause;
 mod changes;
 mod chmod;
 mod chunk;
@@ -63,9 +64,10 @@ pub use block::{
     BLOCK_HEADER_BYTES, BLOCK_PLAIN_MAX, BLOCK_VERSION, BlockCodec, BlockHeader, BlockReference,
     CONTENT_ID_BYTES, ContentId, REFERENCE_PLAIN_MAX, ZSTD_LEVEL_MAX,
 };
+pub use cause::{CAUSES_MARK, CauseKind, CauseRecord};
 pub use changes::{
     CHANGED_NAMES_BYTES_MAX, Change, ChangedName, JOB_CHANGES_BYTES_MAX, JobChanges, JobSavings,
-    WARNINGS_BYTES_MAX, changed_names,
+    NOTES_BYTES_MAX, WARNINGS_BYTES_MAX, changed_names,
 };
 pub use chmod::{InvalidModeChange, ModeChange, granted_set_id_bits, mode_changes};
 pub use chunk::{CHUNK_HEAD_BYTES, ChunkHead, Codec, PACK_HEAD_BYTES, PackHead};

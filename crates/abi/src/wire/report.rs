@@ -139,7 +139,7 @@ records! {
     pub struct ReportFailure<'a> {
         /// The attempt in which it occurred. A later attempt may succeed.
         pub attempt: u32,
-        /// The message, as in [`super::FailedEntry`].
+        /// The [cause](super::CauseRecord), or its line as in [`super::FailedEntry`].
         pub line: &'a [u8],
     }
 

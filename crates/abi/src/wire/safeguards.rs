@@ -46,8 +46,8 @@ impl<'a> Safeguards<'a> {
 }
 
 /// The prefix of the text of a [`super::ErrorCode::Draining`] abort if a source or destination is no longer the
-/// directory that the job pinned. Every version retries after that code. The prefix tells control what the job is
-/// waiting for.
+/// directory that the job pinned. Every version retries after that code. Releases up to 0.4.0 recognise the wait by
+/// this prefix.
 pub const ROOT_CHANGED: &str = "waits for its original file system: ";
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use dwcp_abi::wire::{
     BaselineRef, ChunkHead, ErrorCode, FrameHeader, FrameKind, JobShare, PackHead, RateGrant, TreeOptions,
     Urgency,
 };
+use dwcp_outcome::Cause;
 
 use super::{
     BufferId, ComparedSegment, Files, FinalCheck, FoundObject, Hash, JobKey, LaneEnd, LaneId, Offers,
@@ -106,10 +107,10 @@ pub enum Input<'a> {
     /// A chunk of a source file was read and hashed.
     Read { task: TaskId, result: Result<Hash, ErrorCode> },
     /// A chunk was written and hashed.
-    Written { task: TaskId, result: Result<Hash, ErrorCode>, text: &'a str },
+    Written { task: TaskId, result: Result<Hash, Cause> },
 
     /// A job's scanner is ready, or failed to open.
-    ScannerOpened { job: JobKey, result: Result<(), (ErrorCode, &'a str)> },
+    ScannerOpened { job: JobKey, result: Result<(), Cause> },
     /// The offers of the next pack. Directly precedes that pack's `Filled`.
     Offers { job: JobKey, offers: Offers },
     /// A job's next pack is filled. The pack also reports the `failures` to the receiver, and `entries` includes them.
@@ -142,7 +143,7 @@ pub enum Input<'a> {
     SourceChecked { job: JobKey, object: u64, check: FinalCheck },
 
     /// A job's destination tree is ready, or failed to open.
-    ReceiverOpened { job: JobKey, result: Result<(), (ErrorCode, &'a str)> },
+    ReceiverOpened { job: JobKey, result: Result<(), Cause> },
     /// A pack is unpacked. Its content is durable at the latest when the tree has finished.
     Unpacked {
         task: TaskId,
@@ -150,7 +151,7 @@ pub enum Input<'a> {
         bytes: u64,
         opened: Vec<OpenedObject>,
         failures: u64,
-        fatal: Option<(ErrorCode, &'a str)>,
+        fatal: Option<Cause>,
     },
     /// The target of an object that `Unpacked` omitted is open. It was delayed because existing data had to be read
     /// first.
@@ -161,24 +162,14 @@ pub enum Input<'a> {
     /// An early pack (one that arrived before its job) timed out while waiting for the job.
     Unclaimed { task: TaskId },
     /// An object has its final name, or the commit failed.
-    Committed { job: JobKey, object: u64, result: Result<(), (ErrorCode, &'a str)> },
+    Committed { job: JobKey, object: u64, result: Result<(), Cause> },
     /// The signature of the existing file at an object's destination. It is empty if none could be computed.
     Signed { job: JobKey, object: u64, signature: Vec<u8> },
     /// Segments of a baseline were compared, or one of them could not be written into the target.
-    SegmentsCompared {
-        job: JobKey,
-        range: SegmentRange,
-        result: Result<Vec<ComparedSegment>, (ErrorCode, &'a str)>,
-    },
+    SegmentsCompared { job: JobKey, range: SegmentRange, result: Result<Vec<ComparedSegment>, Cause> },
     /// All of the job's data is durable, or finishing failed. `changes` is an encoded [`dwcp_abi::wire::JobChanges`],
     /// or empty.
-    Finished {
-        job: JobKey,
-        result: Result<(), (ErrorCode, &'a str)>,
-        failures: u64,
-        text: &'a str,
-        changes: &'a [u8],
-    },
+    Finished { job: JobKey, result: Result<(), Cause>, failures: u64, causes: Vec<Cause>, changes: &'a [u8] },
 
     /// Sends an encoded [`dwcp_abi::wire::AttachmentMessage`] if its job is running. The driver repeats lost ones.
     SendAttachment { job: JobKey, payload: &'a [u8] },

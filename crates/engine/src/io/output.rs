@@ -1,8 +1,9 @@
 //! Outputs of an engine. The driver executes each one and reports the result as an [`super::Input`].
-use alloc::{string::String, vec::Vec};
+use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{Counts, JobState, Outcome};
 use dwcp_abi::wire::{BaselineRef, ChunkHead, ErrorCode, PackHead, RateGrant, TreeOptions, Urgency};
+use dwcp_outcome::Cause;
 
 use super::{
     BufferId, Digest, FetchSpec, FileId, Hash, JobKey, LaneId, PackId, PartialFilePolicy, PeerId,
@@ -101,9 +102,8 @@ pub enum Output {
     /// Make an object durable under its final name. `verify` is set if a part may have been written twice or comes from
     /// a previous attempt; the file is then removed unless it matches `digest`. Completes with `Committed`.
     Commit { job: JobKey, object: u64, digest: Hash, verify: bool },
-    /// Abandon an object and remove its data. `text` is the reason, for the user. `omitted` means that the source file
-    /// no longer exists, which is not a failure.
-    Discard { job: JobKey, object: u64, text: String, omitted: bool },
+    /// Abandon an object and remove its data. The cause has no path, because the engine knows none.
+    Discard { job: JobKey, object: u64, cause: Cause },
     /// Finalize and close the tree. Completes with `Finished`.
     Finish { job: JobKey },
     /// Abandon a job at the receiver. After this, the driver feeds only task completions for it. A refused job has no
@@ -129,7 +129,8 @@ pub enum Output {
         lanes: u16,
         counts: Counts,
         elapsed_ns: u64,
-        text: String,
+        /// The error that has ended the job, or the first failures of its entries.
+        causes: Vec<Cause>,
         /// The change counts that the receiver reported, or empty.
         changes: Vec<u8>,
     },

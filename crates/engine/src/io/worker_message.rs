@@ -1,7 +1,8 @@
 //! Messages between the engines of one node.
-use alloc::{string::String, vec::Vec};
+use alloc::{boxed::Box, vec::Vec};
 
 use dwcp_abi::wire::{ErrorCode, FrameHeader, JobShare, PackHead};
+use dwcp_outcome::Cause;
 
 use super::{
     Digest, Extent, FileId, FullPack, Hash, JobKey, ObjectRange, OpenedObject, PackTotals, PeerId, Source,
@@ -57,7 +58,7 @@ pub enum WorkerMessage {
     /// The worker that sends this message has no more writes of the object in flight.
     ObjectDrained { job: JobKey, attempt: u32, object: u64 },
     /// From the worker that received a chunk: the result of writing it. It took `wire` bytes on the wire.
-    Written { part: ObjectRange, wire: u64, result: Result<Hash, (ErrorCode, String)> },
+    Written { part: ObjectRange, wire: u64, result: Result<Hash, Box<Cause>> },
     /// From the worker that received a chunk: it could not be decoded.
     DecodeFailed { part: ObjectRange },
     /// From the worker that received a pack: it is unpacked. It took `wire` bytes on the wire.
@@ -67,7 +68,7 @@ pub enum WorkerMessage {
         wire: u64,
         totals: PackTotals,
         opened: Vec<OpenedObject>,
-        fatal: Option<(ErrorCode, String)>,
+        fatal: Option<Box<Cause>>,
     },
 }
 

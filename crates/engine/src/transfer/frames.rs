@@ -1,6 +1,5 @@
 //! Dispatches received frames. Lane frames are handled by the receiving worker, and job frames by the job's home
 //! worker.
-use alloc::string::String;
 
 use dwcp_abi::codec::{CodecError, Encoded};
 use dwcp_abi::wire::{
@@ -8,6 +7,7 @@ use dwcp_abi::wire::{
     JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened,
     ObjectPlain, OfferReply, RateGrant, Signature, SignatureRequest, Urgency,
 };
+use dwcp_outcome::{Cause, list, released};
 
 use super::Engine;
 use super::outcome::outcome_of;
@@ -90,14 +90,13 @@ impl Engine {
         if self.try_job_frame(job, header.kind, payload).is_err() {
             let text = "the peer sent a malformed frame for this job; compare the versions of both nodes";
             if self.cx.jobs.contains(job) {
-                self.stop(job, ErrorCode::Protocol, text);
+                self.stop(job, Cause::new(ErrorCode::Protocol, text));
             } else if let Ok(attempt) = u32::try_from(header.sequence) {
                 // A newer version may request an option that this version does not know.
                 self.receive.refuse_job(
                     &mut self.cx,
                     AttemptId { job, attempt },
-                    ErrorCode::Protocol,
-                    UNKNOWN,
+                    Cause::new(ErrorCode::Protocol, UNKNOWN),
                 );
             }
         }
@@ -208,21 +207,21 @@ impl Engine {
     }
 
     fn job_aborted(&mut self, job: JobKey, abort: JobAbort<'_>) {
-        let text = String::from_utf8_lossy(abort.text);
+        let causes = list::decode(abort.text, released::Origin::Code(abort.code));
         let outcome = outcome_of(abort.code);
         if self.send.contains(job) {
-            self.send.end(&mut self.cx, job, outcome, text.into_owned());
+            self.send.end(&mut self.cx, job, outcome, causes);
         } else {
-            self.receive.sender_aborted(&mut self.cx, job, outcome, text.into_owned());
+            self.receive.sender_aborted(&mut self.cx, job, outcome, causes);
         }
     }
 
     /// Aborts a job in either direction, and notifies the peer.
-    pub(super) fn stop(&mut self, job: JobKey, code: ErrorCode, text: &str) {
+    pub(super) fn stop(&mut self, job: JobKey, cause: Cause) {
         if self.send.contains(job) {
-            self.send.abort(&mut self.cx, job, code, text);
+            self.send.abort(&mut self.cx, job, cause);
         } else {
-            self.receive.abort(&mut self.cx, job, code, text);
+            self.receive.abort(&mut self.cx, job, cause);
         }
     }
 

@@ -30,7 +30,8 @@ mod worker_messages;
 
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{ErrorCode, FrameHeader};
+use dwcp_abi::wire::FrameHeader;
+use dwcp_outcome::{Cause, CauseKind};
 
 use crate::counters::ErrorCounters;
 use crate::io::{
@@ -81,7 +82,7 @@ impl Engine {
             Input::Cancel { job } if send.contains(job) => send.cancel(cx, job),
             Input::Cancel { job } => receive.cancel(cx, job),
             // `Again` signals that another attempt follows, so peers of every version keep their partial files.
-            Input::Pause { job } => self.stop(job, ErrorCode::Again, "paused by the operator"),
+            Input::Pause { job } => self.stop(job, Cause::new(CauseKind::Paused, "paused by the operator")),
             Input::Share { job, share } if send.contains(job) => send.set_share(cx, job, share),
             Input::Share { job, share } => receive.set_share(cx, job, share),
             Input::Lease { job, share } => send.set_lease(cx, job, share),
@@ -120,7 +121,7 @@ impl Engine {
                 receive.pack_received(cx, lane, header, head, buffer)
             }
             Input::Read { task, result } => send.read(cx, task, result),
-            Input::Written { task, result, text } => receive.written(cx, task, result, text),
+            Input::Written { task, result } => receive.written(cx, task, result),
             Input::ScannerOpened { job, result } => send.scanner_opened(cx, job, result),
             Input::Filled { job, pack, entries, bytes, objects, failures, end } => {
                 send.filled(cx, job, pack, PackTotals { entries, bytes, failures }, objects, end)
@@ -155,8 +156,8 @@ impl Engine {
             Input::Unclaimed { task } => receive.pack_unclaimed(cx, task),
             Input::TargetOpened { job, opened } => receive.target_opened(cx, job, opened),
             Input::Committed { job, object, result } => receive.committed(cx, job, object, result),
-            Input::Finished { job, result, failures, text, changes } => {
-                receive.finished(cx, job, result, failures, text, changes)
+            Input::Finished { job, result, failures, causes, changes } => {
+                receive.finished(cx, job, result, failures, causes, changes)
             }
             Input::FromWorker { worker, message } => self.handle_worker_message(worker, message),
             Input::Tick => self.tick(),

@@ -1,6 +1,9 @@
 //! The rules for ending a job that both sides share: outcomes, messages, timeouts and limits.
+use alloc::vec::Vec;
+
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::{ErrorCode, SEGMENT_BYTES, TreeOptions};
+use dwcp_outcome::{Cause, list, released};
 
 use crate::io::Time;
 
@@ -23,9 +26,14 @@ pub(super) fn outcome_of(code: ErrorCode) -> Outcome {
     }
 }
 
-/// Truncates a text so that it fits a frame.
-pub(super) fn bounded(text: &str) -> &[u8] {
-    &text.as_bytes()[..text.len().min(4096)]
+/// Encodes causes for a job's final frame, in the form that the peer reads.
+pub(super) fn encode_for(peer_reads_causes: bool, causes: &[Cause]) -> Vec<u8> {
+    if peer_reads_causes {
+        return list::encode(causes, CAUSES_BYTES_MAX);
+    }
+    let mut text = released::write(&list::fit(causes, CAUSES_BYTES_MAX)).into_bytes();
+    text.truncate(CAUSES_BYTES_MAX);
+    text
 }
 
 /// How long a job waits for a silent peer.
@@ -39,6 +47,8 @@ pub(super) fn window_share(bytes: u64) -> u64 {
     bytes.div_ceil(u64::from(SEGMENT_BYTES)).max(4)
 }
 
+/// The causes share their frame with the changes of the job.
+const CAUSES_BYTES_MAX: usize = 4096;
 /// The segments that a job compares concurrently. These 512 MiB keep both nodes busy at an RTT of 300 ms.
 pub(super) const COMPARE_WINDOW_SEGMENTS: u64 = 4096;
 /// Maximum number of gaps tracked in a job's received data. An honest sender leaves no more gaps than it has lanes and

@@ -1,7 +1,8 @@
 //! Tasks in flight.
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{ErrorCode, PackHead, SLICE_BYTES};
+use dwcp_abi::wire::{PackHead, SLICE_BYTES};
+use dwcp_outcome::Cause;
 
 use super::lanes::LaneRef;
 use crate::io::{BufferId, FullPack, JobKey, ObjectRange, OpenedObject, PackTotals, Slice};
@@ -15,11 +16,11 @@ pub(super) struct Origin {
 
 /// The result of unpacking a pack.
 #[derive(Debug)]
-pub(super) struct UnpackResult<'a> {
+pub(super) struct UnpackResult {
     pub(super) totals: PackTotals,
     pub(super) opened: Vec<OpenedObject>,
     /// An error that ends the job.
-    pub(super) fatal: Option<(ErrorCode, &'a str)>,
+    pub(super) fatal: Option<Cause>,
 }
 
 #[derive(Debug)]

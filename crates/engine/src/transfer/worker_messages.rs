@@ -52,11 +52,11 @@ impl Engine {
             }
             WorkerMessage::Written { part, wire, result } => match result {
                 Ok(hash) => receive.chunk_written(cx, part, wire, hash),
-                Err((code, text)) => receive.write_failed(cx, part, code, &text),
+                Err(cause) => receive.write_failed(cx, part, *cause),
             },
             WorkerMessage::DecodeFailed { part } => receive.chunk_undecodable(cx, part),
             WorkerMessage::Unpacked { job, head, wire, totals, opened, fatal } => {
-                let fatal = fatal.as_ref().map(|(code, text)| (*code, text.as_str()));
+                let fatal = fatal.map(|cause| *cause);
                 receive.pack_unpacked(cx, job, head, wire, UnpackResult { totals, opened, fatal });
             }
         }

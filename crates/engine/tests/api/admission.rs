@@ -24,7 +24,7 @@ fn send(engine: &mut Engine, peer: PeerId, id: u64, priority: Priority) -> Resul
     engine
         .handle(1, Input::Send { job, attempt: 1, destination: b"there", filters: b"", streams: 1, options });
     outputs(engine).into_iter().try_for_each(|output| match output {
-        Output::Ended { text, .. } => Err(text),
+        Output::Ended { causes, .. } => Err(causes[0].to_string()),
         _ => Ok(()),
     })
 }

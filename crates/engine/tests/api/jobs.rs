@@ -9,6 +9,7 @@ use dwcp_engine::{
     Config, Engine, Files, Input, JobKey, LaneEnd, LaneId, Offers, Output, PackId, PartialFilePolicy, PathId,
     PeerId,
 };
+use dwcp_outcome::Cause;
 
 use crate::driver::{
     JOB, PEER, REMOTE_JOB, SECOND, ack, config, down, engine_of, frames, inject, outputs, receiving,
@@ -94,7 +95,7 @@ fn fetch_refused_locally_for_lack_of_capacity_is_retryable() {
         engine.handle(1, Input::Fetch { job: JOB, attempt: 1, sources, filters, streams: 1, options });
         let open = JobOpen { attempt: 1, options, baselines: false, packs: 0, destination: b"", filters };
         inject(&mut engine, 0, FrameKind::JobOpen, JOB, 1, &open);
-        engine.handle(1, Input::ReceiverOpened { job: JOB, result: Err((code, "why")) });
+        engine.handle(1, Input::ReceiverOpened { job: JOB, result: Err(Cause::new(code, "why")) });
         let actions = outputs(&mut engine);
         assert!(
             actions.contains(&Output::CloseReceiver { job: JOB, partial_files: leftovers }),
@@ -113,12 +114,12 @@ fn partial_files_are_kept_if_the_disk_is_full() {
     for is_whole in [true, false] {
         let mut engine = engine_of(0, 1);
         let task = receiving(&mut engine);
-        let text = "no room";
+        let cause = Cause::new(ErrorCode::NoSpace, "no room");
         if is_whole {
-            let result = Err((ErrorCode::NoSpace, text));
+            let result = Err(cause);
             engine.handle(1, Input::Committed { job: REMOTE_JOB, object: 1, result });
         } else {
-            engine.handle(1, Input::Written { task, result: Err(ErrorCode::NoSpace), text });
+            engine.handle(1, Input::Written { task, result: Err(cause) });
         }
         let actions = outputs(&mut engine);
         let closed = Output::CloseReceiver { job: REMOTE_JOB, partial_files: PartialFilePolicy::Keep };
@@ -267,7 +268,10 @@ fn later_attempt_is_opened_before_it_is_cancelled() {
         let mut engine = engine_of(0, 1);
         engine.handle(1, Input::Send { job: JOB, attempt: 2, destination, filters, streams: 1, options });
         engine.handle(1, Input::Cancel { job: JOB });
-        engine.handle(1, Input::ScannerOpened { job: JOB, result: Err((ErrorCode::NotFound, "it is gone")) });
+        engine.handle(
+            1,
+            Input::ScannerOpened { job: JOB, result: Err(Cause::new(ErrorCode::NotFound, "it is gone")) },
+        );
         assert!(!is_cancelled(&outputs(&mut engine)));
         if !is_reached {
             engine.handle(1, Input::DialFailed { peer: PEER, text: "refused" });

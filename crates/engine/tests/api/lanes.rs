@@ -93,7 +93,7 @@ fn a_write_from_a_closed_lane_is_not_acknowledged_on_its_successor() {
     down(&mut engine, 0);
     up(&mut engine, 0, 7);
     sent_kinds(&mut engine, 0);
-    engine.handle(1, Input::Written { task: write, result: Ok([1; 32]), text: "" });
+    engine.handle(1, Input::Written { task: write, result: Ok([1; 32]) });
     outputs(&mut engine);
     let emitted = sent_kinds(&mut engine, 0);
     assert!(emitted.iter().all(|&(kind, _)| kind != FrameKind::Ack), "{emitted:?}");
@@ -106,7 +106,7 @@ fn peer_restart_interrupts_jobs_and_closes_stale_lanes() {
     sending(&mut engine, 2);
     let changed = up(&mut engine, 1, 8);
     let ended = changed.iter().any(|output| {
-        matches!(output, Output::Ended { job: JOB, outcome: Outcome::Interrupted, text, .. } if !text.is_empty())
+        matches!(output, Output::Ended { job: JOB, outcome: Outcome::Interrupted, causes, .. } if !causes.is_empty())
     });
     assert!(ended, "{changed:?}");
     let closed =

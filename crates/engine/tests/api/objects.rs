@@ -5,6 +5,7 @@ use dwcp_abi::wire::{
     FrameKind, JobDone, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, SLICE_BYTES,
 };
 use dwcp_engine::{FileId, FinalCheck, Input, LaneId, MissingInput, OpenedObject, Output, TargetState};
+use dwcp_outcome::{Cause, CauseKind, Side};
 
 use crate::driver::{
     BUFFERS, CHUNK, JOB, PEER, REMOTE_JOB, ack, announce, engine_of, frames, inject, outputs, reads,
@@ -30,7 +31,7 @@ fn object_target_can_open_after_its_pack() {
 fn excessive_fragmentation_fails_the_job() {
     let mut engine = engine_of(0, 1);
     let write = receiving(&mut engine);
-    engine.handle(1, Input::Written { task: write, result: Ok([1; 32]), text: "" });
+    engine.handle(1, Input::Written { task: write, result: Ok([1; 32]) });
     let (target, size, baseline) = (TargetState::Open(FileId(5)), 100_000 * CHUNK, BaselineRef::NOTHING);
     let announced = OpenedObject { object: 2, target, size, held: Vec::new(), baseline };
     engine.handle(1, Input::TargetOpened { job: REMOTE_JOB, opened: announced });
@@ -47,7 +48,7 @@ fn excessive_fragmentation_fails_the_job() {
             _ => None,
         });
         let task = task.expect("it is written");
-        engine.handle(1, Input::Written { task, result: Ok([1; 32]), text: "" });
+        engine.handle(1, Input::Written { task, result: Ok([1; 32]) });
         outputs(&mut engine).iter().any(|output| matches!(output, Output::CloseReceiver { .. }))
     };
     assert_eq!((0..20_000).find(|&part| ends_job(part)), Some(16_384));
@@ -87,7 +88,7 @@ fn chunk_is_resent_in_full_if_its_delta_fails() {
 fn undecodable_chunk_is_requested_until_it_arrives() {
     let mut engine = engine_of(0, 1);
     let write = receiving(&mut engine);
-    engine.handle(1, Input::Written { task: write, result: Ok([1; 32]), text: "" });
+    engine.handle(1, Input::Written { task: write, result: Ok([1; 32]) });
     let header = task_header(FrameKind::Chunk, 2, 100);
     let buffer = announce(&mut engine, header);
     let (offset, codec) = (CHUNK, Codec::Block);
@@ -147,13 +148,14 @@ fn baseline_is_stored_if_job_done_overtakes_object_done() {
 /// If it were a failure, one vanished file would prevent the receiver from deleting anything.
 #[test]
 fn vanished_source_file_is_not_a_failure() {
-    for (code, is_omitted) in [(ErrorCode::NotFound, true), (ErrorCode::Changed, false)] {
+    for (code, kind) in [(ErrorCode::NotFound, CauseKind::Vanished), (ErrorCode::Changed, CauseKind::Changed)]
+    {
         let mut engine = engine_of(0, 1);
         receiving(&mut engine);
         let done = ObjectDone { object: 1, code, text: b"why" };
         let actions = inject(&mut engine, 0, FrameKind::ObjectDone, REMOTE_JOB, 1, &done);
-        let (text, omitted) = ("why".to_owned(), is_omitted);
-        let discarded = Output::Discard { job: REMOTE_JOB, object: 1, text, omitted };
+        let cause = Cause::new(kind, "why").at(Side::Sender);
+        let discarded = Output::Discard { job: REMOTE_JOB, object: 1, cause };
         assert!(actions.contains(&discarded), "{actions:?}");
     }
 }

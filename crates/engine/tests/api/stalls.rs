@@ -65,7 +65,7 @@ fn a_waiting_chunk_is_kept_once_its_duplicate_is_acknowledged() {
     tick(&mut engine, 4 * SECOND);
     assert_eq!(engine.stalled_jobs().collect::<Vec<_>>(), [REMOTE_JOB]);
     assert!(deferred(&mut engine).is_empty());
-    engine.handle(1, Input::Written { task: first, result: Ok([1; 32]), text: "" });
+    engine.handle(1, Input::Written { task: first, result: Ok([1; 32]) });
     assert!(outputs(&mut engine).iter().any(|output| matches!(output, Output::Write { offset: CHUNK, .. })));
     assert_eq!(engine.stalled_jobs().count(), 0);
 }
@@ -129,7 +129,7 @@ fn a_retiring_lane_acknowledges_what_it_stored_and_stores_nothing_else() {
     engine.handle(1, Input::RetireLane { lane: LANE });
     outputs(&mut engine);
     assert!(pack(&mut engine, REMOTE_JOB.id, 2).is_none() && !engine.is_retired(LANE));
-    engine.handle(1, Input::Written { task: write, result: Ok([1; 32]), text: "" });
+    engine.handle(1, Input::Written { task: write, result: Ok([1; 32]) });
     outputs(&mut engine);
     let emitted = frames(&mut engine, 0);
     let [.., (_, ack), (close, _)] = &emitted[..] else { panic!("{emitted:?}") };

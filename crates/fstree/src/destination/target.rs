@@ -1,7 +1,7 @@
 //! Resolves where a job's entries go: inside the destination, or under the destination's own name.
 use super::dir_cache::{Directories, Directory};
 use super::kept_links::KeptLinks;
-use crate::error::{EntryError, TreeError, shortened};
+use crate::error::{EntryError, Failure, TreeError, shortened};
 use crate::filters::{DirectoryRules, Filters};
 use crate::metadata::{change_mode, kind_of, mode, open_up};
 use crate::paths::beneath::{self, Links};
@@ -213,7 +213,8 @@ impl Destination {
         if sole == IsOnlyEntry::No || self.destination.is_empty() {
             return entry_error;
         }
-        EntryError { text: format!("{}: {}", shortened(&self.destination), entry_error.text), ..entry_error }
+        let context = format!("{}: ", shortened(&self.destination));
+        EntryError { cause: entry_error.cause.prefixed(&context), ..entry_error }
     }
 
     /// As [`Destination::target`], but creates nothing. Returns `None` if the destination does not exist.
@@ -504,7 +505,7 @@ fn closed_mode(directory: &Directory) -> Option<u32> {
 }
 
 fn unusable(entry_error: EntryError) -> TreeError {
-    TreeError::Destination(entry_error.of(b"", None))
+    TreeError::Destination(Failure::new(entry_error.cause, b"", None))
 }
 
 const LINK_OUT_OF_EXPORT: &str = "cannot be the destination: it is a symbolic link that leads out of the export; \

@@ -4,10 +4,10 @@ use super::acl::{self, Account, IdKind};
 use super::entry_extensions::ExtraList;
 use super::owner_map::OwnerMap;
 use super::xattr::{ACL_NAMES, attributes_in};
-use crate::warnings::Notes;
 use dwcp_abi::wire::{
     Attribute, Entry, EntryExtension, EntryHeader, OwnerName, TreeOptions, extension_records,
 };
+use dwcp_outcome::{CauseKind, Notes};
 use nix::sys::stat::FileStat;
 use nix::unistd::{Gid, Group, Uid, User};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -114,7 +114,7 @@ impl OwnerIds {
         acl_accounts(extra).next()?;
         let names: BTreeMap<_, _> = attributes_in(extra).filter_map(named_account).collect();
         if acl_accounts(extra).any(|account| account.id != 0 && !names.contains_key(&account)) {
-            notes.add(NO_NAMES);
+            notes.add(CauseKind::Note, NO_NAMES);
         }
         let mut local_id = |account| self.local_id(account, names.get(&account).copied().unwrap_or_default());
         let mut list = ExtraList::default();

@@ -1,7 +1,8 @@
 //! Metadata that the destination refused to set. The content has arrived, so this is a note at the end of the job and
 //! not a failure.
+use dwcp_outcome::{CauseKind, Notes};
+
 use crate::error::shortened;
-use crate::warnings::Notes;
 
 /// The result of setting the metadata of one entry.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -46,16 +47,20 @@ impl RefusedMetadata {
         let parts = counts.into_iter().filter(|(_, count)| *count > 0).map(|(what, count)| {
             format!("the {what} of {count} {}", if count == 1 { "entry" } else { "entries" })
         });
-        notes.add(&format!(
-            "could not set {} (first: {first}): {CAUSE}",
-            parts.collect::<Vec<_>>().join(", ")
-        ));
+        let kind = if self.owners > 0 { CauseKind::OwnersRefused } else { CauseKind::MetadataRefused };
+        notes.add(
+            kind,
+            &format!("could not set {} (first: {first}): {CAUSE}", parts.collect::<Vec<_>>().join(", ")),
+        );
     }
 
     /// Adds a note for a write-only peer. Counts would let it guess the metadata of existing directories.
     pub(crate) fn report_without_details(&self, notes: &mut Notes) {
         if self.any {
-            notes.add(&format!("could not set some owners, modes or modification times: {CAUSE}"));
+            notes.add(
+                CauseKind::OwnersRefused,
+                &format!("could not set some owners, modes or modification times: {CAUSE}"),
+            );
         }
     }
 }

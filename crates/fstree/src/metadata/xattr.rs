@@ -15,10 +15,10 @@ use crate::error::{EntryError, Failures};
 use crate::filters::AttributeFilter;
 use crate::paths::regular::open_node;
 use crate::paths::temp_name::Escaped;
-use crate::warnings::Notes;
 use dwcp_abi::wire::{
     ATTRIBUTE_NAME_BYTES_MAX, Attribute, Entry, EntryExtension, EntryKind, ErrorCode, extension_records,
 };
+use dwcp_outcome::{Cause, CauseKind, Notes, Side};
 use dwcp_sys::xattr;
 use nix::errno::Errno;
 use nix::sys::stat::{Mode, fchmod, fstat};
@@ -116,7 +116,7 @@ impl Attributes {
             return;
         }
         if !self.kinds.labels && attributes_in(entry.extra).any(|attribute| is_label(attribute.name)) {
-            notes.add(LABELS);
+            notes.add(CauseKind::XattrsOmitted, LABELS);
         }
         let has_attributes = matches!(
             entry.header.kind,
@@ -124,14 +124,17 @@ impl Attributes {
         );
         let listed = Kinds::listed_in(entry.extra);
         if has_attributes && !listed.capability {
-            notes.add(OLD_SENDER);
+            notes.add(CauseKind::XattrsOmitted, OLD_SENDER);
         } else if listed.capability && !listed.trusted && self.allows_privileged && !self.allows_labels {
             // A job with labels runs with its user's rights. Like rsync, it copies what that user can see.
-            notes.add(UNREADABLE);
+            notes.add(CauseKind::XattrsOmitted, UNREADABLE);
         }
         let is_omitted = |name| Kinds::PRIVILEGED.has(name) && !self.kinds.has(name);
         if attributes_in(entry.extra).any(|attribute| is_omitted(attribute.name)) {
-            notes.add(if self.allows_privileged { NO_CAPABILITY } else { NOT_PRIVILEGED });
+            notes.add(
+                CauseKind::XattrsOmitted,
+                if self.allows_privileged { NO_CAPABILITY } else { NOT_PRIVILEGED },
+            );
         }
     }
 
@@ -234,7 +237,11 @@ impl Attributes {
     pub(crate) fn note_refusals(&self, notes: &mut Notes) {
         if let Some(errno) = self.omissions().refused {
             let cause = errno.desc();
-            notes.add(&format!("security.* or trusted.* attributes were left out: cannot set them: {cause}"));
+            let reason =
+                format!("security.* or trusted.* attributes were left out: cannot set them: {cause}");
+            notes.push(
+                Cause::new(CauseKind::XattrsOmitted, reason).with_errno(errno as i32).at(Side::Receiver),
+            );
         }
     }
 
@@ -260,7 +267,9 @@ impl Attributes {
                 Escaped(first),
                 errno.desc()
             );
-            failures.push(EntryError::new(ErrorCode::Io, b"destination", &text).of(b"", None));
+            failures.push(
+                EntryError::new(ErrorCode::Io, b"destination", &text).with_errno(*errno as i32).of(b"", None),
+            );
         }
     }
 

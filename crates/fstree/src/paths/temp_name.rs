@@ -1,5 +1,5 @@
 //! Temporary file names, and the display of arbitrary names as text.
-use std::fmt;
+pub use dwcp_outcome::Escaped;
 
 /// Generates and recognises the temporary names of one job.
 #[derive(Debug, Clone)]
@@ -160,27 +160,6 @@ pub(crate) fn split(path: &[u8]) -> (&[u8], &[u8]) {
     match path.iter().rposition(|byte| *byte == b'/') {
         Some(at) => (&path[..at], &path[at + 1..]),
         None => (&[], path),
-    }
-}
-
-/// Displays arbitrary bytes as text, escaping control characters and invalid UTF-8.
-pub struct Escaped<'a>(pub &'a [u8]);
-
-impl fmt::Display for Escaped<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for chunk in self.0.utf8_chunks() {
-            for character in chunk.valid().chars() {
-                if character.is_control() {
-                    write!(f, "{}", character.escape_default())?;
-                } else {
-                    write!(f, "{character}")?;
-                }
-            }
-            for byte in chunk.invalid() {
-                write!(f, "\\x{byte:02x}")?;
-            }
-        }
-        Ok(())
     }
 }
 

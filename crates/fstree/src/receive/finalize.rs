@@ -5,6 +5,7 @@ use super::receiver::{Receiver, Totals, error, stop};
 use crate::error::{EntryError, Failures, TreeError};
 pub(crate) use directories::Pass;
 use dwcp_abi::wire::ErrorCode;
+use dwcp_outcome::CauseKind;
 
 impl Receiver {
     /// Deletes if the job asks for it, gives directories their final metadata, and makes everything durable. Objects
@@ -24,9 +25,10 @@ impl Receiver {
         self.objects.discard_all(&self.names);
         if self.objects.changed > 0 {
             let changed = self.objects.changed;
-            self.note(&format!(
-                "changed since an earlier attempt and sent again from the start: {changed} files"
-            ));
+            self.note(
+                CauseKind::Resent,
+                &format!("changed since an earlier attempt and sent again from the start: {changed} files"),
+            );
         }
         let mut failures = Failures::default();
         self.publish()?.into_iter().for_each(|failure| failures.push(failure));
@@ -61,7 +63,7 @@ impl Receiver {
         }
         self.note_refused_metadata();
         self.flush()?;
-        failures.lines.lines().for_each(|line| self.report_failure(line));
+        failures.causes.iter().for_each(|cause| self.report_failure(cause));
         self.close_report(self.errors + failures.count - before_deletion);
         let totals = std::mem::take(&mut self.totals);
         Ok(Totals { failed_at_end: failures.count, failures: failures.kept, ..totals })

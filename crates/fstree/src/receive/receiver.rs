@@ -38,6 +38,7 @@ use crate::paths::temp_name::TemporaryNames;
 use crate::storage::extents::sparse_record;
 use dwcp_abi::wire::{EntryHeader, ErrorCode, open_pack};
 use dwcp_engine::Files;
+use dwcp_outcome::{Cause, CauseKind};
 use std::path::Path;
 
 /// The result of unpacking one pack.
@@ -162,11 +163,11 @@ impl Receiver {
         let mut options = if options.write_only { options.for_write_only() } else { options };
         totals.changes.hides_names = options.write_only;
         if is_blind {
-            totals.changes.notes.add(UNSEEN);
+            totals.changes.notes.add(CauseKind::WriteOnly, UNSEEN);
         }
         let fake_super = FakeSuper::take_from(&mut options);
         if options.owner && !options.assumes_privilege && !may_chown() {
-            totals.changes.notes.add(NO_OWNERS);
+            totals.changes.notes.add(CauseKind::OwnersNotKept, NO_OWNERS);
             (options.owner, options.special_bits) = (false, false);
         }
         let marks_replacements = options.hard_links && (options.dry_run || options.delete);
@@ -212,9 +213,9 @@ impl Receiver {
         })
     }
 
-    /// Adds a warning to the job's result.
-    pub fn note(&mut self, line: &str) {
-        self.totals.changes.notes.add(line);
+    /// Adds a note to the job's result.
+    pub fn note(&mut self, kind: CauseKind, reason: &str) {
+        self.totals.changes.notes.add(kind, reason);
     }
 
     /// Lets the peer set `security.capability` and `trusted.*` if the job preserves extended attributes.
@@ -344,8 +345,7 @@ impl Receiver {
                 return Ok(());
             }
             let text = format!("object {object} was never announced");
-            let (path, code) = (Vec::new(), ErrorCode::Protocol);
-            let failure = Failure { path, object: Some(object), code, text, omitted: false };
+            let failure = Failure::new(Cause::new(ErrorCode::Protocol, text), b"", Some(object));
             return Err(TreeError::Entry(failure));
         };
         let pending = self.tally.take_object(object);
@@ -375,7 +375,7 @@ impl Receiver {
             Err(entry_error) => {
                 self.totals.failed += 1;
                 self.errors += 1;
-                if entry_error.code == ErrorCode::NoSpace {
+                if entry_error.cause.code() == ErrorCode::NoSpace {
                     open.leave_whole(&self.names);
                 } else {
                     open.discard(&self.names);

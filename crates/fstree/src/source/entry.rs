@@ -8,6 +8,7 @@ use dwcp_abi::wire::{
     COMPONENT_BYTES_MAX, COMPONENTS_MAX, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY, NAME_BYTES_MAX,
     SkipReason, check_name,
 };
+use dwcp_outcome::CauseKind;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::sys::stat::FileStat;
@@ -229,10 +230,9 @@ pub(super) fn read_error(errno: Errno, path: &[u8], source: Option<&Source>) -> 
         // The message has the full path as it was specified.
         Some(source) => source.refused(errno, "read it"),
         // The source no longer has the entry, so the receiver lacks nothing. The name is not deleted there in this job.
-        None if errno == Errno::ENOENT => EntryError {
-            omitted: true,
-            ..EntryError::new(ErrorCode::Changed, path, "vanished while its directory was read")
-        },
+        None if errno == Errno::ENOENT => {
+            EntryError::new(CauseKind::Vanished, path, "vanished while its directory was read")
+        }
         None => EntryError::system(errno, "read it", path),
     }
 }

@@ -12,6 +12,7 @@ use dwcp_abi::wire::{
     EntryExtension, EntryKind, ErrorCode, Node, NodeKind, SkipReason, SyncFlag, SyncFlags, TEXT_BYTES_MAX,
     TreeOptions,
 };
+use dwcp_outcome::CauseKind;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -297,7 +298,7 @@ impl Examination<'_> {
     fn unsent_type(&self) -> EntryError {
         let text = "not a regular file, directory or symbolic link; it is left out unless --specials or --devices \
             is given";
-        EntryError { omitted: true, ..EntryError::new(ErrorCode::Io, self.path, text) }
+        EntryError::new(CauseKind::SpecialFile, self.path, text)
     }
 }
 

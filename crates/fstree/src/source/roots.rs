@@ -9,6 +9,7 @@ use crate::paths::temp_name::{Escaped, split};
 use crate::sync_spec::SyncSpec;
 use crate::tree_reader::TreeReader;
 use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode, ListRecord, SyncFlag, list_records};
+use dwcp_outcome::Cause;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::sys::stat::fstat;
@@ -58,9 +59,9 @@ impl Source {
     ///
     /// # Errors
     /// The code and message for the requester.
-    pub fn reader(&self, sync: &SyncSpec) -> Result<TreeReader, (ErrorCode, String)> {
+    pub fn reader(&self, sync: &SyncSpec) -> Result<TreeReader, Cause> {
         let (OpenedSource::Contents(directory) | OpenedSource::Entry(directory, _)) =
-            self.open().map_err(|entry_error| (entry_error.code, entry_error.text))?;
+            self.open().map_err(|entry_error| entry_error.cause)?;
         // The scan also follows the symlinks on the way to a listed path.
         let has_list = list_records(&sync.lists).any(|record| matches!(record, Ok(ListRecord::Selection(_))));
         if !has_list && !sync.flags.has_any(&[SyncFlag::CopyLinks, SyncFlag::CopyDirlinks]) {
@@ -122,8 +123,8 @@ impl Source {
     ///
     /// # Errors
     /// The code and message for the requester.
-    pub fn open_file(&self) -> Result<(OwnedFd, EntryHeader, FileStamp), (ErrorCode, String)> {
-        let refuse = |entry_error: EntryError| (entry_error.code, entry_error.text);
+    pub fn open_file(&self) -> Result<(OwnedFd, EntryHeader, FileStamp), Cause> {
+        let refuse = |entry_error: EntryError| entry_error.cause;
         let not_a_file = || {
             let text = "is not a regular file: only one file at a time can be written to a stream";
             refuse(EntryError::new(ErrorCode::Forbidden, self.shown(), text))
@@ -181,7 +182,7 @@ impl Source {
     pub(crate) fn refused(&self, errno: Errno, action: &str) -> EntryError {
         let mut entry_error = EntryError::resolving(errno, action, self.shown());
         if errno == Errno::ENOENT && self.path.iter().any(|byte| b"*?[".contains(byte)) {
-            entry_error.text.push_str(NO_PATTERN);
+            entry_error.cause.reason.push_str(NO_PATTERN);
         }
         entry_error
     }

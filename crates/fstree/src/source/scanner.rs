@@ -31,11 +31,11 @@ use crate::metadata::xattr::AttributeReader;
 use crate::paths::temp_name::split;
 use crate::sync_spec::SyncSpec;
 use dwcp_abi::wire::{
-    Attribute, COMPONENTS_MAX, EXTENSIONS_BYTES_MAX, EntryHeader, EntryKind, ErrorCode, FLAG_MOUNTED,
-    FLAG_OMITTED, NAME_BYTES_MAX, PackWriter, SyncFlag, TEXT_BYTES_MAX, TreeOptions, WARNING_NAME,
-    check_name,
+    Attribute, COMPONENTS_MAX, EXTENSIONS_BYTES_MAX, EntryHeader, ErrorCode, FLAG_MOUNTED, NAME_BYTES_MAX,
+    PackWriter, SyncFlag, TreeOptions, WARNING_NAME, check_name,
 };
 use dwcp_engine::Offers;
+use dwcp_outcome::{Cause, CauseKind};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -445,17 +445,31 @@ impl Scanner {
         let blank = self.walk.first_blank_rule.as_deref().map(shortened).map(|path| {
             format!("a per-directory rule for ./{path} ends in a blank, and matches only names that do")
         });
-        let mut append = |note: Option<&str>, mode| {
-            let header = EntryHeader { flags: FLAG_OMITTED, mode, ..EntryHeader::bare(EntryKind::Failed) };
-            note.is_none_or(|note| pack.append(header, WARNING_NAME, note.as_bytes()).is_ok())
+        let mut append = |kind: CauseKind, note: Option<&str>, mode| {
+            note.is_none_or(|note| {
+                let (header, text) = dwcp_outcome::entry::write(&Cause::new(kind, note));
+                pack.append(EntryHeader { mode, ..header }, WARNING_NAME, text.as_bytes()).is_ok()
+            })
         };
-        append((count > 0).then_some(&incomplete), 0)
-            && append(blank.as_deref(), 0)
-            && append(overruled.as_deref(), 0)
-            && append(self.examiner.attributes.note(), 0)
-            && append(self.examiner.attributes.note_for_old_receiver(), Attribute::IGNORED_WARNING_MODE)
-            && append(self.examiner.owners().note_for_old_receiver(), Attribute::BEFORE_SYNC_4_WARNING_MODE)
-            && append(self.examiner.volume_note_for_old_receiver(), Attribute::BEFORE_SYNC_4_WARNING_MODE)
+        append(CauseKind::PartialFiles, (count > 0).then_some(&incomplete), 0)
+            && append(CauseKind::FilterRule, blank.as_deref(), 0)
+            && append(CauseKind::FilterRule, overruled.as_deref(), 0)
+            && append(CauseKind::XattrsOmitted, self.examiner.attributes.note(), 0)
+            && append(
+                CauseKind::XattrsOmitted,
+                self.examiner.attributes.note_for_old_receiver(),
+                Attribute::IGNORED_WARNING_MODE,
+            )
+            && append(
+                CauseKind::Note,
+                self.examiner.owners().note_for_old_receiver(),
+                Attribute::BEFORE_SYNC_4_WARNING_MODE,
+            )
+            && append(
+                CauseKind::Note,
+                self.examiner.volume_note_for_old_receiver(),
+                Attribute::BEFORE_SYNC_4_WARNING_MODE,
+            )
     }
 
     /// Starts a pack, and returns it with the number of repeated entries in it. Every pack starts with the source
@@ -503,10 +517,8 @@ fn fail(path: &[u8], entry_error: &EntryError, pack: &mut PackWriter<'_>, filled
             name = b"source";
         }
     }
-    let text = entry_error.text.as_bytes();
-    let text = &text[..text.len().min(TEXT_BYTES_MAX)];
-    let flags = if entry_error.omitted { FLAG_OMITTED } else { 0 };
-    if pack.append(EntryHeader { flags, ..EntryHeader::bare(EntryKind::Failed) }, name, text).is_err() {
+    let (header, text) = dwcp_outcome::entry::write(&entry_error.cause);
+    if pack.append(header, name, text.as_bytes()).is_err() {
         return Visited::PackFull;
     }
     filled.failures.push(entry_error.clone().of(name, None));

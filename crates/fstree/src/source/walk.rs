@@ -18,6 +18,7 @@ use crate::metadata::kind_of;
 use crate::paths::regular::is_same;
 use crate::paths::temp_name::{is_temporary, split};
 use dwcp_abi::wire::{ErrorCode, SkipReason, SyncFlag, SyncFlags};
+use dwcp_outcome::CauseKind;
 use names::{Frame, Settings};
 use nix::dir::Type;
 use nix::errno::Errno;
@@ -168,10 +169,7 @@ impl Walk {
             if self.flags.has(SyncFlag::Rsync) {
                 return Some(Item::Skipped(SkipReason::Unselected));
             }
-            Some(Item::Broken(EntryError {
-                omitted: true,
-                ..EntryError::new(ErrorCode::Io, &self.path, text)
-            }))
+            Some(Item::Broken(EntryError::new(CauseKind::LeftOut, &self.path, text)))
         };
         let directory = rivals.iter().find(|rival| is_directory(&rival.stat));
         if !is_directory(&stat) && directory.is_some() {
@@ -276,7 +274,9 @@ impl Walk {
                 self.top = Some(Directory::new(parent));
                 Item::Name(None)
             }
-            Err(entry_error) if entry_error.code == ErrorCode::NotFound && self.ignores_missing_source() => {
+            Err(entry_error)
+                if entry_error.cause.code() == ErrorCode::NotFound && self.ignores_missing_source() =>
+            {
                 self.path = source.name();
                 Item::Skipped(SkipReason::Unselected)
             }

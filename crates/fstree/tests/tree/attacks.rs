@@ -83,7 +83,7 @@ fn a_link_of_the_same_pack_is_not_followed() {
         ]);
         let unpacked = receiver.unpack(&hostile).unwrap();
         assert_eq!(unpacked.failures.len(), 5);
-        assert!(unpacked.failures[0].text.contains("is in the way"), "{}", unpacked.failures[0].text);
+        assert!(unpacked.failures[0].text().contains("is in the way"), "{}", unpacked.failures[0].text());
         assert_eq!(unpacked.failures[3].object, Some(1));
         receiver.unpack(&pack(&[(header(EntryKind::DirectoryFinal), b"d", b"")])).unwrap();
         assert_eq!(receiver.finish().unwrap().failures.len(), 1);
@@ -292,10 +292,10 @@ fn a_non_empty_directory_in_the_way_is_reported() {
     let unpacked = receiver.unpack(&pack).unwrap();
     assert_eq!(unpacked.failures.len(), 2);
     for failure in &unpacked.failures {
-        assert!(failure.text.contains("remove it or choose another destination"), "{}", failure.text);
+        assert!(failure.text().contains("remove it or choose another destination"), "{}", failure.text());
     }
     let TreeError::Entry(failure) = receiver.commit(1).unwrap_err() else { panic!("only this entry fails") };
-    assert!(failure.text.starts_with("taken: "), "{}", failure.text);
+    assert!(failure.text().starts_with("taken: "), "{}", failure.text());
     receiver.finish().unwrap();
     let left = ["in", "in/fine", "in/plain", "in/plain/below", "in/taken", "in/taken/full"];
     assert_eq!(names(&arena.export), left);

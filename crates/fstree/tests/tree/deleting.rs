@@ -165,7 +165,7 @@ fn nothing_is_deleted_after_any_failure() {
     let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
     receiver.unpack(&pack(&[root, failed[0]])).unwrap();
     let totals = receiver.finish().unwrap();
-    assert!(totals.changes.notes.as_str().contains("nothing is deleted"), "{:?}", totals.changes);
+    assert!(totals.changes.notes.to_string().contains("nothing is deleted"), "{:?}", totals.changes);
     assert_eq!(totals.failed, 1, "the note is not counted as a failure");
     assert_eq!((totals.changes.deleted, names(&to)), (0, vec!["old".to_owned()]));
 
@@ -182,7 +182,7 @@ fn nothing_is_deleted_after_any_failure() {
     fill(&to, &["old"]);
     let mut receiver = receiver_with(&to, Options { names_max: 1, ..Options::of(DELETE) }).unwrap();
     receiver.unpack(&pack(&[root, inline(b"a", b"1")])).unwrap();
-    assert!(receiver.finish().unwrap().failures[0].text.contains("too many names"));
+    assert!(receiver.finish().unwrap().failures[0].text().contains("too many names"));
     let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
     receiver.unpack(&pack(&[root, crate::support::object(1, b"large", 1 << 20)])).unwrap();
     assert_eq!(receiver.finish().unwrap().changes.deleted, 0);
@@ -273,7 +273,7 @@ fn obstructing_directory_is_deleted_entirely_or_not_at_all() {
         send_with(DELETE, b"", source, destination)
     });
     let totals = sending.join().unwrap().totals;
-    assert!(totals.failures[0].text.contains("in the way"), "{:?}", totals.failures);
+    assert!(totals.failures[0].text().contains("in the way"), "{:?}", totals.failures);
     assert_eq!(names(&to), before);
 }
 

@@ -106,7 +106,7 @@ fn archive_leaves_another_users_destination_unchanged() {
     });
     let totals = sending.join().unwrap().totals;
     assert_eq!(totals.failed, 0, "{:?}", totals.failures);
-    assert!(totals.changes.notes.as_str().contains("keeps its owner"), "{:?}", totals.changes.notes);
+    assert!(totals.changes.notes.to_string().contains("keeps its owner"), "{:?}", totals.changes.notes);
     assert_eq!((mode(&to), names(&to)), (0o777, vec!["key".to_owned()]));
 }
 
@@ -116,7 +116,7 @@ fn error_of_a_sole_file_names_its_destination() {
     let pack = pack(&[(EntryHeader { flags: FLAG_ONLY_ENTRY, ..header }, name, content)]);
     // Not even root can create files in /proc.
     let failures = receiver("/proc/new").unpack(&pack).unwrap().failures;
-    assert!(failures.len() == 1 && failures[0].text.starts_with("/proc/new: key: cannot "), "{failures:?}");
+    assert!(failures.len() == 1 && failures[0].text().starts_with("/proc/new: key: cannot "), "{failures:?}");
 }
 
 /// A peer must not be able to change the permissions of the export itself.

@@ -188,5 +188,5 @@ fn obstructing_directory_is_reported() {
     fs::create_dir_all(to.join("c/full")).unwrap();
     let report = send_with(DRY, b"", from.join(""), &to);
     let [failure] = &report.failures[..] else { panic!("{:?}", report.failures) };
-    assert!(failure.text.starts_with("c: ") && failure.text.contains("in the way"), "{}", failure.text);
+    assert!(failure.text().starts_with("c: ") && failure.text().contains("in the way"), "{}", failure.text());
 }

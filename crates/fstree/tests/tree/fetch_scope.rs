@@ -57,7 +57,7 @@ impl Fetch<'_> {
         for entry in entries {
             let mut receiver = self.receiver(space.path());
             let failures = receiver.unpack(&pack(&[*entry])).unwrap().failures;
-            let is_rejected = failures.iter().any(|failure| failure.text.contains("not requested"));
+            let is_rejected = failures.iter().any(|failure| failure.text().contains("not requested"));
             assert!(is_rejected, "{:?} {}: {failures:?}", entry.0.kind, entry.1.escape_ascii());
             receiver.finish().unwrap();
             assert_eq!(names(space.path()), before);

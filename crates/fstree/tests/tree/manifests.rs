@@ -56,7 +56,7 @@ fn a_name_may_be_sent_twice() {
         [directory(b"b"), directory(b"e"), inline(b"e", b"x"), inline(b"b/f", b"x"), inline(b"B", b"y")];
     let failures = receiver.unpack(&pack(&clashes)).unwrap().failures;
     assert_eq!(failures.len(), 3, "{failures:?}");
-    assert!(failures.iter().all(|failure| failure.text.contains("in the way")), "{failures:?}");
+    assert!(failures.iter().all(|failure| failure.text().contains("in the way")), "{failures:?}");
     receiver.finish().unwrap();
     assert_eq!(names(&to), ["B", "a", "b", "c", "e"]);
     assert_eq!(fs::read(to.join("a")).unwrap(), b"last");

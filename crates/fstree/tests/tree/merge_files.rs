@@ -32,7 +32,7 @@ impl Job<'_> {
             receiver = receiver.with_scope(FetchScope::new(&requested, &spec, &[]).unwrap());
         }
         let report = deliver(scanner.with_sync(&spec).unwrap(), receiver);
-        report.failures.into_iter().chain(report.totals.failures).map(|failure| failure.text).collect()
+        report.failures.into_iter().chain(report.totals.failures).map(|failure| failure.text()).collect()
     }
 }
 

@@ -14,7 +14,7 @@ fn send(sources: &[PathBuf], rules: &[&str], to: &Path) -> Report {
 
 /// Names that were left out, sorted.
 fn omitted(report: &Report) -> Vec<String> {
-    assert!(report.failures.iter().all(|failure| failure.text.contains("left out, because")));
+    assert!(report.failures.iter().all(|failure| failure.text().contains("left out, because")));
     let name = |path: &[u8]| String::from_utf8(path.to_vec()).unwrap();
     let mut names: Vec<_> = report.failures.iter().map(|failure| name(&failure.path)).collect();
     names.sort();
@@ -75,7 +75,7 @@ fn a_directory_wins_over_other_types_in_any_order() {
         let to = tempfile::tempdir().unwrap();
         let report = send(&sources, &[], to.path());
         assert_eq!(omitted(&report), ["x", "x"]);
-        assert!(report.failures.iter().all(|failure| failure.text.contains("has a directory")));
+        assert!(report.failures.iter().all(|failure| failure.text().contains("has a directory")));
         assert_eq!(names(to.path()), ["x", "x/one", "x/two"]);
         sources.rotate_left(1);
     }

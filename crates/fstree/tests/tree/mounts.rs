@@ -190,11 +190,11 @@ fn refused_metadata_is_a_note_and_the_content_arrives() {
         let totals = send_with(TreeOptions::OWNER, b"", site.from.join(""), &site.to).totals;
         assert_eq!(totals.failed, 0, "{errno}: {totals:?}");
         site.assert_delivered(&site.to);
-        let notes = totals.changes.notes.as_str();
+        let notes = totals.changes.notes.to_string();
         for part in ["the owner or group of 4 entries", "the modification time of 4 entries"] {
             assert!(notes.contains(part), "{errno}: {notes}");
         }
-        assert!(site.stream(1).finish(&stream_end(0)).unwrap().as_str().starts_with("could not set"));
+        assert!(site.stream(1).finish(&stream_end(0)).unwrap().to_string().starts_with("could not set"));
     }
 }
 
@@ -208,7 +208,7 @@ fn a_file_that_stays_is_not_written_again_for_metadata_that_the_mount_refuses() 
     send();
     let totals = send();
     assert_eq!((totals.failed, totals.bytes), (0, 0));
-    assert!(totals.changes.notes.as_str().contains("the modification time of 4 entries"), "{totals:?}");
+    assert!(totals.changes.notes.to_string().contains("the modification time of 4 entries"), "{totals:?}");
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn a_mount_that_accepts_only_sequential_writes_gets_every_file() {
     let Some(mock) = Mock::mount(&site.to, Quirks { sequential: true, ..Quirks::default() }) else { return };
     site.fill();
     let totals = transfer(source(site.from.join("")), Limits::default(), site.receiver()).totals;
-    assert_eq!((totals.failed, totals.changes.notes.as_str(), site.spooled()), (0, "", 0));
+    assert_eq!((totals.failed, totals.changes.notes.to_string().as_str(), site.spooled()), (0, "", 0));
     assert_eq!(crate::support::state(&site.to), crate::support::state(&site.from));
     mock.assert_durable();
 }
@@ -404,7 +404,7 @@ fn a_large_file_is_created_with_its_mode_on_bindfs_without_chmod() {
     fs::set_permissions(site.from.join("sub"), Permissions::from_mode(0o555)).unwrap();
     let totals = send_with(TreeOptions::default(), b"", site.from.join(""), &site.to).totals;
     assert_eq!(totals.failed, 0, "{totals:?}");
-    assert!(totals.changes.notes.as_str().starts_with("could not set the mode of"), "{totals:?}");
+    assert!(totals.changes.notes.to_string().starts_with("could not set the mode of"), "{totals:?}");
     site.assert_delivered(&backing);
     assert_eq!(fs::metadata(backing.join("sub/large")).unwrap().mode() & 0o777, 0o700);
 }

@@ -186,7 +186,7 @@ fn max_delete_covers_attempts_whose_counts_are_lost() {
     space.put("to/b", "content");
     assert_eq!(attempt(), []);
     fs::remove_file(space.path("from/c")).unwrap();
-    assert!(attempt()[0].text.contains("3 entries would be deleted"));
+    assert!(attempt()[0].text().contains("3 entries would be deleted"));
     assert_eq!(names(&space.path("to")), ["c"]);
 }
 

@@ -137,7 +137,7 @@ fn hostile_hard_links_are_refused() {
     assert!(receiver.unpack(&pack(&entries)).unwrap().failures.is_empty());
     let totals = receiver.finish().unwrap();
     assert_eq!(totals.failed_at_end, 5, "{:?}", totals.failures);
-    assert!(totals.changes.notes.as_str().contains("nothing is deleted"));
+    assert!(totals.changes.notes.to_string().contains("nothing is deleted"));
     assert_eq!(names(&to), ["link", "planted", "sub"]);
     // Links are refused if the job did not request them, or if it consists of one file.
     let mut receiver = receiver_with(&to, Options::default()).unwrap();
@@ -243,7 +243,7 @@ fn attributes_are_bounded_and_never_trusted() {
     // ext4 cannot store such a large attribute, so this part is skipped there.
     if set(&from.join("file"), c"user.large", &vec![1; 20 << 10]).is_ok() {
         let report = send_with(TreeOptions::XATTRS, b"", from.join(""), &to);
-        assert!(report.failures[0].text.contains("16 KiB"), "{:?}", report.failures);
+        assert!(report.failures[0].text().contains("16 KiB"), "{:?}", report.failures);
         assert_eq!(fs::read(to.join("file")).unwrap(), b"x");
     }
     let mut receiver =
@@ -265,7 +265,7 @@ fn attributes_are_bounded_and_never_trusted() {
         .unwrap();
     let totals = receiver.finish().unwrap();
     let failures = &totals.failures;
-    assert!(failures.len() == 1 && failures[0].text.starts_with("destination: 2 entries"), "{failures:?}");
+    assert!(failures.len() == 1 && failures[0].text().starts_with("destination: 2 entries"), "{failures:?}");
     for name in [c"security.capability", c"trusted.x"] {
         assert_eq!(value(&to.join("evil"), name), None);
     }
@@ -316,7 +316,7 @@ fn unprivileged_peer_gets_no_devices_owners_or_set_id_bits() {
     let special = header(EntryKind::Special);
     for kind in [NodeKind::Block, NodeKind::Character] {
         let failures = receiver.unpack(&pack_with_records(special, b"device", &node(kind))).unwrap().failures;
-        assert!(failures[0].text.contains("privileged"), "{failures:?}");
+        assert!(failures[0].text().contains("privileged"), "{failures:?}");
     }
     assert_eq!(receiver.unpack(&pack_with_records(special, b"nothing", &[])).unwrap().failures.len(), 1);
     receiver.unpack(&pack_with_records(special, b"pipe", &node(NodeKind::Fifo))).unwrap();

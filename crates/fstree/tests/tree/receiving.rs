@@ -127,7 +127,7 @@ fn failures_at_the_sender_are_passed_on() {
     let sent = pack(&[(header(EntryKind::Failed), b"a/b", b"a/b: cannot read it\x1b[2J")]);
     let failures = receiver.unpack(&sent).unwrap().failures;
     assert_eq!(failures[0].path, b"a/b");
-    assert_eq!(failures[0].text, "a/b: cannot read it\\u{1b}[2J (at the sender)");
+    assert_eq!(failures[0].text(), "a/b: cannot read it\\u{1b}[2J (at the sender)");
     assert_eq!(receiver.finish().unwrap().failed, 1);
 }
 
@@ -160,7 +160,7 @@ fn metadata_of_too_many_directories_is_reported() {
     receiver.unpack(&pack).unwrap();
     let totals = receiver.finish().unwrap();
     assert_eq!((totals.failed, totals.failures.len()), (1, 1));
-    assert!(totals.failures[0].text.contains("keep a provisional mode"));
+    assert!(totals.failures[0].text().contains("keep a provisional mode"));
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn full_disk_stops_the_job_and_keeps_complete_files() {
     let full = pack(&[inline(b"c", &content)]);
     let Err(TreeError::Destination(failure)) = receiver.unpack(&full) else { panic!("the disk is full") };
     assert_eq!(failure.code, ErrorCode::NoSpace);
-    assert!(failure.text.starts_with("c: ") && failure.text.contains("free space"), "{}", failure.text);
+    assert!(failure.text().starts_with("c: ") && failure.text().contains("free space"), "{}", failure.text());
     assert_eq!(receiver.publish().unwrap(), []);
     drop(receiver);
     assert_eq!(names(&space.path().join("to")), ["b", "fits", "small"]);
@@ -199,7 +199,7 @@ fn partial_file_is_kept_while_the_disk_is_full() {
         let mut next = receiver(space.path());
         let Err(TreeError::Destination(failure)) = next.unpack(&sent) else { panic!("the disk is full") };
         assert_eq!(failure.code, ErrorCode::NoSpace);
-        assert!(failure.text.contains(reason), "{}", failure.text);
+        assert!(failure.text().contains(reason), "{}", failure.text());
     }
     small.resize("size=9g");
     let mut last = receiver(space.path());
@@ -263,7 +263,7 @@ fn oversized_file_fails_alone_before_it_is_sent() {
     let unpacked = receiver.unpack(&sent).unwrap();
     let [failure] = &unpacked.failures[..] else { panic!("{:?}", unpacked.failures) };
     assert_eq!((failure.code, failure.object), (ErrorCode::NoSpace, Some(1)));
-    assert!(failure.text.starts_with("image: needs 17.5 TB, and "), "{}", failure.text);
+    assert!(failure.text().starts_with("image: needs 17.5 TB, and "), "{}", failure.text());
     assert_eq!(unpacked.opened.iter().map(|opened| opened.object).collect::<Vec<_>>(), [2]);
     drop(receiver);
     assert_eq!(names(space.path()), ["small"]);
@@ -277,7 +277,7 @@ fn a_read_only_file_system_stops_the_job() {
     let Err(TreeError::Destination(failure)) = receiver.unpack(&pack(&[inline(b"a", b"x")])) else {
         panic!("nothing can be written");
     };
-    assert!(failure.text.contains("mount it writable"), "{}", failure.text);
+    assert!(failure.text().contains("mount it writable"), "{}", failure.text());
 }
 
 #[test]

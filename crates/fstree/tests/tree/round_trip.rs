@@ -128,7 +128,7 @@ fn only_real_temporary_names_are_skipped() {
     }
     let report = transfer(source(from.join("")), Limits::default(), receiver(&to));
     assert_eq!((report.failures, names(&to)), (Vec::new(), vec![".dwcp.x.part".to_owned()]));
-    let notes = report.totals.changes.notes.as_str();
+    let notes = report.totals.changes.notes.to_string();
     assert!(notes.ends_with("were left out: 1") && report.totals.failed == 0, "{notes}");
 }
 

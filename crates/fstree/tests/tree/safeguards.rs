@@ -79,7 +79,7 @@ fn over_the_limit_nothing_is_deleted_and_at_the_limit_everything() {
     let mirror = Mirror::new(&["sub/new", "file"], &stale);
     for (tree, limit) in [(DELETE.with(TreeOptions::DRY_RUN, true), 4), (DELETE, 0), (DELETE, 4)] {
         let totals = mirror.send_limited(tree, limit).totals;
-        let text = &totals.failures[0].text;
+        let text = &totals.failures[0].text();
         assert!(text.contains("5 entries") && text.contains(&format!("--max-delete={limit}")), "{text}");
         assert!(stale.iter().all(|name| mirror.to.join(name).exists()));
         assert_eq!(mirror.to.join("sub/new").exists(), tree == DELETE);
@@ -225,7 +225,7 @@ fn a_failed_backup_keeps_the_old_file_and_fails_its_entry() {
         put(&mirror.old.join("file/older"), "in the way");
         let report = mirror.send(DELETE, mirror.receiver(DELETE, "job"));
         let failure = report.failures.first().or(report.totals.failures.first()).unwrap();
-        assert!(failure.text.contains("--backup-dir"), "{}", failure.text);
+        assert!(failure.text().contains("--backup-dir"), "{}", failure.text());
         assert_eq!(fs::read_to_string(mirror.to.join("file")).unwrap(), "file");
         assert_eq!((names(&mirror.to).len(), names(&mirror.old).len()), (1, 2));
     }

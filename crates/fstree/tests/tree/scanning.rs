@@ -26,7 +26,11 @@ fn special_files_are_reported_and_not_opened() {
     assert_eq!(failed.len(), 2);
     assert!(failed.iter().all(|(kind, _)| *kind == EntryKind::Failed));
     for failure in &packs[0].1.failures {
-        assert!(failure.text.contains("not a regular file, directory or symbolic link"), "{}", failure.text);
+        assert!(
+            failure.text().contains("not a regular file, directory or symbolic link"),
+            "{}",
+            failure.text()
+        );
     }
     let (packs, _) = scan(source(fifo), Limits::default());
     assert_eq!(packs[0].1.failures.len(), 1);
@@ -43,8 +47,8 @@ fn missing_source_is_named_in_the_error() {
         let (packs, _) = scan(source(path), Limits::default());
         let failure = &packs[0].1.failures[0];
         assert_eq!((failure.path.as_slice(), failure.code), (&b"place"[..], ErrorCode::NotFound));
-        assert!(failure.text.starts_with(prefix), "{}", failure.text);
-        assert!(!failure.text.contains("wildcards"), "{}", failure.text);
+        assert!(failure.text().starts_with(prefix), "{}", failure.text());
+        assert!(!failure.text().contains("wildcards"), "{}", failure.text());
     }
 }
 
@@ -53,7 +57,7 @@ fn wildcard_source_gets_a_hint_about_filters() {
     for path in ["/no/such/*", "/proc/*.tar", "/proc/[a-z]?"] {
         let (packs, _) = scan(source(path), Limits::default());
         let failure = &packs[0].1.failures[0];
-        assert!(failure.text.contains("--include '*.tar' --exclude '*'"), "{}", failure.text);
+        assert!(failure.text().contains("--include '*.tar' --exclude '*'"), "{}", failure.text());
     }
 }
 
@@ -62,7 +66,7 @@ fn proc_file_gets_a_hint_to_send_it_as_a_stream() {
     let (packs, _) = scan(source("/proc/version"), Limits::default());
     let failure = &packs[0].1.failures[0];
     assert_eq!((failure.path.as_slice(), failure.code), (&b"version"[..], ErrorCode::Io));
-    assert!(failure.text.contains("`dwcp send - PEER:PATH < FILE`"), "{}", failure.text);
+    assert!(failure.text().contains("`dwcp send - PEER:PATH < FILE`"), "{}", failure.text());
 }
 
 #[test]
@@ -85,7 +89,7 @@ fn files_that_vanish_during_the_walk_are_reported() {
     // The files that were read ahead are still sent.
     assert_eq!(rest.entries, 2000 - sent);
     assert!(rest.failures.len() > 1000);
-    assert!(rest.failures.iter().all(|failure| failure.code == ErrorCode::Changed));
+    assert!(rest.failures.iter().all(|failure| failure.cause.kind == dwcp_outcome::CauseKind::Vanished));
     // Vanished files do not prevent deletion at the receiver.
     let packed = entries(&bytes[..rest.length]);
     assert_eq!(
@@ -175,9 +179,9 @@ fn directories_beyond_the_bound_are_reported() {
     let dir_metadata_list = scanner.fill_dir_metadata(&mut bytes);
     assert_eq!(dir_metadata_list.failures.len(), 1);
     assert!(
-        dir_metadata_list.failures[0].text.contains("are not kept"),
+        dir_metadata_list.failures[0].text().contains("are not kept"),
         "{}",
-        dir_metadata_list.failures[0].text
+        dir_metadata_list.failures[0].text()
     );
 }
 

@@ -108,10 +108,10 @@ fn a_write_only_peer_gets_the_same_answer_whatever_is_outside() {
         outside.iter().flat_map(|path| [site.top.join(path), Path::new("releases/../..").join(path)]);
     let answers = targets.chain(["/dev/null", "/proc/self/root"].map(PathBuf::from)).map(|target| {
         site.point(&target);
-        let (code, text) = site.source("current/secret").open_file().unwrap_err();
+        let cause = site.source("current/secret").open_file().unwrap_err();
         assert!(
-            code == ErrorCode::Forbidden && text.contains("leads out of the export"),
-            "{target:?}: {text}"
+            cause.code() == ErrorCode::Forbidden && cause.reason.contains("leads out of the export"),
+            "{target:?}: {cause}"
         );
         ["current", "current/", "current/new/file"].map(|destination| {
             let error = site.send(destination, options, inline(b"a", b"sent")).unwrap_err();

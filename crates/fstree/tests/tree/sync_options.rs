@@ -76,7 +76,7 @@ fn ignoring_errors_deletes_despite_a_failure_but_not_beyond_the_limit() {
     let limited =
         receiver_with(space.path("to"), Options { max_delete: Some(1), ..Options::of(MIRROR) }).unwrap();
     let report = deliver(scanner(&space, MIRROR, &spec), limited.with_sync(spec, Vec::new(), None).unwrap());
-    assert!(report.totals.failures[0].text.contains("--max-delete"));
+    assert!(report.totals.failures[0].text().contains("--max-delete"));
     assert_fails(space.sync("from", "to", MIRROR, &flags[..1]), "broken");
     assert_eq!(space.list("to"), "a broken x y");
     assert_fails(space.sync("from", "to", MIRROR, &flags), "broken");
@@ -123,7 +123,7 @@ fn chmod_sets_only_the_set_id_bits_that_it_names_and_only_with_privilege() {
             receiver.with_sync(spec, Vec::new(), None).unwrap(),
         );
         assert_eq!(space.path("to/program").metadata().unwrap().mode() & 0o7777, wanted);
-        assert_eq!(report.totals.changes.notes.as_str().contains("set-ID"), wanted == 0o755);
+        assert_eq!(report.totals.changes.notes.to_string().contains("set-ID"), wanted == 0o755);
     }
 }
 

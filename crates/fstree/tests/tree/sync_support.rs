@@ -101,7 +101,8 @@ impl Space {
         let scanner = Scanner::new(source(self.path(from).join("")), Filters::default(), Limits::default());
         let mut scanner = scanner.with_options(tree).with_sync(&spec(flags)).unwrap();
         let report = deliver_sending(&mut scanner, self.receiver(to, tree, flags));
-        let failures = report.failures.into_iter().chain(report.totals.failures).map(|failure| failure.text);
+        let failures =
+            report.failures.into_iter().chain(report.totals.failures).map(|failure| failure.text());
         let sent = scanner.take_sent_files();
         let removal = sent.and_then(|sent| sent.remove(&fs::read(self.path("report")).unwrap()).err());
         failures.chain(removal).collect()

@@ -98,7 +98,11 @@ fn non_empty_directory_is_replaced_only_with_delete() {
     for tree in [TreeOptions::NONE, TreeOptions::DRY_RUN] {
         let report = send_with(tree, b"", from.join(""), &to);
         let [failure] = &report.failures[..] else { panic!("{:?}", report.failures) };
-        assert!(failure.text.starts_with("d: ") && failure.text.contains("--delete"), "{}", failure.text);
+        assert!(
+            failure.text().starts_with("d: ") && failure.text().contains("--delete"),
+            "{}",
+            failure.text()
+        );
         assert_eq!(state(&to), before);
     }
     let dry_run = send_with(DELETE.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to);
@@ -117,7 +121,7 @@ fn directory_with_excluded_entries_stays_intact() {
         let before = state(&to);
         let report = send_with(DELETE, &list(&[rule]), from.join(""), &to);
         let failure = report.failures.iter().chain(&report.totals.failures).next().unwrap();
-        let text = &failure.text;
+        let text = &failure.text();
         assert!(text.starts_with("d: ") && text.contains("excluded or incomplete"), "{text}");
         assert_eq!((state(&to), report.totals.changes.deleted), (before, 0));
     }
@@ -140,7 +144,7 @@ fn non_empty_directory_stays_until_everything_else_has_arrived() {
     drop(receive());
     assert_eq!(state(&to), before, "interrupted");
     let totals = receive().finish().unwrap();
-    assert!(totals.failures[0].text.starts_with("d: a directory is in the way"), "{:?}", totals.failures);
+    assert!(totals.failures[0].text().starts_with("d: a directory is in the way"), "{:?}", totals.failures);
     assert_eq!((totals.failed_at_end, totals.changes.deleted), (1, 0));
     assert_eq!(state(&to), before, "an object is missing");
     let mut receiver = receive();

@@ -64,7 +64,7 @@ fn a_colleagues_directories_are_filled_and_keep_their_metadata() {
     ["sub/small", "sub/stale"].iter().for_each(|name| fs::write(to.join(name), "old").unwrap());
     let notes = send(TreeOptions::DELETE, &from.join(""), &to).changes.notes;
     let expected = "could not set the mode of 1 entry, the modification time of 1 entry (first: sub)";
-    assert!(notes.as_str().starts_with(expected), "{notes:?}");
+    assert!(notes.to_string().starts_with(expected), "{notes:?}");
     assert_eq!((names(&to), mode(&to.join("sub"))), (names(&from), 0o2775));
     assert_eq!(state(&to.join("sub")), state(&from.join("sub")));
 }
@@ -76,7 +76,7 @@ fn a_colleagues_identical_file_is_replaced_if_that_gives_it_the_right_time() {
     fs::copy(from.join("small"), to.join("small")).unwrap();
     fs::File::open(to.join("small")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     chown(to.join("small"), Some(COLLEAGUE), None).unwrap();
-    assert_eq!(send(TreeOptions::CHECKSUM, &from.join(""), &to).changes.notes.as_str(), "");
+    assert_eq!(send(TreeOptions::CHECKSUM, &from.join(""), &to).changes.notes.to_string(), "");
     assert_eq!(state(&to), state(&from));
 }
 
@@ -92,7 +92,7 @@ fn the_note_for_a_write_only_peer_does_not_depend_on_existing_modes() {
             deliver(scanner, receiver).totals.changes.notes
         })
     });
-    assert!(same == other && same.as_str().starts_with("could not set"), "{same:?} {other:?}");
+    assert!(same == other && same.to_string().starts_with("could not set"), "{same:?} {other:?}");
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_drop_box_inside_the_tree_takes_files_and_a_second_run_skips_them() {
         send(TreeOptions::SKIP_UNCHANGED, &from.join(""), &to)
             .changes
             .notes
-            .as_str()
+            .to_string()
             .contains("(first: sub)")
     );
     assert_eq!((state(&to.join("sub")), mode(&to.join("sub"))), (state(&from.join("sub")), 0o733));
@@ -140,7 +140,7 @@ fn read_only_directories_that_were_sent_are_updated() {
     ];
     for change in changes {
         change();
-        assert_eq!(send(tree, &from, &to).changes.notes.as_str(), "");
+        assert_eq!(send(tree, &from, &to).changes.notes.to_string(), "");
         assert_eq!((state(&to.join("from")), mode(&to.join("from"))), (state(&from), 0o555));
     }
 }

@@ -69,7 +69,7 @@ fn undeletable_entries_are_counted_but_not_named() {
     let (_space, from, to) = pair();
     fs::create_dir_all(to.join("merger").join("d/".repeat(dwcp_abi::wire::COMPONENTS_MAX))).unwrap();
     let names_it = |report: &Report| {
-        report.totals.failures.iter().any(|failure| failure.text.to_lowercase().contains("merger"))
+        report.totals.failures.iter().any(|failure| failure.text().to_lowercase().contains("merger"))
     };
     let report = sent(TreeOptions::DELETE, &from, &to);
     assert_eq!((report.totals.failed_at_end, names_it(&report)), (1, false), "{:?}", report.totals);

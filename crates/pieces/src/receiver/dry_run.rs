@@ -3,6 +3,7 @@ use std::path::Path;
 
 use dwcp_abi::wire::{ErrorCode, PACK_DIGEST_BYTES, Pack, PackWriter, TreeOptions};
 use dwcp_fstree::{BackupDir, Changes, Root, TreeError};
+use dwcp_outcome::CauseKind;
 
 use super::opening::{DIGEST, Mode, Rules, open_receiver};
 use crate::error::Error;
@@ -50,7 +51,7 @@ pub fn dry_run(spec: DryRun<'_>, mut listing: &[u8]) -> Result<Changes, Error> {
         let unpacked = receiver.unpack(&bytes[..length])?;
         // A failure prevents the deletion, so the user needs its cause.
         if let Some(failure) = unpacked.failures.iter().find(|failure| !failure.omitted) {
-            receiver.note(&failure.text);
+            receiver.note(CauseKind::Note, &failure.text());
         }
     }
     Ok(receiver.finish()?.changes)

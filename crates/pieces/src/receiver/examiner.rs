@@ -6,6 +6,7 @@ use dwcp_abi::disk::PieceMark;
 use dwcp_abi::wire::EntryKind;
 use dwcp_abi::wire::manifest::PieceContent;
 use dwcp_fstree::{Operation, lacks_space};
+use dwcp_outcome::{Cause, CauseKind};
 
 use super::assembler::{Assembler, Placement, Shared, WholeFile};
 use super::existing::Existing;
@@ -272,7 +273,9 @@ fn check_space(shared: &Shared) -> Result<(), Error> {
         return Ok(());
     }
     let lack = lacks_space(&directory, head.bytes);
-    lack.map_or(Ok(()), |lack| Err(Error::NoSpace(format!("the order {lack}"))))
+    lack.map_or(Ok(()), |lack| {
+        Err(Error::Failed(Cause::new(CauseKind::NoSpace, format!("the order {lack}"))))
+    })
 }
 
 /// A step blocks the arrival of pieces and keeps what it finds in memory, so it reads at most this much of each version.

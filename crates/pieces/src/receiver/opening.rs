@@ -4,6 +4,7 @@ use std::path::Path;
 
 use dwcp_abi::wire::{ErrorCode, SyncFlag, TreeOptions};
 use dwcp_fstree::{BackupDir, DigestKind, FetchScope, FetchSources, Options, Receiver, Root, Side};
+use dwcp_outcome::CauseKind;
 
 use super::state::State;
 use crate::error::Error;
@@ -76,7 +77,7 @@ pub(super) fn open_receiver(
         receiver.allow_privileged_attributes();
     }
     if !rules.privileged && wanted.needs_privilege() {
-        receiver.note(UNPRIVILEGED);
+        receiver.note(CauseKind::ExportUnprivileged, UNPRIVILEGED);
     }
     let has_backup_dir = rules.backup_dir.is_some();
     if let Some(backup_dir) = rules.backup_dir {

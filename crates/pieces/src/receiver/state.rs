@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::codec::{Encoded as _, SHORT_BYTES_MAX};
 use dwcp_abi::disk::{PieceMark, ReceiverResult};
+use dwcp_outcome::{Cause, list, released};
 use dwcp_sys::fs::{Durability, replace};
 
 use crate::codec::append_record;
@@ -27,7 +28,7 @@ pub struct Summary {
     /// Entries that the source has left out, such as named pipes and files that vanished.
     pub omitted: u64,
     /// The first failures and omissions, then notes.
-    pub lines: Vec<String>,
+    pub causes: Vec<Cause>,
 }
 
 /// The persistent state of a receiver.
@@ -45,6 +46,8 @@ pub(super) struct State {
     result: PathBuf,
     /// The number of omitted entries, in decimal. Release 0.2.0 could not read a result that included it.
     omitted: PathBuf,
+    /// The list of causes. The result has their messages, which releases up to 0.4.0 read and write.
+    causes: PathBuf,
 }
 
 impl State {
@@ -69,6 +72,7 @@ impl State {
             marks,
             result: directory.join("result"),
             omitted: directory.join("omitted"),
+            causes: directory.join("causes"),
         })
     }
 
@@ -91,7 +95,12 @@ impl State {
             let count = summary.omitted.to_string();
             replace(&self.omitted, count.as_bytes(), 0o600, Durability::Synced).map_err(Error::state)?;
         }
-        let (lines, mut bytes) = (summary.lines.join("\n"), Vec::new());
+        if !summary.causes.is_empty() {
+            let causes = list::encode(&summary.causes, SHORT_BYTES_MAX);
+            replace(&self.causes, &causes, 0o600, Durability::Synced).map_err(Error::state)?;
+        }
+        let lines = released::write(&summary.causes);
+        let mut bytes = Vec::new();
         let lines = &lines.as_bytes()[..lines.floor_char_boundary(SHORT_BYTES_MAX)];
         append_record(
             &mut bytes,
@@ -104,9 +113,14 @@ impl State {
     pub(super) fn result(&self) -> Option<Summary> {
         let bytes = fs::read(&self.result).ok()?;
         let ReceiverResult { deleted, failed, lines } = ReceiverResult::decode(&bytes).ok()?;
-        let lines = String::from_utf8_lossy(lines).lines().map(str::to_owned).collect();
+        // Without lines, the list can only be that of an attempt that was killed before it stored its result.
+        let causes = match fs::read(&self.causes).ok().filter(|_| !lines.is_empty()) {
+            Some(causes) => list::decode(&causes, released::Origin::Failures),
+            None if failed > 0 => list::decode(lines, released::Origin::Failures),
+            None => list::decode(lines, released::Origin::CompletePart),
+        };
         let omitted =
             fs::read_to_string(&self.omitted).ok().and_then(|count| count.parse().ok()).unwrap_or(0);
-        Some(Summary { deleted, failed, omitted, lines, ..Summary::default() })
+        Some(Summary { deleted, failed, omitted, causes, ..Summary::default() })
     }
 }

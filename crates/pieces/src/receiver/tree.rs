@@ -7,7 +7,8 @@ use std::os::unix::fs::FileExt as _;
 use dwcp_abi::wire::{
     ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryKind, ErrorCode, PACK_DIGEST_BYTES, PackWriter,
 };
-use dwcp_fstree::{Escaped, Failure, OpenedObject, Opening, Receiver, TreeError, Unpacked, Zeros, next_data};
+use dwcp_fstree::{Failure, OpenedObject, Opening, Receiver, TreeError, Unpacked, Zeros, next_data};
+use dwcp_outcome::{Cause, CauseKind, list};
 
 use super::opening::DIGEST;
 use super::state::Summary;
@@ -20,10 +21,10 @@ pub(super) struct TreeWriter {
     /// Open partial files, most recently used last.
     open: VecDeque<PartialFile>,
     pack: Vec<u8>,
-    lines: Vec<String>,
+    failures: Vec<Cause>,
     omitted: u64,
-    /// The lines of the first omitted entries. They are kept apart, so that they cannot displace failures.
-    omissions: Vec<String>,
+    /// The first omitted entries. They are kept apart, so that they cannot displace failures.
+    omissions: Vec<Cause>,
 }
 
 /// The partial file of a large file.
@@ -47,7 +48,7 @@ impl TreeWriter {
             receiver,
             open: VecDeque::new(),
             pack: Vec::new(),
-            lines: Vec::new(),
+            failures: Vec::new(),
             omitted: 0,
             omissions: Vec::new(),
         }
@@ -100,8 +101,8 @@ impl TreeWriter {
 
     /// Reports a file that the source has withdrawn. After that, `--delete` removes nothing.
     pub(super) fn withdraw(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
-        let text = format!("{}: {WITHDRAWN}", Escaped(&entry.name[..entry.name.len().min(NAME_SHOWN_MAX)]));
-        let header = EntryHeader::bare(EntryKind::Failed);
+        let cause = Cause::new(CauseKind::Changed, WITHDRAWN).with_entry(entry.name);
+        let (header, text) = dwcp_outcome::entry::write(&cause);
         self.add(&[Entry { header, name: entry.name, extra: &[], content: text.as_bytes() }])
     }
 
@@ -213,12 +214,12 @@ impl TreeWriter {
     /// Creates hard links, deletes if the order asks for it and nothing has failed, and makes everything durable.
     pub(super) fn finish(mut self) -> Result<Summary, Error> {
         let totals = self.receiver.finish()?;
-        let room = LINES_MAX.saturating_sub(self.lines.len());
-        self.lines.extend(totals.failures.iter().take(room).map(Failure::line));
-        self.lines.append(&mut self.omissions);
-        self.lines.extend(totals.changes.notes.as_str().lines().map(str::to_owned));
+        for failure in totals.failures {
+            list::add(&mut self.failures, failure.cause, FAILURES_MAX);
+        }
+        let causes = [&self.failures[..], &self.omissions, &totals.changes.notes].concat();
         let (deleted, failed) = (totals.changes.deleted, totals.failed - self.omitted);
-        Ok(Summary { deleted, failed, omitted: self.omitted, lines: self.lines, ..Summary::default() })
+        Ok(Summary { deleted, failed, omitted: self.omitted, causes, ..Summary::default() })
     }
 
     /// Removes the temporary files.
@@ -250,13 +251,15 @@ impl TreeWriter {
 
     /// Records the failures of single entries. A lack of space stops the part, so that it can be retried.
     fn report(&mut self, failures: &[Failure]) -> Result<(), Error> {
-        let room = LINES_MAX.saturating_sub(self.lines.len());
-        self.lines.extend(failures.iter().filter(|failure| !failure.omitted).take(room).map(Failure::line));
-        let room = OMISSIONS_MAX.saturating_sub(self.omissions.len());
-        self.omissions
-            .extend(failures.iter().filter(|failure| failure.omitted).take(room).map(omission_line));
+        for failure in failures {
+            if failure.omitted {
+                list::add(&mut self.omissions, without_advice(failure.cause.clone()), OMISSIONS_MAX);
+            } else {
+                list::add(&mut self.failures, failure.cause.clone(), FAILURES_MAX);
+            }
+        }
         let lack = failures.iter().find(|failure| failure.code == ErrorCode::NoSpace);
-        lack.map_or(Ok(()), |lack| Err(Error::NoSpace(lack.text.clone())))
+        lack.map_or(Ok(()), |lack| Err(Error::Failed(lack.cause.clone())))
     }
 }
 
@@ -286,11 +289,12 @@ impl PartialFile {
     }
 }
 
-/// The line of an omitted entry, without the scanner's advice, which would crowd out names in the order's report.
-fn omission_line(failure: &Failure) -> String {
-    let mut line = failure.line();
-    line.truncate(line.rfind("; it is left out unless").unwrap_or(line.len()));
-    line
+/// Removes the scanner's advice from an omission, because it would crowd out names in the order's report.
+fn without_advice(omission: Cause) -> Cause {
+    if omission.kind != CauseKind::SpecialFile || omission.path.is_empty() {
+        return omission;
+    }
+    Cause { reason: "not a regular file, directory or symbolic link".into(), is_relayed: false, ..omission }
 }
 
 /// Each open file takes up to three descriptors.
@@ -299,9 +303,8 @@ pub(super) const OPENED_TOGETHER_MAX: usize = OPEN_MAX / 2;
 const PACK_ENTRIES_MAX: usize = 2048;
 /// A pack ends after this much content.
 const PACK_BYTES: usize = 2 << 20;
-const LINES_MAX: usize = 100;
+const FAILURES_MAX: usize = 100;
 const OMISSIONS_MAX: usize = 10;
-/// An escaped byte takes four characters, and the text of an entry is limited to 4,095 bytes.
-const NAME_SHOWN_MAX: usize = 900;
+
 const WITHDRAWN: &str =
     "changed or became unreadable during the order; place the order again when nothing writes to it";

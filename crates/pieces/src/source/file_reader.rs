@@ -126,7 +126,7 @@ fn unreadable(listed: Listed, errno: Errno) -> Listed {
             listed.failed(&format!("{name}: is not a regular file; an order cannot send a device's content"))
         }
         _ => {
-            let (_, text) = refusal(errno, "read it", &listed.name);
+            let text = refusal(errno, "read it", &listed.name).to_string();
             listed.failed(&text)
         }
     }

@@ -30,7 +30,7 @@ impl Tree {
     /// Creates a reader for the files that a scan lists.
     pub(super) fn reader(&self) -> Result<TreeReader, Error> {
         let parsed = ParsedOptions::parse(self.options, &self.filters)?;
-        self.source.reader(&parsed.sync).map_err(|(code, text)| Error::new(code, text))
+        self.source.reader(&parsed.sync).map_err(Error::Failed)
     }
 }
 
@@ -110,7 +110,7 @@ impl Scan {
             Phase::DirectoryMetadata => (self.scanner.fill_dir_metadata(&mut self.pack), Phase::Done),
             Phase::Done => {
                 let failure = self.first_failure.take().filter(|_| self.totals.entries == 0);
-                return failure.map_or(Ok(None), |failure| Err(Error::new(failure.code, failure.text)));
+                return failure.map_or(Ok(None), |failure| Err(Error::Failed(failure.cause)));
             }
         };
         if filled.end {
@@ -126,6 +126,8 @@ impl Scan {
             if is_skip_notice(&entry) && !self.deletes {
                 continue;
             }
+            // Every version must compute the same digest for the same tree, so a manifest keeps the released form.
+            let entry = Entry { header: dwcp_outcome::entry::untyped(entry.header), ..entry };
             append_record(
                 &mut self.entries,
                 &entry,

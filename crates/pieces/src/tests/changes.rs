@@ -1,6 +1,8 @@
 //! Source files that change during an order fail at every receiver, and no other file does.
 use std::os::unix::fs::{FileExt as _, symlink};
 
+use dwcp_outcome::CauseKind;
+
 use super::*;
 use crate::Encoding;
 
@@ -44,7 +46,7 @@ fn files_that_change_after_hashing_fail_at_every_receiver() {
     }
     for (sink, node) in [(&first, "a"), (&second, "b")] {
         let summary = sink.finish().unwrap();
-        let changed = summary.lines.iter().filter(|line| line.contains("changed or became unreadable"));
+        let changed = summary.causes.iter().filter(|cause| cause.kind == CauseKind::Changed);
         assert_eq!((summary.failed, changed.count(), summary.deleted), (3, 3, 0), "{summary:?}");
         assert_eq!(world.read(&format!("{node}/large")), b"old");
         let mut expected = world.names("source");
@@ -112,7 +114,7 @@ fn changes_between_scan_and_hashing_are_taken_as_they_are() {
     while !origin.step().unwrap().is_final {}
     let (summary, _) = deliver(&origin, &world.sink("a", ""));
     assert_eq!((summary.files, summary.failed), (2, 0));
-    assert!(summary.lines[0].contains("removed since the scan"), "{summary:?}");
+    assert_eq!(summary.causes[0].kind, CauseKind::Vanished, "{summary:?}");
     world.assert_same("source", "a");
 }
 

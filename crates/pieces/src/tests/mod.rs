@@ -201,7 +201,7 @@ fn deliver(from: &dyn Holder, sink: &Sink) -> (Summary, Traffic) {
 #[track_caller]
 fn deliver_all(from: &dyn Holder, sink: &Sink) -> Traffic {
     let (summary, traffic) = deliver(from, sink);
-    assert_eq!(summary.failed, 0, "{:?}", summary.lines);
+    assert_eq!(summary.failed, 0, "{:?}", summary.causes);
     traffic
 }
 

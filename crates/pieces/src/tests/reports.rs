@@ -1,6 +1,7 @@
 //! Tests of what a receiver reports: omitted entries, and the deletions of a dry run.
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{Change, FailedEntry, JobChanges, changed_names};
+use dwcp_outcome::CauseKind;
 
 use super::*;
 use crate::{DryRun, dry_run, list};
@@ -15,9 +16,9 @@ fn omitted_entries_are_counted_and_named_also_after_a_restart() {
     }
     let origin = world.origin("tree");
     let (summary, _) = deliver(&origin, &world.sink("a", ""));
-    assert_eq!((summary.failed, summary.omitted, summary.lines.len()), (0, 12, 10), "{summary:?}");
-    let first = FailedEntry::parse(&summary.lines[0]).unwrap();
-    assert!(first.is_omitted && first.path.starts_with("tree/pipe"), "{first:?}");
+    assert_eq!((summary.failed, summary.omitted, summary.causes.len()), (0, 12, 10), "{summary:?}");
+    let first = &summary.causes[0];
+    assert!(first.kind == CauseKind::SpecialFile && first.path.starts_with(b"tree/pipe"), "{first:?}");
     assert_eq!(first.reason, "not a regular file, directory or symbolic link");
     assert_eq!(deliver(&origin, &world.sink("a", "")).0, summary);
 }

@@ -34,7 +34,7 @@ fn tree_arrives_through_a_forwarder_that_has_not_finished() {
     }
     for (sink, node) in [(&first, "a/in"), (&second, "b/in")] {
         let summary = sink.finish().unwrap();
-        assert_eq!((summary.files, summary.failed, summary.lines.len()), (70, 0, 0));
+        assert_eq!((summary.files, summary.failed, summary.causes.len()), (70, 0, 0));
         world.assert_same("source", node);
     }
     deliver_all(&second, &world.sink("c", ""));
@@ -194,7 +194,7 @@ fn entry_that_cannot_be_placed_fails_alone() {
     write_tree(&world, "source");
     world.write("a/large/occupied", b"stays");
     let (summary, _) = deliver(&world.origin(""), &world.sink("a", ""));
-    assert!(matches!(&summary.lines[..], [line] if line.starts_with("large:")), "{summary:?}");
+    assert!(matches!(&summary.causes[..], [cause] if *cause.path == *b"large"), "{summary:?}");
     assert_eq!((summary.failed, world.read("a/large/occupied")), (1, b"stays".to_vec()));
     world.assert_same("source/d0", "a/d0");
 }

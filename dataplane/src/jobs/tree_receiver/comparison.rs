@@ -102,7 +102,7 @@ impl Store {
         tags: &[Option<SegmentTag>],
     ) -> Result<Vec<ComparedSegment>, Refusal> {
         let unexpected =
-            || (ErrorCode::Protocol, "the peer asked to compare a file that cannot be compared".to_owned());
+            || Refusal::new(ErrorCode::Protocol, "the peer asked to compare a file that cannot be compared");
         let known = self.files.get(&range.object).filter(|_| self.digest_kind == DigestKind::Blake3);
         let (id, files) = (known.ok_or_else(unexpected)?.0, &self.node.files);
         let target = files.get(id).ok_or_else(unexpected)?;
@@ -120,17 +120,7 @@ impl Store {
                 entry.insert(if may_move { copier.postponing() } else { copier })
             }
         };
-        copier.compare(range, tags, &*target).map_err(|errno| self.write_failure(id, errno))
-    }
-
-    pub(super) fn write_failure(&self, id: FileId, errno: Errno) -> Refusal {
-        let files = &self.node.files;
-        if !matches!(errno, Errno::ENOSPC | Errno::EDQUOT) {
-            return (ErrorCode::Io, format!("writing at the receiver failed: {errno}"));
-        }
-        let text = format!("{}: {}: free up space at the receiver", files.path(id), errno.desc());
-        files.set_no_space_error(id, &text);
-        (ErrorCode::NoSpace, text)
+        copier.compare(range, tags, &*target).map_err(|errno| self.node.files.write_failure(id, errno))
     }
 }
 

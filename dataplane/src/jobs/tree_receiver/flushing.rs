@@ -72,7 +72,7 @@ impl Store {
     /// Completes the content of an object, and reads it back if the engine asks for that.
     fn conclude_writes(&mut self, object: u64, digest: Hash, verify: bool) -> Result<(), Refusal> {
         if let Some(receiver) = &mut self.receiver {
-            receiver.complete_append(object).map_err(|error| (error.code(), error.to_string()))?;
+            receiver.complete_append(object).map_err(Refusal::from)?;
             if digest == ObjectEnd::CHANGED && receiver.accept_changed(object) {
                 return Ok(());
             }
@@ -108,7 +108,7 @@ impl Store {
                     failures.into_iter().filter_map(|failure| self.failed(failure)).collect();
                 debug_assert!(failed.is_empty(), "objects are committed, not published");
             }
-            Err(error) => drop(self.unflushed.failure.get_or_insert((error.code(), error.to_string()))),
+            Err(error) => drop(self.unflushed.failure.get_or_insert(Refusal::from(error))),
         }
     }
 

@@ -5,7 +5,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 
 use dwcp_abi::wire::{ErrorCode, SyncFlag};
-use dwcp_fstree::{FetchScope, Filters, Options, Receiver, Root, Side, TreeError};
+use dwcp_fstree::{FetchScope, Filters, Options, Receiver, Root, Side};
+use dwcp_outcome::CauseKind;
 
 use super::{Destination, ReceiveTree};
 use crate::files::clock_guard::abandoned_before_by_wall_clock;
@@ -49,7 +50,7 @@ pub(super) fn open(
     };
     watch.idle(|| tree.sync.exchange_lists(node.streams.state(), tree.job))?;
     let SyncJob { spec, is_enabled, watch: watch_job, report: mailbox, .. } = tree.sync;
-    let invalid = |text| (ErrorCode::Protocol, text);
+    let invalid = |text| Refusal::new(ErrorCode::Protocol, text);
     let filters_of = |side| Filters::for_side(side, &spec, &tree.rules).map_err(invalid);
     let filters = filters_of(Side::Receiver)?;
     let filters = if tree.fetched.is_some() { filters.for_fetch(&spec) } else { filters };
@@ -58,7 +59,7 @@ pub(super) fn open(
     if !may_read && filters.has_merges() && (tree.options.delete || spec.has(SyncFlag::Force)) {
         let text =
             "a write-only export does not accept --delete or --force together with dir-merge rules, -F or -C";
-        return Err((ErrorCode::Forbidden, text.to_owned()));
+        return Err(Refusal::new(ErrorCode::Forbidden, text));
     }
     // A write-only peer could test whether any name matches its patterns by checking whether the limit is exceeded, and
     // the test would change nothing at the destination.
@@ -67,7 +68,7 @@ pub(super) fn open(
         && (!filters.is_empty() || spec.has(SyncFlag::DeleteMissing))
     {
         let text = "a write-only export does not accept --max-delete together with --include or --exclude";
-        return Err((ErrorCode::Forbidden, text.to_owned()));
+        return Err(Refusal::new(ErrorCode::Forbidden, text));
     }
     let attempt = Attempt { job: tree.job, number: tree.attempt, deletes: tree.options.delete };
     let destination = destination_root(&name, &root)?;
@@ -112,7 +113,7 @@ pub(super) fn open(
         && node.first_seen.takes_patches(tag, tree.attempt)
         && node.accepts_patches(tree.job.peer);
     let options = Options { placed_since, abandoned_before, write_only: !may_read, patches, ..options };
-    let mut receiver = Receiver::open(root, name_tag, options).map_err(refusal)?;
+    let mut receiver = Receiver::open(root, name_tag, options)?;
     if options.baselines {
         receiver = receiver.searching(new_scope()?, [filters_of(Side::Sender)?, filters_of(Side::Receiver)?]);
     }
@@ -130,28 +131,28 @@ pub(super) fn open(
     };
     let has_backup_dir = !tree.backup_dir.is_empty();
     if has_backup_dir {
-        receiver = receiver.backing_up(request(&tree.backup_dir).resolve(node)?).map_err(refusal)?;
+        receiver = receiver.backing_up(request(&tree.backup_dir).resolve(node)?)?;
     }
     if spec.has(SyncFlag::Backup) {
-        receiver = receiver.with_backup_suffix(&spec, has_backup_dir, &files.journal()).map_err(refusal)?;
+        receiver = receiver.with_backup_suffix(&spec, has_backup_dir, &files.journal())?;
     }
-    let resolve = |option: &str, path| {
-        let resolved = request(path).resolve_link_dest(node);
-        resolved.map_err(|(code, text)| (code, text.replacen("--link-dest", option, 1)))
-    };
+    let resolve = |option: &str, path| request(path).resolve_link_dest(node, option);
     let link_dest =
         spec.link_dest.iter().map(|path| resolve(spec.basis_option(), path)).collect::<Result<_, _>>()?;
     if let Some(path) = spec.temp_dir() {
-        receiver = receiver.with_temp_dir(resolve("--temp-dir", path)?).map_err(refusal)?;
+        receiver = receiver.with_temp_dir(resolve("--temp-dir", path)?)?;
     }
     // An older sender would stop reading the report at the first record that it does not know.
     if mailbox.is_none() || node.reads_detailed_reports(job.peer) {
         receiver.report_details(tree.attempt);
     }
+    if mailbox.is_some() && !node.reads_causes(job.peer) {
+        receiver.report_failures_as_text();
+    }
     let report = spec.has_report().then(|| ReportFile::open(node.streams.state(), job, &files, mailbox));
     let (report, report_file) = report.transpose()?.unzip();
     if is_enabled {
-        receiver = receiver.with_sync(spec, link_dest, report_file).map_err(refusal)?;
+        receiver = receiver.with_sync(spec, link_dest, report_file)?;
     } else {
         receiver.note_resent_files();
     }
@@ -160,7 +161,7 @@ pub(super) fn open(
         receiver.free_space_if_full();
     }
     if refused {
-        receiver.note(UNPRIVILEGED);
+        receiver.note(CauseKind::ExportUnprivileged, UNPRIVILEGED);
     }
     if privileged && wants_labels {
         receiver.allow_security_labels();
@@ -179,10 +180,6 @@ pub(super) fn open(
 fn is_link_since(path: &[u8], since: (i64, i64)) -> bool {
     let found = fs::symlink_metadata(OsStr::from_bytes(path));
     found.is_ok_and(|found| found.is_symlink() && (found.ctime(), found.ctime_nsec()) >= since)
-}
-
-fn refusal(error: TreeError) -> Refusal {
-    (error.code(), error.to_string())
 }
 
 const UNPRIVILEGED: &str = "owners, set-user-ID bits and devices are not preserved: the export is not `privileged` (see \

@@ -130,14 +130,15 @@ impl Store {
     ) -> Result<(), Refusal> {
         let Some((id, file, size)) = self.files.get(&object) else { return Ok(()) };
         let Some(target) = self.node.files.get(*id) else { return Ok(()) };
-        let has_written = copier.write_postponed(&*target).map_err(|errno| self.write_failure(*id, errno))?;
+        let has_written =
+            copier.write_postponed(&*target).map_err(|errno| self.node.files.write_failure(*id, errno))?;
         // A source that has changed has no digest, and the caller decides whether the job allows that.
         if !has_written || digest == ObjectEnd::CHANGED {
             return Ok(());
         }
         verify_file(file, *size, self.digest_kind.of_object(self.is_sparse(object)), digest).map_err(|_| {
             let path = self.node.files.path(*id);
-            (
+            Refusal::new(
                 ErrorCode::Again,
                 format!("{path}: the file that it was copied from has changed: the job is retried"),
             )

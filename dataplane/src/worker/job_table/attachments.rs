@@ -134,7 +134,7 @@ impl AttachmentRoutes {
 
 fn parse(tree: TreeOptions, filters: &[u8]) -> Result<(SyncJob, &[u8]), Refusal> {
     let unreadable = |error: CodecError| {
-        (
+        Refusal::new(
             ErrorCode::Protocol,
             format!("the job's options cannot be read: {error}; compare the versions of both nodes"),
         )
@@ -144,6 +144,6 @@ fn parse(tree: TreeOptions, filters: &[u8]) -> Result<(SyncJob, &[u8]), Refusal>
     match (tree.has(TreeOptions::SYNC), tree.has(TreeOptions::STREAM)) {
         (false, _) => Ok((SyncJob::default(), rules)),
         (true, false) => Ok((SyncJob { watch, ..SyncJob::parse(&options)? }, rules)),
-        (true, true) => Err((ErrorCode::Protocol, "rsync's options do not apply to a stream".to_owned())),
+        (true, true) => Err(Refusal::new(ErrorCode::Protocol, "rsync's options do not apply to a stream")),
     }
 }

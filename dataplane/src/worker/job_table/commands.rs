@@ -85,8 +85,8 @@ impl JobTable {
             with_digest(cx, policy, job.peer, tree.without(TreeOptions::SAFEGUARDS), &self.local[&job]);
         let filters = &self.local[&job].filters;
         cx.input(Input::Fetch { job, attempt, sources, filters, streams: options.streams, options: tree });
-        if let Err((code, text)) = self.attachments.send_lists(cx, job, tree, filters) {
-            cx.input(Input::ReceiverOpened { job, result: Err((code, &text)) });
+        if let Err(refusal) = self.attachments.send_lists(cx, job, tree, filters) {
+            cx.input(Input::ReceiverOpened { job, result: Err(refusal) });
         }
         self.check_features(cx, job);
     }

@@ -56,14 +56,14 @@ impl Grants {
             let name = cx.node.peer_name(job.peer);
             if config.peer(&name).is_none() {
                 // The peer may be added again, so keep the received data, as for an unreachable peer.
-                return Some((
+                return Some(Refusal::new(
                     ErrorCode::Again,
-                    "this node was removed from the peer's configuration".to_owned(),
+                    "this node was removed from the peer's configuration",
                 ));
             }
             match config.directories(&name, &grant.paths, grant.access) {
                 Ok(now) => {
-                    changed(&grant.directories, &now).map(|text| (ErrorCode::Forbidden, text.to_owned()))
+                    changed(&grant.directories, &now).map(|text| Refusal::new(ErrorCode::Forbidden, text))
                 }
                 Err(refusal) => Some(refusal),
             }
@@ -71,10 +71,9 @@ impl Grants {
         let refused: Vec<(JobKey, Access, Refusal)> = (self.0.iter())
             .filter_map(|(job, grant)| Some((*job, grant.access, refusal(job, grant)?)))
             .collect();
-        for (job, access, (code, text)) in refused {
+        for (job, access, refusal) in refused {
             self.0.remove(&job);
-            let text = format!("{text} (changed during the transfer)");
-            let result = Err((code, text.as_str()));
+            let result = Err(refusal.suffixed(" (changed during the transfer)"));
             // The engine accepts an open failure at any time, and aborts the job.
             cx.input(if access == Access::Write {
                 Input::ReceiverOpened { job, result }

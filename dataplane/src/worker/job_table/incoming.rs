@@ -10,6 +10,7 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Counts, Event, IncomingEnded, IncomingJob, JobState, Outcome, strings};
 use dwcp_abi::wire::{Change, JobChanges, TreeOptions, changed_names};
 use dwcp_engine::{JobKey, Output, Owner};
+use dwcp_outcome::released;
 
 use super::AttemptId;
 use super::shares::IncomingShare;
@@ -104,8 +105,8 @@ impl IncomingJobs {
             Output::Progress { job, state, counts, .. } if job.owner == Owner::Remote => {
                 self.progress(job, state, counts, cx.now, &mut |event| cx.control.try_send(event));
             }
-            Output::Ended { job, outcome, counts, ref text, .. } if job.owner == Owner::Remote => {
-                self.end(job, outcome, counts, text, cx.now);
+            Output::Ended { job, outcome, counts, ref causes, .. } if job.owner == Owner::Remote => {
+                self.end(job, outcome, counts, &released::write(causes), cx.now);
                 self.send_ends(&mut |event| cx.control.try_send(event));
             }
             _ => {}

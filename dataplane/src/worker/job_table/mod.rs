@@ -20,6 +20,7 @@ use dwcp_abi::wire::hello::{
     FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_4,
 };
 use dwcp_engine::{Input, JobKey, Output, PeerId};
+use dwcp_outcome::{Cause, CauseKind, released};
 
 pub(super) use receiver::{ReceivedPack, command_receiver};
 
@@ -43,7 +44,7 @@ pub(super) struct JobTable {
     grants: Grants,
     incoming: IncomingJobs,
     /// Failure messages, for each job's final report.
-    failures: HashMap<JobKey, Vec<String>>,
+    failures: HashMap<JobKey, Vec<Cause>>,
     /// Buffers of acknowledged packs, for reuse.
     pack_buffers: Vec<Vec<u8>>,
 }
@@ -61,7 +62,7 @@ pub(super) struct AttemptEnd {
     pub(super) lanes: u16,
     pub(super) counts: Counts,
     pub(super) elapsed_ns: u64,
-    pub(super) text: String,
+    pub(super) causes: Vec<Cause>,
     pub(super) changes: Vec<u8>,
 }
 
@@ -79,11 +80,11 @@ impl JobTable {
     /// Removes a local job and reports its result to control.
     pub(super) fn finish(&mut self, cx: &mut Context, id: AttemptId, end: AttemptEnd) {
         let AttemptId { job, attempt } = id;
-        let AttemptEnd { outcome, lanes, counts, elapsed_ns, text, changes } = end;
+        let AttemptEnd { outcome, lanes, counts, elapsed_ns, causes, changes } = end;
         // If all lanes belong to other workers, the peer's own refusal arrives first. It is less specific, so replace
         // its message.
         let unsupported = self.unsupported(cx, job).filter(|_| outcome == Outcome::Failed);
-        let text = self.with_failures(job, unsupported.map_or(text, str::to_owned));
+        let causes = self.with_failures(job, unsupported.map_or(causes, |refusal| vec![refusal]));
         self.attachments.close(job);
         let was_stopped = self.local.remove(&job).is_some_and(|local| local.is_stopped);
         if !(was_stopped && outcome == Outcome::Interrupted) {
@@ -92,7 +93,9 @@ impl JobTable {
         if !matches!(outcome, Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace) {
             cx.node.resumable_streams.forget(job.id);
         }
-        let (text, changes) = (text.as_bytes(), &changes[..]);
+        let text = released::write(&causes);
+        let changes = &released::changes(&changes);
+        let text = text.as_bytes();
         cx.control.finished(JobFinished {
             job: job.id,
             attempt,
@@ -109,10 +112,10 @@ impl JobTable {
     /// of a closed lane may date from before an upgrade.
     pub(super) fn refuse_unsupported(&self, cx: &mut Context, peer: PeerId) {
         for &job in self.local.keys().filter(|job| job.peer == peer) {
-            if let Some(text) = self.unsupported(cx, job) {
+            if let Some(refusal) = self.unsupported(cx, job) {
                 // Only the side that has the job reacts.
-                cx.input(Input::ScannerOpened { job, result: Err((ErrorCode::Forbidden, text)) });
-                cx.input(Input::ReceiverOpened { job, result: Err((ErrorCode::Forbidden, text)) });
+                cx.input(Input::ScannerOpened { job, result: Err(refusal.clone()) });
+                cx.input(Input::ReceiverOpened { job, result: Err(refusal) });
             }
         }
     }
@@ -157,7 +160,7 @@ impl JobTable {
     }
 
     /// The refusal of a job that needs a feature bit which its peer's latest handshake lacked.
-    fn unsupported(&self, cx: &Context, job: JobKey) -> Option<&'static str> {
+    fn unsupported(&self, cx: &Context, job: JobKey) -> Option<Refusal> {
         let needed = self.local.get(&job)?.needed_features;
         let mut refusals = [
             (FEATURE_SYNC, NO_SYNC),
@@ -169,17 +172,22 @@ impl JobTable {
         .into_iter();
         refusals
             .find(|(feature, _)| needed & feature != 0 && cx.node.lacks(job.peer, *feature))
-            .map(|(_, text)| text)
+            .map(|(_, text)| Refusal::new(CauseKind::NeedsUpgrade, text))
     }
 
-    /// Appends the job's failure messages to its final message.
-    fn with_failures(&mut self, job: JobKey, text: String) -> String {
-        let Some(mut lines) = self.failures.remove(&job) else { return text };
-        lines.retain(|line| !text.contains(line.as_str()));
-        if !text.is_empty() {
-            lines.insert(0, text);
+    /// Appends those failures of the job's scanner that the receiver has not relayed.
+    fn with_failures(&mut self, job: JobKey, mut causes: Vec<Cause>) -> Vec<Cause> {
+        let messages: Vec<String> = causes.iter().map(Cause::to_string).collect();
+        for own in self.failures.remove(&job).unwrap_or_default() {
+            let relayed = Cause { is_relayed: true, ..own.clone() };
+            let message = relayed.to_string();
+            match messages.iter().position(|known| *known == message) {
+                // An older receiver relays only the message.
+                Some(index) => causes[index] = relayed,
+                None => causes.push(own),
+            }
         }
-        lines.join("\n")
+        causes
     }
 
     /// Records the storage that a job begins to read or write, so that a stall can be reported by export or by local
@@ -225,7 +233,7 @@ fn summary(mut names: impl Iterator<Item = String>) -> String {
 
 fn no_thread(error: std::io::Error) -> Refusal {
     dwcp_sys::threads::note_failure();
-    (
+    Refusal::new(
         ErrorCode::Busy,
         format!(
             "cannot start a thread for the job: {error}; raise the limit of tasks (`ulimit -u`, `TasksMax=`)"

@@ -38,8 +38,8 @@ impl JobTable {
             self.grants.record(cx, job, Access::Write, vec![send.destination.clone()]);
         }
         self.record_location(cx, job, Access::Write, options.stream);
-        if let Err((code, text)) = self.start_receiver(cx, id, send.as_ref(), tree, options) {
-            cx.input(Input::ReceiverOpened { job, result: Err((code, &text)) });
+        if let Err(refusal) = self.start_receiver(cx, id, send.as_ref(), tree, options) {
+            cx.input(Input::ReceiverOpened { job, result: Err(refusal) });
         }
     }
 
@@ -55,7 +55,7 @@ impl JobTable {
         let (destination, fetched, safeguards, filters) = match (send, self.local.get(&job)) {
             (Some(send), _) => {
                 let (safeguards, filters) = Safeguards::split(tree, &send.filters).map_err(|error| {
-                    (ErrorCode::Protocol, format!("the job's safeguards cannot be read: {error}"))
+                    Refusal::new(ErrorCode::Protocol, format!("the job's safeguards cannot be read: {error}"))
                 })?;
                 (Destination::Exported(send.destination.clone()), None, safeguards, filters)
             }
@@ -68,11 +68,11 @@ impl JobTable {
                 };
                 (destination, Some(sources), safeguards, &local.filters[..])
             }
-            (None, None) => return Err((ErrorCode::NotFound, "the job's destination is gone".to_owned())),
+            (None, None) => return Err(Refusal::new(ErrorCode::NotFound, "the job's destination is gone")),
         };
         let (sync, rules) = self.attachments.prepare(cx, job, Side::Receiver, tree, filters)?;
         if options.stream && safeguards != Safeguards::NONE {
-            return Err((ErrorCode::Protocol, "safeguards do not apply to a stream".to_owned()));
+            return Err(Refusal::new(ErrorCode::Protocol, "safeguards do not apply to a stream"));
         }
         if options.stream {
             return start_stream_receiver(&cx.node, cx.worker, job, attempt, destination, options.baselines)

@@ -1,11 +1,12 @@
 //! Passes the replies of job threads to the engine.
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::shm::WorkerCounter as Counter;
-use dwcp_abi::wire::{ErrorCode, JobChanges, JobSavings};
+use dwcp_abi::wire::{JobChanges, JobSavings};
 use dwcp_engine::{Input, PartialFilePolicy};
+use dwcp_outcome::list;
 
 use super::JobTable;
-use crate::jobs::{Refusal, TreeReply};
+use crate::jobs::TreeReply;
 use crate::worker::context::Context;
 use crate::worker::file_io::FileIo;
 
@@ -57,15 +58,13 @@ impl JobTable {
     pub(super) fn apply_reply(&mut self, cx: &mut Context, reply: TreeReply) {
         match reply {
             TreeReply::ScannerOpened { job, result } => {
-                cx.input(Input::ScannerOpened { job, result: borrowed(&result) });
+                cx.input(Input::ScannerOpened { job, result });
             }
-            TreeReply::Filled { job, pack, entries, bytes, objects, failures, end } => {
-                let count = failures.len() as u64;
-                let lines = self.failures.entry(job).or_default();
-                lines.extend(failures.into_iter().filter(|line| !line.is_empty()));
-                lines.truncate(FAILURE_LINES_MAX);
+            TreeReply::Filled { job, pack, entries, bytes, objects, failures, causes, end } => {
+                let listed = self.failures.entry(job).or_default();
+                causes.into_iter().for_each(|cause| list::add(listed, cause, FAILURES_LISTED));
                 let pack = cx.node.packs.insert(pack, bytes);
-                cx.input(Input::Filled { job, pack, entries, bytes, objects, failures: count, end });
+                cx.input(Input::Filled { job, pack, entries, bytes, objects, failures, end });
             }
             TreeReply::Offers { job, offers } => cx.input(Input::Offers { job, offers }),
             TreeReply::OffersChecked { job, offer_id, missing, held } => {
@@ -93,11 +92,9 @@ impl JobTable {
             TreeReply::SegmentsHashed { job, range, result } => {
                 cx.input(Input::SegmentsHashed { job, range, result })
             }
-            TreeReply::SegmentsCompared { job, range, result: Ok(segments) } => {
-                cx.input(Input::SegmentsCompared { job, range, result: Ok(segments) });
-            }
-            TreeReply::SegmentsCompared { job, range, result: Err((code, text)) } => {
-                cx.input(Input::SegmentsCompared { job, range, result: Err((code, &text)) });
+
+            TreeReply::SegmentsCompared { job, range, result } => {
+                cx.input(Input::SegmentsCompared { job, range, result });
             }
             TreeReply::Checked { job, object, check } => {
                 cx.input(Input::SourceChecked { job, object, check });
@@ -106,10 +103,9 @@ impl JobTable {
                 if result.is_err() {
                     self.close_receiver(cx, job, PartialFilePolicy::Keep);
                 }
-                cx.input(Input::ReceiverOpened { job, result: borrowed(&result) });
+                cx.input(Input::ReceiverOpened { job, result });
             }
             TreeReply::Unpacked { task, entries, bytes, opened, failures, fatal } => {
-                let fatal = fatal.as_ref().map(|(code, text)| (*code, text.as_str()));
                 cx.stats.add(Counter::PlainBytesReceived, bytes);
                 cx.input(Input::Unpacked { task, entries, bytes, opened, failures, fatal });
             }
@@ -120,9 +116,9 @@ impl JobTable {
             TreeReply::TargetOpened { job, opened } => cx.input(Input::TargetOpened { job, opened }),
             TreeReply::Committed { job, object, result } => {
                 cx.stats.add(Counter::ObjectsReceived, u64::from(result.is_ok()));
-                cx.input(Input::Committed { job, object, result: borrowed(&result) });
+                cx.input(Input::Committed { job, object, result });
             }
-            TreeReply::Finished { job, result, failures, text, mut changes } => {
+            TreeReply::Finished { job, result, failures, causes, mut changes } => {
                 let savings =
                     JobChanges::decode(&changes).map_or(JobSavings::NONE, |changes| changes.savings);
                 cx.stats.add(Counter::BytesReused, savings.copied.saturating_add(savings.reused));
@@ -131,21 +127,11 @@ impl JobTable {
                     changes.truncate(changes.len() - JobSavings::BYTES);
                 }
                 self.close_receiver(cx, job, PartialFilePolicy::Keep);
-                cx.input(Input::Finished {
-                    job,
-                    result: borrowed(&result),
-                    failures,
-                    text: &text,
-                    changes: &changes,
-                });
+                cx.input(Input::Finished { job, result, failures, causes, changes: &changes });
             }
         }
     }
 }
 
-fn borrowed(result: &Result<(), Refusal>) -> Result<(), (ErrorCode, &str)> {
-    result.as_ref().copied().map_err(|(code, text)| (*code, text.as_str()))
-}
-
 /// Limit on the failure messages kept per job.
-const FAILURE_LINES_MAX: usize = 20;
+const FAILURES_LISTED: usize = 20;

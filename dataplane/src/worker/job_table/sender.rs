@@ -29,7 +29,7 @@ impl JobTable {
         self.record_location(cx, job, Access::Read, tree.has(TreeOptions::STREAM));
         match self.start_scanner(cx, id, fetch, tree) {
             Ok(scanner) => drop(self.scanners.insert(job, scanner)),
-            Err((code, text)) => cx.input(Input::ScannerOpened { job, result: Err((code, &text)) }),
+            Err(refusal) => cx.input(Input::ScannerOpened { job, result: Err(refusal) }),
         }
     }
 
@@ -43,7 +43,7 @@ impl JobTable {
         let (sources, filters) = match (fetch, self.local.get(&id.job)) {
             (Some(fetch), _) => (SourcePaths::Exported(fetch.sources), fetch.filters),
             (None, Some(local)) => (SourcePaths::Local(local.sources.clone()), local.filters.clone()),
-            (None, None) => return Err((ErrorCode::NotFound, "the job's sources are gone".to_owned())),
+            (None, None) => return Err(Refusal::new(ErrorCode::NotFound, "the job's sources are gone")),
         };
         let (sync, rules) = self.attachments.prepare(cx, id.job, Side::Sender, tree, &filters)?;
         if tree.has(TreeOptions::STREAM) {

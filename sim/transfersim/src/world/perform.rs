@@ -132,7 +132,8 @@ impl World {
             Output::CloseReceiver { job, partial_files } => self.nodes[node].close_tree(job, partial_files),
             Output::Progress { .. } => {}
             Output::Ended { job, .. } if job.owner == dwcp_engine::Owner::Remote => {}
-            Output::Ended { job, attempt, outcome, counts, text, .. } => {
+            Output::Ended { job, attempt, outcome, counts, causes, .. } => {
+                let text = Vec::from_iter(causes.iter().map(ToString::to_string)).join("\n");
                 self.ended(node, job, attempt, outcome, counts, text);
             }
             Output::ToWorker { worker: to, message } => {

@@ -5,7 +5,7 @@ use dwcp_abi::wire::{
     CHUNK_HEAD_BYTES, ChunkHead, Codec, FLAG_OWNER, FRAME_HEADER_BYTES, FrameHeader, FrameKind, ObjectEnd,
     PACK_HEAD_BYTES, PackHead, checksum,
 };
-use dwcp_engine::{BufferId, Input, JobKey, LaneId, MissingInput, Output, Owner, PeerId};
+use dwcp_engine::{BufferId, Cause, Input, JobKey, LaneId, MissingInput, Output, Owner, PeerId};
 
 use super::{Event, World};
 use crate::node::{Encoding, File};
@@ -69,6 +69,7 @@ impl World {
             return self.free_stale(node, completion);
         }
         let error_text = "simulated failure";
+        let failure = |code: ErrorCode| Cause::new(code, error_text);
         let input = match &completion {
             Completion::Arrived { lane } => return self.parse(node, worker, *lane),
             &Completion::LaneUp { lane, path, instance, end } => {
@@ -132,10 +133,10 @@ impl World {
             Completion::Sent { lane, bytes } => Input::Sent { lane: *lane, bytes: *bytes },
             Completion::Read { task, result, .. } => Input::Read { task: *task, result: *result },
             Completion::Written { task, result, .. } => {
-                Input::Written { task: *task, result: *result, text: error_text }
+                Input::Written { task: *task, result: result.map_err(failure) }
             }
             Completion::ScannerOpened { job, result, .. } => {
-                Input::ScannerOpened { job: *job, result: result.map_err(|code| (code, error_text)) }
+                Input::ScannerOpened { job: *job, result: result.map_err(failure) }
             }
             Completion::Filled { job, pack, entries, bytes, objects, failures, end, .. } => Input::Filled {
                 job: *job,
@@ -166,7 +167,7 @@ impl World {
                 Input::SegmentsHashed { job: *job, range: *range, result: result.clone() }
             }
             Completion::SegmentsCompared { job, range, result, .. } => {
-                let result = result.clone().map_err(|code| (code, error_text));
+                let result = result.clone().map_err(failure);
                 Input::SegmentsCompared { job: *job, range: *range, result }
             }
             Completion::Signed { job, object, signature, .. } => {
@@ -176,7 +177,7 @@ impl World {
                 Input::SourceChecked { job: *job, object: *object, check: *check }
             }
             Completion::ReceiverOpened { job, result, .. } => {
-                Input::ReceiverOpened { job: *job, result: result.map_err(|code| (code, error_text)) }
+                Input::ReceiverOpened { job: *job, result: result.map_err(failure) }
             }
             Completion::Unpacked { task, entries, bytes, opened, failures, fatal, .. } => Input::Unpacked {
                 task: *task,
@@ -184,19 +185,18 @@ impl World {
                 bytes: *bytes,
                 opened: opened.clone(),
                 failures: *failures,
-                fatal: fatal.map(|code| (code, error_text)),
+                fatal: fatal.map(failure),
             },
             Completion::Unclaimed { task } => Input::Unclaimed { task: *task },
             Completion::TargetOpened { job, opened, .. } => {
                 Input::TargetOpened { job: *job, opened: opened.clone() }
             }
-            Completion::Committed { job, object, result, .. } => Input::Committed {
-                job: *job,
-                object: *object,
-                result: result.map_err(|code| (code, error_text)),
-            },
+            Completion::Committed { job, object, result, .. } => {
+                Input::Committed { job: *job, object: *object, result: result.map_err(failure) }
+            }
             Completion::Finished { job, failures, text, .. } => {
-                Input::Finished { job: *job, result: Ok(()), failures: *failures, text, changes: b"" }
+                let causes = text.lines().map(|line| Cause::new(ErrorCode::Io, line)).collect();
+                Input::Finished { job: *job, result: Ok(()), failures: *failures, causes, changes: b"" }
             }
         };
         state.engine.handle(now, input);

@@ -9,8 +9,8 @@ use dwcp_abi::wire::{
     FrameHeader, FrameKind, JobShare, PACK_HEAD_BYTES, PackHead, TreeOptions,
 };
 use dwcp_engine::{
-    BufferId, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, LaneEnd, LaneId, MissingInput,
-    OpenedObject, Output, Owner, PackId, PathId, PeerId, TargetState, WorkerMessage,
+    BufferId, Cause, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, LaneEnd, LaneId,
+    MissingInput, OpenedObject, Output, Owner, PackId, PathId, PeerId, TargetState, WorkerMessage,
 };
 use dwcp_transfersim::Rng;
 
@@ -113,7 +113,7 @@ impl Node {
         let fails = self.rng.chance(100);
         let code =
             self.rng.pick(&[ErrorCode::Io, ErrorCode::NoSpace, ErrorCode::Forbidden, ErrorCode::Changed]);
-        let result = if fails { Err((code, ERROR_TEXT)) } else { Ok(()) };
+        let result = if fails { Err(Cause::new(code, ERROR_TEXT)) } else { Ok(()) };
         let hash = if fails { Err(code) } else { Ok([self.rng.next_u64() as u8 & 1; 32]) };
         match output {
             Output::SendOutbox { lane } => {
@@ -123,9 +123,10 @@ impl Node {
             Output::SendChunk { lane, .. } | Output::SendPack { lane, .. } => self.sent(worker, lane, 1000),
             Output::CloseLane { lane, .. } => self.lane_down(worker, lane),
             Output::Read { task, .. } => self.handle(worker, Input::Read { task, result: hash }),
-            Output::Write { task, .. } => {
-                self.handle(worker, Input::Written { task, result: hash, text: ERROR_TEXT })
-            }
+            Output::Write { task, .. } => self.handle(
+                worker,
+                Input::Written { task, result: hash.map_err(|code| Cause::new(code, ERROR_TEXT)) },
+            ),
             Output::OpenScanner { job, .. } => self.handle(worker, Input::ScannerOpened { job, result }),
             Output::Fill { job } => self.fill(worker, job),
             Output::FillDirMetadata { job } => {
@@ -161,7 +162,13 @@ impl Node {
                 let failures = self.rng.below(2);
                 self.handle(
                     worker,
-                    Input::Finished { job, result, failures, text: ERROR_TEXT, changes: b"" },
+                    Input::Finished {
+                        job,
+                        result,
+                        failures,
+                        causes: vec![Cause::new(code, ERROR_TEXT)],
+                        changes: b"",
+                    },
                 );
             }
             _ => {}
@@ -211,7 +218,7 @@ impl Node {
             let baseline = BaselineRef { content: ContentId([3; 16]), length: self.rng.below(2) };
             opened.push(OpenedObject { object: random_number(&mut self.rng), target, size, held, baseline });
         }
-        let fatal = self.rng.chance(20).then_some((ErrorCode::NoSpace, ERROR_TEXT));
+        let fatal = self.rng.chance(20).then(|| Cause::new(ErrorCode::NoSpace, ERROR_TEXT));
         let (entries, bytes) = (random_number(&mut self.rng), random_number(&mut self.rng));
         self.handle(worker, Input::Unpacked { task, entries, bytes, opened, failures: 0, fatal });
     }

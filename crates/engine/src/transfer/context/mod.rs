@@ -9,6 +9,7 @@ mod transmit;
 use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{Counts, Outcome};
+use dwcp_outcome::{Cause, CauseKind};
 
 use super::config::Config;
 use super::jobs::JobTable;
@@ -56,14 +57,14 @@ impl Context {
         if self.jobs.contains(job) {
             return true;
         }
-        let (outcome, text) = if paths_bytes > PATHS_BYTES_MAX {
+        let (outcome, cause) = if paths_bytes > PATHS_BYTES_MAX {
             let text = alloc::format!(
                 "the remote paths and patterns together exceed the limit of {PATHS_BYTES_MAX} bytes; name fewer paths, or \
                  their directory"
             );
-            (Outcome::Failed, text)
+            (Outcome::Failed, Cause::new(CauseKind::Protocol, text))
         } else if let Err(limit) = self.jobs.admit(job, &self.peers) {
-            (Outcome::Interrupted, limit)
+            (Outcome::Interrupted, Cause::new(CauseKind::Busy, limit))
         } else {
             return false;
         };
@@ -74,7 +75,7 @@ impl Context {
             lanes: 0,
             counts: Counts::NOTHING,
             elapsed_ns: 0,
-            text,
+            causes: alloc::vec![cause],
             changes: Vec::new(),
         });
         true

@@ -1,8 +1,9 @@
 //! Incoming chunks, and the files into which this worker writes them. A job's home worker opens a target on all
 //! workers, and each reports when its last write has finished.
-use alloc::string::String;
+use alloc::boxed::Box;
 
 use dwcp_abi::wire::{CHUNK_HEAD_BYTES, ChunkHead, Codec, ErrorCode, FLAG_SPECULATIVE, FrameHeader};
+use dwcp_outcome::Cause;
 
 use super::ReceiveSide;
 use super::packs::wire_bytes;
@@ -124,13 +125,7 @@ impl ReceiveSide {
         }
     }
 
-    pub(crate) fn written(
-        &mut self,
-        cx: &mut Context,
-        task: TaskId,
-        result: Result<Hash, ErrorCode>,
-        text: &str,
-    ) {
+    pub(crate) fn written(&mut self, cx: &mut Context, task: TaskId, result: Result<Hash, Cause>) {
         let Some(Task::Write { part, from, buffer, wire }) = cx.tasks.remove(task.0).asserted() else {
             return;
         };
@@ -140,12 +135,12 @@ impl ReceiveSide {
         self.release_buffer(cx, job.peer, buffer);
         cx.acknowledge(from);
         if !cx.config.is_home(job) {
-            let result = result.map_err(|code| (code, String::from(text)));
+            let result = result.map_err(Box::new);
             cx.outputs.send_home(job, WorkerMessage::Written { part, wire, result });
         } else {
             match result {
                 Ok(hash) => self.chunk_written(cx, part, wire, hash),
-                Err(code) => self.write_failed(cx, part, code, text),
+                Err(cause) => self.write_failed(cx, part, cause),
             }
         }
         self.write_finished(cx, job, attempt, object);

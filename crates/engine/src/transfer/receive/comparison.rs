@@ -6,6 +6,7 @@ use dwcp_abi::wire::{
     COMPARED_SEGMENTS_MAX, CompareReply, CompareRequest, ErrorCode, FrameKind, SEGMENT_BYTES,
     SEGMENT_ENTRY_BYTES,
 };
+use dwcp_outcome::Cause;
 
 use super::ReceiveSide;
 use crate::io::{AttemptId, ComparedSegment, Digest, JobKey, ObjectRange, Output, SegmentRange, SegmentTag};
@@ -52,8 +53,10 @@ impl ReceiveSide {
             return self.abort(
                 cx,
                 job,
-                ErrorCode::Protocol,
-                "the peer asked for a comparison that does not fit its object",
+                Cause::new(
+                    ErrorCode::Protocol,
+                    "the peer asked for a comparison that does not fit its object",
+                ),
             );
         }
         // Repeated requests may be in progress in addition to the sender's window.
@@ -82,7 +85,7 @@ impl ReceiveSide {
         cx: &mut Context,
         job: JobKey,
         range: SegmentRange,
-        result: Result<Vec<ComparedSegment>, (ErrorCode, &str)>,
+        result: Result<Vec<ComparedSegment>, Cause>,
     ) {
         let Some(receive) = self.jobs.get(&job) else { return };
         let (id, object) = (AttemptId { job, attempt: receive.attempt }, range.object);
@@ -93,7 +96,7 @@ impl ReceiveSide {
         let compared = ObjectRange { job, attempt: id.attempt, object, offset: range.start, length };
         let segments = match result {
             Ok(segments) => segments,
-            Err((code, text)) => return self.write_failed(cx, compared, code, text),
+            Err(cause) => return self.write_failed(cx, compared, cause),
         };
         let mut present = 0;
         for (index, ((offset, length), segment)) in range.segments().zip(&segments).enumerate() {

@@ -1,13 +1,13 @@
 //! The receiver's side of a job on its home worker, from the peer's `JobOpen` (or our fetch) to `JobDone`. Chunks and
 //! packs may arrive on any worker's lanes, in any order, and more than once.
 use alloc::collections::{BTreeMap, VecDeque};
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{Counts, Outcome};
 use dwcp_abi::wire::{
     ErrorCode, FetchRequest, FrameKind, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectEnd, TreeOptions,
 };
+use dwcp_outcome::{Cause, CauseKind, Side, released};
 
 use super::ReceiveSide;
 use super::object::ReceiveObject;
@@ -17,7 +17,7 @@ use crate::io::{
 };
 use crate::range::RangeSet;
 use crate::transfer::context::Context;
-use crate::transfer::outcome::{CANCELLED, UNNAMED_FAILURES, bounded, outcome_of};
+use crate::transfer::outcome::{CANCELLED, UNNAMED_FAILURES, encode_for, outcome_of};
 
 #[derive(Debug, Default)]
 pub(super) struct ReceiveJob {
@@ -46,7 +46,7 @@ pub(super) struct ReceiveJob {
     /// The finished objects that failed.
     pub(super) failed: RangeSet,
     /// The message of the first failure.
-    pub(super) first_error: String,
+    pub(super) first_error: Option<Cause>,
     pub(super) end: Option<JobEnd>,
     pub(super) counts: Counts,
     pub(super) lanes_peak: u16,
@@ -138,7 +138,7 @@ impl ReceiveSide {
         match self.jobs.get(&job).map(|receive| receive.attempt) {
             // The owner has started a new attempt, so end the previous one first.
             Some(current) if job.owner == Owner::Remote && attempt > current => {
-                self.interrupt(cx, job, String::new());
+                self.interrupt(cx, job, Vec::new());
             }
             Some(current) if attempt == current => return self.job_open_known(cx, job, &open),
             Some(_) => return,
@@ -153,10 +153,10 @@ impl ReceiveSide {
         }
         if let Err(limit) = cx.jobs.admit(job, &cx.peers) {
             // Refuse with `Draining`, which makes the job wait. Several `Busy` refusals would make it fail.
-            return self.refuse_job(cx, AttemptId { job, attempt }, ErrorCode::Draining, &limit);
+            return self.refuse_job(cx, AttemptId { job, attempt }, Cause::new(ErrorCode::Draining, limit));
         }
         if open.packs > 0 {
-            return self.refuse_job(cx, AttemptId { job, attempt }, ErrorCode::Again, PACKS_LOST);
+            return self.refuse_job(cx, AttemptId { job, attempt }, Cause::new(ErrorCode::Again, PACKS_LOST));
         }
         cx.jobs.forget_finished(|finished| finished == job);
         self.insert(cx, job, attempt, Stage::Opening, open.options, FetchSpec::default());
@@ -172,7 +172,9 @@ impl ReceiveSide {
         receive.last_seen = cx.now;
         let (attempt, options) = (receive.attempt, receive.options);
         match receive.stage {
-            Stage::Requesting if open.packs > 0 => self.abort(cx, job, ErrorCode::Again, PACKS_LOST),
+            Stage::Requesting if open.packs > 0 => {
+                self.abort(cx, job, Cause::new(ErrorCode::Again, PACKS_LOST))
+            }
             Stage::Requesting => {
                 receive.stage = Stage::Opening;
                 let (spec, baselines) = (None, open.baselines);
@@ -188,20 +190,15 @@ impl ReceiveSide {
 
     /// Refuses a job and releases the lanes that wait for it. Its speculative packs are dropped, so a retransmitted
     /// `JobOpen` must not start this attempt.
-    pub(crate) fn refuse_job(&mut self, cx: &mut Context, id: AttemptId, code: ErrorCode, text: &str) {
+    pub(crate) fn refuse_job(&mut self, cx: &mut Context, id: AttemptId, cause: Cause) {
         let job = id.job;
         self.forget_job(cx, job);
         cx.outputs.broadcast(&WorkerMessage::JobEnded { job });
         cx.outputs.push(Output::CloseReceiver { job, partial_files: PartialFilePolicy::Keep });
-        cx.send_abort(id, code, text);
+        cx.send_abort(id, &cause.at(Side::Receiver));
     }
 
-    pub(crate) fn receiver_opened(
-        &mut self,
-        cx: &mut Context,
-        job: JobKey,
-        result: Result<(), (ErrorCode, &str)>,
-    ) {
+    pub(crate) fn receiver_opened(&mut self, cx: &mut Context, job: JobKey, result: Result<(), Cause>) {
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         match result {
             Ok(()) => {
@@ -210,7 +207,7 @@ impl ReceiveSide {
                 cx.send_accept(AttemptId { job, attempt });
                 self.maybe_finish(cx, job);
             }
-            Err((code, text)) => self.abort(cx, job, code, text),
+            Err(cause) => self.abort(cx, job, cause),
         }
     }
 
@@ -254,38 +251,45 @@ impl ReceiveSide {
         &mut self,
         cx: &mut Context,
         job: JobKey,
-        result: Result<(), (ErrorCode, &str)>,
+        result: Result<(), Cause>,
         failures: u64,
-        text: &str,
+        mut causes: Vec<Cause>,
         changes: &[u8],
     ) {
-        if let Err((code, text)) = result {
-            return self.abort(cx, job, code, text);
+        if let Err(cause) = result {
+            return self.abort(cx, job, cause);
         }
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         receive.counts.failures = receive.counts.failures.max(failures);
         let failures = receive.counts.failures;
         receive.counts.entries_done = receive.counts.entries_total.saturating_sub(failures);
-        let first_error = core::mem::take(&mut receive.first_error);
-        let text = match (failures, text, first_error.as_str()) {
-            (0, _, _) => "",
-            (_, "", "") => UNNAMED_FAILURES,
-            (_, "", first_error) => first_error,
-            (_, text, _) => text,
-        };
+        if failures == 0 {
+            causes.clear();
+        } else if causes.is_empty() {
+            // The driver does not list the objects that failed before it had opened them.
+            causes.push(
+                receive
+                    .first_error
+                    .take()
+                    .unwrap_or_else(|| Cause::new(CauseKind::Unknown, UNNAMED_FAILURES)),
+            );
+        }
         let attempt = receive.attempt;
-        let done = JobDone { failures, text: bounded(text), changes };
+        let reads_causes = cx.reads_causes(job.peer);
+        let sent_changes = if reads_causes { changes.to_vec() } else { released::changes(changes) };
+        let done = JobDone { failures, text: &encode_for(reads_causes, &causes), changes: &sent_changes };
         cx.send_final(AttemptId { job, attempt }, FrameKind::JobDone, &done);
         let outcome = if failures == 0 { Outcome::Done } else { Outcome::Partial };
-        self.end_with(cx, job, outcome, String::from(text), changes.to_vec());
+        self.end_with(cx, job, outcome, causes, changes.to_vec());
     }
 
-    pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, code: ErrorCode, text: &str) {
+    pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, cause: Cause) {
         let Some(attempt) = self.jobs.get(&job).map(|receive| receive.attempt) else { return };
-        cx.send_abort(AttemptId { job, attempt }, code, text);
-        let outcome = outcome_of(code);
+        let cause = cause.at(Side::Receiver);
+        cx.send_abort(AttemptId { job, attempt }, &cause);
+        let outcome = outcome_of(cause.code());
         self.close_receiver(cx, job, outcome);
-        self.end(cx, job, outcome, String::from(text));
+        self.end(cx, job, outcome, alloc::vec![cause]);
     }
 
     /// Closes the destination tree. Partial files are kept if there will be another attempt.
@@ -302,16 +306,23 @@ impl ReceiveSide {
     }
 
     /// Ends a job so that it can be retried.
-    pub(super) fn interrupt(&mut self, cx: &mut Context, job: JobKey, text: String) {
+    pub(super) fn interrupt(&mut self, cx: &mut Context, job: JobKey, causes: Vec<Cause>) {
         self.close_receiver(cx, job, Outcome::Interrupted);
-        self.end(cx, job, Outcome::Interrupted, text);
+        self.end(cx, job, Outcome::Interrupted, causes);
     }
 
-    pub(super) fn end(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, text: String) {
-        self.end_with(cx, job, outcome, text, Vec::new());
+    pub(super) fn end(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, causes: Vec<Cause>) {
+        self.end_with(cx, job, outcome, causes, Vec::new());
     }
 
-    fn end_with(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, text: String, changes: Vec<u8>) {
+    fn end_with(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        outcome: Outcome,
+        causes: Vec<Cause>,
+        changes: Vec<u8>,
+    ) {
         let Some(receive) = self.jobs.remove(&job).asserted() else { return };
         cx.jobs.remove(job);
         self.forget_job(cx, job);
@@ -319,15 +330,21 @@ impl ReceiveSide {
         let lanes = receive.lanes_peak.max(cx.peers.lanes_of(job.peer));
         let (attempt, counts, elapsed_ns) =
             (receive.attempt, receive.reported(job), cx.now - receive.started);
-        cx.outputs.push(Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, text, changes });
+        cx.outputs.push(Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, causes, changes });
         cx.release_lanes(job.peer);
     }
 
     /// Ends a job that the sender has aborted, unless it no longer needs the sender.
-    pub(crate) fn sender_aborted(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, text: String) {
+    pub(crate) fn sender_aborted(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        outcome: Outcome,
+        causes: Vec<Cause>,
+    ) {
         if self.jobs.get(&job).is_some_and(|receive| !receive.can_finish_alone(job)) {
             self.close_receiver(cx, job, outcome);
-            self.end(cx, job, outcome, text);
+            self.end(cx, job, outcome, causes);
         }
     }
 
@@ -341,7 +358,7 @@ impl ReceiveSide {
             let (spec, baselines) = (None, false);
             cx.outputs.push(Output::OpenReceiver { job, attempt, spec, options, baselines });
         }
-        self.abort(cx, job, ErrorCode::Cancelled, CANCELLED);
+        self.abort(cx, job, Cause::new(ErrorCode::Cancelled, CANCELLED));
     }
 
     /// Sets the weight and rate limit of a fetch, and forwards them to the peer.

@@ -1,11 +1,12 @@
 //! The receiver's side of an object on its home worker, from the opening of its target to its commit.
 use alloc::collections::BTreeMap;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 
 use dwcp_abi::wire::{
     BaselineRef, CHUNK_BYTES, ChunkRanges, ErrorCode, FrameKind, ObjectDone, ObjectEnd, ObjectOpened,
     ObjectPlain,
 };
+use dwcp_outcome::{Cause, CauseKind, Side};
 
 use super::ReceiveSide;
 use super::chunks::Target;
@@ -85,7 +86,7 @@ impl ReceiveSide {
         }
         state.undecoded.insert(start, end);
         if state.undecoded.fragments() > FRAGMENTS_MAX {
-            return self.abort(cx, job, ErrorCode::Protocol, TOO_FRAGMENTED);
+            return self.abort(cx, job, Cause::new(ErrorCode::Protocol, TOO_FRAGMENTED));
         }
         // Only whole chunks can be requested. Partly received chunks are requested after `ObjectEnd`.
         let chunk = u64::from(CHUNK_BYTES);
@@ -150,7 +151,7 @@ impl ReceiveSide {
         let Some(state) = receive.objects.get_mut(&object) else { return };
         let new = state.written.insert(offset, offset + length);
         if state.written.fragments() > FRAGMENTS_MAX {
-            return self.abort(cx, job, ErrorCode::Protocol, TOO_FRAGMENTED);
+            return self.abort(cx, job, Cause::new(ErrorCode::Protocol, TOO_FRAGMENTED));
         }
         receive.counts.bytes_done = receive.counts.bytes_done.saturating_add(new);
         receive.counts.bytes_wire = receive.counts.bytes_wire.saturating_add(wire);
@@ -165,15 +166,15 @@ impl ReceiveSide {
         self.check_object(cx, job, object);
     }
 
-    pub(crate) fn write_failed(&mut self, cx: &mut Context, part: ObjectRange, code: ErrorCode, text: &str) {
+    pub(crate) fn write_failed(&mut self, cx: &mut Context, part: ObjectRange, cause: Cause) {
         let ObjectRange { job, attempt, object, .. } = part;
         if self.receive_of(job, attempt).is_none() {
             return;
         }
-        if code == ErrorCode::NoSpace {
-            return self.abort(cx, job, code, text);
+        if cause.code() == ErrorCode::NoSpace {
+            return self.abort(cx, job, cause);
         }
-        self.refuse_object(cx, job, object, code, text.as_bytes());
+        self.refuse_object(cx, job, object, cause);
     }
 
     pub(crate) fn object_ended(&mut self, cx: &mut Context, job: JobKey, end: ObjectEnd) {
@@ -199,8 +200,7 @@ impl ReceiveSide {
                 cx,
                 job,
                 end.object,
-                ErrorCode::Changed,
-                b"its size changed while it was sent",
+                Cause::new(ErrorCode::Changed, "its size changed while it was sent"),
             );
         }
         state.end = Some(end.digest);
@@ -216,8 +216,13 @@ impl ReceiveSide {
             // The object is complete and about to be committed.
             Some(state) if state.committing => {}
             Some(_) => {
-                let code = if done.code == ErrorCode::Ok { ErrorCode::Io } else { done.code };
-                self.refuse_object(cx, job, done.object, code, done.text);
+                let kind = match done.code {
+                    ErrorCode::NotFound => CauseKind::Vanished,
+                    ErrorCode::Changed => CauseKind::Changed,
+                    _ => CauseKind::Io,
+                };
+                let reason = String::from_utf8_lossy(&done.text[..done.text.len().min(OBJECT_TEXT_MAX)]);
+                self.refuse_object(cx, job, done.object, Cause::new(kind, reason).at(Side::Sender));
             }
             None if receive.finished_objects.contains(done.object) => {
                 self.resend_object_done(cx, job, done.object)
@@ -295,8 +300,8 @@ impl ReceiveSide {
         // A resumed object is verified by reading it back during the commit.
         if !state.resumed && !has_changed && state.digests.root() != Some(expected) {
             cx.error_counters.refused += 1;
-            let text = b"the received data differs from the source; send it again, and check for faulty memory or a changing source";
-            return self.refuse_object(cx, job, object, ErrorCode::Integrity, text);
+            let text = "the received data differs from the source; send it again, and check for faulty memory or a changing source";
+            return self.refuse_object(cx, job, object, Cause::new(ErrorCode::Integrity, text));
         }
         state.committing = true;
         cx.outputs.broadcast(&WorkerMessage::ObjectClosed { job, attempt, object });
@@ -308,20 +313,18 @@ impl ReceiveSide {
         cx: &mut Context,
         job: JobKey,
         object: u64,
-        result: Result<(), (ErrorCode, &str)>,
+        result: Result<(), Cause>,
     ) {
-        let (code, text) = match result {
-            Ok(()) => (ErrorCode::Ok, ""),
-            Err((code, text)) => (code, text),
-        };
+        let Err(cause) = result else { return self.finish_object(cx, job, object, None) };
+        let code = cause.code();
         cx.error_counters.refused += u64::from(code == ErrorCode::Integrity);
         if code == ErrorCode::NoSpace {
             // The complete file keeps its temporary name, and the next attempt resumes from it.
-            return self.abort(cx, job, code, text);
+            return self.abort(cx, job, cause);
         }
         if code == ErrorCode::Again {
             // The file's baseline has changed since it was compared.
-            return self.abort(cx, job, code, text);
+            return self.abort(cx, job, cause);
         }
         let receive = self.jobs.get(&job);
         let resumed =
@@ -329,44 +332,39 @@ impl ReceiveSide {
         if code == ErrorCode::Integrity && resumed {
             // The partial file came from a different source and has been removed. The next attempt starts from the
             // beginning.
-            let text =
-                alloc::format!("{text}: the partial file was discarded and will be sent from the start");
-            return self.abort(cx, job, ErrorCode::Again, &text);
+            let cause = cause.suffixed(": the partial file was discarded and will be sent from the start");
+            return self.abort(cx, job, Cause { kind: CauseKind::Interrupted, ..cause });
         }
-        self.finish_object(cx, job, object, code, text.as_bytes());
+        self.finish_object(cx, job, object, Some(cause));
     }
 
-    fn refuse_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: ErrorCode, text: &[u8]) {
+    fn refuse_object(&mut self, cx: &mut Context, job: JobKey, object: u64, cause: Cause) {
         let Some(receive) = self.jobs.get_mut(&job).asserted() else { return };
         if receive.objects.contains_key(&object) {
-            let text = String::from_utf8_lossy(&text[..text.len().min(OBJECT_TEXT_MAX)]).into_owned();
-            // Only the sender reports `NotFound`.
-            let omitted = code == ErrorCode::NotFound;
-            cx.outputs.push(Output::Discard { job, object, text, omitted });
+            cx.outputs.push(Output::Discard { job, object, cause: cause.clone() });
         }
-        self.finish_object(cx, job, object, code, text);
+        self.finish_object(cx, job, object, Some(cause));
     }
 
-    fn finish_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: ErrorCode, text: &[u8]) {
+    fn finish_object(&mut self, cx: &mut Context, job: JobKey, object: u64, failure: Option<Cause>) {
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         let (attempt, end) = (receive.attempt, object.saturating_add(1));
-        let text = &text[..text.len().min(OBJECT_TEXT_MAX)];
+        let code = failure.as_ref().map_or(ErrorCode::Ok, Cause::code);
+        let text = failure.as_ref().map(ToString::to_string).unwrap_or_default();
+        let text = &text.as_bytes()[..text.len().min(OBJECT_TEXT_MAX)];
         if receive.objects.remove(&object).is_some() && code != ErrorCode::Ok {
             receive.counts.failures = receive.counts.failures.saturating_add(1);
         }
         if code != ErrorCode::Ok {
             receive.failed.insert(object, end);
-            if receive.first_error.is_empty() {
-                receive.first_error = String::from_utf8_lossy(text).into_owned();
-            }
+            receive.first_error = receive.first_error.take().or(failure);
         }
         receive.finished_objects.insert(object, end);
         if receive.finished_objects.fragments() > FRAGMENTS_MAX {
             return self.abort(
                 cx,
                 job,
-                ErrorCode::Protocol,
-                "the object numbers of this job have too many gaps",
+                Cause::new(ErrorCode::Protocol, "the object numbers of this job have too many gaps"),
             );
         }
         self.targets.remove(&(job, object));
@@ -391,14 +389,17 @@ impl ReceiveSide {
                 cx.outputs.broadcast(&WorkerMessage::ObjectClosed { job, attempt, object });
                 send_already_present(cx, AttemptId { job, attempt }, object);
             }
-            TargetState::Refused(code) => {
-                self.finish_object(cx, job, object, code, b"it cannot be stored; see the job's result")
-            }
+            TargetState::Refused(code) => self.finish_object(
+                cx,
+                job,
+                object,
+                Some(Cause::new(code, "it cannot be stored; see the job's result")),
+            ),
             TargetState::Open(file) | TargetState::Sparse(file) => {
                 if !receive.objects.contains_key(&object) {
                     if receive.objects.len() >= OBJECTS_OPEN_MAX {
                         let text = "the peer announces too many objects at once";
-                        return self.abort(cx, job, ErrorCode::Busy, text);
+                        return self.abort(cx, job, Cause::new(ErrorCode::Busy, text));
                     }
                     receive.counts.bytes_total = receive.counts.bytes_total.saturating_add(size);
                     let sparse = matches!(target, TargetState::Sparse(_));

@@ -1,11 +1,12 @@
 //! Incoming packs, and the replies to the offers of files in them.
-use alloc::string::String;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::{
     EARLY_PACKS_MAX, ErrorCode, FRAME_HEADER_BYTES, FrameHeader, FrameKind, OfferReply, PACK_HEAD_BYTES,
     PackHead,
 };
+use dwcp_outcome::Cause;
 
 use super::ReceiveSide;
 use super::job::Stage;
@@ -36,7 +37,7 @@ impl ReceiveSide {
         self.store(cx, job, task, Output::Unpack { task, job, attempt, early, buffer, length });
     }
 
-    pub(crate) fn unpacked(&mut self, cx: &mut Context, task: TaskId, result: UnpackResult<'_>) {
+    pub(crate) fn unpacked(&mut self, cx: &mut Context, task: TaskId, result: UnpackResult) {
         let Some(Task::Unpack { job, head, from, buffer, wire }) = cx.tasks.remove(task.0).asserted() else {
             return;
         };
@@ -44,12 +45,13 @@ impl ReceiveSide {
         self.start_stores(cx);
         self.release_buffer(cx, job.peer, buffer);
         cx.acknowledge(from);
-        cx.error_counters.refused += u64::from(matches!(result.fatal, Some((ErrorCode::Integrity, _))));
+        cx.error_counters.refused +=
+            u64::from(result.fatal.as_ref().is_some_and(|cause| cause.code() == ErrorCode::Integrity));
         if cx.config.is_home(job) {
             return self.pack_unpacked(cx, job, head, wire, result);
         }
         let UnpackResult { totals, opened, fatal } = result;
-        let fatal = fatal.map(|(code, text)| (code, String::from(text)));
+        let fatal = fatal.map(Box::new);
         let message = WorkerMessage::Unpacked { job, head, wire, totals, opened, fatal };
         cx.outputs.send_home(job, message);
     }
@@ -71,7 +73,7 @@ impl ReceiveSide {
         job: JobKey,
         head: PackHead,
         wire: u64,
-        result: UnpackResult<'_>,
+        result: UnpackResult,
     ) {
         let UnpackResult { totals: PackTotals { entries, bytes, failures }, opened, fatal } = result;
         let Some(receive) = self.jobs.get_mut(&job) else {
@@ -97,12 +99,11 @@ impl ReceiveSide {
             return self.abort(
                 cx,
                 job,
-                ErrorCode::Protocol,
-                "the received packs of this job have too many gaps",
+                Cause::new(ErrorCode::Protocol, "the received packs of this job have too many gaps"),
             );
         }
-        if let Some((code, text)) = fatal {
-            return self.abort(cx, job, code, text);
+        if let Some(cause) = fatal {
+            return self.abort(cx, job, cause);
         }
         for object in opened {
             self.target_opened(cx, job, object);
@@ -140,8 +141,7 @@ impl ReceiveSide {
             return self.abort(
                 cx,
                 job,
-                ErrorCode::Protocol,
-                "the offer numbers of this job have too many gaps",
+                Cause::new(ErrorCode::Protocol, "the offer numbers of this job have too many gaps"),
             );
         }
         // A duplicate pack is answered twice, and the later reply is equally valid.

@@ -1,10 +1,10 @@
 //! The receiver's part of resynchronization after lost frames, and its job timeouts. `send::resync` describes the
 //! protocol.
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{JobState, Outcome};
 use dwcp_abi::wire::TreeOptions;
+use dwcp_outcome::{Cause, CauseKind};
 
 use super::ReceiveSide;
 use super::job::Stage;
@@ -46,17 +46,17 @@ impl ReceiveSide {
             .map(|(&job, _)| job)
             .collect();
         for job in receives {
-            self.lose_sender(cx, job, String::from(PEER_RESTARTED));
+            self.lose_sender(cx, job, alloc::vec![Cause::new(CauseKind::Interrupted, PEER_RESTARTED)]);
         }
     }
 
     /// Ends a job whose sending process has exited. A stream's buffered data is lost with it, so the stream cannot be
     /// resumed.
-    fn lose_sender(&mut self, cx: &mut Context, job: JobKey, text: String) {
+    fn lose_sender(&mut self, cx: &mut Context, job: JobKey, causes: Vec<Cause>) {
         let receive = self.jobs.get(&job).filter(|_| job.owner == Owner::Remote);
         let is_stream = receive.is_some_and(|receive| receive.options.has(TreeOptions::STREAM));
         self.close_receiver(cx, job, if is_stream { Outcome::Failed } else { Outcome::Interrupted });
-        self.end(cx, job, Outcome::Interrupted, text);
+        self.end(cx, job, Outcome::Interrupted, causes);
     }
 
     pub(crate) fn watch_jobs(&mut self, cx: &mut Context) {
@@ -75,11 +75,13 @@ impl ReceiveSide {
             if now.saturating_sub(receive.last_seen.max(alive))
                 > job_timeout(timeout, is_running, receive.options)
             {
-                let (attempt, text) = (receive.attempt, cx.peers.timeout_reason(job.peer));
+                let attempt = receive.attempt;
+                let causes =
+                    alloc::vec![Cause::new(CauseKind::Unreachable, cx.peers.timeout_reason(job.peer))];
                 if has_left {
-                    self.lose_sender(cx, job, text);
+                    self.lose_sender(cx, job, causes);
                 } else {
-                    self.interrupt(cx, job, text);
+                    self.interrupt(cx, job, causes);
                 }
                 // Data that has arrived will not be retransmitted, so this attempt must not be reopened.
                 cx.jobs.remember(AttemptId { job, attempt }, Vec::new());

@@ -7,7 +7,6 @@
 //! path so are the first parts of its objects (see `speculation`). `JobEnd` is sent as soon as the scan is complete,
 //! and the receiver waits for the data that is still in flight.
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{Counts, Outcome};
@@ -15,6 +14,7 @@ use dwcp_abi::wire::hello::FEATURE_WATCH;
 use dwcp_abi::wire::{
     ErrorCode, FetchRequest, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, TreeOptions, WatchJob,
 };
+use dwcp_outcome::{Cause, CauseKind, Side, list, released};
 
 use super::SendSide;
 use super::comparison::Comparison;
@@ -111,7 +111,7 @@ impl SendSide {
             Some(send) if send.attempt == attempt => return self.send_job_open(cx, job),
             Some(send) if send.attempt > attempt => return,
             // The owner has started a new attempt, so the previous one is obsolete.
-            Some(_) => self.end(cx, job, Outcome::Interrupted, String::new()),
+            Some(_) => self.end(cx, job, Outcome::Interrupted, Vec::new()),
             None if cx.jobs.contains(job) => return,
             // This is a late retransmission for a finished attempt, or the peer has missed the abort.
             None if cx.jobs.finished_attempt(job).is_some_and(|past| past >= attempt) => {
@@ -177,19 +177,14 @@ impl SendSide {
         }
     }
 
-    pub(crate) fn scanner_opened(
-        &mut self,
-        cx: &mut Context,
-        job: JobKey,
-        result: Result<(), (ErrorCode, &str)>,
-    ) {
+    pub(crate) fn scanner_opened(&mut self, cx: &mut Context, job: JobKey, result: Result<(), Cause>) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         if send.is_cancelled {
             // The source of a cancelled job is irrelevant.
             return;
         }
-        if let Err((code, text)) = result {
-            return self.abort(cx, job, code, text);
+        if let Err(cause) = result {
+            return self.abort(cx, job, cause);
         }
         if send.stage == Stage::Opening {
             send.stage = Stage::Running;
@@ -234,11 +229,11 @@ impl SendSide {
             // Acknowledgements may still be in flight on other lanes.
             send.counts.bytes_done = send.counts.bytes_total;
         }
-        let mut text = String::from_utf8_lossy(done.text).into_owned();
-        if outcome == Outcome::Partial && text.is_empty() {
-            text.push_str(UNNAMED_FAILURES);
+        let mut causes = list::decode(done.text, released::Origin::Failures);
+        if outcome == Outcome::Partial && causes.is_empty() {
+            causes.push(Cause::new(CauseKind::Unknown, UNNAMED_FAILURES));
         }
-        self.end_with(cx, job, outcome, text, done.changes.to_vec());
+        self.end_with(cx, job, outcome, causes, done.changes.to_vec());
     }
 
     /// A job's unacknowledged bytes, and how many of them belong to second copies of hedged packs. `JobDone` can
@@ -264,17 +259,25 @@ impl SendSide {
     }
 
     /// Aborts a job and notifies the peer.
-    pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, code: ErrorCode, text: &str) {
+    pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, cause: Cause) {
         let Some(attempt) = self.jobs.get(&job).map(|send| send.attempt).asserted() else { return };
-        cx.send_abort(AttemptId { job, attempt }, code, text);
-        self.end(cx, job, outcome_of(code), String::from(text));
+        let cause = cause.at(Side::Sender);
+        cx.send_abort(AttemptId { job, attempt }, &cause);
+        self.end(cx, job, outcome_of(cause.code()), alloc::vec![cause]);
     }
 
-    pub(crate) fn end(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, text: String) {
-        self.end_with(cx, job, outcome, text, Vec::new());
+    pub(crate) fn end(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, causes: Vec<Cause>) {
+        self.end_with(cx, job, outcome, causes, Vec::new());
     }
 
-    fn end_with(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, text: String, changes: Vec<u8>) {
+    fn end_with(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        outcome: Outcome,
+        causes: Vec<Cause>,
+        changes: Vec<u8>,
+    ) {
         let Some(mut send) = self.jobs.remove(&job).asserted() else { return };
         cx.jobs.remove(job);
         // Cancellation overrides any later outcome.
@@ -301,7 +304,7 @@ impl SendSide {
         let elapsed_ns = cx.now - send.started;
         let lanes = send.lanes_peak.max(cx.lanes_for(job.peer, send.streams));
         let (attempt, counts) = (send.attempt, send.counts);
-        cx.outputs.push(Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, text, changes });
+        cx.outputs.push(Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, causes, changes });
         self.update_standby_lanes(cx, job.peer);
         cx.release_lanes(job.peer);
     }

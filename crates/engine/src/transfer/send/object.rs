@@ -6,6 +6,7 @@ use core::ops::Range;
 use dwcp_abi::wire::{
     BaselineRef, ErrorCode, FrameKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, TreeOptions,
 };
+use dwcp_outcome::{Cause, Side};
 
 use super::SendSide;
 use super::signatures::PendingSignature;
@@ -352,7 +353,11 @@ impl SendSide {
         let end = object.end.filter(|_| !object.sparse);
         if done.code != ErrorCode::Ok && send.options.has(TreeOptions::STREAM) {
             // A stream is useless without one of its parts.
-            return self.abort(cx, job, done.code, &String::from_utf8_lossy(done.text));
+            return self.abort(
+                cx,
+                job,
+                Cause::new(done.code, String::from_utf8_lossy(done.text)).at(Side::Receiver),
+            );
         }
         if done.code == ErrorCode::Ok {
             // The acknowledgements of its last chunks may still be in flight on other lanes.

@@ -3,11 +3,11 @@
 //! Only tasks are acknowledged on the wire. Whenever a lane comes up or fails, or the peer has been silent for a while,
 //! each side of a job therefore asks whether the other still has the job, and the sender retransmits its unanswered
 //! frames. A side that does not know the job reports that, and the job ends or is retried.
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{JobState, Outcome};
 use dwcp_abi::wire::{BaselineRef, ChunkRanges, FrameKind, ObjectOpened};
+use dwcp_outcome::{Cause, CauseKind};
 
 use super::SendSide;
 use super::comparison::Comparison;
@@ -91,7 +91,12 @@ impl SendSide {
             .map(|(&job, _)| job)
             .collect();
         for job in sends {
-            self.end(cx, job, Outcome::Interrupted, String::from(PEER_RESTARTED));
+            self.end(
+                cx,
+                job,
+                Outcome::Interrupted,
+                alloc::vec![Cause::new(CauseKind::Interrupted, PEER_RESTARTED)],
+            );
         }
     }
 
@@ -110,8 +115,9 @@ impl SendSide {
             let is_running = send.accepted && !has_left;
             if now.saturating_sub(send.last_seen.max(alive)) > job_timeout(timeout, is_running, send.options)
             {
-                let text = cx.peers.timeout_reason(job.peer);
-                self.end(cx, job, Outcome::Interrupted, text);
+                let causes =
+                    alloc::vec![Cause::new(CauseKind::Unreachable, cx.peers.timeout_reason(job.peer))];
+                self.end(cx, job, Outcome::Interrupted, causes);
                 continue;
             }
             let is_query_due =

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dwcp_abi::wire::{ErrorCode, SyncFlag};
+use dwcp_outcome::{Cause, CauseKind};
 use dwcp_sys::directory_path::directory_path;
 use nix::dir::Type;
 use nix::errno::Errno;
@@ -27,7 +28,7 @@ use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::destination::folding::{fold, ignores_case, is_exact};
 use crate::destination::target::{Destination, Root};
-use crate::error::{EntryError, TreeError, shortened};
+use crate::error::{EntryError, Failure, TreeError};
 use crate::metadata::{kind_of, mode};
 use crate::paths::beneath::{Links, open_directory, open_inside};
 use crate::paths::regular::{open_leaf, open_node};
@@ -175,18 +176,15 @@ impl Receiver {
         if self.options.dry_run {
             return Ok(self);
         }
-        let unusable = |code, why: String| {
-            TreeError::Destination(EntryError::new(code, b"--backup-dir", &why).of(b"", None))
-        };
+        let unusable =
+            |cause: Cause| TreeError::Destination(Failure::new(cause.prefixed("--backup-dir: "), b"", None));
         let mut directories = Directories::new(self.options.directories_max);
         let (root, expected_path) = directory.unzip();
         let place = root.map(|root| Destination::find(root, &mut directories)).transpose();
-        let place = place.map_err(|error| unusable(error.code(), error.to_string()))?;
+        let place = place.map_err(|error| unusable(error.into()))?;
         let journal = Journal::open(journal).map_err(|error| {
-            unusable(
-                ErrorCode::Io,
-                format!("cannot open its journal in the receiver's state directory: {error}"),
-            )
+            let text = format!("cannot open its journal in the receiver's state directory: {error}");
+            unusable(Cause::new(ErrorCode::Io, text).with_errno(error.raw_os_error()))
         })?;
         let (temporary, compares) = (temporary_name(&self.names), !self.options.write_only);
         self.backups.tree = Some(BackupTree {
@@ -360,9 +358,10 @@ impl BackupTree {
             suffix.extend_from_slice(self.further_suffix());
         }
         // An incomplete journal could let this backup replace an earlier one of the same job.
-        self.journal
-            .check()
-            .map_err(|error| EntryError::new(ErrorCode::Io, path, &format!("cannot {BACK_UP}: {error}")))?;
+        self.journal.check().map_err(|error| {
+            EntryError::new(ErrorCode::Io, path, &format!("cannot {BACK_UP}: {error}"))
+                .with_errno(error.raw_os_error())
+        })?;
         Ok(suffix)
     }
 
@@ -415,7 +414,7 @@ impl BackupTree {
         relative: &[u8],
         path: &[u8],
     ) -> Result<Arc<Directory>, EntryError> {
-        let failed = |code, why: &str| EntryError::new(code, old.path, &format!("cannot {BACK_UP}: {why}"));
+        let failed = |origin: Cause| EntryError::following(&origin, old.path, &format!("cannot {BACK_UP}"));
         let Some(place) = &mut self.place else {
             let own = open_directory(old.directory, b".", Links::Refuse)
                 .and_then(|own| self.directories.adopt(own));
@@ -432,14 +431,14 @@ impl BackupTree {
         };
         let is_first = place.opened().is_none();
         let root = place.inside(&mut self.directories, mode(0o700));
-        let root = Arc::clone(root.map_err(|error| failed(error.code(), &error.to_string()))?);
+        let root = Arc::clone(root.map_err(|error| failed(error.into()))?);
         // The directory is opened at the first backup. Another job may have put a symbolic link in its path by then.
         if let Some(expected) = &self.expected_path {
             if !directory_path(&root.descriptor, Some(expected)).is_ok_and(|found| found == *expected) {
-                return Err(failed(
+                return Err(failed(Cause::new(
                     ErrorCode::Forbidden,
                     "the path of --backup-dir has changed since the transfer began",
-                ));
+                )));
             }
             self.expected_path = None;
         }
@@ -458,14 +457,14 @@ impl BackupTree {
                         MkdirPolicy::Create(mode(0o700)),
                         |file| !self.journal.contains(&Taken::SimilarBackup.record(file)),
                     );
-                    let made = made.map_err(|entry_error| failed(entry_error.code, &entry_error.text))?;
+                    let made = made.map_err(|entry_error| failed(entry_error.cause))?;
                     copy::adopt_directory(&made, original(depth));
                     self.directories.volumes.mark(&made);
                 }
             }
             opened = self.directories.open(&root, path, MkdirPolicy::Refuse);
         }
-        let directory = opened.map_err(|entry_error| failed(entry_error.code, &entry_error.text))?;
+        let directory = opened.map_err(|entry_error| failed(entry_error.cause))?;
         self.directories.volumes.mark(&directory);
         self.is_dirty = true;
         Ok(directory)
@@ -513,9 +512,8 @@ impl Existing<'_> {
         let mut entry_error = EntryError::system(errno, BACK_UP, self.path);
         if errno == Errno::ENOSPC {
             // Report an I/O error. A lack of space would make the sender resend the entry, which would not help here.
-            entry_error.code = ErrorCode::Io;
-            entry_error.text =
-                format!("{}: cannot {BACK_UP}: its disk is full; free space there", shortened(self.path));
+            entry_error.cause.kind = CauseKind::Io;
+            entry_error.cause.reason = format!("cannot {BACK_UP}: its disk is full; free space there");
         }
         entry_error
     }

@@ -255,11 +255,10 @@ impl Deleter<'_> {
 
     pub(super) fn fail(&mut self, entry_error: EntryError, path: &[u8]) {
         // The name may belong to another peer's file.
-        let entry_error = match self.changes.hides_names {
-            true => EntryError::new(entry_error.code, b"destination", UNNAMED),
-            false => entry_error,
-        };
-        self.failures.push(entry_error.of(path, None));
+        self.failures.push(match self.changes.hides_names {
+            true => EntryError::new(entry_error.cause.kind, b"destination", UNNAMED).of(b"", None),
+            false => entry_error.of(path, None),
+        });
     }
 }
 

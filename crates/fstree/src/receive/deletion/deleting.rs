@@ -15,6 +15,7 @@ use crate::filters::DirectoryRules;
 use crate::receive::finalize::Pass;
 use crate::receive::receiver::Receiver;
 use dwcp_abi::wire::{ErrorCode, FLAG_MOUNTED};
+use dwcp_outcome::CauseKind;
 
 impl Receiver {
     /// Runs the checks that precede any deletion. Each failure counts in `errors`, which forbids deletions. Returns
@@ -85,7 +86,7 @@ impl Receiver {
             _ => format!("{count} entries would be deleted, which exceeds"),
         };
         let text = format!("{what} --max-delete={limit}, so none is; check the source, or raise the limit");
-        failures.push(EntryError::new(ErrorCode::Forbidden, b"destination", &text).of(b"", None));
+        failures.push(EntryError::new(CauseKind::MaxDelete, b"destination", &text).of(b"", None));
         if self.options.dry_run {
             // The user needs the names to decide.
             self.totals.changes = changes;
@@ -96,7 +97,7 @@ impl Receiver {
     /// earlier attempts.
     pub(crate) fn delete_extraneous(&mut self, failures: &mut Failures) {
         if self.options.delete && self.has_failed() {
-            self.note("nothing is deleted, because the transfer has failures");
+            self.note(CauseKind::NothingDeleted, "nothing is deleted, because the transfer has failures");
         }
         let delete_mode = if self.options.dry_run { DeleteMode::DryRun } else { DeleteMode::Delete };
         let delete_mode = (self.options.delete && !self.has_failed()).then_some(delete_mode);
@@ -215,5 +216,5 @@ fn lost_names(consequence: &str) -> Failure {
 fn unrecorded(error: &std::io::Error) -> Failure {
     let text =
         format!("cannot record the deletions for --max-delete in the receiver's state directory: {error}");
-    EntryError::new(ErrorCode::Io, b"destination", &text).of(b"", None)
+    EntryError::new(ErrorCode::Io, b"destination", &text).with_errno(error.raw_os_error()).of(b"", None)
 }

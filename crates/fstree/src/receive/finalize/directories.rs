@@ -4,6 +4,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::EntryHeader;
+use dwcp_outcome::CauseKind;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag};
 use nix::sys::stat::FileStat;
@@ -104,7 +105,7 @@ impl Receiver {
         for (record, result) in group.iter().zip(results) {
             match result {
                 Ok((_, Outcome::Current)) => {}
-                Ok((_, Outcome::Foreign)) => self.note(KEPT),
+                Ok((_, Outcome::Foreign)) => self.note(CauseKind::MetadataRefused, KEPT),
                 Ok((directory, Outcome::Changed(unapplied))) => {
                     self.directories.volumes.mark_directory(&directory);
                     self.directories.volumes.refused.add(unapplied, shown(record));

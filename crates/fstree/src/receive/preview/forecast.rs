@@ -312,8 +312,12 @@ impl Receiver {
         let parent = split(target.path).0;
         let parent = match self.directories.open(&target.root, parent, MkdirPolicy::Refuse) {
             Ok(parent) => parent,
-            Err(entry_error) if entry_error.code == ErrorCode::NotFound => return Ok(Ok(Lookup::Missing)),
-            Err(entry_error) if entry_error.code == ErrorCode::Forbidden => return Ok(Ok(Lookup::Denied)),
+            Err(entry_error) if entry_error.cause.code() == ErrorCode::NotFound => {
+                return Ok(Ok(Lookup::Missing));
+            }
+            Err(entry_error) if entry_error.cause.code() == ErrorCode::Forbidden => {
+                return Ok(Ok(Lookup::Denied));
+            }
             Err(entry_error) => return Ok(Err(entry_error)),
         };
         Ok(match Existing::find(parent, target.path, self.examined.as_ref()) {

@@ -13,6 +13,7 @@ use crate::receive::write::large_files::Opening;
 use crate::receive::write::write_entry::EntryOutcome;
 use crate::spill::Spill;
 use dwcp_abi::wire::{Change, Entry, EntryKind};
+use dwcp_outcome::CauseKind;
 use dwcp_sys::state_files;
 use nix::dir::Type;
 use nix::sys::stat::fstat;
@@ -91,15 +92,16 @@ impl Receiver {
         }
         if self.options.write_only {
             // Every attempt counts all entries, so there is nothing to carry over.
-            return self.note(ALL_NEW);
+            return self.note(CauseKind::WriteOnly, ALL_NEW);
         }
         let Some(file) = file else { return };
         if self.options.placed_since.is_some() {
             let saved = state_files::read(&file).ok().and_then(|bytes| Changes::from_bytes(&bytes));
             // If this attempt is killed, the next one must not treat the old counts as complete.
             let is_removed = state_files::remove(&file).is_ok();
-            if !is_removed || saved.as_ref().is_none_or(|saved| saved.notes.as_str().contains(INCOMPLETE)) {
-                self.note(INCOMPLETE);
+            if !is_removed || saved.as_ref().is_none_or(|saved| saved.notes.has(CauseKind::CountsIncomplete))
+            {
+                self.note(CauseKind::CountsIncomplete, INCOMPLETE);
             }
             self.totals.changes.add(&saved.unwrap_or_default());
         }
@@ -193,7 +195,7 @@ impl Receiver {
     /// Counts the changes of the last steps of the job. Called before directories get their metadata.
     pub(crate) fn count_last_changes(&mut self) {
         if self.shared_inodes.has_overflowed && self.options.hard_links {
-            self.note(UNTRACKED_LINKS);
+            self.note(CauseKind::HardLinks, UNTRACKED_LINKS);
         }
         if !self.counts_changes() {
             return;

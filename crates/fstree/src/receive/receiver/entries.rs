@@ -1,8 +1,9 @@
 //! Checks each entry of a pack and dispatches it by kind.
 use dwcp_abi::wire::{
-    Attribute, Change, Entry, EntryKind, ErrorCode, FLAG_OMITTED, FLAG_ONLY_ENTRY, ROOT_CHANGED, SkipReason,
-    SyncFlag, WARNING_NAME,
+    Attribute, Change, Entry, EntryKind, ErrorCode, FLAG_ONLY_ENTRY, ROOT_CHANGED, SkipReason, SyncFlag,
+    WARNING_NAME,
 };
+use dwcp_outcome::{Cause, CauseKind};
 
 use super::{Receiver, Unpacked, error, stop};
 use crate::destination::dir_cache::MkdirPolicy;
@@ -44,18 +45,16 @@ impl Receiver {
                     entry.header.mode,
                     Attribute::IGNORED_WARNING_MODE | Attribute::BEFORE_SYNC_4_WARNING_MODE
                 ) {
-                    self.note(&Escaped(entry.content).to_string());
+                    self.totals.changes.notes.push(dwcp_outcome::entry::read(entry));
                 }
                 Ok(EntryOutcome::Duplicate)
             }
             Admission::SkippedBySender(reason) => self.skipped_by_sender(entry, reason),
-            Admission::FailedAtSender => Ok(EntryOutcome::SenderFailure(Failure {
-                path: entry.name.to_vec(),
-                object: None,
-                code: ErrorCode::Io,
-                text: format!("{} (at the sender)", Escaped(entry.content)),
-                omitted: entry.header.flags & FLAG_OMITTED != 0,
-            })),
+            Admission::FailedAtSender => Ok(EntryOutcome::SenderFailure(Failure::new(
+                dwcp_outcome::entry::read(entry),
+                entry.name,
+                None,
+            ))),
             Admission::Refused(entry_error) => Err(*entry_error),
         };
         if entry.header.kind == EntryKind::Offered {
@@ -111,12 +110,12 @@ impl Receiver {
         };
         let Some(point) = self.missing_mounts.iter().find(holds) else { return Ok(()) };
         let text = format!(
-            "{ROOT_CHANGED}the file system that was mounted at {} inside the destination is gone; mount it again, or \
+            "the file system that was mounted at {} inside the destination is gone; mount it again, or \
              cancel the transfer and start a new one",
             Escaped(point)
         );
-        let (path, code) = (Vec::new(), ErrorCode::Draining);
-        Err(TreeError::Destination(Failure { path, object: None, code, text, omitted: false }))
+        let cause = Cause::new(CauseKind::FileSystemChanged, text).prefixed(ROOT_CHANGED);
+        Err(TreeError::Destination(Failure::new(cause, b"", None)))
     }
 
     /// Rejects an entry that a fetch has not requested. The failure also prevents all deletions.
@@ -293,7 +292,7 @@ impl Receiver {
                         .take_if(|resent| resent.is_resent(examined, &parent, leaf, entry))
                         .is_some()
                     {
-                        self.totals.changes.notes.add(RESENT);
+                        self.totals.changes.notes.add(CauseKind::Resent, RESENT);
                     }
                     let mut store = Store {
                         root: &target.root,

@@ -2,8 +2,8 @@
 //! earlier mtime than its source, so that the next run sends it again. The source's own mtime does not ensure that: the
 //! change may fall into the same second, or come through a mapping, which updates no timestamp.
 use dwcp_abi::wire::{Entry, EntryHeader, FLAG_CHANGED, RemarkKind, ReportRecord, SyncFlag};
+use dwcp_outcome::{Cause, CauseKind, Side, released};
 
-use crate::error::shortened;
 use crate::receive::receiver::Receiver;
 use crate::source::consistency::allows_changing_files;
 
@@ -42,10 +42,10 @@ impl Receiver {
             self.sync.report.push(&ReportRecord::NotStored(path));
         }
         self.sync.report.push_remark(RemarkKind::Changed, path);
-        self.note(&format!("{}: {CHANGED}", shortened(path)));
+        let note = Cause::new(CauseKind::MixedVersions, released::MIXED_VERSIONS);
+        self.totals.changes.notes.push(note.with_entry(path).at(Side::Sender));
     }
 }
 
 /// One tick of FAT, which has the coarsest timestamps.
 const BACKDATING_S: i64 = 2;
-const CHANGED: &str = "changed while it was read, so its copy may mix versions; the next run sends it again";

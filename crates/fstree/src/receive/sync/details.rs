@@ -2,6 +2,7 @@
 //! remarks.
 use dwcp_abi::codec::{Encoded as _, Reader};
 use dwcp_abi::wire::{Entry, EntryKind, NodeKind, PatchHead, PatchStep, RemarkKind, SyncFlag};
+use dwcp_outcome::Cause;
 
 use crate::paths::temp_name::split;
 use crate::receive::preview::forecast::Existing;
@@ -15,9 +16,14 @@ impl Receiver {
         self.sync.report.detailed_attempt = Some(attempt);
     }
 
-    /// Reports the line of a failure. [`Receiver::finish`] reports its own failures.
-    pub fn report_failure(&mut self, line: &str) {
-        self.sync.report.push_failure(line);
+    /// Makes the report describe failures in text, for a sender that cannot read causes.
+    pub fn report_failures_as_text(&mut self) {
+        self.sync.report.has_text_failures = true;
+    }
+
+    /// Reports a failure. [`Receiver::finish`] reports its own failures.
+    pub fn report_failure(&mut self, cause: &Cause) {
+        self.sync.report.push_failure(cause);
     }
 
     /// Counts bytes of a transferred file that came from data that the receiver had.

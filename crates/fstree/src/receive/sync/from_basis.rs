@@ -136,7 +136,7 @@ impl Receiver {
                 self.totals.failed -= 1;
                 self.errors -= 1;
                 let stops_job = matches!(error, TreeError::Destination(_));
-                Err(EntryError { code: error.code(), text: error.to_string(), stops_job, omitted: false })
+                Err(EntryError { cause: error.into(), stops_job })
             }
         }
     }
@@ -159,7 +159,7 @@ impl Receiver {
             && self.errors == 0
             && let Err(entry_error) = self.copy_link_target(&basis, target)
         {
-            tracing::debug!(error = entry_error.text, "a hard link will fail for lack of its target");
+            tracing::debug!(error = %entry_error.cause, "a hard link will fail for lack of its target");
         }
         false
     }

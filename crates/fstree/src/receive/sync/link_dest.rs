@@ -3,6 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemChange, ItemKind};
+use dwcp_outcome::{CauseKind, Notes};
 use nix::fcntl::AtFlags;
 use nix::unistd::{geteuid, linkat};
 
@@ -22,7 +23,6 @@ use crate::receive::receiver::Receiver;
 use crate::receive::write::staged::{JobSettings, NewEntry};
 use crate::receive::write::unwritten::NewKind;
 use crate::volume_index::VolumeIndex;
-use crate::warnings::Notes;
 
 /// The directories of the option.
 #[derive(Debug, Default)]
@@ -60,7 +60,9 @@ impl LinkDest {
             directories.volumes.is_dry_run = true;
             match Destination::find(root, &mut directories)?.opened() {
                 Some(root) => trees.push(BasisTree { root: Arc::clone(root), directories, examined: None }),
-                None => notes.add(&format!("a directory of {option} does not exist")),
+                None => {
+                    notes.add(CauseKind::MissingBasis, &format!("a directory of {option} does not exist"))
+                }
             }
         }
         Ok(Self { trees, linkable: None })

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use dwcp_abi::wire::{
     Change, Entry, EntryKind, ErrorCode, ItemAction, ItemKind, ListRecord, ReportRecord, SkipReason, SyncFlag,
 };
+use dwcp_outcome::CauseKind;
 use nix::dir::Type;
 
 use super::preview::forecast::{Existing, Forecast};
@@ -103,10 +104,9 @@ impl Receiver {
             return Err(refused(ErrorCode::Protocol, "the job's options contradict each other"));
         }
         if flags.has(SyncFlag::NoMkpath) && !self.options.write_only && !self.destination.has_parent() {
-            return Err(refused(
-                ErrorCode::NotFound,
-                "its parent directory does not exist; create it, or add --mkpath",
-            ));
+            let text = "its parent directory does not exist; create it, or add --mkpath";
+            let missing = EntryError::new(CauseKind::MissingParent, b"destination", text);
+            return Err(TreeError::Destination(missing.of(b"", None)));
         }
         if flags.has(SyncFlag::KeepDirlinks) {
             self.directories.kept_links = Some(self.destination.kept_links()?);

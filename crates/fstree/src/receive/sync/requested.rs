@@ -1,5 +1,6 @@
 //! The metadata that an entry asks for after `--chmod`, `--chown`, `--no-perms` and `--modify-window` are applied.
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemKind, ListRecord, SyncFlag, granted_set_id_bits};
+use dwcp_outcome::CauseKind;
 use nix::sys::stat::FileStat;
 
 use super::itemize::{is_file, item_kind, kind_of_stat};
@@ -49,7 +50,10 @@ impl Receiver {
         if self.options.grants_special_bits {
             self.policy = self.policy.with_set_id_bits(bits);
         } else if bits != 0 {
-            self.note("--chmod gives files no set-ID bits: the export is not `privileged`");
+            self.note(
+                CauseKind::MetadataRefused,
+                "--chmod gives files no set-ID bits: the export is not `privileged`",
+            );
         }
     }
 

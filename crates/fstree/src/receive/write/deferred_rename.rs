@@ -134,14 +134,14 @@ impl DeferredRenames {
             }
         });
         if let Err(entry_error) = discarded {
-            tracing::warn!(error = entry_error.text, "temporary files stay until they expire");
+            tracing::warn!(error = %entry_error.cause, "temporary files stay until they expire");
         }
     }
 }
 
 fn unreadable(error: &io::Error) -> EntryError {
     let text = format!("the names that wait for the end of the transfer cannot be read back: {error}");
-    EntryError::new(ErrorCode::Io, b"destination", &text)
+    EntryError::new(ErrorCode::Io, b"destination", &text).with_errno(error.raw_os_error())
 }
 
 const MEMORY_MAX: usize = 16 << 20;

@@ -188,7 +188,11 @@ impl Receiver {
                 Ok(records) => records,
                 Err(error) => {
                     let text = format!("hard links are missing: their names cannot be read back: {error}");
-                    failures.push(EntryError::new(ErrorCode::Io, b"tree", &text).of(b"", None));
+                    failures.push(
+                        EntryError::new(ErrorCode::Io, b"tree", &text)
+                            .with_errno(error.raw_os_error())
+                            .of(b"", None),
+                    );
                     break;
                 }
             };

@@ -240,8 +240,7 @@ impl RenameContext<'_> {
         }
         match failures.kept.first() {
             Some(failure) if !is_gone => {
-                let text = format!("a directory is in the way: {}", failure.text);
-                Err(EntryError::new(failure.code, path, &text))
+                Err(EntryError::following(&failure.cause, path, "a directory is in the way"))
             }
             Some(_) | None => Ok(is_gone),
         }

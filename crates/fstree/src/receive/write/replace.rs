@@ -48,7 +48,7 @@ impl ReplaceError {
                     errno.desc(),
                     Escaped(&name)
                 );
-                EntryError::new(ErrorCode::Io, path, &text)
+                EntryError::new(ErrorCode::Io, path, &text).with_errno(errno as i32)
             }
         }
     }

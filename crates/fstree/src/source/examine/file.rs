@@ -167,7 +167,9 @@ impl Examination<'_> {
         kind: DigestKind,
     ) -> Result<Option<[u8; 32]>, EntryError> {
         match self.digest(file, stat, kind) {
-            Err(error) if error.code == ErrorCode::Changed && allows_changing_files(self.examiner.flags) => {
+            Err(error)
+                if error.cause.code() == ErrorCode::Changed && allows_changing_files(self.examiner.flags) =>
+            {
                 Ok(None)
             }
             result => result.map(Some),

@@ -128,7 +128,7 @@ fn names_beyond_the_memory_are_mirrored_and_a_full_disk_forbids_deletion() {
     space.put("to/b/3/13", "separate");
 
     let totals = mirror_spilling(&space, &space.path("full"));
-    assert!(totals.failures[0].text.contains("nothing is deleted"), "{:?}", totals.failures);
+    assert!(totals.failures[0].text().contains("nothing is deleted"), "{:?}", totals.failures);
     assert_eq!(names(&space.path("to")).len(), names(&space.path("from")).len() + 1);
 
     assert_eq!(mirror_spilling(&space, &space.path("")).failures, []);

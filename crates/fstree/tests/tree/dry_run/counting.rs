@@ -174,7 +174,7 @@ fn counts_carry_over_to_the_next_attempt_or_a_warning_is_given() {
         fs::write(from.join("later"), "1").unwrap();
         let changes = deliver_with_replies(scanner(), attempt(Some((0, 0)))).totals.changes;
         assert_eq!(counts(&changes), if is_killed { [1, 0, 0, 0, 1] } else { [3, 1, 0, 0, 11] });
-        assert_eq!(changes.notes.as_str().contains("omit an earlier attempt"), is_killed);
+        assert_eq!(changes.notes.to_string().contains("omit an earlier attempt"), is_killed);
     }
 }
 

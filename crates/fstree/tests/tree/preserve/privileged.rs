@@ -72,7 +72,7 @@ fn set(path: &Path, name: &CStr, value: &[u8]) {
 fn notes(scanner: Scanner, receiver: Receiver) -> String {
     let totals = deliver_with_replies(scanner, receiver).totals;
     assert_eq!(totals.failed, 0, "{:?}", totals.failures);
-    totals.changes.notes.as_str().lines().filter(|line| !line.contains("SELinux")).collect()
+    totals.changes.notes.to_string().lines().filter(|line| !line.contains("SELinux")).collect()
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn older_peers_and_security_labels_get_a_note() {
     let Some(trees) = Trees::new() else { return };
     set(&trees.from.join("small"), c"security.label", b"x");
     let notes = deliver_with_replies(trees.scanner(TREE), trees.privileged(TREE)).totals.changes.notes;
-    assert!(notes.as_str().contains("SELinux") && notes.as_str().lines().count() == 1, "{notes:?}");
+    assert!(notes.to_string().contains("SELinux") && notes.to_string().lines().count() == 1, "{notes:?}");
     // An older receiver shows every note that it gets.
     let dir_metadata_list = drain(trees.scanner(TREE)).1;
     let is_the_note = |entry: &Entry<'_>| {
@@ -132,5 +132,5 @@ fn older_peers_and_security_labels_get_a_note() {
     assert!(entries(&dir_metadata_list[0]).iter().any(is_the_note));
     let mut receiver = trees.privileged(TREE);
     receiver.unpack(&pack(&[inline(b"file", b"x")])).unwrap();
-    assert!(receiver.finish().unwrap().changes.notes.as_str().contains("older versions"));
+    assert!(receiver.finish().unwrap().changes.notes.to_string().contains("older versions"));
 }

@@ -1,0 +1,19 @@
+//! Typed outcomes. Every failure, note and wait of a transfer or an order is a [`Cause`]. Code decides by its kind, errno,
+//! side and path, and never by its message.
+//!
+//! Releases up to 0.4.0 exchange and store only messages. The module [`released`] is the one place that reads them.
+#![no_std]
+
+extern crate alloc;
+
+mod cause;
+pub mod entry;
+pub mod list;
+mod notes;
+mod path;
+pub mod released;
+
+pub use cause::{Cause, Side};
+pub use dwcp_abi::wire::CauseKind;
+pub use notes::{Notes, with_notes};
+pub use path::{Escaped, shortened};
