@@ -173,6 +173,12 @@ pub(crate) async fn check(context: &Context, arguments: &Check) -> Result<Code, 
     if found.is_dir() {
         operands.sources.iter_mut().filter(|path| !path.is_empty()).for_each(|path| path.push(b'/'));
     }
+    // Two links with the same text can lead to different images, so named links are followed, as in diff(1).
+    let has_content = found.is_file() || found.file_type().is_block_device();
+    if has_content && let Ok(target) = Path::new(local).canonicalize() {
+        operands.destination = target.as_os_str().as_bytes().to_vec();
+    }
+    let links: &[Opt] = if has_content { &[Opt::CopyLinks] } else { &[] };
     let compared = [Opt::DryRun, Opt::Checksum, Opt::Itemize, Opt::Delete, Opt::Recursive, Opt::Links];
     // The comparison is the dry run of a transfer, so it finds the same volumes as that transfer.
     let volumes: &[Opt] = if found.file_type().is_block_device() || arguments.rsync.0.has(Opt::CopyDevices) {
@@ -183,8 +189,14 @@ pub(crate) async fn check(context: &Context, arguments: &Check) -> Result<Code, 
     } else {
         &[]
     };
-    let settings =
-        &arguments.rsync.0.clone().with(&compared).with(&[Opt::Devices, Opt::Specials]).with(volumes);
+    let settings = &arguments
+        .rsync
+        .0
+        .clone()
+        .with(&compared)
+        .with(&[Opt::Devices, Opt::Specials])
+        .with(volumes)
+        .with(links);
     let (peer, resolved) = (configured_peer(context, operands.host.as_ref()).await?, settings.resolve()?);
     let (route, request) = RouteRequest { operands, peer, settings, resolved }.open(context).await?;
     let mut ended = many_sources::run(

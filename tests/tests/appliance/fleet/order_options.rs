@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use dwcp_testkit::{Fleet, Need};
@@ -63,6 +64,20 @@ fn an_order_gives_the_result_of_send() {
     assert!(!root.join("refused").exists());
     paris.ok("copy --exclude=large paris:builds/v/large lyon:data/nothing/");
     assert!(!data.join("nothing/large").exists());
+
+    if dwcp_testkit::require(&[Need::Program("setfacl")]) {
+        assert!(
+            Command::new("setfacl")
+                .args(["-m", "u:1:r"])
+                .arg(source.join("large"))
+                .status()
+                .unwrap()
+                .success()
+        );
+        paris.ok("copy -A --chown=4321 paris:builds/v/large lyon:root/mapped/");
+        let acl = Command::new("getfacl").arg("-n").arg(root.join("mapped/large")).output().unwrap();
+        assert!(String::from_utf8_lossy(&acl.stdout).contains("user:4321:r--"), "{acl:?}");
+    }
 
     write_random(&source.join("paced"), 3 << 20, 9);
     let started = Instant::now();

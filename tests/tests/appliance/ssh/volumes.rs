@@ -61,8 +61,9 @@ fn an_entry_that_cannot_be_written_into_its_device_is_refused() {
 
 #[test]
 fn diff_compares_the_contents_of_volumes() {
-    run(r#"each() {
-            for ends in "$a host:$b" "dev/a/dm-3 dev/b/dm-3" "a.img host:$b" "host:a.img $b" \
+    run(r#"ln -s a.img link
+        each() {
+            for ends in "$a host:$b" "dev/a/dm-3 dev/b/dm-3" "a.img host:$b" "host:link $b" "link host:$b" \
                     "--copy-devices dev/a host:dev/b" "--copy-devices dev/a/vg host:dev/b/vg"; do
                 "$@" dwcp diff $ends
             done
