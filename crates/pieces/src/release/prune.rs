@@ -8,7 +8,7 @@ use dwcp_fstree::{Escaped, is_temporary};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, renameat};
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstatat};
-use nix::unistd::{UnlinkatFlags, unlinkat};
+use nix::unistd::{UnlinkatFlags, fsync, unlinkat};
 
 use super::Release;
 use super::inventory::Inventory;
@@ -87,8 +87,11 @@ impl Release {
         }
         // This fails unless the directory is empty.
         let _removed = unlinkat(parent, name, UnlinkatFlags::RemoveDir);
-        let Some(inode) = inode_of(parent, name)? else { return Ok(()) };
-        renameat(parent, name, parent, &self.layout.saved(slot.tag, inode)[..])
+        if let Some(inode) = inode_of(parent, name)? {
+            renameat(parent, name, parent, &self.layout.saved(slot.tag, inode)[..])?;
+        }
+        // The records go next, and a power failure must not bring the tree back without them.
+        fsync(parent)
     }
 
     /// Tells the operator about undelivered entries outside the current release. It reads the disk, so a repeated switch
