@@ -4,7 +4,7 @@ use dwcp_abi::options::{Opt, Row, SEND, SYNC, switch, value};
 /// Further names of options, and options of `sync` that have no effect on `send` and `fetch`.
 pub(super) const SYNONYMS: &[Row] = &[
     switch("ignore-non-existing").means(&[Opt::Existing]),
-    switch("delete-delay").means(&[Opt::Delete]),
+    switch("delete-delay").means(&[Opt::Delete, Opt::DeleteAfter]),
     switch("delete-during").means(&[Opt::Delete, Opt::DeleteBefore]),
     switch("del").means(&[Opt::Delete, Opt::DeleteBefore]),
     switch("human-readable").means(&[Opt::HumanReadable]).of(SEND),

@@ -187,6 +187,7 @@ impl Settings {
             // In rsync, --size-only takes precedence over --ignore-times.
             (SkipUnchanged, needs_quick_check && (!has(IgnoreTimes) || has(SizeOnly))),
             (Rsync, self.is_sync),
+            (InOrder, self.has_with_rsync_default(InOrder)),
             (NoRecursive, !self.is_recursive()),
             (Dirs, !self.is_recursive() && self.sends_directories()),
             (NoLinks, !has(Links)),

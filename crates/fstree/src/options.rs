@@ -41,6 +41,14 @@ pub struct Options {
     pub ignores_errors: bool,
     /// Give entries their final names only when all of them have arrived.
     pub delays_updates: bool,
+    /// Give entries their final names in the order in which the sender has listed them.
+    pub keeps_order: bool,
+    /// The deletion also empties directories whose names belong to other types at the source.
+    pub makes_room: bool,
+    /// An object may wait for space; the caller then opens it with [`super::Receiver::stage_postponed`].
+    pub postpones_objects: bool,
+    /// The deletion removes this user's temporary files of ended jobs if they are older than this.
+    pub superseded_before: Option<SystemTime>,
     /// If more entries than this would be deleted, none is.
     pub max_delete: Option<u64>,
     /// Replaced and deleted entries are kept; [`super::Receiver::backing_up`] sets this.
@@ -118,6 +126,10 @@ impl Default for Options {
             force: false,
             ignores_errors: false,
             delays_updates: false,
+            makes_room: false,
+            keeps_order: false,
+            postpones_objects: false,
+            superseded_before: None,
             max_delete: None,
             backs_up: false,
             digest_kind: DigestKind::Blake3,
@@ -159,6 +171,8 @@ impl Options {
             digest_kind: DigestKind::of(tree),
             dry_run: tree.has(TreeOptions::DRY_RUN),
             delete: tree.has(TreeOptions::DELETE),
+            makes_room: tree.has(TreeOptions::MAKE_ROOM),
+            keeps_order: tree.has(TreeOptions::IN_ORDER) && !tree.has(TreeOptions::DRY_RUN),
             one_file_system: tree.has(TreeOptions::ONE_FILE_SYSTEM),
             // Under a different owner, set-ID bits would run a program as an unintended user.
             special_bits: tree.has(TreeOptions::OWNER),

@@ -87,7 +87,7 @@ pub fn start(request: &JobRequest, job: u64, attempt: u32) -> Result<Vec<u8>, Co
     let sources = &join_paths(&request.sources);
     let tree = tree.with(TreeOptions::STREAM, request.is_stream());
     let tree = tree.with(TreeOptions::INTERMEDIATE, is_intermediate);
-    let tree = tree.with(TreeOptions::WRITE_DEVICES, moved.has(TreeOptions::WRITE_DEVICES));
+    let tree = tree.with(moved.without(TreeOptions::INTERMEDIATE), true);
     let is_urgent = request.options.priority == dwcp_api::Priority::High;
     let options = ipc::JobOptions { streams: request.options.streams, is_urgent, tree };
     let (peer, destination) = (request.peer.as_bytes(), request.destination.as_bytes());

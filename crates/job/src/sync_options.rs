@@ -52,17 +52,20 @@ impl SyncRecord {
 
     /// Removes the flags that travel as [`TreeOptions`], and returns them as such. Returns `None` without a record.
     pub(crate) fn take_tree_options(&mut self) -> Option<TreeOptions> {
-        use wire::SyncFlag::{Inplace, Intermediate, WriteDevices};
+        use wire::SyncFlag::{InOrder, Inplace, Intermediate, MakeRoom, WriteDevices};
         let (_, encoded) = WatchJob::split(TreeOptions::SYNC, &self.0).ok()?;
         let mut options = wire::SyncOptions::decode(encoded).ok()?;
         let tree = TreeOptions::NONE
             .with(TreeOptions::INTERMEDIATE, options.flags.has(Intermediate))
-            .with(TreeOptions::WRITE_DEVICES, options.flags.has(WriteDevices));
+            .with(TreeOptions::WRITE_DEVICES, options.flags.has(WriteDevices))
+            .with(TreeOptions::IN_ORDER, options.flags.has(InOrder))
+            .with(TreeOptions::MAKE_ROOM, options.flags.has(MakeRoom));
         if options.flags.has(WriteDevices) {
             // A client of the API may have set only the one flag.
             options.flags = options.flags.with(Inplace);
         }
-        options.flags = options.flags.without(Intermediate).without(WriteDevices);
+        options.flags =
+            options.flags.without(Intermediate).without(WriteDevices).without(InOrder).without(MakeRoom);
         let mut record = self.0.clone();
         options.encode(&mut record[self.0.len() - encoded.len()..]).ok()?;
         self.0 = record;

@@ -514,7 +514,7 @@ mod tests {
         node.add_worker(inbox, proactor.waker());
         let job = JobKey { peer: PeerId(1), owner: Owner::Remote, id: 1 };
         let bytes = proactor.share(Span { buffer: BufferId(0), start: 0, length: 0 });
-        let pack = ArrivedPack { bytes, checksum: None };
+        let pack = ArrivedPack { number: 0, bytes, checksum: None };
         let command = ReceiveCommand::Unpack { worker: 0, task: TaskId(7), attempt: 1, pack };
         assert_eq!(node.receive_trees.unpack(job, command, Some(Instant::now())), PackAdmission::Yes);
         let nowhere = Destination::Exported(b"nowhere".to_vec());

@@ -219,6 +219,7 @@ impl Store {
             if !self.unflushed.published.is_empty() {
                 self.end_publish();
             }
+            self.stage_postponed();
             self.advance_reads();
             self.compare_next();
             match commands.try_recv() {
@@ -226,7 +227,8 @@ impl Store {
                 Err(TryRecvError::Disconnected) => return None,
                 Err(TryRecvError::Empty) => self.start_flushes(),
             }
-            if !self.readings.is_empty() || !self.comparisons.is_empty() {
+            // A commit may have made room for a postponed object.
+            if self.stage_postponed() || !self.readings.is_empty() || !self.comparisons.is_empty() {
                 continue;
             }
             if !self.unflushed.is_publishing {
@@ -251,8 +253,9 @@ impl Store {
             return (worker, fatal_reply(task, failure));
         }
         let receiver = self.receiver.as_mut().filter(|_| attempt == self.attempt);
-        let ArrivedPack { bytes, checksum } = pack;
-        let staged = receiver.map_or(Ok(Unpacked::default()), |receiver| receiver.stage(&bytes, checksum));
+        let ArrivedPack { number, bytes, checksum } = pack;
+        let staged = receiver
+            .map_or(Ok(Unpacked::default()), |receiver| receiver.stage_numbered(number, &bytes, checksum));
         if let Some(tracker) = self.current_file.as_mut().filter(|_| staged.is_ok()) {
             tracker.on_pack(&bytes);
         }
@@ -260,22 +263,9 @@ impl Store {
         // The worker reuses the buffer as soon as it gets the reply.
         drop(bytes);
         let reply = match staged {
-            Ok(unpacked) => {
+            Ok(mut unpacked) => {
                 let failures = unpacked.failures.len() as u64;
-                let mut opened = Vec::new();
-                for object in unpacked.opened {
-                    opened.extend(self.open_target(object));
-                }
-                for failure in unpacked.failures {
-                    opened.extend(self.failed(failure));
-                }
-                let Offered { offer_id, missing, held, .. } = unpacked.offered;
-                if offer_id != 0 {
-                    self.reply(
-                        self.worker,
-                        TreeReply::OffersChecked { job: self.job, offer_id, missing, held },
-                    );
-                }
+                let opened = self.answer(&mut unpacked);
                 let needless = unpacked.sent_needlessly;
                 let entries = unpacked.entries + unpacked.lost + needless.files;
                 let bytes = unpacked.bytes + needless.bytes;
@@ -293,6 +283,22 @@ impl Store {
             }
         };
         (worker, reply)
+    }
+
+    /// Replies to the offers among staged entries, and returns the replies for their objects.
+    fn answer(&mut self, unpacked: &mut Unpacked) -> Vec<OpenedObject> {
+        let mut opened = Vec::new();
+        for object in unpacked.opened.drain(..) {
+            opened.extend(self.open_target(object));
+        }
+        for failure in unpacked.failures.drain(..) {
+            opened.extend(self.failed(failure));
+        }
+        let Offered { offer_id, missing, held, .. } = std::mem::take(&mut unpacked.offered);
+        if offer_id != 0 {
+            self.reply(self.worker, TreeReply::OffersChecked { job: self.job, offer_id, missing, held });
+        }
+        opened
     }
 
     /// Records a failure. A failed object needs a reply, or the sender would wait for it.

@@ -59,6 +59,8 @@ pub enum ReceiveCommand {
 /// reply.
 #[derive(Debug)]
 pub struct ArrivedPack {
+    /// Its number in its attempt.
+    pub number: u64,
     /// The pack.
     pub bytes: SharedBytes,
     /// Its CRC-32C, if the lane computed one.

@@ -99,9 +99,9 @@ impl Parts {
             Output::OpenReceiver { job, attempt, spec, options, baselines } => {
                 jobs.open_receiver(cx, AttemptId { job, attempt }, spec, options, baselines);
             }
-            Output::Unpack { task, job, attempt, early, buffer, length } => {
+            Output::Unpack { task, job, attempt, number, early, buffer, length } => {
                 let (id, data) = (AttemptId { job, attempt }, buffer_layout::data(buffer, length));
-                jobs.unpack(cx, ReceivedPack { task, id, is_early: early, data });
+                jobs.unpack(cx, ReceivedPack { task, id, number, is_early: early, data });
             }
             Output::Commit { job, object, digest, verify } => {
                 command_receiver(cx, job, ReceiveCommand::Commit { object, digest, verify });

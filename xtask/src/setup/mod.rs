@@ -93,6 +93,7 @@ impl Group {
                 "sudo",
                 // Mounts and attributes for the storage tests.
                 "bindfs",
+                "mergerfs",
                 "fuse3",
                 "attr",
                 "xfsprogs",

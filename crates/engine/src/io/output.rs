@@ -91,7 +91,15 @@ pub enum Output {
     /// Unpack the `length` bytes after the pack head. Completes with `Unpacked`, which is empty if the tree is closed
     /// or belongs to another attempt. An `early` pack may arrive before its job: it waits for the tree, and completes
     /// with `Unclaimed` on timeout.
-    Unpack { task: TaskId, job: JobKey, attempt: u32, early: bool, buffer: BufferId, length: u32 },
+    Unpack {
+        task: TaskId,
+        job: JobKey,
+        attempt: u32,
+        number: u64,
+        early: bool,
+        buffer: BufferId,
+        length: u32,
+    },
     /// Compute the signature of the existing file at an object's destination. Completes with `Signed`.
     Sign { job: JobKey, object: u64, seed: u64 },
     /// Replace an object's baseline with a committed object of the job. If that fails, nothing matches the baseline.

@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use nix::dir::Dir;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{Mode, SFlag};
+use nix::unistd::geteuid;
 
 use super::dir_cache::Directory;
 use super::files::remove;
@@ -38,6 +39,7 @@ pub(crate) struct Orphans {
     abandoned_before: Option<SystemTime>,
     /// The expiry time for files that no other attempt can find.
     unresumable_before: Option<SystemTime>,
+    superseded_before: Option<SystemTime>,
 }
 
 impl Orphans {
@@ -45,6 +47,12 @@ impl Orphans {
     pub(crate) fn new(abandoned_before: Option<SystemTime>) -> Self {
         let unresumable_before = SystemTime::now().checked_sub(UNRESUMABLE_AGE_MAX);
         Self { abandoned_before, unresumable_before, ..Self::default() }
+    }
+
+    /// Also lets this user's files expire at `time` on local file systems. The tag of a temporary node depends on the
+    /// path of its destination, so no later run recognises its files once that directory is renamed.
+    pub(crate) fn superseding(self, time: Option<SystemTime>) -> Self {
+        Self { superseded_before: time, ..self }
     }
 
     /// Scans a directory, if that has not been done, before an object is created in it.
@@ -94,7 +102,10 @@ impl Orphans {
     fn is_expired(&self, directory: &impl AsFd, name: &[u8]) -> bool {
         let is_older = |time: Option<SystemTime>| time.is_some_and(|time| is_older(directory, name, time));
         if !is_numbered(name) {
-            return is_older(self.abandoned_before);
+            let is_own = || fresh_stat(directory, name).is_ok_and(|stat| stat.st_uid == geteuid().as_raw());
+            // A job on another host cannot be seen to run.
+            let is_superseded = || is_older(self.superseded_before) && is_own() && !has_server(directory);
+            return is_older(self.abandoned_before) || is_superseded();
         }
         is_older(self.unresumable_before)
             && is_locked(directory, name).map_or_else(|| is_older(self.abandoned_before), |held| !held)

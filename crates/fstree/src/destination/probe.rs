@@ -3,7 +3,7 @@
 //! temporary file. A probe runs only when its result is needed, and its result is cached for one attempt of a job.
 use super::dir_cache::Directory;
 use super::files::{Access, create_exclusive, remove};
-use super::object_stores::is_object_store;
+use super::fuse_daemons::{Backend, backend};
 use super::unnamed::LinkMethod;
 use crate::metadata::{ATIME, is_refusal, mode};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
@@ -28,6 +28,7 @@ pub(crate) struct Capabilities {
     is_dry_run: bool,
     granularity_ns: OnceLock<i128>,
     writes: OnceLock<Writes>,
+    backend: OnceLock<Option<Backend>>,
     link_method: OnceLock<Option<LinkMethod>>,
 }
 
@@ -58,7 +59,15 @@ impl Capabilities {
     pub(crate) fn new(kind: FsType, is_dry_run: bool) -> Self {
         let is_posix = kind == TMPFS_MAGIC || SYNCFS_TYPES.contains(&kind);
         let writes = if is_posix { OnceLock::from(Writes::POSIX) } else { OnceLock::new() };
-        Self { kind, is_dry_run, granularity_ns: OnceLock::new(), writes, link_method: OnceLock::new() }
+        let backend = if is_posix { OnceLock::from(None) } else { OnceLock::new() };
+        Self {
+            kind,
+            is_dry_run,
+            backend,
+            granularity_ns: OnceLock::new(),
+            writes,
+            link_method: OnceLock::new(),
+        }
     }
 }
 
@@ -88,10 +97,14 @@ impl Directory {
         stat.st_uid == geteuid().as_raw() || cached(&self.new_owner, probe) == Some(stat.st_uid)
     }
 
+    pub(crate) fn backend(&self) -> Option<Backend> {
+        *self.capabilities.backend.get_or_init(|| backend(self.inode.0))
+    }
+
     /// What the file system allows on a new file. If the probe cannot run, the real write reports the reason.
     pub(crate) fn writes(&self) -> Writes {
         let probe = || {
-            if is_object_store(fstat(self)?.st_dev) {
+            if self.backend() == Some(Backend::ObjectStore) {
                 return Ok(Writes::OBJECT_STORE);
             }
             self.with_file(|file, _| probe_writes(file))

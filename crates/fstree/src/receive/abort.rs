@@ -55,7 +55,7 @@ impl Drop for Receiver {
         self.objects.leave_all(&self.names);
         // The next attempt reuses complete objects. All other waiting entries are sent again.
         let names = &self.names;
-        let is_useless = |temporary: &[u8]| names.is_waiting(temporary);
+        let is_useless = |temporary: &[u8]| !names.is_object(temporary);
         self.waiting.discard(self.destination.opened(), &mut self.directories, is_useless);
     }
 }

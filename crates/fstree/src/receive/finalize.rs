@@ -16,12 +16,15 @@ impl Receiver {
     /// returned if there was no space for one entry but others have arrived, so that another attempt can keep the
     /// entries that arrived.
     pub fn finish(mut self) -> Result<Totals, TreeError> {
-        let has_received = self.totals.bytes > 0 || self.options.placed_since.is_some();
+        self.check_losses()?;
+        let has_received =
+            self.totals.bytes > 0 || self.options.placed_since.is_some() || self.options.keeps_order;
         if let Some(lack) = self.no_space.take_if(|_| has_received) {
             self.stop_for_space();
             return Err(TreeError::Destination(lack));
         }
-        self.errors += (self.objects.count() + self.sync.in_place.0.len()) as u64;
+        self.errors +=
+            (self.objects.count() + self.postponed.object_count() + self.sync.in_place.0.len()) as u64;
         self.objects.discard_all(&self.names);
         if self.objects.changed > 0 {
             let changed = self.objects.changed;
@@ -30,10 +33,11 @@ impl Receiver {
                 &format!("changed since an earlier attempt and sent again from the start: {changed} files"),
             );
         }
-        let mut failures = Failures::default();
+        self.is_finishing = true;
+        let mut failures = std::mem::take(&mut self.late_failures);
         self.publish()?.into_iter().for_each(|failure| failures.push(failure));
-        self.rename_delayed(&mut failures);
         self.place_reused(&mut failures)?;
+        self.rename_delayed(&mut failures);
         self.make_links(&mut failures);
         let counted = failures.count;
         self.count_last_changes();

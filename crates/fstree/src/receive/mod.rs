@@ -5,6 +5,8 @@ pub(crate) mod compare;
 pub(crate) mod deletion;
 pub(crate) mod fetch_scope;
 pub(crate) mod finalize;
+mod number_set;
+mod postponed;
 pub(crate) mod preview;
 pub(crate) mod receiver;
 pub(crate) mod reuse;

@@ -15,6 +15,8 @@ use super::deletion::protection::Protection;
 use super::deletion::seen_names::SeenNames;
 use super::deletion::spellings::Spellings;
 use super::fetch_scope::FetchScope;
+use super::number_set::NumberSet;
+use super::postponed::{Due, Postponed};
 use super::preview::directories_before::DirectoriesBefore;
 use super::preview::tally::Tally;
 use super::reuse::Reuse;
@@ -22,12 +24,13 @@ use super::sync::{FakeSuper, SyncState};
 use super::write::deferred_rename::DeferredRenames;
 use super::write::hard_links::Links;
 use super::write::large_files::{IncomingFile, Objects, OpenedObject};
+use super::write::name_order::NameOrder;
 use super::write::rename_into_place::RenameContext;
 use super::write::staged::Staged;
 use crate::changes::Changes;
 use crate::destination::dir_cache::Directories;
-use crate::destination::target::{Destination, Root};
-use crate::error::{EntryError, Failure, TreeError};
+use crate::destination::target::{Destination, IsOnlyEntry, Root};
+use crate::error::{EntryError, Failure, Failures, TreeError};
 use crate::filters::Filters;
 use crate::metadata::dir_metadata::DirMetadata;
 use crate::metadata::owners::OwnerIds;
@@ -36,7 +39,7 @@ use crate::metadata::{Policy, may_chown};
 use crate::options::Options;
 use crate::paths::temp_name::TemporaryNames;
 use crate::storage::extents::sparse_record;
-use dwcp_abi::wire::{EntryHeader, ErrorCode, open_pack};
+use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode, open_pack};
 use dwcp_engine::Files;
 use dwcp_outcome::{Cause, CauseKind};
 use std::path::Path;
@@ -64,6 +67,8 @@ pub struct Unpacked {
     pub offered: Offered,
     /// The number of those offers.
     offers: usize,
+    /// The pack has arrived before.
+    is_duplicate: bool,
 }
 
 /// The totals of a finished job. Duplicate packs count twice.
@@ -137,6 +142,15 @@ pub struct Receiver {
     pub(crate) resent: Option<ResentFiles>,
     pub(crate) sync: SyncState,
     pub(crate) totals: Totals,
+    /// The numbers of the packs that have arrived.
+    pub(crate) packs: NumberSet,
+    /// A pack that precedes the current one has not arrived.
+    is_early: bool,
+    pub(crate) postponed: Postponed,
+    /// Failures that the end of the job reports.
+    pub(crate) late_failures: Failures,
+    pub(crate) is_finishing: bool,
+    pub(crate) has_delayed: bool,
 }
 
 impl Receiver {
@@ -209,6 +223,12 @@ impl Receiver {
             tally: Tally::default(),
             resent: None,
             sync: SyncState::default(),
+            packs: NumberSet::default(),
+            is_early: false,
+            postponed: Postponed::default(),
+            late_failures: Failures::default(),
+            is_finishing: false,
+            has_delayed: false,
             totals,
         })
     }
@@ -289,6 +309,20 @@ impl Receiver {
     /// including those of earlier packs, unless the cause is a lack of space: complete files can then still be
     /// published.
     pub fn stage(&mut self, pack: &[u8], checksum: Option<u32>) -> Result<Unpacked, TreeError> {
+        self.stage_numbered(self.packs.first_missing(), pack, checksum)
+    }
+
+    /// As [`Receiver::stage`], for packs that may arrive out of order. The caller must then call
+    /// [`Receiver::stage_postponed`].
+    ///
+    /// # Errors
+    /// As for [`Receiver::stage`].
+    pub fn stage_numbered(
+        &mut self,
+        number: u64,
+        pack: &[u8],
+        checksum: Option<u32>,
+    ) -> Result<Unpacked, TreeError> {
         let (digest, entries) = open_pack(pack)?;
         if digest.is_some_and(|digest| !self.options.digest_kind.is_of_pack(digest, entries, checksum)) {
             return Err(TreeError::Damaged);
@@ -298,7 +332,52 @@ impl Receiver {
         if is_gone && self.totals.entries + self.totals.objects + self.totals.skipped > 0 {
             unpacked.failures.push(EntryError::new(ErrorCode::Changed, b"destination", GONE).of(b"", None));
         }
+        unpacked.is_duplicate = self.packs.contains(number);
+        self.is_early = number > self.packs.first_missing();
+        self.packs.insert(number);
+        self.waiting
+            .order
+            .iter_mut()
+            .for_each(|order| order.current_pack = (!unpacked.is_duplicate).then_some(number));
         let result = self.stage_entries(entries, &mut unpacked);
+        self.waiting.order.iter_mut().for_each(|order| order.current_pack = None);
+        self.is_early = false;
+        self.postponed.end_pack(number, &mut unpacked.offered);
+        self.end_staging(result, &mut unpacked).map(|()| unpacked)
+    }
+
+    /// Stages some postponed entries that need not wait any longer, if there are any. An error that stops the job is
+    /// returned by the next publication, or at the end.
+    pub fn stage_postponed(&mut self) -> Option<Unpacked> {
+        let Due { entries, reply } = self.postponed.next(self.packs.first_missing(), self.objects.count())?;
+        let mut unpacked = Unpacked { offered: reply, ..Unpacked::default() };
+        let result = entries.iter().try_for_each(|(place, entry)| {
+            unpacked.offers = *place;
+            self.stage_entry(&entry.entry(), entries::Admission::Admitted(IsOnlyEntry::No), &mut unpacked)
+        });
+        // An object was counted with its pack.
+        unpacked.entries = 0;
+        if let Err(TreeError::Destination(failure) | TreeError::Entry(failure)) =
+            self.end_staging(result, &mut unpacked)
+        {
+            // The sender waits for the reply about an object.
+            let object = entries
+                .first()
+                .map(|(_, entry)| entry.entry().header)
+                .filter(|header| header.kind == EntryKind::Object);
+            unpacked.failures.push(Failure { object: object.map(|header| header.object), ..failure.clone() });
+            self.staged.losses.fatal.get_or_insert(failure);
+        }
+        Some(unpacked)
+    }
+
+    fn end_staging(
+        &mut self,
+        result: Result<(), TreeError>,
+        unpacked: &mut Unpacked,
+    ) -> Result<(), TreeError> {
+        self.staged.start_writes();
+        unpacked.offered.close();
         self.totals.failed += unpacked.failures.len() as u64;
         self.errors += unpacked.failures.len() as u64 - unpacked.omitted;
         self.sync.report.summary.vanished += unpacked.omitted;
@@ -308,11 +387,13 @@ impl Receiver {
             self.staged.discard(&self.names);
             self.tally.discard_staged();
         }
-        result?;
+        // The rest of the pack is lost, so no later entry may get its name.
+        result.inspect_err(|_| self.waiting.order.iter_mut().for_each(NameOrder::halt))?;
         self.totals.entries += unpacked.entries;
         self.totals.bytes += unpacked.bytes;
         self.totals.skipped += unpacked.skipped;
-        Ok(unpacked)
+        self.advance_order();
+        Ok(())
     }
 
     /// Makes every staged file durable, then renames it. Returns the entries for which that failed.
@@ -336,6 +417,16 @@ impl Receiver {
     /// [`TreeError::Entry`] or [`TreeError::Destination`]. The object is closed and may be announced again. Its file is
     /// removed, unless the cause is a lack of space; then it stays for the next attempt.
     pub fn commit(&mut self, object: u64) -> Result<(), TreeError> {
+        self.commit_object(object).inspect(|()| self.advance_order())
+    }
+
+    pub(crate) fn advance_order(&mut self) {
+        if !self.is_finishing {
+            self.take_turns();
+        }
+    }
+
+    fn commit_object(&mut self, object: u64) -> Result<(), TreeError> {
         self.reuse.forget(object);
         if let Some(committed) = self.commit_in_place(object) {
             return committed;
@@ -419,7 +510,7 @@ impl Receiver {
     /// allowed.
     pub fn leave_out(&mut self, object: u64) -> Option<Vec<u8>> {
         self.sync.report.summary.vanished += 1;
-        self.remove_object(object)
+        self.remove_object(object).inspect(|path| self.waiting.settle(path, None))
     }
 
     pub(crate) fn remove_object(&mut self, object: u64) -> Option<Vec<u8>> {
@@ -430,7 +521,7 @@ impl Receiver {
             }
             return Some(open.path.clone());
         }
-        let open = self.objects.take(object)?;
+        let Some(open) = self.objects.take(object) else { return self.postponed.remove(object) };
         self.tally.take_object(object);
         open.discard(&self.names);
         Some(open.path)
@@ -498,6 +589,7 @@ impl Receiver {
         let flushed = self.staged.publish(&mut replacing, failures);
         if flushed.is_ok() {
             self.count_published(failures);
+            self.advance_order();
         }
         flushed.map_err(|errno| {
             self.tally.discard_staged();

@@ -1,15 +1,15 @@
-//! Finds the small files of a job whose content it has sent already. The receiver copies them at the end.
+//! Finds the small files of a job whose content it has sent already. The receiver copies them.
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 
 use dwcp_hde::quick_hash;
 
-/// The small files that a job has sent. After a collision, the copy fails its digest and the job is retried without copies.
+/// The small files that a job has sent. After a collision, the copy fails its digest and is requested.
 #[derive(Debug, Default)]
 pub(super) struct Duplicates {
     /// The receiver and the path are suitable.
     pub(super) is_enabled: bool,
-    /// An earlier attempt may have failed because of a copy.
+    /// A receiver of 0.4.0 ends an attempt if a copy fails.
     pub(super) is_retry: bool,
     /// Paths by the hash of their content.
     sent: HashMap<u64, Box<[u8]>>,
@@ -21,7 +21,7 @@ pub(super) struct Duplicates {
 impl Duplicates {
     /// Returns the path of the file that should be copied, or records that this one is sent.
     pub(super) fn original(&mut self, path: &[u8], content: &[u8]) -> Option<&[u8]> {
-        if !self.is_enabled || self.is_retry || content.len() < FILE_BYTES_MIN {
+        if !self.is_enabled || self.is_retry || content.len() < COPIED_BYTES_MIN {
             return None;
         }
         let hash = quick_hash(content, self.seed.hash_one(content.len()));
@@ -38,8 +38,8 @@ impl Duplicates {
 }
 
 /// A smaller file compresses to little more than the offer of a copy.
-const FILE_BYTES_MIN: usize = 2048;
-/// The first copy costs the job a round trip and a flush, so this many duplicate bytes are simply sent.
+pub(crate) const COPIED_BYTES_MIN: usize = 2048;
+/// The first copy costs the job a round trip, so this many duplicate bytes are simply sent.
 const TOLERATED_BYTES: usize = 256 << 10;
 const MEMORY_MAX: usize = 16 << 20;
 /// The memory per file, besides its path.

@@ -17,3 +17,5 @@ pub(crate) mod similar;
 pub(crate) mod source_file;
 pub(crate) mod source_merge;
 mod walk;
+
+pub(crate) use duplicates::COPIED_BYTES_MIN;

@@ -24,8 +24,10 @@ pub(crate) struct OfferState {
     pub(crate) is_wanted: bool,
     /// Sending whole files is faster than computing deltas, so signatures are ignored.
     pub(crate) is_fast: bool,
-    /// The receiver has requested a file that was offered as a copy.
-    pub(crate) refuses_copies: bool,
+    /// The number of requested copies, less the number of those that the receiver has made.
+    refused_copies: i64,
+    /// A hard-linked file is offered again without waiting for the end of the walk, because later names wait for it.
+    pub(crate) keeps_order: bool,
     /// The top directory of the source that is being packed.
     root: Option<Arc<Root>>,
     /// The number of names that the walk has yielded.
@@ -71,7 +73,7 @@ pub(crate) struct Offer {
     pub(crate) linked: Option<Linked>,
     is_again: bool,
     /// It was offered as a copy of another entry.
-    is_copy: bool,
+    pub(super) is_copy: bool,
 }
 
 /// A source's top directory, from which offered files are reopened.
@@ -185,15 +187,17 @@ impl OfferState {
             let bits = missing.get(index / 8).copied().unwrap_or(0);
             if bits >> (index % 8) & 1 == 0 {
                 self.counts.held.add(offer.size);
+                self.refused_copies -= i64::from(offer.is_copy);
                 continue;
             }
             offer.old_version = old_versions.remove(&index).map(Box::new);
-            self.refuses_copies |= offer.is_copy;
+            self.refused_copies += i64::from(offer.is_copy);
             match offer.old_version.as_deref() {
                 None | Some(OldVersion::Unknown)
                     if offer.linked.is_some() && !offer.is_again && self.late.len() < LATE_MAX =>
                 {
-                    self.late.push_back(offer);
+                    let queue = if self.keeps_order { &mut self.again } else { &mut self.late };
+                    queue.push_back(offer);
                 }
                 Some(OldVersion::Unknown) if !offer.is_again && offer.size >= BYTES_MIN => {
                     self.again.push_back(offer)
@@ -201,6 +205,11 @@ impl OfferState {
                 _ => self.wanted.push_back(offer),
             }
         }
+    }
+
+    /// Whether the receiver has requested most of the files that were offered as copies.
+    pub(crate) const fn refuses_copies(&self) -> bool {
+        self.refused_copies > 0
     }
 
     /// Whether a requested file has not reached a pack.

@@ -273,6 +273,10 @@ impl Scanner {
         {
             return None;
         }
+        // The receiver could not make this copy, and has asked for the content.
+        if item.name.offer().is_some_and(|offer| offer.is_copy) {
+            return None;
+        }
         let original = self.duplicates.original(item.path, content)?;
         let length = item.list.len();
         let digest = *blake3::hash(content).as_bytes();

@@ -220,6 +220,11 @@ impl Scanner {
             self.sent_files = Some(SentFiles::new(sources.all.clone()));
         }
         self.walk.flags = sync.flags;
+        if self.examiner.tree.has(TreeOptions::IN_ORDER) {
+            sources.sort_as_rsync();
+            self.offering.keeps_order = true;
+            self.walk.flags = sync.flags.with(SyncFlag::InOrder);
+        }
         self.examiner.flags = sync.flags;
         self.examiner.sizes = sync.sizes.clone();
         self.walk.only_shows = self.examiner.only_shows();
@@ -282,7 +287,7 @@ impl Scanner {
     pub fn may_offer_copies(&mut self, is_enabled: bool) {
         // The receiver cannot copy an original that it has written to a volume.
         let writes_devices = self.examiner.tree.has(TreeOptions::WRITE_DEVICES);
-        self.duplicates.is_enabled = is_enabled && !writes_devices && !self.offering.refuses_copies;
+        self.duplicates.is_enabled = is_enabled && !writes_devices && !self.offering.refuses_copies();
     }
 
     /// Lets a dry run list small files without opening them, for a caller that opens them later.

@@ -3,9 +3,11 @@
 //! answer is looked up in the other sources' directories, so no names are stored.
 use super::roots::{OpenedSource, Source};
 use super::selection::Selection;
+use crate::metadata::kind_of;
 use crate::paths::beneath::{self, Links};
 use crate::paths::regular::is_same;
 use crate::paths::temp_name::split;
+use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstat, fstatat};
@@ -19,6 +21,8 @@ pub(crate) struct Sources {
     pub(crate) all: Vec<Source>,
     /// The listed paths of the sources that have any, by index.
     pub(crate) selections: Vec<Option<Arc<Selection>>>,
+    /// The indexes of the sources, in the order in which they are walked.
+    order: Vec<usize>,
     /// The number of sources that were started, including the current one.
     begun: usize,
     /// First component of the last queried path; empty if there was no query since the current source started.
@@ -55,12 +59,23 @@ const OPENED_MAX: usize = 16;
 
 impl Sources {
     pub(crate) fn new(all: Vec<Source>) -> Self {
-        Self { all, ..Self::default() }
+        Self { order: (0..all.len()).collect(), all, ..Self::default() }
+    }
+
+    /// Walks the sources in rsync's order. Sources without a name keep their order, and come first.
+    pub(crate) fn sort_as_rsync(&mut self) {
+        let rank = |source: &Source| {
+            let Ok(OpenedSource::Entry(parent, name)) = source.open() else { return None };
+            let stat = fstatat(&parent, &name[..], AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
+            let is_directory = kind_of(&stat) == Some(Type::Directory);
+            Some((is_directory, if is_directory { [&name[..], b"/"].concat() } else { name }))
+        };
+        self.order.sort_by_cached_key(|index| rank(&self.all[*index]));
     }
 
     /// Starts the next source.
     pub(crate) fn begin_next(&mut self) -> Option<Source> {
-        let source = self.all.get(self.begun)?.clone();
+        let source = self.all[*self.order.get(self.begun)?].clone();
         self.begun += 1;
         self.first.clear();
         Some(source)
@@ -68,12 +83,12 @@ impl Sources {
 
     /// The source that is being walked.
     pub(crate) fn current(&self) -> Option<&Source> {
-        self.all[..self.begun].last()
+        self.order[..self.begun].last().map(|index| &self.all[*index])
     }
 
     /// The index of the source that is being walked.
     pub(crate) fn index(&self) -> usize {
-        self.begun.saturating_sub(1)
+        self.order[..self.begun].last().copied().unwrap_or(0)
     }
 
     /// The listed paths of the source that is being walked.
@@ -95,7 +110,7 @@ impl Sources {
     /// Finds a sent path in the first source that has it, as [`Source::locate`] does.
     pub(crate) fn locate(&self, path: &[u8], last: Links) -> Result<(OwnedFd, Vec<u8>), Errno> {
         let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
-        let sources = self.all[..self.begun].iter().enumerate();
+        let sources = self.all.iter().enumerate();
         let sources = sources.filter(|(index, source)| may_have(source, first) && self.selects(*index, path));
         let exists = |(parent, leaf): &(OwnedFd, Vec<u8>)| {
             fstatat(parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW).is_ok()
@@ -111,14 +126,14 @@ impl Sources {
         let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
         if self.first != first {
             self.first = first.to_vec();
-            let is_rival = |source: &usize| source + 1 != self.begun && may_have(&self.all[*source], first);
+            let is_rival = |source: &usize| *source != self.index() && may_have(&self.all[*source], first);
             self.rivals = (0..self.all.len()).filter(is_rival).collect();
         }
         let ((parent, leaf), indices) = (split(path), 0..self.rivals.len());
         let lookup = |index: usize| {
             let source = Some(self.rivals[index]).filter(|source| self.selects(*source, path))?;
             let stat = fstatat(self.directory(source, parent)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
-            Some(Duplicate { source, is_earlier: source < self.begun, stat })
+            Some(Duplicate { source, is_earlier: self.order[..self.begun].contains(&source), stat })
         };
         indices.filter_map(lookup).collect()
     }
@@ -129,7 +144,7 @@ impl Sources {
         let (parent, leaf) = split(path);
         let open = |source| open(source, parent, None);
         let lookup = |source| fstatat(open(source)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok();
-        let mut sources = self.all[..self.begun].iter().filter(|source| may_have(source, first));
+        let mut sources = self.all.iter().filter(|source| may_have(source, first));
         sources.any(|source| lookup(source).is_some_and(|found| is_same(&found, file)))
     }
 

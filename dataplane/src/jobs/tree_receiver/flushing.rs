@@ -14,6 +14,7 @@ use dwcp_fstree::Receiver;
 
 use super::{QueuedPack, Store, verify_file};
 use crate::runtime_config::Refusal;
+use crate::shared::TreeReply;
 
 /// The work that waits for a flush.
 pub(super) struct Unflushed {
@@ -48,6 +49,19 @@ impl Store {
         } else if self.unflushed.packs >= PACKS_MIN && !self.unflushed.is_publishing {
             self.start_flushes();
         }
+    }
+
+    /// Stages the postponed entries that need not wait any longer. Returns whether there were any.
+    pub(super) fn stage_postponed(&mut self) -> bool {
+        let mut has_staged = false;
+        while let Some(mut unpacked) = self.receiver.as_mut().and_then(Receiver::stage_postponed) {
+            has_staged = true;
+            self.unflushed.packs += 1;
+            for opened in self.answer(&mut unpacked) {
+                self.reply(self.worker, TreeReply::TargetOpened { job: self.job, opened });
+            }
+        }
+        has_staged
     }
 
     pub(super) fn add_object(&mut self, object: u64, digest: Hash, verify: bool) {

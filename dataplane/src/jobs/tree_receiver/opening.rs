@@ -113,6 +113,11 @@ pub(super) fn open(
         && node.first_seen.takes_patches(tag, tree.attempt)
         && node.accepts_patches(tree.job.peer);
     let options = Options { placed_since, abandoned_before, write_only: !may_read, patches, ..options };
+    // Otherwise the sender may send chunks without waiting for the object to be opened.
+    let postpones_objects = options.skip_unchanged || options.checksum || tree.attempt > 1;
+    let started = partial_tag.as_ref().map(|_| std::time::SystemTime::now());
+    let options =
+        Options { postpones_objects, superseded_before: started.filter(|_| options.delete), ..options };
     let mut receiver = Receiver::open(root, name_tag, options)?;
     if options.baselines {
         receiver = receiver.searching(new_scope()?, [filters_of(Side::Sender)?, filters_of(Side::Receiver)?]);

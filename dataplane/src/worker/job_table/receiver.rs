@@ -17,6 +17,7 @@ use crate::worker::context::Context;
 pub(in crate::worker) struct ReceivedPack {
     pub(in crate::worker) task: TaskId,
     pub(in crate::worker) id: AttemptId,
+    pub(in crate::worker) number: u64,
     /// The pack may have arrived before its job.
     pub(in crate::worker) is_early: bool,
     pub(in crate::worker) data: Span,
@@ -96,8 +97,9 @@ impl JobTable {
     }
 
     pub(in crate::worker) fn unpack(&mut self, cx: &mut Context, received: ReceivedPack) {
-        let ReceivedPack { task, id, is_early, data } = received;
-        let pack = ArrivedPack { bytes: cx.proactor.share(data), checksum: cx.checksums.cached(data) };
+        let ReceivedPack { task, id, number, is_early, data } = received;
+        let pack =
+            ArrivedPack { number, bytes: cx.proactor.share(data), checksum: cx.checksums.cached(data) };
         let command = ReceiveCommand::Unpack { worker: cx.worker, task, attempt: id.attempt, pack };
         match cx.node.receive_trees.unpack(id.job, command, is_early.then_some(cx.now)) {
             PackAdmission::Yes => {}

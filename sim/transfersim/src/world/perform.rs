@@ -115,7 +115,7 @@ impl World {
                     Op::OpenReceiver { job, serial, destination: spec.map(|spec| spec.destination) },
                 );
             }
-            Output::Unpack { task, job, attempt, early, buffer, length } => {
+            Output::Unpack { task, job, attempt, early, buffer, length, .. } => {
                 self.use_buffer(node, worker, buffer);
                 let polls_left = if early { EARLY_POLLS } else { 0 };
                 self.start(node, worker, Op::Unpack { task, job, attempt, polls_left, buffer, length });

@@ -1,6 +1,7 @@
 //! `dwcp sync` with temporary nodes: through a real sshd, and between two local paths.
 mod accounts;
 mod callers;
+mod delivery;
 mod environment;
 mod lanes;
 mod local;
@@ -14,6 +15,7 @@ mod resources;
 mod restrict;
 mod reuse;
 mod rig;
+mod room;
 mod storage;
 mod storage_concurrency;
 mod troubled_hosts;

@@ -112,7 +112,8 @@ super::options! {
         "After everything has arrived, delete entries of the transferred directories that the source does not have. \
          Nothing is deleted if any entry failed (skipped pipes and sockets are not failures), and names that match \
          --exclude are kept. Also lets a file replace a non-empty directory";
-    DeleteAfter = switch("delete-after").means(&[Delete]), "Same as --delete";
+    DeleteAfter = switch("delete-after").means(&[Delete, DeleteAfter]).orders(WRITING),
+        "Like --delete, but do not delete early to make room on a full disk";
     DeleteBefore = switch("delete-before").means(&[Delete, DeleteBefore]).needs(FEATURE_SYNC)
         .no_orders("receivers build new files from their old ones, and delete at the end; use --delete"),
         "Delete in a first transfer, to make room";
@@ -140,6 +141,8 @@ super::options! {
         "Assemble large files in DIR at the receiver. A relative DIR starts at the destination";
     DelayUpdates = switch("delay-updates"), extra(37, FEATURE_SYNC_2),
         "Give files their names only after all of them have arrived";
+    InOrder = switch("in-order"), extra(61, FEATURE_SYNC),
+        "Give files their names in rsync's order, so that a marker follows its data. Peers up to 0.4.0 ignore it";
     Append = switch("append-verify").means(&[Append, Inplace]).orders(OVERWRITING), extra(38, FEATURE_SYNC_2),
         "Like --inplace, but skip files that are not shorter at the receiver";
     AppendAlias = switch("append").means(&[Append, Inplace]), "Same as --append-verify";
@@ -240,6 +243,9 @@ super::options! {
     AllXattrs = derived(), extra(53, FEATURE_SYNC_3),
         "Extended attributes include all of `security.*`, and those of symbolic links and special files";
     OmitMountPoints = derived(), extra(60, FEATURE_SYNC_3), "With -x: do not send the mount points themselves";
+    MakeRoom = derived(), extra(62, FEATURE_SYNC),
+        "With `delete` and `ignore_existing`: also empty the directories whose names belong to other types at the \
+         source. Peers up to 0.4.0 ignore it";
 }
 
 const ALL: u8 = SYNC | SEND | CHECK;

@@ -53,9 +53,14 @@ impl TreeOptions {
     /// Write into the block devices at the destination, and replace none. The job also has
     /// [`crate::wire::SyncFlag::Inplace`]. A peer without [`crate::wire::hello::FEATURE_SYNC_4`] does not get this bit.
     pub const WRITE_DEVICES: Self = Self(1 << 22);
+    /// As [`crate::wire::SyncFlag::InOrder`]. Such a peer does not get this bit either.
+    pub const IN_ORDER: Self = Self(1 << 23);
+    /// As [`crate::wire::SyncFlag::MakeRoom`], with the same exception.
+    pub const MAKE_ROOM: Self = Self(1 << 24);
+    const SYNC_4: Self = Self(Self::WRITE_DEVICES.0 | Self::IN_ORDER.0 | Self::MAKE_ROOM.0);
 
     /// Every bit that has a meaning.
-    const KNOWN: u32 = 65535 | Self::SYNC.0 | Self::INTERMEDIATE.0 | Self::WRITE_DEVICES.0;
+    const KNOWN: u32 = 65535 | Self::SYNC.0 | Self::INTERMEDIATE.0 | Self::SYNC_4.0;
 
     /// Whether all of `options` are set.
     #[must_use]
@@ -80,7 +85,7 @@ impl TreeOptions {
     pub const fn for_peer(self, features: u64) -> Self {
         let unknown = Self::NONE
             .with(Self::INTERMEDIATE, features & FEATURE_SYNC_3 == 0)
-            .with(Self::WRITE_DEVICES, features & FEATURE_SYNC_4 == 0);
+            .with(Self::SYNC_4, features & FEATURE_SYNC_4 == 0);
         self.without(unknown)
     }
 

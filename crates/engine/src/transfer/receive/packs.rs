@@ -34,7 +34,12 @@ impl ReceiveSide {
         let wire = wire_bytes(&header);
         let task = TaskId(cx.tasks.insert(Task::Unpack { job, head, from, buffer, wire }));
         let (attempt, early) = (head.attempt, head.number < EARLY_PACKS_MAX);
-        self.store(cx, job, task, Output::Unpack { task, job, attempt, early, buffer, length });
+        self.store(
+            cx,
+            job,
+            task,
+            Output::Unpack { task, job, attempt, number: head.number, early, buffer, length },
+        );
     }
 
     pub(crate) fn unpacked(&mut self, cx: &mut Context, task: TaskId, result: UnpackResult) {

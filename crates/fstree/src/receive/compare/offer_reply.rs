@@ -32,45 +32,47 @@ pub struct Offered {
 }
 
 impl Offered {
-    /// Adds the result for the next offered file. `place` is its index in the pack.
-    pub(crate) fn answer(&mut self, offer_id: u64, place: usize, done: Option<&EntryOutcome>) {
+    /// Adds the result for an offered file. `place` is its index in the pack. Returns the content that it has signed.
+    pub(crate) fn answer(
+        &mut self,
+        offer_id: u64,
+        place: usize,
+        done: Option<&EntryOutcome>,
+    ) -> Option<Vec<u8>> {
         let is_wanted = matches!(done, Some(EntryOutcome::Wanted(_) | EntryOutcome::NeedsDigest));
         self.offer_id = offer_id;
-        self.missing.resize(place / 8 + 1, 0);
+        // A postponed file is answered after those that follow it.
+        self.missing.resize(self.missing.len().max(place / 8 + 1), 0);
         self.missing[place / 8] |= u8::from(is_wanted) << (place % 8);
-        match done {
-            Some(EntryOutcome::Wanted(Some(old))) => self.add_signature(place, old),
-            Some(EntryOutcome::NeedsDigest) => self.request_reoffer(place),
-            Some(
-                EntryOutcome::Wanted(None)
-                | EntryOutcome::Stored(_)
-                | EntryOutcome::Skipped
-                | EntryOutcome::Opened(_),
-            ) => {}
-            Some(EntryOutcome::Copied | EntryOutcome::Duplicate | EntryOutcome::SenderFailure(_)) | None => {}
+        if let Some(EntryOutcome::NeedsDigest) = done {
+            self.request_reoffer(place);
         }
+        let Some(EntryOutcome::Wanted(Some(old))) = done else { return None };
+        self.add_signature(place, old)
     }
 
     /// Adds the signature of a file's old version if it fits.
-    fn add_signature(&mut self, place: usize, old: &SmallFile) {
+    fn add_signature(&mut self, place: usize, old: &SmallFile) -> Option<Vec<u8>> {
         self.begin();
         if !self.is_full {
-            let Some(bytes) = old.read() else { return };
+            let bytes = old.read()?;
             let (length, sums) = (bytes.len() as u32, block_sums(&bytes, self.factor));
             if self.signatures.len() + OLD_VERSION_SIGNATURE_BYTES + sums.len() <= SIGNATURE_BYTES_MAX {
-                return self.push_file(place, length, &sums);
+                self.push_file(place, length, &sums);
+                return Some(bytes);
             }
             self.is_full = true;
         }
         self.request_reoffer(place);
+        None
     }
 
     /// Requests that a file be offered again with its digest, because the receiver may have the same content.
     fn request_reoffer(&mut self, place: usize) {
         self.begin();
         let (first, bits) = self.reoffered.get_or_insert((place, Vec::new()));
-        let place = place - *first;
-        bits.resize(place / 8 + 1, 0);
+        let Some(place) = place.checked_sub(*first) else { return };
+        bits.resize(bits.len().max(place / 8 + 1), 0);
         bits[place / 8] |= 1 << (place % 8);
     }
 

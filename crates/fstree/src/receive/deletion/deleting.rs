@@ -154,7 +154,7 @@ impl Receiver {
             filters: &protection.filters,
             rules: DirectoryRules::default(),
             names,
-            orphans: &Orphans::new(options.abandoned_before),
+            orphans: &Orphans::new(options.abandoned_before).superseding(options.superseded_before),
             delete_mode: delete_mode.unwrap_or(DeleteMode::Delete),
             only_empty: delete_mode.is_none(),
             max_delete: options.max_delete,
@@ -187,6 +187,9 @@ impl Receiver {
             );
         }
         dir_metadata_list.rewind(start);
+        for path in sync.replaced.iter().filter(|_| delete_mode.is_some()) {
+            search.replaced(path);
+        }
         for path in sync.missing.iter().filter(|_| delete_mode.is_some()) {
             search.missing(path);
         }

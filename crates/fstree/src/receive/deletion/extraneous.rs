@@ -110,6 +110,18 @@ impl Search<'_> {
         }
     }
 
+    /// Empties a directory that another type will replace, unless a rule protects it.
+    pub(super) fn replaced(&mut self, path: &[u8]) {
+        let protected =
+            self.protection.protects_directory(self.root, self.directories, path, &mut self.cache);
+        let mut device =
+            |path| Some(self.directories.open(self.root, path, MkdirPolicy::Refuse).ok()?.inode.0);
+        // A mount point cannot be replaced.
+        if matches!(protected, Ok(false)) && device(path) == device(split(path).0) {
+            self.directories(vec![path]);
+        }
+    }
+
     /// Deletes a listed path that the source does not have.
     pub(super) fn missing(&mut self, path: &[u8]) {
         let parent_path = split(path).0;

@@ -134,6 +134,7 @@ impl Receiver {
             },
             EntryOutcome::Wanted(_)
             | EntryOutcome::NeedsDigest
+            | EntryOutcome::Postponed
             | EntryOutcome::Duplicate
             | EntryOutcome::SenderFailure(_) => None,
         };

@@ -18,6 +18,8 @@ use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::fetch_scope::{DestinationAge, Rejection};
 use crate::receive::preview::forecast::Forecast;
 use crate::receive::sync::is_device;
+use crate::receive::write::large_files::{OpenedObject, Opening};
+use crate::receive::write::name_order::Progress;
 use crate::receive::write::write_entry::{EntryOutcome, Store};
 
 /// The result of the checks that precede any work on an entry.
@@ -38,6 +40,7 @@ impl Receiver {
         admission: Admission,
         unpacked: &mut Unpacked,
     ) -> Result<(), TreeError> {
+        let staged_before = self.staged.count;
         let result = match admission {
             Admission::Admitted(sole) => self.entry(entry, sole)?,
             Admission::Warning => {
@@ -57,13 +60,23 @@ impl Receiver {
             ))),
             Admission::Refused(entry_error) => Err(*entry_error),
         };
+        if !unpacked.is_duplicate {
+            self.note_turn(entry, &result, self.staged.count > staged_before);
+        }
+        if let Ok(EntryOutcome::Postponed) = result {
+            self.postponed.push(entry, unpacked.offers, self.objects.count());
+        }
         if entry.header.kind == EntryKind::Offered {
-            unpacked.offered.answer(entry.header.object, unpacked.offers, result.as_ref().ok());
+            let signed = unpacked.offered.answer(entry.header.object, unpacked.offers, result.as_ref().ok());
+            signed.into_iter().for_each(|content| self.reuse.signed.insert(entry.name, content));
             unpacked.offers += 1;
         }
         match result {
             // The entry is counted when its content arrives, or was counted before.
             Ok(EntryOutcome::Wanted(_) | EntryOutcome::NeedsDigest | EntryOutcome::Duplicate) => {}
+            Ok(EntryOutcome::Postponed) => {
+                unpacked.entries += u64::from(entry.header.kind == EntryKind::Object)
+            }
             Ok(EntryOutcome::Stored(bytes)) => {
                 // A directory's closing entry does not count as another entry.
                 unpacked.entries += u64::from(entry.header.kind != EntryKind::DirectoryFinal);
@@ -102,6 +115,23 @@ impl Receiver {
         }
 
         Ok(())
+    }
+
+    /// For `--in-order`: records whether later entries must wait for this one.
+    fn note_turn(&mut self, entry: &Entry<'_>, result: &Result<EntryOutcome, EntryError>, is_staged: bool) {
+        let Some(order) = &mut self.waiting.order else { return };
+        let progress = match result {
+            Ok(EntryOutcome::Wanted(_) | EntryOutcome::NeedsDigest | EntryOutcome::Postponed) => {
+                Progress::Awaited
+            }
+            Ok(EntryOutcome::Opened(OpenedObject { opening: Opening::Write(_), .. })) => Progress::Writing,
+            Ok(_) if is_staged || self.reuse.is_moved(entry.name) => Progress::Writing,
+            // rsync would stop here, so the entry never completes.
+            Err(entry_error) if entry_error.cause.code() == ErrorCode::NoSpace => Progress::Writing,
+
+            Ok(_) | Err(_) => return order.withdraw(entry.name),
+        };
+        order.expect(entry.name, progress);
     }
 
     fn refuse_missing_mount(&self, path: &[u8]) -> Result<(), TreeError> {
@@ -299,6 +329,8 @@ impl Receiver {
                         searched: searched.as_deref(),
                         reuse: &mut self.reuse,
                         may_defer,
+                        is_early: self.is_early,
+                        postponed: &self.postponed,
                         sent: &self.sent,
                         savings: &mut self.totals.changes.savings,
                         names: &mut self.names,

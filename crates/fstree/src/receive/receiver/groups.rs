@@ -85,10 +85,7 @@ impl Receiver {
                 self.stage_group(&std::mem::take(&mut group), unpacked)?;
             }
         }
-        self.stage_group(&group, unpacked)?;
-        self.staged.start_writes();
-        unpacked.offered.close();
-        Ok(())
+        self.stage_group(&group, unpacked)
     }
 
     /// The records of a pack's entries with local IDs in their ACLs, by index. Every comparison must use these. As in
@@ -255,6 +252,7 @@ impl Receiver {
             return;
         }
         let mut requests = Vec::new();
+        let mut open_bytes = self.objects.total_bytes();
         for &(index, entry) in admitted.iter().filter(|(_, entry)| entry.header.kind == EntryKind::Object) {
             let (parent, leaf) = split(entry.name);
             let Some(Ahead::Open { directory, .. }) = self.directories.ahead(parent) else { continue };
@@ -269,6 +267,13 @@ impl Receiver {
                 .iter()
                 .filter_map(|basis| basis.get(index)?.as_ref())
                 .any(|old| self.may_match(entry, old));
+            // Creating an object that must wait for room would be wasted.
+            if is_written && !has_basis && self.options.postpones_objects {
+                open_bytes = open_bytes.saturating_add(entry.header.size);
+                if open_bytes > self.staged.room.budget(directory, 0) {
+                    break;
+                }
+            }
             if is_written
                 && !has_basis
                 && !self.is_announced(entry)

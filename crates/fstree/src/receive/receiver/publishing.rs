@@ -49,6 +49,7 @@ impl Receiver {
         let later = self.tally.staged.split_off(self.tally.publishing);
         self.count_published(&failures);
         self.tally.staged = later;
+        self.advance_order();
         self.subtract_losses();
         self.check_losses().map(|()| failures)
     }
@@ -61,7 +62,7 @@ impl Receiver {
     }
 
     /// Fails if a write has shown that no further entry can be stored.
-    pub(super) fn check_losses(&mut self) -> Result<(), TreeError> {
+    pub(crate) fn check_losses(&mut self) -> Result<(), TreeError> {
         self.staged.losses.fatal.take().map_or(Ok(()), |failure| Err(TreeError::Destination(failure)))
     }
 
@@ -80,7 +81,7 @@ impl Receiver {
     /// Renames flushed objects at the same time. Each must then be passed to [`Receiver::commit`], which handles any
     /// that could not be renamed.
     pub fn place_objects(&mut self, objects: &[u64]) {
-        if self.options.renames_plainly() {
+        if self.options.renames_plainly() && !self.options.keeps_order {
             self.objects.place(objects, &self.names);
         }
     }

@@ -1,6 +1,7 @@
-//! Writes files at the end of a job from other files of the destination: small files that the sender has offered as copies
-//! of other entries, and moved files whose old names stay.
+//! Writes files from other files of the destination: small files that the sender offers as copies of other entries, and
+//! moved files whose old names stay.
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use dwcp_abi::wire::{
     Entry, EntryExtension, EntryHeader, EntryKind, ErrorCode, check_name, extension_records,
@@ -9,8 +10,9 @@ use dwcp_abi::wire::{
 use super::index::Version;
 use super::lookup::{read_verified, with_content};
 use super::pending::PendingFile;
+use crate::destination::dir_cache::Directory;
 use crate::destination::target::IsOnlyEntry;
-use crate::digest::DigestKind;
+
 use crate::error::{EntryError, Failures, TreeError};
 use crate::options::Options;
 use crate::paths::beneath::open_inside;
@@ -21,36 +23,60 @@ use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::receiver::{Receiver, error, stop};
 use crate::receive::write::large_files::{OpenedObject, Opening};
 use crate::receive::write::write_entry::{EntryOutcome, Store};
+use crate::source::COPIED_BYTES_MIN;
 use crate::storage::copy::copy_data;
-use crate::window::Operation;
 
 impl Store<'_> {
-    /// Returns whether an offered file will be written at the end. Packs are reordered, so its original may not be here yet.
-    pub(super) fn defer_copy(&mut self, entry: &Entry<'_>) -> bool {
-        if self.reuse.copies.contains(entry.name) || self.reuse.moves.pending.contains(entry.name) {
-            return true;
+    /// Keeps the content of a small file for its copies.
+    pub(crate) fn remember_content(&mut self, entry: &Entry<'_>) {
+        if self.may_defer && entry.content.len() >= COPIED_BYTES_MIN {
+            self.reuse.received.insert(entry.name, entry.content.to_vec());
         }
+    }
+
+    /// Handles a file that is offered as a copy of another entry. If that is gone or differs, the file is requested.
+    pub(super) fn copy_original(
+        &mut self,
+        parent: &Arc<Directory>,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> Option<Result<EntryOutcome, EntryError>> {
         let from = extension_records(entry.extra).find_map(|record| match record {
             Ok(EntryExtension::CopyOf(path)) => Some(path),
             _ => None,
-        });
-        let Some((from, digest)) = from.zip(digest(entry)) else { return false };
-        let is_deferred = self.may_defer
+        })?;
+        let digest = digest(entry)?;
+        let is_allowed = self.may_defer
             && !Version::of_header(&entry.header).is_large()
             && check_name(from).is_ok()
             && !has_temporary(from)
-            && self.reuse.search.bounds.is_readable(from)
-            && self.reuse.copies.push(&PendingFile {
-                entry: *entry,
-                from,
-                digest_kind: DigestKind::Blake3,
-                digest,
-                ctime_ns: 0,
-            });
-        if is_deferred {
-            self.savings.copied += entry.header.size;
+            && self.reuse.search.bounds.is_readable(from);
+        is_allowed.then(|| match self.read_original(from, entry, digest) {
+            Some(content) => {
+                self.savings.copied += entry.header.size;
+                self.inline(Arc::clone(parent), leaf, &with_content(entry, &content))
+                    .map(|_| EntryOutcome::Copied)
+            }
+            // Packs are reordered, so the original may still be in transit.
+            None if self.is_early && self.postponed.takes_offers() => Ok(EntryOutcome::Postponed),
+            None => Ok(EntryOutcome::Wanted(None)),
+        })
+    }
+
+    fn read_original(&self, path: &[u8], entry: &Entry<'_>, digest: [u8; 32]) -> Option<Vec<u8>> {
+        if let Some(content) = self.reuse.received.get(path) {
+            let is_equal = content.len() as u64 == entry.header.size && blake3::hash(content) == digest;
+            return is_equal.then(|| content.to_vec());
         }
-        is_deferred
+        // Only what this job has sent may be copied, because the rules of the search were not applied.
+        if !self.sent.may_have(path, SeenAs::Other) {
+            return None;
+        }
+        let (parent, leaf) = split(path);
+        let waiting = self.waiting.name_of(path).ok()?;
+        let (file, _) =
+            open_regular(open_inside(self.root, parent).ok()?, waiting.as_deref().unwrap_or(leaf))?;
+        read_verified(&file, entry, digest)
     }
 }
 
@@ -69,32 +95,9 @@ impl Receiver {
             && !self.sync.spec.flags.has_any(&[RemoveSourceFiles, Atimes])
     }
 
-    /// Writes the deferred copies, and gives the moved files their new names. All other files must be in place.
+    /// Gives the moved files their new names.
     pub(crate) fn place_reused(&mut self, failures: &mut Failures) -> Result<(), TreeError> {
         self.reuse.end_search();
-        let copies = std::mem::take(&mut self.reuse.copies);
-        let Some(root) = self.destination.opened().cloned() else { return Ok(()) };
-        let mut result = Ok(());
-        let listed = copies.for_each_batch(|files| {
-            if result.is_err() {
-                return;
-            }
-            // Only what this job has sent may be copied, because the rules of the search were not applied.
-            let admitted = files
-                .iter()
-                .map(|file| self.sent.may_have(file.from, SeenAs::Other).then_some(file))
-                .collect();
-            let contents = root.window.map(Operation::Read, admitted, |file: Option<&PendingFile<'_>>| {
-                let PendingFile { entry, from, digest, .. } = file?;
-                let (parent, leaf) = split(from);
-                read_verified(&open_regular(open_inside(&*root, parent).ok()?, leaf)?.0, entry, *digest)
-            });
-            result = files
-                .iter()
-                .zip(contents)
-                .try_for_each(|(file, content)| self.write_small(file, content, failures));
-        });
-        result.and(listed.map_err(|entry_error| error(stop(entry_error), b"", None)))?;
         self.place_moves(failures)?;
         self.publish_into(failures)
     }

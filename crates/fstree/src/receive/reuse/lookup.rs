@@ -36,8 +36,11 @@ impl<'a> Store<'a> {
         leaf: &[u8],
         entry: &Entry<'_>,
     ) -> Option<Result<EntryOutcome, EntryError>> {
-        if self.defer_copy(entry) {
+        if self.reuse.is_moved(entry.name) {
             return Some(Ok(EntryOutcome::Copied));
+        }
+        if let Some(outcome) = self.copy_original(parent, leaf, entry) {
+            return Some(outcome);
         }
         let digest = digest(entry);
         let is_repeated = digest.is_some() && !self.options.checksum;

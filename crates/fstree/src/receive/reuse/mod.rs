@@ -7,6 +7,7 @@ pub(crate) mod lookup;
 mod moves;
 mod originals;
 mod pending;
+mod recent;
 mod retained;
 mod scan;
 mod search;
@@ -26,7 +27,7 @@ use bounds::Bounds;
 use lookup::OtherFiles;
 use moves::Moves;
 use originals::Originals;
-use pending::PendingFiles;
+use recent::RecentFiles;
 use search::Search;
 use similar::SimilarFiles;
 
@@ -39,8 +40,10 @@ pub(crate) struct Reuse {
     /// The path of the candidate that each open object holds open on SMB.
     open_on_smb: HashMap<u64, Arc<[u8]>>,
     moves: Moves,
-    /// Small files that are copied from other entries at the end.
-    copies: PendingFiles,
+    /// Small files that have arrived, for the entries that are offered as their copies.
+    received: RecentFiles,
+    /// Old versions whose signatures the sender has.
+    pub(crate) signed: RecentFiles,
     originals: Originals,
     similar: SimilarFiles,
 }
@@ -53,7 +56,8 @@ impl Reuse {
             found: HashMap::new(),
             open_on_smb: HashMap::new(),
             moves: Moves::default(),
-            copies: PendingFiles::default(),
+            received: RecentFiles::default(),
+            signed: RecentFiles::default(),
             originals: Originals::default(),
             similar: SimilarFiles::default(),
         }
@@ -61,7 +65,11 @@ impl Reuse {
 
     pub(crate) fn spill_to(&mut self, state: &Path) {
         self.moves.pending.spill_to(state);
-        self.copies.spill_to(state);
+    }
+
+    /// Whether a moved file gets this name at the end of the job.
+    pub(crate) fn is_moved(&self, path: &[u8]) -> bool {
+        self.moves.pending.contains(path)
     }
 
     /// Closes the candidates of an object that has ended.

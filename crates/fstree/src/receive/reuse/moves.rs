@@ -4,7 +4,7 @@
 //! The link gets the new name before anything is deleted. If the old name stays, the new name gets a copy instead, so that
 //! a later write to one does not change the other.
 use std::collections::{HashMap, HashSet};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
 use dwcp_abi::wire::{Entry, FLAG_MOUNTED};
@@ -14,6 +14,7 @@ use nix::fcntl::AtFlags;
 use nix::libc::S_ISGID;
 use nix::sys::stat::{FileStat, fstat, fstatat};
 use nix::unistd::{fdatasync, getegid, linkat};
+use rustix::fs::{IFlags, ioctl_getflags};
 
 use super::copies::source_changed;
 use super::index::Version;
@@ -128,6 +129,7 @@ impl Store<'_> {
             && (options.owner || parent.is_own(stat))
             && (options.group || fstat(parent).is_ok_and(has_default_group))
             && (options.acls || default_acl::permissions(parent).is_none())
+            && (!parent.capabilities.is_local() || inherited_flags(file) == inherited_flags(parent))
             && (options.xattrs && options.acls || lacks_attributes(file))
             && !(self.attributes.any() && self.attributes.differ(file, entry.extra))
     }
@@ -265,7 +267,7 @@ impl Receiver {
 
     /// Whether `--delete` is going to remove a path that no rule protects. Its nearest received ancestor decides.
     fn will_delete(&self, mut path: &[u8], uncleaned: &HashSet<Vec<u8>>) -> bool {
-        if self.errors_against_deletion(0) > 0 {
+        if self.errors_against_deletion(0) > 0 || self.sent.contains(path) {
             return false;
         }
         while !path.is_empty() && !self.sent.contains(path) {
@@ -276,6 +278,9 @@ impl Receiver {
         }
         if path.is_empty() {
             self.sent.root
+        } else if matches!(self.waiting.name_of(path), Ok(Some(_))) {
+            // A file or a link replaces the whole directory.
+            true
         } else {
             self.sent.may_have(path, SeenAs::Directory) && !uncleaned.contains(path)
         }
@@ -292,6 +297,11 @@ impl Receiver {
         self.dir_metadata_list.rewind(start);
         paths
     }
+}
+
+/// The flags of chattr(1) that a file gets from its directory, and that decide how its data is stored.
+fn inherited_flags(inode: impl AsFd) -> IFlags {
+    ioctl_getflags(inode).map_or(IFlags::empty(), |flags| flags & (IFlags::NOCOW | IFlags::COMPRESSED))
 }
 
 /// Every file has an SELinux label, which `mv` keeps too.

@@ -38,7 +38,11 @@ impl Receiver {
         let parent = self.directories.open(self.destination.opened()?, parent, MkdirPolicy::Refuse).ok()?;
         let delayed = self.waiting.name_of(path).ok()?;
         let (file, stat) = open_regular(&*parent, delayed.as_deref().unwrap_or(leaf))?;
-        (FileStamp::of(&stat) == *stamp).then_some((file, *stamp))
+        let now = FileStamp::of(&stat);
+        // A rename after the commit has changed the ctime, which matters only if the peer must not learn of other content.
+        let ctime =
+            if self.options.keeps_order && !self.options.write_only { now.ctime } else { stamp.ctime };
+        (now == FileStamp { ctime, ..*stamp }).then_some((file, now))
     }
 }
 

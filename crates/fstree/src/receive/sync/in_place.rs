@@ -110,11 +110,15 @@ impl Receiver {
     ) -> Option<Result<EntryOutcome, EntryError>> {
         if let Some(old) = existing.filter(|_| entry.header.kind == EntryKind::Patched) {
             self.totals.changes.savings.matched += super::copied_bytes(entry.content);
-            let content =
-                match patched_content(&self.options, SmallFile::open(&*old.parent, old.leaf()), entry) {
-                    Ok(content) => content,
-                    Err(entry_error) => return Some(Err(entry_error)),
-                };
+            let content = match patched_content(
+                &self.options,
+                self.reuse.signed.get(entry.name),
+                SmallFile::open(&*old.parent, old.leaf()),
+                entry,
+            ) {
+                Ok(content) => content,
+                Err(entry_error) => return Some(Err(entry_error)),
+            };
             let header =
                 EntryHeader { kind: EntryKind::InlineFile, size: content.len() as u64, ..entry.header };
             let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
@@ -289,6 +293,7 @@ impl Receiver {
             return Some(Err(error(EntryError::system(errno, WRITE, &open.path), &open.path, Some(object))));
         }
         self.objects.settle(object);
+        self.waiting.settle(&open.path, None);
         self.totals.objects += 1;
         self.totals.bytes += open.header.size;
         Some(Ok(()))

@@ -125,6 +125,7 @@ impl Receiver {
             EntryOutcome::Opened(opened) => matches!(opened.opening, Opening::Write(_)),
             EntryOutcome::Wanted(_)
             | EntryOutcome::NeedsDigest
+            | EntryOutcome::Postponed
             | EntryOutcome::Duplicate
             | EntryOutcome::SenderFailure(_) => {
                 return;

@@ -69,6 +69,8 @@ pub(crate) struct SyncState {
     /// Listed paths that the source does not have, and that are to be deleted.
     pub(crate) missing: Vec<Vec<u8>>,
     missing_bytes: usize,
+    /// Directories whose names belong to other types at the source, if they are emptied to make room.
+    pub(crate) replaced: std::collections::BTreeSet<Vec<u8>>,
     /// The number of files whose source changed while it was read.
     changed_sources: u64,
     /// Hashes of recently counted names, because a pack can arrive twice.
@@ -132,6 +134,7 @@ impl Receiver {
         self.options.force = flags.has(SyncFlag::Force);
         self.options.ignores_errors = flags.has(SyncFlag::IgnoreErrors);
         self.options.delays_updates = flags.has(SyncFlag::DelayUpdates);
+        self.waiting.order = self.options.keeps_order.then(Default::default);
         self.options.overwrites = flags.has(SyncFlag::Inplace);
         self.options.size_only = flags.has(SyncFlag::SizeOnly);
         self.options.sets_shared_times = flags.has(SyncFlag::Rsync);
@@ -203,6 +206,20 @@ impl Receiver {
         Ok(EntryOutcome::Skipped)
     }
 
+    /// Lets a job that makes room empty a directory that the next job will replace with this entry.
+    fn note_replaced(&mut self, entry: &Entry<'_>, sole: IsOnlyEntry, existing: Option<&Existing>) {
+        let is_replaced = self.options.makes_room
+            && sole == IsOnlyEntry::No
+            && (is_file(entry)
+                || entry.header.kind == EntryKind::Symlink && !self.sync.spec.has(SyncFlag::SafeLinks))
+            && existing.is_some_and(|existing| kind_of(&existing.stat) == Some(Type::Directory))
+            && self.sync.missing_bytes < MISSING_BYTES_MAX;
+        if is_replaced {
+            self.sync.missing_bytes += entry.name.len() + size_of::<Vec<u8>>();
+            self.sync.replaced.insert(entry.name.to_vec());
+        }
+    }
+
     fn report_skipped(&mut self, entry: &Entry<'_>, kind: ItemKind) {
         let skipped = dwcp_abi::wire::ReportItem { kind, ..item(ItemAction::Skipped, entry) };
         self.sync.report.push(&ReportRecord::Item(skipped));
@@ -230,6 +247,7 @@ impl Receiver {
         let existing = existing.map(|existing| self.apparent(existing));
         if self.is_declined(entry, existing.as_ref()) {
             self.report_declined(entry, existing.as_ref());
+            self.note_replaced(entry, sole, existing.as_ref());
             if self.sync.spec.has(SyncFlag::RemoveSourceFiles) {
                 self.sync.report.push(&ReportRecord::NotStored(entry.name));
             }

@@ -196,7 +196,7 @@ impl Batch {
             self.discard(replacing.names);
             return Err(errno);
         }
-        if replacing.options.backs_up && !replacing.options.delays_updates {
+        if replacing.options.backs_up && !replacing.options.delays_updates && !replacing.options.keeps_order {
             self.back_up(replacing);
         }
         let (mut result, mut space) = (Ok(()), NameBuffer::new());
@@ -210,6 +210,7 @@ impl Batch {
                 State::Pending | State::Open(..) => unreachable!("`run` has written and closed every file"),
                 State::NotWritten(entry_error) => {
                     file.bytes.into_iter().for_each(|bytes| losses.files.add(bytes));
+                    replacing.waiting.settle(path, Some(&entry_error));
                     if entry_error.stops_job {
                         losses.fatal.get_or_insert_with(|| entry_error.clone().of(path, None));
                     }
@@ -217,6 +218,9 @@ impl Batch {
                     continue;
                 }
                 State::Unplaced(error) => Err(replacing.failure(error, directory, path)),
+                State::Named if file.is_renamed_link && !replacing.options.delays_updates => {
+                    replacing.rename_now(directory, temporary, leaf, path)
+                }
                 State::Named => replacing.rename(directory, temporary, leaf, path),
                 State::Unnamed { file: unnamed, .. } => unnamed
                     .link_temporary(directory, temporary)
@@ -230,6 +234,7 @@ impl Batch {
                     Err(entry_error)
                 }
             };
+            replacing.waiting.settle(path, placed.as_ref().err());
             // If a pack has arrived twice, both names of a link are one file, and rename(2) leaves both.
             if placed.is_err() || file.is_renamed_link && !replacing.options.delays_updates {
                 remove(directory, temporary);

@@ -1,6 +1,7 @@
 //! Complete files, links and special files that keep temporary names until the job ends. With `--delay-updates`, these
 //! are all of them. Otherwise they are those whose names are taken by non-empty directories, so that nothing in those
-//! directories is deleted before everything else has arrived.
+//! directories is deleted before everything else has arrived. With `--in-order`, entries also wait here for their turn.
+use super::name_order::NameOrder;
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::error::EntryError;
@@ -21,11 +22,13 @@ pub(crate) struct DeferredRenames {
     newest: SpillMap<1>,
     /// The number of files that were given a new temporary name while they wait.
     renamed: u64,
+    /// Present while entries take turns.
+    pub(crate) order: Option<NameOrder>,
 }
 
 impl Default for DeferredRenames {
     fn default() -> Self {
-        Self { records: Spill::new(MEMORY_MAX), newest: SpillMap::default(), renamed: 0 }
+        Self { records: Spill::new(MEMORY_MAX), newest: SpillMap::default(), renamed: 0, order: None }
     }
 }
 
@@ -33,6 +36,45 @@ impl DeferredRenames {
     pub(crate) fn spill_to(&mut self, state: &Path) {
         self.records.spill_to(state);
         self.newest.spill_to(state);
+        self.order.iter_mut().for_each(|order| order.spill_to(state));
+    }
+
+    /// Lets a complete entry wait for its turn if it has one. Returns whether it does.
+    pub(crate) fn await_turn(
+        &mut self,
+        directory: &Directory,
+        temporary: &[u8],
+        path: &[u8],
+    ) -> Result<bool, EntryError> {
+        let Some(has_turn) = self.order.as_mut().map(|order| order.complete(path)) else { return Ok(false) };
+        // The duplicate of a pack takes the place of the first copy.
+        let previous = self.name_of(path)?;
+        if !has_turn && previous.is_none() {
+            return Ok(false);
+        }
+        self.insert(path, temporary)?;
+        if let Some(previous) = previous.filter(|previous| previous != temporary) {
+            remove(directory, &previous);
+        }
+        Ok(true)
+    }
+
+    /// Lets later entries pass one that is complete or has failed. As in rsync, none passes an entry that lacks space.
+    pub(crate) fn settle(&mut self, path: &[u8], failure: Option<&EntryError>) {
+        let is_final =
+            failure.is_none_or(|failure| !failure.stops_job && failure.cause.code() != ErrorCode::NoSpace);
+        if let Some(order) = self.order.as_mut().filter(|_| is_final) {
+            order.settle(path);
+        }
+    }
+
+    /// Forgets the file that waits for a path, because the caller renames it.
+    pub(crate) fn forget(&mut self, path: &[u8]) {
+        // Without space for the mark, the end of the job reports that the temporary file is missing.
+        self.newest.remove(path_key(path), [FORGOTTEN]);
+        if self.newest.is_empty() {
+            self.records.clear();
+        }
     }
 
     /// Defers a rename. An earlier file for the same path is removed.
@@ -77,7 +119,8 @@ impl DeferredRenames {
         if self.is_empty() {
             return Ok(None);
         }
-        let Some([start]) = self.newest.get(path_key(path)).map_err(|error| unreadable(&error))? else {
+        let newest = self.newest.get(path_key(path)).map_err(|error| unreadable(&error))?;
+        let Some([start]) = newest.filter(|[start]| *start != FORGOTTEN) else {
             return Ok(None);
         };
         let mut record = Vec::new();
@@ -144,6 +187,8 @@ fn unreadable(error: &io::Error) -> EntryError {
     EntryError::new(ErrorCode::Io, b"destination", &text).with_errno(error.raw_os_error())
 }
 
+/// The offset of a path that no longer waits.
+const FORGOTTEN: u64 = u64::MAX;
 const MEMORY_MAX: usize = 16 << 20;
 const NO_SPACE: &str = "cannot record its delayed rename: free some space in the receiver's state directory";
 

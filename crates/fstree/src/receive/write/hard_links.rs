@@ -7,14 +7,16 @@
 //! link from the first name to itself.
 use super::link_batch::Placed;
 use super::rename_into_place::RenameContext;
+use super::replace::replace;
 use super::write_entry::EntryOutcome;
 use crate::destination::dir_cache::{Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, Failures};
 use crate::paths::regular::{is_regular, is_same};
-use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
+use crate::paths::temp_name::{NameBuffer, split};
 use crate::receive::compare::quick_check::find_unchanged;
+use crate::receive::deletion::backups::{Existing, copy::copy};
 use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::preview::tally::Pending;
 use crate::receive::receiver::Receiver;
@@ -25,6 +27,7 @@ use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstatat};
 use nix::unistd::linkat;
 use std::ops::ControlFlow;
+use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -36,6 +39,10 @@ pub(crate) struct Links {
     by_target: SpillMap<0>,
     /// Targets that were modified after links to them were sent: the hash and the new mtime.
     renewed: SpillMap<0>,
+    /// The names that were linked at their turn.
+    made: SpillMap<0>,
+    /// The targets that were copied because they had too many links.
+    copied: SpillMap<0>,
 }
 
 /// What a link refers to.
@@ -56,24 +63,49 @@ pub(super) struct Link<'a> {
     sent_s: i64,
 }
 
+/// How the mtime of a link's target may differ from the one that was sent.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TargetTimes {
+    /// A target that is up to date can have any mtime.
+    is_free: bool,
+    backdating_s: i64,
+}
+
+/// The result of an attempt to create a link.
+#[derive(Debug, PartialEq, Eq)]
+enum Linking {
+    Done,
+    /// The target has as many names as its file system allows.
+    AtLimit,
+}
+
 /// The state needed to create links.
 struct LinkContext<'a> {
     kind: LinkKind,
     root: &'a Arc<Directory>,
-    names: &'a mut TemporaryNames,
+    /// The number in the link's temporary name.
+    number: u64,
     replacing: RenameContext<'a>,
 }
 
 impl Links {
     /// Holds at most `memory_max` bytes in memory.
     pub(crate) fn new(memory_max: usize) -> Self {
-        Self { records: Spill::new(memory_max), by_target: SpillMap::default(), renewed: SpillMap::default() }
+        Self {
+            records: Spill::new(memory_max),
+            by_target: SpillMap::default(),
+            renewed: SpillMap::default(),
+            made: SpillMap::default(),
+            copied: SpillMap::default(),
+        }
     }
 
     pub(crate) fn spill_to(&mut self, state: &Path) {
         self.records.spill_to(state);
         self.by_target.spill_to(state);
         self.renewed.spill_to(state);
+        self.made.spill_to(state);
+        self.copied.spill_to(state);
     }
 
     /// Records that `name` is to be a link to `target`, whose mtime is `mtime_s`. Returns false if there is no space.
@@ -91,14 +123,14 @@ impl Links {
         name != target || self.renewed.insert(version_key(target, mtime_s), [])
     }
 
-    /// Some of the links to `target` that have arrived.
-    fn names_of(&self, target: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    /// At most `count_max` of the links to `target` that have arrived.
+    fn names_of(&self, target: &[u8], count_max: usize) -> impl Iterator<Item = Vec<u8>> {
         let mut starts = Vec::new();
         if !self.by_target.is_empty() {
             // After an error, the content of the file is sent.
             drop(self.by_target.scan(index_key(target, 0).with_any(u64::MAX), |key, []| {
                 starts.push(key.member);
-                if starts.len() < NAMES_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                if starts.len() < count_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             }));
         }
         starts.into_iter().filter_map(move |start| {
@@ -120,14 +152,20 @@ impl Links {
         Ok(records)
     }
 
-    /// Whether a file with mtime `found_s` is the intended target of a link that was sent with mtime `sent_s`.
-    fn is_meant(&self, target: &[u8], sent_s: i64, found_s: i64) -> bool {
+    /// Whether a file with mtime `found_s` is the intended target of a link.
+    pub(super) fn is_meant(&self, link: &Link<'_>, found_s: i64, times: TargetTimes) -> bool {
         // Not every file system can store times outside this range.
-        let is_storable = (0..=i64::from(i32::MAX)).contains(&sent_s);
-        found_s == sent_s
+        let is_storable = (0..=i64::from(i32::MAX)).contains(&link.sent_s);
+        let was_sent = |time_s| time_s == link.sent_s || has(&self.renewed, version_key(link.target, time_s));
+        times.is_free
             || !is_storable
-            || matches!(self.renewed.get(version_key(target, found_s)), Ok(Some([])))
+            || was_sent(found_s)
+            || was_sent(found_s.saturating_add(times.backdating_s))
     }
+}
+
+fn has(set: &SpillMap<0>, key: Key) -> bool {
+    matches!(set.get(key), Ok(Some([])))
 }
 
 fn read(record: &[u8]) -> Option<Link<'_>> {
@@ -152,6 +190,8 @@ fn version_key(target: &[u8], mtime_s: i64) -> Key {
 const BATCH_BYTES: u64 = 384 << 10;
 /// The number of a file's other names that are tried before its content is sent.
 const NAMES_MAX: usize = 64;
+/// ext4 and btrfs allow no more links to a file.
+const RELINKED_NAMES_MAX: usize = 1 << 16;
 
 impl Receiver {
     /// Stores a hard link entry until the job ends.
@@ -163,28 +203,37 @@ impl Receiver {
         if !self.options.hard_links || sole == IsOnlyEntry::Yes {
             return Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected hard link entry"));
         }
+        let offset = self.links.records.length();
         if !self.links.push(LinkKind::File, entry.name, entry.content, entry.header.mtime_s) {
             return Err(EntryError::new(ErrorCode::Busy, entry.name, TOO_MANY_LINKS));
         }
+        self.waiting.order.iter_mut().for_each(|order| order.push_link(offset));
         Ok(EntryOutcome::Stored(0))
+    }
+
+    /// Creates the link at this offset before the job ends. After a failure, the end tries again and reports it.
+    pub(super) fn make_link_early(&mut self, offset: u64) {
+        let mut record = Vec::new();
+        if self.links.records.read(offset, &mut record).is_ok()
+            && let Some(link) = read(&record).filter(|link| link.name != link.target)
+            && self.make_link(&link).is_ok()
+        {
+            self.links.made.insert(path_key(link.name), []);
+        }
+    }
+
+    /// What decides whether a file is the intended target of a link.
+    pub(super) fn target_times(&self) -> TargetTimes {
+        let is_free = self.sync.spec.has(SyncFlag::NoTimes) || self.sync.spec.modify_window_s > Some(0);
+        TargetTimes { is_free, backdating_s: self.backdating_s() }
     }
 
     /// Creates and counts all stored links; a dry run only counts them.
     pub(crate) fn make_links(&mut self, failures: &mut Failures) {
-        let (links, before) = (std::mem::replace(&mut self.links, Links::new(0)), failures.count);
-        // Only links take temporary names from here on.
-        let mut names = self.names.clone();
-        // With these options, a target that is up to date can have any mtime.
-        let is_time_free = self.sync.spec.has(SyncFlag::NoTimes) || self.sync.spec.modify_window_s > Some(0);
-        let backdating_s = self.backdating_s();
-        let is_meant = |link: &Link<'_>, found_s: i64| {
-            is_time_free
-                || links.is_meant(link.target, link.sent_s, found_s)
-                || links.is_meant(link.target, link.sent_s, found_s.saturating_add(backdating_s))
-        };
+        let before = failures.count;
         let mut next = 0;
-        while next < links.records.length() {
-            let records = match links.next_batch(&mut next) {
+        while next < self.links.records.length() {
+            let records = match self.links.next_batch(&mut next) {
                 Ok(records) => records,
                 Err(error) => {
                     let text = format!("hard links are missing: their names cannot be read back: {error}");
@@ -196,32 +245,28 @@ impl Receiver {
                     break;
                 }
             };
-            let batch: Vec<_> = records.iter().filter_map(|record| read(record)).collect();
-            for (link, placed) in batch.iter().zip(self.link_concurrently(&batch, &mut names, &is_meant)) {
+            let is_due = |link: &Link<'_>| !has(&self.links.made, path_key(link.name));
+            let batch: Vec<_> = records.iter().filter_map(|record| read(record)).filter(is_due).collect();
+            for (link, placed) in batch.iter().zip(self.link_concurrently(&batch)) {
                 if let Some(placed) = placed {
                     self.count_placed_link(link, &placed);
-                } else if let Err(entry_error) =
-                    self.make_link(link, &mut names, |found_s| is_meant(link, found_s))
-                {
+                } else if let Err(entry_error) = self.make_link(link) {
                     failures.push(entry_error.of(link.name, None));
                 }
             }
         }
+        self.links = Links::new(0);
         self.totals.failed += failures.count - before;
         self.errors += failures.count - before;
     }
 
     /// Creates and counts one link on this thread.
-    fn make_link(
-        &mut self,
-        link: &Link<'_>,
-        names: &mut TemporaryNames,
-        is_meant: impl Fn(i64) -> bool,
-    ) -> Result<(), EntryError> {
+    fn make_link(&mut self, link: &Link<'_>) -> Result<(), EntryError> {
         let Link { kind, name, target, .. } = *link;
         if kind == LinkKind::Node {
             return if self.are_equal_nodes(name, target) {
-                self.link(kind, names, name, target, |_| true)
+                // At the limit on links, the name keeps its own, equal node.
+                self.link(kind, name, target).map(drop)
             } else {
                 Ok(())
             };
@@ -234,7 +279,7 @@ impl Receiver {
         let forecast = if is_counted { self.link_change(name, target) } else { Default::default() };
         match self.options.dry_run {
             true => self.dry_run_link(name, target, &forecast)?,
-            false => self.link(kind, names, name, target, is_meant)?,
+            false => self.link_file(link)?,
         }
         self.note_link(link, forecast.if_written, None);
         Ok(())
@@ -276,67 +321,111 @@ impl Receiver {
                     && same.finish(policy, attributes, &parent, leaf, entry).is_some()
             })
         };
-        let Some(found) = links.names_of(entry.name).find(is_it) else { return false };
+        let Some(found) = links.names_of(entry.name, NAMES_MAX).find(is_it) else { return false };
         // The file was compared and given the entry's mtime a moment ago.
-        self.link(LinkKind::File, &mut self.names.clone(), entry.name, &found, |_| true).is_ok()
+        matches!(self.link(LinkKind::File, entry.name, &found), Ok(Linking::Done))
     }
 
-    fn link(
-        &mut self,
-        kind: LinkKind,
-        names: &mut TemporaryNames,
-        name: &[u8],
-        target: &[u8],
-        is_meant: impl Fn(i64) -> bool,
-    ) -> Result<(), EntryError> {
-        let Some(root) = self.destination.opened().cloned() else {
-            return Err(EntryError::new(ErrorCode::Changed, name, TARGET_CHANGED));
-        };
-        // The placeholders of `--fake-super` are regular files.
-        let kind = if self.fake_super.is_some() { LinkKind::File } else { kind };
-        LinkContext { kind, root: &root, names, replacing: self.replacing() }.make(name, target, is_meant)
-    }
-}
-
-impl LinkContext<'_> {
-    /// Creates a link if `is_meant` accepts the mtime of the file at `target`.
-    fn make(&mut self, name: &[u8], target: &[u8], is_meant: impl Fn(i64) -> bool) -> Result<(), EntryError> {
-        let failed = |errno| link_error(errno, name);
-        let ((to, to_leaf), (at, leaf)) = (split(target), split(name));
-        let to = self.replacing.directories.open(self.root, to, MkdirPolicy::Refuse)?;
-        let at = self.replacing.directories.open(self.root, at, MkdirPolicy::Refuse)?;
-        let waiting = self.replacing.waiting.name_of(target)?;
-        let to_leaf = waiting.as_deref().unwrap_or(to_leaf);
-        let found = stat_entry(&to, to_leaf).map_err(failed)?;
-        if is_regular(&found) != (self.kind == LinkKind::File) {
-            return Err(failed(Errno::EINVAL));
-        }
+    fn link_file(&mut self, link: &Link<'_>) -> Result<(), EntryError> {
+        let Link { kind, name, target, .. } = *link;
+        let (.., found) = self.link_context(kind, name)?.find_target(name, target)?;
         if name == target {
             return Ok(());
         }
         // The target may be an old version, or another file that took its name at the sender.
-        if !is_meant(found.st_mtime) {
+        if !self.links.is_meant(link, found.st_mtime, self.target_times()) {
             return Err(EntryError::new(ErrorCode::Changed, name, TARGET_CHANGED));
         }
+        while self.link(kind, name, target)? == Linking::AtLimit {
+            // A second copy would not help, because the job's own names exceed the limit.
+            if has(&self.links.copied, path_key(target)) || !self.links.copied.insert(path_key(target), []) {
+                return Err(link_error(Errno::EMLINK, name));
+            }
+            self.move_names_to_copy(target, &found)?;
+        }
+        Ok(())
+    }
+
+    /// Copies a file that has too many names outside the job, as in earlier snapshots, and gives the job's names to
+    /// the copy.
+    fn move_names_to_copy(&mut self, target: &[u8], old: &FileStat) -> Result<(), EntryError> {
+        self.link_context(LinkKind::File, target)?.copy(target)?;
+        for name in Vec::from_iter(self.links.names_of(target, RELINKED_NAMES_MAX)) {
+            if self.stat_of(&name).is_some_and(|stat| is_same(&stat, old)) {
+                self.link(LinkKind::File, &name, target)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn link(&mut self, kind: LinkKind, name: &[u8], target: &[u8]) -> Result<Linking, EntryError> {
+        self.link_context(kind, name)?.make(name, target)
+    }
+
+    fn link_context(&mut self, kind: LinkKind, name: &[u8]) -> Result<LinkContext<'_>, EntryError> {
+        // The placeholders of `--fake-super` are regular files.
+        let kind = if self.fake_super.is_some() { LinkKind::File } else { kind };
+        let number = self.names.take_number();
+        let replacing = self.replacing();
+        let root = replacing.root.ok_or_else(|| EntryError::new(ErrorCode::Changed, name, TARGET_CHANGED))?;
+        Ok(LinkContext { kind, root, number, replacing })
+    }
+}
+
+impl LinkContext<'_> {
+    /// The directory, the current name and the status of the target of the link `name`.
+    fn find_target(
+        &mut self,
+        name: &[u8],
+        target: &[u8],
+    ) -> Result<(Arc<Directory>, Vec<u8>, FileStat), EntryError> {
+        let (parent, leaf) = split(target);
+        let parent = self.replacing.directories.open(self.root, parent, MkdirPolicy::Refuse)?;
+        let leaf = self.replacing.waiting.name_of(target)?.unwrap_or_else(|| leaf.to_vec());
+        let found = stat_entry(&parent, &leaf).map_err(|errno| link_error(errno, name))?;
+        if is_regular(&found) != (self.kind == LinkKind::File) {
+            return Err(link_error(Errno::EINVAL, name));
+        }
+        Ok((parent, leaf, found))
+    }
+
+    /// Replaces a file with a durable copy of itself.
+    fn copy(&mut self, path: &[u8]) -> Result<(), EntryError> {
+        let (parent, leaf, stat) = self.find_target(path, path)?;
+        let mut space = NameBuffer::new();
+        let temporary = self.replacing.names.inline(self.number, &mut space);
+        remove(&parent, temporary);
+        self.replacing.directories.volumes.mark(&parent);
+        copy(Existing { directory: parent.as_fd(), leaf: &leaf, path }, &stat, &parent, temporary)
+            .map_err(|errno| EntryError::system(errno, "copy it for further hard links", path))
+            .and_then(|()| replace(&parent, temporary, &leaf).map_err(|error| error.of(&parent, path)))
+            .inspect_err(|_| remove(&parent, temporary))
+    }
+
+    fn make(&mut self, name: &[u8], target: &[u8]) -> Result<Linking, EntryError> {
+        let failed = |errno| link_error(errno, name);
+        let (to, to_leaf, found) = self.find_target(name, target)?;
+        let (at, leaf) = split(name);
+        let at = self.replacing.directories.open(self.root, at, MkdirPolicy::Refuse)?;
         if stat_entry(&at, leaf).is_ok_and(|there| is_same(&there, &found)) {
-            return Ok(());
+            return Ok(Linking::Done);
         }
         let mut space = NameBuffer::new();
-        let number = self.names.take_number();
-        let temporary = self.names.inline(number, &mut space);
-        let link = || linkat(&*to, to_leaf, &*at, temporary, AtFlags::empty());
+        let temporary = self.replacing.names.inline(self.number, &mut space);
+        let link = || linkat(&*to, &to_leaf[..], &*at, temporary, AtFlags::empty());
         match link() {
             Err(Errno::EEXIST) => {
                 remove(&at, temporary);
                 link()
             }
             Err(Errno::EACCES) => crate::metadata::open_up(&*at).and_then(|()| link()),
+            Err(Errno::EMLINK) => return Ok(Linking::AtLimit),
             other => other,
         }
         .map_err(failed)?;
         self.replacing.rename(&at, temporary, leaf, name).inspect_err(|_| remove(&at, temporary))?;
         self.replacing.directories.volumes.mark(&at);
-        Ok(())
+        Ok(Linking::Done)
     }
 }
 

@@ -13,12 +13,13 @@ use crate::metadata::xattr::Attributes;
 use crate::options::Options;
 use crate::paths::regular::regular_file;
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, object_key};
+use crate::receive::number_set::NumberSet;
 use crate::storage::free_space::{self, FreeSpaceCheck};
 use crate::window::{Operation, Window};
 use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode};
 use nix::errno::Errno;
 use nix::sys::stat::{Mode, fstat};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// The metadata of an announced file.
@@ -73,7 +74,7 @@ pub(crate) struct Objects {
     /// The partial files of [`Objects::open_ahead`], by key.
     ahead: HashMap<u128, OpenedAhead>,
     orphans: Orphans,
-    settled: Settled,
+    settled: NumberSet,
     pub(crate) free_space: FreeSpaceCheck,
     pub(crate) spool: SpoolDirectory,
     /// The bytes that are known to fit, as long as the job may [reclaim](super::reclaim) space.
@@ -128,6 +129,11 @@ impl Objects {
     /// Number of open objects.
     pub(crate) fn count(&self) -> usize {
         self.open.len()
+    }
+
+    /// The total size of the open objects.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.open.values().map(|open| open.header.size).fold(0, u64::saturating_add)
     }
 
     /// The space that the open objects still need.
@@ -344,7 +350,7 @@ impl Objects {
 
     /// Lets the receiver use object numbers again, once no more packs can arrive.
     pub(crate) fn forget_settled(&mut self) {
-        self.settled = Settled::default();
+        self.settled = NumberSet::default();
     }
 
     /// Whether an object was committed or found unchanged.
@@ -380,58 +386,4 @@ fn in_turns<T>(mut items: Vec<T>, directory: impl Fn(&T) -> &Directory) -> Vec<T
         *ranks.entry(directory(item).serial).and_modify(|rank| *rank += 1).or_default()
     });
     items
-}
-
-/// A set of object numbers, stored as half-open ranges.
-#[derive(Debug, Default)]
-struct Settled {
-    ranges: BTreeMap<u64, u64>,
-}
-
-impl Settled {
-    fn contains(&self, object: u64) -> bool {
-        self.ranges.range(..=object).next_back().is_some_and(|(_, end)| object < *end)
-    }
-
-    fn insert(&mut self, object: u64) {
-        if self.contains(object) {
-            return;
-        }
-        let mut start = object;
-        if let Some((before, end)) = self.ranges.range(..object).next_back()
-            && *end == object
-        {
-            start = *before;
-        }
-        let end = object.saturating_add(1);
-        let end = self.ranges.remove(&end).unwrap_or(end);
-        self.ranges.insert(start, end);
-        if self.ranges.len() > RANGES_MAX {
-            self.join_lowest();
-        }
-    }
-
-    /// Closes the lowest gap. A well-behaved sender completes objects roughly in order.
-    fn join_lowest(&mut self) {
-        let Some((lowest, _)) = self.ranges.pop_first() else { return };
-        let Some((_, end)) = self.ranges.pop_first() else { return };
-        self.ranges.insert(lowest, end);
-    }
-}
-
-const RANGES_MAX: usize = 65_536;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn settled_numbers_join_to_ranges() {
-        let mut settled = Settled::default();
-        for object in [5, 3, 4, 9, 1, 3, u64::MAX] {
-            settled.insert(object);
-        }
-        assert_eq!(settled.ranges, BTreeMap::from([(1, 2), (3, 6), (9, 10), (u64::MAX, u64::MAX)]));
-        assert!(settled.contains(3) && settled.contains(5) && !settled.contains(6) && !settled.contains(2));
-    }
 }

@@ -11,7 +11,7 @@ use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
 
 use super::hard_links::{Link, LinkKind};
 use crate::paths::regular::{is_regular, is_same};
-use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
+use crate::paths::temp_name::{NameBuffer, split};
 use crate::receive::by_path::{Allowance, open_all, open_beneath};
 use crate::receive::receiver::Receiver;
 use crate::window::Operation;
@@ -25,13 +25,8 @@ pub(super) struct Placed {
 }
 
 impl Receiver {
-    /// Returns one result for each link. `is_meant` checks the mtime of a link's target.
-    pub(super) fn link_concurrently(
-        &mut self,
-        batch: &[Link<'_>],
-        names: &mut TemporaryNames,
-        is_meant: &(impl Fn(&Link<'_>, i64) -> bool + Sync),
-    ) -> Vec<Option<Placed>> {
+    /// Returns one result for each link.
+    pub(super) fn link_concurrently(&mut self, batch: &[Link<'_>]) -> Vec<Option<Placed>> {
         let is_ordinary = !self.options.dry_run
             && !self.options.write_only
             && !self.sync.spec.has(SyncFlag::CompareDest)
@@ -44,7 +39,10 @@ impl Receiver {
             split(link.name).0 == split(other.name).0 && split(link.target).0 == split(other.target).0
         };
         let runs = batch.chunk_by(parents).flat_map(|run| run.chunks(RUN_MAX));
-        let numbered: Vec<_> = runs.map(|run| (run, names.take_number())).collect();
+        let numbered: Vec<_> = runs.map(|run| (run, self.names.take_number())).collect();
+        let times = self.target_times();
+        let Self { names, links, .. } = &*self;
+        let is_meant = |link: &Link<'_>, found_s| links.is_meant(link, found_s, times);
         let may_write = self.options.renames_plainly();
         let results = root.window.map(Operation::Name, numbered, |(run, number)| {
             let open = |path| open_beneath(&root, split(path).0, OFlag::O_PATH);

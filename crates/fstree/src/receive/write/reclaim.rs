@@ -2,8 +2,7 @@
 //! whose runs share one tag, so that a run may find partial files whose sources no longer exist.
 use std::collections::HashSet;
 
-use nix::sys::statvfs::fstatvfs;
-
+use super::room::free_bytes;
 use super::write_entry::Store;
 use crate::destination::dir_cache::Directory;
 use crate::destination::stale_cleanup;
@@ -15,11 +14,8 @@ impl Store<'_> {
         let Some(headroom) = self.objects.headroom else { return };
         // The estimate ignores the space of replaced files, so it is measured again when it runs out.
         self.objects.headroom = headroom.checked_sub(bytes.saturating_add(OVERHEAD_BYTES)).or_else(|| {
-            // A mount without a size limit reports no blocks.
-            let disk = fstatvfs(parent).ok().filter(|disk| disk.blocks() > 0);
-            let free =
-                disk.map_or(u64::MAX, |disk| disk.blocks_available().saturating_mul(disk.fragment_size()));
-            free.checked_sub(self.objects.unwritten_bytes().max(bytes).saturating_add(OVERHEAD_BYTES))
+            free_bytes(parent)
+                .checked_sub(self.objects.unwritten_bytes().max(bytes).saturating_add(OVERHEAD_BYTES))
         });
         if self.objects.headroom.is_some() {
             return;

@@ -58,9 +58,23 @@ impl RenameContext<'_> {
         path: &[u8],
     ) -> Result<(), EntryError> {
         // A destination that is not a directory receives a single entry, which has nothing to wait for.
+        if self.root.is_some() && self.waiting.await_turn(directory, temporary, path)? {
+            return Ok(());
+        }
         if self.options.delays_updates && self.root.is_some() {
             return self.waiting.push(self.names, directory, temporary, path);
         }
+        self.rename_now(directory, temporary, leaf, path)
+    }
+
+    /// As [`RenameContext::rename`], but waits only for a directory that is in the way.
+    pub(crate) fn rename_now(
+        &mut self,
+        directory: &Directory,
+        temporary: &[u8],
+        leaf: &[u8],
+        path: &[u8],
+    ) -> Result<(), EntryError> {
         self.backups
             .before_replace(Existing { directory: directory.as_fd(), leaf, path }, Some(temporary))?;
         self.backups.commit(path)?;

@@ -2,6 +2,7 @@
 //! [`Batch`] while another thread flushes the previous one and renames its entries.
 use super::batch::{Batch, Losses, Usage};
 use super::rename_into_place::RenameContext;
+use super::room::Room;
 use super::unwritten::{Flush, NewKind, Plan, State, Unwritten, Writer};
 use crate::destination::dir_cache::Directory;
 use crate::destination::filesystems::Volumes;
@@ -28,7 +29,10 @@ pub(crate) struct Staged {
     paths: HashSet<u32>,
     running: Option<Running>,
     /// The number of entries that the job has staged.
-    count: u64,
+    pub(crate) count: u64,
+    pub(crate) room: Room,
+    /// The batch has used its share of the free space.
+    lacks_room: bool,
     /// The number of offered files that the job has requested.
     pub(crate) requested: u64,
     pub(crate) losses: Losses,
@@ -72,7 +76,14 @@ impl Staged {
         let path = checksum(entry.name);
         let is_first = self.paths.insert(path)
             && self.running.as_ref().is_none_or(|running| !running.paths.contains(&path));
-        let may_skip_rename = is_first && options.renames_plainly();
+        // As in rsync, a link to a basis does not wait for the files that are transferred.
+        let has_turn = !options.keeps_order || matches!(kind, NewKind::Link(..));
+        let may_skip_rename = is_first && options.renames_plainly() && has_turn;
+        if matches!(kind, NewKind::File { was_missing: false }) {
+            let usage = &self.filling.usage;
+            let budget = self.room.budget(&directory, entry.header.size + BLOCK_BYTES);
+            self.lacks_room = usage.bytes + usage.files as u64 * BLOCK_BYTES > budget;
+        }
         let flush = self.flush_for(&kind, directory.volume, volumes);
         // A write-only peer could tell from the time that this saves which files exist.
         let may_keep = may_skip_rename
@@ -132,7 +143,7 @@ impl Staged {
     /// Whether the batch must be published before it gets another entry. Descriptors are limited, and a pack of patches
     /// can produce many times its own size.
     pub(crate) fn is_full(&self) -> bool {
-        self.reaches_limits_times(1)
+        self.reaches_limits_times(1) || self.lacks_room && !self.is_empty()
     }
 
     /// Whether the next pack might fill the batch.
@@ -180,6 +191,7 @@ impl Staged {
         failures: &mut Vec<Failure>,
     ) -> Result<(), Errno> {
         self.conclude_started(replacing, failures)?;
+        self.lacks_room = false;
         self.paths.clear();
         let mut batch = take(&mut self.filling);
         batch.run(plain_renames(replacing));
@@ -207,12 +219,14 @@ impl Running {
 
 /// The temporary names, if a rename that succeeds needs no other step.
 fn plain_renames<'a>(replacing: &RenameContext<'a>) -> Option<&'a TemporaryNames> {
-    replacing.options.renames_plainly().then_some(replacing.names)
+    (replacing.options.renames_plainly() && !replacing.options.keeps_order).then_some(replacing.names)
 }
 
 /// Measured on ext4: for 5000 files of 400 bytes, one syncfs takes a fifteenth of the time of one fdatasync each. But
 /// syncfs also waits for other writers' data, so a job's first files are synced individually, all at the same time.
 const UNDECIDED_MAX: u64 = 32;
+/// The space that a file takes beyond its size, at most.
+const BLOCK_BYTES: u64 = 4096;
 const FILES_MAX: usize = 12_288;
 const DESCRIPTORS_MAX: usize = 96;
 /// Even under a low limit on open files, the files of one directory share a flush.

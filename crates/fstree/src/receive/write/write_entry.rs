@@ -18,9 +18,10 @@ use crate::receive::compare::quick_check::{
 };
 use crate::receive::compare::shared_inodes::SharedInodes;
 use crate::receive::deletion::seen_names::SeenNames;
+use crate::receive::postponed::Postponed;
 use crate::receive::reuse::Reuse;
 use crate::storage::free_space::{self, CHECKED_BYTES_MIN};
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, JobSavings};
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY, JobSavings};
 use dwcp_hde::apply_patch;
 use nix::sys::stat::FileStat;
 use std::sync::Arc;
@@ -37,6 +38,8 @@ pub(crate) enum EntryOutcome {
     Wanted(Option<SmallFile>),
     /// The offered file may exist under another name, so the sender must offer it again with its digest.
     NeedsDigest,
+    /// The entry is [staged again later](crate::receive::postponed).
+    Postponed,
     /// Another pack has already delivered the entry.
     Duplicate,
     SenderFailure(Failure),
@@ -51,6 +54,9 @@ pub(crate) struct Store<'a> {
     pub(crate) reuse: &'a mut Reuse,
     /// The file may be written at the end of the job.
     pub(crate) may_defer: bool,
+    /// A pack that precedes the entry's has not arrived.
+    pub(crate) is_early: bool,
+    pub(crate) postponed: &'a Postponed,
     pub(crate) sent: &'a SeenNames,
     pub(crate) savings: &'a mut JobSavings,
     pub(crate) names: &'a mut TemporaryNames,
@@ -76,6 +82,9 @@ impl Store<'_> {
         leaf: &[u8],
         entry: &Entry<'_>,
     ) -> Result<EntryOutcome, EntryError> {
+        if entry.header.kind == EntryKind::InlineFile {
+            self.remember_content(entry);
+        }
         match entry.header.kind {
             EntryKind::InlineFile if self.keep_existing(&parent, leaf, entry) => Ok(EntryOutcome::Skipped),
             EntryKind::InlineFile => self.inline(parent, leaf, entry),
@@ -166,7 +175,8 @@ impl Store<'_> {
         leaf: &[u8],
         entry: &Entry<'_>,
     ) -> Result<EntryOutcome, EntryError> {
-        let content = patched_content(self.options, self.patched_file(&parent, leaf, entry), entry)?;
+        let old = self.patched_file(&parent, leaf, entry);
+        let content = patched_content(self.options, self.reuse.signed.get(entry.name), old, entry)?;
         let header = EntryHeader { kind: EntryKind::InlineFile, size: content.len() as u64, ..entry.header };
         let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
         self.inline(parent, leaf, &whole)
@@ -187,10 +197,13 @@ impl Store<'_> {
             self.objects.settle(object);
             return opened(Opening::Unchanged);
         }
-        if self.objects.count() >= self.options.objects_max {
+        if self.objects.count() + self.postponed.object_count() >= self.options.objects_max {
             let text =
                 format!("the limit of {} open large files per transfer is reached", self.options.objects_max);
             return Err(EntryError::new(ErrorCode::Busy, entry.name, &text));
+        }
+        if self.must_wait_for_room(&parent, &entry.header) {
+            return Ok(EntryOutcome::Postponed);
         }
         self.reuse.check_replaceable(entry.name)?;
         let volume = parent.volume;
@@ -242,6 +255,17 @@ impl Store<'_> {
         opened(opening)
     }
 
+    /// Whether an object is opened only when others are complete. The first one never waits.
+    fn must_wait_for_room(&mut self, parent: &Directory, header: &EntryHeader) -> bool {
+        if !self.options.postpones_objects || self.objects.count() == 0 || header.flags & FLAG_ONLY_ENTRY != 0
+        {
+            return false;
+        }
+        let incomplete_bytes = self.objects.total_bytes().saturating_add(header.size);
+        self.postponed.precedes(header.object)
+            || incomplete_bytes > self.staged.room.budget(parent, header.size)
+    }
+
     /// Keeps the existing file if it matches the entry, and updates its metadata. Returns whether it was kept.
     fn keep_existing(&mut self, parent: &Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> bool {
         let Some(same) = find_examined(self.options, self.shared_inodes, self.examined, parent, leaf, entry)
@@ -283,15 +307,19 @@ impl Store<'_> {
     }
 }
 
-/// Applies a delta to the existing file in memory. If that file has changed since its signature was sent, the job must
-/// be retried.
+/// Applies a delta to the content that was `signed`, or else to the existing file. If that content is no longer in memory
+/// and the file has changed, the job must be retried.
 pub(crate) fn patched_content(
     options: &Options,
+    signed: Option<&[u8]>,
     old: Option<SmallFile>,
     entry: &Entry<'_>,
 ) -> Result<Vec<u8>, EntryError> {
     if !options.takes_patches() {
         return Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected delta entry"));
+    }
+    if let Some(Ok(Some(made))) = signed.map(|signed| apply_patch(entry.content, signed)) {
+        return Ok(made);
     }
     let old = old.and_then(|old| old.read()).unwrap_or_default();
     let made = apply_patch(entry.content, &old);

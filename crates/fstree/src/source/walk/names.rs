@@ -150,6 +150,14 @@ impl Batch {
             Position::Directory => batch.read_directory(scope),
             Position::Listed(listed) => batch.read_list(scope, listed),
         }
+        if scope.settings.flags.has(SyncFlag::InOrder) {
+            // The order must hold for the whole directory, so all of its names form one batch.
+            let listed = batch.rest.take_if(|rest| matches!(rest, Position::Listed(_)));
+            if let Some(Position::Listed(listed)) = listed {
+                batch.read_list(scope, listed);
+            }
+            batch.sort_as_rsync();
+        }
         for name in batch.names.iter_mut().filter(|name| name.kind == Some(Type::Directory)) {
             let leaf = name.bytes(&batch.text);
             let path = scope.path_of(leaf);
@@ -190,22 +198,34 @@ impl Batch {
                 self.stat_names(scope, |index, _| (call_start..call_start + USED_NAMES).contains(&index));
             }
             call_start = self.names.len();
-            if self.names.len() >= BATCH_NAMES {
+            if self.names.len() >= scope.batch_names() {
                 self.rest = Some(Position::Directory);
                 break;
             }
         }
         self.stat_names(scope, |_, name| name.kind.is_none());
         if scope.settings.flags.has(SyncFlag::Rsync) {
-            // As in rsync: by their bytes, with directories last.
-            let rank = |name: &DirEntry| (name.kind == Some(Type::Directory), name.bytes(&self.text));
-            self.names.make_contiguous().sort_unstable_by_key(rank);
+            self.sort_as_rsync();
         }
+    }
+
+    /// Sorts by bytes, with directories last and as if their names ended with a slash (`f_name_cmp` in rsync).
+    fn sort_as_rsync(&mut self) {
+        let text = &self.text;
+        let is_directory = |name: &DirEntry| name.kind == Some(Type::Directory);
+        let with_slash = |name: &DirEntry| name.bytes(text).iter().chain(b"/");
+        self.names.make_contiguous().sort_unstable_by(|one, other| {
+            match (is_directory(one), is_directory(other)) {
+                (false, false) => one.bytes(text).cmp(other.bytes(text)),
+                (true, true) => with_slash(one).cmp(with_slash(other)),
+                (first, second) => first.cmp(&second),
+            }
+        });
     }
 
     fn read_list(&mut self, scope: &Scope, mut listed: Range<usize>) {
         let Some(selection) = &scope.settings.selection else { return };
-        while self.names.len() < BATCH_NAMES
+        while self.names.len() < scope.batch_names()
             && let Some((path, _)) = selection.next_child(&mut listed, scope.path.len())
         {
             self.push(split(path).1).is_listed = true;
@@ -265,6 +285,10 @@ impl Scope {
         selection.map(|selection| selection.place(path)).unwrap_or_default()
     }
 
+    fn batch_names(&self) -> usize {
+        if self.settings.flags.has(SyncFlag::InOrder) { ORDERED_BATCH_NAMES } else { BATCH_NAMES }
+    }
+
     fn path_of(&self, leaf: &[u8]) -> Vec<u8> {
         let mut path = Vec::with_capacity(self.path.len() + 1 + leaf.len());
         path.extend_from_slice(&self.path);
@@ -299,6 +323,8 @@ const fn type_of(kind: FileType) -> Option<Type> {
 
 /// A batch ends with the call that reaches this number. A larger directory is sorted only within each batch.
 const BATCH_NAMES: usize = 4096;
+/// The same with `--in-order`. Even the longest names then have offsets that fit 32 bits.
+const ORDERED_BATCH_NAMES: usize = 10_000_000;
 const BUFFER_BYTES: usize = 32 << 10;
 /// A call that returns fewer names has not filled the buffer.
 const FULL_BUFFER_NAMES_MIN: usize = 100;
