@@ -2,8 +2,8 @@
 //! workers, feed the completions to the engine, and turn its outputs into operations.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    CHUNK_HEAD_BYTES, ChunkHead, Codec, FLAG_OWNER, FRAME_HEADER_BYTES, FrameHeader, FrameKind, ObjectEnd,
-    PACK_HEAD_BYTES, PackHead, checksum,
+    CHUNK_HEAD_BYTES, ChunkHead, Codec, ErrorCode, FLAG_OWNER, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
+    ObjectEnd, PACK_HEAD_BYTES, PackHead, checksum,
 };
 use dwcp_engine::{BufferId, Cause, Input, JobKey, LaneId, MissingInput, Output, Owner, PeerId};
 
