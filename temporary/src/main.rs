@@ -1,5 +1,6 @@
 //! `dwcp-remote`, the far end of `dwcp sync` as a small program. It does the same as `dwcp temporary-node`.
 use std::ffi::OsString;
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use dwcp_temporary::{Failure, SUBCOMMAND, serve};
@@ -34,11 +35,10 @@ fn run(options: &[OsString]) -> ExitCode {
         Err(error) => Err(Failure { message: format!("cannot start: {error}"), hint: None, is_usage: false }),
     };
     let Err(Failure { message, hint, is_usage }) = result else { return ExitCode::SUCCESS };
-    if !message.is_empty() {
-        eprintln!("dwcp-remote: {message}");
-    }
-    if let Some(hint) = hint {
-        eprintln!("{hint}");
+    let message = (!message.is_empty()).then(|| format!("dwcp-remote: {message}"));
+    for line in message.into_iter().chain(hint) {
+        // A failure to write to stderr cannot be reported anywhere.
+        drop(writeln!(std::io::stderr(), "{line}"));
     }
     if is_usage { ExitCode::from(USAGE_ERROR) } else { ExitCode::FAILURE }
 }

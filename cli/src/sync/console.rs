@@ -1,8 +1,9 @@
 //! Writes the informational output of `dwcp sync`, as `-8` and `--stderr` direct.
 use std::io::Write as _;
+use std::sync::Once;
 
 use crate::context::Context;
-use crate::exit::{CliError, Code};
+use crate::exit::CliError;
 use crate::output::{self, plain};
 use crate::rsync_options::{Opt, Settings};
 
@@ -11,6 +12,8 @@ use crate::rsync_options::{Opt, Settings};
 pub(super) struct Console {
     uses_stderr: bool,
     has_8_bits: bool,
+    /// The command changes nothing, so its output is its only result.
+    is_result: bool,
 }
 
 impl Console {
@@ -25,7 +28,11 @@ impl Console {
                 return Err(CliError::usage(format!("--stderr: '{mode}' is not errors, all or client")));
             }
         };
-        Ok(Self { uses_stderr, has_8_bits: settings.has(Opt::EightBitOutput) })
+        Ok(Self {
+            uses_stderr,
+            has_8_bits: settings.has(Opt::EightBitOutput),
+            is_result: settings.has(Opt::DryRun),
+        })
     }
 
     pub(super) fn print(self, context: &Context, text: &str) -> Result<(), CliError> {
@@ -38,8 +45,18 @@ impl Console {
             drop(std::io::stderr().write_all(&bytes));
             return Ok(());
         }
-        // A closed stdout must not change the exit code.
-        output::bytes(&bytes).or_else(|failure| if failure.code == Code::Ok { Ok(()) } else { Err(failure) })
+        // As in rsync, a closed pipe is not an error.
+        match output::ignore_closed(output::bytes(&bytes)) {
+            // A backup matters more than its list of changes. rsync also continues, and keeps its exit code.
+            Err(failure) if !self.is_result => {
+                static WARNING: Once = Once::new();
+                WARNING.call_once(|| {
+                    output::error(&format!("dwcp: warning: {}; the transfer continues", failure.message))
+                });
+                Ok(())
+            }
+            printed => printed,
+        }
     }
 }
 

@@ -106,7 +106,7 @@ pub(super) async fn list_only(
     }
     items::arrange(&mut report.items);
     printer.print_heading(context, b"")?;
-    Console::new(typed)?.print(context, &listing(report, typed))?;
+    Console::new(settings)?.print(context, &listing(report, typed))?;
     // A listing is a dry run only for the nodes.
     ended.transfer.options.dry_run = typed.has(Opt::DryRun);
     if crate::multicall::is_rsync() {

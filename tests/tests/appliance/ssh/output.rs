@@ -29,6 +29,21 @@ fn a_log_that_cannot_be_written_does_not_stop_the_transfer() {
 }
 
 #[test]
+fn output_that_cannot_be_written_does_not_stop_the_transfer() {
+    run(
+        &host(),
+        r#"for tool in rsync 'dwcp sync'; do
+               $tool -avi --stats --progress s/ far:d > /dev/full 2> err; diff -r s d; rm -r d
+               test $(grep -c 'warning: cannot write' err) = 1
+               exits 23 $tool -avi --progress --log-file=/dev/full s/ absent far:d > /dev/full 2>&1; diff -r s d; rm -r d
+               ($tool -ai s/ far:d 2> err; echo $? > status) | true; diff -r s d; rm -r d
+               test "$(cat status err)" = 0
+           done
+           exits 1 dwcp sync -ain s/ d > /dev/full; exits 1 dwcp sync --list-only s/ > /dev/full"#,
+    );
+}
+
+#[test]
 fn listings_and_changes_are_those_of_rsync() {
     if !require(&[Need::Program("rsync")]) {
         return;
