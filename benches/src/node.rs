@@ -292,7 +292,7 @@ impl Node {
             for events in &mut self.events {
                 while let Some(length) = events.pop(&mut record)? {
                     let Event::Finished(end) = Event::decode(&record[..length])? else { continue };
-                    let text = String::from_utf8_lossy(end.text);
+                    let text = end.text.escape_ascii();
                     ensure!(end.outcome == Outcome::Done && text.is_empty(), "{:?}: {text}", end.outcome);
                     if end.job == wanted {
                         return Ok(());

@@ -2,7 +2,7 @@
 use std::process::ExitCode;
 
 use dwcp_api::client::{ClientError, Endpoint};
-use dwcp_api::{Problem, TransferState};
+use dwcp_api::{Cause, CauseKind, Problem, TransferState};
 
 /// Exit code of the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +44,8 @@ pub(crate) enum Code {
     MaxDelete = 25,
     /// `sync`: `--timeout` has passed.
     SyncTimeout = 30,
+    /// `sync` under the name `rsync`: the path of the destination does not lead to a directory. The exit status is 3.
+    FileSelection = 31,
     /// Invalid configuration, as in sysexits.h.
     Configuration = 78,
     /// The remote shell cannot find or run the far end's program.
@@ -80,6 +82,7 @@ impl Code {
     pub(crate) fn as_rsync(self) -> u8 {
         match self {
             Self::Usage | Self::Configuration => 1,
+            Self::FileSelection => 3,
             Self::Permission => 5,
             Self::General | Self::Unreachable | Self::Refused | Self::InDoubt | Self::DeadlineMissed => 12,
             Self::HungUp | Self::Interrupted | Self::Terminated => 20,
@@ -125,11 +128,13 @@ pub(crate) struct CliError {
     pub(crate) hint: Option<String>,
     /// The problem `type` of the daemon's response, for scripts.
     pub(crate) kind: Option<String>,
+    /// The cause, if the error comes from a transfer or a system call.
+    pub(crate) cause: Option<Box<Cause>>,
 }
 
 impl CliError {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), hint: None, kind: None }
+        Self { code, message: message.into(), hint: None, kind: None, cause: None }
     }
 
     pub(crate) fn general(message: impl Into<String>) -> Self {
@@ -142,6 +147,17 @@ impl CliError {
 
     pub(crate) fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
+        self
+    }
+
+    /// The failure of a system call that tried to `action`.
+    pub(crate) fn system(code: Code, action: &str, error: &std::io::Error) -> Self {
+        let cause = dwcp_outcome::Cause::new(CauseKind::Io, "").with_errno(error.raw_os_error());
+        Self::new(code, format!("cannot {action}: {error}")).with_cause(Some(&Cause::from(&cause)))
+    }
+
+    pub(crate) fn with_cause(mut self, cause: Option<&Cause>) -> Self {
+        self.cause = cause.cloned().map(Box::new);
         self
     }
 

@@ -17,7 +17,7 @@ pub(crate) fn bytes(bytes: &[u8]) -> Result<(), CliError> {
     match written {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(CliError::new(Code::Ok, "")),
-        Err(error) => Err(CliError::general(format!("cannot write the result: {error}"))),
+        Err(error) => Err(CliError::system(Code::General, "write the result", &error)),
     }
 }
 
@@ -58,6 +58,9 @@ impl CliError {
                 if let Some(text) = text {
                     document[name] = text.as_str().into();
                 }
+            }
+            if let Some(cause) = &self.cause {
+                document["cause"] = serde_json::json!(cause);
             }
             return error(&document.to_string());
         }

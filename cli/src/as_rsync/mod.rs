@@ -71,8 +71,8 @@ impl Call {
         }
         let status = if multicall::is_rsync() { failure.code.as_rsync() } else { failure.code.as_dwcp() };
         let fix = failure.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
-        let cause =
-            (!failure.message.is_empty()).then(|| marked(&format!("{}{fix}", failure.message), failure.code));
+        let cause = (!failure.message.is_empty())
+            .then(|| marked(&format!("{}{fix}", failure.message), failure.cause.as_deref(), failure.code));
         let lines = cause.into_iter().chain([last_line(failure.code, status)]);
         if multicall::is_rsync() && !is_json {
             lines.clone().for_each(|line| output::error(&line));
@@ -91,6 +91,7 @@ impl Call {
 fn last_line(code: Code, status: u8) -> String {
     let description = match code.as_rsync() {
         1 => "syntax or usage error",
+        3 => "errors selecting input/output files, dirs",
         5 => "error starting client-server protocol",
         11 => "error in file IO",
         12 => "error in rsync protocol data stream",

@@ -210,7 +210,9 @@ impl<'a> Follower<'a> {
         }
         if self.context.json && code != Code::Ok {
             let hint = format!("`dwcp transfers show {}` shows it again", transfer.id);
-            return Err(CliError::new(code, describe_outcome(transfer)).with_hint(hint));
+            return Err(CliError::new(code, describe_outcome(transfer))
+                .with_hint(hint)
+                .with_cause(transfer.cause.as_ref()));
         }
         Ok(code)
     }

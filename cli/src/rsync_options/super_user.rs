@@ -51,14 +51,6 @@ impl SuperUser {
         self.receiver(direction) == Some(Privilege::Required)
     }
 
-    /// The notes of a transfer that `--super` turns into failures. Every release has these notes.
-    pub(crate) fn failures(self, direction: Direction, notes: &[String]) -> Vec<String> {
-        let is_failure = |note: &&String| {
-            self.is_required(direction) && LOST_OWNERS.iter().any(|start| note.starts_with(start))
-        };
-        notes.iter().filter(is_failure).map(|note| format!("--super: {}", plain(note))).collect()
-    }
-
     pub(super) fn apply(self, request: &mut SafeguardedRequest) {
         let sender = if request.direction == Direction::Send { self.near } else { self.far };
         let receiver = self.receiver(request.direction);
@@ -102,10 +94,3 @@ pub(crate) fn without_fake_super(command: &OsStr) -> OsString {
     let kept: Vec<_> = words.filter(|word| *word != b"--fake-super").collect();
     OsString::from_vec(kept.join(&b' '))
 }
-
-const LOST_OWNERS: [&str; 4] = [
-    "owners are not kept",
-    "owners, set-user-ID bits and devices are not",
-    "could not set the owner",
-    "could not set some owners",
-];

@@ -1,7 +1,9 @@
 //! Names the failures of a transfer in DWCP's or rsync's form, and chooses the exit code.
 use std::collections::HashSet;
 
-use dwcp_api::{DetailedReport, PathText, Transfer, TransferFailure, TransferState};
+use dwcp_api::{
+    Cause, CauseKind, CauseSide, DetailedReport, PathText, Transfer, TransferFailure, TransferState,
+};
 use nix::errno::Errno;
 
 use super::follow::Ended;
@@ -13,30 +15,32 @@ use crate::output::{self, plain};
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Failure {
     path: Option<String>,
-    cause: String,
+    message: String,
+    pub(super) cause: Cause,
     is_left_out: bool,
 }
 
 impl Failure {
     /// A failure that does not belong to one entry.
-    pub(super) fn general(cause: String) -> Self {
-        Self { path: None, cause, is_left_out: false }
+    pub(super) fn general(cause: Cause, message: String) -> Self {
+        Self { path: None, message, cause, is_left_out: false }
     }
 
-    fn of_entry(entry: &TransferFailure) -> Self {
+    fn of_entry(entry: &TransferFailure, cause: &Cause) -> Self {
         Self {
             path: entry.path.as_ref().map(ToString::to_string),
-            cause: plain(&entry.error),
+            message: plain(&entry.error),
+            cause: cause.clone(),
             is_left_out: entry.left_out,
         }
     }
 
     fn text(&self) -> String {
-        self.path.as_ref().map_or_else(|| self.cause.clone(), |path| format!("{path}: {}", self.cause))
+        self.path.as_ref().map_or_else(|| self.message.clone(), |path| format!("{path}: {}", self.message))
     }
 
     fn is_lack_of_space(&self) -> bool {
-        matches!(errno_in(&self.cause), Some(Errno::ENOSPC | Errno::EDQUOT))
+        matches!(errno_of(&self.cause), Some(Errno::ENOSPC | Errno::EDQUOT))
     }
 
     pub(super) fn as_dwcp(&self) -> String {
@@ -46,10 +50,10 @@ impl Failure {
     /// As in rsync, a vanished file is not marked as an error.
     pub(super) fn as_rsync(&self, code: Code) -> String {
         match &self.path {
-            _ if !self.is_left_out => marked(&self.text(), code),
+            _ if !self.is_left_out => marked(&self.text(), Some(&self.cause), code),
             _ if code != Code::Vanished && !multicall::is_rsync() => self.as_dwcp(),
             Some(path) => format!("file has vanished: \"{path}\""),
-            None => format!("file has vanished: \"{}\"", self.cause),
+            None => format!("file has vanished: \"{}\"", self.message),
         }
     }
 
@@ -68,11 +72,13 @@ pub(super) fn complete(transfer: &mut Transfer, report: &mut DetailedReport) {
         entry.path.as_ref().map_or(entry.error.as_bytes(), PathText::as_bytes)
     }
     let is_final = |attempt| attempt == transfer.attempt && transfer.state != TransferState::Done;
-    let reported = report.failures.drain(..).filter(|failure| is_final(failure.attempt));
-    let reported: Vec<_> = reported.map(|failure| failure.entry).collect();
-    let named: HashSet<_> = reported.iter().map(key).collect();
-    transfer.failures.retain(|entry| !named.contains(key(entry)));
-    transfer.failures.splice(..0, reported);
+    let reported = report.failures.drain(..).zip(report.failure_causes.drain(..));
+    let reported = reported.filter(|(failure, _)| is_final(failure.attempt));
+    let reported: Vec<_> = reported.map(|(failure, cause)| (failure.entry, cause)).collect();
+    let named: HashSet<_> = reported.iter().map(|(entry, _)| key(entry)).collect();
+    let listed = transfer.failures.drain(..).zip(transfer.failure_causes.drain(..));
+    let others: Vec<_> = listed.filter(|(entry, _)| !named.contains(key(entry))).collect();
+    (transfer.failures, transfer.failure_causes) = reported.into_iter().chain(others).unzip();
 }
 
 /// Each entry that did not arrive, and then the error that ended the transfer.
@@ -82,45 +88,71 @@ pub(super) fn of(transfer: &Transfer) -> Vec<Failure> {
     let mut failures: Vec<_> = transfer
         .failures
         .iter()
-        .map(Failure::of_entry)
+        .zip(&transfer.failure_causes)
+        .map(|(entry, cause)| Failure::of_entry(entry, cause))
         .filter(|failure| seen.insert(failure.text()))
         .collect();
     let unnamed = transfer.counts.failures.saturating_sub(transfer.failures.len() as u64);
     if unnamed > 0 && !failures.is_empty() {
         let is_left_out = failures.iter().all(|failure| failure.is_left_out);
-        failures.push(Failure { path: None, cause: format!("and {unnamed} more"), is_left_out });
+        failures.push(Failure {
+            is_left_out,
+            ..Failure::general(CauseKind::Unknown.into(), format!("and {unnamed} more"))
+        });
     }
     let overall = match transfer.state {
-        TransferState::Failed => transfer.error.as_deref().map(plain),
-        TransferState::Cancelled => Some(format!("transfer {} was cancelled", transfer.id)),
+        TransferState::Failed => transfer.cause.clone().zip(transfer.error.as_deref().map(plain)),
+        TransferState::Cancelled => {
+            Some((CauseKind::Cancelled.into(), format!("transfer {} was cancelled", transfer.id)))
+        }
         _ => None,
     };
-    failures.extend(overall.filter(|cause| !seen.contains(cause)).map(Failure::general));
+    // If no entry has arrived, the error repeats the first failure, and may spell its path differently.
+    let is_listed = |cause: &Cause| cause.path.is_some() && transfer.failure_causes.contains(cause);
+    if let Some((cause, message)) = overall
+        && !seen.contains(&message)
+        && !is_listed(&cause)
+    {
+        failures.push(Failure::general(cause, message));
+    }
     failures
 }
 
-/// The first file for which the receiver had no space. The error of a whole transfer names it only in its text.
+/// The notes that `--super` turns into failures.
+pub(super) fn lost_owners(transfer: &Transfer) -> impl Iterator<Item = Failure> {
+    let notes =
+        transfer.notes.iter().zip(&transfer.note_causes).filter(|(_, cause)| cause.kind.loses_owners());
+    notes.map(|(note, cause)| Failure::general(cause.clone(), format!("--super: {}", plain(note))))
+}
+
+/// The first file for which the receiver had no space.
 pub(super) fn first_without_space(transfer: &Transfer) -> Option<PathText> {
-    let failure = of(transfer).into_iter().find(Failure::is_lack_of_space)?;
-    PathText::new(failure.path.as_deref().or_else(|| Some(failure.cause.split_once(": ")?.0))?).ok()
+    let cause = of(transfer).into_iter().find(Failure::is_lack_of_space)?.cause;
+    // If no single file is at fault, the destination itself is listed.
+    cause.path.or_else(|| PathText::new(".").ok())
 }
 
 /// A failure in rsync's form. Back In Time takes a line for an error only if it starts with `rsync:` and ends with `)`, so
 /// the system's error and its number come last. A failure without one ends with the exit code.
-pub(crate) fn marked(failure: &str, code: Code) -> String {
-    let failure = failure.replace('\n', " ");
-    let (role, failure) =
-        failure.strip_suffix(" (at the sender)").map_or(("", &failure[..]), |rest| ("[sender] ", rest));
-    let Some(errno) = errno_in(failure) else {
-        return format!("rsync: {role}{failure} (code {})", code.as_rsync());
+pub(crate) fn marked(message: &str, cause: Option<&Cause>, code: Code) -> String {
+    let message = message.replace('\n', " ");
+    let is_at_sender = cause.is_some_and(|cause| cause.side == Some(CauseSide::Sender));
+    let role = if is_at_sender { "[sender] " } else { "" };
+    // The cause supplies the role and the error. The message is only searched in order not to print them twice.
+    let message = message.strip_suffix(" (at the sender)").filter(|_| is_at_sender).unwrap_or(&message);
+    let Some(errno) = cause.and_then(errno_of) else {
+        return format!("rsync: {role}{message} (code {})", code.as_rsync());
     };
-    let cause = errno.desc();
+    let error = errno.desc();
     let number = errno as i32;
-    let failure = failure.replace(&format!(" (os error {number})"), "");
-    let (action, fix) = failure.rsplit_once(&format!(": {cause}")).unwrap_or((&failure, ""));
+    let message = message.replace(&format!(" (os error {number})"), "");
+    let parts = message
+        .rsplit_once(&format!(": {error}"))
+        .filter(|_| cause.is_some_and(|cause| cause.errno.is_some()));
+    let (action, fix) = parts.unwrap_or((&message, ""));
     match fix.trim_start_matches([':', ';', ' ']) {
-        "" => format!("rsync: {role}{action}: {cause} ({number})"),
-        fix => format!("rsync: {role}{action} ({fix}): {cause} ({number})"),
+        "" => format!("rsync: {role}{action}: {error} ({number})"),
+        fix => format!("rsync: {role}{action} ({fix}): {error} ({number})"),
     }
 }
 
@@ -154,19 +186,12 @@ fn is_disk_failure(ended: &Ended) -> bool {
         || transfer.state == TransferState::Failed && !has_summary
 }
 
-/// The system's error in a failure. Nodes report failures as text, in the form `PATH: ACTION: ERROR; FIX`.
-fn errno_in(failure: &str) -> Option<Errno> {
-    // The receiver checks the free space before it writes a large file, so no system call fails.
-    if failure.contains(LACKS_SPACE) {
-        return Some(Errno::ENOSPC);
-    }
-    let known =
-        (1..=Errno::EHWPOISON as i32).map(Errno::from_raw).filter(|errno| *errno != Errno::UnknownErrno);
-    // The path comes first, and may contain anything.
-    failure.rsplit([':', ';', '(']).find_map(|part| known.clone().find(|errno| errno.desc() == part.trim()))
+/// The error that rsync would have met. The receiver checks the free space before it writes a large file, so that failure
+/// comes from no system call.
+fn errno_of(cause: &Cause) -> Option<Errno> {
+    let errno = cause.errno.map(|errno| Errno::from_raw(errno.into()));
+    errno.or((cause.kind == CauseKind::NoSpace).then_some(Errno::ENOSPC))
 }
-
-const LACKS_SPACE: &str = "are free at the receiver: free some space there";
 
 #[cfg(test)]
 mod tests {
@@ -188,7 +213,8 @@ mod tests {
             ("cannot run ssh: Permission denied (os error 13)", "ssh: Permission denied (13)"),
             ("the far end is silent", "silent (code 12)"),
         ] {
-            let line = marked(failure, Code::General);
+            let cause = Cause::from(&dwcp_outcome::released::failure(failure));
+            let line = marked(failure, Some(&cause), Code::General);
             assert!(line.starts_with("rsync: ") && line.ends_with(end), "{line}");
         }
     }

@@ -5,6 +5,7 @@ use dwcp_api::client::{Client, TransferEvent};
 use dwcp_api::{DetailedReport, SafeguardedRequest, SyncFlag, Transfer, TransferId, TransferState};
 use tokio::time::Instant;
 
+use super::causes;
 use super::failures;
 use super::live::Tail;
 use super::outcome::Printer;
@@ -50,6 +51,7 @@ impl Ended {
         request: &SafeguardedRequest,
         report: impl Future<Output = Result<DetailedReport, CliError>>,
     ) -> Result<Self, CliError> {
+        causes::complete_transfer(&mut transfer);
         if !request.sync.has(SyncFlag::Report) {
             return Ok(Self { transfer, report: None });
         }
@@ -58,6 +60,7 @@ impl Ended {
             report => report.ok(),
         };
         if let Some(report) = &mut report {
+            causes::complete_report(report);
             failures::complete(&mut transfer, report);
         }
         let report = report.filter(|report| report.summary.is_some() || !report.items.is_empty());

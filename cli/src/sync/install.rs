@@ -65,7 +65,7 @@ impl Dialogue {
         let mut command = remote.command_for(&["sh".as_ref()]);
         let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut shell = spawned.map_err(|error| {
-            CliError::new(Code::NoRemoteShell, format!("cannot run {}: {error}", remote.name()))
+            CliError::system(Code::NoRemoteShell, &format!("run {}", remote.name()), &error)
         })?;
         let Some(output) = shell.stdout.take() else { unreachable!("the output is piped") };
         Ok(Self { host: remote.host(), shell, output: BufReader::new(output.take(OUTPUT_BYTES_MAX)) })

@@ -175,8 +175,13 @@ fn add(latest: &mut Ended, mut earlier: Ended) {
         transfer.state = TransferState::Partial;
     }
     transfer.failures.append(&mut before.failures);
-    before.notes.retain(|note| !transfer.notes.contains(note));
-    transfer.notes.append(&mut before.notes);
+    transfer.failure_causes.append(&mut before.failure_causes);
+    for (note, cause) in before.notes.drain(..).zip(before.note_causes.drain(..)) {
+        if !transfer.notes.contains(&note) {
+            transfer.notes.push(note);
+            transfer.note_causes.push(cause);
+        }
+    }
     transfer.elapsed_seconds += before.elapsed_seconds;
     if let Some(more) = before.savings {
         let saved = transfer.savings.get_or_insert_default();

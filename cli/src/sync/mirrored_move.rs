@@ -1,6 +1,6 @@
 //! `--remove-source-files` with `--delete-before`, under the name `rsync`. One transfer cannot do both, because its retry
 //! would delete the files that it has moved. The first transfer therefore only deletes, and the second only moves.
-use dwcp_api::{SafeguardedRequest, SyncExtraFlag, SyncFlag, Transfer, TransferState};
+use dwcp_api::{CauseKind, SafeguardedRequest, SyncExtraFlag, SyncFlag, Transfer, TransferState};
 
 use super::failures::Failure;
 use crate::multicall;
@@ -16,6 +16,7 @@ pub(super) fn is_requested(settings: &Settings) -> bool {
 pub(super) fn prepare(request: &mut SafeguardedRequest, deletion: &Transfer) -> Result<(), Failure> {
     if deletion.state != TransferState::Done {
         return Err(Failure::general(
+            CauseKind::NothingDeleted.into(),
             "no source file is removed, because the deletion has failed".to_owned(),
         ));
     }

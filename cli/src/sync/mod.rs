@@ -1,6 +1,7 @@
 //! `dwcp sync`, which has rsync's command line, defaults, output and exit codes, and its relatives `ls` and `check`.
 //! They create ordinary transfers, at the configured node or at a pair of temporary nodes.
 mod about;
+mod causes;
 mod checksums;
 mod console;
 mod copy_as;
@@ -8,6 +9,7 @@ mod failures;
 mod far_home;
 mod far_paths;
 mod far_program;
+mod file_selection;
 mod follow;
 mod format;
 mod info;
@@ -201,10 +203,14 @@ async fn run_once(
     watch::check_destination(&ended.transfer)?;
     ended.report.iter_mut().for_each(|report| report.items.append(&mut deleted));
     printer.print_report(context, &mut ended)?;
-    let lost_owners = settings.super_user()?.failures(request.direction, &ended.transfer.notes);
-    own_failures.extend(lost_owners.into_iter().map(Failure::general));
+    if settings.super_user()?.is_required(request.direction) {
+        own_failures.extend(failures::lost_owners(&ended.transfer));
+    }
     let code = match failures::exit_code(&ended) {
         Code::Ok | Code::Vanished if !own_failures.is_empty() => Code::SyncPartial,
+        Code::FileIo if file_selection::has_failed(route, &request, &ended.transfer).await? => {
+            Code::FileSelection
+        }
         code => code,
     };
     printer.log(own_failures.iter().map(|failure| failure.as_rsync(code)));
@@ -215,7 +221,8 @@ async fn run_once(
         return if code == Code::Ok {
             Ok(code)
         } else {
-            Err(CliError::new(code, Vec::from_iter(failures.iter().map(Failure::as_dwcp)).join("; ")))
+            let message = Vec::from_iter(failures.iter().map(Failure::as_dwcp)).join("; ");
+            Err(CliError::new(code, message).with_cause(failures.first().map(|failure| &failure.cause)))
         };
     }
     warnings::print(route, printer, &ended);

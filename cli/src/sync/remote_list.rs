@@ -46,7 +46,7 @@ pub(super) async fn read(
 }
 
 async fn cat(shell: &RemoteShell, path: &[u8]) -> Result<Vec<u8>, CliError> {
-    let failed = |error| CliError::new(Code::NoRemoteShell, format!("cannot run {}: {error}", shell.name()));
+    let failed = |error| CliError::system(Code::NoRemoteShell, &format!("run {}", shell.name()), &error);
     // The marks exclude what the login prints, and show that no forced command has run instead.
     let script = [b"printf ", MARK, b" && cat < ", &quoted(path)[..], b" && printf ", MARK].concat();
     let mut command = shell.command_for(&[OsStr::from_bytes(&script)]);

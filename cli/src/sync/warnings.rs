@@ -1,7 +1,8 @@
 //! Prints what a user should know about a transfer, but what is not a failure.
 use std::collections::BTreeSet;
 
-use dwcp_api::RemarkKind;
+use dwcp_api::{CauseKind, RemarkKind};
+use dwcp_outcome::released::MIXED_VERSIONS;
 
 use super::follow::Ended;
 use super::outcome::Printer;
@@ -12,13 +13,13 @@ pub(super) fn print(route: &Route, printer: &Printer, ended: &Ended) {
     let remarks = ended.report.iter().flat_map(|report| &report.remarks);
     let changed: BTreeSet<_> = remarks
         .filter(|remark| remark.kind == RemarkKind::Changed)
-        .map(|remark| format!("dwcp: warning: {}: {CHANGED}", remark.path))
+        .map(|remark| format!("dwcp: warning: {}: {MIXED_VERSIONS}", remark.path))
         .collect();
-    for note in &ended.transfer.notes {
+    for (note, cause) in ended.transfer.notes.iter().zip(&ended.transfer.note_causes) {
         // Like rsync, a temporary node keeps owners only if it runs as root, and does not mention it otherwise.
-        let is_expected = matches!(route, Route::Temporary(_)) && note.starts_with("owners are not kept");
+        let is_expected = matches!(route, Route::Temporary(_)) && cause.kind == CauseKind::OwnersNotKept;
         // The notes name only the first changed files, and the report names all of them.
-        let is_repeated = !changed.is_empty() && note.ends_with(CHANGED);
+        let is_repeated = !changed.is_empty() && cause.kind == CauseKind::MixedVersions;
         if !is_expected && !is_repeated {
             route.context().note(&format!("dwcp: note: {}", plain(note)));
         }
@@ -26,5 +27,3 @@ pub(super) fn print(route: &Route, printer: &Printer, ended: &Ended) {
     changed.iter().for_each(|line| output::error(line));
     printer.log(changed.into_iter());
 }
-
-const CHANGED: &str = "changed while it was read, so its copy may mix versions; the next run sends it again";

@@ -7,7 +7,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use dwcp_api::watcher::{BatchOutcome, Event, Watcher, destination_change, new_key};
-use dwcp_api::{ChangeBatch, SafeguardedRequest, Transfer, TransferState, WatchState};
+use dwcp_api::{Cause, CauseKind, ChangeBatch, SafeguardedRequest, Transfer, TransferState, WatchState};
+use dwcp_outcome::released;
 use dwcp_sys::roots::{JobRoot, Role};
 
 use super::route::Route;
@@ -61,10 +62,14 @@ pub(super) async fn store(context: &Context, request: &SafeguardedRequest) -> Re
 /// Fails if the receiver has refused a watch's transfer because its destination has changed. [`run`] reports that.
 pub(super) fn check_destination(transfer: &Transfer) -> Result<(), CliError> {
     let error = transfer.error.as_deref().filter(|_| transfer.state == TransferState::Failed);
-    match error.filter(|error| destination_change(error).is_some()) {
-        Some(error) => Err(CliError::general(error)),
+    match error.filter(|_| is_destination_changed(transfer.cause.as_ref())) {
+        Some(error) => Err(CliError::general(error).with_cause(transfer.cause.as_ref())),
         None => Ok(()),
     }
+}
+
+fn is_destination_changed(cause: Option<&Cause>) -> bool {
+    cause.is_some_and(|cause| cause.kind == CauseKind::DestinationChanged)
 }
 
 /// Runs `request`, and then a transfer for each batch of changes, until the command is interrupted.
@@ -93,15 +98,18 @@ pub(super) async fn run(
                 let marked = key.map_or_else(|| unmarked.clone(), |key| unmarked.clone().in_watch(key));
                 let mut result = run_once(marked).await;
                 // A configured node of version 0.2.0 does not know the mark, and creates no transfer.
-                if result.as_ref().is_err_and(|failure| failure.message.contains("unknown field `watch`")) {
+                if result.as_ref().is_err_and(|failure| {
+                    failure.kind.is_some() && released::is_unknown_field(&failure.message, "watch")
+                }) {
                     key = None;
                     result = run_once(unmarked).await;
                 }
-                if let Some(change) =
-                    result.as_ref().err().and_then(|failure| destination_change(&failure.message))
+                if let Err(failure) = &result
+                    && is_destination_changed(failure.cause.as_deref())
                 {
                     // After a refused batch of paths, a full comparison may still rebuild the destination.
                     if batch == ChangeBatch::EVERYTHING {
+                        let change = destination_change(&failure.message).unwrap_or(&failure.message);
                         suspension.begin(&format!("the destination {change}"));
                     } else {
                         context.note("dwcp: the destination has changed, so everything is compared");

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use dwcp_abi::ipc::{Command, Event, ForgetJob, JobFinished, JobProgress, Outcome, ShareJob};
-use dwcp_abi::wire::{JobShare, ROOT_CHANGED};
+use dwcp_abi::wire::JobShare;
 use dwcp_api::{Counts, PathText, SafeguardedRequest, Transfer, TransferState};
 use dwcp_job::check::{Invalid, check_request, check_size};
-use dwcp_job::document::{Status, strip_separators};
-use dwcp_job::outcome::{error_text, final_state, running_state};
+use dwcp_job::document::Status;
+use dwcp_job::outcome::{causes, final_state, running_state};
 use dwcp_job::progress::accumulate;
 use dwcp_job::share::share_at;
 use dwcp_job::{JobRequest, RateMeter, encode};
+use dwcp_outcome::{Cause, CauseKind};
 
 use crate::exit::CliError;
 
@@ -54,7 +55,7 @@ pub(super) struct Job {
     lanes: u16,
     rate: RateMeter,
     current_file: Option<PathText>,
-    error: Option<String>,
+    causes: Vec<Cause>,
     changes: Vec<u8>,
 }
 
@@ -78,7 +79,7 @@ impl Job {
             lanes: 0,
             rate: RateMeter::new(RATE_WINDOW),
             current_file: None,
-            error: None,
+            causes: Vec::new(),
             changes: Vec::new(),
         }
     }
@@ -140,7 +141,7 @@ impl Job {
             created_ms: self.created.unix_ms,
             started_ms: Some(self.created.unix_ms),
             finished_ms: self.state.is_final().then_some(now_ms),
-            error: self.error.as_deref(),
+            causes: &self.causes,
             changes: &self.changes,
             current_file: self.current_file.as_ref(),
             rate_bytes_per_s: self.rate.per_second().unwrap_or(0.0) as u64,
@@ -167,7 +168,7 @@ impl Job {
         self.lanes = progress.lanes;
         // The error of the previous attempt stays until this one has a lane.
         if progress.lanes > 0 {
-            self.error = None;
+            self.causes.clear();
         }
         if accumulate(&mut self.counts, &self.counts_before, &progress.counts) {
             self.is_scanned = progress.scanned;
@@ -181,21 +182,20 @@ impl Job {
         accumulate(&mut self.counts, &self.counts_before, &finished.counts);
         self.lanes = finished.lanes;
         self.changes = finished.changes.to_vec();
-        self.error = error_text(finished);
+        self.causes = causes(finished.outcome, finished.text);
         if let Some(state) = final_state(finished) {
             self.state = state;
             return;
         }
-        // The text describes the attempt, and not single entries.
-        self.error = self.error.as_deref().map(strip_separators);
+
         let has_progressed = finished.counts.bytes_done > self.reached_bytes;
         self.reached_bytes = self.reached_bytes.max(finished.counts.bytes_done);
         self.fruitless_attempts = if has_progressed { 0 } else { self.fruitless_attempts + 1 };
-        let needs_operator =
-            finished.outcome == Outcome::NoSpace || finished.text.starts_with(ROOT_CHANGED.as_bytes());
+        let changed_root = self.causes.first_mut().filter(|cause| cause.kind == CauseKind::FileSystemChanged);
+        let needs_operator = finished.outcome == Outcome::NoSpace || changed_root.is_some();
         if needs_operator || self.fruitless_attempts >= FRUITLESS_ATTEMPTS_MAX {
             self.state = TransferState::Failed;
-            self.error = self.error.as_deref().map(without_waiting);
+            changed_root.into_iter().for_each(advise_restart);
             return;
         }
         self.state = TransferState::Interrupted;
@@ -205,10 +205,11 @@ impl Job {
 }
 
 /// Rewords the error of a changed file system, with which the job of a configured node would wait for an operator.
-fn without_waiting(error: &str) -> String {
-    let Some(rest) = error.strip_prefix(ROOT_CHANGED) else { return error.to_owned() };
-    let cause = rest.rsplit_once("; ").map_or(rest, |(cause, _advice)| cause);
-    format!("{cause}; restore the original file system, and run the command again")
+fn advise_restart(cause: &mut Cause) {
+    let description =
+        cause.reason.rsplit_once("; ").map_or(&cause.reason[..], |(description, _advice)| description);
+    cause.reason = format!("{description}; restore the original file system, and run the command again");
+    cause.context = Box::default();
 }
 
 const FRUITLESS_ATTEMPTS_MAX: u32 = 3;
@@ -253,11 +254,11 @@ mod tests {
     }
 
     /// Starts the next attempt, and ends it in this way.
-    fn attempt(job: &mut Job, outcome: Outcome, text: &str, bytes_done: u64) -> Transfer {
+    fn attempt(job: &mut Job, outcome: Outcome, kind: CauseKind, bytes_done: u64) -> Transfer {
         let now = at(u64::from(job.attempt) * 10);
         job.poll_commands(now);
         let counts = ipc::Counts { bytes_done, bytes_wire: 10, ..ipc::Counts::NOTHING };
-        let text = text.as_bytes();
+        let text = &dwcp_outcome::list::encode(&[Cause::new(kind, "lost")], 100);
         let finished = JobFinished {
             job: 1,
             attempt: job.attempt,
@@ -277,11 +278,11 @@ mod tests {
         let mut job = job("");
         for bytes_done in [0, 0, 5, 5, 0] {
             assert_eq!(
-                attempt(&mut job, Outcome::Interrupted, "lost", bytes_done).state,
+                attempt(&mut job, Outcome::Interrupted, CauseKind::Unreachable, bytes_done).state,
                 TransferState::Interrupted
             );
         }
-        let transfer = attempt(&mut job, Outcome::Interrupted, "lost", 5);
+        let transfer = attempt(&mut job, Outcome::Interrupted, CauseKind::Unreachable, 5);
         assert_eq!(
             (transfer.state, transfer.attempt, transfer.counts.bytes_wire),
             (TransferState::Failed, 6, 60)
@@ -291,8 +292,10 @@ mod tests {
 
     #[test]
     fn a_job_does_not_wait_for_an_operator() {
-        for (outcome, text) in [(Outcome::NoSpace, "full"), (Outcome::Postponed, ROOT_CHANGED)] {
-            assert_eq!(attempt(&mut job(""), outcome, text, 5).state, TransferState::Failed);
+        for (outcome, kind) in
+            [(Outcome::NoSpace, CauseKind::NoSpace), (Outcome::Postponed, CauseKind::FileSystemChanged)]
+        {
+            assert_eq!(attempt(&mut job(""), outcome, kind, 5).state, TransferState::Failed);
         }
     }
 
@@ -300,7 +303,7 @@ mod tests {
     fn each_attempt_gets_the_bandwidth_limit() {
         let mut job = job("8Mbps");
         assert_eq!(commands(&mut job, at(0)), ["start 1", "limit 1000000"]);
-        attempt(&mut job, Outcome::Interrupted, "lost", 0);
+        attempt(&mut job, Outcome::Interrupted, CauseKind::Unreachable, 0);
         assert_eq!(commands(&mut job, at(10)), ["forget"]);
         assert_eq!(commands(&mut job, at(11)), ["start 2", "limit 1000000"]);
     }

@@ -35,7 +35,7 @@ impl Process {
     pub(super) fn spawn(context: &Context, shell: RemoteShell) -> Result<Self, CliError> {
         let child = shell.command().stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = child.map_err(|error| {
-            CliError::new(Code::NoRemoteShell, format!("cannot run {}: {error}", shell.name()))
+            CliError::system(Code::NoRemoteShell, &format!("run {}", shell.name()), &error)
                 .with_hint("install an ssh client, or name another remote shell with -e")
         })?;
         let (Some(input), Some(output)) = (child.stdout.take(), child.stdin.take()) else {

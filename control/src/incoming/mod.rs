@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use dwcp_abi::ipc::{IncomingEnded, IncomingJob};
 use dwcp_api::{IncomingDirection, IncomingId, IncomingTransfer, TransferState};
+use dwcp_outcome::{Cause, CauseKind};
 
 use crate::jobs::RateMeter;
 use crate::util::Now;
@@ -109,7 +110,10 @@ impl Incoming {
         for (key, active) in self.active.iter_mut().filter(|(key, _)| key.instance != instance) {
             active.worker = None;
             if !active.record.has_ended() {
-                active.record.finish(TransferState::Interrupted, DATAPLANE_RESTARTED.to_owned());
+                active.record.finish(
+                    TransferState::Interrupted,
+                    Some(&Cause::new(CauseKind::Interrupted, DATAPLANE_RESTARTED)),
+                );
                 self.dirty.insert(*key);
             }
         }

@@ -4,6 +4,7 @@ use dwcp_abi::wire::TreeOptions;
 use dwcp_api::{
     Counts, IncomingDirection, IncomingId, IncomingTransfer, PathText, Timestamp, TransferState, paths,
 };
+use dwcp_outcome::Cause;
 
 use crate::auth::api_keys::AuditRecord;
 use crate::util::clean;
@@ -76,12 +77,11 @@ impl IncomingRecord {
             Outcome::Cancelled => TransferState::Cancelled,
             Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace => TransferState::Interrupted,
         };
-        let first_line = end.text.split(|&byte| byte == b'\n').next().unwrap_or_default();
-        self.finish(state, clean(first_line));
+        self.finish(state, dwcp_job::outcome::causes(end.outcome, end.text).first());
     }
 
     /// Ends the attempt at the time of its latest report.
-    pub(super) fn finish(&mut self, state: TransferState, error: String) {
+    pub(super) fn finish(&mut self, state: TransferState, cause: Option<&Cause>) {
         let transfer = &mut self.transfer;
         let elapsed_ms = (transfer.elapsed_seconds * 1000.0).round() as u64;
         let finished_ms = transfer.started_at.unix_ms().saturating_add(elapsed_ms);
@@ -89,7 +89,8 @@ impl IncomingRecord {
         transfer.rate_bytes_per_s =
             transfer.counts.bytes_moved.saturating_mul(1000).checked_div(elapsed_ms).unwrap_or(0);
         transfer.state = state;
-        transfer.error = Some(error).filter(|error| !error.is_empty());
+        transfer.error = cause.map(Cause::to_string);
+        transfer.cause = cause.map(Into::into);
     }
 
     /// The audit entry for the end of the attempt. Text that the peer chose is quoted, and appears only at the end of

@@ -4,6 +4,7 @@ use std::time::Duration;
 use dwcp_abi::ipc;
 use dwcp_abi::wire::JobShare;
 use dwcp_api::{Counts, PathText, TransferState};
+use dwcp_outcome::{Cause, CauseKind};
 use tokio::sync::watch;
 
 use super::eta::DatedEta;
@@ -53,7 +54,7 @@ pub(super) struct ActiveJob {
     /// `record.held_hours`. Only progress resets this time.
     pub(super) held_since: Option<Duration>,
     /// Why the job may not start, for display; empty if it may.
-    pub(super) held_by: String,
+    pub(super) held_by: Option<Cause>,
     /// The bandwidth share that was last sent to the dataplane.
     pub(super) sent_share: JobShare,
     /// The share from the scheduler that overrides `sent_share`.
@@ -106,7 +107,7 @@ impl ActiveJob {
             is_root_changed: false,
             started_uptime_ms: None,
             held_since: None,
-            held_by: String::new(),
+            held_by: None,
             sent_share: JobShare::default(),
             lease: None,
             is_halted: false,
@@ -119,7 +120,9 @@ impl ActiveJob {
         let mut record = self.record.clone();
         if self.phase == Phase::Ending {
             // Do not report a final state before it is durable, because a crash could still undo it.
-            (record.state, record.error, record.finished_ms) = (TransferState::Finishing, None, None);
+            record.state = TransferState::Finishing;
+            record.causes.clear();
+            record.finished_ms = None;
         }
         if self.is_only_refused() {
             // Refusals for lack of a slot are not shown as attempts.
@@ -127,10 +130,10 @@ impl ActiveJob {
         }
         if self.is_pause_pending() {
             record.state = TransferState::Paused;
-            record.error = Some(PAUSE_PENDING.to_owned());
+            record.causes = vec![Cause::new(CauseKind::NoDataplane, PAUSE_PENDING)];
         }
         if let Some(reason) = self.waits_for() {
-            record.error = Some(reason);
+            record.causes = vec![reason];
         }
         let current_file = self.current_file.as_ref().filter(|(attempt, _)| *attempt == record.attempt);
         let current_file = current_file.map(|(_, name)| name.clone());
@@ -156,18 +159,20 @@ impl ActiveJob {
 
     /// What blocks the job: the store, a breaker or a lack of slots. This reason is not stored, so that the record
     /// keeps the last attempt's error.
-    fn waits_for(&self) -> Option<String> {
+    fn waits_for(&self) -> Option<Cause> {
+        let last = self.record.causes.first();
         match self.phase {
-            Phase::Storing | Phase::Ending if self.write_error.is_some() => self.write_error.clone(),
-            Phase::Waiting if !self.held_by.is_empty() => Some(match &self.record.error {
-                Some(last) => format!("{}; last error: {last}", self.held_by),
-                None => self.held_by.clone(),
+            Phase::Storing | Phase::Ending if self.write_error.is_some() => {
+                self.write_error.as_ref().map(|reason| Cause::new(CauseKind::Io, reason))
+            }
+            Phase::Waiting => self.held_by.clone().map(|wait| match last {
+                Some(last) => wait.suffixed(&format!("; last error: {last}")),
+                None => wait,
             }),
             Phase::Storing | Phase::Submitted | Phase::Backoff(_) if self.is_only_refused() => {
-                self.record.error.as_ref().map(|last| format!("waiting for a free slot: {last}"))
+                last.map(|last| last.clone().prefixed("waiting for a free slot: "))
             }
             Phase::Creating
-            | Phase::Waiting
             | Phase::Storing
             | Phase::Submitted
             | Phase::Backoff(_)
@@ -204,9 +209,9 @@ impl ActiveJob {
     }
 
     /// Marks the job as interrupted, and backs off until `until`.
-    pub(super) fn pause_until(&mut self, until: Duration, reason: &str) {
+    pub(super) fn pause_until(&mut self, until: Duration, reason: &Cause) {
         self.record.state = TransferState::Interrupted;
-        self.record.error = Some(reason.to_owned());
+        self.record.causes = vec![reason.clone()];
         self.record.lanes = 0;
         self.phase = Phase::Backoff(until);
     }
@@ -219,7 +224,7 @@ impl ActiveJob {
         (self.before, self.counted) = (record.counts, ipc::Counts::NOTHING);
         self.is_proven = false;
         self.is_halted = false;
-        self.held_by.clear();
+        self.held_by = None;
         self.rate = RateMeter::new(RATE_WINDOW);
         self.phase = Phase::Storing;
     }
@@ -227,7 +232,8 @@ impl ActiveJob {
     /// Starts a cleanup attempt, which is cancelled before it sends any data.
     pub(super) fn begin_cleanup(&mut self, instance: u64) {
         self.begin_attempt(instance);
-        (self.record.is_paused, self.record.error) = (false, None);
+        self.record.is_paused = false;
+        self.record.causes.clear();
         self.is_clearing = true;
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dwcp_outcome::{Cause, CauseKind};
 use dwcp_policy::{Breaker, BreakerLimits, BreakerState, Breakers, Permit, Unproven};
 
 use super::Jobs;
@@ -179,12 +180,13 @@ impl Jobs {
         for (id, job) in waiting {
             let peer = job.record.request.peer.as_str();
             let reason = match self.breakers.permit(peer, &in_flight, now) {
-                Permit::NoPeer => {
-                    format!("waiting: peer {peer} is not in the configuration; add it with `dwcp peers add`")
-                }
+                Permit::NoPeer => Cause::new(
+                    CauseKind::NotFound,
+                    format!("waiting: peer {peer} is not in the configuration; add it with `dwcp peers add`"),
+                ),
                 Permit::Start if queue.outranks(&job.record) => {
-                    if job.held_by != OUTRANKED {
-                        OUTRANKED.clone_into(&mut job.held_by);
+                    if job.held_by.as_ref().is_none_or(|wait| wait.kind != CauseKind::Queued) {
+                        job.held_by = Some(Cause::new(CauseKind::Queued, OUTRANKED));
                         job.changed.send_replace(());
                     }
                     continue;
@@ -194,19 +196,20 @@ impl Jobs {
                     permitted.push(*id);
                     continue;
                 }
-                Permit::WaitForNode => {
-                    "waiting: the circuit breaker of the node is open, because its dataplane keeps failing"
-                        .to_owned()
-                }
-                Permit::WaitForPeer => {
+                Permit::WaitForNode => Cause::new(
+                    CauseKind::NoDataplane,
+                    "waiting: the circuit breaker of the node is open, because its dataplane keeps failing",
+                ),
+                Permit::WaitForPeer => Cause::new(
+                    CauseKind::Unreachable,
                     format!(
                         "waiting: the circuit breaker of peer {peer} is open, because attempts keep failing"
-                    )
-                }
+                    ),
+                ),
             };
-            if job.held_by != reason {
+            if job.held_by.as_ref() != Some(&reason) {
                 job.held_since.get_or_insert(now.uptime);
-                job.held_by = reason;
+                job.held_by = Some(reason);
                 job.changed.send_replace(());
             }
         }
@@ -228,9 +231,10 @@ impl Jobs {
                 self.store(id, AfterCommit::Change(None));
                 continue;
             }
-            let reason = job.show().0.error.unwrap_or_default();
-            let text = format!("gave up after {HELD_HOURS_MAX} hours: {reason}");
-            self.end(id, dwcp_api::TransferState::Failed, Some(text), now);
+            let last =
+                job.show().0.causes.into_iter().next().unwrap_or_else(|| Cause::new(CauseKind::Timeout, ""));
+            let cause = last.prefixed(&format!("gave up after {HELD_HOURS_MAX} hours: "));
+            self.end(id, dwcp_api::TransferState::Failed, vec![cause], now);
         }
     }
 
@@ -295,7 +299,7 @@ impl ActiveJob {
     /// Resets the blocked time, because the job is not blocked or has made progress.
     pub(super) fn reset_blocked(&mut self) {
         (self.held_since, self.record.held_hours) = (None, 0);
-        self.held_by.clear();
+        self.held_by = None;
     }
 }
 

@@ -2,6 +2,8 @@
 //! retries until the original directory is back.
 use std::time::Duration;
 
+use dwcp_outcome::Cause;
+
 use super::Jobs;
 use super::persist::AfterCommit;
 use super::retry::Backoff;
@@ -10,7 +12,7 @@ use crate::util::Now;
 impl Jobs {
     /// Handles an attempt that stopped because its root changed. This counts against neither the job nor its peer. The
     /// job times out like one that waits for its peer.
-    pub(super) fn wait_for_root(&mut self, id: u64, reason: &str, now: Now) {
+    pub(super) fn wait_for_root(&mut self, id: u64, reason: &Cause, now: Now) {
         if self.stop_unless_retryable(id, reason, Backoff::Policy, now) {
             return;
         }
@@ -21,7 +23,7 @@ impl Jobs {
             tracing::warn!(
                 component = "jobs",
                 job = id,
-                reason,
+                %reason,
                 "transfer is waiting for its original file system"
             );
         }

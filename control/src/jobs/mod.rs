@@ -34,6 +34,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use dwcp_api::TransferState;
+use dwcp_outcome::{Cause, CauseKind};
 use dwcp_policy::RetryPolicy;
 use tokio::sync::{oneshot, watch};
 
@@ -204,8 +205,9 @@ impl Jobs {
     fn describe(&self, job: &ActiveJob) -> (JobRecord, LiveStats) {
         let (mut record, live) = job.show();
         if let (Phase::Waiting, Some(unavailable_reason)) = (job.phase, &self.unavailable_reason) {
-            let more = record.error.map_or_else(String::new, |error| format!("; {error}"));
-            record.error = Some(format!("waiting for the dataplane: {unavailable_reason}{more}"));
+            let more = record.error().map_or_else(String::new, |error| format!("; {error}"));
+            let reason = format!("waiting for the dataplane: {unavailable_reason}{more}");
+            record.causes = vec![Cause::new(CauseKind::NoDataplane, reason)];
         }
         (record, live)
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dwcp_api::Direction;
+use dwcp_outcome::Cause;
 
 use super::Jobs;
 use super::active_job::ActiveJob;
@@ -13,7 +14,7 @@ use crate::util::Now;
 impl Jobs {
     /// Handles an attempt that found the receiver's disk full. This is not a failure: the job waits until space is
     /// freed or it is cancelled, and times out like a job that waits for its peer.
-    pub(super) fn wait_for_space(&mut self, id: u64, reason: &str, now: Now) {
+    pub(super) fn wait_for_space(&mut self, id: u64, reason: &Cause, now: Now) {
         if self.stop_unless_retryable(id, reason, Backoff::Policy, now) {
             return;
         }
@@ -28,15 +29,15 @@ impl Jobs {
         };
         let text = format!(
             "waiting for disk space on {receiver}; the partial files use space there until the transfer is \
-             cancelled: {reason}"
+             cancelled: "
         );
         if job.no_space_backoff == PAUSE_FIRST {
-            tracing::warn!(component = "jobs", job = id, reason, "transfer is waiting for disk space");
+            tracing::warn!(component = "jobs", job = id, %reason, "transfer is waiting for disk space");
         } else {
             // Only the first retry is logged as a warning.
-            tracing::debug!(component = "jobs", job = id, reason, "transfer is still waiting for disk space");
+            tracing::debug!(component = "jobs", job = id, %reason, "transfer is still waiting for disk space");
         }
-        job.pause_until(now.uptime.saturating_add(job.no_space_backoff), &text);
+        job.pause_until(now.uptime.saturating_add(job.no_space_backoff), &reason.clone().prefixed(&text));
         self.store(id, AfterCommit::Forget);
     }
 }

@@ -42,7 +42,7 @@ impl Jobs {
                     self.store(id, AfterCommit::Cancel(Some(done)));
                     self.store(id, AfterCommit::Submit);
                 } else {
-                    self.end(id, TransferState::Cancelled, None, now);
+                    self.end(id, TransferState::Cancelled, Vec::new(), now);
                     // Acknowledge only after the final state is stored; otherwise the job would run after a crash.
                     self.store(id, AfterCommit::Cancel(Some(done)));
                 }
@@ -148,7 +148,7 @@ impl ActiveJob {
     fn enter_paused(&mut self) {
         self.phase = Phase::Paused;
         self.record.state = TransferState::Paused;
-        self.record.error = None;
+        self.record.causes.clear();
         self.record.lanes = 0;
         self.refused_by = None;
         self.reset_blocked();

@@ -7,17 +7,18 @@ use dwcp_abi::ipc::{
     BaselinesQuery, CancelJob, Command, Event, ForgetIncoming, ForgetJob, IncomingLease, JobFinished,
     JobProgress, JobState, LeaseShare, LocalUrgency, Outcome, PauseJob, Ping, ShareJob, Snapshot,
 };
-use dwcp_abi::wire::{JobShare, ROOT_CHANGED};
+use dwcp_abi::wire::JobShare;
 use dwcp_api::{PathText, TransferState};
-use dwcp_job::document::strip_separators;
+use dwcp_outcome::{Cause, CauseKind};
+
 use dwcp_job::encode;
-use dwcp_job::outcome::{error_text, final_state, running_state};
+use dwcp_job::outcome::{causes, final_state, running_state};
 
 use super::Jobs;
 use super::active_job::Phase;
 use super::breakers::PeerSignal;
 use super::persist::AfterCommit;
-use super::retry::{Backoff, DATAPLANE_RESTARTED};
+use super::retry::{Backoff, dataplane_restarted};
 use crate::util::Now;
 
 /// The attached dataplane.
@@ -72,7 +73,7 @@ impl Jobs {
             let waits = matches!(job.phase, Phase::Waiting | Phase::Backoff(_)) && job.record.attempt > 0;
             let is_lost = job.phase == Phase::Submitted || waits && job.record.request.is_stream();
             if is_lost && is_foreign {
-                self.interrupt(id, DATAPLANE_RESTARTED, Backoff::None, now);
+                self.interrupt(id, &dataplane_restarted(), Backoff::None, now);
             }
         }
         // Responses to a previous control may still arrive, so tokens must be unique across restarts.
@@ -88,8 +89,8 @@ impl Jobs {
         self.dataplane = None;
         for job in self.active.values_mut().filter(|job| job.phase == Phase::Submitted) {
             job.record.state = TransferState::Interrupted;
-            job.record.error =
-                Some("no connection to the dataplane: the transfer continues when it is back".into());
+            let reason = "no connection to the dataplane: the transfer continues when it is back";
+            job.record.causes = vec![Cause::new(CauseKind::NoDataplane, reason)];
             job.record.lanes = 0;
             job.changed.send_replace(());
         }
@@ -200,7 +201,7 @@ impl Jobs {
         record.state = running_state(progress.state);
         // Keep the connection error until there is a lane.
         if progress.lanes > 0 {
-            record.error = None;
+            record.causes.clear();
         }
         record.lanes = progress.lanes;
         job.count(&progress.counts, progress.scanned);
@@ -226,7 +227,7 @@ impl Jobs {
     pub(crate) fn handle_peer_error(&mut self, peer: &[u8], text: &str) {
         let waiting = self.active.values_mut().filter(|job| job.has_no_lane());
         for job in waiting.filter(|job| job.record.request.peer.as_bytes() == peer) {
-            job.record.error = Some(text.to_owned());
+            job.record.causes = vec![Cause::new(CauseKind::Unreachable, text)];
             job.changed.send_replace(());
         }
     }
@@ -234,11 +235,11 @@ impl Jobs {
     /// Shows an already known connection error on a job that has just started to wait for its peer.
     pub(crate) fn explain<'a>(&mut self, id: u64, error_text: impl FnOnce(&str) -> Option<&'a str>) {
         let Some(job) = self.active.get_mut(&id) else { return };
-        if job.record.error.is_some() || !job.has_no_lane() {
+        if !job.record.causes.is_empty() || !job.has_no_lane() {
             return;
         }
         if let Some(text) = error_text(&job.record.request.peer) {
-            job.record.error = Some(text.to_owned());
+            job.record.causes = vec![Cause::new(CauseKind::Unreachable, text)];
             job.changed.send_replace(());
         }
     }
@@ -260,11 +261,13 @@ impl Jobs {
             return Ok(());
         }
         if job.is_clearing {
-            self.end(id, TransferState::Cancelled, None, now);
+            self.end(id, TransferState::Cancelled, Vec::new(), now);
             self.hand_over_slot(id, now);
             return Ok(());
         }
-        let is_root_changed = finished.text.starts_with(ROOT_CHANGED.as_bytes());
+        let causes = causes(finished.outcome, finished.text);
+        let reason = causes.first().cloned().unwrap_or_else(|| Cause::new(CauseKind::Interrupted, ""));
+        let is_root_changed = reason.kind == CauseKind::FileSystemChanged;
         // Zero elapsed time means that the local worker refused the job: it is full, or has no runtime configuration
         // yet.
         let is_refused = match finished.outcome {
@@ -277,8 +280,7 @@ impl Jobs {
         if !is_refused {
             job.record_taken(Duration::from_nanos(finished.elapsed_ns), now);
         }
-        let error = error_text(finished);
-        let text = strip_separators(error.as_deref().unwrap_or_default());
+
         if matches!(finished.outcome, Outcome::Done | Outcome::Partial) {
             self.handle_peer_signal(id, PeerSignal::Completed, now);
         }
@@ -286,12 +288,12 @@ impl Jobs {
             self.note_completion(id, now);
         }
         match (final_state(finished), finished.outcome) {
-            (Some(state), _) => self.end(id, state, error, now),
-            (None, Outcome::NoSpace) => self.wait_for_space(id, &text, now),
-            (None, Outcome::Postponed) if is_root_changed => self.wait_for_root(id, &text, now),
-            (None, Outcome::Postponed) => self.interrupt(id, &text, Backoff::Peer, now),
-            (None, _) if is_refused => self.interrupt(id, &text, Backoff::LocalRefusal, now),
-            (None, _) => self.interrupt(id, &text, Backoff::Policy, now),
+            (Some(state), _) => self.end(id, state, causes, now),
+            (None, Outcome::NoSpace) => self.wait_for_space(id, &reason, now),
+            (None, Outcome::Postponed) if is_root_changed => self.wait_for_root(id, &reason, now),
+            (None, Outcome::Postponed) => self.interrupt(id, &reason, Backoff::Peer, now),
+            (None, _) if is_refused => self.interrupt(id, &reason, Backoff::LocalRefusal, now),
+            (None, _) => self.interrupt(id, &reason, Backoff::Policy, now),
         }
         if !is_refused {
             self.handle_taken(id, now);
@@ -310,7 +312,7 @@ impl Jobs {
                 continue;
             };
             if job.record.is_cancelled {
-                self.end(id, TransferState::Cancelled, None, now);
+                self.end(id, TransferState::Cancelled, Vec::new(), now);
             } else if job.record.is_paused {
                 self.handle_halted(id);
             } else {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use dwcp_api::{Counts, Transfer, TransferState};
 use dwcp_job::JobRequest;
 use dwcp_job::document::Status;
+use dwcp_outcome::Cause;
 
 use super::deadline::Outlook;
 use super::eta::DatedEta;
@@ -32,8 +33,8 @@ pub(crate) struct JobRecord {
     pub(crate) created_ms: u64,
     pub(crate) started_ms: Option<u64>,
     pub(crate) finished_ms: Option<u64>,
-    /// The error message. For a finished job it may contain [`dwcp_abi::wire::FailedEntry`] lines.
-    pub(crate) error: Option<String>,
+    /// Why the job waits or has failed, and then its failed entries.
+    pub(crate) causes: Vec<Cause>,
     /// The change report from the dataplane's final event, or empty.
     pub(crate) changes: Box<[u8]>,
     /// The scheduler reserves bandwidth for the job's deadline.
@@ -50,6 +51,12 @@ pub(crate) struct LiveStats {
 }
 
 impl JobRecord {
+    /// The messages of all causes, one in each line.
+    pub(crate) fn error(&self) -> Option<String> {
+        let lines = Vec::from_iter(self.causes.iter().map(Cause::to_string));
+        (!lines.is_empty()).then(|| lines.join("\n"))
+    }
+
     /// Creates the record of a newly accepted job.
     pub(crate) fn new(id: u64, request: Arc<JobRequest>, created_ms: u64) -> Self {
         Self {
@@ -68,7 +75,7 @@ impl JobRecord {
             created_ms,
             started_ms: None,
             finished_ms: None,
-            error: None,
+            causes: Vec::new(),
             changes: Box::default(),
             is_promised: false,
             outlook: None,
@@ -87,7 +94,7 @@ impl JobRecord {
             created_ms: self.created_ms,
             started_ms: self.started_ms,
             finished_ms: self.finished_ms,
-            error: self.error.as_deref(),
+            causes: &self.causes,
             changes: &self.changes,
             current_file: live.current_file.as_ref(),
             rate_bytes_per_s: live.rate_bytes_per_s,

@@ -1,36 +1,27 @@
 //! Separates failures that the request caused, such as a mistyped path, from faults of a node or its storage. The
-//! shipped alerts page only for faults.
-//!
-//! Both this node and its peers report failed entries only as text, so the classification matches on that text. An
-//! unknown cause counts as a fault.
-use dwcp_abi::wire::FailedEntry;
+//! shipped alerts page only for faults. An unknown cause counts as a fault.
+use dwcp_outcome::{Cause, CauseKind};
 use nix::errno::Errno;
 
 impl super::JobRecord {
     /// Whether the job's error is only the request's fault.
     pub(crate) fn blames_request(&self) -> bool {
-        self.error.as_deref().is_some_and(is_request_error)
+        are_request_errors(&self.causes)
     }
 }
 
-/// Whether every line of a failed job's error blames the request.
-fn is_request_error(error: &str) -> bool {
-    !error.is_empty() && error.lines().all(blames_request)
+fn are_request_errors(causes: &[Cause]) -> bool {
+    !causes.is_empty() && causes.iter().all(blames_request)
 }
 
-fn blames_request(line: &str) -> bool {
-    let entry = FailedEntry::parse(line);
-    let cause = entry.map_or(line, |entry| entry.reason);
-    entry.is_some_and(|entry| entry.is_omitted)
-        || PATH_ERRORS.iter().any(|errno| cause.contains(errno.desc()))
-        || EXPORT_REFUSALS.iter().any(|refusal| cause.contains(refusal))
+fn blames_request(cause: &Cause) -> bool {
+    cause.kind.is_omission()
+        || matches!(cause.kind, CauseKind::NoExport | CauseKind::ExportDenied | CauseKind::MissingParent)
+        || cause.errno.is_some_and(|errno| PATH_ERRORS.contains(&Errno::from_raw(errno.into())))
 }
 
 const PATH_ERRORS: [Errno; 5] =
     [Errno::ENOENT, Errno::ENOTDIR, Errno::EISDIR, Errno::EACCES, Errno::ENAMETOOLONG];
-/// The messages with which `RuntimeConfig::covering` in the dataplane refuses a path.
-const EXPORT_REFUSALS: [&str; 3] =
-    ["no export covers it", "may not read the export", "may not write the export"];
 
 #[cfg(test)]
 mod tests {
@@ -38,14 +29,12 @@ mod tests {
 
     #[test]
     fn one_fault_among_request_errors_makes_it_a_fault() {
-        let line = |path, is_omitted, reason| FailedEntry { path, is_omitted, reason }.to_string();
-        let typo = line("/srv/tpyo", false, "cannot open: No such file or directory; check the path");
-        let pipe = line("/srv/fifo", true, "a named pipe is not sent");
-        let fault = line("/srv/Permission denied", false, "cannot read: I/O error");
-        assert!(is_request_error(&format!("{typo}\n{pipe}")));
-        assert!(is_request_error("bakups/: no export covers it; `dwcp exports add` at the peer makes one"));
-        assert!(!is_request_error(&format!("{typo}\n{fault}")));
-        assert!(!is_request_error("gave up after 5 attempts; last error: connection refused"));
-        assert!(!is_request_error(""));
+        let typo = Cause::new(CauseKind::NotFound, "").with_errno(Errno::ENOENT as i32);
+        let pipe = Cause::new(CauseKind::SpecialFile, "");
+        let fault = Cause::new(CauseKind::Io, "no export covers it: Permission denied");
+        assert!(are_request_errors(&[typo.clone(), pipe, Cause::new(CauseKind::NoExport, "")]));
+        assert!(!are_request_errors(&[typo, fault]));
+        assert!(!are_request_errors(&[Cause::new(CauseKind::Unknown, "")]));
+        assert!(!are_request_errors(&[]));
     }
 }

@@ -2,7 +2,8 @@
 use std::time::Duration;
 
 use dwcp_api::{Priority, TransferState};
-use dwcp_job::document::strip_separators;
+use dwcp_outcome::{Cause, CauseKind};
+
 use dwcp_policy::RetryDecision;
 
 use super::Jobs;
@@ -61,7 +62,7 @@ impl Jobs {
         let instance = job.record.instance;
         self.set_phase(id, Phase::Submitted);
         if self.dataplane.as_ref().is_some_and(|home| home.instance != instance) {
-            return self.interrupt(id, DATAPLANE_RESTARTED, Backoff::None, now);
+            return self.interrupt(id, &dataplane_restarted(), Backoff::None, now);
         }
         self.command_start(id);
         if self.active.get(&id).is_some_and(|job| job.record.is_cancelled) {
@@ -71,7 +72,7 @@ impl Jobs {
     }
 
     /// Handles an interrupted attempt: schedules a retry, or fails the job.
-    pub(super) fn interrupt(&mut self, id: u64, reason: &str, backoff: Backoff, now: Now) {
+    pub(super) fn interrupt(&mut self, id: u64, reason: &Cause, backoff: Backoff, now: Now) {
         if self.stop_unless_retryable(id, reason, backoff, now) {
             return;
         }
@@ -105,8 +106,9 @@ impl Jobs {
         let counted = attempt.saturating_sub(job.exempt_attempts).max(1);
         match self.retry.decide(counted, now.uptime) {
             RetryDecision::GiveUp => {
-                let text = format!("gave up after {attempt} attempts; last error: {reason}");
-                self.end(id, TransferState::Failed, Some(text), now);
+                let cause =
+                    reason.clone().prefixed(&format!("gave up after {attempt} attempts; last error: "));
+                self.end(id, TransferState::Failed, vec![cause], now);
             }
             RetryDecision::At(until) => {
                 let until = match backoff {
@@ -126,7 +128,7 @@ impl Jobs {
     pub(super) fn stop_unless_retryable(
         &mut self,
         id: u64,
-        reason: &str,
+        reason: &Cause,
         backoff: Backoff,
         now: Now,
     ) -> bool {
@@ -139,20 +141,22 @@ impl Jobs {
             if !job.is_clearing && self.begin_cleanup(id, now) {
                 self.store(id, AfterCommit::Submit);
             } else {
-                self.end(id, TransferState::Cancelled, None, now);
+                self.end(id, TransferState::Cancelled, Vec::new(), now);
             }
         } else if job.record.is_paused || job.is_halted {
             self.handle_halted(id);
         } else if job.record.request.is_stream() && !is_data_buffered && backoff != Backoff::LocalRefusal {
-            let text = format!("{reason}; a stream can be read only once: start it again from its beginning");
-            self.end(id, TransferState::Failed, Some(text), now);
+            let cause = reason
+                .clone()
+                .suffixed("; a stream can be read only once: start it again from its beginning");
+            self.end(id, TransferState::Failed, vec![cause], now);
         } else {
             return false;
         }
         true
     }
 
-    fn pause_until(&mut self, id: u64, until: Duration, backoff: Backoff, reason: &str, now: Now) {
+    fn pause_until(&mut self, id: u64, until: Duration, backoff: Backoff, reason: &Cause, now: Now) {
         let Some(job) = self.active.get_mut(&id) else { return };
         job.pause_until(until, reason);
         let attempt = job.record.attempt;
@@ -164,38 +168,38 @@ impl Jobs {
                 job = id,
                 attempt,
                 pause_ms,
-                reason,
+                %reason,
                 "transfer interrupted, retrying"
             );
         } else if refused_before.is_none() {
-            tracing::info!(component = "jobs", job = id, reason, "transfer is waiting for a free slot");
+            tracing::info!(component = "jobs", job = id, %reason, "transfer is waiting for a free slot");
         } else {
             // Hundreds of jobs may be waiting, and each retries repeatedly.
             tracing::debug!(
                 component = "jobs",
                 job = id,
                 attempt,
-                reason,
+                %reason,
                 "transfer is still waiting for a free slot"
             );
         }
         self.store(id, AfterCommit::Forget);
     }
 
-    pub(super) fn end(&mut self, id: u64, state: TransferState, error: Option<String>, now: Now) {
+    pub(super) fn end(&mut self, id: u64, state: TransferState, causes: Vec<Cause>, now: Now) {
         let Some(job) = self.active.get_mut(&id) else { return };
         job.record_end(now);
         job.phase = Phase::Ending;
         let record = &mut job.record;
         record.state = state;
-        record.error = error;
+        record.causes = causes;
         if !record.request.options.is_dry_run() {
             self.finished.count(state);
             let blames_request = record.blames_request();
             self.request_errors += u64::from(has_failed(state) && blames_request);
         }
         let (peer, bytes) = (record.request.peer.as_str(), record.counts.bytes_done);
-        let error = record.error.as_deref().map(strip_separators);
+        let error = record.error();
         let state = state.name();
         if has_failed(record.state) {
             tracing::warn!(component = "jobs", job = id, state, peer, bytes, error, "transfer ended");
@@ -229,7 +233,9 @@ fn has_failed(state: TransferState) -> bool {
 }
 
 /// The error of an attempt that belonged to a previous dataplane instance.
-pub(super) const DATAPLANE_RESTARTED: &str = "the dataplane restarted";
+pub(super) fn dataplane_restarted() -> Cause {
+    Cause::new(CauseKind::Interrupted, "the dataplane restarted")
+}
 
 /// The backoff after a refusal for lack of slots. It grows so that many waiting jobs do not all retry every second.
 fn slot_backoff(attempt: u32) -> Duration {

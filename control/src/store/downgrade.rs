@@ -50,6 +50,7 @@ const REVERSALS: [&str; schema::NEWEST - RELEASED] = [
         WHERE finished_ms IS NULL AND length(sync) > 0;
     ALTER TABLE jobs DROP COLUMN sync",
     "DROP TABLE watches",
+    "ALTER TABLE jobs DROP COLUMN causes; ALTER TABLE jobs DROP COLUMN notes",
 ];
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Rows of jobs: writing, reading, recovery at start-up and pruning.
 use std::sync::Arc;
 
-use dwcp_abi::codec::Encoded;
+use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::strings;
 use dwcp_abi::wire::{self, FilterAction, FilterRule, TreeOptions, filter_rules};
 use dwcp_api::{Counts, Direction, Filter, PathText, Priority, Safeguards, TransferState};
+use dwcp_outcome::{Cause, Notes, list, released};
 
 use super::database::{Database, Fault, Row, Value};
 use super::{PageQuery, Recovered};
@@ -61,6 +62,7 @@ pub(super) fn insert(database: &mut dyn Database, record: &JobRecord) -> Result<
 /// Writes a job's mutable columns.
 pub(super) fn update(database: &mut dyn Database, record: &JobRecord) -> Result<(), Fault> {
     let counts = &record.counts;
+    let error = (!record.causes.is_empty()).then(|| released::write(&record.causes));
     let values = [
         record.state.name().into(),
         record.attempt.into(),
@@ -79,13 +81,15 @@ pub(super) fn update(database: &mut dyn Database, record: &JobRecord) -> Result<
         counts.failures.into(),
         record.started_ms.into(),
         record.finished_ms.into(),
-        record.error.as_ref().into(),
-        record.changes.to_vec().into(),
+        error.as_ref().into(),
+        released::changes(&record.changes).into(),
         record.request.options.priority.name().into(),
         record.request.options.bandwidth_limit.as_str().into(),
         record.held_hours.into(),
         counts.bytes_moved.into(),
         record.is_promised.into(),
+        list::encode(&record.causes, SHORT_BYTES_MAX).into(),
+        Notes::of_changes(&record.changes).to_bytes().into(),
         record.id.into(),
     ];
     database.execute(UPDATE, &values)?;
@@ -169,11 +173,25 @@ fn record(row: &Row) -> Result<JobRecord, Fault> {
         created_ms: row.number("created_ms")?,
         started_ms: row.optional_integer("started_ms")?.map(i64::cast_unsigned),
         finished_ms: row.optional_integer("finished_ms")?.map(i64::cast_unsigned),
-        error: row.optional_text("error")?,
-        changes: row.bytes("changes")?.into(),
+        causes: causes(row)?,
+        changes: changes(row)?.into(),
         is_promised: row.flag("is_promised")?,
         outlook: None,
     })
+}
+
+fn causes(row: &Row) -> Result<Vec<Cause>, Fault> {
+    let mut stored = row.bytes("causes")?;
+    if stored.is_empty() {
+        stored = row.optional_text("error")?.unwrap_or_default().into_bytes();
+    }
+    Ok(list::decode(&stored, released::Origin::Failures))
+}
+
+fn changes(row: &Row) -> Result<Vec<u8>, Fault> {
+    let changes = row.bytes("changes")?;
+    let notes = row.bytes("notes")?;
+    Ok(if notes.is_empty() { changes } else { dwcp_outcome::with_notes(&changes, &notes) })
 }
 
 fn counts(row: &Row) -> Result<Counts, Fault> {
@@ -228,8 +246,8 @@ const UPDATE: &str =
     "UPDATE jobs SET state = $1, attempt = $2, instance = $3, is_cancelled = $4, is_paused = $5, is_scanned = $6,
     lanes = $7, entries_done = $8, entries_total = $9, bytes_done = $10, bytes_total = $11, bytes_wire = $12,
     bytes_resent = $13, bytes_resumed = $14, failures = $15, started_ms = $16, finished_ms = $17, error = $18,
-    changes = $19, priority = $20, bandwidth_limit = $21, held_hours = $22, bytes_moved = $23, is_promised = $24
-    WHERE id = $25";
+    changes = $19, priority = $20, bandwidth_limit = $21, held_hours = $22, bytes_moved = $23, is_promised = $24,
+    causes = $25, notes = $26 WHERE id = $27";
 const PRUNE_OLD: &str = "DELETE FROM jobs WHERE finished_ms < $1 AND id < (SELECT max(id) FROM jobs)";
 const PRUNE_MANY: &str = "DELETE FROM jobs WHERE finished_ms IS NOT NULL AND id <= (SELECT id FROM jobs
     WHERE finished_ms IS NOT NULL ORDER BY id DESC LIMIT 1 OFFSET $1)";

@@ -42,7 +42,7 @@ pub(super) const TABLES: [&str; 8] =
     ["jobs", "api_keys", "audit", "tunnels", "performance", "allocations", "incoming", "watches"];
 
 /// The number of migrations. Each new one needs its inverse in `downgrade`.
-pub(super) const NEWEST: usize = 20;
+pub(super) const NEWEST: usize = 21;
 
 pub(super) const MIGRATIONS: [&str; NEWEST] = [
     JOBS,
@@ -65,7 +65,13 @@ pub(super) const MIGRATIONS: [&str; NEWEST] = [
     DEADLINE,
     SYNC,
     super::watches::TABLE,
+    CAUSES,
 ];
+
+/// Two lists of causes. The columns `error` and `changes` have their messages, which are all that an older row has, and all
+/// that a downgrade keeps.
+const CAUSES: &str = "ALTER TABLE jobs ADD COLUMN causes BLOB NOT NULL DEFAULT x'';
+ALTER TABLE jobs ADD COLUMN notes BLOB NOT NULL DEFAULT x''";
 
 const DEADLINE: &str = "ALTER TABLE jobs ADD COLUMN deadline_ms INTEGER;
 ALTER TABLE jobs ADD COLUMN expected_bytes INTEGER;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use dwcp_api::{Counts, Direction, PathText, TransferState};
 use dwcp_job::JobOptions;
+use dwcp_outcome::{Cause, CauseKind, Notes, Side};
 
 use super::database::{Database, Fault, atomically};
 use super::sqlite::Sqlite;
@@ -39,6 +40,30 @@ fn ids(database: &mut dyn Database) -> Vec<u64> {
     let mut ids: Vec<u64> = jobs::page(database, query).unwrap().iter().map(|job| job.id).collect();
     ids.reverse();
     ids
+}
+
+#[test]
+fn causes_are_stored_and_older_rows_get_them_from_their_text() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut database = Sqlite::open(&directory.path().join("control.db")).unwrap();
+    let cause = Cause::new(CauseKind::Forbidden, "cannot write it: Permission denied")
+        .with_errno(13)
+        .with_entry(b"a: b");
+    let mut notes = Notes::default();
+    notes.add(CauseKind::OwnersRefused, "any wording");
+    let mut record = job(1, Some(2));
+    record.causes = vec![cause.clone().at(Side::Receiver)];
+    // These zeros are changes without counts, names or notes.
+    record.changes = dwcp_outcome::with_notes(&[0; 36], &notes.to_bytes()).into();
+    jobs::insert(&mut database, &record).unwrap();
+    let stored = jobs::one(&mut database, 1).unwrap().unwrap();
+    assert_eq!(stored.causes, record.causes);
+    assert_eq!(Notes::of_changes(&stored.changes), notes);
+
+    database.execute("UPDATE jobs SET causes = x'', notes = x''", &[]).unwrap();
+    let older = jobs::one(&mut database, 1).unwrap().unwrap();
+    assert_eq!(older.causes, [cause]);
+    assert!(older.changes.ends_with(b"\x0b\0any wording"));
 }
 
 /// A power failure leaves a prefix of the writes on disk, so this truncates the WAL at and within every frame. Every

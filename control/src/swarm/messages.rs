@@ -5,8 +5,9 @@ use std::time::Duration;
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::LongBytes;
 use dwcp_abi::ipc::swarm::{self as ipc, Command, MESSAGE_BYTES_MAX};
-use dwcp_abi::wire::{ErrorCode, FailedEntry};
+use dwcp_abi::wire::ErrorCode;
 use dwcp_fleet::order::{Omission, Report};
+use dwcp_outcome::{Cause, list, released};
 
 use super::{
     DeclaredPart, Lease, LocalPath, OrderKey, Origin, PartOptions, PartState, PartStatus, PartnerStatus,
@@ -90,9 +91,10 @@ pub(super) fn milliseconds(duration: Duration) -> u32 {
 
 pub(super) fn part_status(report: &ipc::PartReport<'_>, partners: Vec<PartnerStatus>) -> PartStatus {
     let is_failed = report.state == PartState::Failed;
+    let causes = list::decode(report.lines, released::Origin::CompletePart);
     PartStatus {
         state: report.state,
-        failure: is_failed.then(|| SwarmError::new(report.error, clean(report.text))),
+        failure: is_failed.then(|| part_failure(report, &causes)),
         root: root(report.root),
         total_bytes: report.total_bytes,
         files: report.files,
@@ -107,23 +109,32 @@ pub(super) fn part_status(report: &ipc::PartReport<'_>, partners: Vec<PartnerSta
         source_can_leave: report.source_can_leave,
         blocked_links: report.blocked_links,
         partners,
-        report: receiver_report(report),
+        report: receiver_report(report, &causes),
         age: Duration::ZERO,
     }
 }
 
-fn receiver_report(part: &ipc::PartReport<'_>) -> Report {
+/// If entries have failed, the part's error lists them, and has the cause of the first.
+fn part_failure(part: &ipc::PartReport<'_>, causes: &[Cause]) -> SwarmError {
+    let error = SwarmError::decode(part.error, part.text);
+    match causes.iter().find(|cause| !cause.kind.is_omission() && !cause.kind.is_note()) {
+        Some(first) => SwarmError { text: error.text, ..SwarmError::of(part.error, first) },
+        None => error,
+    }
+}
+
+fn receiver_report(part: &ipc::PartReport<'_>, causes: &[Cause]) -> Report {
     let mut report = Report { deleted: Some(part.deleted), omitted: part.omitted, ..Report::default() };
-    for line in String::from_utf8_lossy(part.lines).lines() {
-        match FailedEntry::parse(line) {
-            Some(entry) if entry.is_omitted => {
-                report
-                    .omissions
-                    .push(Omission { path: entry.path.to_owned(), reason: entry.reason.to_owned() });
-            }
-            None if part.state == PartState::Complete => report.notes.push(line.to_owned()),
+    for cause in causes {
+        if cause.kind.is_omission() && cause.is_entry {
+            report.omissions.push(Omission {
+                path: dwcp_outcome::Escaped(&cause.path).to_string(),
+                reason: cause.detail(),
+                kind: Some(cause.kind.name().to_owned()),
+            });
+        } else if part.state == PartState::Complete {
             // The error of a failed part has its failures and notes.
-            Some(_) | None => {}
+            report.add_note(cause.kind.name(), cause.to_string());
         }
     }
     report

@@ -194,7 +194,7 @@ impl Table {
             Report::Totals(totals) => self.totals = totals,
             Report::Done(done) => {
                 if let Some(query) = self.queries.remove(&done.token) {
-                    let error = SwarmError::new(done.error, clean(done.text));
+                    let error = SwarmError::decode(done.error, done.text);
                     // The caller may have timed out.
                     drop(query.reply.send(if done.error == ErrorCode::Ok {
                         Ok(query.results)

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 pub(crate) use dwcp_abi::ipc::swarm::{PARTS_MAX, PartState, Role, Totals};
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
+use dwcp_fleet::order::{End, Outcome, ReportedCause};
+use dwcp_outcome::{Cause, Side, list, released};
 
 /// Identifies an order in the dataplanes of all its participants. It is never reused.
 pub(crate) type OrderKey = [u8; 16];
@@ -210,11 +212,35 @@ pub(crate) struct StoredCopy {
 pub(crate) struct SwarmError {
     pub(crate) code: ErrorCode,
     pub(crate) text: String,
+    pub(crate) cause: ReportedCause,
 }
 
 impl SwarmError {
-    pub(super) fn new(code: ErrorCode, text: impl Into<String>) -> Self {
-        Self { code, text: text.into() }
+    pub(crate) fn new(code: ErrorCode, text: impl Into<String>) -> Self {
+        Self::of(code, &Cause::new(code, text))
+    }
+
+    /// The error in a report of the dataplane.
+    pub(super) fn decode(code: ErrorCode, causes: &[u8]) -> Self {
+        let causes = list::decode(causes, released::Origin::Code(code));
+        causes.first().map_or_else(|| Self::new(code, ""), |cause| Self::of(code, cause))
+    }
+
+    pub(super) fn of(code: ErrorCode, cause: &Cause) -> Self {
+        let reported = ReportedCause {
+            kind: cause.kind.name().to_owned(),
+            errno: cause.errno,
+            is_at_source: cause.side == Some(Side::Sender),
+            path: String::from_utf8(cause.path.to_vec()).ok().filter(|path| !path.is_empty()),
+        };
+        Self { code, text: cause.to_string(), cause: reported }
+    }
+
+    /// The end of a part that this error has stopped.
+    pub(crate) fn end(&self, outcome: Outcome, now_ms: u64) -> End {
+        let mut end = End::new(outcome, now_ms, &self.text);
+        end.report.cause = Some(self.cause.clone());
+        end.sanitized()
     }
 }
 

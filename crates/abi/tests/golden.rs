@@ -1,6 +1,8 @@
 //! Compares every layout, identifier and message that control and dataplane share with the files in `golden/`. A change
 //! there requires a new version: raise `SHM_VERSION` or `IPC_VERSION`, regenerate the files with `DWCP_BLESS=1 cargo
 //! test -p dwcp-abi --test golden`, and review the diff.
+#[path = "golden/causes.rs"]
+mod causes;
 #[path = "golden/cluster_fleet.rs"]
 mod cluster_fleet;
 #[path = "golden/compare.rs"]

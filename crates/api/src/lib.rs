@@ -47,6 +47,7 @@ mod aliases;
 mod backup;
 mod baselines;
 mod breaker;
+mod cause;
 mod certificate;
 pub mod client;
 mod cluster;
@@ -93,6 +94,7 @@ pub use aliases::*;
 pub use backup::BackupCheck;
 pub use baselines::{BaselineList, BaselineObject, BaselineQuery};
 pub use breaker::{BreakerReset, BreakerResetQuery, BreakerStats, CircuitBreakers, PeerBreaker};
+pub use cause::{Cause, CauseKind, CauseSide};
 pub use certificate::{
     CERTIFICATE_WARNING_DAYS, CertificateCheck, CertificateFinding, CertificateList, CertificateStats,
 };

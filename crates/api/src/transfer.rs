@@ -281,8 +281,14 @@ pub struct Transfer {
     pub elapsed_seconds: f64,
     /// Why it failed, was interrupted or is partial, and the fix.
     pub error: Option<String>,
+    /// The cause of `error`; absent without an error, and from a node up to 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<crate::Cause>,
     /// The first 100 entries that failed.
     pub failures: Vec<TransferFailure>,
+    /// The cause of each of `failures`, in the same order; absent from a node up to 0.4.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failure_causes: Vec<crate::Cause>,
     /// What was or would be changed at the receiver. It is reported after a transfer with `delete` or `dry_run` has
     /// ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -290,6 +296,9 @@ pub struct Transfer {
     /// Notices that are not failures, such as an option that the receiver could not honour.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The cause of each of `notes`, in the same order; absent from a node up to 0.4.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub note_causes: Vec<crate::Cause>,
 }
 
 impl Transfer {

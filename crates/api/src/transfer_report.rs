@@ -21,6 +21,9 @@ pub struct DetailedReport {
     /// Every entry that did not arrive. A receiver of release 0.3.0 or older reports none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<ReportFailure>,
+    /// The cause of each of `failures`, in the same order; absent from a node up to 0.4.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failure_causes: Vec<crate::Cause>,
     /// Further facts about entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remarks: Vec<ReportRemark>,
@@ -40,6 +43,7 @@ impl Default for DetailedReport {
             schema: Self::SCHEMA,
             items: Vec::new(),
             failures: Vec::new(),
+            failure_causes: Vec::new(),
             remarks: Vec::new(),
             matched_bytes: None,
             summary: None,
@@ -53,6 +57,7 @@ impl DetailedReport {
     pub fn append(&mut self, page: Self) {
         self.items.extend(page.items);
         self.failures.extend(page.failures);
+        self.failure_causes.extend(page.failure_causes);
         self.remarks.extend(page.remarks);
         self.matched_bytes =
             self.matched_bytes.into_iter().chain(page.matched_bytes).reduce(u64::saturating_add);

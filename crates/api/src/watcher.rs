@@ -161,7 +161,7 @@ impl Watcher {
         self.socket.write_u8(outcome as u8).await
     }
 
-    /// Answers a batch whose transfer failed because of a [`destination_change`].
+    /// Answers a batch whose transfer failed because of [`crate::CauseKind::DestinationChanged`].
     ///
     /// # Errors
     /// The system's error.
@@ -177,7 +177,7 @@ pub fn new_key() -> u64 {
     RandomState::new().hash_one(())
 }
 
-/// The path and the reason, if a transfer's error says that the watch's destination is not the pinned one.
+/// The path and the reason in the error of a transfer whose cause is [`crate::CauseKind::DestinationChanged`].
 #[must_use]
 pub fn destination_change(error: &str) -> Option<&str> {
     error.strip_prefix(DESTINATION_CHANGED)

@@ -1,10 +1,11 @@
 //! Describes a job as a [`Transfer`] of the API.
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{FailedEntry, JobChanges, TreeOptions};
+use dwcp_abi::wire::{JobChanges, TreeOptions};
 use dwcp_api::{Counts, PathText, Savings, Transfer, TransferFailure, TransferId, TransferState};
+use dwcp_outcome::{Cause, Notes};
 
 use crate::JobRequest;
-use crate::encode::{changes, notes};
+use crate::encode::changes;
 
 /// The state of a job. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy)]
@@ -27,8 +28,8 @@ pub struct Status<'a> {
     pub started_ms: Option<u64>,
     /// When it ended.
     pub finished_ms: Option<u64>,
-    /// The error message. For a finished job it may contain [`FailedEntry`] lines.
-    pub error: Option<&'a str>,
+    /// Why it waits or has failed, and then its failed entries.
+    pub causes: &'a [Cause],
     /// The change report from the dataplane's final event, or empty.
     pub changes: &'a [u8],
     /// The file that the dataplane last worked on.
@@ -62,16 +63,17 @@ impl Status<'_> {
         (is_known && savings != Savings::default()).then_some(savings)
     }
 
-    /// Splits the error text into the overall error and the failed entries. If the transfer is partial, or if it failed
-    /// because no entry arrived, every line describes a failed entry.
-    fn explained(&self) -> (Option<String>, Vec<TransferFailure>) {
-        let lines: Vec<&str> = self.error.iter().flat_map(|error| error.lines()).collect();
-        let (arrived, failed) = (self.counts.entries_done, self.counts.failures);
-        let none_arrived =
-            self.state == TransferState::Failed && arrived == 0 && failed >= lines.len() as u64;
-        let are_entries = self.state == TransferState::Partial || none_arrived;
-        let entries = if are_entries { &lines[..] } else { lines.get(1..).unwrap_or(&[]) };
-        (lines.first().map(|line| strip_separators(line)), entries.iter().map(|line| failure(line)).collect())
+    /// The causes of the failed entries. If the transfer is partial, or if it failed because no entry arrived, these are all
+    /// causes. Otherwise the first one belongs to the whole job.
+    fn failed_entries(&self) -> &[Cause] {
+        let none_arrived = self.state == TransferState::Failed
+            && self.counts.entries_done == 0
+            && self.counts.failures >= self.causes.len() as u64;
+        if self.state == TransferState::Partial || none_arrived {
+            self.causes
+        } else {
+            self.causes.get(1..).unwrap_or(&[])
+        }
     }
 
     /// Describes the job for the API. The result has neither a deadline nor a predicted ETA.
@@ -92,7 +94,7 @@ impl Status<'_> {
         };
         let left = self.counts.bytes_total.saturating_sub(self.counts.bytes_done);
         let has_end = self.is_scanned && rate > 0 && !self.state.is_final();
-        let (error, failures) = self.explained();
+        let notes = Notes::of_changes(self.changes);
         let reports_changes = request.options.tree.has(TreeOptions::DELETE) || request.options.is_dry_run();
         Transfer {
             schema: Transfer::SCHEMA,
@@ -120,30 +122,22 @@ impl Status<'_> {
             started_at: self.started_ms.map(timestamp),
             finished_at: self.finished_ms.map(timestamp),
             elapsed_seconds,
-            error,
-            failures,
+            error: self.causes.first().map(Cause::to_string),
+            cause: self.causes.first().map(Into::into),
+            failures: self.failed_entries().iter().map(failure).collect(),
+            failure_causes: self.failed_entries().iter().map(Into::into).collect(),
             changes: reports_changes.then(|| changes(self.changes)).flatten(),
-            notes: notes(self.changes),
+            notes: notes.iter().map(Cause::to_string).collect(),
+            note_causes: notes.iter().map(Into::into).collect(),
         }
     }
 }
 
-/// Parses the line of a failed entry.
-pub(crate) fn failure(line: &str) -> TransferFailure {
-    let entry = FailedEntry::parse(line);
-    let left_out = entry.is_some_and(|entry| entry.is_omitted);
-    // A backslash may be an escape, so such a path is not exact and is reported only as text.
-    let named = entry.filter(|entry| !entry.path.contains('\\'));
-    match named.and_then(|entry| Some((PathText::new(entry.path).ok()?, entry.reason))) {
-        Some((path, why)) => TransferFailure { path: Some(path), error: strip_separators(why), left_out },
-        None => TransferFailure { path: None, error: strip_separators(line), left_out },
-    }
-}
-
-/// Replaces the field separators with spaces, for display.
-#[must_use]
-pub fn strip_separators(text: &str) -> String {
-    text.replace(FailedEntry::MARKS, " ")
+/// Describes a failed entry.
+pub(crate) fn failure(cause: &Cause) -> TransferFailure {
+    let path = cause.leading_entry().and_then(|path| PathText::new(path).ok());
+    let error = if path.is_some() { cause.detail() } else { cause.to_string() };
+    TransferFailure { path, error, left_out: cause.kind.is_omission() }
 }
 
 /// The ratio of original bytes to wire bytes, once both are non-zero.

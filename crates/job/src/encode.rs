@@ -2,7 +2,7 @@
 use dwcp_abi::codec::{CodecError, Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::{self, Command, FetchJob, SendJob};
 use dwcp_abi::shm::RECORD_BYTES_MAX;
-use dwcp_abi::wire::{self, FilterAction, JobChanges, TreeOptions, WARNINGS_BYTES_MAX, changed_names};
+use dwcp_abi::wire::{self, FilterAction, JobChanges, TreeOptions, changed_names};
 use dwcp_api::{Change, ChangedName, Changes, Direction, Filter, PathText, Safeguards};
 
 use crate::JobRequest;
@@ -59,13 +59,6 @@ pub(crate) fn changes(bytes: &[u8]) -> Option<Changes> {
     };
     let names = changed_names(names).map_while(Result::ok).filter_map(named).collect();
     Some(Changes { created, replaced, bytes, deleted, metadata, names })
-}
-
-/// Decodes a job's warnings, which may come from a peer.
-pub(crate) fn notes(bytes: &[u8]) -> Vec<String> {
-    let notes = JobChanges::decode(bytes).map_or(&[][..], |changes| changes.notes);
-    let notes = String::from_utf8_lossy(&notes[..notes.len().min(WARNINGS_BYTES_MAX)]);
-    notes.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }
 
 /// Whether the request fits in one dataplane command.

@@ -8,7 +8,6 @@ use dwcp_api::{DetailedReport, PathText, ReportFailure, ReportItem, ReportRemark
 use dwcp_outcome::{list, released};
 
 use crate::document::failure;
-use crate::outcome::clean_lines;
 
 /// Reads the records that begin within 1 MiB of `start`. The file may come from a peer, so a malformed record
 /// ends the report without a summary.
@@ -31,12 +30,10 @@ pub fn page(file: File, start: u64) -> io::Result<DetailedReport> {
             Ok(ReportRecord::Item(found)) => page.items.extend(item(&found)),
             Ok(ReportRecord::Summary(found)) => page.summary = Some(summary(&found)),
             Ok(ReportRecord::Failure(found)) => {
-                page.failures.push(ReportFailure {
-                    attempt: found.attempt,
-                    entry: failure(&clean_lines(
-                        released::write(&list::decode(found.line, released::Origin::Failures)).as_bytes(),
-                    )),
-                });
+                for cause in list::decode(found.line, released::Origin::Failures) {
+                    page.failures.push(ReportFailure { attempt: found.attempt, entry: failure(&cause) });
+                    page.failure_causes.push((&cause).into());
+                }
             }
             Ok(ReportRecord::Matched(bytes)) => {
                 page.matched_bytes = Some(bytes.saturating_add(page.matched_bytes.unwrap_or(0)));

@@ -9,6 +9,7 @@ use dwcp_abi::ipc::pool::Damaged;
 use dwcp_abi::ipc::swarm::{Bytes, Command, Done, Report, SOCKET, StoredCopy};
 use dwcp_abi::ipc::{IPC_VERSION, LongBytes};
 use dwcp_abi::wire::ErrorCode;
+use dwcp_outcome::list;
 use dwcp_pieces::Damage;
 use dwcp_sys::fd_passing::peer_credentials;
 use nix::errno::Errno;
@@ -173,7 +174,7 @@ impl Control {
 /// The code and the bounded text of a report.
 pub(super) fn error_fields(failure: Option<&Refusal>) -> (ErrorCode, Vec<u8>) {
     failure.map_or((ErrorCode::Ok, Vec::new()), |failure| {
-        (failure.code(), failure.to_string().bytes().take(TEXT_BYTES_MAX).collect())
+        (failure.code(), list::encode(std::slice::from_ref(failure), TEXT_BYTES_MAX))
     })
 }
 

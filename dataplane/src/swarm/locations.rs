@@ -128,10 +128,8 @@ impl Location {
 /// unmounted source looks empty, and `--delete` would mirror that. An unmounted destination fills the wrong disk.
 pub(super) fn verify_root(directory: &Path, root: &JobRoot, deletes: bool) -> Result<(), Refusal> {
     let again = |why: &dyn Display| {
-        Refusal::new(
-            ErrorCode::Again,
-            format!("{}: {why}; restore it, or cancel the order", Escaped(&root.name)),
-        )
+        Refusal::new(ErrorCode::Again, format!("{why}; restore it, or cancel the order"))
+            .with_path(&root.name)
     };
     let unverifiable =
         |error: std::io::Error| again(&format_args!("its identity cannot be verified: {error}"));

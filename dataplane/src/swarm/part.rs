@@ -12,7 +12,7 @@ use dwcp_abi::ipc::strings;
 use dwcp_abi::ipc::swarm::{self as ipc, PartReport, PartState, Report, Role};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::swarm::{Item, Join, LinkKind};
-use dwcp_outcome::released;
+use dwcp_outcome::{Cause, list};
 use dwcp_pieces::{Error, Summary};
 use dwcp_swarm::{Config, Input, Member, Output, Swarm};
 
@@ -367,14 +367,11 @@ impl RunningPart {
         if summary.failed == 0 {
             return self.set_state(PartState::Complete);
         }
+        let messages = Vec::from_iter(summary.causes.iter().map(Cause::to_string));
         let entries = if summary.failed == 1 { "entry" } else { "entries" };
         self.fail(Refusal::new(
             ErrorCode::Io,
-            format!(
-                "{} {entries} failed: {}",
-                summary.failed,
-                released::write(&summary.causes).replace('\n', "; ")
-            ),
+            format!("{} {entries} failed: {}", summary.failed, messages.join("; ")),
         ));
     }
 
@@ -429,7 +426,7 @@ impl RunningPart {
         self.partners
             .report(|member| self.pulling.is_connected(member) || self.serving.is_connected(member), control);
         let (status, (error, text)) = (self.storage.status(), error_fields(self.failure.as_ref()));
-        let lines = released::write(&self.summary.causes);
+        let lines = list::encode(&self.summary.causes, SHORT_BYTES_MAX);
         control.report(&Report::Part(PartReport {
             order: self.spec.order,
             attempt: self.attempt,
@@ -448,7 +445,7 @@ impl RunningPart {
             blocked_links: self.serving.blocked_links,
             deleted: self.summary.deleted,
             omitted: self.summary.omitted,
-            lines: &lines.as_bytes()[..lines.floor_char_boundary(SHORT_BYTES_MAX)],
+            lines: &lines,
         }));
     }
 }

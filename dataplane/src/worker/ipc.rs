@@ -166,10 +166,10 @@ impl ControlChannel {
     pub(super) fn finished(&mut self, result: JobFinished<'_>) {
         let job = result.job;
         self.running.remove(&job);
-        let text = &result.text[..result.text.len().min(TEXT_MAX)];
+
         // The changes come from a peer. Within their size limit they fit the record.
         let changes = if result.changes.len() > JOB_CHANGES_BYTES_MAX { &[] } else { result.changes };
-        let event = Event::Finished(JobFinished { text, changes, ..result });
+        let event = Event::Finished(JobFinished { changes, ..result });
         let mut bytes = vec![0; RECORD_BYTES_MAX];
         let Ok(length) = event.encode(&mut bytes) else { return };
         bytes.truncate(length);
@@ -338,4 +338,4 @@ fn encode_parts(objects: &[ObjectStats]) -> Vec<Vec<u8>> {
 }
 
 /// Longest text of an event.
-const TEXT_MAX: usize = 8 * 1024;
+pub(super) const TEXT_MAX: usize = 8 * 1024;

@@ -4,6 +4,7 @@ use std::time::Instant;
 use dwcp_abi::codec::{Encoded, Reader};
 use dwcp_abi::ipc::{BaselineObject, Counts, Event, JobProgress, Outcome, TunnelState};
 use dwcp_abi::shm::{Consumer, RECORD_BYTES_MAX};
+use dwcp_outcome::{list, released};
 
 use crate::node::{Control, Node, TIMEOUT};
 
@@ -118,7 +119,7 @@ impl Node {
     fn note(&mut self, event: &Event<'_>) -> ObservedEvent {
         match event {
             Event::Finished(end) => {
-                let text = String::from_utf8_lossy(end.text).into_owned();
+                let text = released::write(&list::decode(end.text, released::Origin::Failures));
                 let (attempt, outcome, counts, lanes) = (end.attempt, end.outcome, end.counts, end.lanes);
                 let changes = end.changes.to_vec();
                 self.ends.insert(end.job, End { attempt, outcome, text, counts, lanes, changes });

@@ -6,6 +6,7 @@ use std::path::Path;
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::{Outcome, StreamDirection};
 use dwcp_abi::wire::{JobChanges, PART_BYTES, TreeOptions};
+use dwcp_outcome::Notes;
 use dwcp_testkit::fuse::{Mock, Quirks};
 use nix::errno::Errno;
 
@@ -36,7 +37,7 @@ fn trees_and_streams_arrive_on_an_object_store_with_a_note_about_metadata() {
     let data = bytes(PART_BYTES as usize + 5, 1);
     for end in [sender.end_of(1), stream(&mut sender, 2, "data/bucket/stream", &data)] {
         end.assert_done();
-        assert!(JobChanges::decode(&end.changes).unwrap().notes.starts_with(b"could not set"));
+        assert!(Notes::of_changes(&end.changes).to_string().starts_with("could not set"));
     }
     assert_same(&source, &mount.join("tree"));
     assert!(fs::read(mount.join("stream")).unwrap() == data);

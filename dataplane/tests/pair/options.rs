@@ -8,6 +8,7 @@ use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::hello::FEATURE_SAFEGUARDS;
 use dwcp_abi::wire::{FilterAction, FilterRule, JobChanges, Safeguards, TreeOptions, changed_names};
 use dwcp_dataplane::connector::Payload;
+use dwcp_outcome::{CauseKind, Notes};
 use dwcp_testkit::Need;
 
 use crate::data::{assert_same, files, tree};
@@ -83,8 +84,8 @@ fn a_fetch_compares_contents_and_deletes_here() {
     fetcher.fetch(2, &["data/source", "data/missing"], &into);
     let end = fetcher.end_of(2);
     end.assert_outcome(Outcome::Partial, &["missing"]);
-    let notes = String::from_utf8(JobChanges::decode(&end.changes).unwrap().notes.to_vec()).unwrap();
-    assert!(end.counts.failures == 1 && notes.contains("nothing is deleted"), "{end:?}");
+    let notes = Notes::of_changes(&end.changes);
+    assert!(end.counts.failures == 1 && notes.has(CauseKind::NothingDeleted), "{end:?}");
     assert!(into.join("source/stays").exists());
 }
 
@@ -100,8 +101,8 @@ fn an_export_decides_over_owners() {
     sender.send(1, &[&from], "data");
     let end = sender.end_of(1);
     end.assert_done();
-    let notes = String::from_utf8(JobChanges::decode(&end.changes).unwrap().notes.to_vec()).unwrap();
-    assert!(notes.contains("privileged"), "{notes}");
+    let notes = Notes::of_changes(&end.changes);
+    assert!(notes.has(CauseKind::ExportUnprivileged), "{notes}");
     let other = receiver.export().join("source/other");
     let found = |path: &Path| fs::metadata(path).unwrap();
     assert_eq!((found(&other).mode() & 0o7777, found(&other).nlink()), (0o755, 2));

@@ -209,6 +209,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/benchmarks/ssh.md",
     "docs/benchmarks/tunnels.md",
     "docs/benchmarks/wan.md",
+    "docs/causes.md",
     "docs/compatibility.md",
     "docs/configuration.md",
     "docs/design/cluster.md",

@@ -149,6 +149,9 @@ impl Names {
         self.add("path", job["destination"].as_str());
         items(&job["sources"]).for_each(|source| self.add("path", source.as_str()));
         items(&job["changes"]["names"]).for_each(|name| self.add("path", name["path"].as_str()));
+        let causes = items(&job["failure_causes"]).chain(items(&job["note_causes"])).chain([&job["cause"]]);
+        causes.for_each(|cause| self.add("path", cause["path"].as_str()));
+        // A message can name further paths.
         job["error"].as_str().into_iter().flat_map(subjects).for_each(|path| self.add("path", Some(path)));
         for failure in items(&job["failures"]) {
             self.add("path", failure["path"].as_str());

@@ -7,6 +7,7 @@ use dwcp_abi::wire::ErrorCode;
 use dwcp_cluster::LocalMember;
 use dwcp_consensus::ReplicaId;
 use dwcp_fleet::order::{Location, Order, Role};
+use dwcp_outcome::released::MEMBER_DRAINING;
 use serde::{Deserialize, Serialize};
 
 use super::access::access;
@@ -123,7 +124,7 @@ pub(super) fn admit(
         return Err(Answer::Invalid(reason));
     }
     if !mesh.config.enabled || fleet.node.lock().jobs.is_draining() {
-        return Err(Answer::Unavailable(format!("{node} {DRAINING}")));
+        return Err(Answer::Unavailable(format!("{node} {MEMBER_DRAINING}")));
     }
     Ok(Admitted {
         order,
@@ -176,8 +177,6 @@ async fn check_destination(
     Ok(Answer::Accepts { free_bytes: fleet.swarms.space(path).await?.free_bytes })
 }
 
-/// The end of the answer of a participant that has read the order but takes no work. Release 0.2.0 has the same words.
-pub(super) const DRAINING: &str = "is draining or disabled";
 /// Shorter than the HTTP timeout of a submission.
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(9 * 60);
 const SPACE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,6 +13,7 @@ use dwcp_api::{OrderDeletions, PathText};
 use dwcp_cluster::{CallError, LocalMember};
 use dwcp_consensus::ReplicaId;
 use dwcp_fleet::order::{Order, Role};
+use dwcp_outcome::released;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -151,7 +152,14 @@ async fn handle(
     hasher.finalize_xof().fill(&mut position.listing);
     let result = match role {
         Role::Source => fleet.swarms.list(&path, &options, position).await,
-        Role::Receiver if path.may_read => fleet.swarms.dry_run(&path, &options, position, page).await,
+        Role::Receiver if path.may_read => {
+            // The caller may run any release, and only shows the notes.
+            fleet
+                .swarms
+                .dry_run(&path, &options, position, page)
+                .await
+                .map(|changes| released::changes(&changes))
+        }
         Role::Receiver => {
             return Err(format!("the export at {node} is write-only; listing needs --access read-write"));
         }

@@ -2,6 +2,7 @@
 //! `fleet::tasks::orders` runs this node's parts.
 mod access;
 mod audit;
+mod causes;
 mod change;
 mod check;
 mod dry_run;

@@ -2,15 +2,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dwcp_api::{
-    OrderEta, OrderOutlook, OrderPart, OrderPartState, OrderPurpose, OrderState, PathText, Timestamp,
-    TransferFailure,
-};
+use dwcp_api::{OrderEta, OrderOutlook, OrderPart, OrderPartState, OrderPurpose, OrderState, Timestamp};
 use dwcp_fleet::order::{
-    End, Ledger, Location, Omission, OnMiss, OrderId, Outcome, Phase, Priority, Progress, Purpose, Role,
-    State,
+    End, Ledger, Location, OnMiss, OrderId, Outcome, Phase, Priority, Progress, Purpose, Role, State,
 };
+use dwcp_outcome::{Cause, CauseKind};
 
+use super::causes;
 use super::progress::{progress, with_unrecorded_ends};
 use super::release_status::{describe_release, wave_notice};
 use super::standing::{is_in_force, standing_notice};
@@ -144,16 +142,18 @@ impl View<'_> {
 
     fn part(&self, name: &str, role: Role, bytes_total: u64) -> OrderPart {
         let (end, progress) = (self.ledger.ends.get(name), self.progress.get(name));
-        let (state, error) = end.map_or_else(|| self.unfinished(name, role), ended);
+        let (state, wait) = end.map_or_else(|| self.unfinished(name, role), |end| (final_state(end), None));
+        let error = end.map_or_else(|| wait.as_ref().map(Cause::to_string), |end| end.error.clone());
+        let cause = end.map_or_else(|| wait.as_ref().map(Into::into), |end| causes::of_end(end, role));
         let reported = progress.cloned().unwrap_or_default();
         let bytes_done = match (role, state) {
             (Role::Source, _) => 0,
             (Role::Receiver, OrderPartState::Done) => bytes_total,
             (Role::Receiver, _) => end.map_or(reported.bytes_done, |end| end.bytes).min(bytes_total),
         };
-        let mut report = end.map(|end| end.report.clone()).unwrap_or_default();
-        report.notes.extend(report.difference.map(|difference| difference.text));
-        report.notes.extend(report.hook_output.map(|output| format!("hook: {output}")));
+        let report = end.map(|end| end.report.clone()).unwrap_or_default();
+        let (notes, note_causes) = causes::notes(&report).unzip();
+        let (failures, failure_causes) = report.omissions.iter().map(causes::left_out).unzip();
         OrderPart {
             name: name.to_owned(),
             state,
@@ -161,6 +161,7 @@ impl View<'_> {
             rate_bytes_per_s: if state == OrderPartState::Running { reported.rate_bytes_per_s } else { 0 },
             bytes_sent: end.map_or(0, |end| end.bytes_sent).max(reported.bytes_sent),
             error,
+            cause,
             eta: self
                 .etas
                 .get(name)
@@ -170,13 +171,15 @@ impl View<'_> {
             is_recorded: end.is_some() && end == self.recorded.ends.get(name),
             deleted: report.deleted,
             left_out: report.omitted,
-            failures: report.omissions.into_iter().map(left_out).collect(),
-            notes: report.notes,
+            failures,
+            failure_causes,
+            notes,
+            note_causes,
         }
     }
 
     /// The state of a part that has no end of its own.
-    fn unfinished(&self, name: &str, role: Role) -> (OrderPartState, Option<String>) {
+    fn unfinished(&self, name: &str, role: Role) -> (OrderPartState, Option<Cause>) {
         let has_source = self.ledger.active_sources().next().is_some();
         match (self.state, role) {
             (State::Cancelled, _) => return (OrderPartState::Cancelled, None),
@@ -184,54 +187,66 @@ impl View<'_> {
                 return (OrderPartState::Done, None);
             }
             (State::Done | State::Partial | State::Failed, Role::Receiver) if !has_source => {
-                return (OrderPartState::Failed, Some("the source's part has ended".to_owned()));
+                return (
+                    OrderPartState::Failed,
+                    Some(Cause::new(CauseKind::SourceEnded, "the source's part has ended")),
+                );
             }
             _ => {}
         }
         if let Some(age) = self.ages.get(name).filter(|age| **age >= SILENT_AFTER) {
-            return (OrderPartState::Unreachable, Some(format!("no heartbeat for {} s", age.as_secs())));
+            return (
+                OrderPartState::Unreachable,
+                Some(Cause::new(CauseKind::Unreachable, format!("no heartbeat for {} s", age.as_secs()))),
+            );
         }
         if self.state == State::Paused {
             return (OrderPartState::Paused, None);
         }
-        let waiting = |reason: &str| (OrderPartState::Waiting, Some(reason.to_owned()));
+        let waiting =
+            |kind: CauseKind, reason: &str| (OrderPartState::Waiting, Some(Cause::new(kind, reason)));
         if self
             .announcers
             .as_ref()
             .is_some_and(|announcers| announcers.binary_search(&name.to_owned()).is_err())
         {
             return waiting(
+                CauseKind::NeedsUpgrade,
                 "it has just joined, or runs release 0.2.0 and needs an upgrade for standing orders",
             );
         }
         if let Some(refusal) = self.progress.get(name).and_then(|progress| progress.refusal.as_ref()) {
-            return waiting(&clean(refusal.as_bytes()));
+            return waiting(CauseKind::Forbidden, &clean(refusal.as_bytes()));
         }
-        if let Some(error) = self.progress.get(name).and_then(|progress| progress.route_error.as_ref()) {
-            return waiting(&clean(error.as_bytes()));
+        if let Some(Progress { route_error: Some(error), route_error_kind, .. }) = self.progress.get(name) {
+            let kind = route_error_kind.as_deref().map_or(CauseKind::Unknown, CauseKind::from_name);
+            return waiting(kind, &clean(error.as_bytes()));
         }
         if let Some(earlier) = self.progress.get(name).and_then(|progress| progress.waits_for) {
-            return waiting(&format!("order {earlier} writes to the same destination, and must end first"));
+            return waiting(
+                CauseKind::Queued,
+                &format!("order {earlier} writes to the same destination, and must end first"),
+            );
         }
         if self.progress.get(name).is_some_and(|progress| progress.is_ready && !progress.is_switching) {
             let options = &self.ledger.order.options;
             if self.ledger.current_step().is_some() {
-                return waiting("it is ready, and switches in its wave");
+                return waiting(CauseKind::Ready, "it is ready, and switches in its wave");
             }
             if options.release.switch_at_ms.is_some() {
-                return waiting("it is ready, and switches at the stated time");
+                return waiting(CauseKind::Ready, "it is ready, and switches at the stated time");
             }
             if options.ready_percent() > 0 {
-                return waiting("it is ready, and switches when enough receivers are");
+                return waiting(CauseKind::Ready, "it is ready, and switches when enough receivers are");
             }
         }
         match self.progress.get(name).map(|progress| progress.phase).unwrap_or_default() {
             Phase::Starting => (OrderPartState::Pending, None),
             Phase::Running => (OrderPartState::Running, None),
-            Phase::DiskFull => waiting("its disk is full"),
-            Phase::Queued => waiting("it runs as many orders as it can"),
-            Phase::Held => waiting("it is draining or disabled"),
-            Phase::NoDataplane => waiting("its dataplane is not running"),
+            Phase::DiskFull => waiting(CauseKind::NoSpace, "its disk is full"),
+            Phase::Queued => waiting(CauseKind::Queued, "it runs as many orders as it can"),
+            Phase::Held => waiting(CauseKind::Postponed, "it is draining or disabled"),
+            Phase::NoDataplane => waiting(CauseKind::NoDataplane, "its dataplane is not running"),
         }
     }
 
@@ -285,23 +300,13 @@ impl View<'_> {
     }
 }
 
-fn ended(end: &End) -> (OrderPartState, Option<String>) {
-    let state = match end.outcome {
+fn final_state(end: &End) -> OrderPartState {
+    match end.outcome {
         Outcome::Done => OrderPartState::Done,
         Outcome::Denied => OrderPartState::Denied,
         Outcome::Withdrawn => OrderPartState::Withdrawn,
         Outcome::Missed => OrderPartState::Cancelled,
         Outcome::Failed | Outcome::NoSpace | Outcome::Expired => OrderPartState::Failed,
-    };
-    (state, end.error.clone())
-}
-
-fn left_out(omission: Omission) -> TransferFailure {
-    let Omission { path, reason } = omission;
-    // A backslash may be an escape, so such a path is not exact and is reported only as text.
-    match PathText::new(path.as_str()).ok().filter(|_| !path.contains('\\')) {
-        Some(path) => TransferFailure { path: Some(path), error: reason, left_out: true },
-        None => TransferFailure { path: None, error: format!("{path}: {reason}"), left_out: true },
     }
 }
 

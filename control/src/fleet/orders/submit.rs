@@ -307,7 +307,7 @@ mod tests {
     use dwcp_fleet::order::Purpose;
 
     use super::*;
-    use crate::fleet::orders::check::DRAINING;
+    use dwcp_outcome::released::MEMBER_DRAINING;
 
     fn order(terms: Terms) -> Order {
         Order {
@@ -381,7 +381,7 @@ mod tests {
     fn a_draining_receiver_shows_that_it_understands_the_options() {
         let mut order = order(Terms::default());
         order.safeguards.max_delete = Some(1);
-        let draining = Answer::Unavailable(format!("oslo {DRAINING}"));
+        let draining = Answer::Unavailable(format!("oslo {MEMBER_DRAINING}"));
         assert!(check_understood(&order, &[SCANNED, FULL, draining], &[]).is_ok());
         assert!(check_understood(&order, &[SCANNED, FULL, down()], &[]).is_err());
         assert!(check_understood(&order, &[SCANNED, FULL, down()], &["oslo".into()]).is_ok());

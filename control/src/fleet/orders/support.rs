@@ -1,8 +1,9 @@
 //! Refuses an order with safeguards or options unless every participant understands them. Release 0.2.0 would ignore
 //! the order, which would then never end.
 use dwcp_fleet::order::Order;
+use dwcp_outcome::{CauseKind, released};
 
-use super::check::{Answer, DRAINING};
+use super::check::Answer;
 use super::error::OrderError;
 use super::options::names;
 use crate::fleet::Fleet;
@@ -50,9 +51,11 @@ pub(super) fn check_understood(
     }
     let options = options.join(", ");
     let fixes = order.participants().zip(answers).filter_map(|(name, answer)| match answer {
-        Answer::Invalid(reason) if reason.ends_with(NOT_UNDERSTOOD) => Some(format!("upgrade {name}")),
+        Answer::Invalid(reason) if released::refusal_kind(reason) == CauseKind::NeedsUpgrade => {
+            Some(format!("upgrade {name}"))
+        }
         // The participant has read the order, so its announcement does not need to have arrived.
-        Answer::Unavailable(reason) if reason.ends_with(DRAINING) => None,
+        Answer::Unavailable(reason) if released::refusal_kind(reason) == CauseKind::Postponed => None,
         Answer::Unavailable(_) if !announcers.iter().any(|announcer| announcer == name) => {
             Some(format!("start {name}, whose version is not known"))
         }
@@ -74,5 +77,3 @@ pub(super) fn check_understood(
 }
 
 const TOPIC: &str = "orders/safeguards";
-/// The answer of release 0.2.0 to an order with an unknown field.
-const NOT_UNDERSTOOD: &str = "the record is not an order that this version understands";

@@ -7,6 +7,7 @@ use dwcp_cluster::LocalMember;
 use dwcp_consensus::ReplicaId;
 use dwcp_fleet::order::{Order, Role};
 use dwcp_fleet::placement::{COPIES, DATASETS, POOLS, Verification};
+use dwcp_outcome::released;
 use ring::rand::{SystemRandom, generate};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -21,8 +22,6 @@ use crate::util::clean;
 
 /// The name of the service. Requests and answers are JSON.
 pub(crate) const SERVICE: &str = "placement";
-/// The answer to an unknown request. Release 0.2.0 sends exactly this text.
-pub(super) const NOT_UNDERSTOOD: &str = "a member does not understand the request; upgrade it";
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -103,7 +102,7 @@ pub(crate) async fn answer(
 ) -> Vec<u8> {
     let result = match open(local, request).await {
         Some(request) => dispatch(fleet, local, from, request).await,
-        None => Err(NOT_UNDERSTOOD.to_owned()),
+        None => Err(released::REQUEST_NOT_UNDERSTOOD.to_owned()),
     };
     seal(local, result)
 }

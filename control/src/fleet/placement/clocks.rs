@@ -5,9 +5,10 @@ use std::time::Duration;
 use dwcp_cluster::{LocalMember, Role};
 use dwcp_consensus::ReplicaId;
 use dwcp_fleet::placement::Clocks;
+use dwcp_outcome::{CauseKind, released};
 use tokio::task::JoinSet;
 
-use super::calls::{NOT_UNDERSTOOD, Request, call};
+use super::calls::{Request, call};
 
 /// Asks the members that [`select`] names. A reading is always a little old, which can only delay an expiry.
 pub(crate) async fn read_clocks(local: &Arc<LocalMember>) -> Clocks {
@@ -26,7 +27,9 @@ pub(crate) async fn read_clocks(local: &Arc<LocalMember>) -> Clocks {
     for answer in calls.join_all().await.into_iter().flatten() {
         match answer {
             Ok(unix_ms) => clocks.readings_ms.push(unix_ms),
-            Err(reason) => clocks.abstentions += usize::from(reason == NOT_UNDERSTOOD),
+            Err(reason) => {
+                clocks.abstentions += usize::from(released::refusal_kind(&reason) == CauseKind::NeedsUpgrade)
+            }
         }
     }
     clocks

@@ -6,9 +6,10 @@ use std::time::Duration;
 use dwcp_api::{CopyVerification, CopyVerificationState, DatasetVerification};
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::placement::{DataSet, Verification};
+use dwcp_outcome::{CauseKind, released};
 use tokio::task::JoinSet;
 
-use super::calls::{NOT_UNDERSTOOD, Request, call_for, random_nonce};
+use super::calls::{Request, call_for, random_nonce};
 use super::pool::admitted;
 use super::view::view;
 use crate::fleet::Fleet;
@@ -62,7 +63,9 @@ pub(super) async fn ask(
     let reason = match call_for::<Vec<Verification>>(local, holder, Request::Verify { sets, nonce }).await {
         Ok(answers) if answers.len() == count => return answers,
         Ok(_) => format!("{holder} sent an incomplete answer"),
-        Err(reason) if reason == NOT_UNDERSTOOD => format!("{holder} cannot verify a whole copy; upgrade it"),
+        Err(reason) if released::refusal_kind(&reason) == CauseKind::NeedsUpgrade => {
+            format!("{holder} cannot verify a whole copy; upgrade it")
+        }
         Err(reason) => reason,
     };
     vec![Verification::Failed(reason); count]

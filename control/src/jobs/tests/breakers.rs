@@ -31,9 +31,9 @@ fn jobs_wait_for_a_peer_whose_breaker_is_open_and_probes_go_one_by_one() {
     let (document, _) = bench.jobs.show(second).unwrap();
     assert_eq!(document.state, TransferState::Queued);
     let reason = "waiting: the circuit breaker of peer paris is open, because attempts keep failing";
-    assert_eq!(document.error.as_deref(), Some(reason));
+    assert_eq!(document.error().as_deref(), Some(reason));
     let (document, _) = bench.jobs.show(first).unwrap();
-    assert_eq!(document.error, Some(format!("{reason}; last error: no route")));
+    assert_eq!(document.error(), Some(format!("{reason}; last error: no route")));
     // Half-open: one probe at a time, and the next only after that one has a result.
     bench.advance(1);
     assert_eq!(bench.commands(), ["forget", "start 6"]);
@@ -43,7 +43,7 @@ fn jobs_wait_for_a_peer_whose_breaker_is_open_and_probes_go_one_by_one() {
     assert_eq!(bench.commands(), ["start 1"]);
     bench.progress(second, 1);
     assert_eq!(bench.commands(), ["start 1"]);
-    assert!(bench.jobs.show(third).unwrap().0.error.is_none());
+    assert!(bench.jobs.show(third).unwrap().0.error().is_none());
     assert_eq!(state(&mut bench), dwcp_policy::BreakerState::Closed);
     bench.finish(first, 6, Outcome::Done);
     assert_eq!(bench.stored[&first].state, TransferState::Done);
@@ -109,7 +109,7 @@ fn progress_of_a_running_job_unblocks_waiting_jobs() {
     }
     let waits = bench.create_job();
     assert_eq!(state(&mut bench), dwcp_policy::BreakerState::Open);
-    assert!(bench.jobs.show(waits).unwrap().0.error.is_some());
+    assert!(bench.jobs.show(waits).unwrap().0.error().is_some());
     bench.commands();
     bench.progress(works, 1);
     assert_eq!(bench.commands(), Vec::<String>::new(), "the job is stalled");
@@ -129,7 +129,7 @@ fn blocked_retry_keeps_its_last_error() {
         bench.finish(*id, 1, Outcome::Interrupted);
     }
     bench.advance(5);
-    let error = |bench: &Fixture| bench.jobs.show(ids[0]).unwrap().0.error.unwrap();
+    let error = |bench: &Fixture| bench.jobs.show(ids[0]).unwrap().0.error().unwrap();
     assert!(error(&bench).starts_with("waiting: "), "{}", error(&bench));
     bench.jobs.breakers.reset(Some("paris"), bench.now);
     bench.advance(1);
@@ -180,7 +180,7 @@ fn job_waits_for_a_draining_peer_and_shows_why() {
         bench.finish(id, attempt, Outcome::Postponed);
         let (document, _) = bench.jobs.show(id).unwrap();
         let waits = Some("waiting for a free slot: no route");
-        assert_eq!((document.state, document.error.as_deref()), (TransferState::Queued, waits));
+        assert_eq!((document.state, document.error().as_deref()), (TransferState::Queued, waits));
         bench.advance(15);
     }
     assert_eq!(bench.jobs.breakers.peer_stats(bench.now)["paris"].state, dwcp_policy::BreakerState::Closed);
@@ -213,7 +213,7 @@ fn job_times_out_if_its_peer_drains_forever() {
     }
     let given_up = &bench.stored[&id];
     assert_eq!(given_up.state, TransferState::Failed);
-    assert_eq!(given_up.error.as_deref(), Some("gave up after 24 hours: no route"));
+    assert_eq!(given_up.error().as_deref(), Some("gave up after 24 hours: no route"));
     assert_eq!(bench.jobs.active(), 0);
 }
 
@@ -239,7 +239,7 @@ fn a_job_does_not_wait_for_ever() {
     interrupt_all(&mut bench, &ids, 23);
     assert_eq!(bench.jobs.active(), 5);
     interrupt_all(&mut bench, &ids, 2);
-    let error = |id: u64| bench.stored[&id].error.clone().unwrap();
+    let error = |id: u64| bench.stored[&id].error().unwrap();
     assert!(error(ids[4]).starts_with("gave up after 24 hours: waiting"), "{}", error(ids[4]));
     // The oldest job is the probe each time.
     assert_eq!(error(ids[0]), "gave up after 24 hours: no route");

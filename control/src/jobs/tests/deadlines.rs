@@ -38,7 +38,7 @@ fn a_promise_is_stored_and_scored_when_the_job_ends() {
         fixture.settle();
         assert!(fixture.stored[&id].is_promised);
         fixture.advance(took_s);
-        fixture.jobs.end(id, end, None, fixture.now);
+        fixture.jobs.end(id, end, Vec::new(), fixture.now);
         fixture.settle();
         assert_eq!(fixture.stored[&id].deadline_status(u64::MAX).unwrap().state, state);
         assert_eq!(fixture.jobs.deadline_counts(), counts);

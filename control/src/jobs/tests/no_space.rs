@@ -53,13 +53,13 @@ fn full_disk_is_reported_and_times_out() {
     for attempt in 1..=2 {
         bench.finish_with_text(id, attempt, Outcome::NoSpace, 0, b"image: full");
         let (document, _) = bench.jobs.show(id).unwrap();
-        assert_eq!((document.state, document.error.as_deref()), (TransferState::Interrupted, Some(waits)));
+        assert_eq!((document.state, document.error().as_deref()), (TransferState::Interrupted, Some(waits)));
         bench.now.uptime += Duration::from_secs(13 * 3600);
         bench.advance(1);
     }
     let given_up = &bench.stored[&id];
     assert_eq!(given_up.state, TransferState::Failed);
-    assert_eq!(given_up.error, Some(format!("gave up after 24 hours: {waits}")));
+    assert_eq!(given_up.error(), Some(format!("gave up after 24 hours: {waits}")));
 }
 
 #[test]

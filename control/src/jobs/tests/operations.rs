@@ -96,7 +96,7 @@ fn pause_survives_a_dataplane_crash() {
     bench.settle();
     let (document, _) = bench.jobs.show(id).unwrap();
     assert_eq!(document.state, TransferState::Paused);
-    assert!(document.error.unwrap().contains("the pause takes effect when it is back"));
+    assert!(document.error().unwrap().contains("the pause takes effect when it is back"));
     bench.attach(8);
     assert_eq!(state(&bench, id), TransferState::Paused);
     assert!(!bench.commands().iter().any(|commands| commands.starts_with("start")));

@@ -14,7 +14,7 @@ fn failed_write_of_the_final_state_is_retried() {
     bench.finish(id, 1, Outcome::Done);
     assert_eq!((bench.commands(), bench.jobs.unstored()), (Vec::new(), 1));
     let (document, _) = bench.jobs.show(id).unwrap();
-    assert_eq!((document.state, document.error.as_deref()), (TransferState::Finishing, Some("no room")));
+    assert_eq!((document.state, document.error().as_deref()), (TransferState::Finishing, Some("no room")));
     bench.advance(3);
     assert_eq!(bench.commands(), Vec::<String>::new());
     bench.store_works = true;
@@ -47,10 +47,10 @@ fn attempt_stored_late_goes_to_the_current_dataplane() {
     bench.attach(7);
     bench.attach(8);
     bench.commands();
-    assert_eq!(bench.jobs.show(id).unwrap().0.error.as_deref(), Some("no room"));
+    assert_eq!(bench.jobs.show(id).unwrap().0.error().as_deref(), Some("no room"));
     bench.store_works = true;
     bench.advance(2);
-    assert_eq!(bench.jobs.show(id).unwrap().0.error.as_deref(), Some("the dataplane restarted"));
+    assert_eq!(bench.jobs.show(id).unwrap().0.error().as_deref(), Some("the dataplane restarted"));
     assert_eq!(bench.commands().last().map(String::as_str), Some("start 2"));
     bench.finish(id, 2, Outcome::Done);
     assert_eq!(bench.jobs.active(), 0);

@@ -76,7 +76,7 @@ fn neither_a_retry_nor_a_new_job_overtakes_a_higher_priority() {
         let new = submit(&mut bench, "paris", with(Priority::Low));
         bench.advance(20);
         assert_eq!(started(&mut bench), [normal], "{outcome:?}");
-        assert!(bench.jobs.show(new).unwrap().0.error.unwrap().contains("higher priority"));
+        assert!(bench.jobs.show(new).unwrap().0.error().unwrap().contains("higher priority"));
         bench.progress(normal, 2);
         assert_eq!(started(&mut bench), [old, new], "{outcome:?}");
     }

@@ -40,7 +40,7 @@ fn snapshot_for_a_previous_control_is_ignored() {
 fn waiting_job_shows_why_there_is_no_dataplane() {
     let mut bench = Fixture::new();
     let id = bench.create_job();
-    let error = |bench: &Fixture| bench.jobs.show(id).unwrap().0.error;
+    let error = |bench: &Fixture| bench.jobs.show(id).unwrap().0.error();
     assert_eq!(error(&bench), None, "it may just be starting");
     let mut changes = bench.jobs.watch(id).unwrap();
     changes.mark_unchanged();

@@ -31,7 +31,7 @@ fn an_interrupted_job_is_tried_five_times_with_growing_pauses() {
     bench.commands();
     bench.finish(id, 5, Outcome::Interrupted);
     assert_eq!(bench.stored[&id].state, TransferState::Failed);
-    assert_eq!(bench.stored[&id].error.as_deref(), Some("gave up after 5 attempts; last error: no route"));
+    assert_eq!(bench.stored[&id].error().as_deref(), Some("gave up after 5 attempts; last error: no route"));
     assert_eq!((bench.commands(), bench.jobs.active()), (vec!["forget".to_owned()], 0));
 }
 
@@ -227,9 +227,9 @@ fn waiting_job_shows_the_connection_error() {
     bench.jobs.handle_peer_error(b"another", "no route");
     bench.jobs.handle_peer_error(bench.jobs.active[&id].record.request.peer.clone().as_bytes(), "refused");
     bench.jobs.handle_event(0, &event, bench.now).unwrap();
-    assert_eq!(bench.jobs.show(id).unwrap().0.error.as_deref(), Some("refused"));
+    assert_eq!(bench.jobs.show(id).unwrap().0.error().as_deref(), Some("refused"));
     bench.progress(id, 1);
-    assert_eq!(bench.jobs.show(id).unwrap().0.error, None);
+    assert_eq!(bench.jobs.show(id).unwrap().0.error(), None);
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn jobs_whose_peer_is_not_configured_wait_for_it() {
     assert_eq!(bench.commands(), ["forget"]);
     let reason = "waiting: peer paris is not in the configuration; add it with `dwcp peers add`";
     for id in [runs, waits, new] {
-        let error = bench.jobs.show(id).unwrap().0.error.unwrap();
+        let error = bench.jobs.show(id).unwrap().0.error().unwrap();
         assert!(error.starts_with(reason), "{error}");
     }
     bench.jobs.handle_config(&config(), bench.now);
@@ -317,7 +317,7 @@ fn outgoing_stream_is_retried_only_on_the_same_dataplane() {
     }
     let failed_as_stream = |bench: &Fixture, id: u64| {
         let record = &bench.stored[&id];
-        record.state == TransferState::Failed && record.error.as_ref().unwrap().contains("only once")
+        record.state == TransferState::Failed && record.error().unwrap().contains("only once")
     };
     assert!(failed_as_stream(&bench, fetched));
     bench.commands();

@@ -82,7 +82,7 @@ fn refused_job_is_shown_as_queued_for_a_slot() {
     for attempt in 1..=5 {
         refuse_locally(&mut bench, id, attempt);
         let (document, live) = bench.jobs.show(id).unwrap();
-        assert_eq!(document.error.as_deref(), Some("waiting for a free slot: no route"));
+        assert_eq!(document.error().as_deref(), Some("waiting for a free slot: no route"));
         let document = document.document(live, bench.now.unix_ms);
         assert_eq!((document.state, document.attempt, document.started_at), (TransferState::Queued, 1, None));
         bench.advance(16);
@@ -96,7 +96,7 @@ fn refused_job_is_shown_as_queued_for_a_slot() {
     refuse_locally(&mut bench, id, 7);
     let (document, _) = bench.jobs.show(id).unwrap();
     assert_eq!((document.state, document.attempt), (TransferState::Interrupted, 7));
-    assert_eq!(document.error.as_deref(), Some("no route"));
+    assert_eq!(document.error().as_deref(), Some("no route"));
 }
 
 /// Thousands of jobs may be waiting for a draining peer.

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use dwcp_api::watcher::{BatchOutcome, Event, Watcher, destination_change};
+use dwcp_api::watcher::{BatchOutcome, Event, Watcher};
 use dwcp_api::{ChangeBatch, Timestamp, TransferId, TransferState, WatchState};
+use dwcp_outcome::CauseKind;
 use dwcp_policy::{Admission, Refusal};
 
 use crate::jobs::{JOBS_ACTIVE_MAX, JobOptions, JobRequest, LiveStats};
@@ -232,7 +233,7 @@ impl WatchTask {
             tracing::debug!(component = "watches", job = previous, %error, "a batch stays in the history");
         }
         let is_refused = outcome == BatchOutcome::Failed
-            && transfer.error.as_deref().and_then(destination_change).is_some();
+            && transfer.cause.is_some_and(|cause| cause.kind == CauseKind::DestinationChanged);
         Ok(if is_refused { Ended::DestinationChanged } else { Ended::With(outcome) })
     }
 

@@ -379,6 +379,9 @@ pub struct OrderPart {
     pub bytes_sent: u64,
     /// Why the part waits or has not succeeded.
     pub error: Option<String>,
+    /// The cause of `error`; absent without an error, and from a node up to 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<crate::Cause>,
     /// When an unfinished receiver is expected to end.
     pub eta: Option<OrderEta>,
     /// When the part ended, by the member's clock.
@@ -394,9 +397,15 @@ pub struct OrderPart {
     /// The first of those entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<TransferFailure>,
+    /// The cause of each of `failures`, in the same order; absent from a node up to 0.4.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failure_causes: Vec<crate::Cause>,
     /// The first warnings of a receiver that is done.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The cause of each of `notes`, in the same order; absent from a node up to 0.4.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub note_causes: Vec<crate::Cause>,
 }
 
 fn is_zero(count: &u64) -> bool {

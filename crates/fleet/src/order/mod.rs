@@ -34,7 +34,7 @@ pub use record::{
 };
 pub use release::{Readiness, readiness};
 pub use release_plan::{ReleasePlan, Restored};
-pub use report::{Difference, Omission, Report};
+pub use report::{Difference, Omission, Report, ReportedCause};
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};
 pub use rollback::{
     DIGEST_DIGITS_MIN, find_releases, history, path_history, previous_release, rollback_order,

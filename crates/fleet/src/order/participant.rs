@@ -1,6 +1,7 @@
 //! Decides what a member does next about an order.
 use super::ledger::{Ledger, Ledgers, State};
 use super::record::{End, OnMiss, OrderId, Outcome, Role};
+
 use super::sequence::Clearance;
 use super::standing;
 
@@ -104,7 +105,7 @@ pub fn next_action(ledger: &Ledger, name: &str, observation: &Observation) -> Ac
         Clearance::Undecided | Clearance::After(_) => return Action::Wait,
         Clearance::Superseded(newer) => {
             let error = format!("order {newer} is newer, and has already written to the same destination");
-            return end(Outcome::Failed, &error);
+            return End::new(Outcome::Failed, observation.now_ms, error).with_kind("superseded").into();
         }
     }
     if state == State::Paused {

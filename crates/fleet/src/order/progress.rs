@@ -48,6 +48,9 @@ pub struct Progress {
     /// Why a stalled receiver has no working route to the other participants.
     #[serde(rename = "o", skip_serializing_if = "Option::is_none")]
     pub route_error: Option<String>,
+    /// The name of the kind of `route_error`. A member up to 0.4.0 reports none.
+    #[serde(rename = "k", skip_serializing_if = "Option::is_none")]
+    pub route_error_kind: Option<String>,
     /// The end of the part. It lets the other members see an end that cannot be recorded without a quorum.
     #[serde(rename = "e", skip_serializing_if = "Option::is_none")]
     pub end: Option<End>,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::options::{OPTIONS_BYTES_MAX, Options};
-use super::report::Report;
+use super::report::{Report, ReportedCause};
 use super::waves::Wave;
 use crate::quote::Eta;
 
@@ -438,6 +438,13 @@ impl End {
     /// Whether the whole tree is in place at the receiver.
     pub fn has_arrived(&self) -> bool {
         self.outcome == Outcome::Done || self.report.has_hook_failed
+    }
+
+    /// Adds the name of the kind of its failure.
+    #[must_use]
+    pub fn with_kind(mut self, kind: &str) -> Self {
+        self.report.cause = Some(ReportedCause { kind: kind.to_owned(), ..ReportedCause::default() });
+        self
     }
 
     /// A successful end, without its counters.

@@ -19,6 +19,13 @@ pub struct Report {
     /// The first warnings, such as about metadata that could not be applied.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The name of the kind of each note. A member up to 0.4.0 reports none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub note_kinds: Vec<String>,
+    /// The cause of the part's failure, if it tells more than the outcome. It is here because the signed bytes of an end
+    /// cannot gain fields.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<ReportedCause>,
     /// The part has failed only because the export's hook has, so the whole tree is in place.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_hook_failed: bool,
@@ -34,6 +41,20 @@ pub struct Report {
     /// The later release for which the receiver has skipped this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<OrderId>,
+}
+
+/// The cause of a failure. The kind is a name, so that a member can pass on the kinds of later versions.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReportedCause {
+    /// The name of the kind.
+    pub kind: String,
+    /// Linux's error number.
+    pub errno: Option<u16>,
+    /// The receiver reports a failure that has occurred at the source.
+    pub is_at_source: bool,
+    /// The path, if it is short and has only printable characters.
+    pub path: Option<String>,
 }
 
 /// A difference between a site's disk and a release.
@@ -52,12 +73,21 @@ pub struct Omission {
     pub path: String,
     /// Why it was left out.
     pub reason: String,
+    /// The name of that reason's kind. A member up to 0.4.0 reports none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
 }
 
 impl Report {
     /// Whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Appends a note with the name of its kind.
+    pub fn add_note(&mut self, kind: &str, text: String) {
+        self.notes.push(text);
+        self.note_kinds.push(kind.to_owned());
     }
 
     /// One sentence about the omitted entries, if there are any.
@@ -82,18 +112,65 @@ impl Report {
             if bytes > OMISSIONS_BYTES_MAX {
                 break;
             }
-            omissions.push(Omission { path, reason });
+            omissions.push(Omission {
+                path,
+                reason,
+                kind: omission.kind.as_ref().map(|kind| printable(kind, KIND_BYTES_MAX)),
+            });
         }
-        let notes = self.notes.iter().take(NOTES_MAX).map(|note| printable(note, TEXT_BYTES_MAX)).collect();
+        let kept = self.kept_notes();
+        let note_bytes_max = TEXT_BYTES_MAX.min(NOTES_BYTES_MAX / kept.len().max(1));
+        let notes = kept.iter().map(|index| printable(&self.notes[*index], note_bytes_max)).collect();
+        let kinds = kept.iter().filter_map(|index| self.note_kinds.get(*index));
+        let note_kinds = kinds.map(|kind| printable(kind, KIND_BYTES_MAX)).collect();
+        let cause = self.cause.map(|cause| ReportedCause {
+            kind: printable(&cause.kind, KIND_BYTES_MAX),
+            // An altered path would name another file.
+            path: cause.path.filter(|path| printable(path, TEXT_BYTES_MAX) == *path),
+            ..cause
+        });
         let hook_output = self.hook_output.map(|output| printable(&output, TEXT_BYTES_MAX));
         let digest = self.digest.filter(|digest| is_digest(digest));
         let difference =
             self.difference.map(|it| Difference { text: printable(&it.text, TEXT_BYTES_MAX), ..it });
-        Self { omissions, notes, hook_output, digest, difference, ..self }
+        Self { omissions, notes, note_kinds, cause, hook_output, digest, difference, ..self }
+    }
+
+    /// The indexes of the first notes, and of the first note of each further kind.
+    fn kept_notes(&self) -> Vec<usize> {
+        let mut kept: Vec<usize> = Vec::new();
+        for index in 0..self.notes.len() {
+            let is_new_kind =
+                kept.iter().all(|known| self.note_kinds.get(*known) != self.note_kinds.get(index));
+            if index < FIRST_NOTES || (is_new_kind && kept.len() < NOTES_MAX) {
+                kept.push(index);
+            }
+        }
+        kept
     }
 }
 
 const OMISSIONS_MAX: usize = 10;
 const OMISSIONS_BYTES_MAX: usize = 800;
-const NOTES_MAX: usize = 2;
+const FIRST_NOTES: usize = 2;
+/// This exceeds the number of kinds of notes.
+const NOTES_MAX: usize = 24;
+const NOTES_BYTES_MAX: usize = 900;
+const KIND_BYTES_MAX: usize = 32;
 const TEXT_BYTES_MAX: usize = 300;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_of_one_kind_do_not_displace_another_kind() {
+        let mut report = Report::default();
+        (0..50).for_each(|number| report.add_note("xattrs_omitted", number.to_string()));
+        report.add_note("owners_refused", "last".to_owned());
+        let report = report.sanitized();
+        assert_eq!(report.notes, ["0", "1", "last"]);
+        assert_eq!(report.note_kinds[2], "owners_refused");
+        assert_eq!(report.clone().sanitized(), report);
+    }
+}

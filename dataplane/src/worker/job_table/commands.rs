@@ -4,12 +4,14 @@ use dwcp_abi::ipc::{Counts, FetchJob, JobFinished, Outcome, SendJob, strings};
 use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_4};
 use dwcp_abi::wire::{Safeguards, SyncFlag, SyncOptions, TreeOptions, WatchJob};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
+use dwcp_outcome::{Cause, CauseKind, list};
 
 use super::JobTable;
 use super::shares::LocalShare;
 use crate::connector::PeerName;
 use crate::worker::codec::CodecPolicy;
 use crate::worker::context::Context;
+use crate::worker::ipc::TEXT_MAX;
 
 /// The parts of a job's command that the engine does not need.
 pub(super) struct LocalJob {
@@ -120,7 +122,12 @@ impl JobTable {
         }
         cx.control.forget(spec.id);
         let Ok(local) = LocalJob::new(spec) else {
-            refuse(cx, spec, Outcome::Failed, "the job's list of sources or its safeguards cannot be read");
+            refuse(
+                cx,
+                spec,
+                Outcome::Failed,
+                Cause::new(CauseKind::Protocol, "the job's list of sources or its safeguards cannot be read"),
+            );
             return None;
         };
         let name = PeerName(spec.peer.into());
@@ -130,7 +137,10 @@ impl JobTable {
                 cx,
                 spec,
                 Outcome::Interrupted,
-                "the peer is not configured: see `peers:` in the configuration",
+                Cause::new(
+                    CauseKind::Postponed,
+                    "the peer is not configured: see `peers:` in the configuration",
+                ),
             );
             return None;
         }
@@ -157,7 +167,7 @@ fn receiver_features(send: &SendJob<'_>) -> u64 {
     volumes | if tree.has(TreeOptions::SAFEGUARDS) { FEATURE_SAFEGUARDS } else { 0 }
 }
 
-fn refuse(cx: &mut Context, spec: &JobSpec<'_>, outcome: Outcome, text: &str) {
+fn refuse(cx: &mut Context, spec: &JobSpec<'_>, outcome: Outcome, cause: Cause) {
     cx.control.finished(JobFinished {
         job: spec.id,
         attempt: spec.attempt,
@@ -165,7 +175,7 @@ fn refuse(cx: &mut Context, spec: &JobSpec<'_>, outcome: Outcome, text: &str) {
         lanes: 0,
         counts: Counts::NOTHING,
         elapsed_ns: 0,
-        text: text.as_bytes(),
+        text: &list::encode(&[cause], TEXT_MAX),
         changes: &[],
     });
 }

@@ -10,7 +10,7 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Counts, Event, IncomingEnded, IncomingJob, JobState, Outcome, strings};
 use dwcp_abi::wire::{Change, JobChanges, TreeOptions, changed_names};
 use dwcp_engine::{JobKey, Output, Owner};
-use dwcp_outcome::released;
+use dwcp_outcome::{Cause, list};
 
 use super::AttemptId;
 use super::shares::IncomingShare;
@@ -44,7 +44,8 @@ struct Attempt {
     deleted: u64,
     deleted_names: Vec<u8>,
     outcome: Outcome,
-    text: String,
+    /// The first cause, as an encoded list.
+    cause: Vec<u8>,
     share: IncomingShare,
 }
 
@@ -106,7 +107,7 @@ impl IncomingJobs {
                 self.progress(job, state, counts, cx.now, &mut |event| cx.control.try_send(event));
             }
             Output::Ended { job, outcome, counts, ref causes, .. } if job.owner == Owner::Remote => {
-                self.end(job, outcome, counts, &released::write(causes), cx.now);
+                self.end(job, outcome, counts, causes, cx.now);
                 self.send_ends(&mut |event| cx.control.try_send(event));
             }
             _ => {}
@@ -143,7 +144,7 @@ impl IncomingJobs {
             deleted: 0,
             deleted_names: Vec::new(),
             outcome: Outcome::Interrupted,
-            text: String::new(),
+            cause: Vec::new(),
             share: IncomingShare::default(),
         };
         self.running.insert(job, attempt);
@@ -187,10 +188,10 @@ impl IncomingJobs {
         }
     }
 
-    fn end(&mut self, job: JobKey, outcome: Outcome, counts: Counts, text: &str, now: Instant) {
+    fn end(&mut self, job: JobKey, outcome: Outcome, counts: Counts, causes: &[Cause], now: Instant) {
         let Some(mut attempt) = self.running.remove(&job) else { return };
         (attempt.outcome, attempt.counts) = (outcome, counts);
-        attempt.text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
+        attempt.cause = list::encode(causes.get(..1).unwrap_or_default(), TEXT_BYTES_MAX);
         if !attempt.is_deleting {
             return self.keep(attempt, now);
         }
@@ -287,7 +288,7 @@ impl Attempt {
             outcome: self.outcome,
             deleted: self.deleted,
             deleted_names: &self.deleted_names,
-            text: self.text.as_bytes(),
+            text: &self.cause,
         }
     }
 }
@@ -341,7 +342,7 @@ mod tests {
     }
 
     fn end(jobs: &mut IncomingJobs, job: JobKey, outcome: Outcome) {
-        jobs.end(job, outcome, Counts::NOTHING, "", Instant::now());
+        jobs.end(job, outcome, Counts::NOTHING, &[], Instant::now());
     }
 
     /// Serial and deletions of each end that is sent.

@@ -20,12 +20,13 @@ use dwcp_abi::wire::hello::{
     FEATURE_SAFEGUARDS, FEATURE_SYNC, FEATURE_SYNC_2, FEATURE_SYNC_3, FEATURE_SYNC_4,
 };
 use dwcp_engine::{Input, JobKey, Output, PeerId};
-use dwcp_outcome::{Cause, CauseKind, released};
+use dwcp_outcome::{Cause, CauseKind, list};
 
 pub(super) use receiver::{ReceivedPack, command_receiver};
 
 use super::context::Context;
 use super::ipc::ControlChannel;
+use super::ipc::TEXT_MAX;
 use crate::jobs::{Refusal, SendTree};
 use crate::runtime_config::RuntimeConfig;
 use attachments::AttachmentRoutes;
@@ -93,9 +94,7 @@ impl JobTable {
         if !matches!(outcome, Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace) {
             cx.node.resumable_streams.forget(job.id);
         }
-        let text = released::write(&causes);
-        let changes = &released::changes(&changes);
-        let text = text.as_bytes();
+
         cx.control.finished(JobFinished {
             job: job.id,
             attempt,
@@ -103,8 +102,8 @@ impl JobTable {
             lanes,
             counts,
             elapsed_ns,
-            text,
-            changes,
+            text: &list::encode(&causes, TEXT_MAX),
+            changes: &changes,
         });
     }
 

@@ -115,6 +115,8 @@ fn omissions_and_deletions_are_reported_limited_and_backed_up() {
     let partial = paris.run("copy paris:builds/v lyon:data/other/");
     assert!(partial.code == 6 && partial.stderr.contains("left out: v/queue: not a regular"), "{partial:?}");
     let shown = paris.json("orders show 3");
+    assert_eq!(shown["receivers"][0]["cause"]["kind"], "left_out");
+    assert_eq!(shown["receivers"][0]["failure_causes"][0]["kind"], "special_file");
     assert_eq!(
         (&shown["state"], &shown["receivers"][0]["left_out"]),
         (&json!("partial"), &json!(1)),

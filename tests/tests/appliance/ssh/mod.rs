@@ -1,6 +1,7 @@
 //! `dwcp sync` with temporary nodes: through a real sshd, and between two local paths.
 mod accounts;
 mod callers;
+mod causes;
 mod delivery;
 mod environment;
 mod lanes;

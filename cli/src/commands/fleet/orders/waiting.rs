@@ -2,6 +2,7 @@
 use std::time::Duration;
 
 use dwcp_api::{Order, OrderPart, OrderPartState};
+use dwcp_outcome::{CauseKind, released};
 
 use super::text;
 use crate::exit::Code;
@@ -75,8 +76,10 @@ pub(super) fn stop(order: &Order, code: Code, reason: &str) -> Verdict {
 
 /// Whether every remaining receiver is unreachable or waits, and not all of them wait only for their turn to switch.
 pub(super) fn is_stalled(order: &Order) -> bool {
-    let is_ready =
-        |part: &OrderPart| part.error.as_ref().is_some_and(|reason| reason.starts_with("it is ready"));
+    let is_ready = |part: &OrderPart| {
+        let kind = part.cause.as_ref().map(|cause| cause.kind);
+        kind.or_else(|| part.error.as_deref().map(released::wait_kind)) == Some(CauseKind::Ready)
+    };
     !unfinished(order).all(is_ready)
         && unfinished(order)
             .all(|part| matches!(part.state, OrderPartState::Unreachable | OrderPartState::Waiting))

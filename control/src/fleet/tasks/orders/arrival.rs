@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
 use dwcp_fleet::order::{Clearance, End, Ledger, Observation, Outcome, Readiness, State, readiness};
+use dwcp_outcome::CauseKind;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::fleet::Fleet;
@@ -81,11 +82,14 @@ impl Arrival {
         let ready: BTreeSet<String> = reports.map(|(member, _)| member).chain([name.to_owned()]).collect();
         match readiness(ledger, &ready) {
             Readiness::Pending => None,
-            Readiness::Unreachable => Some(End::new(
-                Outcome::Failed,
-                observation.now_ms,
-                "not switched, because too many receivers have failed",
-            )),
+            Readiness::Unreachable => Some(
+                End::new(
+                    Outcome::Failed,
+                    observation.now_ms,
+                    "not switched, because too many receivers have failed",
+                )
+                .with_kind(CauseKind::Cancelled.name()),
+            ),
             Readiness::Reached
                 if ledger.current_step().is_some_and(|step| step.percent < 100)
                     && announced_at.elapsed() < ANNOUNCEMENT_TIME =>
@@ -155,10 +159,12 @@ async fn run_steps(fleet: &Fleet, ledger: &Ledger, release: Option<Release>) -> 
                 code: ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout | ErrorCode::NoSpace,
                 ..
             }) => return None,
-            Err(error) => return Some(End::new(Outcome::Failed, fleet.node.now().unix_ms, error.text)),
+            Err(error) => return Some(error.end(Outcome::Failed, fleet.node.now().unix_ms)),
         };
     end.report.digest = digest;
-    end.report.notes.extend(warning);
+    if let Some(warning) = warning {
+        end.report.add_note(CauseKind::Note.name(), warning);
+    }
     if is_repeat && has_run_hook(fleet, ledger, &end) {
         return Some(end);
     }

@@ -8,6 +8,7 @@ use dwcp_fleet::order::{
     Action, Claim, Clearance, Intent, Ledger, Location, Observation, OrderId, Outcome, Phase, Progress, Role,
     Stage, State, base_path, clearance, next_action,
 };
+use dwcp_outcome::{Cause, CauseKind};
 
 use super::claims::Claims;
 use super::declaration::Declaration;
@@ -209,8 +210,11 @@ impl<'a> Parts<'a> {
             let starved = if ledger.delivered.is_some() { stalled } else { Duration::ZERO };
             let obstacle =
                 || run.as_ref().filter(|_| ledger.order.options.atomic.is_some())?.obstacle(starved);
-            progress.route_error =
-                orders::route_error(fleet, &ledger, stalled).or_else(obstacle).filter(|_| !progress.is_ready);
+            let no_route = orders::route_error(fleet, &ledger, stalled)
+                .map(|text| Cause::new(CauseKind::Unreachable, text));
+            let wait = no_route.or_else(obstacle).filter(|_| !progress.is_ready);
+            progress.route_error_kind = wait.as_ref().map(|wait| wait.kind.name().to_owned());
+            progress.route_error = wait.map(|wait| wait.reason);
         }
         if action == Action::Wait {
             // A part that has started is left out too. It must examine the files that the earlier order leaves.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
 use dwcp_fleet::order::{End, Ledger, Location, Observation, Outcome, Phase, Progress, Report, Role, Terms};
+use dwcp_outcome::{Cause, CauseKind};
 
 use super::arrival::Arrival;
 use super::standby::Standby;
@@ -105,7 +106,7 @@ impl Run {
             (Some(failure), PartState::Failed) if !is_transient(failure.code) => {
                 let outcome =
                     if failure.code == ErrorCode::Forbidden { Outcome::Denied } else { Outcome::Failed };
-                Some(End::new(outcome, now_ms, failure.to_string()))
+                Some(failure.end(outcome, now_ms))
             }
             // A source is complete when it has hashed everything, and then still has to send it.
             (_, PartState::Complete) if self.role == Role::Receiver => Some(End::done(now_ms)),
@@ -126,9 +127,15 @@ impl Run {
         let is_copy = end.outcome == Outcome::Done && ledger.order.dataset.is_some();
         let root = status.root.filter(|_| is_copy || end.report.digest.is_some());
         let manifest = root.map(|root| blake3::Hash::from_bytes(root).to_hex().to_string());
-        let Report { deleted, omitted, omissions, notes, .. } = self.report(ledger, status);
-        let report =
-            Report { deleted, omitted, omissions, notes: [end.report.notes, notes].concat(), ..end.report };
+        let Report { deleted, omitted, omissions, notes, note_kinds, .. } = self.report(ledger, status);
+        let report = Report {
+            deleted,
+            omitted,
+            omissions,
+            notes: [end.report.notes, notes].concat(),
+            note_kinds: [end.report.note_kinds, note_kinds].concat(),
+            ..end.report
+        };
         let error = end.error.or_else(|| report.describe_omissions());
         End { bytes, bytes_sent: status.sent_bytes, manifest, error, report, ..end }.sanitized()
     }
@@ -182,14 +189,16 @@ impl Run {
     }
 
     /// Why a receiver of a release makes no progress, if its phase does not tell.
-    pub(super) fn obstacle(&self, stalled: Duration) -> Option<String> {
+    pub(super) fn obstacle(&self, stalled: Duration) -> Option<Cause> {
         let status = self.status.as_ref().filter(|status| status.age < STATUS_AGE_MAX)?;
         if let Some(failure) = &status.failure {
+            let text = &failure.text[..failure.text.floor_char_boundary(OBSTACLE_BYTES_MAX)];
             return (failure.code != ErrorCode::NoSpace)
-                .then(|| failure.text[..failure.text.floor_char_boundary(OBSTACLE_BYTES_MAX)].to_owned());
+                .then(|| Cause::new(CauseKind::from_name(&failure.cause.kind), text));
         }
         let lacks_pieces = status.root.is_none() || status.pieces_available < status.pieces;
-        (stalled >= STARVED_AFTER && lacks_pieces).then(|| "no reachable member offers the missing files; start one that has them, or send the release again".to_owned())
+        let text = "no reachable member offers the missing files; start one that has them, or send the release again";
+        (stalled >= STARVED_AFTER && lacks_pieces).then(|| Cause::new(CauseKind::Unreachable, text))
     }
 
     fn failure(&self) -> Option<ErrorCode> {
@@ -228,7 +237,7 @@ mod tests {
     fn status(state: PartState, failure: Option<ErrorCode>) -> Option<PartStatus> {
         Some(PartStatus {
             state,
-            failure: failure.map(|code| SwarmError { code, text: "why".into() }),
+            failure: failure.map(|code| SwarmError::new(code, "why")),
             root: None,
             total_bytes: 0,
             files: 0,

@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use dwcp_fleet::order::{End, Ledger, OrderId, Outcome, State};
+use dwcp_outcome::CauseKind;
 
 use crate::fleet::{Fleet, orders, placement};
 use crate::util::ticks;
@@ -47,7 +48,10 @@ async fn fail(fleet: &Fleet, ledger: &Ledger, reason: &str, bytes: u64) {
         return;
     }
     let error = format!("the data set is incomplete: {reason}");
-    let end = End { bytes, ..End::new(Outcome::Failed, fleet.node.now().unix_ms, error) };
+    let end = End {
+        bytes,
+        ..End::new(Outcome::Failed, fleet.node.now().unix_ms, error).with_kind(CauseKind::Integrity.name())
+    };
     orders::audit_end(fleet, ledger, &end);
     fleet.orders.lock().own.ends.insert(ledger.id, end);
     fleet.orders.notify();
