@@ -47,7 +47,7 @@ fn the_file_that_did_not_fit_is_listed_under_its_whole_name() {
         &host(),
         r#"mkdir t small; head -c 100000 /dev/urandom > 't/a: b'
            exits 11 unshare --mount sh -c 'mount -t tmpfs -o size=4k none small; rsync -ri t/ far:small/' > out
-           test "$(cat out)" = '<f+++++++++ a: b'"#,
+           test "$(cat out)" = '<f......... a: b'"#,
     );
 }
 
