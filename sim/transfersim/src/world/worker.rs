@@ -1,7 +1,6 @@
 //! One iteration of a worker's event loop, in the dataplane's order: collect completions, handle messages from other
 //! workers, feed the completions to the engine, and turn its outputs into operations.
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::{
     CHUNK_HEAD_BYTES, ChunkHead, Codec, ErrorCode, FLAG_OWNER, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
     ObjectEnd, PACK_HEAD_BYTES, PackHead, checksum,
