@@ -3,9 +3,8 @@ use std::fs;
 use std::io::Write as _;
 use std::path::Path;
 
-use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::{Outcome, StreamDirection};
-use dwcp_abi::wire::{JobChanges, PART_BYTES, TreeOptions};
+use dwcp_abi::wire::{PART_BYTES, TreeOptions};
 use dwcp_outcome::Notes;
 use dwcp_testkit::fuse::{Mock, Quirks};
 use nix::errno::Errno;
