@@ -28,6 +28,7 @@ use crate::connector::LaneReady;
 use crate::files::clock_guard::SteadyClock;
 use crate::files::current_file::CurrentFiles;
 use crate::files::file_table::FileTable;
+use crate::files::holds::Holds;
 use crate::files::pack_table::PackTable;
 use crate::files::stalls::Stalls;
 use crate::identity::Fingerprint;
@@ -59,6 +60,8 @@ pub struct SharedState {
     pub instance: u64,
     /// Open files by number.
     pub files: FileTable,
+    /// Which jobs still have files open.
+    pub(crate) holds: Holds,
     /// Filled packs by number.
     pub packs: PackTable,
     /// Buffers for the pieces of orders.
@@ -154,6 +157,8 @@ pub enum Inbox {
     Tunnels(Box<TunnelReport>),
     /// A job has finished: close the files that were removed from the table.
     CloseFiles,
+    /// A finished job has closed its last file.
+    FilesClosed(JobKey),
     /// There is a new runtime configuration.
     Configured,
     /// Finish the current work and exit.
@@ -188,6 +193,7 @@ impl SharedState {
             streams,
             resumable_streams: ResumableStreams::default(),
             flusher: Flusher::default(),
+            holds: Holds::default(),
             stalls: Stalls::default(),
             current_files: CurrentFiles::default(),
             receive_trees: ReceiveTrees::default(),

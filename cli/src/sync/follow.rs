@@ -137,24 +137,36 @@ pub(super) async fn run(
     // An error of the output must not hide the one that has ended the transfer.
     drop(following.printer.map(|printer| printer.end_line(context)));
     if let Route::Configured(_) = route {
-        stop(&context.client_with_timeout(REQUEST_TIMEOUT)?, id, following).await;
+        let is_cancelled = stop(&context.client_with_timeout(REQUEST_TIMEOUT)?, id, following).await;
+        // The final report shows that the node has closed the files, which the caller may be about to unmount.
+        let ended = async { while let Some(Ok(Some(TransferEvent::Progress(_)))) = reports.recv().await {} };
+        if is_cancelled {
+            tokio::select! {
+                _ = tokio::time::timeout(CLOSING_MAX, ended) => {}
+                _ = interrupts.next() => {}
+            }
+        }
     }
     Err(failure)
 }
 
-async fn stop(client: &Client, id: TransferId, following: Following<'_>) {
+/// Pauses or cancels a transfer. Returns whether it was cancelled.
+async fn stop(client: &Client, id: TransferId, following: Following<'_>) -> bool {
     let stopped = if following.keeps_partial {
         client.pause_transfer(id).await
     } else {
         client.cancel_transfer(id).await
     };
-    output::error(&match stopped {
+    output::error(&match &stopped {
         Ok(_) if following.keeps_partial => {
             format!("dwcp: transfer {id} is paused; `dwcp transfers resume {id}` continues it")
         }
         Ok(_) => format!("dwcp: transfer {id} is cancelled"),
         Err(error) => format!("dwcp: transfer {id} may continue: {error}"),
     });
+    stopped.is_ok() && !following.keeps_partial
 }
 
+/// A cancelled transfer may also wait for its peer, which must not delay the command for long.
+const CLOSING_MAX: Duration = Duration::from_secs(4);
 const TICK: Duration = Duration::from_secs(1);

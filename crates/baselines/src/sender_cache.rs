@@ -10,6 +10,8 @@ use std::{io, thread};
 use crossbeam_channel::{Sender, bounded};
 use dwcp_abi::wire::{BaselineRef, ContentId};
 use dwcp_hde::VersionRules;
+use nix::libc::{S_IFMT, S_IFREG};
+use nix::sys::stat::{fstat, stat};
 
 use crate::admin::{PendingPrune, PruneRequest, PruneResult, answer};
 use crate::metadata::{name, path_of};
@@ -29,6 +31,8 @@ pub struct SenderCache {
     sent: Arc<SentCatalog>,
     writer: Option<BaselineWriter>,
     prune_requests: Option<Sender<PendingPrune>>,
+    /// The file systems of `/` and of the state directory, which cannot be unmounted while the node runs.
+    busy_devices: Vec<u64>,
     named: AtomicU64,
     found: AtomicU64,
 }
@@ -62,7 +66,17 @@ impl SenderCache {
         let answering = Arc::clone(&store);
         thread::Builder::new().name("baseline-list".into()).spawn(move || answer(&answering, &requests))?;
         let (prune_requests, directory) = (Some(prune_requests), state.join("baselines"));
-        Ok(Self { store: Some(store), directory, sent, writer, prune_requests, ..Self::default() })
+        let busy_devices =
+            [Path::new("/"), state].into_iter().flat_map(stat).map(|stat| stat.st_dev).collect();
+        Ok(Self {
+            store: Some(store),
+            busy_devices,
+            directory,
+            sent,
+            writer,
+            prune_requests,
+            ..Self::default()
+        })
     }
 
     /// Applies the configured retention rules.
@@ -79,9 +93,32 @@ impl SenderCache {
     }
 
     /// Queues a delivered file to be stored, provided that it still has the content that was sent.
-    pub fn keep(&self, peer: identity::Fingerprint, file: Arc<OwnedFd>, seen: FileStamp, content: ContentId) {
+    ///
+    /// If the open file could keep a volume or a mount busy, `hold` is dropped only after the file is closed.
+    pub fn keep(
+        &self,
+        peer: identity::Fingerprint,
+        file: Arc<OwnedFd>,
+        seen: FileStamp,
+        content: ContentId,
+        hold: impl Send + 'static,
+    ) {
+        if !self.accepts(seen.size.unsigned_abs()) {
+            return;
+        }
+        let is_regular = || fstat(&file).is_ok_and(|stat| stat.st_mode & S_IFMT == S_IFREG);
+        let is_busy_anyway = self.busy_devices.contains(&seen.device) && is_regular();
+        let hold = (!is_busy_anyway).then(|| Box::new(hold) as _);
         let (peer, path) = (Tag::of(&peer.0), path_of(&file));
-        self.submit(WriterCommand::Keep(DeliveredFile { peer, file, pages: None, path, seen, content }));
+        self.submit(WriterCommand::Keep(DeliveredFile {
+            peer,
+            file,
+            pages: None,
+            path,
+            seen,
+            content,
+            _hold: hold,
+        }));
     }
 
     /// Waits briefly at shutdown for queued files, so that the next process knows which files peers have.
@@ -236,7 +273,7 @@ mod tests {
         let file = Arc::new(OwnedFd::from(File::open(path).unwrap()));
         let seen = FileStamp::of_file(&file).unwrap();
         let content = dwcp_hde::content_id(bytes);
-        kept.keep(PEER, file, seen, content);
+        kept.keep(PEER, file, seen, content, ());
         BaselineRef { content, length: bytes.len() as u64 }
     }
 
@@ -351,7 +388,7 @@ mod tests {
         let file = Arc::new(OwnedFd::from(File::open(&path).unwrap()));
         let seen = FileStamp { size: 300_000, ..FileStamp::of_file(&file).unwrap() };
         fs::write(&path, [3; 300_000]).unwrap();
-        kept.keep(PEER, file, seen, ContentId([4; 16]));
+        kept.keep(PEER, file, seen, ContentId([4; 16]), ());
         thread::sleep(Duration::from_millis(2));
         let after = send(&kept, &space.path().join("after"), &[5; 300_000]);
         wait_to_find(&kept, after);

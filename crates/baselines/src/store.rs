@@ -3,6 +3,7 @@
 //! always verified against its ID before use.
 mod compaction;
 
+use std::borrow::Borrow;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _};
 use std::os::fd::OwnedFd;
@@ -115,7 +116,7 @@ impl Store {
     /// Records a file that was sent from this path, and copies it unless its content is already stored.
     pub(crate) fn keep(
         &self,
-        file: &OwnedFd,
+        file: impl Borrow<OwnedFd>,
         object: &Arc<[u8]>,
         seen: &FileStamp,
         content: ContentId,
@@ -125,7 +126,9 @@ impl Store {
             self.used(content);
             return self.rename(content, Arc::clone(object));
         }
-        let is_copied = self.copy(file, seen, content, Arc::clone(object))?;
+        let is_copied = self.copy(file.borrow(), seen, content, Arc::clone(object))?;
+        // A job may be waiting for its source to be closed.
+        drop(file);
         self.enforce_limits();
         let (is_here, length) = (self.lock().record(content).is_some(), seen.size.unsigned_abs());
         // Index the version now, so that the next transfer need not wait for that.

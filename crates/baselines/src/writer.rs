@@ -1,5 +1,6 @@
-//! The background thread that stores sent files as baselines, so that no job waits for it. It copies files, evicts old
+//! The background thread that stores sent files as baselines. It copies files, evicts old
 //! versions and saves the catalog of sent files. Used by [`super::sender_cache`].
+use std::borrow::Borrow;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -36,6 +37,14 @@ pub(crate) struct DeliveredFile {
     pub(crate) path: Arc<[u8]>,
     pub(crate) seen: FileStamp,
     pub(crate) content: ContentId,
+    /// It is the last field, so that it outlasts the descriptor.
+    pub(crate) _hold: Option<Box<dyn Send>>,
+}
+
+impl Borrow<OwnedFd> for DeliveredFile {
+    fn borrow(&self) -> &OwnedFd {
+        &self.file
+    }
 }
 
 /// Smallest file that is stored. Smaller ones save too little to justify a copy.
@@ -103,7 +112,7 @@ fn run(store: &Store, sent: &SentCatalog, commands: &Receiver<WriterCommand>) {
             saved = Instant::now();
         }
         match command {
-            Ok(WriterCommand::Keep(arrived)) => keep(store, sent, &arrived),
+            Ok(WriterCommand::Keep(arrived)) => keep(store, sent, arrived),
             Ok(WriterCommand::Evict) => store.enforce_limits(),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
@@ -116,19 +125,13 @@ pub(crate) fn accepts(store: &Store, size: u64) -> bool {
     (STORED_BYTES_MIN..=store.lock().rules().bytes_max / SHARE_MAX).contains(&size)
 }
 
-fn keep(
-    store: &Store,
-    sent: &SentCatalog,
-    DeliveredFile { peer, file, path, seen, content, .. }: &DeliveredFile,
-) {
-    let size = seen.size.unsigned_abs();
-    if !accepts(store, size) {
-        return;
-    }
+fn keep(store: &Store, sent: &SentCatalog, mut delivered: DeliveredFile) {
     // Both of the following steps read the file.
-    let _pages = DropBehind::new(file);
-    let noted = sent.note(*peer, file, path, size, *content);
-    if let Err(error) = noted.and_then(|()| store.keep(file, path, seen, *content)) {
+    delivered.pages.get_or_insert_with(|| DropBehind::new(Arc::clone(&delivered.file)));
+    let DeliveredFile { peer, seen, content, .. } = delivered;
+    let path = Arc::clone(&delivered.path);
+    let noted = sent.note(peer, &delivered.file, &path, seen.size.unsigned_abs(), content);
+    if let Err(error) = noted.and_then(|()| store.keep(delivered, &path, &seen, content)) {
         tracing::warn!(%error, "cannot store a sent file as a baseline; its next transfer may send more data");
     }
 }

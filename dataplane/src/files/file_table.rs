@@ -12,7 +12,7 @@ use nix::errno::Errno;
 
 use crate::baselines::{FileBaseline, PreparedBaseline};
 use crate::files::open_file::OpenFile;
-use crate::tree::{DigestKind, DropBehind, Partial, Zeros};
+use crate::tree::{DigestKind, DropBehind, Zeros};
 
 /// The table.
 #[derive(Default)]
@@ -50,21 +50,8 @@ impl FileTable {
         self.insert(Entry::new(Arc::new(source)))
     }
 
-    /// Adds a file that is written; a worker must not call this either. `path` is for messages, `partial` records which
-    /// chunks are written, and `previous_version` is the file that it will replace.
-    pub fn insert_target(
-        &self,
-        file: Arc<OwnedFd>,
-        digest_kind: DigestKind,
-        zeros: Zeros,
-        path: &[u8],
-        partial: Option<Arc<Partial>>,
-        previous_version: Option<Arc<FileBaseline>>,
-    ) -> FileId {
-        self.insert_opened(OpenFile::new(file, digest_kind, zeros, partial), path, previous_version)
-    }
-
-    /// As [`Self::insert_target`], for a file that the caller has set up.
+    /// Adds a file that the caller has set up. `path` is for messages, and `previous_version` is the file that it will
+    /// replace.
     pub(crate) fn insert_opened(
         &self,
         file: OpenFile,
@@ -134,10 +121,9 @@ impl FileTable {
         }
     }
 
-    /// The descriptor of the file itself, from which its deltas may copy earlier pages. `None` for a part of a stream.
-    pub fn descriptor(&self, id: FileId) -> Option<Arc<OwnedFd>> {
-        let state = self.lock();
-        state.entries.get(&id.0).filter(|_| split_id(id).0 == id).map(|entry| Arc::clone(&entry.file.fd))
+    /// The file itself, from which its deltas may copy earlier pages. `None` for a part of a stream.
+    pub(crate) fn whole_file(&self, id: FileId) -> Option<Arc<OpenFile>> {
+        if split_id(id).0 == id { self.get(id) } else { None }
     }
 
     /// The name of the file for messages.

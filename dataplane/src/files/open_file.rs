@@ -13,6 +13,7 @@ use nix::sys::statfs::{
 };
 use nix::sys::uio::pwrite;
 
+use crate::files::holds::Hold;
 use crate::tree::{
     Appender, BulkWriter, DigestKind, DropBehind, FileSystem, Partial, Zeros, changed_pages, next_data,
 };
@@ -32,6 +33,8 @@ pub(crate) struct OpenFile {
     appender: Option<Arc<Appender>>,
     /// Below this offset, only the pages that differ from the file's content are written.
     compared_bytes: u64,
+    /// It is the last field, so that it outlasts all descriptors.
+    _hold: Option<Hold>,
 }
 
 /// Which operations on a file can be done without waiting for storage.
@@ -96,7 +99,13 @@ impl OpenFile {
             pages: None,
             appender: None,
             compared_bytes: 0,
+            _hold: None,
         }
+    }
+
+    /// Makes a job's result wait until this file is closed.
+    pub(crate) fn held_by(self, hold: Hold) -> Self {
+        Self { _hold: Some(hold), ..self }
     }
 
     pub(crate) fn with_writer(self, writer: Option<BulkWriter>) -> Self {

@@ -21,6 +21,7 @@ use super::stream_reorder::Parts;
 use super::stream_sink::Sink;
 use super::{Destination, nothing_unpacked};
 use crate::files::file_table::part_of;
+use crate::files::open_file::OpenFile;
 use crate::pipes::WriteEvent;
 use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
@@ -47,7 +48,9 @@ pub fn start_stream_receiver(
     let shared = Arc::clone(node);
     let (Destination::Exported(path) | Destination::Local(path)) = &destination;
     let path = path.clone();
+    let hold = node.holds.take(job);
     let thread = thread::Builder::new().name(format!("join-{}", job.id)).spawn(move || {
+        let _hold = hold;
         dwcp_sys::topology::unpin_current_thread();
         // The previous attempt's thread may remove a file of the same name. If it panicked, that is already logged.
         previous_thread.map(thread::JoinHandle::join);
@@ -67,14 +70,9 @@ pub fn start_stream_receiver(
         reply(Ok(()));
         let (may_read_replaced, replaced) = (replaced.is_some(), replaced.filter(|_| baselines));
         let (file, node) = (Arc::clone(sink.file()), Arc::clone(&shared));
-        let id = node.files.insert_target(
-            Arc::clone(&file),
-            DigestKind::Blake3,
-            Zeros::Written,
-            b"stream",
-            None,
-            replaced.clone(),
-        );
+        let target = OpenFile::new(Arc::clone(&file), DigestKind::Blake3, Zeros::Written, None)
+            .held_by(node.holds.take(job));
+        let id = node.files.insert_opened(target, b"stream", replaced.clone());
         let (parts, replaced) =
             (Parts::new(sink.parts_max()), replaced.map_or(ReplacedFile::None, ReplacedFile::Unsigned));
         let (sink, signature_waiter, left, ends) = (Some(sink), None, ResumeState::NoCheckpoint, false);

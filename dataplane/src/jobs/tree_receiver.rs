@@ -75,6 +75,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
     let (serial, digest_kind) = (node.next_serial(), tree.options.digest_kind);
     let previous_thread = node.receive_trees.take_ending(job);
     let shared = Arc::clone(node);
+    let hold = node.holds.take(job);
     let thread = thread::Builder::new().name(format!("store-{}", job.id)).spawn(move || {
         dwcp_sys::topology::unpin_current_thread();
         // The previous attempt's thread removes files with the same names as ours. If it panicked, that is already
@@ -116,6 +117,11 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
         };
         thread.reply(worker, TreeReply::ReceiverOpened { job, result });
         thread.run(&received);
+        let node = Arc::clone(&thread.node);
+        // The job's result waits for its files, but not for the catalog.
+        drop(thread);
+        drop(hold);
+        node.received_catalog.save();
     })?;
     node.receive_trees.insert(job, serial, commands, thread);
     Ok(())
@@ -421,7 +427,6 @@ impl Store {
         let failures = self.failures + failed;
         let causes = std::mem::take(&mut self.causes);
         self.reply(self.worker, TreeReply::Finished { job: self.job, result, failures, causes, changes });
-        self.node.received_catalog.save();
     }
 }
 

@@ -105,7 +105,9 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
     let (commands, received) = unbounded();
     let (serial, node) = (node.next_serial(), Arc::clone(node));
     let (job, tree, attempt) = (scan.job, scan.tree, scan.attempt);
+    let hold = node.holds.take(job);
     thread::Builder::new().name(format!("scan-{}", job.id)).spawn(move || {
+        let _hold = hold;
         dwcp_sys::topology::unpin_current_thread();
         let watch = node.stalls.watch_thread(job);
         let (scanner, pins) = match open(&node, &mut scan, &watch) {
@@ -479,6 +481,7 @@ impl Scan {
                 Arc::clone(&source.file),
                 source.version.fingerprint,
                 id_of_digest(&digest),
+                self.node.holds.take(self.job),
             );
         }
         self.ended.push(source);

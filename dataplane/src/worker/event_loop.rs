@@ -231,6 +231,7 @@ impl Worker {
                 files.evict_unused(cx);
                 codec.evict_baselines(cx);
             }
+            Inbox::FilesClosed(job) => jobs.on_files_closed(cx, job),
             Inbox::Stop => self.stopping = true,
         }
     }

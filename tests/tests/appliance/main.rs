@@ -3,6 +3,7 @@
 //!
 //! The binaries come from the target directory, so run `cargo build` first.
 mod classes;
+mod closing;
 mod deadlines;
 mod deletion_limit;
 mod dual_stack;

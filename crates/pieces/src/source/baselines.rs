@@ -39,7 +39,7 @@ impl PendingBaselines {
         let pending = std::mem::take(&mut *lock(&self.0));
         for Pending { name, stamp, content } in pending {
             if let Ok(file) = reader.open(&name, 0) {
-                store.keep(node, Arc::new(file), stamp, content);
+                store.keep(node, Arc::new(file), stamp, content, ());
             }
         }
     }

@@ -116,7 +116,8 @@ impl Store {
         let target = OpenFile::new(Arc::clone(&file), self.digest_kind, zeros, partial)
             .with_writer(writer)
             .comparing_below(compared_bytes)
-            .with_appender(appender);
+            .with_appender(appender)
+            .held_by(self.node.holds.take(self.job));
         let id = self.node.files.insert_opened(target, path, baseline_file.map(Arc::new));
         self.files.insert(object, (id, file, size));
         OpenedObject { object, target: self.target_state(object, id), size, held, baseline }

@@ -39,7 +39,8 @@ pub(super) struct Check {
 
 impl Scan {
     pub(super) fn inspect(&self, objects: Vec<FoundObject>) -> Vec<Inspected> {
-        let Self { sync, digest_kind, is_speculative, .. } = *self;
+        let Self { job, sync, digest_kind, is_speculative, .. } = *self;
+        let holds = &self.node.holds;
         let inspect = |found: FoundObject| {
             let extents = if sync.has(SyncFlag::Inplace) && found.size > 0 {
                 // The receiver's old content may have data at the offsets of the source's holes.
@@ -52,7 +53,8 @@ impl Scan {
             if is_speculative {
                 found.pages.prepare(0, 1);
             }
-            let mut source = OpenFile::new(Arc::clone(&found.file), digest_kind, Zeros::Written, None);
+            let mut source = OpenFile::new(Arc::clone(&found.file), digest_kind, Zeros::Written, None)
+                .held_by(holds.take(job));
             source.pages = Some(found.pages.clone());
             Inspected { version: OpenedVersion::new(&found.file, found.fingerprint), found, extents, source }
         };

@@ -2,7 +2,6 @@
 //! its own partial file. Its lane pauses meanwhile. If those reads stall, the chunk is returned to the sender. If the
 //! peer does not support that, the lane stays paused.
 use std::collections::HashMap;
-use std::os::fd::OwnedFd;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -17,6 +16,7 @@ use super::deferred_chunks::DeferredChunks;
 use super::delta_queue::{DeltaQueue, Request};
 use super::{BASELINE_IDLE_MAX, count_failed_delta};
 use crate::baselines::{FileBaseline, FilePrefix};
+use crate::files::open_file::OpenFile;
 use crate::worker::buffer_layout;
 use crate::worker::context::Context;
 use crate::worker::frame::IncomingChunk;
@@ -42,7 +42,7 @@ pub(in crate::worker) struct DecodedChunk {
 struct TargetFile {
     job: JobKey,
     baseline: Option<Weak<FileBaseline>>,
-    partial_file: Option<Arc<OwnedFd>>,
+    partial_file: Option<Arc<OpenFile>>,
     device: u64,
     /// A chunk was returned to the sender because the pages that it copies from were missing. Other chunks must not
     /// wait, because they might block the lane that carries the retransmission.
@@ -63,7 +63,7 @@ struct Workspace {
 pub(in crate::worker) struct Decode {
     file: FileId,
     baseline: Option<Weak<FileBaseline>>,
-    partial_file: Option<Arc<OwnedFd>>,
+    partial_file: Option<Arc<OpenFile>>,
     workspace: Workspace,
     offset: u64,
     result: Result<(), DecodeError>,
@@ -73,7 +73,7 @@ impl Decode {
     pub(in crate::worker) fn run(&mut self) {
         let baseline = self.baseline.as_ref().and_then(Weak::upgrade);
         let partial_file = self.partial_file.take();
-        let before = partial_file.as_deref().map(|file| FilePrefix { file, length: self.offset });
+        let before = partial_file.as_deref().map(|file| FilePrefix { file: &file.fd, length: self.offset });
         let resolver = SingleBaseline(
             baseline.as_deref().map(|baseline| baseline as _),
             before.as_ref().map(|before| before as _),
@@ -133,7 +133,7 @@ impl DeltaDecoding {
         let file = self.files.entry(id).or_insert_with(|| TargetFile {
             job: JobKey { peer: request.lane.peer, owner, id: chunk.header.job },
             baseline: table.weak_previous_version(id),
-            partial_file: table.descriptor(id),
+            partial_file: table.whole_file(id),
             device: table.device(id).unwrap_or(0),
             must_not_wait: false,
             reported: false,

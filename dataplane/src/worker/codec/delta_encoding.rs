@@ -11,6 +11,7 @@ use dwcp_hde::{Encoded, Encoder, Limits, WINDOW_BYTES};
 use super::delta_queue::{DeltaQueue, Request};
 use super::{BASELINE_IDLE_MAX, CodecPolicy};
 use crate::baselines::{DeltaOptions, PreparedBaseline, Search};
+use crate::files::open_file::OpenFile;
 use crate::worker::buffer_layout::SCRATCH_BYTES;
 use crate::worker::context::Context;
 use crate::worker::frame::{CHUNK_START, OutgoingChunk};
@@ -32,6 +33,8 @@ struct SourceFile {
     baseline: Option<Arc<PreparedBaseline>>,
     /// None while a thread has it.
     search: Option<Search>,
+    /// It follows `search`, so that its job ends only after the search has closed the descriptor.
+    _source: Option<Arc<OpenFile>>,
     device: u64,
     /// When the file table was last consulted.
     looked_up: Instant,
@@ -96,11 +99,18 @@ impl DeltaEncoding {
             return file.has_baseline();
         }
         let baseline = table.against(id);
-        let source = baseline.as_ref().and_then(|_| table.descriptor(id));
+        let source = baseline.as_ref().and_then(|_| table.whole_file(id));
         // The search starts again, because its position is meaningless in another baseline.
-        let search = Some(Search::new(self.window_bytes, source));
-        let file =
-            SourceFile { baseline, search, device: table.device(id).unwrap_or(0), looked_up: now, used: now };
+        let search =
+            Some(Search::new(self.window_bytes, source.as_ref().map(|source| Arc::clone(&source.fd))));
+        let file = SourceFile {
+            baseline,
+            search,
+            _source: source,
+            device: table.device(id).unwrap_or(0),
+            looked_up: now,
+            used: now,
+        };
         let has_baseline = file.has_baseline();
         if let Some(old) = self.files.insert(id, file).filter(|old| old.baseline.is_some()) {
             cx.io_threads.close(old.device, old, now);

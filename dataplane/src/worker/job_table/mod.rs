@@ -3,6 +3,7 @@
 //! `commands` starts and stops jobs for control, `sender` and `receiver` drive their threads, and `replies` passes the
 //! threads' results to the engine. Jobs that peers start are also covered by `grants` and `incoming`.
 mod attachments;
+mod closing;
 mod commands;
 mod grants;
 mod incoming;
@@ -30,6 +31,7 @@ use super::ipc::TEXT_MAX;
 use crate::jobs::{Refusal, SendTree};
 use crate::runtime_config::RuntimeConfig;
 use attachments::AttachmentRoutes;
+use closing::Closing;
 use commands::LocalJob;
 use grants::Grants;
 use incoming::IncomingJobs;
@@ -42,6 +44,7 @@ pub(super) struct JobTable {
     /// The threads of sending jobs. Those of receiving jobs are shared, because packs arrive at any worker.
     scanners: HashMap<JobKey, SendTree>,
     attachments: AttachmentRoutes,
+    closing: HashMap<JobKey, Closing>,
     grants: Grants,
     incoming: IncomingJobs,
     /// Failure messages, for each job's final report.
@@ -79,7 +82,7 @@ impl JobTable {
     }
 
     /// Removes a local job and reports its result to control.
-    pub(super) fn finish(&mut self, cx: &mut Context, id: AttemptId, end: AttemptEnd) {
+    fn report_end(&mut self, cx: &mut Context, id: AttemptId, end: AttemptEnd) {
         let AttemptId { job, attempt } = id;
         let AttemptEnd { outcome, lanes, counts, elapsed_ns, causes, changes } = end;
         // If all lanes belong to other workers, the peer's own refusal arrives first. It is less specific, so replace
@@ -131,6 +134,7 @@ impl JobTable {
 
     pub(super) fn housekeeping(&mut self, cx: &mut Context) {
         self.expire_leases(cx);
+        self.expire_closing(cx);
         receiver::expire_early_packs(cx);
         if cx.engine.jobs() == 0 {
             self.pack_buffers.clear();

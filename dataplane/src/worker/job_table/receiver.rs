@@ -88,6 +88,7 @@ impl JobTable {
 
     /// Closes a receiving job, including one that was refused, and completes the packs that wait for its tree.
     pub(in crate::worker) fn close_receiver(&mut self, cx: &Context, job: JobKey, policy: PartialFilePolicy) {
+        self.forget_received(job);
         self.grants.remove(job);
         self.attachments.close(job);
         cx.node.stalls.remove_job(job);

@@ -6,6 +6,7 @@ use dwcp_engine::{Input, PartialFilePolicy};
 use dwcp_outcome::list;
 
 use super::JobTable;
+use super::closing::JobResult;
 use crate::jobs::TreeReply;
 use crate::worker::context::Context;
 use crate::worker::file_io::FileIo;
@@ -127,7 +128,7 @@ impl JobTable {
                     changes.truncate(changes.len() - JobSavings::BYTES);
                 }
                 self.close_receiver(cx, job, PartialFilePolicy::Keep);
-                cx.input(Input::Finished { job, result, failures, causes, changes: &changes });
+                self.report_when_closed(cx, job, JobResult::Received { result, failures, causes, changes });
             }
         }
     }
