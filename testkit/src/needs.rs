@@ -36,6 +36,8 @@ pub enum Need {
     LoopDevices,
     /// Creating and mounting an XFS image.
     Xfs,
+    /// Creating and mounting a btrfs image.
+    Btrfs,
     /// Creating network namespaces, and configuring them with `ip`.
     NetworkNamespaces,
     /// Loading eBPF programs.
@@ -88,6 +90,7 @@ impl Need {
             Self::LoopDevices => &[Self::Mounts, Self::Program("losetup")],
             Self::NetworkNamespaces => &[Self::Program("ip")],
             Self::Xfs => &[Self::LoopDevices, Self::Program("mkfs.xfs")],
+            Self::Btrfs => &[Self::LoopDevices, Self::Program("mkfs.btrfs")],
             Self::RsyncDaemon => &[Self::Program("rsync")],
             _ => &[],
         }
@@ -98,7 +101,8 @@ impl Need {
             Self::Mounts => mount_privately("tmpfs").is_ok(),
             Self::Fuse => open_device("/dev/fuse").is_ok(),
             Self::LoopDevices => open_free_loop_device().is_ok(),
-            Self::Xfs => fs::read_to_string("/proc/filesystems").is_ok_and(|list| list.contains("xfs")),
+            Self::Xfs => has_file_system("xfs"),
+            Self::Btrfs => has_file_system("btrfs"),
             Self::NetworkNamespaces => configure_new_network(),
             // A call of bpf(2) would need `unsafe`. Mounting its file system needs a kernel with that call, and
             // `CAP_SYS_ADMIN` in the initial user namespace, which also permits loading programs.
@@ -125,6 +129,7 @@ impl Need {
             Self::Fuse => "this machine has no FUSE",
             Self::LoopDevices => "this machine has no loop devices",
             Self::Xfs => "this kernel has no XFS",
+            Self::Btrfs => "this kernel has no btrfs",
             Self::NetworkNamespaces => "this user cannot create network namespaces",
             Self::Ebpf => "this user cannot load eBPF programs",
             Self::IoUring => "io_uring is not available",
@@ -152,6 +157,11 @@ fn mount_privately(filesystem: &str) -> nix::Result<()> {
     // The new mount would otherwise propagate back to the caller's namespace.
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
     mount(Some("probe"), &env::temp_dir(), Some(filesystem), MsFlags::empty(), NONE)
+}
+
+fn has_file_system(name: &str) -> bool {
+    fs::read_to_string("/proc/filesystems").is_ok_and(|list| list.contains(name))
+        || succeeds(Command::new("modprobe").arg(name))
 }
 
 fn configure_new_network() -> bool {

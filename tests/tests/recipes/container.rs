@@ -153,12 +153,7 @@ impl Drop for Container {
 
 /// Prints a skip message if the kernel or the tools lack btrfs.
 pub(crate) fn has_btrfs() -> bool {
-    let probe = "grep -qw btrfs /proc/filesystems || modprobe btrfs";
-    if !Command::new("sh").args(["-c", probe]).output_in_time().status.success() {
-        println!("skipped: this kernel has no btrfs");
-        return false;
-    }
-    is_installed("mkfs.btrfs")
+    dwcp_testkit::require(&[dwcp_testkit::Need::Btrfs])
 }
 
 /// Each poll starts processes, so the interval is longer than the default.

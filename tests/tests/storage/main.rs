@@ -1,9 +1,11 @@
 //! The same scenarios on real file systems and servers, by `dwcp sync`, `dwcp send` and `dwcp replicate`. The tests need
 //! the guest of `cargo xtask vm --storage`, and run one at a time. `cargo xtask test --storage` starts them.
+//! Only the tests in [`power`] run on the host.
 mod disk;
 mod driver;
 mod faults;
 mod particular;
+mod power;
 mod requests;
 mod updates;
 

@@ -73,7 +73,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 type Steps = fn(&mut Session);
 
 /// The options of `test`. docs/testing.md describes them.
-const OPTIONS: [(&str, Steps); 20] = [
+const OPTIONS: [(&str, Steps); 21] = [
     ("--workspace", |session| suite(session, Scope::Workspace)),
     // The earlier name of `--workspace`.
     ("--quick", |session| suite(session, Scope::Workspace)),
@@ -98,6 +98,7 @@ const OPTIONS: [(&str, Steps); 20] = [
         callers(session);
     }),
     ("--storage", |session| with_binaries(session, file_systems)),
+    ("--power", |session| with_binaries(session, power_failures)),
     ("--campaigns", |session| with_binaries(session, |session| campaigns(session, &[]))),
     ("--mixed", |session| with_binaries(session, |session| session.step(MIXED_STEP, last_release::mixed))),
     ("--links", |session| session.step(LINKS_STEP, vm::long_links)),
@@ -170,6 +171,7 @@ fn suite(session: &mut Session, scope: Scope) {
     if scope == Scope::Full {
         session.step(MACHINE_STEP, || vm::essential(&suites));
         session.step("file systems in the virtual machine", || storage::short(&suites));
+        session.step(POWER_STEP, || storage::few_power_failures(&suites));
     }
     if let Some(checks) = checks {
         session.step("background checks", || checks?.end());
@@ -206,6 +208,7 @@ fn all(session: &mut Session) {
     callers(session);
     machine(session);
     file_systems(session);
+    power_failures(session);
     session.step(LINKS_STEP, vm::long_links);
     session.step(TRAINER_TESTS_STEP, trainer::tests);
     setup::prepare(&[Group::All]);
@@ -314,6 +317,10 @@ fn file_systems(session: &mut Session) {
     session.step("file systems under Linux 6.12", || run(Series::Newer));
 }
 
+fn power_failures(session: &mut Session) {
+    session.step(POWER_STEP, || storage::many_power_failures(&suites::build_only(&["storage"])?));
+}
+
 fn joined<T>(thread: thread::ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
     thread.join().map_err(|_| anyhow!("the step's thread panicked"))?
 }
@@ -350,6 +357,7 @@ fn filtered_tests(filter: &str) -> Result<Tally> {
 
 const PACKAGE_STEP: &str = "the package under systemd";
 const MACHINE_STEP: &str = "eBPF programs and RDMA in the virtual machine";
+const POWER_STEP: &str = "power failures";
 const MIXED_STEP: &str = "released nodes beside this build";
 const LOOM_STEP: &str = "memory-order models";
 const IMAGE_STEP: &str = "container image";

@@ -1,11 +1,15 @@
 //! Runs `tests/tests/storage` in the virtual machine. Its clock counts instructions, so the daemons' timeouts do not
-//! expire because the emulation is slow or the host is busy.
+//! expire because the emulation is slow or the host is busy. Only the power failures run on the host.
+use std::process::Command;
+
 use anyhow::Result;
 
 use super::{
+    seeds,
     suites::{self, Suite},
     tally::Tally,
     vm,
+    watchdog::tallied,
 };
 use crate::{setup::vm_kernel::Series, shell, vm::image::quoted};
 
@@ -33,6 +37,25 @@ pub(super) fn all(suites: &[Suite], kernel: Series) -> Result<Tally> {
             run(suites, kernel, &[&["::sync::", "requests::"], &["::send::", "::order::", "particular::"]])
         }
     }
+}
+
+/// Two power failures for each scenario and file system. They must not run beside other tests, whose sync(2) would flush
+/// the file systems under test.
+pub(super) fn few_power_failures(suites: &[Suite]) -> Result<Tally> {
+    tallied(&mut power_failures(suites)?)
+}
+
+/// Twelve for each, which makes 252, with a new seed.
+pub(super) fn many_power_failures(suites: &[Suite]) -> Result<Tally> {
+    tallied(power_failures(suites)?.env("DWCP_CUTS", "12").envs(seeds::exploring()))
+}
+
+fn power_failures(suites: &[Suite]) -> Result<Command> {
+    let program = suites::program(suites, suites::STORAGE)?;
+    vm::require_tests(&program, &["power::"])?;
+    let mut command = Command::new(program);
+    command.args(["power::", "--show-output"]);
+    Ok(command)
 }
 
 /// Runs the test binary once for each group of filters.

@@ -162,7 +162,7 @@ pub(super) fn check_names(suites: &[Suite]) -> Result<()> {
     Ok(())
 }
 
-/// This suite runs only in the virtual machine.
+/// This suite runs in steps of its own, mostly in the virtual machine.
 pub(super) const STORAGE: &str = "tests/storage";
 
 /// Suites and filters of tests that take a minute of CPU time, and check the simulator or a published figure.

@@ -1,0 +1,120 @@
+//! A private mount namespace with file systems that can lose power. Their images are in memory, so a cut is cheap.
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use dwcp_testkit::{Need, require};
+use nix::sched::{CloneFlags, unshare};
+
+use crate::disk::{FileSystem, shell};
+
+pub(super) struct Machine {
+    pub(super) file_system: FileSystem,
+    /// A tmpfs, which a cut does not affect.
+    pub(super) memory: PathBuf,
+}
+
+pub(super) struct Volume {
+    file_system: FileSystem,
+    pub(super) mount: PathBuf,
+}
+
+/// What happens to unflushed metadata in a cut. Unflushed data is always lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Journal {
+    /// This reveals a success that was reported before the names were durable.
+    Lost,
+    /// The file system commits it just before, as its timer might. This reveals a name that precedes its data.
+    Committed,
+}
+
+impl Machine {
+    /// Runs a test, unless the host cannot. The mounts and loop devices end with its thread.
+    pub(super) fn run<T: Send>(file_system: FileSystem, test: impl FnOnce(&Self) -> T + Send) -> Option<T> {
+        let support = match file_system {
+            FileSystem::Xfs => Need::Xfs,
+            FileSystem::Btrfs => Need::Btrfs,
+            _ => Need::Program("mkfs.ext4"),
+        };
+        if !require(&[Need::LoopDevices, support, Need::Program("xfs_io"), Need::Program("strace")]) {
+            return None;
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let machine = Self { file_system, memory: directory.path().canonicalize().unwrap() };
+        let isolated = || {
+            unshare(CloneFlags::CLONE_NEWNS).unwrap();
+            shell(&format!(
+                "mount --make-rprivate /; mount -t tmpfs -o mode=755 memory {}",
+                machine.memory.display()
+            ));
+            test(&machine)
+        };
+        Some(thread::scope(|scope| scope.spawn(isolated).join().unwrap()))
+    }
+
+    /// Fixes the unflushed data that `/proc/meminfo` shows, by which a receiver chooses between `fsync` and `syncfs`.
+    pub(super) fn show_dirty_kib(&self, kib: u64) {
+        let path = self.memory.join("meminfo");
+        let path = path.display();
+        shell(&format!(
+            "sed -e '/^Writeback:/d' -e 's/^Dirty:.*/Dirty: {kib} kB/' /proc/meminfo >{path}; mount --bind {path} /proc/meminfo"
+        ));
+    }
+
+    pub(super) fn add_volume(&self, mount: &Path) -> Volume {
+        let mkfs = match self.file_system {
+            FileSystem::Xfs => "mkfs.xfs",
+            FileSystem::Btrfs => "mkfs.btrfs --nodesize 4096",
+            _ => "mkfs.ext4 -b 4096",
+        };
+        fs::create_dir_all(mount).unwrap();
+        // On a small device or with large nodes, btrfs writes data early to free its metadata reservations.
+        let size = if self.file_system == FileSystem::Btrfs { "128G" } else { "512M" };
+        shell(&format!("truncate -s {size} {0}.img; {mkfs} -q {0}.img", mount.display()));
+        let volume = Volume { file_system: self.file_system, mount: mount.to_owned() };
+        volume.attach();
+        volume
+    }
+}
+
+impl Volume {
+    pub(super) fn flush(&self) {
+        nix::unistd::syncfs(File::open(&self.mount).unwrap()).unwrap();
+    }
+
+    /// Discards what the file system has not written, and mounts it again. No process may be using it.
+    pub(super) fn cut(&self, journal: Journal) {
+        let mount = self.mount.display();
+        if self.file_system == FileSystem::Btrfs {
+            // Setting the label commits the transaction, but does not start delayed allocations.
+            if journal == Journal::Committed {
+                shell(&format!("btrfs filesystem label {mount} cut"));
+            }
+            // Most kernels cannot shut btrfs down. A copy of the image has exactly what has reached the device.
+            shell(&format!("cp --sparse=always {mount}.img {mount}.cut"));
+            self.detach();
+            shell(&format!("mv {mount}.cut {mount}.img"));
+        } else {
+            // These are the shutdown ioctl's flags LOGFLUSH and NOLOGFLUSH (ioctl_xfs_goingdown(2)).
+            let flag = if journal == Journal::Committed { "-f" } else { "" };
+            shell(&format!("xfs_io -x -c 'shutdown {flag}' {mount}"));
+            self.detach();
+        }
+        self.attach();
+    }
+
+    fn attach(&self) {
+        // Neither a timer nor ext4's flush on a replacing rename may do DWCP's work.
+        let options = match self.file_system {
+            FileSystem::Xfs => "loop",
+            FileSystem::Btrfs => "loop,commit=300",
+            _ => "loop,commit=300,noauto_da_alloc",
+        };
+        shell(&format!("mount -o {options} {0}.img {0}", self.mount.display()));
+    }
+
+    fn detach(&self) {
+        // The kernel closes the files of a killed process's io_uring in the background.
+        dwcp_testkit::until("the file system is unused", || nix::mount::umount(&self.mount).is_ok());
+    }
+}
